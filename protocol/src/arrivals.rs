@@ -15,7 +15,7 @@
 
 mod step;
 
-use alloc::{collections::BTreeMap, format, string::String};
+use alloc::{format, string::String};
 
 use crate::{
     effects::Effects,
@@ -24,6 +24,7 @@ use crate::{
     message::Direct,
     output::Output,
     settled::{AllSettled, Settled},
+    sorted::Map,
     time::Instant,
     units::scaled,
     vm::{RunState, Vm},
@@ -113,7 +114,7 @@ pub(crate) struct Room {
 /// All VMs on their way into this host.
 #[derive(Debug, Clone, Default, Hash)]
 pub struct Arrivals {
-    all: BTreeMap<VmId, Arrival>,
+    all: Map<VmId, Arrival>,
     /// Those that are over, as long as their sources may not know.
     pub(crate) settled: AllSettled,
 }
@@ -180,7 +181,7 @@ impl Arrivals {
 
     /// The host's figures are new: they hold what the hypervisor lists, and what has vanished from its
     /// list not any more.
-    pub(crate) fn count(&mut self, now: Instant, listed: &BTreeMap<VmId, Vm>) {
+    pub(crate) fn count(&mut self, now: Instant, listed: &Map<VmId, Vm>) {
         self.settled.count(now, listed);
         for arrival in self.all.values_mut() {
             arrival.counted = listed.contains_key(&arrival.id.vm);

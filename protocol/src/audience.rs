@@ -11,13 +11,14 @@
 //!   say is put together once;
 //! - two heartbeats to one node are never closer than the urgent spacing.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::{ids::NodeId, time::Instant};
+use crate::{
+    ids::NodeId,
+    sorted::{ByNode, Set},
+    time::Instant,
+};
 
 /// Part of its interval, one of so many, by which somebody is spoken to early when another one is due. From then
 /// on both are due together.
@@ -75,14 +76,14 @@ pub(crate) struct Audience {
     spacing: Duration,
     /// To whom this node wants to speak, and how often, by node.
     wishes: Vec<(NodeId, Duration)>,
-    listeners: BTreeMap<NodeId, Listener>,
-    due: BTreeSet<(Instant, NodeId)>,
+    listeners: ByNode<Listener>,
+    due: Set<(Instant, NodeId)>,
 }
 
 impl Audience {
     /// Nobody yet. `spacing` is the shortest time between two heartbeats to one node.
     pub(crate) fn new(spacing: Duration) -> Self {
-        let (wishes, listeners, due) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
+        let (wishes, listeners, due) = (Vec::new(), ByNode::default(), Set::new());
         Self { spacing, wishes, listeners, due }
     }
 
@@ -96,10 +97,10 @@ impl Audience {
         }
         let before = core::mem::replace(&mut self.wishes, wishes);
         let nodes = before.iter().chain(&self.wishes).map(|(node, _)| *node);
-        for node in nodes.collect::<BTreeSet<NodeId>>() {
+        for node in nodes.collect::<Set<NodeId>>() {
             let wish = wish_for(&self.wishes, node);
             if wish_for(&before, node) != wish {
-                self.listeners.entry(node).or_default().wish = wish;
+                self.listeners.get_or_insert_with(node, Listener::default).wish = wish;
                 self.hurry(now, node);
             }
         }
@@ -127,7 +128,7 @@ impl Audience {
         if known.unwrap_or_default() == answer {
             return;
         }
-        let listener = self.listeners.entry(node).or_default();
+        let listener = self.listeners.get_or_insert_with(node, Listener::default);
         let sooner = answer.is_some_and(|every| listener.interval().is_none_or(|now| every < now));
         listener.answer = answer;
         if sooner {
@@ -146,7 +147,7 @@ impl Audience {
 
     /// Lets the next urgent word go out at once, however short ago the last one was.
     pub(crate) fn forget_spacing(&mut self) {
-        self.listeners.values_mut().for_each(|listener| listener.spoken_at = None);
+        self.listeners.iter_mut().for_each(|(_, listener)| listener.spoken_at = None);
     }
 
     /// When somebody is to be spoken to next.
@@ -171,7 +172,7 @@ impl Audience {
         }
         let is_spaced =
             |node| self.listeners.get(&node).is_some_and(|one| one.is_spaced(now, self.spacing));
-        let together = self.due.range(..=(now + TOGETHER, NodeId(u64::MAX))).copied();
+        let together = self.due.iter().copied().take_while(|(at, _)| *at <= now + TOGETHER);
         let together = together.filter(|(at, node)| *at <= now || is_spaced(*node));
         for (at, to) in together.collect::<Vec<_>>() {
             self.due.remove(&(at, to));

@@ -3,10 +3,11 @@
 //! A directory never changes once it is made, and its copies share one memory: a simulated cluster
 //! of thousands holds it once.
 
-use alloc::{collections::BTreeMap, format, string::String, sync::Arc, vec::Vec};
+use alloc::{format, string::String, sync::Arc, vec::Vec};
 
 use crate::{
     ids::{LinkId, NodeId, SiteId, link_name, mixed},
+    sorted::{ByNode, Map},
     units::BytesPerSec,
 };
 
@@ -67,15 +68,15 @@ pub struct Directory(Arc<Listed>);
 
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 struct Listed {
-    nodes: BTreeMap<NodeId, NodeEntry>,
-    sites: BTreeMap<SiteId, String>,
-    links: BTreeMap<LinkId, LinkEntry>,
+    nodes: ByNode<NodeEntry>,
+    sites: Map<SiteId, String>,
+    links: Map<LinkId, LinkEntry>,
     /// The link from one site to another.
-    between: BTreeMap<(SiteId, SiteId), LinkId>,
+    between: Map<(SiteId, SiteId), LinkId>,
     /// The nodes at the receiving end of each link, by id.
-    receivers: BTreeMap<LinkId, Vec<NodeId>>,
+    receivers: Map<LinkId, Vec<NodeId>>,
     /// The nodes of each site, by a hash that mixes them: the first ones are its stewards.
-    ranked: BTreeMap<SiteId, Vec<NodeId>>,
+    ranked: Map<SiteId, Vec<NodeId>>,
 }
 
 impl Directory {
@@ -94,12 +95,13 @@ impl Directory {
             }
             let entry = NodeEntry { name: name.clone(), site: site_id };
             let id = NodeId::of(name);
-            if let Some(other) = listed.nodes.insert(id, entry) {
+            if let Some(other) = listed.nodes.get(&id) {
                 return Err(format!("node {:?} is listed twice", other.name));
             }
+            listed.nodes.get_or_insert_with(id, || entry);
             listed.ranked.entry(site_id).or_default().push(id);
         }
-        for (site, ranked) in &mut listed.ranked {
+        for (site, ranked) in listed.ranked.iter_mut() {
             ranked.sort_by_key(|node| (core::cmp::Reverse(mixed(site.0, node.0)), *node));
         }
         for spec in links {

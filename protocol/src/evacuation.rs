@@ -8,13 +8,14 @@
 //! names, by the earliest of their deadlines, and each move is that of the one with the lowest id
 //! that names its destination. One with the same terms as an earlier one counts its arrivals as its own.
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     directory::Directory,
     ids::{EvacuationId, NodeId, SiteId},
+    sorted::Map,
     time::{Instant, milliseconds},
 };
 
@@ -122,7 +123,7 @@ impl Known {
 /// All evacuations that this node knows.
 #[derive(Debug, Clone, Default, Hash)]
 pub struct Evacuations {
-    known: BTreeMap<EvacuationId, Known>,
+    known: Map<EvacuationId, Known>,
     /// Those that are not remembered any more, until their traces are erased.
     forgotten: Vec<EvacuationId>,
     /// The newest that was ever forgotten: whoever still tells of one so old slept through its end.
@@ -203,6 +204,9 @@ impl Evacuations {
         now: Instant,
         others_tell: impl Fn(EvacuationId) -> bool,
     ) -> Option<(EvacuationId, EvacuationId)> {
+        if self.known.len() < 2 {
+            return None;
+        }
         let stands = |known: &&Known| {
             let is_active = known.record.state == State::Active;
             is_active && now.since(known.changed_at) >= OPPOSED_FOR && others_tell(known.record.id)

@@ -7,7 +7,6 @@
 //!   that it began with, though its most urgent VM has left;
 //! - VMs of no group are ordered as if there were none.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -16,6 +15,7 @@ use crate::{
     ids::GroupId,
     message::{HeadVm, Stage},
     order::Contender,
+    sorted::Map,
 };
 
 /// What is said of the group of a VM.
@@ -77,7 +77,7 @@ impl Unit {
 
 /// The groups among those that want a link.
 #[derive(Debug, Default)]
-pub(crate) struct Units(BTreeMap<GroupId, Unit>);
+pub(crate) struct Units(Map<GroupId, Unit>);
 
 impl Units {
     /// `figures`: when a VM is critical how long it takes alone, and how long it takes on the whole link.
@@ -85,7 +85,7 @@ impl Units {
         all: &[Contender],
         figures: impl Fn(&Contender) -> (Option<Duration>, Duration),
     ) -> Self {
-        let mut units: BTreeMap<GroupId, Unit> = BTreeMap::new();
+        let mut units: Map<GroupId, Unit> = Map::new();
         for one in all {
             let Some(group) = one.vm.group else { continue };
             let unit = units.entry(group.id).or_default();

@@ -2,16 +2,14 @@
 //!
 //! All nodes must come to the same result, so nothing here depends on the order in which the VMs are given.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
 use crate::{
     ids::{NodeId, VmId},
     message::Stage,
     order::{Contender, about},
+    sorted::{Map, Set},
     units::BytesPerSec,
 };
 
@@ -35,7 +33,7 @@ pub(crate) fn give_way(
     capacity: BytesPerSec,
     whole: Duration,
     order: &mut Vec<Contender>,
-) -> BTreeSet<VmId> {
+) -> Set<VmId> {
     let without = late(capacity, order);
     let is_late = |one: &&Contender| without.contains(&one.vm.vm);
     let limit = order.iter().filter(is_late).filter_map(|one| one.time_left).max();
@@ -70,9 +68,9 @@ pub(crate) fn has_ample_time(left: Duration, whole: Duration) -> bool {
 /// are left, another one would be late in its place. Returns those that are late all the same.
 pub(crate) fn let_first(
     capacity: BytesPerSec,
-    mut late_ones: BTreeSet<VmId>,
+    mut late_ones: Set<VmId>,
     order: &mut [Contender],
-) -> BTreeSet<VmId> {
+) -> Set<VmId> {
     let waiting = order.iter().filter(|one| one.waits());
     let highest = waiting.map(|one| one.vm.priority).max().unwrap_or_default();
     // The shortest first, and not as they come: all nodes must try the same ones.
@@ -128,7 +126,7 @@ fn spares_higher(capacity: BytesPerSec, order: &[Contender], raised: &[bool], cl
         untold: u64,
     }
     let time = |one: &Contender| one.vm.takes_at(capacity);
-    let mut hosts: BTreeMap<NodeId, Host> = BTreeMap::new();
+    let mut hosts: Map<NodeId, Host> = Map::new();
     let mut at = Duration::ZERO;
     for (place, one) in order.iter().enumerate() {
         if raised[place] || !one.waits() && !one.vm.yields {
@@ -158,8 +156,8 @@ fn spares_higher(capacity: BytesPerSec, order: &[Contender], raised: &[bool], cl
 
 /// VMs that wait and cannot all make their deadlines: in each class, highest first, the longest of
 /// those that do not fit are left out until the rest does. Those without one go before lower classes, and are never late.
-fn late(capacity: BytesPerSec, all: &[Contender]) -> BTreeSet<VmId> {
-    let mut late = BTreeSet::new();
+fn late(capacity: BytesPerSec, all: &[Contender]) -> Set<VmId> {
+    let mut late = Set::new();
     let waiting = || all.iter().filter(|one| one.waits());
     if waiting().all(|one| one.time_left.is_none()) {
         return late;

@@ -48,6 +48,7 @@ pub mod pause;
 pub mod plan;
 pub mod planted;
 pub mod settled;
+pub mod sorted;
 pub mod time;
 pub mod tokens;
 mod told;

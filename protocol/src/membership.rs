@@ -5,11 +5,7 @@
 //! - *fresh echo*: [`Membership::fresh_echo`] holds only while the peer cannot yet have declared this
 //!   node dead. The right to issue tokens rests on it (see [`crate::tokens::issuer`]).
 
-use alloc::{
-    collections::{BTreeMap, VecDeque, btree_map::Entry},
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
 use core::{
     hash::{Hash, Hasher},
     mem,
@@ -20,6 +16,7 @@ use crate::{
     config::Config,
     ids::{Incarnation, NodeId},
     message::{Echo, Heartbeat},
+    sorted::ByNode,
     time::{Instant, nanoseconds},
     tuning::{Constant, Name, Tuning},
 };
@@ -74,16 +71,16 @@ pub struct Peer {
     /// What its heartbeat says of that. Here it is read without the heartbeat: of thousands of peers each
     /// is asked often how it stands.
     leaving: bool,
-    /// Silence after which it is suspected: longer for one that has said to speak more rarely.
-    suspect_after: Duration,
-    /// Silence after which it counts as dead.
-    dead_after: Duration,
+    /// After this it is suspected, if it stays silent: later for one that has said to speak more rarely.
+    suspected_at: Instant,
+    /// After this it counts as dead.
+    dead_at: Instant,
 }
 
 impl Peer {
     /// After which moments it is suspected, and counts as dead, if it stays silent.
     fn thresholds(&self) -> [Instant; 2] {
-        [self.heard_at + self.suspect_after, self.heard_at + self.dead_after]
+        [self.suspected_at, self.dead_at]
     }
 
     /// When the newest of our heartbeats was sent that it is known to have heard since it came up, or when it did.
@@ -93,12 +90,11 @@ impl Peer {
 
     /// How it stands now.
     pub fn liveness(&self, now: Instant) -> Liveness {
-        let silence = now.since(self.heard_at);
         if self.leaving {
             Liveness::Left
-        } else if silence > self.dead_after {
+        } else if now > self.dead_at {
             Liveness::Dead
-        } else if silence > self.suspect_after {
+        } else if now > self.suspected_at {
             Liveness::Suspected
         } else {
             Liveness::Alive
@@ -106,7 +102,7 @@ impl Peer {
     }
 
     fn lingers(&self, now: Instant) -> bool {
-        self.leaving && now.since(self.heard_at) <= self.dead_after
+        self.leaving && now <= self.dead_at
     }
 }
 
@@ -155,7 +151,7 @@ pub struct Membership {
     vouched_for: Duration,
     suspect_after: Duration,
     keep_sent: Duration,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: ByNode<Peer>,
     next: NextChange,
     /// Who was heard and stands otherwise for that.
     heard_again: Vec<NodeId>,
@@ -173,7 +169,7 @@ impl Membership {
             vouched_for: config.dead_after * 1000 / (1000 + config.drift_permille),
             suspect_after: config.suspect_after,
             keep_sent: config.dead_after + config.lease,
-            peers: BTreeMap::new(),
+            peers: ByNode::default(),
             next: NextChange { not_before: Instant(u64::MAX), looked_at: Instant::default() },
             heard_again: Vec::new(),
             sent: VecDeque::new(),
@@ -196,8 +192,8 @@ impl Membership {
 
     /// When our heartbeat `number` was sent, unless that is too long ago to matter.
     pub fn sent_at(&self, number: u64) -> Option<Instant> {
-        let index = self.sent.binary_search_by_key(&number, |(number, _)| *number).ok()?;
-        Some(self.sent[index].1)
+        // Nearly always it is one of the last.
+        self.sent.iter().rev().find(|(sent, _)| *sent == number).map(|(_, at)| *at)
     }
 
     /// Takes in a peer's heartbeat that came as everyone gets it.
@@ -232,11 +228,7 @@ impl Membership {
             .find(|echo| echo.node == self.me && echo.incarnation == self.incarnation)
             .copied();
         let echoed = echo.and_then(|echo| Some((echo, self.sent_at(echo.number)?)));
-        let entry = self.peers.entry(from);
-        let known = match &entry {
-            Entry::Occupied(known) => Some(known.get()),
-            Entry::Vacant(_) => None,
-        };
+        let known = self.peers.get(&from);
         if let Some(peer) = known {
             if heartbeat.incarnation < peer.heartbeat.incarnation {
                 return Err(Stale::FormerLife);
@@ -248,14 +240,13 @@ impl Membership {
             }
         }
         let revived = known.is_some_and(|peer| peer.heartbeat.incarnation == heartbeat.incarnation);
-        let continues =
-            known.is_some_and(|peer| revived && now.since(peer.heard_at) <= peer.dead_after);
+        let continues = known.is_some_and(|peer| revived && now <= peer.dead_at);
         let rarely = |intervals: u32| match every {
             Duration::ZERO => Duration::ZERO,
             every => every * intervals + LATE,
         };
-        let suspect_after = self.suspect_after.max(rarely(SUSPECTED_AFTER));
-        let dead_after = self.dead_after.max(rarely(DEAD_AFTER));
+        let suspected_at = now + self.suspect_after.max(rarely(SUSPECTED_AFTER));
+        let dead_at = now + self.dead_after.max(rarely(DEAD_AFTER));
         let leaving = heartbeat.leaving;
         let life_heard_at = known.filter(|_| revived).map_or(now, |peer| peer.life_heard_at);
         let noted = known.and_then(|peer| peer.noted);
@@ -270,24 +261,18 @@ impl Membership {
             round_trip: None,
             noted,
             leaving,
-            suspect_after,
-            dead_after,
+            suspected_at,
+            dead_at,
         };
-        let peer = match entry {
-            Entry::Occupied(known) => {
-                let peer = known.into_mut();
-                if continues {
-                    peer.heartbeat = heartbeat;
-                    peer.heard_at = now;
-                    peer.leaving = leaving;
-                    (peer.suspect_after, peer.dead_after) = (suspect_after, dead_after);
-                } else {
-                    *peer = begun_anew(heartbeat);
-                }
-                peer
-            }
-            Entry::Vacant(new) => new.insert(begun_anew(heartbeat)),
-        };
+        let peer = self.peers.get_or_insert_with(from, || begun_anew(Arc::clone(&heartbeat)));
+        if continues {
+            peer.heartbeat = heartbeat;
+            peer.heard_at = now;
+            peer.leaving = leaving;
+            (peer.suspected_at, peer.dead_at) = (suspected_at, dead_at);
+        } else {
+            *peer = begun_anew(heartbeat);
+        }
         if let Some((echo, sent_at)) = echoed {
             if sent_at >= peer.alive_since {
                 peer.echoed_since.get_or_insert(now);
@@ -306,7 +291,6 @@ impl Membership {
         if peer.noted != Some(peer.liveness(now)) {
             self.heard_again.push(from);
         }
-        let [suspected_at, _] = peer.thresholds();
         self.next.not_before = self.next.not_before.min(suspected_at);
         Ok(())
     }
@@ -397,7 +381,9 @@ impl Membership {
 
     /// Echoes for our next heartbeat to all: of all peers that are up.
     pub fn echoes(&self, now: Instant) -> Vec<Echo> {
-        self.up(now).map(|(node, peer)| echo(now, node, peer)).collect()
+        let mut echoes = Vec::with_capacity(self.peers.len());
+        echoes.extend(self.up(now).map(|(node, peer)| echo(now, node, peer)));
+        echoes
     }
 
     /// The echo for a message to one peer, if that may still be there: nobody else has a use for it.

@@ -17,10 +17,7 @@
 //! VMs of a group go as one: with the highest class among them, the first of their deadlines, critical if one of them is, with
 //! the mean of their times, and before all others of their class once one of them has begun.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
 use crate::{
@@ -28,6 +25,7 @@ use crate::{
     ids::{NodeId, VmId},
     late::{PRESSING, give_way, has_ample_time, let_first},
     message::{HeadVm, Stage},
+    sorted::{Map, Set},
     time::nanoseconds,
     tuning::{Constant, Name, Tuning},
     units::{BytesPerSec, scaled},
@@ -276,8 +274,8 @@ impl Figures {
 
     /// The next VM of each idle host that would be the last one, where all of these leave half of the link to the others: they hardly
     /// notice it, and the end would wait for it. None does before one of a higher class, or one that must be away soon.
-    fn that_join(&self, late: &BTreeSet<VmId>, order: &[Contender]) -> Vec<VmId> {
-        let mut next: BTreeMap<NodeId, &Contender> = BTreeMap::new();
+    fn that_join(&self, late: &Set<VmId>, order: &[Contender]) -> Vec<VmId> {
+        let mut next: Map<NodeId, &Contender> = Map::new();
         for one in order.iter().filter(|one| one.waits() && one.vm.group.is_none()) {
             let place = |one: &Contender| (Reverse(one.vm.priority), one.vm.bytes, one.vm.vm);
             if self.is_slow(one) && self.outlasts(one, 1000).is_some() {
@@ -289,7 +287,7 @@ impl Figures {
             return Vec::new();
         }
         let under_way = order.iter().filter(|one| !one.waits());
-        let busy: BTreeSet<NodeId> =
+        let busy: Set<NodeId> =
             under_way.flat_map(|one| [Some(one.source), one.vm.end()]).flatten().collect();
         let joins = |one: &&Contender| {
             // Who goes there already would notice it well.
@@ -333,7 +331,7 @@ impl Figures {
         (one.alone(self.capacity) <= left && !has_ample_time(left, self.under_way)).then_some(left)
     }
 
-    fn key(&self, units: &Units, late: &BTreeSet<VmId>, contender: &Contender) -> Key {
+    fn key(&self, units: &Units, late: &Set<VmId>, contender: &Contender) -> Key {
         let vm = &contender.vm;
         let late = late.contains(&vm.vm);
         let unit = units.get(vm).filter(|_| contender.waits());

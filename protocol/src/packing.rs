@@ -6,9 +6,12 @@
 //! - who comes first has its place before all that come after it;
 //! - the same figures lead to the same places, whoever counts.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
-use crate::ids::{NodeId, VmId};
+use crate::{
+    ids::{NodeId, VmId},
+    sorted::Map,
+};
 
 /// Hosts looked at, beyond one for each VM, before a way to place all of them counts as not found. Bin packing is
 /// hard, and the last MiB is not worth more than a moment.
@@ -26,10 +29,7 @@ pub(crate) fn is_plenty(total: u64, largest: u64, rooms: impl Iterator<Item = u6
 /// A place for as many VMs as the rooms hold; `None` if there is so much room that any host will do for all that
 /// fit anywhere. `vms`: what each needs, who comes first at the front; `rooms`: what each host has free; all in
 /// bytes.
-pub(crate) fn places(
-    vms: &[(VmId, u64)],
-    rooms: &[(NodeId, u64)],
-) -> Option<BTreeMap<VmId, NodeId>> {
+pub(crate) fn places(vms: &[(VmId, u64)], rooms: &[(NodeId, u64)]) -> Option<Map<VmId, NodeId>> {
     let widest = rooms.iter().map(|(_, free)| *free).max().unwrap_or(0);
     let vms: Vec<(VmId, u64)> =
         vms.iter().copied().filter(|(_, needed)| *needed <= widest).collect();

@@ -17,6 +17,7 @@ use crate::{
     order::{Contender, Ways, common_order},
     packing::places,
     pause::Pause,
+    sorted::Map,
     time::{Instant, milliseconds},
     units::BytesPerSec,
     vm::{RunState, precopy_time},
@@ -108,11 +109,11 @@ pub struct Terms {
 #[derive(Debug, Default)]
 struct Assigned {
     /// Where there is room for each VM that has none set aside, if room is scarce.
-    places: Option<BTreeMap<VmId, NodeId>>,
+    places: Option<Map<VmId, NodeId>>,
     /// Memory that is left at each host that takes VMs, bytes.
-    free: BTreeMap<NodeId, u64>,
+    free: Map<NodeId, u64>,
     /// Where the groups go.
-    sites: BTreeMap<GroupId, SiteId>,
+    sites: Map<GroupId, SiteId>,
 }
 
 impl Assigned {
@@ -126,7 +127,7 @@ impl Assigned {
 #[derive(Debug, Default)]
 struct Ends {
     link: Duration,
-    interfaces: BTreeMap<NodeId, Duration>,
+    interfaces: Map<NodeId, Duration>,
 }
 
 impl Ends {
@@ -375,14 +376,14 @@ impl Node {
         let open = named.filter_map(|(node, entry)| {
             Some((node, self.open_host(now, node, entry.site, covers).ok()?.memory_free))
         });
-        let free: BTreeMap<NodeId, u64> = open.collect();
+        let free: Map<NodeId, u64> = open.collect();
         let wait = candidates.iter().filter(|one| {
             !one.stays && one.reasons.is_empty() && self.destination_of(one).is_none()
         });
         let wait = wait.map(|one| (one.one.vm.id, memory_needed(&one.one.vm)));
         let vms: Vec<(VmId, u64)> = wait.collect();
         let rooms: Vec<(NodeId, u64)> = free.iter().map(|(node, free)| (*node, *free)).collect();
-        Assigned { places: places(&vms, &rooms), free, sites: BTreeMap::new() }
+        Assigned { places: places(&vms, &rooms), free, sites: Map::new() }
     }
 
     /// Where a VM is on its way to, or has room set aside.
@@ -457,8 +458,9 @@ impl Node {
                 candidate.to = Some(node);
                 candidate.link = Some(link);
                 if settled != Some(node) {
-                    let room = assigned.free.entry(node);
-                    room.and_modify(|room| *room = room.saturating_sub(needed));
+                    if let Some(room) = assigned.free.get_mut(&node) {
+                        *room = room.saturating_sub(needed);
+                    }
                 }
                 if let Some((group, site)) = group.zip(self.directory.site_of(node)) {
                     assigned.sites.insert(group, site);
@@ -481,7 +483,7 @@ impl Node {
         plan: &mut Plan,
     ) {
         let usable = self.usable(link);
-        let mut bytes_of: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut bytes_of: Map<NodeId, u64> = Map::new();
         for candidate in candidates.iter().filter(|one| one.link == Some(link)) {
             let bytes = bytes_of.entry(candidate.source).or_default();
             *bytes = bytes.saturating_add(candidate.one.remaining);

@@ -9,7 +9,7 @@
 //!   the VM again nor misses it when it is not here any more;
 //! - *no obstacle*: nothing here keeps a VM from leaving, nor, once it has left, from coming back.
 
-use alloc::{collections::BTreeMap, format};
+use alloc::format;
 use core::time::Duration;
 
 use crate::{
@@ -19,6 +19,7 @@ use crate::{
     journal::{ArrivalRecord, Key, Stood},
     message::Direct,
     output::NoticeKind,
+    sorted::Map,
     time::{Instant, milliseconds},
     vm::Vm,
 };
@@ -93,7 +94,7 @@ impl Settled {
 /// All VMs that have arrived and of which their sources may not know it.
 #[derive(Debug, Clone, Default, Hash)]
 pub struct AllSettled {
-    all: BTreeMap<VmId, Settled>,
+    all: Map<VmId, Settled>,
 }
 
 impl AllSettled {
@@ -126,7 +127,7 @@ impl AllSettled {
     }
 
     /// The host's figures are new.
-    pub(crate) fn count(&mut self, now: Instant, listed: &BTreeMap<VmId, Vm>) {
+    pub(crate) fn count(&mut self, now: Instant, listed: &Map<VmId, Vm>) {
         for settled in self.all.values_mut() {
             if settled.counted {
                 continue;

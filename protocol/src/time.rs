@@ -27,12 +27,13 @@ impl Add<Duration> for Instant {
 
 /// A duration in nanoseconds, saturated at `u64::MAX` (584 years).
 pub fn nanoseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+    let whole = duration.as_secs().saturating_mul(1_000_000_000);
+    whole.saturating_add(duration.subsec_nanos().into())
 }
 
 /// A duration in milliseconds, saturated.
 pub fn milliseconds(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+    duration.as_secs().saturating_mul(1000).saturating_add(duration.subsec_millis().into())
 }
 
 /// `duration` stretched by `permille` thousandths: how a clock that may run `permille` slow waits.

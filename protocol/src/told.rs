@@ -103,7 +103,7 @@ impl From<QueueReport> for Told {
 impl From<Told> for QueueReport {
     fn from(told: Told) -> Self {
         let Told { vms, stuck, bytes, unknown, groups } = told;
-        let mut all = Vec::new();
+        let mut all = Vec::with_capacity(groups.iter().map(|group| group.heads.len()).sum());
         for Group { common, heads } in groups {
             let Common { evacuation, link, most, reach, setup_ms } = common;
             all.extend(heads.into_iter().map(|head| {

@@ -1,10 +1,6 @@
 //! What a node knows, for people, metrics and checkers. Read-only.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use crate::{
@@ -16,6 +12,7 @@ use crate::{
     membership::Liveness,
     message::{Echo, HeadVm, HeldBack, HostReport, InventoryVm, QueueReport, Stage, VmState},
     node::{Node, shown::is_overtaken},
+    sorted::{Map, Set},
     time::Instant,
     units::BytesPerSec,
 };
@@ -326,7 +323,7 @@ impl Node {
         let own = self.heads(now, &[]);
         let heads = self.membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
         let endless = heads.chain(&own).filter(|head| is_endless(head)).map(|head| head.vm);
-        let endless: BTreeSet<VmId> = endless.collect();
+        let endless: Set<VmId> = endless.collect();
         for (node, entry) in self.directory.nodes() {
             let heard = self.is_heard(now, node);
             let is_new = heard && !self.tells_of_former_life(node);
@@ -346,11 +343,10 @@ impl Node {
         }
         let told = all.iter().filter(|(is_new, _)| *is_new);
         let told = told.map(|(_, one)| (one.vm.vm.id, one.vm.state));
-        let told: BTreeMap<VmId, Vec<VmState>> =
-            told.fold(BTreeMap::new(), |mut all, (vm, state)| {
-                all.entry(vm).or_insert_with(Vec::new).push(state);
-                all
-            });
+        let told: Map<VmId, Vec<VmState>> = told.fold(Map::new(), |mut all, (vm, state)| {
+            all.entry(vm).or_insert_with(Vec::new).push(state);
+            all
+        });
         all.retain(|(is_new, one)| {
             let told = told.get(&one.vm.vm.id).map_or(&[][..], Vec::as_slice);
             *is_new || !is_overtaken(one.vm.state, told)

@@ -56,6 +56,7 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 struct Appends<'a>(&'a mut Vec<u8>);
 
 impl bincode::enc::write::Writer for Appends<'_> {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
         self.0.extend_from_slice(bytes);
         Ok(())

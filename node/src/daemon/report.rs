@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lifeboat_protocol::sorted::Set;
 use lifeboat_protocol::{
     LinkId, VmId,
     evacuation::State,
@@ -116,7 +117,7 @@ impl Daemon {
         all: &[EvacuationView],
         view: &EvacuationView,
         sources: &[String],
-        had_to_leave: Option<&BTreeSet<VmId>>,
+        had_to_leave: Option<&Set<VmId>>,
     ) -> Vec<MovedBy> {
         let others = all.iter().filter(|other| {
             let is_same = other.id == view.id || view.merged_into == Some(other.id);

@@ -22,7 +22,7 @@ pub(crate) mod stall;
 pub(crate) mod step;
 mod waits;
 
-use alloc::{collections::BTreeMap, string::String};
+use alloc::string::String;
 use core::time::Duration;
 
 use self::patience::Patience;
@@ -33,6 +33,7 @@ use crate::{
     message::{Stage, VmState},
     output::Guest,
     pause::Pause,
+    sorted::Map,
     time::Instant,
     tuning::{Constant, Name, Tuning},
     units::{BytesPerSec, scaled},
@@ -488,12 +489,12 @@ pub(crate) struct Asked {
 /// All VMs on their way out of this host.
 #[derive(Debug, Clone, Default, Hash)]
 pub struct Departures {
-    all: BTreeMap<VmId, Departure>,
+    all: Map<VmId, Departure>,
     /// Destinations that asked about attempts which this life knows nothing of.
-    pub(crate) asked: BTreeMap<VmId, Asked>,
+    pub(crate) asked: Map<VmId, Asked>,
     /// Attempts that came to nothing, with their evacuations, and of which their destinations have not said that
     /// they have nothing left: to these it is said whenever they ask, whatever has become of the VM since.
-    pub(crate) kept: BTreeMap<MoveId, EvacuationId>,
+    pub(crate) kept: Map<MoveId, EvacuationId>,
 }
 
 impl Departures {

@@ -104,6 +104,7 @@ impl Node {
         self.watch_ended(&vms, fx);
         let before = core::mem::take(&mut self.vms);
         let mut again_here = alloc::vec::Vec::new();
+        let mut here = Vec::with_capacity(vms.len());
         let mut turned = alloc::vec::Vec::new();
         for mut vm in vms {
             if vm.state != RunState::ShutOff {
@@ -127,8 +128,9 @@ impl Node {
                     turned.push(vm.id);
                 }
             }
-            self.vms.insert(vm.id, vm);
+            here.push((vm.id, vm));
         }
+        self.vms = here.into_iter().collect();
         self.news |= self.vms != before;
         self.largest = self.vms.values().map(memory_needed).max().unwrap_or(0);
         for vm in turned {

@@ -142,7 +142,7 @@ impl Node {
 
     /// Whom this node wants to speak to now, and how often.
     fn wishes(&self, now: Instant) -> Vec<(NodeId, Duration)> {
-        let mut wishes = Vec::new();
+        let mut wishes = Vec::with_capacity(4 * self.config.stewards);
         let mut wish = |node: NodeId, every: Duration| {
             if node != self.me {
                 wishes.push((node, every));

@@ -5,7 +5,7 @@
 //! tells each sender which of its VMs have a share, which come next, and where room is likely.
 //! Advice is about what to begin; the right to send is in the tables of all issuers alone.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Node, division::targets_of, schedule::to_reserve};
@@ -16,6 +16,7 @@ use crate::{
     membership::Liveness,
     message::{Advice, Room, Stage},
     order::{Contender, Ways, common_order},
+    sorted::Map,
     time::Instant,
     tokens::{Entry, slices},
 };
@@ -147,7 +148,7 @@ impl Node {
                 return;
             }
         }
-        let mut turns: BTreeMap<NodeId, Turns> = BTreeMap::new();
+        let mut turns: Map<NodeId, Turns> = Map::new();
         let waits = |vm: VmId| order.iter().any(|one| one.vm.vm == vm && one.waits());
         for share in shares {
             // Who is under way does not start: what it will have soon is no news to its host.

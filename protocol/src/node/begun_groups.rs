@@ -4,7 +4,7 @@
 //! - only groups are kept of which a VM is here, and only while this host is being emptied;
 //! - the class of a group that has begun never falls.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
 use super::Node;
@@ -12,6 +12,7 @@ use crate::{
     groups::{Grouped, Unit},
     ids::{EvacuationId, GroupId, LinkId, NodeId, SiteId, VmId},
     message::{Heartbeat, InventoryVm},
+    sorted::Map,
     time::Instant,
     vm::Vm,
 };
@@ -20,7 +21,7 @@ use crate::{
 pub(super) type Turn = (Reverse<u8>, bool, Duration, Option<GroupId>, Reverse<u8>, u64, VmId);
 
 /// The groups that have begun.
-pub(super) type BegunGroups = BTreeMap<GroupId, Begun>;
+pub(super) type BegunGroups = Map<GroupId, Begun>;
 
 /// What is known of a group that has begun.
 #[derive(Debug, Clone, Copy, Default, Hash)]
@@ -87,8 +88,8 @@ impl Node {
     /// The ways that groups of this host's VMs take or, before they have begun, are about to take. One host
     /// leads, so that those that choose in the same moment end at one site: the first, by id, of those of
     /// which a VM of the group waits.
-    pub(super) fn ways_of_groups(&self, now: Instant) -> BTreeMap<GroupId, Way> {
-        let mut ways = BTreeMap::new();
+    pub(super) fn ways_of_groups(&self, now: Instant) -> Map<GroupId, Way> {
+        let mut ways = Map::new();
         for (group, begun) in &self.begun_groups {
             if let Some(site) = begun.site {
                 ways.insert(*group, Way::Site(site));
@@ -125,14 +126,14 @@ impl Node {
     /// Sorts VMs of this host that wait: by class, and the shortest first; those of a group together, by their own classes,
     /// and those of one that has begun before the others.
     pub(super) fn take_turns(&self, waiting: &mut Vec<&Vm>) {
-        let mut units: BTreeMap<GroupId, Unit> = BTreeMap::new();
+        let mut units: Map<GroupId, Unit> = Map::new();
         for vm in waiting.iter() {
             if let Some(group) = vm.policy.group() {
                 let unit = units.entry(group).or_default();
                 unit.add(vm.policy.priority, None, Duration::from_nanos(vm.bytes()));
             }
         }
-        for (group, unit) in &mut units {
+        for (group, unit) in units.iter_mut() {
             if let Some(begun) = self.begun_groups.get(group) {
                 unit.begins(begun.class);
             }

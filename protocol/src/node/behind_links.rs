@@ -6,10 +6,7 @@
 //!
 //! Invariant: the same figures lead to the same rooms, whoever counts.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
 use super::{
@@ -21,6 +18,7 @@ use crate::{
     arrivals::memory_needed,
     ids::{LinkId, NodeId, VmId},
     packing::is_plenty,
+    sorted::{Map, Set},
     time::Instant,
     units::BytesPerSec,
     vm::Vm,
@@ -65,7 +63,7 @@ struct Way {
 fn choose(
     wanting: &[Wanting],
     mut rooms: Vec<Room>,
-    mut ways: BTreeMap<LinkId, Way>,
+    mut ways: Map<LinkId, Way>,
 ) -> (Places, Duration) {
     let mut places = Places::new();
     let mut last = Duration::ZERO;
@@ -102,7 +100,7 @@ impl Node {
     /// little for all of them.
     fn places_behind_links(&self, now: Instant) -> Option<Places> {
         let targets = self.own_targets(now)?;
-        let links: BTreeSet<LinkId> = targets.iter().map(|target| target.link).collect();
+        let links: Set<LinkId> = targets.iter().map(|target| target.link).collect();
         let waiting = self.waiting(now);
         if links.len() < 2 || waiting.is_empty() {
             return None;
@@ -136,7 +134,7 @@ impl Node {
             let bytes = self.bytes_chosen(now, link);
             Way { rate: rate(if self.is_hoped(now, link, bytes) { fastest } else { link }), bytes }
         };
-        let ways: BTreeMap<LinkId, Way> = links.iter().map(|link| (*link, way(*link))).collect();
+        let ways: Map<LinkId, Way> = links.iter().map(|link| (*link, way(*link))).collect();
         let (as_they_come, without) = choose(&wanting(&all), rooms.clone(), ways.clone());
         all.sort_by_key(|vm| (Reverse(vm.policy.priority), Reverse(vm.bytes()), vm.id));
         let (largest_first, with) = choose(&wanting(&all), rooms, ways);

@@ -9,17 +9,14 @@
 //! - a claim outlasts the silence of its host, and a restart of the source's daemon. It ends when that host
 //!   says for a while that it has nothing of the VM, or when a person declares the host dead.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use super::{KnownInventory, Node};
 use crate::{
     effects::Effects,
     ids::{EvacuationId, NodeId, VmId},
+    sorted::{Map, Set},
     time::Instant,
 };
 
@@ -28,15 +25,14 @@ use crate::{
 const GONE_FOR: Duration = Duration::from_secs(6);
 
 /// Hosts that claim a VM, each with since when it says that it has nothing of it.
-pub(crate) type Claims = BTreeMap<NodeId, Option<Instant>>;
+pub(crate) type Claims = Map<NodeId, Option<Instant>>;
 
 impl Node {
     /// VMs of this host that are held back because a node has said that it runs them, by name.
     pub fn held_by(&self, node: NodeId) -> Vec<String> {
         let twice = self.doubles.iter().filter(|(_, double)| double.hosts.contains(&node));
         let claimed = self.claims.iter().filter(|(_, claims)| claims.contains_key(&node));
-        let held: BTreeSet<&VmId> =
-            twice.map(|(vm, _)| vm).chain(claimed.map(|(vm, _)| vm)).collect();
+        let held: Set<&VmId> = twice.map(|(vm, _)| vm).chain(claimed.map(|(vm, _)| vm)).collect();
         held.into_iter().filter_map(|vm| Some(self.vms.get(vm)?.name.clone())).collect()
     }
 
@@ -69,7 +65,7 @@ impl Node {
         let leave = leave.map(|one| (one.id.vm, one.to, one.began_at));
         let come = self.arrivals.all().map(|one| (one.id.vm, one.id.source, one.since));
         let open: Vec<(VmId, NodeId, Instant)> = leave.chain(come).collect();
-        let vms: BTreeSet<VmId> = open.iter().map(|(vm, _, _)| *vm).collect();
+        let vms: Set<VmId> = open.iter().map(|(vm, _, _)| *vm).collect();
         self.claims.retain(|vm, _| vms.contains(vm));
         for (vm, end, since) in open {
             let told = self.inventories.iter().filter(|(node, known)| {
@@ -88,7 +84,7 @@ impl Node {
     /// Ends the claims of hosts that have had nothing of the VM for long enough.
     pub(super) fn end_claims(&mut self, now: Instant, fx: &mut Effects) {
         let mut ended = Vec::new();
-        for (vm, claims) in &mut self.claims {
+        for (vm, claims) in self.claims.iter_mut() {
             let before = claims.len();
             claims.retain(|node, gone_since| {
                 let known = self.inventories.get(node);

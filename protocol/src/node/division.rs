@@ -6,7 +6,7 @@
 //! Invariant: what was told is followed only for as long as its speaker counts as the lead and was heard lately. Else each
 //! issuer divides by what it knows itself.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::vec::Vec;
 use core::mem;
 
 use super::Node;
@@ -16,6 +16,7 @@ use crate::{
     ids::{LinkId, NodeId},
     membership::Liveness,
     message::{Division, HeadVm, Stage},
+    sorted::Set,
     time::Instant,
     tokens::issuer::Target,
     units::LINK_TOKENS,
@@ -94,7 +95,7 @@ impl Node {
             let site = self.directory.site_of(*sender);
             site.is_some() && site == self.directory.link(link).map(|entry| entry.from)
         };
-        let senders: BTreeSet<NodeId> = said.targets.iter().map(|(sender, _)| *sender).collect();
+        let senders: Set<NodeId> = said.targets.iter().map(|(sender, _)| *sender).collect();
         let tokens: u32 = said.targets.iter().map(|(_, tokens)| u32::from(*tokens)).sum();
         let is_sound = senders.len() == said.targets.len()
             && tokens <= u32::from(LINK_TOKENS)

@@ -12,7 +12,7 @@
 //!
 //! In a cluster so large that inventories are not told to all this sees nothing.
 
-use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 use core::time::Duration;
 
 use super::{KnownInventory, Node};
@@ -22,6 +22,7 @@ use crate::{
     ids::{MoveId, NodeId, VmId},
     message::{InventoryVm, VmState},
     output::{Notice, NoticeKind, Output},
+    sorted::Map,
     time::Instant,
     vm::{RunState, Vm},
 };
@@ -197,12 +198,13 @@ impl Node {
     }
 
     /// VMs that several living hosts say to run, and VMs of this host that another one says to run.
-    fn find_doubles(&self, now: Instant) -> BTreeMap<VmId, Double> {
+    fn find_doubles(&self, now: Instant) -> Map<VmId, Double> {
         // What was two while both were heard stays two while one of them is silent.
         let was_one = |vm: &VmId, node: &NodeId| {
             self.doubles.get(vm).is_some_and(|double| double.hosts.contains(node))
         };
-        let mut said: Vec<(VmId, NodeId)> = Vec::new();
+        let all = self.inventories.values().map(|known| known.running.len()).sum();
+        let mut said: Vec<(VmId, NodeId)> = Vec::with_capacity(all);
         for (node, known) in &self.inventories {
             let up = self.membership.is_up(now, *node);
             let running = known.running.iter().filter(|vm| up || was_one(vm, node));

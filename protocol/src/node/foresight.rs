@@ -6,12 +6,7 @@
 //!   and once, unless one says the contrary meanwhile;
 //! - each host names its own VMs.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    format,
-    string::String,
-    vec::Vec,
-};
+use alloc::{format, string::String, vec::Vec};
 use core::time::Duration;
 
 use super::Node;
@@ -21,6 +16,7 @@ use crate::{
     ids::{EvacuationId, VmId},
     output::{Notice, NoticeKind, Output},
     plan::{Limit, PlannedVm, Terms},
+    sorted::{Map, Set},
     time::{Instant, milliseconds},
 };
 
@@ -38,9 +34,9 @@ const NAMED: usize = 10;
 pub(super) struct Foresight {
     looked_at: Instant,
     /// Those that would have been late at the last look, and whether for the power of their host.
-    doubted: BTreeSet<(VmId, bool)>,
+    doubted: Set<(VmId, bool)>,
     /// Those that were named.
-    named: BTreeSet<(VmId, bool)>,
+    named: Set<(VmId, bool)>,
 }
 
 /// A VM that is not expected to leave in time.
@@ -129,7 +125,7 @@ impl Node {
         }
         let me = self.directory.name(self.me);
         let planned = self.forecast(now, id).into_iter().filter(|planned| planned.from == me);
-        let (mut in_time, mut late) = (BTreeMap::new(), Vec::new());
+        let (mut in_time, mut late) = (Map::new(), Vec::new());
         for one in planned {
             if one.late_by_ms().is_none() && one.reasons.is_empty() {
                 in_time.insert(one.vm.id, one.vm.name);

@@ -1,6 +1,6 @@
 //! What other nodes say of themselves and of evacuations, and who has fallen silent.
 
-use alloc::{collections::BTreeMap, format, sync::Arc, vec::Vec};
+use alloc::{format, sync::Arc, vec::Vec};
 use core::time::Duration;
 
 use super::{KnownInventory, Node, news::is_news};
@@ -13,6 +13,7 @@ use crate::{
     message::{Heartbeat, HostReport, Inventory},
     output::{NoticeKind, Output},
     planted::Bug,
+    sorted::{Map, Set},
     time::Instant,
 };
 
@@ -85,7 +86,7 @@ impl Node {
         if !heartbeat.evacuations.is_empty() {
             let told = heartbeat.evacuations.iter().map(|record| record.id);
             let remembered = told.filter(|id| self.evacuations.get(*id).is_some());
-            self.heard_of.entry(from).or_default().extend(remembered);
+            self.heard_of.get_or_insert_with(from, Set::new).extend(remembered);
         }
         for gossip in &heartbeat.capacities {
             if let Some(capacity) = self.capacities.get_mut(&gossip.link) {
@@ -191,7 +192,7 @@ impl Node {
             *known = KnownInventory {
                 incarnation: inventory.incarnation,
                 version: inventory.version,
-                parts: BTreeMap::new(),
+                parts: Map::new(),
                 ..core::mem::take(known)
             };
         }
@@ -218,10 +219,9 @@ impl Node {
         for id in self.evacuations.forgotten() {
             fx.erase(&Key::Evacuation(id));
             self.manifests.forget(id, fx);
-            self.heard_of.retain(|_, heard_of| {
+            for (_, heard_of) in self.heard_of.iter_mut() {
                 heard_of.remove(&id);
-                !heard_of.is_empty()
-            });
+            }
             let of = self.outcomes.keys().filter(|(evacuation, _)| *evacuation == id).copied();
             for (evacuation, vm) in of.collect::<Vec<_>>() {
                 fx.erase(&Key::Outcome(evacuation, vm));

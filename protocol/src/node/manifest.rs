@@ -13,11 +13,7 @@
 //! [`super::stock`] keeps it up to date. In a cluster so large that inventories are not told to all a node knows
 //! the VMs of its own host alone.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +23,7 @@ use crate::{
     evacuation::Known,
     ids::{EvacuationId, Incarnation, NodeId, VmId},
     journal::{Key, Value},
+    sorted::{Map, Set},
     time::Instant,
 };
 
@@ -84,13 +81,13 @@ pub struct Gone {
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct Manifests {
     /// Of each evacuation that this node has seen active, those that were not moved.
-    pub(super) due: BTreeMap<EvacuationId, BTreeMap<VmId, Due>>,
+    pub(super) due: Map<EvacuationId, Map<VmId, Due>>,
     /// And the hosts that it empties of which they are known.
-    pub(super) told: BTreeMap<EvacuationId, BTreeSet<NodeId>>,
+    pub(super) told: Map<EvacuationId, Set<NodeId>>,
     /// Since when they have not been on the hosts that they had to leave.
-    pub(super) gone_since: BTreeMap<(EvacuationId, VmId), Instant>,
+    pub(super) gone_since: Map<(EvacuationId, VmId), Instant>,
     /// Evacuations, each with an earlier one that moved VMs for it.
-    pub(super) merged: BTreeSet<(EvacuationId, EvacuationId)>,
+    pub(super) merged: Set<(EvacuationId, EvacuationId)>,
     pub(super) looked_at: Instant,
 }
 
@@ -115,7 +112,7 @@ impl Manifests {
 
     /// The hypervisor of a host does not answer: of what is missing there when it does nobody saw how it went.
     pub(super) fn went_blind(&mut self, host: NodeId, fx: &mut Effects) {
-        for (evacuation, all) in &mut self.due {
+        for (evacuation, all) in self.due.iter_mut() {
             let seen = |due: &Due| {
                 due.host == host && due.way.is_none() && due.life != Incarnation::default()
             };
@@ -146,18 +143,18 @@ impl Manifests {
 
 impl Node {
     /// The evacuations whose moves count as those of one: itself, and earlier ones with the same terms.
-    pub(crate) fn movers(&self, evacuation: EvacuationId) -> BTreeSet<EvacuationId> {
+    pub(crate) fn movers(&self, evacuation: EvacuationId) -> Set<EvacuationId> {
         let merged = self.manifests.merged.iter().filter(|(one, _)| *one == evacuation);
         let now = self.evacuations.merged_into(evacuation);
         merged.map(|(_, into)| *into).chain(now).chain([evacuation]).collect()
     }
 
     /// The VMs that an evacuation found to leave and has not moved; `None` if this node has not seen it active.
-    pub fn not_moved(&self, evacuation: EvacuationId) -> Option<BTreeSet<VmId>> {
+    pub fn not_moved(&self, evacuation: EvacuationId) -> Option<Set<VmId>> {
         Some(self.all_due(evacuation)?.into_keys().collect())
     }
 
-    fn all_due(&self, evacuation: EvacuationId) -> Option<BTreeMap<VmId, &Due>> {
+    fn all_due(&self, evacuation: EvacuationId) -> Option<Map<VmId, &Due>> {
         let movers = self.movers(evacuation);
         let moved = |vm| movers.iter().any(|mover| self.outcomes.contains_key(&(*mover, vm)));
         let known: Vec<_> =
@@ -171,7 +168,7 @@ impl Node {
         let Some(known) = self.evacuations.get(evacuation) else { return Vec::new() };
         let name = |node| self.directory.name(node);
         let due = self.all_due(evacuation).unwrap_or_default();
-        let mut listed = BTreeSet::new();
+        let mut listed = Set::new();
         if due.values().any(|due| due.way.is_none()) {
             let nodes = self.directory.nodes();
             let covered = nodes.filter(|(node, entry)| known.record.covers(*node, entry.site));
@@ -239,7 +236,7 @@ impl Node {
     }
 
     /// VMs that an evacuation found to leave and that run elsewhere, although it did not move them.
-    pub(crate) fn went_elsewhere(&self, evacuation: EvacuationId) -> BTreeSet<VmId> {
+    pub(crate) fn went_elsewhere(&self, evacuation: EvacuationId) -> Set<VmId> {
         let all = self.all_due(evacuation).unwrap_or_default().into_iter();
         all.filter(|(_, due)| due.way == Some(Way::Elsewhere)).map(|(vm, _)| vm).collect()
     }

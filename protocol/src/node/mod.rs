@@ -46,12 +46,7 @@ mod unwritable;
 mod vouched;
 mod waiting;
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    string::String,
-    sync::Arc,
-    vec::Vec,
-};
+use alloc::{collections::VecDeque, string::String, sync::Arc, vec::Vec};
 use core::time::Duration;
 
 use self::{
@@ -84,6 +79,7 @@ use crate::{
     message::{Inventory, InventoryVm},
     output::Output,
     planted::Bug,
+    sorted::{ByNode, Map, Set},
     time::{Instant, milliseconds},
     tokens::{
         holder::Holder,
@@ -107,7 +103,7 @@ pub struct KnownInventory {
     pub(crate) incarnation: Incarnation,
     pub(crate) version: u64,
     /// The parts of that version that were heard, by number.
-    pub(crate) parts: BTreeMap<u16, Arc<Inventory>>,
+    pub(crate) parts: Map<u16, Arc<Inventory>>,
     /// All parts of the last version that was heard whole.
     pub(crate) complete: Vec<Arc<Inventory>>,
     /// The life of the daemon that told it.
@@ -117,9 +113,9 @@ pub struct KnownInventory {
     /// Whether its hypervisor has been down since.
     pub(crate) is_overtaken: bool,
     /// Those of them that run there for certain.
-    pub(crate) running: BTreeSet<VmId>,
+    pub(crate) running: Set<VmId>,
     /// Those of which it has more than a definition.
-    pub(crate) live: BTreeSet<VmId>,
+    pub(crate) live: Set<VmId>,
     /// Memory that the largest of them needs elsewhere, bytes.
     pub(crate) largest: u64,
 }
@@ -149,7 +145,7 @@ pub(crate) struct Setback {
     /// Bytes that its attempts put on the wire in vain.
     pub(crate) sent: u64,
     /// Destinations that refused it, until when they are passed over, and why.
-    pub(crate) refused: BTreeMap<NodeId, (Instant, String)>,
+    pub(crate) refused: Map<NodeId, (Instant, String)>,
 }
 
 /// One node's state machine.
@@ -162,11 +158,11 @@ pub struct Node {
     pub(crate) directory: Directory,
     pub(crate) membership: Membership,
     pub(crate) evacuations: Evacuations,
-    pub(crate) holders: BTreeMap<LinkId, Holder>,
-    pub(crate) issuers: BTreeMap<LinkId, Issuer>,
-    pub(crate) capacities: BTreeMap<LinkId, Capacity>,
+    pub(crate) holders: Map<LinkId, Holder>,
+    pub(crate) issuers: Map<LinkId, Issuer>,
+    pub(crate) capacities: Map<LinkId, Capacity>,
     pub(crate) samples: Samples,
-    pub(crate) granted: BTreeMap<LinkId, (BytesPerSec, Instant)>,
+    pub(crate) granted: Map<LinkId, (BytesPerSec, Instant)>,
     pub(crate) host: HostSample,
     pub(crate) hypervisor_down: Option<String>,
     /// Why the journal takes no writes, while it does not.
@@ -177,44 +173,44 @@ pub struct Node {
     journal_hangs: bool,
     /// Since when what was written, while that is not durable, has been waiting without any progress.
     writes_since: Instant,
-    pub(crate) vms: BTreeMap<VmId, Vm>,
+    pub(crate) vms: Map<VmId, Vm>,
     /// Memory that the largest of them needs elsewhere, bytes.
     largest: u64,
-    pub(crate) setbacks: BTreeMap<VmId, Setback>,
+    pub(crate) setbacks: Map<VmId, Setback>,
     /// VMs that ended here before they had left, and whether the hypervisor has been told in this life that
     /// they stay.
-    ended: BTreeMap<VmId, bool>,
+    ended: Map<VmId, bool>,
     /// VMs that run here and wait to leave, and whether they were seen to run in this life.
-    waiting: BTreeMap<VmId, bool>,
+    waiting: Map<VmId, bool>,
     begun_groups: BegunGroups,
     /// Where VMs had best go that wait, if the room behind the fastest of several links is scarce.
     behind_links: Places,
     foresight: Foresight,
     /// Since when VMs of which nobody has been told yet cannot go.
-    stuck_since: BTreeMap<VmId, Instant>,
+    stuck_since: Map<VmId, Instant>,
     stuck_looked_at: Instant,
     /// By which move each VM left that settled elsewhere and of which a definition may still be here.
-    pub(crate) given_away: BTreeMap<VmId, MoveId>,
+    pub(crate) given_away: Map<VmId, MoveId>,
     given_away_told_at: Instant,
     pub(crate) departures: Departures,
     /// From the order to start a move here until its first bytes flow, a running mean.
     setup: Option<Duration>,
     pub(crate) arrivals: Arrivals,
-    pub(crate) outcomes: BTreeMap<(EvacuationId, VmId), Outcome>,
+    pub(crate) outcomes: Map<(EvacuationId, VmId), Outcome>,
     manifests: Manifests,
-    pub(crate) inventories: BTreeMap<NodeId, KnownInventory>,
+    pub(crate) inventories: Map<NodeId, KnownInventory>,
     /// Whether anyone has said anything new of what it runs, or has fallen silent or come back.
     inventories_changed: bool,
     inventories_compared_at: Instant,
-    doubles: BTreeMap<VmId, Double>,
-    claims: BTreeMap<VmId, Claims>,
+    doubles: Map<VmId, Double>,
+    claims: Map<VmId, Claims>,
     pub(crate) stranded: AllStranded,
     /// The hosts that were heard, by site, each with its free memory if it takes arrivals: who hears
     /// thousands cannot go through all of them for a few.
-    rooms: BTreeMap<SiteId, BTreeMap<NodeId, Option<u64>>>,
+    rooms: Map<SiteId, Map<NodeId, Option<u64>>>,
     /// The nodes that may issue each link's tokens, by id; in a large cluster only of links that
     /// touch this site.
-    pub(crate) candidates: BTreeMap<LinkId, Vec<NodeId>>,
+    pub(crate) candidates: Map<LinkId, Vec<NodeId>>,
     /// In a large cluster: whom this node speaks to.
     audience: Audience,
     /// In a large cluster: when this node last saw to whom it wants to speak, and whether something
@@ -222,19 +218,19 @@ pub struct Node {
     wished_at: Instant,
     wishes_stale: bool,
     /// In a large cluster: the other ends of this node's moves, and since when they are that.
-    partners: BTreeMap<NodeId, Instant>,
+    partners: Map<NodeId, Instant>,
     /// In a large cluster: until when an evacuation that was asked for here is told to all stewards.
     tells_all_until: Instant,
     /// In a large cluster: what the lead of each link advised this node.
-    advised: BTreeMap<LinkId, Advised>,
+    advised: Map<LinkId, Advised>,
     /// In a large cluster: what this node as a lead has to say to each sender of a link.
-    turns: BTreeMap<LinkId, BTreeMap<NodeId, Turns>>,
+    turns: Map<LinkId, Map<NodeId, Turns>>,
     /// In a large cluster: see [`Advice::left`](crate::message::Advice::left).
-    left: BTreeMap<LinkId, u64>,
+    left: Map<LinkId, u64>,
     /// In a large cluster: how this node as a lead divides its links.
-    own_divisions: BTreeMap<LinkId, Vec<Target>>,
+    own_divisions: Map<LinkId, Vec<Target>>,
     /// In a large cluster: how the leads of the links whose tokens this node issues divide them.
-    told_divisions: BTreeMap<LinkId, Told>,
+    told_divisions: Map<LinkId, Told>,
     /// In a large cluster: who does not hear the leads of the links whose tokens this node issues.
     strays: Strays,
     /// When this node last divided its links, or saw what to begin by them, and whether something has happened since.
@@ -244,12 +240,12 @@ pub struct Node {
     /// Until when this node confirms the tables that it goes by.
     confirms_until: Instant,
     /// Evacuations that each peer has been heard to know in its present life.
-    pub(crate) heard_of: BTreeMap<NodeId, BTreeSet<EvacuationId>>,
+    pub(crate) heard_of: ByNode<Set<EvacuationId>>,
     /// The last life of each node, this one included, in which its hypervisor has answered: what it says
     /// of its queue since then is what it has, or had.
-    pub(crate) listed_in: BTreeMap<NodeId, Incarnation>,
+    pub(crate) listed_in: Map<NodeId, Incarnation>,
     /// Commits heard of moves that the journal here does not know, with whether the VM is to run.
-    pub(crate) given_here: BTreeMap<VmId, (MoveId, bool)>,
+    pub(crate) given_here: Map<VmId, (MoveId, bool)>,
     pub(crate) leaving: bool,
     pub(crate) started_at: Instant,
     attempt: u64,
@@ -296,56 +292,56 @@ impl Node {
             incarnation,
             membership: Membership::new(me, incarnation, &config),
             evacuations: Evacuations::default(),
-            holders: BTreeMap::new(),
-            issuers: BTreeMap::new(),
-            capacities: BTreeMap::new(),
+            holders: Map::new(),
+            issuers: Map::new(),
+            capacities: Map::new(),
             samples: Samples::new(config.tuning()),
-            granted: BTreeMap::new(),
+            granted: Map::new(),
             host: HostSample::default(),
             hypervisor_down: Some(NOT_ANSWERED_YET.into()),
             journal_failed: None,
             carrier_failed: None,
             journal_hangs: false,
             writes_since: now,
-            vms: BTreeMap::new(),
+            vms: Map::new(),
             largest: 0,
-            setbacks: BTreeMap::new(),
-            ended: BTreeMap::new(),
-            stuck_since: BTreeMap::new(),
+            setbacks: Map::new(),
+            ended: Map::new(),
+            stuck_since: Map::new(),
             stuck_looked_at: Instant::default(),
-            waiting: BTreeMap::new(),
-            given_away: BTreeMap::new(),
+            waiting: Map::new(),
+            given_away: Map::new(),
             given_away_told_at: Instant::default(),
             departures: Departures::default(),
             setup: None,
             arrivals: Arrivals::default(),
-            outcomes: BTreeMap::new(),
+            outcomes: Map::new(),
             manifests: Manifests::default(),
-            inventories: BTreeMap::new(),
+            inventories: Map::new(),
             inventories_changed: false,
             inventories_compared_at: Instant::default(),
-            doubles: BTreeMap::new(),
-            claims: BTreeMap::new(),
+            doubles: Map::new(),
+            claims: Map::new(),
             stranded: AllStranded::default(),
-            rooms: BTreeMap::new(),
-            candidates: BTreeMap::new(),
+            rooms: Map::new(),
+            candidates: Map::new(),
             audience: Audience::new(config.urgent_spacing),
-            partners: BTreeMap::new(),
+            partners: Map::new(),
             wished_at: Instant::default(),
             wishes_stale: true,
             tells_all_until: Instant::default(),
-            advised: BTreeMap::new(),
-            turns: BTreeMap::new(),
-            left: BTreeMap::new(),
-            own_divisions: BTreeMap::new(),
-            told_divisions: BTreeMap::new(),
+            advised: Map::new(),
+            turns: Map::new(),
+            left: Map::new(),
+            own_divisions: Map::new(),
+            told_divisions: Map::new(),
             strays: Strays::new(),
             divided: (Instant::default(), false),
             news: true,
             confirms_until: Instant::default(),
-            heard_of: BTreeMap::new(),
-            listed_in: BTreeMap::new(),
-            given_here: BTreeMap::new(),
+            heard_of: ByNode::default(),
+            listed_in: Map::new(),
+            given_here: Map::new(),
             leaving: false,
             begun_groups: BegunGroups::new(),
             behind_links: Places::new(),
@@ -501,7 +497,7 @@ impl Node {
         self.update_claims(now, fx);
         let concludes = self.concludes(now, fx.urgent);
         if self.is_large() {
-            let orders = if concludes.division { self.estimate(now, fx) } else { BTreeMap::new() };
+            let orders = if concludes.division { self.estimate(now, fx) } else { Map::new() };
             if concludes.moves {
                 self.follow_advice(now, fx);
             }

@@ -4,10 +4,7 @@
 //! so the places stay the same whoever has asked already, and who comes first never finds its room taken by one that
 //! only waits.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{
@@ -22,6 +19,7 @@ use crate::{
     membership::Peer,
     message::{InventoryVm, Stage, VmState},
     packing::{is_plenty, places},
+    sorted::{Map, Set},
     time::Instant,
     vm::Vm,
 };
@@ -35,7 +33,7 @@ pub(super) fn rank(vm: &Vm) -> Rank {
 }
 
 /// The place of each VM that has one.
-pub(super) type Places = BTreeMap<VmId, NodeId>;
+pub(super) type Places = Map<VmId, NodeId>;
 
 impl Node {
     /// Where this host's `waiting` VMs, and those that wait elsewhere, go so that as many as possible find room, and
@@ -94,7 +92,7 @@ impl Node {
         let waiting = self.waiting(now);
         let Some(places) = self.places(now, &targets, &waiting) else { return };
         let others = self.waiting_elsewhere(now);
-        let in_need: BTreeSet<NodeId> = waiting
+        let in_need: Set<NodeId> = waiting
             .into_iter()
             .chain(others)
             .filter_map(|vm| Some((vm, *places.get(&vm.id)?)))
@@ -186,7 +184,7 @@ impl Node {
         let heard = self.inventories.iter().filter(move |(node, _)| {
             self.membership.is_up(now, **node) && self.leaves_to(**node, own.as_ref())
         });
-        let arriving: BTreeSet<VmId> = self
+        let arriving: Set<VmId> = self
             .membership
             .up(now)
             .flat_map(|(_, peer)| peer.heartbeat.arriving.iter().copied())

@@ -1,6 +1,6 @@
 //! This host's own queue: which of its VMs must leave, in what order, and where to.
 
-use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 use core::time::Duration;
 
 use super::{
@@ -14,6 +14,7 @@ use crate::{
     message::{HeadVm, QueueReport, Stage},
     output::NoticeKind,
     planted::Bug,
+    sorted::Map,
     time::{Instant, milliseconds},
     tuning::{Constant, Name},
     units::BytesPerSec,
@@ -82,16 +83,17 @@ impl Node {
         if !self.is_emptied() || !able {
             return Vec::new();
         }
-        let mut waiting: Vec<&Vm> = self
+        let may_go = self
             .vms
             .values()
             .filter(|vm| self.departures.get(vm.id).is_none())
             .filter(|vm| self.arrivals.get(vm.id).is_none())
             .filter(|vm| vm.obstacles.is_empty() && self.may_leave(vm))
-            .filter(|vm| self.setbacks.get(&vm.id).is_none_or(|setback| setback.not_before <= now))
-            .collect();
+            .filter(|vm| self.setbacks.get(&vm.id).is_none_or(|setback| setback.not_before <= now));
+        let mut waiting: Vec<&Vm> = Vec::with_capacity(self.vms.len());
+        waiting.extend(may_go);
         if self.config.planted(Bug::LeftBehind) {
-            waiting.retain(|vm| self.vms.last_key_value().is_none_or(|(last, _)| vm.id != *last));
+            waiting.retain(|vm| self.vms.keys().next_back() != Some(&vm.id));
         }
         self.take_turns(&mut waiting);
         // The longest one is always among those that the others are told of: it may be what the end
@@ -191,7 +193,7 @@ impl Node {
         let queued = if several { self.queued_elsewhere(now) } else { Vec::new() };
         let mut choices = self.weighed(now, targets, several);
         let grouped = waiting.iter().any(|vm| vm.policy.group().is_some());
-        let mut ways = if grouped { self.ways_of_groups(now) } else { BTreeMap::new() };
+        let mut ways = if grouped { self.ways_of_groups(now) } else { Map::new() };
         let mut counted = queued.iter().peekable();
         let places = self.places(now, targets, &waiting);
         let idle = self.idle_links(now, targets);
@@ -319,10 +321,10 @@ impl Node {
     /// chosen its own.
     fn weighed(&self, now: Instant, targets: &[Target], several: bool) -> Vec<Choice> {
         // In a large cluster nobody hears what the others send where.
-        let inbound = if self.is_large() { BTreeMap::new() } else { self.inbound(now) };
+        let inbound = if self.is_large() { Map::new() } else { self.inbound(now) };
         let usable = targets.iter().map(|target| self.usable(target.link));
         let fastest = usable.max().unwrap_or_default();
-        let mut links: BTreeMap<LinkId, Choice> = BTreeMap::new();
+        let mut links: Map<LinkId, Choice> = Map::new();
         let mut weigh = |target: &Target| {
             let link = target.link;
             let of_link = links.entry(link).or_insert_with(|| {
@@ -345,7 +347,7 @@ impl Node {
     /// What is on its way to each host from others, so that their interfaces are used evenly. What leaves here counts
     /// only where the interface there is the slower one: else it goes one after the other, and where the last one went
     /// the next one can.
-    pub(super) fn inbound(&self, now: Instant) -> BTreeMap<NodeId, u64> {
+    pub(super) fn inbound(&self, now: Instant) -> Map<NodeId, u64> {
         let heads = self.membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
         let others = heads.filter_map(|head| Some((head.to?, head.bytes)));
         let side_by_side = |one: &&Departure| {
@@ -353,7 +355,7 @@ impl Node {
             there.0 > 0 && there < self.host.nic_speed && one.stage().is_some()
         };
         let own = self.departures.all().filter(side_by_side);
-        let mut to: BTreeMap<NodeId, u64> = BTreeMap::new();
+        let mut to: Map<NodeId, u64> = Map::new();
         for (node, bytes) in others.chain(own.map(|one| (one.to, one.remaining()))) {
             let inbound = to.entry(node).or_default();
             *inbound = inbound.saturating_add(bytes);
@@ -593,44 +595,42 @@ impl Node {
         if choices.is_empty() && self.departures.is_empty() {
             return Vec::new();
         }
-        let reach: BTreeMap<LinkId, BytesPerSec> =
+        let reach: Map<LinkId, BytesPerSec> =
             self.holders.keys().map(|link| (*link, self.reach(now, *link))).collect();
         let reach = |link| reach.get(&link).copied().unwrap_or(BytesPerSec(0));
         let setup_ms = self.setup.map_or(0, milliseconds).try_into().unwrap_or(u32::MAX);
-        let mut heads: Vec<HeadVm> = self
-            .departures
-            .all()
-            .filter_map(|departure| {
-                let capacity = self.capacities.get(&departure.link)?.usable();
-                let most = self.most_to(departure.to);
-                let most = match departure.limit {
-                    Some(limit) if most.0 == 0 || limit < most => limit,
-                    _ => most,
-                };
-                let reach = reach(departure.link);
-                let told = now.since(departure.left_at);
-                let head = HeadVm {
-                    vm: departure.id.vm,
-                    evacuation: departure.evacuation,
-                    link: departure.link,
-                    stage: departure.stage()?,
-                    priority: departure.vm.policy.priority,
-                    bytes: departure.on_the_wire(departure.foreseen()),
-                    whole: departure.on_the_wire(departure.vm.bytes()),
-                    dirty_rate: departure.progress.dirty_rate.max(departure.vm.dirty_rate),
-                    floor: self.floor(&departure.vm, capacity, most, reach),
-                    most,
-                    reach,
-                    to: Some(departure.to),
-                    towards: None,
-                    rate: BytesPerSec(departure.on_the_wire(departure.rate.0)),
-                    setup_ms,
-                    yields: departure.yields,
-                    group: self.grouped(&departure.vm),
-                };
-                Some(head.later(told))
-            })
-            .collect();
+        let departing = self.departures.all().filter_map(|departure| {
+            let capacity = self.capacities.get(&departure.link)?.usable();
+            let most = self.most_to(departure.to);
+            let most = match departure.limit {
+                Some(limit) if most.0 == 0 || limit < most => limit,
+                _ => most,
+            };
+            let reach = reach(departure.link);
+            let told = now.since(departure.left_at);
+            let head = HeadVm {
+                vm: departure.id.vm,
+                evacuation: departure.evacuation,
+                link: departure.link,
+                stage: departure.stage()?,
+                priority: departure.vm.policy.priority,
+                bytes: departure.on_the_wire(departure.foreseen()),
+                whole: departure.on_the_wire(departure.vm.bytes()),
+                dirty_rate: departure.progress.dirty_rate.max(departure.vm.dirty_rate),
+                floor: self.floor(&departure.vm, capacity, most, reach),
+                most,
+                reach,
+                to: Some(departure.to),
+                towards: None,
+                rate: BytesPerSec(departure.on_the_wire(departure.rate.0)),
+                setup_ms,
+                yields: departure.yields,
+                group: self.grouped(&departure.vm),
+            };
+            Some(head.later(told))
+        });
+        let mut heads = Vec::with_capacity(self.departures.all().count() + choices.len());
+        heads.extend(departing);
         for (vm, to, link) in choices {
             let Some(evacuation) = self.mover_to(to) else { continue };
             let Some(capacity) = self.capacities.get(&link) else { continue };
@@ -755,7 +755,7 @@ impl Node {
                 true => &entry.to,
                 false => core::slice::from_ref(&entry.from),
             });
-        let heard = far.iter().filter_map(|site| self.rooms.get(site)).flat_map(BTreeMap::keys);
+        let heard = far.iter().filter_map(|site| self.rooms.get(site)).flat_map(Map::keys);
         let round_trips = heard.filter_map(|node| self.membership.up_peer(now, *node)?.round_trip);
         round_trips.min().unwrap_or(self.config.tuning().of(FIRST_ROUND_TRIP))
     }

@@ -3,13 +3,13 @@
 //! A carrier speaks four times a second as long as anything flows. One that stands still says nothing,
 //! and what it said last must not be told for ever: others would take it for what the link carries.
 
-use alloc::collections::BTreeMap;
 use core::time::Duration;
 
 use crate::{
     ids::LinkId,
     input::LinkSample,
     message::HeldBack,
+    sorted::Map,
     time::Instant,
     tuning::{Constant, Name, Tuning},
     units::BytesPerSec,
@@ -22,19 +22,15 @@ pub(crate) const BELIEVED_FOR: Constant<Duration> = Name::BelievedFor.of(Duratio
 /// The last sample of each link.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Samples {
-    all: BTreeMap<LinkId, (Instant, LinkSample)>,
+    all: Map<LinkId, (Instant, LinkSample)>,
     /// Since when this host has had more tokens of a link than it can use.
-    spares_since: BTreeMap<LinkId, Instant>,
+    spares_since: Map<LinkId, Instant>,
     believed_for: Duration,
 }
 
 impl Samples {
     pub(crate) fn new(tuning: Tuning) -> Self {
-        Self {
-            all: BTreeMap::new(),
-            spares_since: BTreeMap::new(),
-            believed_for: tuning.of(BELIEVED_FOR),
-        }
+        Self { all: Map::new(), spares_since: Map::new(), believed_for: tuning.of(BELIEVED_FOR) }
     }
 
     pub(crate) fn take_in(&mut self, now: Instant, sample: LinkSample) {

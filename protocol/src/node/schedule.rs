@@ -1,6 +1,6 @@
 //! Dividing the links, and starting what has its share.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Node, division::targets_of, shared_interfaces::TakenByOthers, stranded::Stranding};
@@ -17,6 +17,7 @@ use crate::{
     output::Output,
     pause::Pause,
     planted::Bug,
+    sorted::Map,
     time::{Instant, milliseconds},
     tokens::issuer::Target,
     tuning::{Constant, Name, Tuning},
@@ -67,7 +68,7 @@ pub(super) struct Source {
 }
 
 /// The common orders of links.
-pub(super) type Orders = BTreeMap<LinkId, Vec<Contender>>;
+pub(super) type Orders = Map<LinkId, Vec<Contender>>;
 
 /// Those for whom room is set aside: all that have a share, and those that come after them.
 pub(super) fn to_reserve<'a>(
@@ -98,8 +99,9 @@ impl Node {
         // Who has fallen silent gets nothing new: the next in order does not wait for its death.
         let alive = |peer: &Peer| peer.liveness(now) == Liveness::Alive;
         let heads = |peer: &Peer| !peer.heartbeat.queue.head.is_empty();
-        let heard = self.membership.peers().filter(|(_, peer)| heads(peer) && alive(peer));
-        let heard: Vec<(NodeId, &Peer)> = heard.collect();
+        let peers = self.membership.peers();
+        let mut heard: Vec<(NodeId, &Peer)> = Vec::with_capacity(peers.size_hint().0);
+        heard.extend(peers.filter(|(_, peer)| alive(peer) && heads(peer)));
         let wants = |vm: &HeadVm| vm.link == link;
         let leaves_here = self.holders.contains_key(&link);
         let is_wanted = |(_, peer): &(_, &Peer)| peer.heartbeat.queue.head.iter().any(wants);
@@ -110,8 +112,8 @@ impl Node {
         let own = self.bytes_left(now, targets.as_deref());
         let mut remaining = own;
         let told: usize = heard.iter().map(|(_, peer)| peer.heartbeat.queue.head.len()).sum();
-        let mut all: Vec<Contender> = Vec::with_capacity(told);
         let own_heads = self.heads(now, targets.as_deref().unwrap_or_default());
+        let mut all: Vec<Contender> = Vec::with_capacity(told + own_heads.len());
         if leaves_here {
             let runtime = self.host.runtime_left_ms.map(Duration::from_millis);
             let heads = own_heads.iter().copied().filter(wants);
@@ -261,9 +263,12 @@ impl Node {
         self.yield_room(now, fx);
         let links: Vec<LinkId> = self.holders.keys().copied().collect();
         for link in links {
+            if !self.may_want(link) {
+                continue;
+            }
             let order = self.order(now, link);
             let shares = self.shares(now, link, &order);
-            let share_of: BTreeMap<VmId, (u16, u16)> =
+            let share_of: Map<VmId, (u16, u16)> =
                 shares.iter().map(|share| (share.vm, (share.tokens, share.soon))).collect();
             let me = self.me;
             let needed =
@@ -288,6 +293,16 @@ impl Node {
                 self.weigh(contender, tokens, place == 0, fx);
             }
         }
+    }
+
+    /// Whether a VM of this host takes a link, or could choose it.
+    fn may_want(&self, link: LinkId) -> bool {
+        let mut sites =
+            self.evacuations.covering(self.me, self.site).flat_map(|known| &known.record.to);
+        let leads_there =
+            |site: &SiteId| self.directory.link_between(self.site, *site) == Some(link);
+        self.departures.all().any(|one| one.link == link)
+            || !self.vms.is_empty() && sites.any(leads_there)
     }
 
     /// The first of all that wait is passed over, since its source or its destination is busy with others. It is not
@@ -688,7 +703,7 @@ impl Node {
 
     pub(super) fn update_claims(&mut self, now: Instant, fx: &mut Effects) {
         let has_left = self.has_left();
-        for (link, issuer) in &mut self.issuers {
+        for (link, issuer) in self.issuers.iter_mut() {
             let before = issuer.tokens();
             let Some(receivers) = self.candidates.get(link) else { continue };
             if !has_left {

@@ -4,20 +4,19 @@
 //! what both bring goes through the same interfaces; and of a site with two links out one host may send by both, while
 //! another one is idle.
 
-use alloc::collections::BTreeMap;
-
 use crate::{
     ids::{LinkId, NodeId},
     message::{HeadVm, Stage},
     order::Contender,
+    sorted::Map,
     units::BytesPerSec,
 };
 
 /// What flows through the interfaces of hosts by other links than one, bytes per second.
 #[derive(Debug, Default)]
 pub(super) struct TakenByOthers {
-    out: BTreeMap<NodeId, u64>,
-    inward: BTreeMap<NodeId, u64>,
+    out: Map<NodeId, u64>,
+    inward: Map<NodeId, u64>,
 }
 
 impl TakenByOthers {

@@ -3,10 +3,7 @@
 //! Invariant: that a VM is gone is said only once every host that can has told of its VMs since; what is known stays
 //! as it is while its host is silent.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{
@@ -20,6 +17,7 @@ use crate::{
     ids::{EvacuationId, Incarnation, NodeId, VmId},
     journal::{Key, Value},
     message::{InventoryVm, VmState},
+    sorted::{Map, Set},
     time::Instant,
     vm::RunState,
 };
@@ -110,7 +108,7 @@ impl Node {
             let own = self.inventory(now);
             let sights = self.sights(now, &own);
             let Manifests { due, told, gone_since, .. } = &mut manifests;
-            for (evacuation, due) in due {
+            for (evacuation, due) in due.iter_mut() {
                 let Some(known) = self.evacuations.get(*evacuation) else { continue };
                 let told = told.entry(*evacuation).or_default();
                 self.add_due(now, known, &sights, due, told, fx);
@@ -145,7 +143,10 @@ impl Node {
             let is_heard = self.tells_of_its_vms(now, node).is_some();
             known.vms().map(move |one| Sight { node, life, is_heard, one })
         });
-        Sights::new(own.chain(others).collect())
+        let told: usize = self.inventories.values().map(|known| known.live.len()).sum();
+        let mut all = Vec::with_capacity(own.len() + told);
+        all.extend(own.chain(others));
+        Sights::new(all)
     }
 
     /// Where a VM is, of the hosts that it has to leave: at that which had it `before`, if there still.
@@ -187,8 +188,8 @@ impl Node {
         now: Instant,
         known: &Known,
         sights: &Sights<'_>,
-        due: &mut BTreeMap<VmId, Due>,
-        told: &mut BTreeSet<NodeId>,
+        due: &mut Map<VmId, Due>,
+        told: &mut Set<NodeId>,
         fx: &mut Effects,
     ) {
         let evacuation = known.record.id;
@@ -200,11 +201,11 @@ impl Node {
             site.is_some_and(|site| known.record.covers(*node, site))
         });
         let tells = covered.filter(|node| !told.contains(node));
-        let new: BTreeSet<NodeId> =
+        let new: Set<NodeId> =
             tells.filter(|node| self.tells_of_its_vms(now, *node).is_some()).collect();
         if !new.is_empty() {
-            told.extend(&new);
-            let told = told.iter().copied().collect();
+            told.extend(new.iter().copied());
+            let told = told.to_vec();
             fx.persist(&Key::Manifest(evacuation), &Value::Manifest(told));
         } else if !is_active {
             return;
@@ -237,8 +238,8 @@ impl Node {
         now: Instant,
         known: &Known,
         sights: &Sights<'_>,
-        due: &mut BTreeMap<VmId, Due>,
-        gone_since: &mut BTreeMap<(EvacuationId, VmId), Instant>,
+        due: &mut Map<VmId, Due>,
+        gone_since: &mut Map<(EvacuationId, VmId), Instant>,
         fx: &mut Effects,
     ) {
         let evacuation = known.record.id;

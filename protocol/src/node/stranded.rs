@@ -9,7 +9,7 @@
 //!   not by a restarted daemon either;
 //! - a VM that is stranded counts as uncertain until a living host says that it runs it.
 
-use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use alloc::{format, string::String, vec::Vec};
 use core::time::Duration;
 
 use super::Node;
@@ -20,6 +20,7 @@ use crate::{
     journal::{DepartureRecord, Key, StrandedRecord, Value},
     message::Direct,
     output::{NoticeKind, Output},
+    sorted::Map,
     time::Instant,
     vm::{Copy, RunState, Vm},
 };
@@ -51,7 +52,7 @@ pub(crate) struct Stranded {
 /// All of them.
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct AllStranded {
-    all: BTreeMap<MoveId, Stranded>,
+    all: Map<MoveId, Stranded>,
     told_at: Instant,
 }
 

@@ -5,18 +5,19 @@
 //!
 //! Invariant: whom a stray names changes what it is advised and granted, never who may issue.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 use super::Node;
 use crate::{
     ids::{LinkId, NodeId},
     membership::Liveness,
+    sorted::Map,
     time::Instant,
     tokens::slices,
 };
 
 /// The strays of each link, with whom they take for its lead, and since when they say so.
-pub(super) type Strays = BTreeMap<LinkId, BTreeMap<NodeId, (NodeId, Instant)>>;
+pub(super) type Strays = Map<LinkId, Map<NodeId, (NodeId, Instant)>>;
 
 impl Node {
     /// Whom this host goes by instead of the nodes that would lead its links if it heard all, once these had time to be heard.
@@ -64,7 +65,7 @@ impl Node {
         let strays = self.strays.get(&link).into_iter().flatten();
         let are_strays = strays.filter(move |(node, (lead, since))| {
             now.since(*since) >= self.config.suspect_after
-                && self.membership.liveness(now, **node) == Liveness::Alive
+                && self.membership.liveness(now, *node) == Liveness::Alive
                 && self.lead(now, link) != Some(*lead)
         });
         are_strays.map(|(node, (lead, _))| (*node, *lead))

@@ -7,13 +7,14 @@
 //!   hypervisor, answered last. What shuts off before the eyes of this one was shut off by somebody, or shut
 //!   itself off.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 use super::Node;
 use crate::{
     effects::Effects,
     ids::VmId,
     journal::{Key, Value},
+    sorted::Map,
     vm::{RunState, Vm},
 };
 
@@ -24,7 +25,7 @@ impl Node {
         if !emptied && self.waiting.is_empty() {
             return;
         }
-        let states: BTreeMap<VmId, RunState> = listed.iter().map(|vm| (vm.id, vm.state)).collect();
+        let states: Map<VmId, RunState> = listed.iter().map(|vm| (vm.id, vm.state)).collect();
         let runs = |vm: &VmId| emptied && states.get(vm).is_some_and(|state| state.resumes());
         for vm in states.keys().copied().filter(runs) {
             if self.waiting.insert(vm, true).is_none() {

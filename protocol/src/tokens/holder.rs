@@ -9,7 +9,7 @@
 //!   much is out;
 //! - *the elder grant wins*: where two issuers claim one slice, only the elder's counts.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Acceptance, HandOn, Table, slices};
@@ -18,6 +18,7 @@ use crate::{
     ids::{Incarnation, LinkId, NodeId},
     membership::Membership,
     planted::{Bug, Planted},
+    sorted::Map,
     time::{Instant, nanoseconds},
 };
 
@@ -55,11 +56,11 @@ pub struct Holder {
     /// Former lives of this node may have left a grant with the carrier: nothing is confirmed or
     /// handed on before it must have run out.
     confirms_from: Instant,
-    grants: BTreeMap<NodeId, Grant>,
+    grants: Map<NodeId, Grant>,
     /// Who claimed each slice first, and was last heard to claim it when.
     elders: [Option<(NodeId, Instant)>; slices::SLICES as usize],
-    given: BTreeMap<NodeId, Vec<Given>>,
-    received: BTreeMap<NodeId, Vec<Received>>,
+    given: Map<NodeId, Vec<Given>>,
+    received: Map<NodeId, Vec<Received>>,
     planted: Planted,
 }
 
@@ -76,10 +77,10 @@ impl Holder {
             longest_lease: config.longest_lease,
             drift_permille: config.drift_permille,
             confirms_from: now + config.lease_with_drift(),
-            grants: BTreeMap::new(),
+            grants: Map::new(),
             elders: [None; slices::SLICES as usize],
-            given: BTreeMap::new(),
-            received: BTreeMap::new(),
+            given: Map::new(),
+            received: Map::new(),
             planted: config.all_planted(),
         }
     }
@@ -271,7 +272,7 @@ impl Holder {
     }
 
     fn handed(&self, issuer: NodeId) -> Vec<(NodeId, u16)> {
-        let mut sums: BTreeMap<NodeId, u16> = BTreeMap::new();
+        let mut sums: Map<NodeId, u16> = Map::new();
         for given in self.given.get(&issuer).into_iter().flatten() {
             let sum = sums.entry(given.to).or_default();
             *sum = sum.saturating_add(given.tokens);

@@ -18,7 +18,7 @@
 //! earlier than t + `dead_after`, and waits one lease more before it issues. What we issue before
 //! t + `dead_after` has run out by then.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use super::{Acceptance, Entry, Table, ledger::Ledger, slices};
@@ -26,6 +26,7 @@ use crate::{
     ids::{Incarnation, LinkId, NodeId, mixed},
     membership::{Liveness, Membership},
     planted::{Bug, Planted},
+    sorted::Set,
     time::Instant,
 };
 
@@ -295,7 +296,7 @@ impl Issuer {
 fn same_rights(left: &[Entry], right: &[Entry]) -> bool {
     let rights = |entries: &[Entry]| {
         let each = entries.iter().map(|one| (one.sender, one.incarnation, one.tokens));
-        each.collect::<BTreeSet<_>>()
+        each.collect::<Set<_>>()
     };
     left.len() == right.len() && rights(left) == rights(right)
 }

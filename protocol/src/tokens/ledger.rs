@@ -6,11 +6,12 @@
 //! life of the sender was granted counts besides, as long as it runs: that life may have handed it
 //! on and died before it could say so.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 
 use super::room::{Handed, Room};
 use crate::{
     ids::{Incarnation, NodeId},
+    sorted::Map,
     time::Instant,
 };
 
@@ -32,10 +33,10 @@ struct HandedOn {
 /// The book.
 #[derive(Debug, Clone, Default, Hash)]
 pub struct Ledger {
-    lives: BTreeMap<NodeId, Incarnation>,
-    grants: BTreeMap<NodeId, Vec<Out>>,
+    lives: Map<NodeId, Incarnation>,
+    grants: Map<NodeId, Vec<Out>>,
     former: Vec<Out>,
-    handed: BTreeMap<(NodeId, NodeId), HandedOn>,
+    handed: Map<(NodeId, NodeId), HandedOn>,
 }
 
 impl Ledger {
@@ -45,7 +46,7 @@ impl Ledger {
         if before.is_none_or(|before| before == life) {
             return;
         }
-        for ((giver, _), handed) in &mut self.handed {
+        for ((giver, _), handed) in self.handed.iter_mut() {
             handed.by_former_life |= *giver == sender;
         }
         if let Some(grants) = self.grants.remove(&sender) {

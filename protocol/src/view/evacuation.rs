@@ -2,11 +2,7 @@
 //!
 //! Invariant: nothing is called done of which it is not known where it is.
 
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use super::{NodeView, is_endless};
@@ -16,6 +12,7 @@ use crate::{
     membership::Liveness,
     message::{InventoryVm, VmState},
     node::{Node, elsewhere::is_certain, fallen::Fallen, manifest::Gone},
+    sorted::{Map, Set},
     time::{Instant, milliseconds},
     units::BytesPerSec,
     vm::{Outcome, RunState},
@@ -224,7 +221,7 @@ impl Node {
         now: Instant,
         node: &NodeView,
         evacuation: EvacuationId,
-        movers: &BTreeSet<EvacuationId>,
+        movers: &Set<EvacuationId>,
     ) -> LeftBehind {
         let queue = &node.queue;
         let told = queue.vms.saturating_add(queue.stuck);
@@ -282,7 +279,7 @@ impl Node {
     /// VMs of an evacuation of which it is not certain where they are: at the hosts that it empties,
     /// and on their way into those that take them.
     fn uncertain(&self, now: Instant, record: &Record) -> u32 {
-        let mut uncertain: BTreeSet<VmId> = BTreeSet::new();
+        let mut uncertain: Set<VmId> = Set::new();
         let mut untold = 0_u32;
         for (node, entry) in self.directory.nodes() {
             let covered = record.covers(node, entry.site);
@@ -328,16 +325,16 @@ impl Node {
         !known
     }
 
-    fn first_start(&self, movers: &BTreeSet<EvacuationId>) -> Option<Instant> {
+    fn first_start(&self, movers: &Set<EvacuationId>) -> Option<Instant> {
         let known = movers.iter().filter_map(|mover| self.evacuations.get(*mover));
         known.map(|known| known.started_at).min()
     }
 
     /// How the last move of each VM ended that these moved, with times after the start of the first of them.
-    fn outcomes_of(&self, movers: &BTreeSet<EvacuationId>) -> BTreeMap<VmId, Outcome> {
+    fn outcomes_of(&self, movers: &Set<EvacuationId>) -> Map<VmId, Outcome> {
         let started = |id| self.evacuations.get(id).map(|known| known.started_at);
         let first = self.first_start(movers);
-        let mut last: BTreeMap<VmId, Outcome> = BTreeMap::new();
+        let mut last: Map<VmId, Outcome> = Map::new();
         for ((by, vm), outcome) in self.outcomes.iter().filter(|((by, _), _)| movers.contains(by)) {
             let later =
                 started(*by).zip(first).map_or(0, |(at, first)| milliseconds(at.since(first)));

@@ -1,8 +1,6 @@
 //! A **model** of a host's carrier: what it may send, and what it measures.
 
-use std::collections::BTreeMap;
-
-use lifeboat_protocol::{Instant, LinkId};
+use lifeboat_protocol::{Instant, LinkId, sorted::Map};
 
 /// A right to send on one link.
 #[derive(Debug, Clone, Copy)]
@@ -33,10 +31,10 @@ pub(crate) struct Meter {
 /// One host's carrier. It outlives the daemon.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Carrier {
-    pub(crate) rights: BTreeMap<LinkId, Right>,
-    pub(crate) meters: BTreeMap<LinkId, Meter>,
+    pub(crate) rights: Map<LinkId, Right>,
+    pub(crate) meters: Map<LinkId, Meter>,
     /// Links of which the last sample was not zero.
-    pub(crate) told: BTreeMap<LinkId, bool>,
+    pub(crate) told: Map<LinkId, bool>,
 }
 
 impl Carrier {

@@ -1,11 +1,10 @@
 //! A **model** of one host's hypervisor: what guests are there and in what state. It knows nothing
 //! of memory pages; a stamp stands for all that a guest has written.
 
-use std::collections::BTreeMap;
-
 use lifeboat_protocol::{
     MoveId, VmId,
     arrivals::memory_needed,
+    sorted::Map,
     vm::{Copy, RunState, Vm},
 };
 
@@ -62,9 +61,9 @@ impl Guest {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Hypervisor {
     pub(crate) memory: u64,
-    pub(crate) guests: BTreeMap<VmId, Guest>,
+    pub(crate) guests: Map<VmId, Guest>,
     /// What it was told to expect.
-    pub(crate) prepared: BTreeMap<VmId, MoveId>,
+    pub(crate) prepared: Map<VmId, MoveId>,
     /// Whether its daemon is dead.
     pub(crate) down: bool,
     /// Until when it is, at least.

@@ -4,12 +4,12 @@
 //! What a message meets depends on the seed and on how many went the same way before it, not on
 //! what happened elsewhere: leaving a fault out of a story changes as little as possible else.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    rc::Rc,
-};
+use std::{collections::VecDeque, rc::Rc};
 
-use lifeboat_protocol::wire;
+use lifeboat_protocol::{
+    sorted::{Map, Set},
+    wire,
+};
 
 use super::{nanoseconds, scenario};
 use crate::random::{SplitMix, mix};
@@ -23,11 +23,11 @@ pub(crate) struct Network {
     spec: scenario::Network,
     seed: u64,
     /// Messages from each host to each other one.
-    sent: Vec<BTreeMap<usize, u64>>,
-    cuts: BTreeSet<(usize, usize)>,
-    garbled_until: BTreeMap<usize, u64>,
+    sent: Vec<Map<usize, u64>>,
+    cuts: Set<(usize, usize)>,
+    garbled_until: Map<usize, u64>,
     /// What may be repeated, by its speaker; `None` where the story repeats nothing.
-    kept: Option<BTreeMap<usize, VecDeque<Kept>>>,
+    kept: Option<Map<usize, VecDeque<Kept>>>,
     calm: bool,
 }
 
@@ -46,10 +46,10 @@ impl Network {
         Self {
             spec,
             seed,
-            sent: vec![BTreeMap::new(); hosts],
-            cuts: BTreeSet::new(),
-            garbled_until: BTreeMap::new(),
-            kept: repeats.then(BTreeMap::new),
+            sent: vec![Map::new(); hosts],
+            cuts: Set::new(),
+            garbled_until: Map::new(),
+            kept: repeats.then(Map::new),
             calm: false,
         }
     }

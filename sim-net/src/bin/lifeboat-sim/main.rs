@@ -8,6 +8,7 @@ mod experiment;
 mod planted;
 mod run;
 mod sweep;
+mod warm;
 
 use std::process::ExitCode;
 
@@ -15,7 +16,7 @@ use clap::{Parser, Subcommand};
 
 /// A simulated world is made of small messages: the system's allocator takes a sixth of the time.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: warm::Warm = warm::Warm;
 
 /// Drives the real protocol through simulated worlds in virtual time.
 #[derive(Debug, Parser)]

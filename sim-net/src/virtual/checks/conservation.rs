@@ -1,23 +1,21 @@
 //! Conservation: the usable tokens of a link are never more than the link, while the receiving
 //! nodes have been connected among themselves for long enough.
 
-use std::collections::BTreeMap;
-
-use lifeboat_protocol::units::LINK_TOKENS;
+use lifeboat_protocol::{sorted::Map, units::LINK_TOKENS};
 
 use super::{Check, World};
 
 /// Who has tokens of a link, and how many.
 #[derive(Debug)]
 pub(crate) struct Holders {
-    tokens: BTreeMap<usize, u32>,
+    tokens: Map<usize, u32>,
     /// When some of them may become others without an event of their host, in the world's time.
     next_change: u64,
 }
 
 impl Default for Holders {
     fn default() -> Self {
-        Self { tokens: BTreeMap::new(), next_change: u64::MAX }
+        Self { tokens: Map::new(), next_change: u64::MAX }
     }
 }
 
