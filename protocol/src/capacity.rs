@@ -12,10 +12,14 @@
 //! repeated ever more seldom, and a wide step is large enough to be worth a start. A link that is full
 //! for several VMs is tried with one more by the same rule: [`crate::width`].
 
+pub(crate) mod yielding;
+
 use alloc::vec::Vec;
 use core::time::Duration;
 
+use self::yielding::Yielding;
 use crate::{
+    directory::DEFAULT_RESERVE_PERMILLE,
     message::{CapacityGossip, HeldBack},
     time::Instant,
     tuning::{Constant, Name, Tuning},
@@ -121,6 +125,10 @@ pub(crate) const DOUBTED_TO_PERMILLE: Constant<u64> = Name::DoubtedTo.of(500);
 /// Rounds whose best arrival an estimate is cut to. With the shortest round a step in capacity has
 /// settled after two seconds; twice as many would miss five. With fewer a hiccup is taken for the link.
 pub(crate) const REMEMBERED_ROUNDS: Constant<usize> = Name::RememberedRounds.of(3);
+/// Rounds for which a link that was found full is tried by no more than the first step, unless more arrives than
+/// did then: several probes with their pauses. With fewer a handover that blurs one probe leads to a larger one; with
+/// more a link of small VMs, which never use all that they may, is seen later to carry more.
+pub(crate) const KNOWN_FULL_ROUNDS: Constant<u32> = Name::KnownFull.of(20);
 
 /// What one sender said of its sending on a link.
 #[derive(Debug, Clone, Copy)]
@@ -141,6 +149,11 @@ pub struct Outlook<F> {
     /// Whether one of those under way will be over soon after a trial that begins now. A further VM that
     /// is begun for the trial then takes that one's place, should it bring nothing.
     pub one_ends: bool,
+    /// Whether one of those under way is limited by its streams rather than by an interface. Only then may more streams get
+    /// more out of a full link.
+    pub streams_limit: bool,
+    /// What the VMs cannot do without, whoever else wants the link; everything where time is short.
+    pub needed: BytesPerSec,
     /// How many VMs would be under way if so much could be divided among so many at least.
     pub under_way: F,
 }
@@ -233,6 +246,9 @@ pub struct Capacity {
     delivers: bool,
     /// Whether it was ever found full. Until then nobody knows its end.
     was_full: bool,
+    /// What arrived when it was last found full, and until when that is gone by. `None` once more has arrived.
+    full_at: Option<(BytesPerSec, Instant)>,
+    yielding: Yielding,
     /// The last probe, while what came of it is not known.
     probe: Option<Probe>,
     /// What was proven before, while more is being tried and the end of the link is known: the same on all nodes that
@@ -276,6 +292,8 @@ impl Capacity {
             probe_from: Instant::default(),
             delivers: false,
             was_full: false,
+            full_at: None,
+            yielding: Yielding::default(),
             probe: None,
             tried_from: None,
             shows_nothing: 0,
@@ -360,6 +378,16 @@ impl Capacity {
         value.max(least).min(self.ceiling.unwrap_or(BytesPerSec(u64::MAX / 2000)))
     }
 
+    /// A message from the sending site has shown this round trip.
+    pub(crate) fn heard_round_trip(&mut self, now: Instant, round_trip: Duration) {
+        self.yielding.heard(now, round_trip);
+    }
+
+    /// Whether the estimate is lower than it could be, for the sake of other traffic. Only the estimator knows.
+    pub(crate) fn gives_way(&self) -> bool {
+        self.yielding.gives_way()
+    }
+
     /// The estimator's step: `arrived` is the sum over all receivers. Returns whether the estimate changed.
     pub fn learn(
         &mut self,
@@ -371,7 +399,7 @@ impl Capacity {
     ) -> bool {
         let changed = self.judge(now, round_trip, arrived, senders, outlook);
         let before = self.probe.filter(|_| self.was_full).map(|probe| probe.before);
-        let tried_from = before.filter(|before| *before < self.value);
+        let tried_from = before.or(self.width.tried_from()).filter(|before| *before < self.value);
         let is_open = !self.was_full && self.shows_nothing > 1;
         let told = (self.tried_from, self.is_open);
         (self.tried_from, self.is_open) = (tried_from, is_open);
@@ -424,6 +452,7 @@ impl Capacity {
         let samples = core::mem::take(&mut self.samples).max(1);
         let round = core::mem::take(&mut self.sums).mean(samples);
         self.round_ends = now + shortest;
+        self.yielding.next_round(now + shortest / 2);
         let before = core::mem::replace(&mut self.round, round);
         self.recent.insert(0, round.arrived);
         self.recent.truncate(tuning.of(REMEMBERED_ROUNDS));
@@ -462,8 +491,14 @@ impl Capacity {
             && round.used_up * 2 < round.tokens
             && passed_on
             && round.arrived > self.seen.permille(tuning.of(ARRIVED_PERMILLE)).0
-            && round.arrived >= allowed / 4 * 3;
-        let followed = followed || explores;
+            && round.arrived >= self.usable().permille(round.tokens).0 / 4 * 3;
+        let first_step = tuning.of(FIRST_STEP_PERMILLE);
+        self.full_at = self.full_at.filter(|(full, until)| {
+            now < *until && round.arrived < full.permille(1000 + first_step / 2).0
+        });
+        // A probe of a link that has just been full is followed only if more arrives than did then.
+        let is_in_vain = self.probe.is_some() && self.full_at.is_some();
+        let followed = (followed || explores) && !is_in_vain;
         // What a host cannot use does not have to arrive.
         let could = before.tokens.min(round.tokens).saturating_sub(before.spare.max(round.spare));
         let could = scaled(self.usable().0, could, LINK_TOKENS.into());
@@ -488,6 +523,7 @@ impl Capacity {
                 && self.set(self.value.max(doubted));
         }
         self.idle_since = None;
+
         if self.width.on_trial() {
             let best = self.recent.iter().take(2).copied().max().unwrap_or(0);
             (self.full_rounds, self.probe_from) = (0, now + tuning.of(PROBE_PAUSE));
@@ -496,11 +532,23 @@ impl Capacity {
                 Some(Verdict::Wider) => {
                     self.set(BytesPerSec(best).permille(tuning.of(ARRIVED_PERMILLE)))
                 }
-                Some(Verdict::Back(estimate)) => self.set(estimate),
+                Some(Verdict::Back(estimate)) => {
+                    self.note_full(now, round_trip, estimate);
+                    self.set(estimate)
+                }
             };
+        }
+        if let Some(estimate) = self.give_way(now, whole && arrives, outlook.needed) {
+            self.probe = None;
+            self.full_at = self.full_at.filter(|_| !self.gives_way());
+            self.pause_probing(now);
+            return self.set(estimate);
         }
         let begins = self.probe.is_some_and(|probe| probe.wide && now < probe.judged_from);
         if begins && !(whole && arrives) {
+            if short && held_back(HeldBack::Link) {
+                self.note_full(now, round_trip, self.best_arrival());
+            }
             self.full_rounds = 0;
             return false;
         }
@@ -524,7 +572,7 @@ impl Capacity {
         } else if short && blocked {
             // Tokens changing hands leave a gap in one round, hardly in two.
             let before = self.value;
-            let changed = self.found_full(now, round_trip, outlook);
+            let changed = self.found_full(now, round_trip, arrived.min(BytesPerSec(all)), outlook);
             self.delivers &= clearly_short || self.value >= before;
             changed
         } else {
@@ -577,10 +625,50 @@ impl Capacity {
         u64::from(sender.tokens).saturating_sub(used)
     }
 
+    /// The estimate, if other traffic decides it; not before it is known what we could take. `arrives`: all that was allowed did.
+    fn give_way(
+        &mut self,
+        now: Instant,
+        arrives: bool,
+        needed: BytesPerSec,
+    ) -> Option<BytesPerSec> {
+        if !(self.was_full || self.gives_way() || self.ceiling == Some(self.value)) {
+            return None;
+        }
+        let proven = self.probe.map_or(self.value, |probe| probe.before);
+        let needed = BytesPerSec(scaled(needed.0, 1000, 1000 - u64::from(self.reserve_permille)));
+        self.yielding.judge(now, self.tuning, arrives, proven, needed)
+    }
+
+    /// The most that arrived in the last rounds.
+    fn best_arrival(&self) -> BytesPerSec {
+        BytesPerSec(self.recent.iter().copied().max().unwrap_or(0))
+    }
+
+    fn note_full(&mut self, now: Instant, round_trip: Duration, arrived: BytesPerSec) {
+        let known_for = self.shortest_round(round_trip) * self.tuning.of(KNOWN_FULL_ROUNDS);
+        self.full_at = Some((arrived, now + self.probe_pause() + known_for));
+    }
+
+    /// The next probe comes after a pause, and is a small one.
+    fn pause_probing(&mut self, now: Instant) {
+        self.full_rounds = 0;
+        self.step_permille = self.tuning.of(FIRST_STEP_PERMILLE);
+        self.probe_from = now + self.probe_pause();
+    }
+
+    /// A probe takes the reserve, so that it comes the more seldom the larger that is.
+    fn probe_pause(&self) -> Duration {
+        let reserve = u32::from(self.reserve_permille.max(DEFAULT_RESERVE_PERMILLE));
+        self.tuning.of(PROBE_PAUSE) * reserve / DEFAULT_RESERVE_PERMILLE.into()
+    }
+
+    /// Less arrives than is allowed. `flows`: what is sent and arrives at this very moment.
     fn found_full(
         &mut self,
         now: Instant,
         round_trip: Duration,
+        flows: BytesPerSec,
         outlook: &Outlook<impl Fn(BytesPerSec, u16) -> usize>,
     ) -> bool {
         self.full_rounds = self.full_rounds.saturating_add(1);
@@ -589,26 +677,34 @@ impl Capacity {
         // At the start, after two steps on end and after a wide one it is the last step that was too much, and no
         // hiccup.
         let wide = self.probe.is_some_and(|probe| probe.wide);
-        let overshot = wide || self.step_permille > first_step * 2;
+        let leapt = self
+            .probe
+            .is_some_and(|probe| self.value > probe.before.permille(1000 + first_step * 2));
+        let overshot = wide || leapt || self.step_permille > first_step * 2;
         if !overshot && self.full_rounds < self.tuning.of(ROUNDS_TO_CUT) {
             return false;
         }
-        let best = BytesPerSec(self.recent.iter().copied().max().unwrap_or(0));
+        let best = self.best_arrival();
         if best.0 == 0 {
             // Nothing at all arrives: an outage, which says nothing of what the link carries.
             return false;
         }
+        // The mean of the round after a large step holds samples from before it.
+        let best = if overshot { best.max(flows) } else { best };
         let best = best.max(self.value.permille(self.tuning.of(LEAST_CUT_PERMILLE)));
-        self.full_rounds = 0;
-        self.step_permille = first_step;
-        self.probe_from = now + self.tuning.of(PROBE_PAUSE);
+        self.note_full(now, round_trip, best);
+        self.yielding.forget();
+        self.pause_probing(now);
         let brought = self.tuning.of(BROUGHT_PERMILLE);
-        let brings_nothing = |probe: Probe| probe.wide && best < probe.before.permille(brought);
-        if self.probe.take().is_some_and(brings_nothing) {
+        // Where the last VMs brought less than half of what they could, the next one would bring less still.
+        let half_way = |probe: Probe| BytesPerSec(probe.before.0.midpoint(self.value.0));
+        let brings_little =
+            |probe: Probe| probe.wide && best < probe.before.permille(brought).max(half_way(probe));
+        if self.probe.take().is_some_and(brings_little) {
             self.width.failed(now, best.0);
         }
         if best < self.value.permille(self.tuning.of(SAME_PERMILLE)) {
-            self.width.forget();
+            self.width.forget(best.0);
         } else if let Some(vms) = self.one_more(now, outlook) {
             let tried = self.width.begin(now, round_trip, best, best.0, vms);
             return self.set(tried);
@@ -619,10 +715,9 @@ impl Capacity {
     /// Takes a probe back that nobody followed, although nobody says that the link is full: the VM for which
     /// it was made does not begin, or those under way are so small that they end before they fill the link.
     fn withdraw(&mut self, now: Instant, probe: Probe) -> bool {
-        let best = BytesPerSec(self.recent.iter().copied().max().unwrap_or(0));
-        (self.probe, self.full_rounds) = (None, 0);
-        self.step_permille = self.tuning.of(FIRST_STEP_PERMILLE);
-        self.probe_from = now + self.tuning.of(PROBE_PAUSE);
+        let best = self.best_arrival();
+        self.probe = None;
+        self.pause_probing(now);
         if probe.wide && best < probe.before.permille(self.tuning.of(BROUGHT_PERMILLE)) {
             self.width.failed(now, best.0);
         }
@@ -641,7 +736,9 @@ impl Capacity {
     ) -> Option<u16> {
         let under_way = &outlook.under_way;
         let vms = under_way(self.usable(), self.width.vms());
-        let may_try = vms > 1 && self.width.may_try(now, outlook.one_ends, self.round.arrived);
+        let may_try = vms > 1
+            && outlook.streams_limit
+            && self.width.may_try(now, outlook.one_ends, self.round.arrived);
         let more = u16::try_from(vms + 1).ok().filter(|_| may_try)?;
         let raised = BytesPerSec(scaled(self.usable().0, more.into(), u64::from(more) - 1));
         (under_way(raised, more) > vms).then_some(more)
@@ -665,17 +762,21 @@ impl Capacity {
         }
         let wide_step = self.value.permille(1000 + self.tuning.of(WIDE_STEP_PERMILLE));
         let under_way = &outlook.under_way;
-        let mut raised = self.value.permille(1000 + self.step_permille);
+        let mut raised = self.stepped_up();
         let vms = self.width.vms();
         let before = under_way(self.usable(), vms);
         let further =
             |raised: BytesPerSec| under_way(self.divided(raised), vms).saturating_sub(before);
         if !pushing {
+            if self.full_at.is_some() {
+                return false;
+            }
             raised = raised.max(wide_step);
         }
         let first_step = self.tuning.of(FIRST_STEP_PERMILLE);
         let smaller = [1, 2, 4].map(|times| self.value.permille(1000 + first_step * times));
-        let mut wide = further(raised) > 0;
+        // On a link that has just been full those under way try it first, see [`Self::is_tried_alone`].
+        let mut wide = self.full_at.is_none() && further(raised) > 0;
         if !wide && !pushing {
             return false;
         }
@@ -691,8 +792,10 @@ impl Capacity {
             let at_a_time = (before / 2).max(1);
             if further(raised) > at_a_time {
                 let fits = |step: &BytesPerSec| (1..=at_a_time).contains(&further(*step));
-                let most = smaller.into_iter().rev().find(fits);
-                let least = || smaller.into_iter().find(|step| further(*step) > 0);
+                let (from, by) = (self.value.0, raised.0 - self.value.0);
+                let eighths = || (1..8).map(|eighths| BytesPerSec(from + by / 8 * eighths));
+                let most = eighths().rev().find(fits);
+                let least = || eighths().find(|step| further(*step) > 0);
                 raised = most.or_else(least).unwrap_or(raised);
             }
         }
@@ -703,7 +806,39 @@ impl Capacity {
         let (judged_from, ends) = (now + trial, now + ends);
         self.probe = Some(Probe { before: proven, wide, judged_from, ends });
         self.step_permille = (self.step_permille * 2).min(self.tuning.of(LARGEST_STEP_PERMILLE));
+        if self.was_full && raised == self.seen {
+            // It is what it was, and probably no more.
+            self.step_permille = first_step;
+        }
         self.set(raised)
+    }
+
+    /// A step that stayed within the reserve would be followed on a full link, too.
+    fn first_step_from(&self, estimate: BytesPerSec) -> BytesPerSec {
+        BytesPerSec(scaled(
+            estimate.0,
+            1000 + self.tuning.of(FIRST_STEP_PERMILLE),
+            1000 - u64::from(self.reserve_permille),
+        ))
+    }
+
+    /// Whether a first step is being tried. No VM is begun for that: mostly it fails, and the VM would be under way for nothing.
+    pub(crate) fn is_tried_alone(&self) -> bool {
+        self.tried_from.is_some_and(|from| self.value == self.first_step_from(from))
+    }
+
+    /// The estimate after the next step.
+    fn stepped_up(&self) -> BytesPerSec {
+        let first_step = self.tuning.of(FIRST_STEP_PERMILLE);
+        let raised = self.value.permille(1000 + self.step_permille);
+        if self.step_permille == first_step && !self.gives_way() {
+            return self.first_step_from(self.value);
+        }
+        // A link that has followed two steps has mostly recovered: straight back to what it carried, and no further at first.
+        let leaps = self.step_permille > first_step * 2 && !self.gives_way();
+        let was_more = self.was_full && self.value.permille(1000 + first_step) < self.seen;
+        let recovers = was_more && (leaps || raised > self.seen);
+        if recovers { self.seen } else { raised }
     }
 
     fn set(&mut self, value: BytesPerSec) -> bool {

@@ -206,11 +206,11 @@ impl Membership {
         from: NodeId,
         heartbeat: impl Into<Arc<Heartbeat>>,
     ) -> Result<(), Stale> {
-        self.heard_every(now, from, heartbeat, Duration::ZERO)
+        self.heard_every(now, from, heartbeat, Duration::ZERO).map(drop)
     }
 
     /// Takes in a heartbeat of a peer that will speak again within `every`. Its silence is borne for
-    /// longer than that of others, never for less.
+    /// longer than that of others, never for less. Returns the round trip that its echo shows.
     ///
     /// # Errors
     /// [`Stale`], with nothing changed.
@@ -220,14 +220,17 @@ impl Membership {
         from: NodeId,
         heartbeat: impl Into<Arc<Heartbeat>>,
         every: Duration,
-    ) -> Result<(), Stale> {
+    ) -> Result<Option<Duration>, Stale> {
         let heartbeat = heartbeat.into();
         let echo = heartbeat
             .echoes
             .iter()
             .find(|echo| echo.node == self.me && echo.incarnation == self.incarnation)
             .copied();
-        let echoed = echo.and_then(|echo| Some((echo, self.sent_at(echo.number)?)));
+        let echoed = echo.and_then(|echo| {
+            let sent_at = self.sent_at(echo.number)?;
+            Some((sent_at, now.since(sent_at).saturating_sub(Duration::from_micros(echo.held_us))))
+        });
         let known = self.peers.get(&from);
         if let Some(peer) = known {
             if heartbeat.incarnation < peer.heartbeat.incarnation {
@@ -273,13 +276,11 @@ impl Membership {
         } else {
             *peer = begun_anew(heartbeat);
         }
-        if let Some((echo, sent_at)) = echoed {
+        if let Some((sent_at, sample)) = echoed {
             if sent_at >= peer.alive_since {
                 peer.echoed_since.get_or_insert(now);
             }
             peer.echo_sent_at = peer.echo_sent_at.max(Some(sent_at));
-            let held = Duration::from_micros(echo.held_us);
-            let sample = now.since(sent_at).saturating_sub(held);
             let many = self.tuning.of(ROUND_TRIPS_IN_MEAN);
             // What delays a message only adds: half as much shows that the way is shorter, not a lucky moment.
             let mean = |before: Duration| match sample < before / 2 {
@@ -292,7 +293,7 @@ impl Membership {
             self.heard_again.push(from);
         }
         self.next.not_before = self.next.not_before.min(suspected_at);
-        Ok(())
+        Ok(echoed.map(|(_, sample)| sample))
     }
 
     /// How a peer stands now. This node itself is always alive.

@@ -40,25 +40,12 @@ pub(crate) const CRITICAL_PERMILLE: Constant<u32> = Name::Critical.of(850).near(
 /// hardly wait for it. More holds up what is nearly over behind a host that is about as fast as the link, and saves the
 /// end next to nothing; less leaves slow hosts without a share while shorter VMs come and go.
 const SLOW_PERMILLE: u64 = 500;
+/// Part of the link up to which several such VMs go at a time, thousandths: two thirds, so that a second one has half
+/// of its own rate at least.
+const SEVERAL_PERMILLE: u64 = 667;
 /// How many trials' time a VM may still take for its end to be one that comes soon after a trial. With less
 /// hardly any VM ends just then; with more the VM that was begun for a trial waits all the longer for room.
 pub(crate) const ENDS_WITHIN_TRIALS: Constant<u32> = Name::EndsWithinTrials.of(2);
-
-/// What VMs that want a link have to leave by.
-#[derive(Debug, Clone, Copy)]
-pub struct Ways {
-    /// What the link carries.
-    pub link: BytesPerSec,
-    /// What it carries together with all other links by which the same hosts are emptied.
-    pub together: BytesPerSec,
-}
-
-impl Ways {
-    /// This link alone.
-    pub fn only(link: BytesPerSec) -> Self {
-        Self { link, together: link }
-    }
-}
 
 /// A VM, and what is known of the host that it leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -136,47 +123,49 @@ impl Contender {
         matches!(self.vm.stage, Stage::Queued | Stage::Reserved)
     }
 
-    /// How long it, or its host, still takes, if either would be the last one even if it began now: what it leaves of all links to the
+    /// How long it, or its host, still takes, if either would be the last one even if it began now: what it leaves of the link to the
     /// others meanwhile is at least so many thousandths of what these need. `whole`: how long everything takes.
-    fn outlasts(&self, ways: Ways, whole: Duration, permille: u32) -> Option<Duration> {
-        let Ways { link, together } = ways;
-        let is_last = |alone: Duration, on_all: Duration, bytes: u64| {
-            let others = whole.saturating_sub(together.time_for(bytes));
-            alone.saturating_sub(on_all) >= others * permille / 1000
+    fn outlasts(&self, capacity: BytesPerSec, whole: Duration, permille: u32) -> Option<Duration> {
+        let is_last = |alone: Duration, on_whole_link: Duration, bytes: u64| {
+            let others = whole.saturating_sub(capacity.time_for(bytes));
+            alone.saturating_sub(on_whole_link) >= others * permille / 1000
         };
-        let (interface, rate) = (self.source_nic, self.best_rate(link));
-        let is_slow = interface.0 > 0 && interface < together;
+        let (interface, rate) = (self.source_nic, self.best_rate(capacity));
+        let is_slow = interface.0 > 0 && interface < capacity;
         // Its streams and its destination hold back the VM, but not the others of its host. With the interface that these share
         // it does not matter which of them is the last.
-        let vm = (rate < together && !(self.waits() && is_slow && interface <= rate)).then(|| {
+        let vm = (rate < capacity && !(self.waits() && is_slow && interface <= rate)).then(|| {
             let alone = self.vm.takes_at(rate);
-            is_last(alone, self.vm.takes_at(together), self.vm.bytes).then_some(alone)
+            // If it does not begin now, it does when the next one ends: about as much later as it takes of the link.
+            let takes_turns = permille < 1000 && rate <= capacity.permille(SEVERAL_PERMILLE);
+            let on_whole_link =
+                if takes_turns { Duration::ZERO } else { self.vm.takes_at(capacity) };
+            is_last(alone, on_whole_link, self.vm.bytes).then_some(alone)
         });
         let host = is_slow.then(|| {
             let (alone, bytes) = (interface.time_for(self.source_bytes), self.source_bytes);
-            is_last(alone, together.time_for(bytes), bytes).then_some(alone)
+            is_last(alone, capacity.time_for(bytes), bytes).then_some(alone)
         });
         vm.flatten().max(host.flatten())
     }
 }
 
 /// Sorts the VMs that want a link into the common order. `remaining`: bytes that all hosts together
-/// have still to send by these ways. Behind the first `most` those that wait are left out.
+/// have still to send. Behind the first `most` those that wait are left out.
 pub fn common_order(
     tuning: Tuning,
-    ways: Ways,
+    capacity: BytesPerSec,
     remaining: u64,
     mut order: Vec<Contender>,
     most: usize,
 ) -> Vec<Contender> {
-    let capacity = ways.link;
     let is_slow = |one: &Contender| (1..capacity.0).contains(&one.destination_nic.0);
     let slow_ends = order.iter().any(is_slow);
     let under_way = order.iter().filter(|one| !one.waits()).map(|one| one.alone(capacity)).sum();
-    let whole = ways.together.time_for(remaining);
+    let whole = capacity.time_for(remaining);
     let critical = tuning.of(CRITICAL_PERMILLE);
     let mut figures =
-        Figures { ways, capacity, critical, whole, under_way, joining: Vec::new(), slow_ends };
+        Figures { capacity, critical, whole, under_way, joining: Vec::new(), slow_ends };
     let mut units = Units::of(&order, |one| (figures.critical(one), one.on_whole_link(capacity)));
     let own_classes: Vec<u8> = order.iter().map(|one| one.vm.priority).collect();
     for one in order.iter_mut().filter(|one| one.waits()) {
@@ -243,7 +232,6 @@ fn longest_first(time: Option<Duration>) -> u64 {
 
 /// What the keys of all are made from.
 struct Figures {
-    ways: Ways,
     capacity: BytesPerSec,
     /// See [`CRITICAL_PERMILLE`].
     critical: u32,
@@ -269,7 +257,7 @@ impl Figures {
     }
 
     fn outlasts(&self, one: &Contender, permille: u32) -> Option<Duration> {
-        one.outlasts(self.ways, self.whole, permille)
+        one.outlasts(self.capacity, self.whole, permille)
     }
 
     /// The next VM of each idle host that would be the last one, where all of these leave half of the link to the others: they hardly
@@ -402,13 +390,7 @@ mod tests {
 
     fn numbers(all: &[Contender]) -> Vec<u8> {
         let remaining = all.iter().map(|one| one.vm.bytes).sum();
-        let order = common_order(
-            Tuning::default(),
-            Ways::only(CAPACITY),
-            remaining,
-            all.to_vec(),
-            usize::MAX,
-        );
+        let order = common_order(Tuning::default(), CAPACITY, remaining, all.to_vec(), usize::MAX);
         order.iter().map(|one| one.vm.vm.0[0]).collect()
     }
 
@@ -647,7 +629,7 @@ mod tests {
             (1..20).map(|number| contender(number, u64::from(20 - number), 50, None)).collect();
         (all[0].vm.stage, all[0].vm.yields) = (Stage::Moving, true);
         for most in [3, 18] {
-            let order = common_order(Tuning::default(), Ways::only(CAPACITY), 0, all.clone(), most);
+            let order = common_order(Tuning::default(), CAPACITY, 0, all.clone(), most);
             let numbers: Vec<u8> = order.iter().map(|one| one.vm.vm.0[0]).collect();
             assert_eq!((numbers.len(), &numbers[..3]), (most + 1, &[19, 18, 17][..]));
             assert_eq!(numbers.last(), Some(&1));
@@ -665,13 +647,8 @@ mod tests {
         let mut other = moving;
         other.vm.vm = VmId([3; 16]);
         let all = [absurd, moving, other, contender(4, 1, 50, None)];
-        let order = common_order(
-            Tuning::default(),
-            Ways::only(BytesPerSec(1)),
-            u64::MAX,
-            all.to_vec(),
-            usize::MAX,
-        );
+        let order =
+            common_order(Tuning::default(), BytesPerSec(1), u64::MAX, all.to_vec(), usize::MAX);
         assert_eq!(order.len(), 4);
     }
 

@@ -14,7 +14,7 @@ use crate::{
     membership::Liveness,
     message::{HeadVm, HostReport, InventoryVm, Stage, VmState},
     node::{Node, barred::Refusals, elsewhere::runs_too},
-    order::{Contender, Ways, common_order},
+    order::{Contender, common_order},
     packing::places,
     pause::Pause,
     sorted::Map,
@@ -532,9 +532,7 @@ impl Node {
         let tuning = self.config.tuning();
         let is_guess = self.capacities.get(&link).is_none_or(|one| one.is_guess());
         let mut ends = Ends::default();
-        for contender in
-            common_order(tuning, Ways::only(usable), remaining, heads.collect(), usize::MAX)
-        {
+        for contender in common_order(tuning, usable, remaining, heads.collect(), usize::MAX) {
             let Some(candidate) = candidates.iter().find(|one| one.one.vm.id == contender.vm.vm)
             else {
                 continue;

@@ -102,6 +102,11 @@ impl Width {
         self.trial.is_some()
     }
 
+    /// The estimate before the trial that is under way.
+    pub(crate) fn tried_from(&self) -> Option<BytesPerSec> {
+        self.trial.map(|trial| trial.estimate)
+    }
+
     /// More VMs at a time did not carry more: `arrived` bytes per second at best.
     pub(crate) fn failed(&mut self, now: Instant, arrived: u64) {
         self.failed_at = arrived;
@@ -114,8 +119,12 @@ impl Width {
         self.pause = self.tuning.of(PAUSE);
     }
 
-    /// The link became another one: what was learnt of it is void.
-    pub(crate) fn forget(&mut self) {
+    /// The link became another one: what was learnt of it is void. So is a failure at clearly more than has `arrived`
+    /// now, bytes per second: it must not bar the way back up.
+    pub(crate) fn forget(&mut self, arrived: u64) {
+        if scaled(arrived, self.tuning.of(BROUGHT_PERMILLE), 1000) < self.failed_at {
+            *self = Self::new(self.tuning);
+        }
         (self.vms, self.trial) = (1, None);
     }
 

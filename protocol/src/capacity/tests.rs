@@ -7,6 +7,14 @@ fn believed(rate: u64) -> Capacity {
     Capacity::new(Some(BytesPerSec(rate)), None, 50, Tuning::default())
 }
 
+fn outlook_of<F: Fn(BytesPerSec, u16) -> usize>(
+    divided: u16,
+    one_ends: bool,
+    under_way: F,
+) -> Outlook<F> {
+    Outlook { divided, one_ends, streams_limit: true, needed: BytesPerSec(0), under_way }
+}
+
 /// A link of `line` bytes per second on which one sender uses all tokens.
 fn settle(capacity: &mut Capacity, from: u64, rounds: u64, line: u64) -> u64 {
     for round in from..from + rounds {
@@ -19,7 +27,7 @@ fn settle(capacity: &mut Capacity, from: u64, rounds: u64, line: u64) -> u64 {
             Duration::from_millis(40),
             BytesPerSec(arrived),
             &[sender],
-            &Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 1 },
+            &outlook_of(LINK_TOKENS, false, |_, _| 1),
         );
     }
     from + rounds
@@ -54,7 +62,7 @@ fn who_has_a_full_interface_does_not_speak_for_who_lacks_tokens() {
             };
             let starved = of(rest, HeldBack::Tokens, 1000 - tokens);
             let senders = [of(interface, HeldBack::Source, tokens), starved];
-            let outlook = Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 2 };
+            let outlook = outlook_of(LINK_TOKENS, false, |_, _| 2);
             let arrived = BytesPerSec(interface + rest);
             let now = Instant(round * 700_000_000);
             capacity.learn(now, Duration::from_millis(10), arrived, &senders, &outlook);
@@ -67,7 +75,7 @@ fn who_has_a_full_interface_does_not_speak_for_who_lacks_tokens() {
 #[test]
 fn a_link_whose_senders_cannot_show_its_end_is_open_until_that_is_met() {
     let mut capacity = believed(12_500_000);
-    let outlook = Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 1 };
+    let outlook = outlook_of(LINK_TOKENS, false, |_, _| 1);
     let mut learn = |round: u64, sent, held_back, arrived| {
         let sender = SenderReport { sent: BytesPerSec(sent), held_back, tokens: 1000 };
         let now = Instant(round * 700_000_000);
@@ -99,7 +107,7 @@ fn an_outage_is_no_capacity_and_a_low_estimate_is_doubted_when_idle() {
             Duration::from_millis(40),
             BytesPerSec(0),
             &[],
-            &Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 0 },
+            &outlook_of(LINK_TOKENS, false, |_, _| 0),
         );
     }
     assert!(capacity.value().0 > 20_000_000, "{capacity:?}");
@@ -122,7 +130,7 @@ fn a_probe_that_nobody_is_left_to_follow_is_taken_back() {
     let at = settle(&mut capacity, 0, 1, line);
     assert!(capacity.value().0 > line * 3 / 2, "it is probed: {capacity:?}");
     for round in at..at + 5 {
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 0 };
+        let outlook = outlook_of(LINK_TOKENS, false, |_, _| 0);
         let (now, nothing) = (Instant(round * 700_000_000), BytesPerSec(0));
         capacity.learn(now, Duration::from_millis(40), nothing, &[], &outlook);
     }
@@ -150,7 +158,7 @@ fn a_queue_is_not_taken_for_the_link() {
             Duration::from_millis(40),
             BytesPerSec(allowed.min(line)),
             &[sender],
-            &Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 1 },
+            &outlook_of(LINK_TOKENS, false, |_, _| 1),
         );
         if round > 10 {
             highest = highest.max(capacity.value().0);
@@ -176,7 +184,7 @@ fn settles_near(line: u64) {
         let sent = BytesPerSec(allowed.min(line));
         let sender = SenderReport { sent, held_back, tokens: 1000 };
         let now = Instant(round * 700_000_000);
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 1 };
+        let outlook = outlook_of(LINK_TOKENS, false, |_, _| 1);
         capacity.learn(now, Duration::from_millis(40), sent, &[sender], &outlook);
         beyond += u32::from(capacity.value().0 > line * 5 / 4);
     }
@@ -191,7 +199,7 @@ fn tokens_that_change_hands_do_not_keep_an_estimate_down() {
         let (sent, held_back) = (capacity.usable().share(87), HeldBack::Tokens);
         let senders = [SenderReport { sent, held_back, tokens: 87 }; 10];
         let arrived = BytesPerSec(sent.0 * 10);
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: true, under_way: |_, _| 1 };
+        let outlook = outlook_of(LINK_TOKENS, true, |_, _| 1);
         let now = Instant(round * 700_000_000);
         capacity.learn(now, Duration::from_millis(40), arrived, &senders, &outlook);
     }
@@ -209,7 +217,7 @@ fn hosts_between_two_vms_do_not_keep_an_estimate_down() {
         let begins = SenderReport { sent: half, held_back: HeldBack::Source, tokens: 87 };
         let senders = [[sends; 7].as_slice(), &[begins; 3]].concat();
         let arrived = BytesPerSec(share.0 * 17 / 2);
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: true, under_way: |_, _| 1 };
+        let outlook = outlook_of(LINK_TOKENS, true, |_, _| 1);
         let now = Instant(round * 700_000_000);
         capacity.learn(now, Duration::from_millis(40), arrived, &senders, &outlook);
     }
@@ -231,7 +239,7 @@ fn interfaces_that_are_used_up_let_in_a_further_vm() {
         let many = usize::from(LINK_TOKENS / tokens) * 7 / 8;
         let arrived = BytesPerSec(flows.sent.0 * many as u64);
         let under_way = |divided: BytesPerSec, _| (divided.0 / interface) as usize;
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: true, under_way };
+        let outlook = outlook_of(LINK_TOKENS, true, under_way);
         let now = Instant(round * 700_000_000);
         let senders = alloc::vec![flows; many];
         capacity.learn(now, Duration::from_millis(20), arrived, &senders, &outlook);
@@ -249,7 +257,7 @@ fn a_link_of_quick_vms_is_found_to_carry_more() {
         let sends = SenderReport { sent: allowed, held_back: HeldBack::Tokens, tokens: 1000 };
         let idle = SenderReport { sent: BytesPerSec(0), held_back: HeldBack::Idle, tokens: 0 };
         let sender = if sample % 9 < 6 { sends } else { idle };
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: true, under_way: |_, _| 1 };
+        let outlook = outlook_of(LINK_TOKENS, true, |_, _| 1);
         let now = Instant(sample * 100_000_000);
         capacity.learn(now, Duration::from_millis(20), sender.sent, &[sender], &outlook);
     }
@@ -268,7 +276,7 @@ fn tokens_that_a_host_cannot_use_are_not_missed() {
         let flows = SenderReport { sent, held_back: HeldBack::Tokens, tokens: 49 };
         // Small figures are told less exactly.
         let arrived = sent.permille(930);
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: false, under_way: |_, _| 1 };
+        let outlook = outlook_of(LINK_TOKENS, false, |_, _| 1);
         let now = Instant(round * 700_000_000);
         capacity.learn(now, Duration::from_millis(40), arrived, &[hangs, flows], &outlook);
     }
@@ -289,7 +297,7 @@ fn wide_probes_that_fail_become_seldom() {
         let sender = SenderReport { sent, held_back, tokens: 1000 };
         let now = Instant(round * 700_000_000);
         let under_way = |divided: BytesPerSec, _| 1 + usize::from(divided.0 > nic);
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: true, under_way };
+        let outlook = outlook_of(LINK_TOKENS, true, under_way);
         capacity.learn(now, Duration::from_millis(40), sent, &[sender], &outlook);
         let wide = capacity.usable().0 > nic;
         beyond[usize::from(round >= 300)] += u32::from(wide);
@@ -313,7 +321,7 @@ fn a_probe_for_a_vm_that_does_not_begin_is_taken_back() {
         let fits = allowed > floor;
         let under_way = |divided: BytesPerSec, _| 1 + usize::from(divided.0 > floor);
         let divided = if fits { LINK_TOKENS } else { tokens };
-        let outlook = Outlook { divided, one_ends: true, under_way };
+        let outlook = outlook_of(divided, true, under_way);
         let now = Instant(round * 700_000_000);
         capacity.learn(now, Duration::from_millis(40), sent, &[sender], &outlook);
         beyond += u32::from(fits);
@@ -336,7 +344,7 @@ fn a_wide_step_that_brings_nothing_lasts_no_longer_than_its_trial() {
         let held_back = if allowed > line { HeldBack::Link } else { HeldBack::Tokens };
         let sender = SenderReport { sent: arrived, held_back, tokens: 1000 };
         let under_way = |divided: BytesPerSec, _| 1 + usize::from(divided.0 > line);
-        let outlook = Outlook { divided: LINK_TOKENS, one_ends: true, under_way };
+        let outlook = outlook_of(LINK_TOKENS, true, under_way);
         capacity.learn(now, round_trip, arrived, &[sender], &outlook);
         let beyond = capacity.usable().0 > line * 5 / 4;
         since = since.or(Some(now)).filter(|_| beyond);
@@ -355,7 +363,7 @@ fn streams_that_carry_all_they_can_let_in_a_further_vm_and_raise_nothing_else() 
         let mut capacity = believed(50_000_000);
         let under_way =
             |divided: BytesPerSec, _| 1 + usize::from(others_wait && divided.0 > 50_000_000);
-        let outlook = Outlook { divided: 948, one_ends: false, under_way };
+        let outlook = outlook_of(948, false, under_way);
         for round in 0..5 {
             let now = Instant(round * 700_000_000);
             let round_trip = Duration::from_millis(20);
@@ -376,4 +384,32 @@ fn respects_the_ceiling_and_ignores_old_gossip() {
     let mut old = capacity.gossip(crate::ids::LinkId(1));
     old.epoch -= 1;
     assert!(!capacity.adopt(&old));
+}
+
+/// Tokens have just been granted, and the streams have hardly begun.
+#[test]
+fn the_first_few_bytes_are_no_reason_to_try_more() {
+    let mut capacity = believed(100_000_000);
+    let few = BytesPerSec(100_000);
+    let sender = SenderReport { sent: few, held_back: HeldBack::Source, tokens: 1000 };
+    capacity.learn(
+        Instant(0),
+        Duration::from_millis(300),
+        few,
+        &[sender],
+        &outlook_of(LINK_TOKENS, false, |_, _| 1),
+    );
+    assert_eq!(capacity.value().0, 100_000_000);
+}
+
+#[test]
+fn probes_take_little_of_a_large_reserve() {
+    let line = 50_000_000;
+    let mut capacity = Capacity::new(Some(BytesPerSec(line)), None, 500, Tuning::default());
+    let used = (0..400).map(|round| {
+        settle(&mut capacity, round, 1, line);
+        capacity.usable().0.min(line)
+    });
+    let mean = used.sum::<u64>() / 400;
+    assert!((line / 2..line * 55 / 100).contains(&mean), "{mean}");
 }

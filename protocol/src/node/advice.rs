@@ -15,7 +15,7 @@ use crate::{
     ids::{LinkId, NodeId, VmId, mixed},
     membership::Liveness,
     message::{Advice, Room, Stage},
-    order::{Contender, Ways, common_order},
+    order::{Contender, common_order},
     sorted::Map,
     time::Instant,
     tokens::{Entry, slices},
@@ -109,13 +109,8 @@ impl Node {
             let heads = heads.into_iter().filter(|vm| vm.link == link);
             let source = self.source(now, self.me, bytes, None);
             let own = heads.map(|vm| self.contender(&source, vm));
-            let order = common_order(
-                self.config.tuning(),
-                Ways::only(capacity),
-                bytes,
-                own.collect(),
-                usize::MAX,
-            );
+            let order =
+                common_order(self.config.tuning(), capacity, bytes, own.collect(), usize::MAX);
             let known = |vm: &VmId| order.iter().any(|one| one.vm.vm == *vm);
             let next = advice.shares.iter().map(|(vm, ..)| *vm).chain(advice.ahead);
             let needed: Vec<VmId> = next.filter(known).collect();

@@ -1,6 +1,7 @@
 //! What a link carries, as far as its estimator can tell from what all say; and what each host says that held it back.
 
 use alloc::{format, vec::Vec};
+use core::time::Duration;
 
 use super::{Node, schedule::Orders};
 use crate::{
@@ -8,16 +9,17 @@ use crate::{
     capacity::{Outlook, SenderReport},
     departures::Departure,
     effects::Effects,
-    ids::LinkId,
+    ids::{LinkId, NodeId},
     input::LinkSample,
     message::{HeldBack, Stage},
     order::Contender,
     output::NoticeKind,
+    pause::CONVERGES_EASILY_PERMILLE,
     planted::Bug,
     time::Instant,
     tokens::{Entry, slices},
     tuning::{Constant, Name},
-    units::{BytesPerSec, LINK_TOKENS},
+    units::{BytesPerSec, LINK_TOKENS, scaled},
     width::trial,
 };
 
@@ -31,6 +33,40 @@ pub(crate) const EXHAUSTED_PERMILLE: Constant<u64> = Name::Exhausted.of(930).nea
 pub(crate) const IMAGINED_PERMILLE: Constant<u64> = Name::Imagined.of(2000);
 
 impl Node {
+    /// What the VMs that want a link cannot do without: enough for those under way and the next one to converge easily;
+    /// and everything where there is a deadline, past or not, or a battery.
+    fn needed(&self, order: &[Contender]) -> BytesPerSec {
+        let is_pressed = |one: &Contender| {
+            let evacuation = self.evacuations.get(one.vm.evacuation);
+            let source = self.membership.peer(one.source);
+            one.time_left.is_some()
+                || evacuation.is_some_and(|known| known.record.deadline_ms.is_some())
+                || source.is_some_and(|peer| peer.heartbeat.host.runtime_left_ms.is_some())
+        };
+        if order.iter().any(is_pressed) {
+            return BytesPerSec(u64::MAX);
+        }
+        let under_way = order.iter().filter(|one| !one.waits()).map(|one| one.vm.dirty_rate);
+        let next = order.iter().find(|one| one.waits()).map_or(0, |one| one.vm.dirty_rate);
+        let rewritten = under_way.fold(0, u64::saturating_add).max(next);
+        BytesPerSec(scaled(rewritten, 1000, self.config.tuning().of(CONVERGES_EASILY_PERMILLE)))
+    }
+
+    /// As an issuer, any of which may have to estimate: takes note of a round trip to a host at the sending end of a link.
+    pub(super) fn heard_round_trip(&mut self, now: Instant, from: NodeId, round_trip: Duration) {
+        // Nothing takes no time: that echo was not true.
+        if self.issuers.is_empty() || round_trip.is_zero() {
+            return;
+        }
+        let link = self
+            .directory
+            .site_of(from)
+            .and_then(|site| self.directory.link_between(site, self.site));
+        if let Some(capacity) = link.and_then(|link| self.capacities.get_mut(&link)) {
+            capacity.heard_round_trip(now, round_trip);
+        }
+    }
+
     /// As the issuer of a link's first slice: learns its capacity from what everyone reports. Returns the orders
     /// that it needed for that and that hold still.
     pub(super) fn estimate(&mut self, now: Instant, fx: &mut Effects) -> Orders {
@@ -75,7 +111,15 @@ impl Node {
             let usable = self.usable(link);
             let trial = trial(tuning, round_trip);
             let one_ends = order.iter().any(|one| one.ends_after_trial(tuning, usable, trial));
-            let outlook = Outlook { divided, one_ends, under_way };
+            let by_streams = |one: &Contender| !one.waits() && one.alone_at(usable) == one.vm.reach;
+            let streams_limit = order.iter().any(by_streams);
+            let outlook = Outlook {
+                divided,
+                one_ends,
+                streams_limit,
+                needed: self.needed(&order),
+                under_way,
+            };
             let Some(capacity) = self.capacities.get_mut(&link) else { continue };
             let arrived = BytesPerSec(arrived);
             if !complete {
@@ -87,7 +131,9 @@ impl Node {
                 if capacity.is_news() {
                     let name = self.directory.link(link).map_or("", |entry| entry.name.as_str());
                     let estimate = capacity.value().0 / 125_000;
-                    let text = format!("the link {name} is taken to carry {estimate}Mbit/s");
+                    let beside = if capacity.gives_way() { " beside other traffic" } else { "" };
+                    let text =
+                        format!("the link {name} is taken to carry {estimate}Mbit/s{beside}");
                     fx.notice(NoticeKind::Link, text);
                 }
             }

@@ -45,7 +45,11 @@ impl Node {
             !was_alive || before.as_ref().is_none_or(|before| is_news(before, &heartbeat));
         self.news |= is_news && !self.only_issues();
         match self.membership.heard_every(now, from, Arc::clone(&heartbeat), every) {
-            Ok(()) => {}
+            // Over seconds two clocks drift apart by as much as a queue delays.
+            Ok(Some(round_trip)) if every <= self.config.heartbeat => {
+                self.heard_round_trip(now, from, round_trip)
+            }
+            Ok(_) => {}
             // Repeats and overtaken heartbeats are what networks do.
             Err(Stale::OldNumber) if self.config.planted(Bug::TableGoesBack) => {}
             Err(Stale::OldNumber) => return false,

@@ -13,7 +13,7 @@ use crate::{
     ids::{LinkId, MoveId, NodeId, SiteId, VmId},
     membership::{Liveness, Peer},
     message::{Direct, HeadVm, Stage},
-    order::{Contender, Ways, common_order},
+    order::{Contender, common_order},
     output::Output,
     pause::Pause,
     planted::Bug,
@@ -124,9 +124,7 @@ impl Node {
             peer.heartbeat.queue.head.iter().map(move |vm| (*source, vm))
         });
         let own_heads = own_heads.iter().map(|vm| (self.me, vm));
-        let all_heads = told_heads.chain(own_heads);
-        let ways = self.ways(link, capacity, all_heads.clone().map(|(_, vm)| vm.link));
-        let taken = TakenByOthers::of(link, all_heads);
+        let taken = TakenByOthers::of(link, told_heads.chain(own_heads));
         for (source, peer) in heard {
             let bytes = peer.heartbeat.queue.bytes;
             remaining = remaining.saturating_add(bytes);
@@ -141,33 +139,9 @@ impl Node {
         let tuning = self.config.tuning();
         fill_in_setups(tuning, self.link_round_trip(now, link), &mut all);
         let most = if self.is_large() { ORDERED } else { usize::MAX };
-        let mut order = common_order(tuning, ways, remaining, all, most);
+        let mut order = common_order(tuning, capacity, remaining, all, most);
         taken.share(&mut order);
         order
-    }
-
-    /// A link of this capacity, and all others from the same site that somebody takes.
-    fn ways(
-        &self,
-        link: LinkId,
-        capacity: BytesPerSec,
-        taken: impl Iterator<Item = LinkId>,
-    ) -> Ways {
-        let mut ways = Ways::only(capacity);
-        let Some(from) = self.directory.link(link).map(|entry| entry.from) else { return ways };
-        let mut counted = Vec::from([link]);
-        for other in taken {
-            if counted.contains(&other) {
-                continue;
-            }
-            counted.push(other);
-            let leaves_there = self.directory.link(other).is_some_and(|entry| entry.from == from);
-            if let Some(capacity) = self.capacities.get(&other).filter(|_| leaves_there) {
-                let carried = self.taken_in(other, capacity.proven());
-                ways.together = BytesPerSec(ways.together.0.saturating_add(carried.0));
-            }
-        }
-        ways
     }
 
     /// So much of a link as the interfaces of all hosts that take arrivals from it carry together.
@@ -251,7 +225,18 @@ impl Node {
                 );
             }
         }
-        allocate(tuning, capacity, width, round_trip, order)
+        let Some(tried) = estimate.filter(|one| one.is_tried_alone()) else {
+            return allocate(tuning, capacity, width, round_trip, order);
+        };
+        let without = allocate(tuning, tried.proven(), width, round_trip, order);
+        let shares = allocate(tuning, capacity, width, round_trip, order);
+        let is_let_in = |vm: VmId| without.iter().any(|share| share.vm == vm);
+        if shares.iter().all(|share| is_let_in(share.vm)) {
+            return shares;
+        }
+        let let_in: Vec<Contender> =
+            order.iter().filter(|one| !one.waits() || is_let_in(one.vm.vm)).copied().collect();
+        allocate(tuning, capacity, width, round_trip, &let_in)
     }
 
     /// Own moves: ends what is over, asks for room, starts what has its share.

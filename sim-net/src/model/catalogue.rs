@@ -160,10 +160,19 @@ const CALM: handover::Bounds = handover::Bounds {
 };
 
 /// Handovers: name, and what is searched in it.
-const HANDOVERS: [Named<handover::Bounds>; 7] = [
+const HANDOVERS: [Named<handover::Bounds>; 8] = [
     ("handover", |size| handover::Bounds {
         pauses: size.of(1, 2, 3),
         cuts: size.of(0, 0, 1),
+        ..CALM
+    }),
+    // The link is cut at any moment, for longer than any timer.
+    ("handover-cut", |size| handover::Bounds {
+        pauses: 0,
+        long_pauses: 1,
+        cuts: size.of(1, 2, 2),
+        breaks: size.of(0, 1, 2),
+        arrivals: 1,
         ..CALM
     }),
     // The carriers give up at any moment.

@@ -30,6 +30,8 @@ pub(crate) struct Link {
     pub(crate) production: f64,
     /// Traffic of others that found no room, bytes.
     pub(crate) production_held_up: f64,
+    /// Whether others and evacuations together fill it.
+    pub(crate) is_crowded: bool,
     /// Bytes that evacuations put on it.
     pub(crate) carried: f64,
     /// Moves that have begun over it.
@@ -59,6 +61,7 @@ impl Link {
             rtt: nanoseconds(spec.rtt),
             production: spec.production.bytes_per_sec() as f64,
             production_held_up: 0.0,
+            is_crowded: false,
             carried: 0.0,
             begun: 0,
             idle_since: None,

@@ -375,6 +375,7 @@ impl World {
         let reach = one.reach(demands.iter().map(|demand| demand.reach).sum());
         let ours = one.left_by_production(asked.min(reach));
         one.production_held_up += (ours + one.production - one.capacity).max(0.0) * seconds;
+        one.is_crowded = one.production > 0.0 && ours + one.production >= one.capacity;
         let through = ours / asked.max(1.0);
         for demand in demands {
             demand.rate *= through.min(1.0);

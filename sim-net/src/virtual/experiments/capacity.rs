@@ -174,7 +174,44 @@ fn run(options: &Options, shapes: &[Shape], title: &str, judged: usize) -> Resul
 mod tests {
     use std::num::NonZero;
 
-    use super::*;
+    use super::{super::plain::seconds, *};
+
+    #[test]
+    fn a_step_is_followed_soon_and_the_link_is_hardly_oversubscribed_after_it() {
+        // Whenever it comes back, between two probes or within one.
+        for back in [70.0, 71.0, 72.0, 73.0] {
+            let scenario = plain(VMS, vec![(30.0, carries(100)), (back, carries(1000))]);
+            let course = Course::of(&scenario, Policy::Lifeboat).unwrap();
+            for one in stretches(&course.samples, &[0.0, 30.0, back], course.report.total_s - 2.0) {
+                assert!(one.followed_s <= SOON_S, "{back}: {one:?}");
+                assert!(one.beyond <= WITHIN && one.idle_long <= WITHIN, "{back}: {one:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn production_that_needs_most_of_the_link_is_given_way_to_unless_time_is_short() {
+        let mut scenario = plain(VMS, traffic().pop().unwrap().changes);
+        let held_up =
+            |scenario: &_| Course::of(scenario, Policy::Lifeboat).unwrap().production_held_up;
+        let at_leisure = held_up(&scenario);
+        scenario.evacuations[0].deadline = Some(seconds(200.0));
+        let pressed = held_up(&scenario);
+        assert!(at_leisure < pressed / 2.5, "{at_leisure} against {pressed}");
+        scenario.evacuations[0].deadline = Some(seconds(10.0));
+        assert!(held_up(&scenario) > pressed * 0.9, "one that is late has no more time");
+    }
+
+    #[test]
+    fn busy_guests_keep_what_they_need_beside_production() {
+        let mut scenario = plain(4, Vec::new());
+        scenario.links[0].production = Rate::from_bytes_per_sec(CAPACITY * 3 / 4);
+        for vm in &mut scenario.vms {
+            (vm.dirty_rate, vm.working_set) = (Rate::from_bytes_per_sec(40_000_000), None);
+        }
+        let report = Course::of(&scenario, Policy::Lifeboat).unwrap().report;
+        assert!(report.max_downtime_ms < 1000, "{} ms", report.max_downtime_ms);
+    }
 
     #[test]
     fn every_shape_is_run_under_every_policy() {

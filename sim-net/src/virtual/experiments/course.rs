@@ -92,7 +92,7 @@ fn sample(world: &World, start: u64, carried_before: f64) -> Sample {
         at_s: (world.now - start) as f64 / SECOND as f64,
         carried: (link.carried - carried_before) / (EVERY as f64 / SECOND as f64),
         allowed: rights.map(|right| right.rate).sum(),
-        capacity: link.left_by_production(f64::INFINITY),
+        capacity: (link.capacity - link.production).max(0.0),
     }
 }
 

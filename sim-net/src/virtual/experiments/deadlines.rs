@@ -11,6 +11,7 @@ use super::{
     Figure, Goal, Options, Outcome, Table,
     course::Course,
     families::{Family, draw},
+    limits,
     numbers::{median, quantile, shown},
     over::over,
     plain::seconds,
@@ -87,7 +88,8 @@ fn saved(weights: Weights, scenario: &Scenario, report: &Report, deadline_s: f64
     in_time.map(|vm| weight(weights, vm)).sum()
 }
 
-/// One seed under all policies, with one deadline: parts of the clairvoyant's weight.
+/// One seed under all policies, with one deadline: parts of the clairvoyant's weight. Then what is left to the
+/// clairvoyant itself if its first move has to be set up and its last one to switch over.
 fn fractions(weights: Weights, seed: u64, part: f64) -> Result<Vec<f64>, String> {
     let World { mut scenario, bound_s, items } = world(weights, seed);
     let deadline: Span = seconds(bound_s * part);
@@ -100,7 +102,8 @@ fn fractions(weights: Weights, seed: u64, part: f64) -> Result<Vec<f64>, String>
         let report = Course::of(&scenario, policy)?.report;
         Ok(saved(weights, &scenario, &report, deadline_s) as f64 / best as f64)
     });
-    each.into_iter().collect()
+    let possible = heaviest_that_fits(&items, deadline_s - limits::silent_s(&scenario));
+    each.into_iter().chain([Ok(possible as f64 / best as f64)]).collect()
 }
 
 pub(super) fn run(options: &Options) -> Result<Outcome, String> {
@@ -117,7 +120,9 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
         let name = format!("{weights:?}").to_lowercase();
         for part in PARTS {
             let all = over(&seeds, options.threads, |seed| fractions(weights, *seed, part))?;
-            for (number, policy) in policies().iter().enumerate() {
+            let names = policies().map(|policy| policy.to_string()).into_iter();
+            let names = names.chain(["clairvoyant with one set-up and one switchover".into()]);
+            for (number, policy) in names.enumerate() {
                 let here: Vec<f64> = all.iter().map(|one| one[number]).collect();
                 for (seed, fraction) in seeds.iter().zip(&here) {
                     let cells =
@@ -127,7 +132,7 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
                 let (middle, worst) = (median(&here), quantile(&here, 0.0));
                 let cells = [shown(part, 2), policy.to_string(), shown(middle, 3), shown(worst, 3)];
                 table.row(std::iter::once(name.clone()).chain(cells));
-                if *policy == Policy::Lifeboat {
+                if policies().get(number) == Some(&Policy::Lifeboat) {
                     let what = |which: &str| format!("{name} weights, deadline at {part}: {which}");
                     outcome.goals.push(Goal::at_least(&what("median"), middle, 0.97));
                     outcome.goals.push(Goal::at_least(&what("worst seed"), worst, 0.90));
@@ -152,7 +157,7 @@ mod tests {
     #[test]
     fn nobody_beats_the_clairvoyant() {
         let outcome = run(&Options { seeds: 2, threads: NonZero::<usize>::MIN }).unwrap();
-        assert_eq!(outcome.runs.rows.len(), 2 * 3 * 2 * policies().len());
+        assert_eq!(outcome.runs.rows.len(), 2 * 3 * 2 * (policies().len() + 1));
         for row in &outcome.runs.rows {
             let fraction: f64 = row[4].parse().unwrap();
             assert!((0.0..=1.0).contains(&fraction), "{row:?}");

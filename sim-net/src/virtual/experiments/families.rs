@@ -8,6 +8,7 @@ use lifeboat_units::{ByteSize, Rate, Span};
 use super::{
     Figure, Goal, Options, Outcome, Table,
     course::Course,
+    limits,
     numbers::{largest, median, quantile, shown},
     over::over,
 };
@@ -111,27 +112,44 @@ struct World {
     seed: u64,
     /// The protocol's first.
     runs: Vec<(Policy, Report)>,
+    /// See [`limits::completion_s`].
+    least_completion_s: f64,
+    /// The protocol's score over the best fixed number's [`on_equal_terms`].
+    on_equal_terms: f64,
 }
 
 impl World {
     fn of(family: Family, seed: u64) -> Result<Self, String> {
         let scenario = draw(family, seed);
         let run = |policy: &Policy| Ok((*policy, Course::of(&scenario, *policy)?.report));
-        Ok(Self { seed, runs: policies().iter().map(run).collect::<Result<_, String>>()? })
+        let runs: Vec<_> = policies().iter().map(run).collect::<Result<_, String>>()?;
+        let least_completion_s = limits::completion_s(&scenario);
+        let on_equal_terms = on_equal_terms(scenario, best_fixed(&runs).0)?;
+        Ok(Self { seed, runs, least_completion_s, on_equal_terms })
     }
 
     fn ours(&self) -> &Report {
         &self.runs[0].1
     }
+}
 
-    /// The best score of a fixed number at a time, whatever its streams.
-    fn best_fixed(&self) -> (Policy, f64) {
-        let fixed = self.runs.iter().filter(|(policy, _)| {
-            matches!(policy, Policy::Rival(Rival { kind: Kind::AtATime(_) | Kind::AtOnce, .. }))
-        });
-        let scores = fixed.map(|(policy, report)| (*policy, report.score));
-        scores.min_by(|left, right| left.1.total_cmp(&right.1)).expect("there are some")
-    }
+/// The best score of a fixed number at a time, whatever its streams.
+fn best_fixed(runs: &[(Policy, Report)]) -> (Policy, f64) {
+    let fixed = runs.iter().filter(|(policy, _)| {
+        matches!(policy, Policy::Rival(Rival { kind: Kind::AtATime(_) | Kind::AtOnce, .. }))
+    });
+    let scores = fixed.map(|(policy, report)| (*policy, report.score));
+    scores.min_by(|left, right| left.1.total_cmp(&right.1)).expect("there are some")
+}
+
+/// The protocol's score over a rival's without two advantages of that one: its number was chosen in knowledge of the link,
+/// so nodes are told the capacity; and it slows every busy guest down at once, so nobody may.
+fn on_equal_terms(mut scenario: Scenario, rival: Policy) -> Result<f64, String> {
+    let link = &mut scenario.links[0];
+    (link.initial, link.ceiling) = (Some(link.capacity), Some(link.capacity));
+    scenario.vms.iter_mut().for_each(|vm| vm.auto_converge = false);
+    let score = |policy| Course::of(&scenario, policy).map(|course| course.report.score);
+    Ok(score(Policy::Lifeboat)? / score(rival)?)
 }
 
 /// Rivals take the smallest first, which is what completes most VMs early.
@@ -171,7 +189,7 @@ fn run(family: Family, options: &Options) -> Result<Outcome, String> {
     let seeds: Vec<u64> = (1..=options.seeds).collect();
     let worlds = over(&seeds, options.threads, |seed| World::of(family, *seed))?;
     Ok(Outcome {
-        tables: vec![table(&worlds), worst(&worlds)],
+        tables: vec![table(&worlds), worst(&worlds), room(&worlds)],
         goals: goals(&worlds),
         runs: data(&worlds),
         figures: vec![figure(family, &worlds)],
@@ -266,7 +284,7 @@ fn individual(report: &Report) -> f64 {
 
 /// The protocol's score over that of the best fixed number, for each world.
 fn against_fixed(worlds: &[World]) -> Vec<f64> {
-    worlds.iter().map(|world| world.ours().score / world.best_fixed().1).collect()
+    worlds.iter().map(|world| world.ours().score / best_fixed(&world.runs).1).collect()
 }
 
 /// The seeds in which the protocol is farthest behind the best fixed number.
@@ -282,7 +300,7 @@ fn worst(worlds: &[World]) -> Table {
     let mut order: Vec<(&World, f64)> = worlds.iter().zip(behind).collect();
     order.sort_by(|left, right| right.1.total_cmp(&left.1));
     for (world, _) in order.into_iter().take(5) {
-        let (policy, score) = world.best_fixed();
+        let (policy, score) = best_fixed(&world.runs);
         table.row([
             world.seed.to_string(),
             shown(world.ours().score, 3),
@@ -294,11 +312,31 @@ fn worst(worlds: &[World]) -> Table {
     table
 }
 
+/// What can be reached in these worlds, and what the distance to the best fixed number is made of.
+fn room(worlds: &[World]) -> Table {
+    let mut table =
+        Table::new("How much room the goals leave", &["figure", "median", "worst seed"]);
+    let mut row = |name: &str, figure: fn(&World) -> f64| {
+        let all: Vec<f64> = worlds.iter().map(figure).collect();
+        table.row([name.to_owned(), shown(median(&all), 3), shown(largest(&all), 3)]);
+    };
+    row("total / bound of the quickest rival in each world", |world| {
+        world.runs[1..].iter().map(|(_, report)| total(report)).fold(f64::INFINITY, f64::min)
+    });
+    row("mean completion / bound that no schedule is below", |world| {
+        (world.least_completion_s / world.ours().bound_completion_s).max(1.0)
+    });
+    row("lifeboat's score / best fixed number's, capacity told, no guest slowed down", |world| {
+        world.on_equal_terms
+    });
+    table
+}
+
 fn figure(family: Family, worlds: &[World]) -> Figure {
     let title = format!("{family:?}-bound worlds: how the scores are distributed");
     let mut figure = Figure::new(&title, "score (1 is physics)", "worlds at most there, %");
     figure.distribution("lifeboat", worlds.iter().map(|world| world.ours().score).collect());
-    let best = worlds.iter().map(|world| world.best_fixed().1).collect();
+    let best = worlds.iter().map(|world| best_fixed(&world.runs).1).collect();
     figure.distribution("best fixed number, chosen afterwards", best);
     let Some(first) = worlds.first() else { return figure };
     for (number, (policy, _)) in first.runs.iter().enumerate() {

@@ -8,7 +8,7 @@
 use super::{
     Figure, Goal, Options, Outcome, Table,
     course::Course,
-    kang,
+    kang, limits,
     numbers::{largest, shown},
     over::over,
 };
@@ -109,6 +109,7 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
             outcome.figures.push(figure(&done, link, rtt_ms));
         }
     }
+    outcome.tables.push(room(&done));
     outcome.goals = goals(&done);
     Ok(outcome)
 }
@@ -199,6 +200,30 @@ fn table(done: &[(Run, Course)], link: Link, rtt_ms: u64) -> Table {
             format!("{:.0} %", report.link_use * 100.0),
             format!("{:.2}", report.score),
         ]);
+    }
+    table
+}
+
+/// How much any schedule could gain over the best rival on the link as calibrated.
+fn room(done: &[(Run, Course)]) -> Table {
+    let heading = [
+        "RTT",
+        "no schedule is below",
+        "with so many at a time",
+        "best rival in any order",
+        "lifeboat in its own",
+    ];
+    let mut table = Table::new("Scores on the link as calibrated", &heading);
+    for rtt_ms in ROUND_TRIPS_MS {
+        let (least, vms) = limits::score(&kang::as_published(rtt_ms));
+        let best = |counts: fn(&Run) -> bool| {
+            let runs =
+                in_table(done, Link::Published, rtt_ms).into_iter().filter(|(run, _)| counts(run));
+            shown(runs.map(|(_, course)| course.report.score).fold(f64::INFINITY, f64::min), 3)
+        };
+        let (rival, ours) =
+            (best(|run| run.policy != Policy::Lifeboat), best(|run| run.order.is_none()));
+        table.row([format!("{rtt_ms} ms"), shown(least, 3), vms.to_string(), rival, ours]);
     }
     table
 }

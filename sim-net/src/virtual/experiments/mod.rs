@@ -12,6 +12,7 @@ mod figure;
 mod goal;
 mod kang;
 mod kang_30;
+mod limits;
 mod node_lost;
 mod numbers;
 mod over;
@@ -207,7 +208,7 @@ pub const ALL: &[Experiment] = &[
     Experiment {
         name: "scale",
         about: "from 2 to 1,000 hosts (seeds: how many of the ten sizes)",
-        seeds: 6,
+        seeds: 10,
         world: None,
         run: shapes::scale,
     },

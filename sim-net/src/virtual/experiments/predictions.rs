@@ -1,5 +1,5 @@
 //! What a node says beforehand about when each VM will be out, against when it was: when the
-//! evacuation is asked for, and half way. Once where nodes know the link's capacity at the start, and
+//! evacuation is asked for, when the link has been measured, and half way. Once where nodes know the link's capacity at the start, and
 //! once where they believe the default.
 
 use std::collections::BTreeMap;
@@ -17,6 +17,8 @@ use crate::r#virtual::{SECOND, World, nanoseconds};
 
 /// Time between two forecasts that are kept, nanoseconds.
 const EVERY: u64 = 2 * SECOND;
+/// Time in which a link is measured of which nothing was known, seconds.
+const MEASURED_S: f64 = 6.0;
 
 /// A forecast: when it was made, and when each VM will be out, seconds after the start.
 #[derive(Debug, Clone, Default)]
@@ -29,8 +31,17 @@ struct Forecast {
 #[derive(Debug, Clone, Default)]
 struct Errors {
     at_start: Vec<f64>,
+    measured: Vec<f64>,
     half_way: Vec<f64>,
 }
+
+/// When a forecast is made, its errors, and the goal for their median.
+type Moment = (&'static str, fn(&Errors) -> &[f64], Option<f64>);
+const MOMENTS: [Moment; 3] = [
+    ("at the start", |one| &one.at_start, Some(0.10)),
+    ("after 6 s", |one| &one.measured, None),
+    ("half way", |one| &one.half_way, Some(0.05)),
+];
 
 /// What the node where the evacuation was asked for foretells now.
 fn forecast(world: &World, start: u64) -> Option<Forecast> {
@@ -72,7 +83,11 @@ fn errors(seed: u64, capacity_known: bool) -> Result<Errors, String> {
         known.collect()
     };
     let half_way = forecasts.iter().find(|forecast| forecast.at_s >= report.total_s / 2.0);
-    Ok(Errors { at_start: off(forecasts.first()), half_way: off(half_way) })
+    Ok(Errors {
+        at_start: off(forecasts.first()),
+        measured: off(forecasts.iter().find(|forecast| forecast.at_s >= MEASURED_S)),
+        half_way: off(half_way),
+    })
 }
 
 pub(super) fn run(options: &Options) -> Result<Outcome, String> {
@@ -90,14 +105,10 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
     for known in [true, false] {
         let whether = if known { "known" } else { "default belief" };
         let worlds = over(&seeds, options.threads, |seed| errors(*seed, known))?;
-        let of = |half: bool| {
-            move |one: &Errors| if half { one.half_way.clone() } else { one.at_start.clone() }
-        };
-        for (when, half, most) in [("at the start", false, 0.10), ("half way", true, 0.05)] {
+        for (when, of, most) in MOMENTS {
             for (seed, one) in seeds.iter().zip(&worlds) {
-                let errors = of(half)(one);
-                let figures =
-                    [median(&errors), quantile(&errors, 1.0)].map(|error| shown(error, 4));
+                let errors = of(one);
+                let figures = [median(errors), quantile(errors, 1.0)].map(|error| shown(error, 4));
                 let cells = [
                     whether.to_owned(),
                     when.to_owned(),
@@ -106,11 +117,11 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
                 ];
                 outcome.runs.row(cells.into_iter().chain(figures));
             }
-            let all: Vec<f64> = worlds.iter().flat_map(of(half)).collect();
+            let all: Vec<f64> = worlds.iter().flat_map(of).copied().collect();
             let percent = |part| format!("{} %", shown(quantile(&all, part) * 100.0, 1));
             table.row([whether.into(), when.to_owned(), percent(0.5), percent(0.9), percent(1.0)]);
             let what = format!("capacity {whether}, {when}: median error");
-            outcome.goals.push(Goal::at_most(&what, median(&all), most));
+            outcome.goals.extend(most.map(|most| Goal::at_most(&what, median(&all), most)));
             let in_percent = all.iter().map(|error| error * 100.0).collect();
             figure.distribution(format!("{whether}, {when}"), in_percent);
         }
@@ -129,7 +140,7 @@ mod tests {
     #[test]
     fn both_moments_are_judged_in_both_beliefs() {
         let outcome = run(&Options { seeds: 2, threads: NonZero::<usize>::MIN }).unwrap();
-        assert_eq!((outcome.goals.len(), outcome.runs.rows.len()), (4, 8));
+        assert_eq!((outcome.goals.len(), outcome.runs.rows.len()), (4, 12));
         for row in &outcome.runs.rows {
             assert_ne!(row[3], "0", "nothing was foretold: {row:?}");
         }

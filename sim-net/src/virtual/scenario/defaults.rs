@@ -80,6 +80,7 @@ impl Vm {
             group: None,
             disk: ByteSize(0),
             state: VmState::Running,
+            auto_converge: true,
             stop_and_copy: false,
         }
     }

@@ -79,6 +79,7 @@ fn vm(columns: &StringRecord, fields: &StringRecord) -> Result<Vm, String> {
         group: field("group").map(str::to_owned),
         disk: field("disk").map_or(Ok(Default::default()), |text| parsed("disk", text))?,
         state: VmState::Running,
+        auto_converge: true,
         stop_and_copy: false,
     })
 }

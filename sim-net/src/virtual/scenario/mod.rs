@@ -248,6 +248,9 @@ pub struct Vm {
     /// Whether it runs. Default running.
     #[serde(default)]
     pub state: VmState,
+    /// May be slowed down if it does not converge. Default true.
+    #[serde(default = "yes", skip_serializing_if = "is_true")]
+    pub auto_converge: bool,
     /// May be paused and copied if it does not converge. Default false.
     #[serde(default, skip_serializing_if = "is_false")]
     pub stop_and_copy: bool,
@@ -348,6 +351,9 @@ fn five_seconds() -> Span {
 }
 fn yes() -> bool {
     true
+}
+fn is_true(flag: &bool) -> bool {
+    *flag
 }
 fn is_false(flag: &bool) -> bool {
     !flag

@@ -261,6 +261,7 @@ fn draw_vms(
                     .then(|| random.pick(&["shop", "mail"]).to_string()),
                 disk: ByteSize(0),
                 state,
+                auto_converge: true,
                 stop_and_copy: random.permille(500),
             }
         })

@@ -272,6 +272,7 @@ fn described(id: VmId, spec: &scenario::Vm) -> Vm {
         policy: Policy {
             priority: spec.priority,
             group: spec.group.clone(),
+            auto_converge: spec.auto_converge,
             stop_and_copy: spec.stop_and_copy,
             ..Policy::default()
         },

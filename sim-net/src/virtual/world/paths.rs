@@ -5,6 +5,8 @@ use crate::r#virtual::MILLISECOND;
 
 /// One way between sites that no link joins.
 const ELSEWHERE: u64 = 10 * MILLISECOND;
+/// How long a message waits in a link's queue, which the streams of others keep full while they find no more room.
+const QUEUE: u64 = 50 * MILLISECOND;
 
 impl World {
     /// Index of the link from one host's site to another's.
@@ -17,7 +19,8 @@ impl World {
             return self.network.within_site();
         }
         let link = self.link_of(from, to).or_else(|| self.link_of(to, from));
-        link.map_or(ELSEWHERE, |link| self.links[link].rtt / 2)
+        let is_crowded = self.link_of(from, to).is_some_and(|link| self.links[link].is_crowded);
+        link.map_or(ELSEWHERE, |link| self.links[link].rtt / 2) + if is_crowded { QUEUE } else { 0 }
     }
 
     /// How long a message is on its way from one host to another; `None` if nothing passes: across a cut,
