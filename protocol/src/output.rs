@@ -121,7 +121,7 @@ pub enum Output {
         /// The attempt.
         id: MoveId,
     },
-    /// Source: remove the shut-off remains.
+    /// Source: remove the shut-off remains; while the disks of a shut-off VM leave, only if it shows as moved away.
     Forget {
         /// The attempt.
         id: MoveId,
@@ -137,7 +137,7 @@ pub enum Output {
         id: MoveId,
         /// What comes. Its policy says `post_copy` only if it runs here before all of it has come.
         vm: Vm,
-        /// For a shut-off VM: define this instead.
+        /// For a shut-off VM without disks that travel: define this instead.
         definition: Option<String>,
     },
     /// Destination: run what arrived.

@@ -65,7 +65,7 @@ pub enum RunState {
     Running,
     /// Paused by its operator; it stays paused wherever it goes.
     Paused,
-    /// Only its definition exists.
+    /// Only its definition and its disks exist.
     ShutOff,
 }
 
@@ -95,6 +95,16 @@ pub struct Vm {
 }
 
 impl Vm {
+    /// Whether its definition is all that travels.
+    pub fn is_only_definition(&self) -> bool {
+        self.state == RunState::ShutOff && self.disk == 0
+    }
+
+    /// Whether it has no guest, but disks that travel.
+    pub fn is_only_disks(&self) -> bool {
+        self.state == RunState::ShutOff && self.disk > 0
+    }
+
     /// Bytes that must cross the link once.
     pub fn bytes(&self) -> u64 {
         match self.state {
@@ -115,7 +125,7 @@ pub enum Copy {
     Paused,
     /// Destination: bytes are still arriving.
     Incoming,
-    /// Source: paused by the hypervisor for the switchover.
+    /// Source: paused by the hypervisor for the switchover; or shut off, and held by it while its disks are sent.
     Switching,
     /// Source: shut off because its migration completed.
     MovedAway,

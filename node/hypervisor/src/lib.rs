@@ -57,6 +57,9 @@ pub struct MigrationOrder {
     pub post_copy: bool,
     /// Whether disks travel too (otherwise storage is shared between the sites).
     pub copy_storage: bool,
+    /// Whether the VM is shut off, so that only its disks and its definition travel. Meanwhile it is
+    /// [`Copy::Switching`] here; it is [`Copy::ShutOff`] at its destination once all has come.
+    pub shut_off: bool,
     /// A direct migration without the carrier. `None` means: through `channels`.
     pub direct: Option<Direct>,
 }

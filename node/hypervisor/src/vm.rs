@@ -80,7 +80,8 @@ pub enum Copy {
     Paused,
     /// Destination: bytes are still arriving. Nothing of use is here yet.
     Incoming,
-    /// Source: paused by the hypervisor for the switchover of a migration.
+    /// Source: paused by the hypervisor for the switchover of a migration; or shut off, and held by it while
+    /// its disks are sent.
     Switching,
     /// Source: a definition without a guest, shut off because its migration completed. Only this
     /// tells a source that its copy was given away; drivers that cannot tell say [`Copy::ShutOff`].

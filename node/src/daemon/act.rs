@@ -55,6 +55,7 @@ pub(super) enum Task {
     Destroy,
     ResumeSource,
     Forget,
+    ForgetMoved,
     Restore,
     Prepare { id: MoveId, vm: Box<Vm>, definition: Option<String>, from: Endpoint },
     Resume(MoveId),
@@ -142,6 +143,7 @@ impl Means {
             Task::Destroy => logged("destroy", vm, self.hypervisor.discard(there)).await,
             Task::ResumeSource => logged("resume", vm, self.hypervisor.resume(there)).await,
             Task::Forget => logged("forget", vm, self.hypervisor.forget(there)).await,
+            Task::ForgetMoved => logged("forget", vm, self.forget_moved(vm)).await,
             Task::Restore => logged("restore", vm, self.hypervisor.restore(there)).await,
             Task::Prepare { id, vm, definition, from } => {
                 let prepared = self.prepare(id, &vm, definition, from).await;
@@ -214,6 +216,7 @@ impl Means {
             auto_converge: vm.policy.auto_converge && vm.state == RunState::Running,
             post_copy: vm.policy.post_copy,
             copy_storage: self.copy_storage && vm.disk > 0,
+            shut_off: vm.state == RunState::ShutOff,
             direct: direct.map(|address| Direct { host: in_uri(address), rate }),
         };
         self.hypervisor.begin(order).await.map_err(|error| error.to_string())
@@ -231,6 +234,7 @@ impl Means {
         let channels = self.hypervisor.destination_channels(&self.moves_dir, there, copy_storage);
         let ready = match &definition {
             Some(definition) => self.hypervisor.define(definition).await,
+            None if vm.is_only_disks() => self.prepare_for_disks(id.vm, &channels).await,
             None => self.hypervisor.prepare_arrival(there, &channels).await,
         };
         match ready {
@@ -241,6 +245,32 @@ impl Means {
             Ok(()) if definition.is_some() || self.direct => ArrivalEvent::Prepared(Ok(())),
             Ok(()) => ArrivalEvent::Prepared(self.accept(id, from, channels).await),
         }
+    }
+
+    /// Forgets a VM only while it shows as moved away: one that was seen as anything else since may have been kept.
+    async fn forget_moved(&self, vm: VmId) -> Result<(), HypervisorError> {
+        let there = convert::hypervisor_id(vm);
+        match self.hypervisor.look(there).await? {
+            Copy::MovedAway => self.hypervisor.forget(there).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// That all disks of a shut-off VM have come shows in its definition being here: so none may be before.
+    async fn prepare_for_disks(
+        &self,
+        vm: VmId,
+        channels: &[Channel],
+    ) -> Result<(), HypervisorError> {
+        let there = convert::hypervisor_id(vm);
+        self.forget_moved(vm).await?;
+        if self.hypervisor.look(there).await? == Copy::ShutOff {
+            return Err(HypervisorError::Refused {
+                what: "make ready for an arrival".into(),
+                reason: "a VM with this id is already here".into(),
+            });
+        }
+        self.hypervisor.prepare_arrival(there, channels).await
     }
 
     /// Has the carrier take in what comes. Should it do so after its deadline, closing the move undoes it: it

@@ -235,7 +235,11 @@ impl Daemon {
             }
             Output::DestroySource { id } => self.actor.submit(id.vm, Task::Destroy),
             Output::ResumeSource { id } => self.actor.submit(id.vm, Task::ResumeSource),
-            Output::Forget { id } => self.actor.submit(id.vm, Task::Forget),
+            Output::Forget { id } => {
+                let disks =
+                    self.node.departures().get(id.vm).is_some_and(|one| one.vm.is_only_disks());
+                self.actor.submit(id.vm, if disks { Task::ForgetMoved } else { Task::Forget });
+            }
             Output::Restore { vm } => self.actor.submit(vm, Task::Restore),
             Output::PrepareArrival { id, vm, definition } => {
                 let from = self.endpoint(id.source);

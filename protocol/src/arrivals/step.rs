@@ -143,6 +143,8 @@ impl Arrival {
                 self.asked_at = now;
                 fx.out(Output::Look { vm: id.vm });
             }
+            // Disks are complete when the hypervisor has let go of them.
+            ArrivalEvent::Complete if self.offline() => fx.out(Output::Look { vm: id.vm }),
             ArrivalEvent::Complete if matches!(self.phase, Phase::Expected) => {
                 self.complete(now, fx);
             }
@@ -164,7 +166,11 @@ impl Arrival {
     /// All is ready for it; a definition is here already.
     fn ready(&mut self, now: Instant, fx: &mut Effects) {
         let id = self.id;
-        self.phase = if self.offline() { Phase::Complete { since: now } } else { Phase::Expected };
+        self.phase = if self.vm.is_only_definition() {
+            Phase::Complete { since: now }
+        } else {
+            Phase::Expected
+        };
         fx.send(id.source, Direct::Reserved { id, answer: Ok(()) });
         fx.urgent();
     }
@@ -180,7 +186,8 @@ impl Arrival {
     fn complete(&mut self, now: Instant, fx: &mut Effects) {
         self.phase = Phase::Complete { since: now };
         self.asked_at = now;
-        fx.send(self.id.source, Direct::DestinationHas { id: self.id, copy: Copy::Paused });
+        let copy = if self.offline() { Copy::ShutOff } else { Copy::Paused };
+        fx.send(self.id.source, Direct::DestinationHas { id: self.id, copy });
     }
 
     /// The commit: the source's copy is gone.
@@ -270,9 +277,10 @@ impl Arrival {
         }
     }
 
-    /// Whether no guest is here although one comes: a hypervisor may keep the definition of one that ended.
+    /// Whether no guest or disk is here although one comes: a hypervisor may keep the definition of one that ended.
     pub(crate) fn has_no_guest(&self, copy: Copy) -> bool {
-        !self.offline() && matches!(copy, Copy::Absent | Copy::ShutOff)
+        copy == Copy::Absent && !self.vm.is_only_definition()
+            || copy == Copy::ShutOff && !self.offline()
     }
 
     fn settle(&mut self, now: Instant, fx: &mut Effects) {
@@ -330,7 +338,7 @@ impl Arrival {
         if self.phase == Phase::Preparing
             && let Some(reason) = self.doubt.take()
         {
-            let defined = self.offline() && copy == Copy::ShutOff;
+            let defined = self.vm.is_only_definition() && copy == Copy::ShutOff;
             match defined {
                 true => self.ready(now, fx),
                 false => self.refuse(reason, fx),
@@ -352,6 +360,8 @@ impl Arrival {
                 fx.send_after_durable(id.source, Direct::Discarded { id });
                 return true;
             }
+            // Its definition comes after its disks.
+            (Phase::Expected, Copy::ShutOff) if self.offline() => self.complete(now, fx),
             (Phase::Expected, Copy::Paused) => self.complete(now, fx),
             (Phase::Expected | Phase::Complete { .. } | Phase::Resuming { .. }, Copy::Running) => {
                 if !self.vm.policy.post_copy && !self.committed && (self.withheld || !self.restored)
@@ -514,8 +524,7 @@ impl Arrival {
         fx: &mut Effects,
     ) -> Self {
         fx.out(Output::Look { vm: id.vm });
-        let offline = record.vm.state == RunState::ShutOff;
-        let (phase, doubt) = match (offline, record.committed) {
+        let (phase, doubt) = match (record.vm.is_only_definition(), record.committed) {
             (false, _) => (Phase::Expected, None),
             (true, true) => (Phase::Complete { since: now }, None),
             // The former life may have died before its definition was here.

@@ -13,6 +13,7 @@
 //! [`SourceGone`]: crate::message::Direct::SourceGone
 //! [`SourceKept`]: crate::message::Direct::SourceKept
 
+mod disks;
 mod foresee;
 pub(crate) mod patience;
 mod pause_limit;
@@ -37,7 +38,7 @@ use crate::{
     time::Instant,
     tuning::{Constant, Name, Tuning},
     units::{BytesPerSec, scaled},
-    vm::{Copy, Progress, RunState, Vm},
+    vm::{Copy, Progress, Vm},
 };
 
 /// Part of a VM, one of so many, that counts as if it had been sent and not compressed. With more of them the next VM is
@@ -457,8 +458,9 @@ impl Departure {
         if self.progress.wire > 0 { self.progress.wire } else { self.progress.sent }
     }
 
+    /// Whether a definition is all that moves.
     pub(crate) fn offline(&self) -> bool {
-        self.vm.state == RunState::ShutOff
+        self.vm.is_only_definition()
     }
 
     pub(crate) fn record(&self) -> DepartureRecord {
@@ -482,7 +484,7 @@ impl Departure {
 pub(crate) struct Asked {
     pub(crate) id: MoveId,
     pub(crate) from: NodeId,
-    /// Whether a definition was all that moved.
+    /// Whether the VM was shut off.
     pub(crate) offline: bool,
 }
 
@@ -551,8 +553,8 @@ pub(crate) enum Answer {
 /// hypervisor has been asked. `None`: nothing is certain, so nothing is said.
 pub(crate) fn answer_without_record(offline: bool, copy: Copy, outgoing: bool) -> Option<Answer> {
     match copy {
-        // The definition is still here: what is there is the copy of an attempt that never began.
-        Copy::ShutOff if offline => Some(Answer::Kept),
+        // The definition is still here: what is there is the copy of an attempt that came to nothing.
+        Copy::ShutOff if offline && !outgoing => Some(Answer::Kept),
         Copy::Running | Copy::Paused if !outgoing => Some(Answer::Kept),
         Copy::MovedAway => Some(Answer::Gone),
         _ => None,

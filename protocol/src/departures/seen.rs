@@ -69,6 +69,9 @@ impl Departure {
             self.tell_starts(fx);
             return Ended::No;
         }
+        if self.vm.is_only_disks() {
+            return self.looked_at_disks(now, copy, outgoing, fx);
+        }
         let Phase::Deciding { since, there, reason, .. } = &self.phase else { return Ended::No };
         let (since, there, reason) = (*since, *there, reason.clone());
         match copy {
@@ -147,6 +150,7 @@ impl Departure {
                 self.vm.state = RunState::Paused;
                 self.ask(now, fx);
             }
+            Copy::ShutOff if !outgoing && self.vm.is_only_disks() => self.ask(now, fx),
             Copy::Running | Copy::Paused | Copy::Switching if outgoing => {
                 if !core::mem::replace(&mut self.told_foreign, true) {
                     let text = format!(

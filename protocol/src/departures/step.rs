@@ -231,6 +231,14 @@ impl Departure {
                 self.tell_guest(Guest::Runs, fx);
                 self.decide(now, "the guest runs on at its source".into(), fx);
             }
+            DepartureEvent::SourceGone
+            | DepartureEvent::ProcessExited
+            | DepartureEvent::JobEnded(Ok(()))
+                if open && self.vm.is_only_disks() =>
+            {
+                self.close_way(fx);
+                self.decide(now, "the copying of its disks ended".into(), fx);
+            }
             DepartureEvent::SourceGone if open && !self.ran_on => self.gone(now, fx),
             DepartureEvent::SourceGone if open => {
                 self.decide(now, "the guest's process exited after it had run on here".into(), fx);

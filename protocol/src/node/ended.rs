@@ -46,7 +46,7 @@ impl Node {
 
     /// Whether a VM that has settled at its destination had ended here before; forgets it.
     pub(super) fn had_ended(&mut self, departure: &Departure, fx: &mut Effects) -> bool {
-        self.forget_ended(departure.id.vm, fx) && departure.offline()
+        self.forget_ended(departure.id.vm, fx) && departure.vm.state == RunState::ShutOff
     }
 
     fn forget_ended(&mut self, vm: VmId, fx: &mut Effects) -> bool {

@@ -400,7 +400,7 @@ impl Node {
             incarnation: self.incarnation,
             attempt: self.attempt,
         };
-        let offline = vm.state == RunState::ShutOff;
+        let offline = vm.is_only_definition();
         let setback = self.setbacks.get(&vm.id);
         let attempts = setback.map_or(0, |setback| setback.failures) + 1;
         let remedy = setback.map_or(Remedy::None, |setback| setback.remedy);

@@ -81,8 +81,8 @@ impl World {
             }
             Output::Look { vm } => {
                 if !self.hosts[host].hypervisor.down {
-                    let copy = self.hosts[host].hypervisor.look(vm);
                     let outgoing = self.is_outgoing(host, vm);
+                    let copy = self.hosts[host].hypervisor.look(vm, outgoing);
                     self.answer(host, LOOK, Input::Looked { vm, copy, outgoing });
                 }
             }
@@ -106,18 +106,16 @@ impl World {
                     self.departure(host, id, DepartureEvent::GuestResumed);
                 }
             }
-            Output::Forget { id } => {
-                let place = self.hosts[host].hypervisor.place(id.vm);
-                if matches!(place, Some(Place::MovedAway | Place::ShutOff)) {
-                    self.remove(host, id.vm);
-                }
-            }
+            Output::Forget { id } => self.forget(host, id.vm),
             Output::PrepareArrival { id, vm, definition } => {
                 let hypervisor = &mut self.hosts[host].hypervisor;
-                let ready = self.now >= hypervisor.refuses_until && !hypervisor.down;
+                let is_here = vm.is_only_disks() && hypervisor.place(vm.id) == Some(Place::ShutOff);
+                let ready = self.now >= hypervisor.refuses_until && !hypervisor.down && !is_here;
                 let answer = if ready {
                     hypervisor.prepared.insert(vm.id, id);
-                    if definition.is_some() {
+                    if vm.is_only_disks() {
+                        self.forget(host, vm.id);
+                    } else if definition.is_some() {
                         self.put(host, Guest { vm, place: Place::ShutOff, stamp: 0 });
                     }
                     Ok(())
@@ -160,6 +158,13 @@ impl World {
                 }
             }
             Output::Notice(notice) => self.notice(host, notice),
+        }
+    }
+
+    fn forget(&mut self, host: usize, vm: lifeboat_protocol::VmId) {
+        let place = self.hosts[host].hypervisor.place(vm);
+        if matches!(place, Some(Place::MovedAway | Place::ShutOff)) && !self.is_outgoing(host, vm) {
+            self.remove(host, vm);
         }
     }
 

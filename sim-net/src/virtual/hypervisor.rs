@@ -15,7 +15,7 @@ pub enum Place {
     Running,
     /// Paused by its operator.
     Paused,
-    /// Only its definition is there.
+    /// Only its definition and its disks are there.
     ShutOff,
     /// Bytes are arriving.
     Incoming,
@@ -81,11 +81,12 @@ impl Hypervisor {
         self.guests.get(&vm).map(|guest| guest.place)
     }
 
-    pub(crate) fn look(&self, vm: VmId) -> Copy {
+    pub(crate) fn look(&self, vm: VmId, outgoing: bool) -> Copy {
         match self.place(vm) {
             None => Copy::Absent,
             Some(Place::Running) => Copy::Running,
             Some(Place::Paused | Place::Arrived) => Copy::Paused,
+            Some(Place::ShutOff) if outgoing => Copy::Switching,
             Some(Place::ShutOff) => Copy::ShutOff,
             Some(Place::Incoming) => Copy::Incoming,
             Some(Place::Switching) => Copy::Switching,
@@ -97,11 +98,13 @@ impl Hypervisor {
         self.guests.values().map(Guest::memory).sum()
     }
 
-    /// The list as the daemon gets it: remains of completed migrations are not VMs of this host.
+    /// The list as the daemon gets it: remains of completed migrations are not VMs of this host, nor are
+    /// disks that still arrive.
     pub(crate) fn list(&self) -> Vec<Vm> {
         self.guests
             .values()
             .filter(|guest| guest.place != Place::MovedAway)
+            .filter(|guest| guest.place != Place::Incoming || !guest.vm.is_only_disks())
             .map(|guest| {
                 let state = match guest.place {
                     Place::Running | Place::Switching => RunState::Running,

@@ -122,13 +122,15 @@ impl World {
     pub(crate) fn begin(&mut self, from: usize, id: MoveId, vm: Vm, to: usize, pause_ms: u64) {
         let source = &self.hosts[from].hypervisor;
         // A guest that was paused when it came is one that somebody paused.
-        let runs =
-            matches!(source.place(vm.id), Some(Place::Running | Place::Paused | Place::Arrived));
+        let can_go = match source.place(vm.id) {
+            Some(Place::ShutOff) => vm.is_only_disks(),
+            place => matches!(place, Some(Place::Running | Place::Paused | Place::Arrived)),
+        };
         let prepared = self.hosts[to].hypervisor.prepared.get(&vm.id) == Some(&id);
         let refuses = self.now < source.refuses_until || source.down;
         let link = self.link_of(from, to);
         let busy = self.moves.iter().any(|one| one.id.vm == vm.id);
-        let Some(link) = link.filter(|_| runs && prepared && !refuses && !busy) else {
+        let Some(link) = link.filter(|_| can_go && prepared && !refuses && !busy) else {
             let why = Err("the migration could not start".to_string());
             return self.departure(from, id, DepartureEvent::Begun(why));
         };
@@ -493,7 +495,8 @@ impl World {
         if !(over || one.stop_now || one.sent > 0.0 && one.remaining <= fits) {
             return;
         }
-        let left = (one.remaining + one.dirtied(now)).min(one.vm.memory as f64);
+        let most = if one.vm.is_only_disks() { one.vm.disk } else { one.vm.memory };
+        let left = (one.remaining + one.dirtied(now)).min(most as f64);
         if one.rate > 0.0 && left <= fits || one.stop_now {
             return self.pause(index, left);
         }
@@ -535,7 +538,8 @@ impl World {
         // Its policy is its own, whatever this attempt was allowed.
         let guest = self.hosts[one.from].hypervisor.guests.get(&id.vm);
         let vm = guest.map_or_else(|| one.vm.clone(), |guest| guest.vm.clone());
-        let complete = Guest { vm, place: Place::Arrived, stamp };
+        let place = if vm.is_only_disks() { Place::ShutOff } else { Place::Arrived };
+        let complete = Guest { vm, place, stamp };
         self.put(to, complete);
         self.tell_soon(to, Input::Arrival(id, ArrivalEvent::Complete));
     }

@@ -183,7 +183,10 @@ impl World {
                 arrived.iter().map(|(vm, _, _)| vm.still as f64 / MILLISECOND as f64).sum(),
             ),
             max_downtime_ms: vms.iter().map(|vm| vm.downtime_ms).max().unwrap_or(0),
-            bytes_needed: moved.iter().map(|vm| (vm.spec.memory.0 + vm.spec.disk.0) as f64).sum(),
+            bytes_needed: moved
+                .iter()
+                .map(|vm| (vm.spec.memory_in_use() + vm.spec.disk.0) as f64)
+                .sum(),
             bytes_sent,
             bytes_wasted: self.bytes_wasted,
             bound_total_s,
@@ -261,7 +264,7 @@ impl World {
             VmState::Paused | VmState::ShutOff => 0.0,
         };
         alone(
-            spec.memory.0 as f64,
+            spec.memory_in_use() as f64,
             spec.disk.0 as f64,
             dirty,
             spec.working_set.map_or(0.0, |set| set.0 as f64),

@@ -117,8 +117,7 @@ pub(super) fn missing_here(definition: &str, files: &[DiskFile]) -> Option<Strin
             }
         };
         Some(format!(
-            "its disk {} {problem}. If hosts share no disks at all, say copy_storage = true, and start \
-             the VM: only a running one takes its disks along",
+            "its disk {} {problem}. If hosts share no disks at all, say copy_storage = true",
             file.name
         ))
     })

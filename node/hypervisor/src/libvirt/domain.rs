@@ -5,6 +5,7 @@ use virt::{domain::Domain, error::ErrorNumber, sys};
 use super::{
     calls::{self, Failure},
     events::Part,
+    porter,
     raw::{self, Job},
     state::{self, Side},
 };
@@ -15,6 +16,11 @@ use crate::{Copy, Progress, VmId};
 /// Asks as little as possible: a QEMU that is frozen in its migration answers nothing, and libvirt
 /// waits for it where its monitor is needed.
 pub(super) fn copy_here(domain: &Domain, part: Part) -> Result<Copy, Failure> {
+    // Before its state: a porter that ends between the two questions must not pass for a paused guest.
+    if porter::is_one(domain)? {
+        let comes = part.incoming || !part.outgoing && !domain.is_persistent()?;
+        return Ok(if comes { Copy::Incoming } else { Copy::Switching });
+    }
     let (state, reason) = raw::state(domain)?;
     if part.exited && state::side_matters(state, reason) {
         // libvirt is about to notice: it clears up behind the process.

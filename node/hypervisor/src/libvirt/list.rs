@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use virt::{connect::Connect, domain::Domain};
+use virt::{connect::Connect, domain::Domain, sys};
 
 use super::{
     Inner, Storage, autostart,
@@ -22,6 +22,7 @@ use super::{
     domain::{copy_here, id_of},
     domain_xml,
     obstacles::obstacles,
+    porter, porter_xml,
     raw::{self, Busy},
     state,
 };
@@ -118,7 +119,7 @@ async fn listed(
                 dirty_rates::keep_measuring(inner, id);
             }
             let local_disk = local_disk(inner, id, disks).await;
-            let rewrites = inner.dirty_rates.of(id);
+            let rewrites = inner.dirty_rates.of(id).filter(|_| vm.state != RunState::ShutOff);
             let dirty_rate = rewrites.map(|known| known.bytes_per_sec);
             let working_set = rewrites.and_then(|known| known.set);
             let vm = Vm { local_disk, dirty_rate, working_set, ..vm };
@@ -144,14 +145,22 @@ async fn listed(
 }
 
 /// A domain as lifeboat knows it.
-fn find(inner: &Inner, id: VmId, domain: &Domain) -> Result<Found, Failure> {
+fn find(inner: &Arc<Inner>, id: VmId, domain: &Domain) -> Result<Found, Failure> {
     let storage = inner.config.storage;
     let found = || {
-        let Some(vm) = bare(inner, id, domain)? else { return Ok(Found::NoVmOfThisHost) };
+        let has_porter = porter::is_one(domain)?;
+        if has_porter {
+            inner.runtime.spawn(porter::dismiss(Arc::clone(inner), id));
+        }
+        let Some(mut vm) = bare(inner, id, domain)? else { return Ok(Found::NoVmOfThisHost) };
         if let Some(busy) = raw::busy(domain)? {
             return Ok(Found::Busy(busy));
         }
-        let xml = domain.xml_desc(0)?;
+        let shut_off = vm.state == RunState::ShutOff;
+        let xml = domain.xml_desc(if shut_off { sys::VIR_DOMAIN_XML_INACTIVE } else { 0 })?;
+        if has_porter && let Some(size) = porter_xml::own_size(&xml) {
+            (vm.memory, vm.processors) = size;
+        }
         let description = domain_xml::describe(&xml).unwrap_or_else(|problem| {
             domain_xml::Description { policy: Some(Err(problem)), ..Default::default() }
         });
@@ -167,6 +176,9 @@ fn find(inner: &Inner, id: VmId, domain: &Domain) -> Result<Found, Failure> {
         }
         let disks = match storage {
             Storage::Shared => Vec::new(),
+            Storage::Local if shut_off => {
+                description.disks.into_iter().filter(porter_xml::is_carried).collect()
+            }
             Storage::Local => description.disks.into_iter().filter(|disk| disk.written).collect(),
         };
         let vm = Vm { policy, obstacles, ..vm };
@@ -199,6 +211,7 @@ pub(super) fn refuse_if_it_hangs(domain: &Domain) -> Result<(), Failure> {
 /// What libvirt tells of a VM of this host at any time; `None` if it is none.
 fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure> {
     let part = inner.moves.part(id);
+    let has_porter = porter::is_one(domain)?;
     let (state, reason) = raw::state(domain)?;
     // Of a post-copy that libvirt calls failed only the one who moves it knows what it is.
     let is_left = state::is_half(state, reason) && !inner.moves.is_under_way(id);
@@ -213,7 +226,7 @@ fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure>
     Ok(Some(Vm {
         id,
         name: domain.name()?,
-        state: state::run_state_of(state, reason),
+        state: if has_porter { RunState::ShutOff } else { state::run_state_of(state, reason) },
         memory: info.max_mem * 1024,
         processors: info.nr_virt_cpu,
         // That it may have some is enough for them to travel; how much there is is known later.

@@ -37,6 +37,8 @@ pub(super) struct Call {
     /// MiB per second.
     bandwidth: u64,
     flags: u32,
+    /// What the destination defines, if that is not the definition here.
+    pub(super) definition: Option<String>,
 }
 
 impl Call {
@@ -72,6 +74,7 @@ impl Call {
                 disks: None,
                 bandwidth: (rate / (1024 * 1024)).max(1),
                 flags,
+                definition: None,
             });
         }
         let path = |name: &str| {
@@ -87,6 +90,7 @@ impl Call {
             disks,
             bandwidth: if order.post_copy { BEFORE_POST_COPY } else { UNLIMITED },
             flags,
+            definition: None,
         })
     }
 
@@ -116,6 +120,7 @@ impl Call {
         let parameters = MigrateParameters {
             uri: self.memory,
             disks_uri: self.disks,
+            persist_xml: self.definition,
             bandwidth: Some(self.bandwidth),
             // In force only with `AUTO_CONVERGE`.
             auto_converge_initial: slows.then_some(FIRST_SLOWDOWN),
@@ -190,6 +195,7 @@ mod tests {
             auto_converge: true,
             post_copy: false,
             copy_storage,
+            shut_off: false,
             direct: None,
         }
     }
@@ -205,6 +211,7 @@ mod tests {
                 disks: Some(format!("unix://{name}-n")),
                 bandwidth: UNLIMITED,
                 flags: 1 | 2 | 8 | 32 | 64 | 8192,
+                definition: None,
             })
         );
     }

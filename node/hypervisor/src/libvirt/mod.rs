@@ -19,6 +19,7 @@
 //!
 //! What an operator should know:
 //! - Autostart is off while a VM moves: see `autostart`.
+//! - While the disks of a shut-off VM travel, libvirt shows it as paused: see `porter`.
 //! - With the carrier, libvirt's own keepalive between the hosts must outlast every outage that
 //!   the carrier bridges: set `keepalive_interval` and `keepalive_count` to e.g. 30 and 10 in
 //!   `qemu.conf` (source) and `libvirtd.conf` (destination). For direct migrations 1 and 3 suit.
@@ -48,6 +49,8 @@ mod obstacles;
 mod owner;
 mod owner_pause;
 mod pool;
+mod porter;
+mod porter_xml;
 mod process;
 mod questions;
 mod raw;
@@ -88,7 +91,7 @@ use self::{
 };
 use crate::{
     Channel, Copy, HostCapacity, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder,
-    Progress, RunState, Vm, VmId,
+    Progress, Vm, VmId,
 };
 
 const KIND: &str = "libvirt";
@@ -440,17 +443,11 @@ impl Hypervisor for LibvirtHypervisor {
     async fn definition(&self, vm: VmId) -> Result<String, HypervisorError> {
         let storage = self.0.config.storage;
         let definition = move |domain: &Domain| {
-            if domain.is_active()? {
-                return Err(Failure::Refused("it is not shut off".into()));
+            let (xml, described) = obstacles::free_definition(domain, storage)?;
+            if storage == Storage::Local && described.disks.iter().any(porter_xml::is_carried) {
+                return Err(Failure::Refused("its disks would be left behind".into()));
             }
-            let xml = domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)?;
-            let described = domain_xml::describe(&xml).map_err(Failure::Refused)?;
-            // It may have been shut off, saved or given a disk since it was listed.
-            let obstacles = obstacles::obstacles(domain, RunState::ShutOff, &described, storage)?;
             let xml = if domain.autostart()? { autostart::marked(&xml) } else { xml };
-            if !obstacles.is_empty() {
-                return Err(Failure::Refused(obstacles.join("; ")));
-            }
             Ok((xml, described))
         };
         let (xml, described) = self.0.ask(vm, GIVE_DEFINITION, QUICK, definition).await?;

@@ -1,13 +1,18 @@
 //! What keeps a VM from leaving, as far as its own host can tell.
 //!
-//! The move of a shut-off VM carries its definition and nothing else. Whatever more its host keeps
+//! The move of a shut-off VM carries its definition and the disks that it writes to. Whatever more its host keeps
 //! of it would be left behind, or deleted together with the definition; so such a VM stays, and why
 //! is said. Of snapshots and checkpoints libvirt keeps what it knows beside every definition, and
 //! lets no running VM go that has snapshots.
 
-use virt::{domain::Domain, error::Error};
+use virt::{domain::Domain, error::Error, sys};
 
-use super::{Storage, domain_xml::Description, raw};
+use super::{
+    Storage,
+    calls::Failure,
+    domain_xml::{self, Description},
+    raw,
+};
 use crate::RunState;
 
 /// Everything that keeps a domain here.
@@ -33,6 +38,24 @@ pub(super) fn obstacles(
     Ok(obstacles)
 }
 
+/// The definition of a domain that is shut off and that nothing keeps here: it may have been started, saved or
+/// changed since it was listed.
+pub(super) fn free_definition(
+    domain: &Domain,
+    storage: Storage,
+) -> Result<(String, Description), Failure> {
+    if domain.is_active()? {
+        return Err(Failure::Refused("it is not shut off".into()));
+    }
+    let xml = domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)?;
+    let described = domain_xml::describe(&xml).map_err(Failure::Refused)?;
+    let obstacles = obstacles(domain, RunState::ShutOff, &described, storage)?;
+    if !obstacles.is_empty() {
+        return Err(Failure::Refused(obstacles.join("; ")));
+    }
+    Ok((xml, described))
+}
+
 fn known_here(what: &str, number: u32) -> Option<String> {
     let plural = if number == 1 { "" } else { "s" };
     (number > 0).then(|| {
@@ -42,16 +65,13 @@ fn known_here(what: &str, number: u32) -> Option<String> {
     })
 }
 
-/// What a definition that moves alone leaves behind.
+/// What the move of a shut-off VM leaves behind.
 fn left_behind(description: &Description, storage: Storage) -> Vec<String> {
-    let disks = match storage {
-        Storage::Shared => Vec::new(),
-        Storage::Local => description.disks.iter().filter_map(|disk| disk.source.clone()).collect(),
-    };
-    let disks = disks.into_iter().map(|source| {
+    let disks = description.disks.iter().filter(|disk| storage == Storage::Local && !disk.written);
+    let disks = disks.filter_map(|disk| disk.source.as_ref()).map(|source| {
         format!(
-            "it is shut off and its disk {source} is local, which only a running VM takes along: \
-             start it, or copy the disk and its definition by hand"
+            "it is shut off and its disk {source} is local and read-only, which libvirt does not \
+             copy: detach it, or copy its disks and its definition by hand"
         )
     });
     let beside = description.kept_beside.iter().map(|what| {
@@ -69,14 +89,15 @@ mod tests {
     use crate::libvirt::domain_xml::Disk;
 
     #[test]
-    fn local_disks_keep_a_shut_off_vm_and_are_named() {
-        let disk = |source: Option<&str>| Disk {
+    fn read_only_local_disks_keep_a_shut_off_vm_and_are_named() {
+        let disk = |source: Option<&str>, written| Disk {
             target: "vda".into(),
             source: source.map(Into::into),
-            written: true,
+            written,
             ..Disk::default()
         };
-        let disks = vec![disk(Some("/images/web.img")), disk(None)];
+        let disks =
+            vec![disk(Some("/images/web.img"), false), disk(None, false), disk(Some("/a"), true)];
         let mut description = Description { disks, ..Description::default() };
         assert_eq!(left_behind(&description, Storage::Shared), Vec::<String>::new());
         let told = left_behind(&description, Storage::Local);

@@ -17,7 +17,7 @@ use super::{
     domain::{id_of, job_side},
     migration::Call,
     moves::Attempt,
-    owner_pause,
+    owner_pause, porter,
     process::Process,
     raw,
     state::{self, Side},
@@ -49,24 +49,24 @@ pub(super) async fn begin(inner: Arc<Inner>, order: MigrationOrder) -> Result<()
 
 async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), HypervisorError> {
     let vm = order.vm;
-    let call = Call::new(&order).map_err(|reason| refused(BEGIN, reason))?;
+    let mut call = Call::new(&order).map_err(|reason| refused(BEGIN, reason))?;
     let Some(attempt) = inner.moves.leave(vm) else {
         return Err(refused(BEGIN, "it is being migrated already"));
     };
-    let (name, paused) = match prepare(&inner, vm, order.max_downtime_ms).await {
-        Ok(prepared) => prepared,
-        Err(error) => {
-            inner.moves.stays(vm, attempt);
-            return Err(error);
-        }
+    let prepared = if order.shut_off {
+        porter::start(&inner, vm).await.map(|definition| call.definition = definition)
+    } else {
+        prepare(&inner, vm, order.max_downtime_ms).await.map(|(name, paused)| {
+            if paused {
+                inner.moves.paused(vm, attempt);
+            }
+            if order.post_copy {
+                inner.moves.goes_ahead(vm);
+            }
+            watch_process(&inner, vm, attempt, &name);
+        })
     };
-    if paused {
-        inner.moves.paused(vm, attempt);
-    }
-    if order.post_copy {
-        inner.moves.goes_ahead(vm);
-    }
-    watch_process(&inner, vm, attempt, &name);
+    prepared.inspect_err(|_| inner.moves.stays(vm, attempt))?;
     let mut ended = call.start(inner.config.uri.clone(), vm);
     match timeout(ACCEPTANCE, accepted(&inner, vm, &mut ended)).await {
         Ok(Some(Err(reason))) => {
@@ -96,9 +96,8 @@ async fn prepare(
 ) -> Result<(String, bool), HypervisorError> {
     // First what needs its QEMU: nothing is changed of a VM that hangs.
     let limit = inner.ask_qemu(vm, BEGIN, QUICK, move |domain| {
-        if !domain.is_active()? {
-            let reason = "it is shut off: only its definition can be moved";
-            return Err(Failure::Refused(reason.into()));
+        if !domain.is_active()? || porter::is_one(domain)? {
+            return Err(Failure::Refused("it is shut off by now".into()));
         }
         Ok(domain.migrate_set_max_downtime(max_downtime_ms.max(1), 0)?)
     });
@@ -151,6 +150,7 @@ async fn over(inner: Arc<Inner>, vm: VmId, attempt: Attempt, mut result: Result<
             }
             autostart::give_back(Arc::clone(&inner), vm).await;
         }
+        Ok(Copy::Switching) => porter::dismiss(Arc::clone(&inner), vm).await,
         Ok(Copy::ShutOff) if inner.has_crashed(vm).await => {
             result = result.map_err(|reason| format!("its QEMU crashed or was killed: {reason}"));
         }

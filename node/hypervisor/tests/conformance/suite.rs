@@ -189,6 +189,7 @@ async fn begin(lab: &impl Lab, open: bool) -> Bridge {
         auto_converge: true,
         post_copy: false,
         copy_storage: false,
+        shut_off: false,
         direct: None,
     };
     lab.source().begin(order).await.expect("it is accepted");

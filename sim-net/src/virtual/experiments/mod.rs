@@ -193,7 +193,7 @@ pub const ALL: &[Experiment] = &[
     },
     Experiment {
         name: "live-offline",
-        about: "guests that run against guests that are paused, with and without disks",
+        about: "guests that run against guests that are paused or shut off, with and without disks",
         seeds: 20,
         world: None,
         run: shapes::live_offline,

@@ -141,7 +141,7 @@ fn outcome(title: &str, first: &'static str, cells: &[Cell]) -> Outcome {
     Outcome { tables: vec![table], runs, figures: vec![figure], ..Outcome::default() }
 }
 
-/// The same drawn worlds with guests that run, that are paused, and that are paused and bring disks.
+/// The same drawn worlds with guests that run, that are paused, and that are paused or shut off and bring disks.
 pub(super) fn live_offline(options: &Options) -> Result<Outcome, String> {
     let worlds = |change: fn(&mut Vm)| -> Vec<Scenario> {
         let seeds = 1..=options.seeds;
@@ -161,6 +161,13 @@ pub(super) fn live_offline(options: &Options) -> Result<Outcome, String> {
             worlds(|vm| {
                 vm.state = VmState::Paused;
                 vm.disk = vm.memory;
+            }),
+        ),
+        (
+            "shut off, a disk of that size".to_owned(),
+            worlds(|vm| {
+                (vm.state, vm.disk) = (VmState::ShutOff, vm.memory);
+                vm.dirty_rate = Rate::from_bytes_per_sec(0);
             }),
         ),
     ];
@@ -267,7 +274,7 @@ mod tests {
     #[test]
     fn each_kind_of_world_is_run_under_each_policy() {
         let rows = |outcome: Result<Outcome, String>| outcome.unwrap().tables[0].rows.len();
-        assert_eq!(rows(live_offline(&SMALL)), 3 * 5);
+        assert_eq!(rows(live_offline(&SMALL)), 4 * 5);
         assert_eq!(rows(memory(&SMALL)), 6 * 5);
         assert_eq!(rows(scale(&SMALL)), 2 * 4);
     }
@@ -276,7 +283,8 @@ mod tests {
     fn an_offline_guest_brings_its_disk() {
         let outcome = live_offline(&SMALL).unwrap();
         let total = |row: usize| outcome.runs.rows[row][9].parse::<f64>().unwrap();
-        let (memory, both) = (10, 20);
+        let (memory, both, disk) = (10, 20, 30);
+        assert!((total(disk) / total(memory) - 1.0).abs() < 0.1, "{}", outcome.runs.csv());
         assert!(total(both) > 1.9 * total(memory), "{}", outcome.runs.csv());
     }
 }

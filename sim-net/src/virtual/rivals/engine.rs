@@ -198,7 +198,8 @@ impl World {
         emptied.flat_map(move |host| {
             let guests = &self.hosts[host].hypervisor.guests;
             let here = guests.iter().filter(move |(vm, guest)| {
-                matches!(guest.place, Place::Running | Place::Paused)
+                let has_disks = guest.place == Place::ShutOff && guest.vm.is_only_disks();
+                (has_disks || matches!(guest.place, Place::Running | Place::Paused))
                     && !self.is_outgoing(host, **vm)
             });
             here.map(move |(vm, _)| (*vm, host))

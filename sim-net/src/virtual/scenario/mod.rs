@@ -256,6 +256,13 @@ pub struct Vm {
     pub stop_and_copy: bool,
 }
 
+impl Vm {
+    /// Bytes of memory that have to travel: none of one that is shut off.
+    pub(crate) fn memory_in_use(&self) -> u64 {
+        if self.state == VmState::ShutOff { 0 } else { self.memory.0 }
+    }
+}
+
 /// Whether a VM executes at the start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

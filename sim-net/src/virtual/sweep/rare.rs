@@ -1,5 +1,5 @@
 //! What only few drawn worlds meet: power that ends at a time, cuts within the receiving sites, disks that lie, links of
-//! which more changes than the capacity.
+//! which more changes than the capacity, shut-off VMs with disks.
 //!
 //! Each kind has its own stream, so that a world without it is the same as if there were none.
 
@@ -8,7 +8,7 @@ use lifeboat_units::{Rate, Span};
 use super::draw::{STORY_MS, ms};
 use crate::{
     random::SplitMix,
-    r#virtual::scenario::{Change, Fault, FaultKind, Host, Scenario},
+    r#virtual::scenario::{Change, Fault, FaultKind, Host, Scenario, VmState},
 };
 
 /// Adds them to a world that has its hosts, links and other faults. Returns whether a cut is never healed.
@@ -16,6 +16,7 @@ pub(super) fn draw_rare(seed: u64, scenario: &mut Scenario) -> bool {
     draw_power(seed, scenario);
     draw_lying_disk(seed, scenario);
     draw_link_changes(seed, scenario);
+    draw_disks(seed, scenario);
     draw_receiving_cut(seed, scenario)
 }
 
@@ -73,6 +74,15 @@ fn draw_lying_disk(seed: u64, scenario: &mut Scenario) {
         (back, FaultKind::Start { host }),
     ];
     scenario.faults.extend(story.map(|(at, kind)| Fault { at: ms(at), kind }));
+}
+
+/// Half of the VMs are shut off, and have a disk that travels in place of their memory.
+fn draw_disks(seed: u64, scenario: &mut Scenario) {
+    let Some(mut random) = met(seed, "sweep disks", 100) else { return };
+    for vm in scenario.vms.iter_mut().filter(|_| random.permille(500)) {
+        (vm.state, vm.disk) = (VmState::ShutOff, vm.memory);
+        vm.dirty_rate = Rate::from_bytes_per_sec(0);
+    }
 }
 
 /// A link takes another way, or others use it.

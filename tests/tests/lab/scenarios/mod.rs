@@ -6,6 +6,7 @@ mod cuts;
 mod deaths;
 mod outrun;
 mod settings;
+mod stored;
 mod undisturbed;
 mod windows;
 

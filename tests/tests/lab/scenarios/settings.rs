@@ -4,6 +4,7 @@ use std::{fs, time::Duration};
 
 use anyhow::{Context, ensure};
 
+use super::stored::Stored;
 use crate::{
     cluster::{Cluster, carrier_status},
     verdict,
@@ -32,7 +33,8 @@ pub(super) fn without_a_carrier(cluster: &mut Cluster) -> anyhow::Result<()> {
     cluster.set(direct, carrier)
 }
 
-/// One more guest has a disk on its host alone, which goes with it, within the same shares.
+/// One more guest has a disk on its host alone, which goes with it, within the same shares. So has a VM
+/// that is shut off, whose first attempt fails.
 pub(super) fn disk_copied(cluster: &mut Cluster) -> anyhow::Result<()> {
     const GUEST: &str = "with-disk";
     let home = cluster.lab.hosts_of(&cluster.home)[0].clone();
@@ -41,12 +43,17 @@ pub(super) fn disk_copied(cluster: &mut Cluster) -> anyhow::Result<()> {
     boot.extend(["--beat", "50", "--pass", "3000"]);
     cluster.lab.run(&boot)?;
     cluster.guests += 1;
+    let stored = Stored::define(cluster, &home)?;
     for host in cluster.lab.hosts() {
         let pool = ["pool-create-as", "images", "dir", "--target", "/var/lib/libvirt/images"];
         cluster.virsh(host, &[&pool[..], &["--build"]].concat())?;
     }
     cluster.set("\ncopy_storage = false\n", "\ncopy_storage = true\n")?;
-    let report = super::evacuate(cluster, WITHIN, true, |_, _| Ok(()))?;
+    let report = super::evacuate(cluster, WITHIN, true, |cluster, _| {
+        stored.break_off(cluster)?;
+        stored.arrives(cluster)
+    })?;
+    stored.end(cluster)?;
     let arrived = report["arrived"].as_array().into_iter().flatten();
     let one = arrived.clone().find(|one| one["name"] == GUEST).context("it has arrived")?;
     let needed = one["bytes_needed"].as_u64();

@@ -101,6 +101,7 @@ impl Lab {
             auto_converge: true,
             post_copy: false,
             copy_storage: false,
+            shut_off: false,
             direct: None,
         }
     }

@@ -35,11 +35,12 @@ async fn a_saved_state_stays_with_its_definition() {
 
 #[tokio::test]
 #[ignore = "needs the lab"]
-async fn a_shut_off_vm_with_a_local_disk_or_snapshots_stays() {
+async fn a_definition_leaves_neither_a_local_disk_nor_snapshots_behind() {
     let (lab, vm) = (Lab::open().await, guest(12));
     let local = LibvirtConfig { storage: Storage::Local, ..LibvirtConfig::default() };
     let local = LibvirtHypervisor::connect(local);
-    stays(&local, vm, "its disk /var/lib/libvirt/images/d12.img is local").await;
+    let refused = local.definition(vm).await.unwrap_err().to_string();
+    assert!(refused.contains("its disks would be left behind"), "{refused}");
     assert!(lab.source.definition(vm).await.is_ok(), "where disks are shared, it can go");
 
     virsh(&["snapshot-create-as", &vm.to_string(), "before", "--disk-only"]);
