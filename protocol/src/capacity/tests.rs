@@ -1,6 +1,7 @@
 //! How an estimate follows links, and what it is not misled by.
 
 use super::*;
+use crate::width::trial;
 
 /// One that is told to carry so many bytes per second.
 fn believed(rate: u64) -> Capacity {
@@ -37,9 +38,9 @@ fn settle(capacity: &mut Capacity, from: u64, rounds: u64, line: u64) -> u64 {
 fn follows_a_link_that_nobody_configured_and_its_steps() {
     let mut capacity = believed(12_500_000);
     let at = settle(&mut capacity, 0, 7, 50_000_000);
-    assert!((45_000_000..=56_000_000).contains(&capacity.value().0), "{capacity:?}");
+    assert!((45_000_000..=55_000_000).contains(&capacity.usable().0), "{capacity:?}");
     let at = settle(&mut capacity, at, 6, 5_000_000);
-    assert!((4_500_000..=5_500_000).contains(&capacity.value().0), "{capacity:?}");
+    assert!((4_500_000..=5_500_000).contains(&capacity.usable().0), "{capacity:?}");
     settle(&mut capacity, at, 14, 50_000_000);
     assert!((42_000_000..=60_000_000).contains(&capacity.value().0), "{capacity:?}");
 }
@@ -299,12 +300,12 @@ fn wide_probes_that_fail_become_seldom() {
         let under_way = |divided: BytesPerSec, _| 1 + usize::from(divided.0 > nic);
         let outlook = outlook_of(LINK_TOKENS, true, under_way);
         capacity.learn(now, Duration::from_millis(40), sent, &[sender], &outlook);
-        let wide = capacity.usable().0 > nic;
+        let wide = capacity.usable().0 > nic && !capacity.is_tried_alone();
         beyond[usize::from(round >= 300)] += u32::from(wide);
     }
     assert!(beyond[0] > 0, "it is tried");
     assert!(beyond[1] * 2 <= beyond[0], "ever more seldom: {beyond:?}");
-    assert!((47_000_000..=55_500_000).contains(&capacity.value().0), "{capacity:?}");
+    assert!((47_000_000..=55_000_000).contains(&capacity.usable().0), "{capacity:?}");
 }
 
 /// One sender's interface carries no more, and the VM that is let in beside it never begins.
@@ -400,6 +401,28 @@ fn the_first_few_bytes_are_no_reason_to_try_more() {
         &outlook_of(LINK_TOKENS, false, |_, _| 1),
     );
     assert_eq!(capacity.value().0, 100_000_000);
+}
+
+/// The estimate of a link that has been thin, after it has recovered; `delay_ms`: of messages, by the round.
+fn recovered(thin: u64, delay_ms: impl Fn(u64) -> u64) -> u64 {
+    let mut capacity = believed(thin);
+    for round in 0..100 {
+        let (line, delay_ms) = if round < 20 { (thin, 0) } else { (50_000_000, delay_ms(round)) };
+        for _ in 0..8 {
+            capacity.heard_round_trip(
+                Instant(round * 700_000_000),
+                Duration::from_millis(40 + delay_ms),
+            );
+        }
+        settle(&mut capacity, round, 1, line);
+    }
+    capacity.value().0
+}
+
+#[test]
+fn neither_bursts_nor_a_longer_path_keep_an_estimate_down() {
+    assert!(recovered(5_000_000, |round| if round % 4 == 0 { 50 } else { 0 }) >= 45_000_000);
+    assert!(recovered(60_000, |_| 50) >= 45_000_000);
 }
 
 #[test]

@@ -14,6 +14,7 @@
 
 use core::time::Duration;
 
+use super::LEAST;
 use crate::{
     time::Instant,
     tuning::{Constant, Name, Tuning},
@@ -32,7 +33,7 @@ pub(crate) const STEP_PERMILLE: Constant<u64> = Name::YieldStep.of(100);
 /// Part of the estimate that is never given up, thousandths. With less an evacuation may take more than four times
 /// as long for the sake of others; with more they are held up where they need most of the link.
 pub(crate) const KEPT_PERMILLE: Constant<u64> = Name::YieldKept.of(250);
-/// Pause after giving way has not helped: some twenty times what finding that out costs. Less loses more of the
+/// Pause after giving way has not helped, and between two trials whether it still does: some twenty times what finding that out costs. Less loses more of the
 /// link to traffic that is never content; more holds up for longer what would be.
 pub(crate) const PAUSE: Constant<Duration> = Name::YieldPause.of(Duration::from_secs(60));
 /// The jitter is a mean in which the newest difference counts for one of so many (RFC 3550).
@@ -58,8 +59,8 @@ pub(super) struct Yielding {
     from: Option<BytesPerSec>,
     /// The estimate at which the queue had gone, while it is tried whether it returns.
     tried_from: Option<BytesPerSec>,
-    /// The same when it last did return.
-    confirmed: Option<BytesPerSec>,
+    /// The same when it last did return, and until when that is believed.
+    confirmed: Option<(BytesPerSec, Instant)>,
     not_before: Instant,
 }
 
@@ -119,11 +120,11 @@ impl Yielding {
         let drains = delay + least < before;
         let stands = !drains && delay > least.max(self.jitter * tuning.of(JITTERS));
         if let Some(low) = self.tried_from.take() {
-            self.confirmed = Some(low);
+            self.confirmed = Some((low, now + tuning.of(PAUSE)));
             return if stands { Some(low.max(needed)) } else { self.give_up(now, tuning) };
         }
         if !stands {
-            return self.is_free(proven);
+            return self.is_free(now, proven);
         }
         let meets_them_again = self.gives_way() && self.crowded_rounds == 0;
         if !arrives && !meets_them_again {
@@ -133,11 +134,12 @@ impl Yielding {
         let steps = self.crowded_rounds.min(3);
         self.crowded_rounds += 1;
         if steps == 0 {
-            // It may be our own probe that has filled it.
-            return Some(proven);
+            // One round may be a burst.
+            return Some(proven).filter(|_| self.gives_way());
         }
         let from = *self.from.get_or_insert(proven);
-        let kept = from.permille(tuning.of(KEPT_PERMILLE)).max(needed);
+        let kept =
+            from.permille(tuning.of(KEPT_PERMILLE)).max(needed).max(BytesPerSec(tuning.of(LEAST)));
         if proven <= kept {
             self.bare = Some(shortest);
             return self.give_up(now, tuning);
@@ -146,13 +148,14 @@ impl Yielding {
     }
 
     /// There is no queue at this estimate. Returns the one from before, if it has to be tried whether that brings it back.
-    fn is_free(&mut self, estimate: BytesPerSec) -> Option<BytesPerSec> {
+    fn is_free(&mut self, now: Instant, estimate: BytesPerSec) -> Option<BytesPerSec> {
         self.crowded_rounds = 0;
         if self.from.is_none_or(|from| from <= estimate) {
             self.forget();
             return None;
         }
-        let is_confirmed = self.confirmed.is_some_and(|low| estimate >= low);
+        let is_confirmed =
+            self.confirmed.is_some_and(|(low, until)| estimate >= low && now < until);
         self.tried_from = Some(estimate).filter(|_| !is_confirmed);
         self.tried_from.and(self.from)
     }
@@ -164,20 +167,22 @@ mod tests {
 
     use super::*;
 
-    /// An estimate of 1000, round by round, on a path of 40 ms. `delay_ms`: of a message, by its number and the estimate.
+    /// An estimate of 1000 KiB/s, round by round, on a path of 40 ms. `delay_ms`: of a message, by its number and the estimate.
     fn course(needed: u64, delay_ms: impl Fn(u64, u64) -> u64) -> Vec<u64> {
         let mut yielding = Yielding::default();
         yielding.heard(Instant(0), Duration::from_millis(40));
-        let mut estimate = BytesPerSec(1000);
+        let mut estimate = BytesPerSec(1000 << 10);
         let round = |round: u64| {
             let now = Instant(round * 700_000_000);
             for message in round * 8..round * 8 + 8 {
-                yielding.heard(now, Duration::from_millis(40 + delay_ms(message, estimate.0)));
+                yielding
+                    .heard(now, Duration::from_millis(40 + delay_ms(message, estimate.0 >> 10)));
             }
             yielding.next_round(now);
-            let next = yielding.judge(now, Tuning::default(), true, estimate, BytesPerSec(needed));
+            let next =
+                yielding.judge(now, Tuning::default(), true, estimate, BytesPerSec(needed << 10));
             estimate = next.unwrap_or(estimate);
-            estimate.0
+            estimate.0 >> 10
         };
         (0..30).map(round).collect()
     }
@@ -195,7 +200,7 @@ mod tests {
     #[test]
     fn keeps_what_vms_need() {
         assert_eq!(course(600, others_leave_400).iter().min(), Some(&600));
-        assert_eq!(course(u64::MAX, others_leave_400), [1000; 30]);
+        assert_eq!(course(2000, others_leave_400), [1000; 30]);
     }
 
     #[test]

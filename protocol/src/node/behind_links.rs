@@ -160,7 +160,8 @@ mod tests {
         };
         let rooms = [room(1, FAST, 6), room(2, FAST, 3), room(3, SLOW, 100)].to_vec();
         let way = |rate| Way { rate: BytesPerSec(rate), bytes: 0 };
-        let (places, last) = choose(&wanting, rooms, [(FAST, way(10)), (SLOW, way(1))].into());
+        let (places, last) =
+            choose(&wanting, rooms, Map::from_iter([(FAST, way(10)), (SLOW, way(1))]));
         (wanting.iter().map(|one| places[&one.vm].0).collect(), last.as_millis() as u64)
     }
 
