@@ -126,7 +126,7 @@ pub enum Output {
         /// The attempt.
         id: MoveId,
     },
-    /// Source: a VM ended while it moved, and its definition stays here: undo what the move changed in it.
+    /// Source: a VM is shut off after an attempt, and stays here: undo what the move changed in it.
     Restore {
         /// The VM.
         vm: VmId,

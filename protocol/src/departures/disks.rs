@@ -46,6 +46,9 @@ impl Departure {
             Copy::Switching if outgoing => self.moves(fx),
             Copy::ShutOff | Copy::Running | Copy::Paused if !outgoing => {
                 self.keep(now, fx);
+                if copy == Copy::ShutOff {
+                    fx.out_after_durable(Output::Restore { vm: self.id.vm });
+                }
                 return Ended::Failed(reason);
             }
             // The hypervisor still clears up.

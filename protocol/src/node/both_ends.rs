@@ -61,7 +61,11 @@ impl Node {
             if vm.id != id.vm {
                 return self.reject(from, "it asks for room for another VM than it names", fx);
             }
-            let room = self.room(now, vm.id, from);
+            let mut room = self.room(now, vm.id, from);
+            if vm.is_only_disks() && self.given_away.contains_key(&vm.id) {
+                // A definition would pass for the sign that its disks have come.
+                room.refusal.get_or_insert("what it left here is not yet cleared away".into());
+            }
             let asked = Arrival::asked_for(now, id, evacuation, vm, definition);
             self.arrivals.asked(now, asked, &room, fx);
             if self.arrivals.by_id(id).is_some() {
@@ -257,6 +261,12 @@ impl Node {
                 self.take_without_record(id, copy, fx)
             };
             self.given_here.remove(&vm);
+            let is_idle = self.departures.get(vm).is_none() && self.arrivals.get(vm).is_none();
+            if offline && is_idle && answer == Some(Answer::Gone) {
+                // No attempt is left that would have its definition forgotten.
+                fx.out(Output::Forget { id });
+                self.leave_remains(id, fx);
+            }
             match answer.filter(|_| !concerned) {
                 // Whether it ran is forgotten here; only a destination that forgot it, too, goes by this.
                 Some(Answer::Gone) => fx.commit(from, id, None, true),

@@ -4,7 +4,14 @@ use crate::{
     LIMIT, finish,
     world::{MIB, Setup, World, hypervisor::Place},
 };
-use lifeboat_protocol::{departures::Phase, vm::RunState};
+use lifeboat_protocol::{
+    EvacuationId, Incarnation, Input, MoveId,
+    departures::Phase,
+    message::{Direct, Message},
+    output::Output,
+    vm::{Copy, RunState, Vm},
+    wire,
+};
 use std::time::Duration;
 
 fn mixed(setup: &Setup) -> World {
@@ -82,5 +89,32 @@ fn states_are_kept_on_a_bad_network_with_restarts() {
         }
         finish(&mut world);
         check(&world);
+    }
+}
+
+/// Its source has no record of the move that took its disks, and its hypervisor is slow to forget it.
+#[test]
+fn what_disks_leave_behind_is_forgotten_before_they_may_come_back() {
+    let mut world = World::new(&Setup::new(1, 1));
+    let vm = world.add_vm_as(1, MIB, 0, RunState::ShutOff);
+    let stored = Vm { disk: MIB, ..world.hosts[1].hypervisor.guests[&vm].vm.clone() };
+    world.run(Duration::from_secs(10));
+    let (now, source, from) = (world.local(0), world.hosts[0].id, world.hosts[1].id);
+    let node = world.hosts[0].daemon.as_mut().unwrap();
+    let said = |direct| Input::Received { from, bytes: wire::encode(&Message::Direct(direct)) };
+
+    let id = MoveId { vm, source, incarnation: Incarnation(0), attempt: 1 };
+    node.handle(now, said(Direct::Ask { id, offline: true }));
+    node.handle(now, Input::Looked { vm, copy: Copy::MovedAway, outgoing: false });
+    assert!(std::iter::from_fn(|| node.poll_output()).any(|one| one == Output::Forget { id }));
+
+    let (id, evacuation) = (MoveId { source: from, ..id }, EvacuationId(1));
+    for copy in [Copy::ShutOff, Copy::Absent] {
+        node.handle(now, Input::Looked { vm, copy, outgoing: false });
+        node.handle(
+            now,
+            said(Direct::Reserve { id, evacuation, vm: stored.clone(), definition: None }),
+        );
+        assert_eq!(node.arrivals().get(vm).is_some(), copy == Copy::Absent);
     }
 }
