@@ -221,7 +221,8 @@ fn hypervisor(config: &Config) -> anyhow::Result<Arc<dyn Hypervisor>> {
 fn libvirt(config: &Config, uri: &str) -> anyhow::Result<Arc<dyn Hypervisor>> {
     use lifeboat_hypervisor::libvirt::{LibvirtConfig, LibvirtHypervisor, Storage};
     let storage = if config.hypervisor.copy_storage { Storage::Local } else { Storage::Shared };
-    Ok(LibvirtHypervisor::connect(LibvirtConfig { storage, ..LibvirtConfig::at(uri) }))
+    let definitions = config.state_dir.join("definitions");
+    Ok(LibvirtHypervisor::connect(LibvirtConfig { storage, definitions, ..LibvirtConfig::at(uri) }))
 }
 
 #[cfg(not(feature = "libvirt"))]

@@ -24,6 +24,9 @@ pub struct LibvirtConfig {
     pub run_directory: PathBuf,
     /// Where disks are; shared unless said.
     pub storage: Storage,
+    /// Where the definitions of shut-off VMs are saved before their disks leave; `/var/lib/lifeboat/definitions`
+    /// unless said.
+    pub definitions: PathBuf,
 }
 
 impl Default for LibvirtConfig {
@@ -33,6 +36,7 @@ impl Default for LibvirtConfig {
             socket: "/run/libvirt/libvirt-sock".into(),
             run_directory: "/run/libvirt/qemu".into(),
             storage: Storage::Shared,
+            definitions: "/var/lib/lifeboat/definitions".into(),
         }
     }
 }

@@ -51,12 +51,13 @@ pub(super) struct DiskFile {
 
 /// The disks of a VM that are on files, or should be.
 pub(super) fn of(connection: &Connect, description: &Description) -> Vec<DiskFile> {
-    // Not the volume itself: of those that another host has made libvirt knows only after a refresh.
-    let directory_of = |pool: &str| {
-        let pool = connection.lookup_storage_pool_by_name(pool).ok()?;
-        directory_in(&pool.xml_desc(0).ok()?)
-    };
-    files(description, directory_of)
+    files(description, |pool| directory_of(connection, pool))
+}
+
+/// Where the volumes of a pool are. Of those that another host has made libvirt knows only after a refresh.
+pub(super) fn directory_of(connection: &Connect, pool: &str) -> Option<PathBuf> {
+    let pool = connection.lookup_storage_pool_by_name(pool).ok()?;
+    directory_in(&pool.xml_desc(0).ok()?)
 }
 
 /// Where the volumes of a pool are, by its XML. Of one that has no directory, nothing absolute.

@@ -85,6 +85,11 @@ pub(super) fn end_half(domain: &Domain) -> Result<(), Failure> {
     if state::is_half(state, reason) { Ok(domain.destroy()?) } else { Ok(()) }
 }
 
+/// All that it takes to define a domain again.
+pub(super) fn definition_of(domain: &Domain) -> Result<String, virt::error::Error> {
+    domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)
+}
+
 /// Removes a definition alone: libvirt refuses it of a domain with a saved state, snapshots or
 /// checkpoints, unless told to delete these, too.
 pub(super) fn undefine(domain: &Domain) -> Result<(), Failure> {

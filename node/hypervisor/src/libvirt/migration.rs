@@ -8,7 +8,10 @@ use std::{
 use tokio::sync::oneshot;
 use virt::{domain::MigrateParameters, error::ErrorNumber, sys};
 
-use super::{calls, link};
+use super::{
+    calls::{self, Failure},
+    link, occupied,
+};
 use crate::{Channel, Direct, MigrationOrder, VmId};
 
 const LIBVIRT: &str = "libvirt";
@@ -37,7 +40,7 @@ pub(super) struct Call {
     /// MiB per second.
     bandwidth: u64,
     flags: u32,
-    /// What the destination defines, if that is not the definition here.
+    /// What the destination defines, if a porter is migrated.
     pub(super) definition: Option<String>,
 }
 
@@ -116,6 +119,12 @@ impl Call {
         let domain = calls::find(&connection, vm)
             .map_err(text)?
             .ok_or_else(|| "the VM is no longer on this host".to_owned())?;
+        if self.flags & sys::VIR_MIGRATE_NON_SHARED_DISK != 0 {
+            occupied::refuse(&domain, &self.destination).map_err(|failure| match failure {
+                Failure::Libvirt(error) => text(error),
+                Failure::Refused(reason) => reason,
+            })?;
+        }
         let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
         let parameters = MigrateParameters {
             uri: self.memory,

@@ -46,6 +46,7 @@ mod list;
 mod migration;
 mod moves;
 mod obstacles;
+mod occupied;
 mod owner;
 mod owner_pause;
 mod pool;
@@ -428,9 +429,14 @@ impl Hypervisor for LibvirtHypervisor {
                 }
                 thread::sleep(LIBVIRT_LAG_POLL);
             }
-            // Should it be started in this moment: libvirt undefines what runs, too, and it then
-            // runs on as a transient one. Nothing that runs is lost.
-            undefine(domain)
+            let definition = domain::definition_of(domain)?;
+            undefine(domain)?;
+            // Started in this moment, it would run on as a transient one, and vanish when it is shut off.
+            if domain.is_active().unwrap_or(false) {
+                domain.connect()?.define_domain_xml(&definition)?;
+                return Err(Failure::Refused("it has just been started on this host".into()));
+            }
+            Ok(())
         };
         self.0.call_about(vm, "forget a VM", SLOW, forget).await.map(drop)
     }

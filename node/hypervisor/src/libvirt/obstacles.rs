@@ -5,11 +5,12 @@
 //! is said. Of snapshots and checkpoints libvirt keeps what it knows beside every definition, and
 //! lets no running VM go that has snapshots.
 
-use virt::{domain::Domain, error::Error, sys};
+use virt::{domain::Domain, error::Error};
 
 use super::{
     Storage,
     calls::Failure,
+    domain::definition_of,
     domain_xml::{self, Description},
     raw,
 };
@@ -47,7 +48,7 @@ pub(super) fn free_definition(
     if domain.is_active()? {
         return Err(Failure::Refused("it is not shut off".into()));
     }
-    let xml = domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)?;
+    let xml = definition_of(domain)?;
     let described = domain_xml::describe(&xml).map_err(Failure::Refused)?;
     let obstacles = obstacles(domain, RunState::ShutOff, &described, storage)?;
     if !obstacles.is_empty() {

@@ -54,7 +54,7 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
         return Err(refused(BEGIN, "it is being migrated already"));
     };
     let prepared = if order.shut_off {
-        porter::start(&inner, vm).await.map(|definition| call.definition = definition)
+        porter::start(&inner, vm).await.map(|definition| call.definition = Some(definition))
     } else {
         prepare(&inner, vm, order.max_downtime_ms).await.map(|(name, paused)| {
             if paused {
@@ -71,6 +71,9 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
     match timeout(ACCEPTANCE, accepted(&inner, vm, &mut ended)).await {
         Ok(Some(Err(reason))) => {
             inner.moves.stays(vm, attempt);
+            if order.shut_off {
+                porter::dismiss(Arc::clone(&inner), vm).await;
+            }
             Err(refused(BEGIN, reason))
         }
         Ok(Some(Ok(()))) => {
