@@ -25,6 +25,7 @@ use crate::{
     ids::{NodeId, VmId},
     late::{PRESSING, give_way, has_ample_time, let_first},
     message::{HeadVm, Stage},
+    pause::FIRST_PAUSE_MS,
     sorted::{Map, Set},
     time::nanoseconds,
     tuning::{Constant, Name, Tuning},
@@ -117,6 +118,13 @@ impl Contender {
     pub(crate) fn part_of(&self, capacity: BytesPerSec) -> u32 {
         let part = scaled(self.best_rate(capacity).0, 1000, capacity.0);
         u32::try_from(part).unwrap_or(1000).clamp(1, 1000)
+    }
+
+    /// Whether it rewrites nothing and is all but over. A guest that was paused before never says that it switches over, and
+    /// its move is given up all the same if its last bytes may not flow.
+    fn sends_its_last(&self, capacity: BytesPerSec) -> bool {
+        let last = self.best_rate(capacity).bytes_in(Duration::from_millis(FIRST_PAUSE_MS));
+        self.vm.floor.0 == 0 && self.vm.bytes <= last.min(self.vm.whole / 2)
     }
 
     pub(crate) fn waits(&self) -> bool {
@@ -328,6 +336,7 @@ impl Figures {
         let rank = match vm.stage {
             Stage::Switching => 0,
             Stage::Moving if vm.yields => 3,
+            Stage::Moving if contender.sends_its_last(self.capacity) => 0,
             Stage::Reserved | Stage::Queued if !joins => 2,
             _ => 1,
         };

@@ -457,10 +457,8 @@ impl Node {
             Some((node, link)) if candidate.reasons.is_empty() => {
                 candidate.to = Some(node);
                 candidate.link = Some(link);
-                if settled != Some(node) {
-                    if let Some(room) = assigned.free.get_mut(&node) {
-                        *room = room.saturating_sub(needed);
-                    }
+                if let Some(room) = assigned.free.get_mut(&node).filter(|_| settled != Some(node)) {
+                    *room = room.saturating_sub(needed);
                 }
                 if let Some((group, site)) = group.zip(self.directory.site_of(node)) {
                     assigned.sites.insert(group, site);

@@ -296,7 +296,10 @@ impl Node {
     /// source repeats it until the VM runs here.
     fn take_without_record(&mut self, id: MoveId, copy: Copy, fx: &mut Effects) -> Option<Answer> {
         let (given, resumes) = *self.given_here.get(&id.vm)?;
-        if given != id || copy != Copy::Paused || self.departures.get(id.vm).is_some() {
+        // The definition of a shut-off VM comes after its disks.
+        let has_disks = !resumes && self.vms.get(&id.vm).is_some_and(|vm| vm.is_only_disks());
+        let is_whole = copy == Copy::Paused || copy == Copy::ShutOff && has_disks;
+        if given != id || !is_whole || self.departures.get(id.vm).is_some() {
             return None;
         }
         if resumes {
