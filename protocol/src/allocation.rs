@@ -31,7 +31,7 @@ pub(crate) const STARTER: Constant<u16> = Name::Starter.of(50);
 pub(crate) const WORTH_STARTING: Constant<u16> = Name::WorthStarting.of(100);
 /// The same for a VM whose interfaces or streams carry less than that, as a part of what they carry, thousandths. With
 /// less it takes much longer than it must, with more a link that many such VMs share keeps what the last one lacks.
-const WORTH_OF_BEST_PERMILLE: u32 = 750;
+pub(crate) const WORTH_OF_BEST_PERMILLE: Constant<u32> = Name::WorthOfBest.of(750).near(1000);
 /// Tokens that a VM keeps for its switchover once its last pages should have flowed: for the state of
 /// its devices, and for pages that took longer than expected, at no worse than four times that. More leaves
 /// as much of the link idle at each switchover.
@@ -163,7 +163,7 @@ fn divide(
             Stage::Moving => (all.min(left.saturating_sub(set_aside)), soon),
             Stage::Reserved | Stage::Queued => {
                 let best = u32::from(limits.most(&[]).min(brief));
-                let of_best = (best * WORTH_OF_BEST_PERMILLE).div_ceil(1000) as u16;
+                let of_best = (best * tuning.of(WORTH_OF_BEST_PERMILLE)).div_ceil(1000) as u16;
                 let worth = part(WORTH_STARTING).min(of_best);
                 if left_soon < worth && !shares.is_empty() {
                     break;

@@ -10,26 +10,28 @@ use crate::{
     message::Stage,
     order::{Contender, about},
     sorted::{Map, Set},
+    tuning::{Constant, Name, Tuning},
     units::BytesPerSec,
 };
 
 /// How many times the time that everything takes a VM must have left for its limit not to press: it leaves in time anywhere in
 /// the order then, even if the link falls to a fourth. With less a link that sags costs VMs; with more all others wait for those of
 /// hosts whose batteries will last.
-pub(crate) const PRESSING: u32 = 4;
+pub(crate) const PRESSING: Constant<u32> = Name::Pressing.of(4);
 /// Part of the time that is left for a VM that would be late, one of so many, up to which it waits for what moves all the same. With
 /// more what is all but over stands still; with less the one that waits has too little time left.
-const NEARLY_OVER: u32 = 4;
+pub(crate) const NEARLY_OVER: Constant<u32> = Name::NearlyOver.of(4);
 /// Late VMs of lower classes that are tried before the higher ones at most: each costs as much as to find out who is late. More
 /// is work without end where thousands are; with fewer one that could be saved has its try later.
-const TRIED_FIRST: usize = 8;
-/// Part of the time that those of higher classes have, in so many of so many parts, up to which they may need it if a lower one
+pub(crate) const TRIED_FIRST: Constant<usize> = Name::TriedFirst.of(8);
+/// Part of the time that those of higher classes have, thousandths, up to which they may need it if a lower one
 /// goes first. With more an estimate that is tried upward costs one of them; with less fewer of the lower ones are saved.
-const AMPLE: (u32, u32) = (4, 3);
+pub(crate) const AMPLE_PERMILLE: Constant<u32> = Name::Ample.of(750).near(1000);
 
 /// Lets what moves, and has time enough, give way where a VM that waits would miss its limit for that alone, unless
 /// it is nearly over. Returns those that are late all the same.
 pub(crate) fn give_way(
+    tuning: Tuning,
     capacity: BytesPerSec,
     whole: Duration,
     order: &mut Vec<Contender>,
@@ -40,8 +42,8 @@ pub(crate) fn give_way(
     let Some(limit) = limit else { return without };
     let gives_way = |one: &Contender| {
         let moves = one.vm.stage == Stage::Moving && !one.vm.yields;
-        let lasts = || one.vm.takes_at(capacity) * NEARLY_OVER > limit;
-        moves && lasts() && one.time_left.is_none_or(|left| has_ample_time(left, whole))
+        let lasts = || one.vm.takes_at(capacity) * tuning.of(NEARLY_OVER) > limit;
+        moves && lasts() && one.time_left.is_none_or(|left| has_ample_time(tuning, left, whole))
     };
     if !order.iter().any(gives_way) {
         return without;
@@ -59,14 +61,15 @@ pub(crate) fn give_way(
 }
 
 /// Whether a VM leaves in time anywhere in the order, where everything takes so long.
-pub(crate) fn has_ample_time(left: Duration, whole: Duration) -> bool {
-    left > whole * PRESSING
+pub(crate) fn has_ample_time(tuning: Tuning, left: Duration, whole: Duration) -> bool {
+    left > whole * tuning.of(PRESSING)
 }
 
 /// Lets those that would be late behind higher classes go before them where none of these is late for that: all of them are
 /// known to have time. One is tried alone first, and then with all of its class that must be away by then: where several of a host
 /// are left, another one would be late in its place. Returns those that are late all the same.
 pub(crate) fn let_first(
+    tuning: Tuning,
     capacity: BytesPerSec,
     mut late_ones: Set<VmId>,
     order: &mut [Contender],
@@ -84,7 +87,7 @@ pub(crate) fn let_first(
     places.sort_unstable_by_key(|place| (order[*place].vm.bytes, order[*place].vm.vm));
     let mut raised = Vec::from_iter(order.iter().map(|_| false));
     let mut in_vain = Vec::new();
-    for place in places.into_iter().take(TRIED_FIRST) {
+    for place in places.into_iter().take(tuning.of(TRIED_FIRST)) {
         if !late_ones.contains(&order[place].vm.vm) {
             continue;
         }
@@ -98,7 +101,7 @@ pub(crate) fn let_first(
         }
         for tried in trials {
             tried.iter().for_each(|place| raised[*place] = true);
-            if spares_higher(capacity, order, &raised, class) {
+            if spares_higher(tuning, capacity, order, &raised, class) {
                 tried.iter().for_each(|place| order[*place].vm.priority = highest);
                 let now_late = late(capacity, order);
                 if now_late.len() < late_ones.len() && now_late.is_subset(&late_ones) {
@@ -116,7 +119,13 @@ pub(crate) fn let_first(
 
 /// Whether all that wait of higher classes still have ample time if those that are `raised` go first, with what their hosts have not
 /// told of yet: a host tells of its next VMs only, and the estimate of the link may be too high for a moment.
-fn spares_higher(capacity: BytesPerSec, order: &[Contender], raised: &[bool], class: u8) -> bool {
+fn spares_higher(
+    tuning: Tuning,
+    capacity: BytesPerSec,
+    order: &[Contender],
+    raised: &[bool],
+    class: u8,
+) -> bool {
     /// What a host still has of higher classes.
     struct Host {
         left: Duration,
@@ -150,7 +159,7 @@ fn spares_higher(capacity: BytesPerSec, order: &[Contender], raised: &[bool], cl
         // Its longest VM is told of whatever its class, the others in their order.
         let untold = if host.others < 2 { host.untold } else { 0 };
         at = at.saturating_add(host.work).saturating_add(capacity.time_for(untold));
-        at.saturating_mul(AMPLE.0) <= host.left.saturating_mul(AMPLE.1)
+        at.saturating_mul(1000) <= host.left.saturating_mul(tuning.of(AMPLE_PERMILLE))
     })
 }
 

@@ -40,10 +40,10 @@ pub(crate) const CRITICAL_PERMILLE: Constant<u32> = Name::Critical.of(850).near(
 /// Part of the link up to which what moves and would be the last one comes first, thousandths: half, so that the others
 /// hardly wait for it. More holds up what is nearly over behind a host that is about as fast as the link, and saves the
 /// end next to nothing; less leaves slow hosts without a share while shorter VMs come and go.
-const SLOW_PERMILLE: u64 = 500;
+pub(crate) const SLOW_PERMILLE: Constant<u64> = Name::Slow.of(500);
 /// Part of the link up to which several such VMs go at a time, thousandths: two thirds, so that a second one has half
 /// of its own rate at least.
-const SEVERAL_PERMILLE: u64 = 667;
+pub(crate) const SEVERAL_PERMILLE: Constant<u64> = Name::Several.of(667).near(1000);
 /// How many trials' time a VM may still take for its end to be one that comes soon after a trial. With less
 /// hardly any VM ends just then; with more the VM that was begun for a trial waits all the longer for room.
 pub(crate) const ENDS_WITHIN_TRIALS: Constant<u32> = Name::EndsWithinTrials.of(2);
@@ -133,7 +133,13 @@ impl Contender {
 
     /// How long it, or its host, still takes, if either would be the last one even if it began now: what it leaves of the link to the
     /// others meanwhile is at least so many thousandths of what these need. `whole`: how long everything takes.
-    fn outlasts(&self, capacity: BytesPerSec, whole: Duration, permille: u32) -> Option<Duration> {
+    fn outlasts(
+        &self,
+        tuning: Tuning,
+        capacity: BytesPerSec,
+        whole: Duration,
+        permille: u32,
+    ) -> Option<Duration> {
         let is_last = |alone: Duration, on_whole_link: Duration, bytes: u64| {
             let others = whole.saturating_sub(capacity.time_for(bytes));
             alone.saturating_sub(on_whole_link) >= others * permille / 1000
@@ -145,7 +151,8 @@ impl Contender {
         let vm = (rate < capacity && !(self.waits() && is_slow && interface <= rate)).then(|| {
             let alone = self.vm.takes_at(rate);
             // If it does not begin now, it does when the next one ends: about as much later as it takes of the link.
-            let takes_turns = permille < 1000 && rate <= capacity.permille(SEVERAL_PERMILLE);
+            let takes_turns =
+                permille < 1000 && rate <= capacity.permille(tuning.of(SEVERAL_PERMILLE));
             let on_whole_link =
                 if takes_turns { Duration::ZERO } else { self.vm.takes_at(capacity) };
             is_last(alone, on_whole_link, self.vm.bytes).then_some(alone)
@@ -171,16 +178,15 @@ pub fn common_order(
     let slow_ends = order.iter().any(is_slow);
     let under_way = order.iter().filter(|one| !one.waits()).map(|one| one.alone(capacity)).sum();
     let whole = capacity.time_for(remaining);
-    let critical = tuning.of(CRITICAL_PERMILLE);
     let mut figures =
-        Figures { capacity, critical, whole, under_way, joining: Vec::new(), slow_ends };
+        Figures { capacity, tuning, whole, under_way, joining: Vec::new(), slow_ends };
     let mut units = Units::of(&order, |one| (figures.critical(one), one.on_whole_link(capacity)));
     let own_classes: Vec<u8> = order.iter().map(|one| one.vm.priority).collect();
     for one in order.iter_mut().filter(|one| one.waits()) {
         one.vm.priority = units.get(&one.vm).map_or(one.vm.priority, |unit| unit.priority);
     }
-    let late = give_way(capacity, whole, &mut order);
-    let late = let_first(capacity, late, &mut order);
+    let late = give_way(tuning, capacity, whole, &mut order);
+    let late = let_first(tuning, capacity, late, &mut order);
     figures.joining = figures.that_join(&late, &order);
     for one in order.iter().filter(|one| one.waits() && !late.contains(&one.vm.vm)) {
         units.must_leave(&one.vm, figures.pressing(one));
@@ -241,8 +247,7 @@ fn longest_first(time: Option<Duration>) -> u64 {
 /// What the keys of all are made from.
 struct Figures {
     capacity: BytesPerSec,
-    /// See [`CRITICAL_PERMILLE`].
-    critical: u32,
+    tuning: Tuning,
     /// How long all together take.
     whole: Duration,
     /// How long those take that are under way, one after the other.
@@ -260,12 +265,14 @@ impl Figures {
         match one.vm.stage {
             Stage::Switching => None,
             Stage::Moving => self.outlasts(one, 1000).filter(|_| self.is_slow(one)),
-            Stage::Reserved | Stage::Queued => self.outlasts(one, self.critical),
+            Stage::Reserved | Stage::Queued => {
+                self.outlasts(one, self.tuning.of(CRITICAL_PERMILLE))
+            }
         }
     }
 
     fn outlasts(&self, one: &Contender, permille: u32) -> Option<Duration> {
-        one.outlasts(self.capacity, self.whole, permille)
+        one.outlasts(self.tuning, self.capacity, self.whole, permille)
     }
 
     /// The next VM of each idle host that would be the last one, where all of these leave half of the link to the others: they hardly
@@ -295,7 +302,7 @@ impl Figures {
         if waiting().any(|one| self.pressing(one).is_some()) {
             return Vec::new();
         }
-        let mut left = SLOW_PERMILLE;
+        let mut left = self.tuning.of(SLOW_PERMILLE);
         let fits = |one: &&Contender| {
             let part = u64::from(one.part_of(self.capacity));
             let fits = Some(one.vm.priority) == highest && part <= left;
@@ -307,7 +314,7 @@ impl Figures {
 
     /// Whether its streams and interfaces leave most of the link to others.
     fn is_slow(&self, one: &Contender) -> bool {
-        one.best_rate(self.capacity) <= self.capacity.permille(SLOW_PERMILLE)
+        one.best_rate(self.capacity) <= self.capacity.permille(self.tuning.of(SLOW_PERMILLE))
     }
 
     /// What is left for a VM to leave in, if that is so little that the order may matter.
@@ -317,14 +324,15 @@ impl Figures {
             BytesPerSec(0) => self.whole,
             nic => nic.time_for(one.source_bytes).max(self.whole),
         };
-        let most = queue * PRESSING + one.alone(self.capacity);
+        let most = queue * self.tuning.of(PRESSING) + one.alone(self.capacity);
         (self.slow_ends || left < most).then_some(left)
     }
 
     /// The same of one that is under way, as long as it can still make it.
     fn presses_under_way(&self, one: &Contender) -> Option<Duration> {
         let left = one.time_left?;
-        (one.alone(self.capacity) <= left && !has_ample_time(left, self.under_way)).then_some(left)
+        (one.alone(self.capacity) <= left && !has_ample_time(self.tuning, left, self.under_way))
+            .then_some(left)
     }
 
     fn key(&self, units: &Units, late: &Set<VmId>, contender: &Contender) -> Key {

@@ -42,7 +42,7 @@ macro_rules! constants {
             #[cfg(feature = "tuning")]
             pub fn shown(self, times: Times) -> alloc::string::String {
                 use crate::{
-                    allocation, capacity, departures, membership, node, order, pause, vm, width,
+                    allocation, capacity, departures, late, membership, node, order, pause, vm, width,
                 };
                 match self { $(Self::$name => $constant.shown(times),)* }
             }
@@ -51,7 +51,7 @@ macro_rules! constants {
             #[cfg(all(test, feature = "tuning"))]
             fn borne(self) -> Self {
                 use crate::{
-                    allocation, capacity, departures, membership, node, order, pause, vm, width,
+                    allocation, capacity, departures, late, membership, node, order, pause, vm, width,
                 };
                 match self { $(Self::$name => $constant.name,)* }
             }
@@ -97,6 +97,12 @@ constants! {
     TrialRoundTrips = width::TRIAL_ROUND_TRIPS,
     Critical = order::CRITICAL_PERMILLE,
     EndsWithinTrials = order::ENDS_WITHIN_TRIALS,
+    Slow = order::SLOW_PERMILLE,
+    Several = order::SEVERAL_PERMILLE,
+    Pressing = late::PRESSING,
+    NearlyOver = late::NEARLY_OVER,
+    TriedFirst = late::TRIED_FIRST,
+    Ample = late::AMPLE_PERMILLE,
     Starter = allocation::STARTER,
     WorthStarting = allocation::WORTH_STARTING,
     Switching = allocation::SWITCHING,
@@ -104,6 +110,7 @@ constants! {
     HandoverHalfRoundTrips = allocation::HANDOVER_HALF_ROUND_TRIPS,
     SlowStartRoundTrips = allocation::SLOW_START_ROUND_TRIPS,
     GainingSpeedRoundTrips = allocation::GAINING_SPEED_ROUND_TRIPS,
+    WorthOfBest = allocation::WORTH_OF_BEST_PERMILLE,
     PauseRoundTrips = pause::ROUND_TRIPS,
     PauseLocal = pause::LOCAL,
     ConvergesEasily = pause::CONVERGES_EASILY_PERMILLE,
@@ -113,6 +120,9 @@ constants! {
     RampRoundTrips = departures::RAMP_ROUND_TRIPS,
     EscalateEvery = departures::patience::ESCALATE_EVERY,
     PatientPasses = departures::patience::PATIENT_PASSES,
+    Shorter = departures::patience::SHORTER_PERMILLE,
+    OutrunPasses = departures::patience::OUTRUN_PASSES,
+    SlowedPasses = departures::patience::SLOWED_PASSES,
     SetupsInMean = node::absorb::SETUPS_IN_MEAN,
     Head = node::queue::HEAD,
     FirstRoundTrip = node::queue::FIRST_ROUND_TRIP,
@@ -125,7 +135,12 @@ constants! {
     FirstSetup = node::schedule::FIRST_SETUP,
     FirstSetupRoundTrips = node::schedule::FIRST_SETUP_ROUND_TRIPS,
     Lightest = node::schedule::LIGHTEST,
+    CopiesOnLeftovers = node::schedule::COPIES_ON_LEFTOVERS,
+    PassedOverFor = node::schedule::PASSED_OVER_FOR,
     WorthHandingOn = node::handing_on::WORTH_HANDING_ON,
+    SlowFor = node::slow_link::SLOW_FOR,
+    WorthSaving = node::behind_links::WORTH_SAVING,
+    StreamWindow = node::streams::STREAM_WINDOW,
     RoundTripsInMean = membership::ROUND_TRIPS_IN_MEAN,
 }
 

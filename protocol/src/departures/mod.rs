@@ -350,7 +350,7 @@ impl Departure {
     }
 
     /// Takes in how far the copying is.
-    pub(crate) fn progressed(&mut self, now: Instant, progress: Progress) {
+    pub(crate) fn progressed(&mut self, now: Instant, tuning: Tuning, progress: Progress) {
         if progress.pass != self.progress.pass {
             self.pass_began = now;
         }
@@ -369,7 +369,7 @@ impl Departure {
                 match passes {
                     _ if self.on_leftovers => self.patience.made_on_leftovers(passes),
                     0 => {}
-                    _ => self.patience.pass_begins(passes, progress.remaining),
+                    _ => self.patience.pass_begins(tuning, passes, progress.remaining),
                 }
                 if progress.pass > 1 && !self.on_leftovers {
                     self.patience.flowed(since);

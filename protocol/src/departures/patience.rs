@@ -23,13 +23,13 @@ pub(crate) const ESCALATE_EVERY: Constant<Duration> =
 pub(crate) const PATIENT_PASSES: Constant<u32> = Name::PatientPasses.of(4);
 /// Part of the one before below which a pass is clearly shorter, thousandths. With less guests that need two
 /// passes more stand still for seconds instead; with more each of many passes brings next to nothing.
-const SHORTER_PERMILLE: u64 = 750;
-/// The same for a guest that is measured to rewrite as much as is sent: only what was measured in the first pass may have been
+pub(crate) const SHORTER_PERMILLE: Constant<u64> = Name::Shorter.of(750).near(1000);
+/// [`PATIENT_PASSES`] for a guest that is measured to rewrite as much as is sent: only what was measured in the first pass may have been
 /// a moment. With more the same pages are sent in vain, which takes minutes where the link is thin.
-const OUTRUN_PASSES: u32 = 2;
+pub(crate) const OUTRUN_PASSES: Constant<u32> = Name::OutrunPasses.of(2);
 /// So many times as many passes are given to a guest that is being slowed down: its hypervisor does so step by
 /// step. With less it counts as hopeless before it has become slow; with more it is slow for longer in vain.
-const SLOWED_PASSES: u32 = 3;
+pub(crate) const SLOWED_PASSES: Constant<u32> = Name::SlowedPasses.of(3);
 /// The most that one word of progress counts for: a hypervisor that is silent for longer may stand still.
 const LONGEST_WORD: Duration = Duration::from_secs(2);
 
@@ -54,8 +54,8 @@ impl Patience {
     }
 
     /// So many passes are over, and the next one begins with so many bytes to send.
-    pub(crate) fn pass_begins(&mut self, passes: u32, left: u64) {
-        if left < self.pass_left / 1000 * SHORTER_PERMILLE {
+    pub(crate) fn pass_begins(&mut self, tuning: Tuning, passes: u32, left: u64) {
+        if left < self.pass_left / 1000 * tuning.of(SHORTER_PERMILLE) {
             self.since_pass = self.since_pass.saturating_add(passes);
         }
         self.pass_left = left;
@@ -76,8 +76,8 @@ impl Patience {
     pub(crate) fn is_over(&self, tuning: Tuning, pass: u32, slows: bool, outruns: bool) -> bool {
         let patient = tuning.of(PATIENT_PASSES);
         let passes = match (slows, outruns) {
-            (true, _) => patient * SLOWED_PASSES,
-            (false, true) => patient.min(OUTRUN_PASSES),
+            (true, _) => patient * tuning.of(SLOWED_PASSES),
+            (false, true) => patient.min(tuning.of(OUTRUN_PASSES)),
             (false, false) => patient,
         };
         pass.saturating_sub(self.since_pass) >= passes && self.flowed >= tuning.of(ESCALATE_EVERY)

@@ -138,16 +138,16 @@ mod tests {
     fn what_stands_still_asks_for_little_until_it_flows() {
         let mut departure = moving();
         let granted = BytesPerSec(10 * MIB);
-        departure.progressed(at(1), progress(MIB));
+        departure.progressed(at(1), Default::default(), progress(MIB));
         departure.watch_flow(at(3), granted, None);
         assert_eq!(departure.limit, None);
-        departure.progressed(at(6), progress(MIB));
+        departure.progressed(at(6), Default::default(), progress(MIB));
         departure.watch_flow(at(6), granted, None);
         assert_eq!(departure.limit, Some(SHOWS_LIFE));
         // The little that it is given then does not make it flow.
         departure.watch_flow(at(7), BytesPerSec(0), None);
         assert_eq!(departure.limit, Some(SHOWS_LIFE));
-        departure.progressed(at(8), progress(2 * MIB));
+        departure.progressed(at(8), Default::default(), progress(2 * MIB));
         departure.watch_flow(at(8), SHOWS_LIFE, None);
         assert_eq!(departure.limit, None);
     }
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn what_nothing_is_granted_does_not_stand_still_unless_its_destination_is_silent() {
         let mut departure = moving();
-        departure.progressed(at(1), progress(MIB));
+        departure.progressed(at(1), Default::default(), progress(MIB));
         for (held, stands) in [(false, false), (true, true)] {
             departure.held = held;
             departure.watch_flow(at(20), BytesPerSec(0), None);
@@ -234,8 +234,8 @@ mod tests {
         departure.flowed_at = at(100);
         departure.watch_flow(at(101), BytesPerSec(10 * MIB), Some(at(1)));
         assert_eq!(departure.limit, None);
-        departure.progressed(at(101), progress(MIB));
-        departure.progressed(at(102), progress(2 * MIB));
+        departure.progressed(at(101), Default::default(), progress(MIB));
+        departure.progressed(at(102), Default::default(), progress(2 * MIB));
         departure.watch_flow(at(102), BytesPerSec(10 * MIB), Some(at(1)));
         assert_eq!(departure.limit, None);
     }
@@ -245,12 +245,12 @@ mod tests {
         let mut departure = moving();
         let granted = BytesPerSec(10 * MIB);
         for second in 1..10 {
-            departure.progressed(at(second), progress(second * MIB));
+            departure.progressed(at(second), Default::default(), progress(second * MIB));
             departure.watch_flow(at(second), granted, Some(at(1)));
         }
         assert_eq!(departure.limit, Some(BytesPerSec(2 * MIB)));
         // With twice as much it still has some to spare: that does not lift it.
-        departure.progressed(at(10), progress(10 * MIB));
+        departure.progressed(at(10), Default::default(), progress(10 * MIB));
         departure.watch_flow(at(10), BytesPerSec(2 * MIB), Some(at(1)));
         assert_eq!(departure.limit, Some(BytesPerSec(2 * MIB)));
         departure.watch_flow(at(11), BytesPerSec(2 * MIB), None);

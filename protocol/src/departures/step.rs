@@ -214,7 +214,7 @@ impl Departure {
                 let before = self.progress.remaining;
                 let since = now.since(self.progressed_at);
                 let pass_begins = progress.pass > self.progress.pass;
-                self.progressed(now, progress);
+                self.progressed(now, tuning, progress);
                 self.foresee_pause(before, since, fx);
                 self.escalate(tuning, pass_begins, fx);
             }

@@ -34,6 +34,8 @@ const ROOMS: usize = 4;
 pub(crate) struct Advised {
     heard_at: Instant,
     advice: Advice,
+    /// Since when nobody has been said to want the link, if so.
+    unwanted_since: Option<Instant>,
 }
 
 /// What a lead has to say to one sender, but for the rooms.
@@ -63,7 +65,9 @@ impl Node {
         // What is left is a mere figure.
         let same = |before: &Advice| *before == Advice { left: before.left, ..advice.clone() };
         self.news |= self.advised.get(&link).is_none_or(|before| !same(&before.advice));
-        self.advised.insert(link, Advised { heard_at: now, advice });
+        let since = self.unwanted_since(now, link).unwrap_or(now);
+        let unwanted_since = (advice.left == 0).then_some(since);
+        self.advised.insert(link, Advised { heard_at: now, advice, unwanted_since });
     }
 
     fn advice(&self, now: Instant, link: LinkId) -> Option<&Advice> {
@@ -85,6 +89,20 @@ impl Node {
     /// Bytes that all hosts which want a link have still to send, as its lead says.
     pub(super) fn advised_left(&self, now: Instant, link: LinkId) -> Option<u64> {
         Some(self.advice(now, link)?.left)
+    }
+
+    /// For how long the lead of a link has said that no host wants it.
+    pub(super) fn unwanted_for(&self, now: Instant, link: LinkId) -> Duration {
+        self.unwanted_since(now, link).map_or(Duration::ZERO, |since| now.since(since))
+    }
+
+    fn unwanted_since(&self, now: Instant, link: LinkId) -> Option<Instant> {
+        self.advice(now, link).and(self.advised.get(&link)?.unwanted_since)
+    }
+
+    /// VMs of this host that have a share of a link.
+    pub(super) fn advised_shares(&self, now: Instant, link: LinkId) -> impl Iterator<Item = VmId> {
+        self.advice(now, link).into_iter().flat_map(|advice| &advice.shares).map(|(vm, ..)| *vm)
     }
 
     /// Hosts of a link that are likely to have room, with their free memory.

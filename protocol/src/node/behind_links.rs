@@ -20,13 +20,14 @@ use crate::{
     packing::is_plenty,
     sorted::{Map, Set},
     time::Instant,
+    tuning::{Constant, Name},
     units::BytesPerSec,
     vm::Vm,
 };
 
 /// Part of the time that all take together which must be saved for the largest to have their choice, one of so many: small VMs
 /// complete later for it.
-const WORTH_SAVING: u32 = 10;
+pub(crate) const WORTH_SAVING: Constant<u32> = Name::WorthSaving.of(10);
 
 /// A VM that wants room.
 #[derive(Debug, Clone, Copy)]
@@ -138,7 +139,11 @@ impl Node {
         let (as_they_come, without) = choose(&wanting(&all), rooms.clone(), ways.clone());
         all.sort_by_key(|vm| (Reverse(vm.policy.priority), Reverse(vm.bytes()), vm.id));
         let (largest_first, with) = choose(&wanting(&all), rooms, ways);
-        Some(if with + without / WORTH_SAVING <= without { largest_first } else { as_they_come })
+        Some(if with + without / self.config.tuning().of(WORTH_SAVING) <= without {
+            largest_first
+        } else {
+            as_they_come
+        })
     }
 }
 

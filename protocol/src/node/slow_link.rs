@@ -9,19 +9,22 @@ use crate::{
     effects::Effects,
     ids::{LinkId, NodeId, VmId},
     time::Instant,
+    tuning::{Constant, Name},
     units::BytesPerSec,
 };
 
 /// How long a VM with room waits before it looks whether another link is better, and how much sooner it must be over there
 /// at least: to set aside room anew takes some of that, and estimates move.
-const SLOW_FOR: Duration = Duration::from_secs(5);
+pub(crate) const SLOW_FOR: Constant<Duration> = Name::SlowFor.of(Duration::from_secs(5));
 
 impl Node {
     /// A VM with room by a link that has become much slower than another one goes by that, if a host there takes it.
     pub(super) fn leave_slow_link(&mut self, now: Instant, link: LinkId, fx: &mut Effects) {
         let has_waited = |one: &&Departure| {
             let waits = one.phase == Phase::Reserved && one.vm.policy.group().is_none();
-            waits && one.link == link && now.since(one.began_at) >= SLOW_FOR
+            waits
+                && one.link == link
+                && now.since(one.began_at) >= self.config.tuning().of(SLOW_FOR)
         };
         let Some(departure) = self.departures.all().find(has_waited) else { return };
         let chosen = self.bytes_chosen(now, link);
@@ -33,7 +36,7 @@ impl Node {
             // Estimates move, but a link that nobody wants is there at once.
             let times = if chosen == 0 { 1 } else { 2 };
             let there = self.known(other).map(|usable| usable.time_for(bytes));
-            there.is_some_and(|there| there * times + SLOW_FOR < here)
+            there.is_some_and(|there| there * times + self.config.tuning().of(SLOW_FOR) < here)
         };
         let is_better = |target: &Target| {
             target.link != link
@@ -78,7 +81,9 @@ impl Node {
             let patience = patience.filter(any_will_do);
             let Some(departure) = self.departures.get_mut(vm) else { continue };
             // While its link is tried with more than it carries, it seems to be fast.
-            let known = departure.slow.filter(|(_, last)| now.since(*last) <= SLOW_FOR);
+            let known = departure
+                .slow
+                .filter(|(_, last)| now.since(*last) <= self.config.tuning().of(SLOW_FOR));
             let Some(patience) = patience else {
                 departure.slow = known;
                 continue;
@@ -120,14 +125,17 @@ impl Node {
         });
         let (everything, again) = times.min()?;
         let failures = self.setbacks.get(&departure.id.vm).map_or(0, |one| one.failures.min(20));
-        let patience = (again / 2).max(SLOW_FOR).saturating_mul(1 << failures);
+        let patience =
+            (again / 2).max(self.config.tuning().of(SLOW_FOR)).saturating_mul(1 << failures);
         // Later it would not make it by the other one either.
         let latest = everything.saturating_mul(5) / 4;
         let spare = limit.filter(|limit| here > *limit).map(|limit| limit.saturating_sub(latest));
-        match spare.filter(|spare| *spare > SLOW_FOR) {
+        match spare.filter(|spare| *spare > self.config.tuning().of(SLOW_FOR)) {
             Some(spare) => Some(patience.min(spare)),
             None => {
-                let is_better = everything.saturating_mul(2).saturating_add(SLOW_FOR) < here;
+                let is_better =
+                    everything.saturating_mul(2).saturating_add(self.config.tuning().of(SLOW_FOR))
+                        < here;
                 (is_better && limit.is_none_or(|limit| latest < limit)).then_some(patience)
             }
         }

@@ -4,12 +4,13 @@ use super::Node;
 use crate::{
     ids::{LinkId, NodeId},
     time::Instant,
+    tuning::{Constant, Name},
     units::BytesPerSec,
 };
 
 /// Bytes in flight that one stream is counted on for: what it keeps on its way where one packet in a thousand is
 /// lost. Without losses Linux grows a socket's window far beyond it, but not at once.
-const STREAM_WINDOW: u64 = 64 * 1024;
+pub(crate) const STREAM_WINDOW: Constant<u64> = Name::StreamWindow.of(64 * 1024);
 /// Most streams of one move: so many begin with a quarter of a megabyte on their way, and each more takes
 /// two sockets and their buffers.
 const MOST_STREAMS: u64 = 16;
@@ -20,7 +21,7 @@ impl Node {
     pub fn streams(&self, now: Instant, link: LinkId) -> u16 {
         let usable = self.usable(link);
         let pipe = usable.bytes_in(self.link_round_trip(now, link));
-        pipe.div_ceil(STREAM_WINDOW).clamp(2, MOST_STREAMS) as u16
+        pipe.div_ceil(self.config.tuning().of(STREAM_WINDOW)).clamp(2, MOST_STREAMS) as u16
     }
 
     /// The most that one move's streams reach over a link: their windows in each round trip. Zero if

@@ -50,10 +50,11 @@ fn shapes() -> Vec<Shape> {
     ]
 }
 
-/// The world whose link steps to a tenth and back.
+/// The worlds whose link steps to a tenth and back, drops for seconds, and is mostly wanted by production.
 #[cfg(feature = "tuning")]
-pub(super) fn step() -> crate::r#virtual::scenario::Scenario {
-    plain(VMS, shapes()[STEP].changes.clone())
+pub(super) fn hardest() -> [crate::r#virtual::scenario::Scenario; 3] {
+    let (shapes, traffic) = (shapes(), traffic());
+    [&shapes[STEP], &shapes[3], &traffic[3]].map(|shape| plain(VMS, shape.changes.clone()))
 }
 
 /// A part of the link for others, three times.

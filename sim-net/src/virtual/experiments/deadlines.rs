@@ -27,6 +27,8 @@ use crate::r#virtual::{
 const PARTS: [f64; 3] = [0.25, 0.5, 0.75];
 /// Priority classes and what a VM of each weighs.
 const CLASSES: [(u8, u64); 3] = [(90, 100), (50, 10), (10, 1)];
+/// Part of the clairvoyant's weight that is the goal for every world.
+const AT_LEAST: f64 = 0.9;
 /// Pause that a VM alone may have, seconds: the default.
 const PAUSE_S: f64 = 0.3;
 
@@ -106,6 +108,27 @@ fn fractions(weights: Weights, seed: u64, part: f64) -> Result<Vec<f64>, String>
     each.into_iter().chain([Ok(possible as f64 / best as f64)]).collect()
 }
 
+/// How narrowly a world misses the goal: the time that the clairvoyant could lose and still meet it, how long after the
+/// deadline the protocol has that weight, and what it saves if the capacity is told.
+fn margins(weights: Weights, seed: u64, part: f64) -> Result<[String; 4], String> {
+    let World { mut scenario, bound_s, items } = world(weights, seed);
+    let deadline_s = bound_s * part;
+    scenario.evacuations[0].deadline = Some(seconds(deadline_s));
+    let best = heaviest_that_fits(&items, deadline_s) as f64;
+    let is_enough = |weight: u64| weight as f64 >= best * AT_LEAST;
+    let times = || (0..).map(|step| f64::from(step) * 0.01).take_while(|time| *time < bound_s);
+    let spare = times().find(|lost| !is_enough(heaviest_that_fits(&items, deadline_s - lost)));
+    let report = Course::of(&scenario, Policy::Lifeboat)?.report;
+    let late =
+        times().find(|late| is_enough(saved(weights, &scenario, &report, deadline_s + late)));
+    let link = &mut scenario.links[0];
+    (link.initial, link.ceiling) = (Some(link.capacity), Some(link.capacity));
+    let report = Course::of(&scenario, Policy::Lifeboat)?.report;
+    let told = saved(weights, &scenario, &report, deadline_s) as f64 / best;
+    let figures = [Some(deadline_s), spare, late, Some(told)];
+    Ok(figures.map(|figure| figure.map_or("-".into(), |figure| shown(figure, 2))))
+}
+
 pub(super) fn run(options: &Options) -> Result<Outcome, String> {
     let heading =
         ["weights", "deadline / bound", "seed", "policy", "weight in time / clairvoyant's"];
@@ -115,6 +138,17 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
     let mut table = Table::new(&title, &heading);
     let mut figure =
         Figure::new(&title, "weight in time / clairvoyant's", "worlds at most there, %");
+    let heading = [
+        "weights",
+        "deadline / bound",
+        "seed",
+        "saved",
+        "deadline, s",
+        "the clairvoyant could lose, s",
+        "lifeboat is late by, s",
+        "saved if the capacity is told",
+    ];
+    let mut missed = Table::new("Every world in which lifeboat saves less than 90 %", &heading);
     let seeds: Vec<u64> = (1..=options.seeds).collect();
     for weights in [Weights::Equal, Weights::Classes] {
         let name = format!("{weights:?}").to_lowercase();
@@ -135,7 +169,12 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
                 if policies().get(number) == Some(&Policy::Lifeboat) {
                     let what = |which: &str| format!("{name} weights, deadline at {part}: {which}");
                     outcome.goals.push(Goal::at_least(&what("median"), middle, 0.97));
-                    outcome.goals.push(Goal::at_least(&what("worst seed"), worst, 0.90));
+                    outcome.goals.push(Goal::at_least(&what("worst seed"), worst, AT_LEAST));
+                    for (seed, saved) in seeds.iter().zip(&here).filter(|one| *one.1 < AT_LEAST) {
+                        let which =
+                            [name.clone(), shown(part, 2), seed.to_string(), shown(*saved, 2)];
+                        missed.row(which.into_iter().chain(margins(weights, *seed, part)?));
+                    }
                 }
                 if weights == Weights::Equal && part == 0.5 {
                     figure.distribution(policy, here);
@@ -143,7 +182,7 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
             }
         }
     }
-    outcome.tables.push(table);
+    outcome.tables.extend([table, missed]);
     outcome.figures.push(figure);
     Ok(outcome)
 }
