@@ -504,7 +504,7 @@ impl Node {
                 priority: vm.policy.priority,
                 bytes: if under_way { candidate.one.remaining } else { vm.bytes() },
                 whole: vm.bytes(),
-                dirty_rate: vm.dirty_rate,
+                dirty_rate: vm.rewrites(),
                 floor: BytesPerSec(0),
                 most: candidate.to.map_or(source_nic, |to| self.most_between(candidate.source, to)),
                 reach: self.reach(now, link),

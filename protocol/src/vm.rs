@@ -95,6 +95,11 @@ pub struct Vm {
 }
 
 impl Vm {
+    /// What its guest rewrites now, bytes per second: nothing unless it runs, whatever was measured before.
+    pub(crate) fn rewrites(&self) -> u64 {
+        if self.state == RunState::Running { self.dirty_rate } else { 0 }
+    }
+
     /// Whether its definition is all that travels.
     pub fn is_only_definition(&self) -> bool {
         self.state == RunState::ShutOff && self.disk == 0

@@ -438,7 +438,7 @@ impl Departure {
         let time = self.progressed_at.since(self.pass_began);
         match self.phase {
             Phase::Moving if !is_known => {
-                self.remaining().saturating_add(rewritten(&self.vm, self.vm.dirty_rate, time))
+                self.remaining().saturating_add(rewritten(&self.vm, self.vm.rewrites(), time))
             }
             _ => self.remaining(),
         }

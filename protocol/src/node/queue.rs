@@ -18,7 +18,7 @@ use crate::{
     time::{Instant, milliseconds},
     tuning::{Constant, Name},
     units::BytesPerSec,
-    vm::{RunState, Vm, converging_rate},
+    vm::{Vm, converging_rate},
 };
 
 /// Waiting VMs told in detail in each heartbeat, besides those under way: as many as may have room at a time,
@@ -563,10 +563,7 @@ impl Node {
         most: BytesPerSec,
         reach: BytesPerSec,
     ) -> BytesPerSec {
-        if vm.state != RunState::Running {
-            return BytesPerSec(0);
-        }
-        let converging = converging_rate(self.config.tuning(), vm.dirty_rate).min(capacity);
+        let converging = converging_rate(self.config.tuning(), vm.rewrites()).min(capacity);
         converging.limited_by([reach, most])
     }
 
@@ -616,7 +613,7 @@ impl Node {
                 priority: departure.vm.policy.priority,
                 bytes: departure.on_the_wire(departure.foreseen()),
                 whole: departure.on_the_wire(departure.vm.bytes()),
-                dirty_rate: departure.progress.dirty_rate.max(departure.vm.dirty_rate),
+                dirty_rate: departure.progress.dirty_rate.max(departure.vm.rewrites()),
                 floor: self.floor(&departure.vm, capacity, most, reach),
                 most,
                 reach,
@@ -644,7 +641,7 @@ impl Node {
                 priority: vm.policy.priority,
                 bytes: vm.bytes(),
                 whole: vm.bytes(),
-                dirty_rate: vm.dirty_rate,
+                dirty_rate: vm.rewrites(),
                 floor: self.floor(vm, capacity.usable(), most, reach),
                 most,
                 reach,

@@ -22,7 +22,7 @@ impl World {
     }
 
     /// Whether what a host moves over all links fills its interface, so that no link is idle for its sake.
-    fn is_interface_full(&self, host: usize) -> bool {
+    pub(super) fn is_interface_full(&self, host: usize) -> bool {
         let flows = self.moves.iter().filter(|one| one.from == host).map(|one| one.rate);
         flows.sum::<f64>() >= self.hosts[host].nic * 0.9
     }

@@ -36,10 +36,14 @@ impl World {
             let rights =
                 rights.filter_map(|host| host.carrier.right(link.id, host.local(self.now)));
             let allowed: f64 = rights.map(|right| right.rate).sum();
+            // A host whose interface is full cannot tell that the link is, too, and can send no more whatever it may.
+            let mut moves = self.moves.iter().filter(|one| one.link == index);
+            let shows = moves.any(|one| !self.is_interface_full(one.from));
             let memory = self.checks.oversubscribed.entry(index).or_default();
             let seconds = (self.now - memory.looked_at) as f64 / SECOND as f64;
             let left = link.left_by_production(link.reach(link.capacity));
-            let full = left > 0.0 && link.carried - memory.carried >= left * FULL * seconds;
+            let full =
+                shows && left > 0.0 && link.carried - memory.carried >= left * FULL * seconds;
             (memory.looked_at, memory.carried) = (self.now, link.carried);
             memory.full_since = memory.full_since.or(Some(self.now)).filter(|_| full);
             let settled = memory.full_since.is_some_and(|since| self.now >= since + SETTLED);
