@@ -180,6 +180,7 @@ impl Hypervisor for EmbeddedHypervisor {
             pass: figures.pass,
             rewritten_counted: true,
             downtime_ms: figures.downtime_ms,
+            switchover_bandwidth: None,
         }))
     }
 

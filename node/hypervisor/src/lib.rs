@@ -50,6 +50,9 @@ pub struct MigrationOrder {
     pub channels: Vec<Channel>,
     /// Longest pause that the guest may suffer at the switchover, in milliseconds.
     pub max_downtime_ms: u64,
+    /// Bytes per second that the move may use at its start. A hypervisor that can be told so foresees the pause from
+    /// this: see [`Progress::switchover_bandwidth`].
+    pub share: Option<u64>,
     /// Whether the hypervisor may slow the guest down so that it converges.
     pub auto_converge: bool,
     /// Whether the guest runs at its destination while its memory follows, from
@@ -90,6 +93,9 @@ pub struct Progress {
     pub rewritten_counted: bool,
     /// Guest pause in milliseconds, expected or measured, once known.
     pub downtime_ms: Option<u64>,
+    /// Bytes per second, above zero, at which the hypervisor believes that the last pages will flow, whatever it
+    /// measures; `None` if it goes by that. It stays the same once anything was sent.
+    pub switchover_bandwidth: Option<u64>,
 }
 
 /// What a hypervisor reports without being asked.
@@ -164,7 +170,8 @@ pub trait Hypervisor: Send + Sync + 'static {
     /// at the switchover from what it sent last takes a burst into some buffer for the rate of the link otherwise.
     async fn limit_rate(&self, vm: VmId, bytes_per_second: u64) -> Result<(), HypervisorError>;
 
-    /// Source: allows a longer pause at the switchover, in milliseconds.
+    /// Source: allows another pause at the switchover, in milliseconds as the hypervisor foresees them: at its
+    /// [`Progress::switchover_bandwidth`], if it has one.
     async fn set_max_downtime(&self, vm: VmId, milliseconds: u64) -> Result<(), HypervisorError>;
 
     /// Whether a [`MigrationOrder`] may ask for post-copy.

@@ -122,7 +122,7 @@ impl Means {
             }
             Task::Escalate(id, step) => match step {
                 Escalation::Downtime(ms) => {
-                    logged("escalate", vm, self.hypervisor.set_max_downtime(there, ms)).await;
+                    logged("escalate", vm, self.allow_pause(vm, ms)).await;
                 }
                 Escalation::StopAndCopy => {
                     logged("escalate", vm, self.hypervisor.pause(there)).await;
@@ -213,6 +213,7 @@ impl Means {
             vm: convert::hypervisor_id(id.vm),
             channels: self.channels_out(id.vm),
             max_downtime_ms: max_downtime_ms.min(FIRST_PAUSE_MS),
+            share: Some(rate),
             auto_converge: vm.policy.auto_converge && vm.state == RunState::Running,
             post_copy: vm.policy.post_copy,
             copy_storage: self.copy_storage && vm.disk > 0,
@@ -244,6 +245,18 @@ impl Means {
             Err(error) => ArrivalEvent::Prepared(Err(error.to_string())),
             Ok(()) if definition.is_some() || self.direct => ArrivalEvent::Prepared(Ok(())),
             Ok(()) => ArrivalEvent::Prepared(self.accept(id, from, channels).await),
+        }
+    }
+
+    /// What that means to a hypervisor with a bandwidth for the switchover depends on what flows: it is told when it is
+    /// next asked for its progress ([`super::progress`]).
+    async fn allow_pause(&self, vm: VmId, milliseconds: u64) -> Result<(), HypervisorError> {
+        let there = convert::hypervisor_id(vm);
+        match self.hypervisor.progress(there).await {
+            Ok(Some(found)) if found.switchover_bandwidth.is_none() => {
+                self.hypervisor.set_max_downtime(there, milliseconds).await
+            }
+            _ => Ok(()),
         }
     }
 

@@ -12,6 +12,7 @@ mod convert;
 mod events;
 mod hung;
 mod infos;
+mod last_pages;
 pub mod measure;
 mod power;
 mod progress;
@@ -515,7 +516,15 @@ impl Daemon {
             let share = self.granted_rate(id);
             // Somewhat more than the carrier takes, which holds the move back; without it this is what does.
             let most = if self.config.hypervisor.direct { share } else { share + share / 4 };
-            let _ = self.progress_wanted.send(Asked { id, wire, share, most, post_copy, pause });
+            let _ = self.progress_wanted.send(Asked {
+                id,
+                wire,
+                share,
+                most,
+                post_copy,
+                is_paused,
+                pause,
+            });
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The carrier compresses: what a hypervisor may send is the share times what a byte on the wire holds.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use lifeboat_hypervisor::Hypervisor;
 use lifeboat_protocol::{
@@ -11,7 +11,10 @@ use lifeboat_protocol::{
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tracing::debug;
 
-use super::convert;
+use super::{
+    convert,
+    last_pages::{Flow, LastPages},
+};
 
 /// Bytes on the wire after which it is seen anew how much they hold: some blocks.
 const COMPARED_EVERY: u64 = 256 * 1024;
@@ -35,6 +38,8 @@ pub(super) struct Asked {
     /// Whether its guest goes ahead of its memory: then it is not to switch over, and until it has gone next to nothing
     /// may flow.
     pub(super) post_copy: bool,
+    /// Whether its guest stands still already.
+    pub(super) is_paused: bool,
     pub(super) pause: Pause,
 }
 
@@ -58,10 +63,12 @@ struct Limit {
     counted: (u64, u64),
     /// Bytes of the hypervisor in a thousand on the wire.
     squeezed: u64,
+    flow: Flow,
 }
 
 impl Limit {
-    const NONE: Self = Self { set: None, pause_ms: 0, counted: (0, 0), squeezed: 1000 };
+    const NONE: Self =
+        Self { set: None, pause_ms: 0, counted: (0, 0), squeezed: 1000, flow: Flow::NONE };
 
     /// Of a move that began with some limit, or got one from a former life of this daemon: it has to be raised.
     const NOT_KNOWN: Self = Self { set: Some(0), ..Self::NONE };
@@ -76,7 +83,7 @@ impl Limit {
         most.saturating_mul(self.squeezed) / 1000
     }
 
-    /// What the hypervisor has to be told to be the longest pause, if that is another one now. It begins the
+    /// What a hypervisor that measures has to be told to be the longest pause, if that is another one now. It begins the
     /// switchover when it could send the rest in that time at its rate, which is limited to `most`; while that is
     /// raised or lowered, to the higher one. What is left may be compressed less than what it sent last, and flows
     /// at no more than the `share` then. Only of what is rewritten again and again it is known how much it is.
@@ -88,7 +95,11 @@ impl Limit {
             false => pause.longest_ms.saturating_mul(share) / most,
         };
         let wanted = wanted.max(pause.longest_ms.min(FIRST_PAUSE_MS));
-        (wanted.abs_diff(self.pause_ms) > self.pause_ms / 10).then_some(wanted)
+        self.if_another(wanted)
+    }
+
+    fn if_another(&self, pause_ms: u64) -> Option<u64> {
+        (pause_ms.abs_diff(self.pause_ms) > self.pause_ms / 10).then_some(pause_ms)
     }
 
     /// Whether the hypervisor has to be told to send no more than `most`.
@@ -110,7 +121,9 @@ pub(super) async fn answer(
     unlimited: Option<Incarnation>,
 ) {
     let mut limits: BTreeMap<MoveId, Limit> = BTreeMap::new();
-    while let Some(Asked { id, wire, share, most, post_copy, pause }) = asked.recv().await {
+    while let Some(Asked { id, wire, share, most, post_copy, is_paused, pause }) =
+        asked.recv().await
+    {
         let vm = convert::hypervisor_id(id.vm);
         let event = match hypervisor.progress(vm).await {
             Ok(Some(found)) => {
@@ -119,7 +132,22 @@ pub(super) async fn answer(
                     _ => Limit::NOT_KNOWN,
                 });
                 let most = limit.for_share(most, found.sent, wire);
-                let pause_ms = limit.pause_for(most, share, pause).filter(|_| !post_copy);
+                let flows = limit.flow.rate(Instant::now(), found.sent);
+                let pause_ms = match found.switchover_bandwidth {
+                    None => limit.pause_for(most, share, pause).filter(|_| !post_copy),
+                    // Until something is sent the bandwidth may yet be refused.
+                    Some(_) if found.sent == 0 || is_paused => None,
+                    Some(bandwidth) => {
+                        let last = LastPages {
+                            share,
+                            flows,
+                            squeezed: limit.squeezed,
+                            pass: found.pass,
+                            pause,
+                        };
+                        limit.if_another(last.limit_ms(bandwidth))
+                    }
+                };
                 if let Some(pause_ms) = pause_ms {
                     match hypervisor.set_max_downtime(vm, pause_ms).await {
                         Ok(()) => limit.pause_ms = pause_ms,

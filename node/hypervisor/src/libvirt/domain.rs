@@ -66,7 +66,7 @@ pub(super) fn job_side(domain: &Domain) -> Result<Option<Side>, virt::error::Err
     }
 }
 
-pub(super) fn progress_of(job: &Job) -> Progress {
+pub(super) fn progress_of(job: &Job, switchover_bandwidth: Option<u64>) -> Progress {
     Progress {
         remaining: job.memory_remaining + job.disk_remaining,
         sent: job.memory_processed + job.disk_processed,
@@ -76,6 +76,7 @@ pub(super) fn progress_of(job: &Job) -> Progress {
         pass: u32::try_from(job.pass).unwrap_or(u32::MAX).max(1),
         rewritten_counted: false,
         downtime_ms: job.downtime_ms,
+        switchover_bandwidth,
     }
 }
 

@@ -2,15 +2,24 @@
 
 use std::{
     path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     thread,
 };
 
 use tokio::sync::oneshot;
-use virt::{domain::MigrateParameters, error::ErrorNumber, sys};
+use virt::{domain::Domain, error::ErrorNumber, sys};
 
 use super::{
     calls::{self, Failure},
     link, occupied,
+    raw::{
+        self,
+        Parameter::{Integer, Text, Unsigned},
+    },
+    switchover::{self, Terms},
 };
 use crate::{Channel, Direct, MigrationOrder, VmId};
 
@@ -30,6 +39,16 @@ const FURTHER_SLOWDOWN: i32 = 20;
 /// At which rate, in MiB per second, the memory of a guest is copied that is about to go ahead of it: so slowly that
 /// no guest arrives before that. One that did would run without the source's word.
 const BEFORE_POST_COPY: u64 = 1;
+
+/// The terms of the switchover that a call is made with.
+pub(super) struct Offer {
+    /// The domain is prepared for these.
+    pub(super) terms: Terms,
+    /// For a second call, if a libvirt or QEMU is too old for those.
+    pub(super) otherwise: Terms,
+    /// Set then.
+    pub(super) refused: Arc<AtomicBool>,
+}
 
 /// What `virDomainMigrateToURI3` is called with.
 #[derive(Debug, PartialEq, Eq)]
@@ -101,19 +120,24 @@ impl Call {
     ///
     /// Its own connection, because libvirtd answers only a few requests of one client at a time,
     /// and this one takes as long as the migration.
-    pub(super) fn start(self, uri: String, vm: VmId) -> oneshot::Receiver<Result<(), String>> {
+    pub(super) fn start(
+        self,
+        uri: String,
+        vm: VmId,
+        offer: Offer,
+    ) -> oneshot::Receiver<Result<(), String>> {
         let (sender, receiver) = oneshot::channel();
         thread::Builder::new()
             .name("libvirt-migrate".into())
             .spawn(move || {
                 // Nobody listens any more if the driver was dropped; libvirt goes on regardless.
-                let _ = sender.send(self.make(&uri, vm));
+                let _ = sender.send(self.make(&uri, vm, &offer));
             })
             .expect("a thread for the migration call can be started");
         receiver
     }
 
-    fn make(self, uri: &str, vm: VmId) -> Result<(), String> {
+    fn make(self, uri: &str, vm: VmId, offer: &Offer) -> Result<(), String> {
         let text = |error: virt::error::Error| error.message().to_owned();
         let connection = link::open(uri).map_err(text)?;
         let domain = calls::find(&connection, vm)
@@ -125,20 +149,33 @@ impl Call {
                 Failure::Refused(reason) => reason,
             })?;
         }
-        let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
-        let parameters = MigrateParameters {
-            uri: self.memory,
-            disks_uri: self.disks,
-            persist_xml: self.definition,
-            bandwidth: Some(self.bandwidth),
-            // In force only with `AUTO_CONVERGE`.
-            auto_converge_initial: slows.then_some(FIRST_SLOWDOWN),
-            auto_converge_increment: slows.then_some(FURTHER_SLOWDOWN),
-            ..MigrateParameters::default()
+        let result = match self.migrate(&domain, offer.terms) {
+            Err(error) if switchover::is_unknown(error.message()) => {
+                tracing::info!(%vm, reason = error.message(), "from now on QEMU measures the bandwidth for a switchover itself");
+                offer.refused.store(true, Relaxed);
+                offer
+                    .otherwise
+                    .prepare(&domain)
+                    .and_then(|()| self.migrate(&domain, offer.otherwise))
+            }
+            result => result,
         };
-        domain
-            .migrate_to_uri3(Some(&self.destination), parameters, self.flags)
-            .map_err(|error| explained(&error))
+        result.map_err(|error| explained(&error))
+    }
+
+    fn migrate(&self, domain: &Domain, terms: Terms) -> Result<(), virt::error::Error> {
+        let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
+        let slowdown = |per_cent| slows.then_some(Integer(per_cent));
+        let parameters = [
+            (sys::VIR_MIGRATE_PARAM_URI, self.memory.as_deref().map(Text)),
+            (sys::VIR_MIGRATE_PARAM_DISKS_URI, self.disks.as_deref().map(Text)),
+            (sys::VIR_MIGRATE_PARAM_PERSIST_XML, self.definition.as_deref().map(Text)),
+            (sys::VIR_MIGRATE_PARAM_BANDWIDTH, Some(Unsigned(self.bandwidth))),
+            (sys::VIR_MIGRATE_PARAM_BANDWIDTH_AVAIL_SWITCHOVER, terms.bandwidth.map(Unsigned)),
+            (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INITIAL, slowdown(FIRST_SLOWDOWN)),
+            (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INCREMENT, slowdown(FURTHER_SLOWDOWN)),
+        ];
+        raw::migrate(domain, &self.destination, &parameters, self.flags)
     }
 }
 
@@ -190,17 +227,18 @@ fn unix(path: &str) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     const VM: VmId = VmId([0x11; 16]);
 
-    fn order(copy_storage: bool) -> MigrationOrder {
+    pub(in crate::libvirt) fn order(copy_storage: bool) -> MigrationOrder {
         let directory = Path::new("/run/lifeboat");
         MigrationOrder {
             vm: VM,
             channels: channels(source_libvirt_socket(directory, VM), directory, VM, copy_storage),
             max_downtime_ms: 300,
+            share: None,
             auto_converge: true,
             post_copy: false,
             copy_storage,

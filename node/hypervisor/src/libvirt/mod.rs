@@ -57,6 +57,7 @@ mod questions;
 mod raw;
 mod source;
 mod state;
+mod switchover;
 
 #[cfg(test)]
 mod lab;
@@ -66,7 +67,7 @@ use std::{
     fs, io,
     os::unix::fs::{DirBuilderExt, FileTypeExt, chown},
     path::Path,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Mutex, Weak, atomic::AtomicBool},
     thread,
     time::{Duration, Instant},
 };
@@ -128,6 +129,8 @@ struct Inner {
     /// For looks at files of disks, which wait for their storage.
     storage: Pool,
     moves: Moves,
+    /// A bandwidth for the switchover was refused once: no later move loses time by trying it.
+    bandwidth_refused: Arc<AtomicBool>,
     /// What is being asked of which VM, and not answered yet.
     questions: Mutex<BTreeSet<(VmId, &'static str)>>,
     arrivals: Arrivals,
@@ -154,6 +157,7 @@ impl LibvirtHypervisor {
             samplers: Pool::new(PLACES_FOR_SAMPLES),
             storage: Pool::new(PLACES_FOR_STORAGE),
             moves: Moves::default(),
+            bandwidth_refused: Arc::default(),
             questions: Mutex::default(),
             arrivals: Arrivals::default(),
             listed: Listed::default(),
@@ -327,11 +331,17 @@ impl Hypervisor for LibvirtHypervisor {
     async fn progress(&self, vm: VmId) -> Result<Option<Progress>, HypervisorError> {
         let progress = self.0.call_once_about(vm, "tell a migration's progress", |domain| {
             Ok(match job_side(domain)? {
-                Some(Side::Source) => Some(progress_of(&raw::job(domain)?)),
+                Some(Side::Source) => {
+                    Some(progress_of(&raw::job(domain)?, switchover::bandwidth(domain)?))
+                }
                 _ => None,
             })
         });
-        Ok(progress.await?.flatten())
+        let progress = progress.await?.flatten();
+        if progress.is_some_and(|progress| progress.sent > 0) {
+            self.0.moves.set_tentative(vm, false);
+        }
+        Ok(progress)
     }
 
     async fn limit_rate(&self, vm: VmId, bytes_per_second: u64) -> Result<(), HypervisorError> {
@@ -344,9 +354,9 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn set_max_downtime(&self, vm: VmId, milliseconds: u64) -> Result<(), HypervisorError> {
+        self.0.moves.allows(vm, milliseconds);
         let set = self.0.ask_qemu(vm, "allow a longer pause", QUICK, move |domain| {
-            domain.migrate_set_max_downtime(milliseconds.max(1), 0)?;
-            Ok(())
+            Ok(switchover::set_limit(domain, milliseconds)?)
         });
         set.await
     }

@@ -41,6 +41,10 @@ struct Outgoing {
     exited: bool,
     /// Its guest goes ahead of its memory.
     post_copy: bool,
+    /// Its call may be refused for its terms, and made again with others.
+    tentative: bool,
+    /// The longest downtime limit that its QEMU was told, milliseconds.
+    longest_limit_ms: u64,
 }
 
 impl Outgoing {
@@ -66,6 +70,8 @@ impl Moves {
             held: false,
             exited: false,
             post_copy: false,
+            tentative: false,
+            longest_limit_ms: 0,
         };
         tables.outgoing.insert(vm, outgoing);
         Some(attempt)
@@ -93,6 +99,33 @@ impl Moves {
         if let Some(outgoing) = self.tables().outgoing.get_mut(&vm) {
             outgoing.halted = true;
         }
+    }
+
+    /// Notes whether the migration call may still be made a second time.
+    pub(super) fn set_tentative(&self, vm: VmId, tentative: bool) {
+        if let Some(outgoing) = self.tables().outgoing.get_mut(&vm) {
+            outgoing.tentative = tentative;
+        }
+    }
+
+    /// Whether it may: between the two calls libvirt shows no job, and yet the VM is leaving.
+    pub(super) fn is_tentative(&self, vm: VmId) -> bool {
+        self.tables()
+            .outgoing
+            .get(&vm)
+            .is_some_and(|outgoing| outgoing.tentative && !outgoing.ended)
+    }
+
+    /// Notes a downtime limit that QEMU is about to be told.
+    pub(super) fn allows(&self, vm: VmId, limit_ms: u64) {
+        if let Some(outgoing) = self.tables().outgoing.get_mut(&vm) {
+            outgoing.longest_limit_ms = outgoing.longest_limit_ms.max(limit_ms);
+        }
+    }
+
+    /// The longest of them.
+    pub(super) fn longest_limit_ms(&self, vm: VmId) -> u64 {
+        self.tables().outgoing.get(&vm).map_or(0, |outgoing| outgoing.longest_limit_ms)
     }
 
     /// Notes that the guest is about to go ahead of its memory; false if it does not leave.

@@ -5,8 +5,8 @@
 //! it as what it is by then: a paused VM, which arrives paused.
 //!
 //! What tells the two apart: QEMU stops a guest for the switchover only when no more is left than
-//! its own measure of the rate carries within the allowed pause. So a guest was paused by its owner
-//! if more is left while it stands still, and goes on flowing.
+//! the bandwidth that it was told, or else the rate that it measures, carries within its downtime limit.
+//! So a guest was paused by its owner if more is left while it stands still, and goes on flowing.
 //!
 //! Invariant: *in doubt it was not its owner*: a guest that ran before its move runs after it. What
 //! does not flow proves nothing: of a move that waits in its switchover libvirt tells old figures,
@@ -24,6 +24,7 @@ use super::{
     calls::{QUICK, SLOW},
     moves::Attempt,
     raw::{self, Job},
+    switchover,
 };
 use crate::VmId;
 
@@ -46,8 +47,14 @@ pub(super) async fn look_into(inner: Weak<Inner>, vm: VmId, attempt: Attempt) {
         if !inner.moves.stands_still(vm, attempt) {
             return;
         }
-        let asked = inner.ask_qemu(vm, "tell why a VM stands still", QUICK, |domain| {
-            Ok((raw::job(domain)?, raw::max_downtime(domain)?))
+        let longest_ms = inner.moves.longest_limit_ms(vm);
+        let asked = inner.ask_qemu(vm, "tell why a VM stands still", QUICK, move |domain| {
+            let (job, limit_ms) = (raw::job(domain)?, raw::max_downtime(domain)?);
+            Ok(match switchover::bandwidth(domain)? {
+                // The limit follows the share, and may have fallen since QEMU decided.
+                Some(memory_rate) => (Job { memory_rate, ..job }, limit_ms.max(longest_ms)),
+                None => (job, limit_ms),
+            })
         });
         // Where nobody can tell, a switchover is not disturbed.
         let Ok((job, max_downtime_ms)) = asked.await else { continue };

@@ -162,8 +162,9 @@ impl Inner {
     }
 
     pub(super) async fn is_leaving(self: &Arc<Self>, vm: VmId) -> Result<bool, HypervisorError> {
+        let is_tentative = self.moves.is_tentative(vm);
         match self.side(vm).await {
-            Ok(side) => Ok(side == Some(Side::Source)),
+            Ok(side) => Ok(is_tentative || side == Some(Side::Source)),
             Err(error @ HypervisorError::Unreachable { .. }) => Err(error),
             // libvirt itself waits for the QEMU; but a call that has not returned is not over.
             Err(_) if self.moves.is_under_way(vm) => Ok(true),

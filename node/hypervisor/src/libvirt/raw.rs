@@ -148,6 +148,57 @@ pub(super) fn max_downtime(domain: &Domain) -> Result<u64, Error> {
     Ok(milliseconds)
 }
 
+/// A parameter of a migration.
+pub(super) enum Parameter<'a> {
+    Text(&'a str),
+    Integer(i32),
+    Unsigned(u64),
+}
+
+/// Migrates the domain with those of the parameters that have a value; returns when that is over.
+///
+/// `virt::MigrateParameters` lacks the bandwidth for the switchover.
+pub(super) fn migrate(
+    domain: &Domain,
+    destination: &str,
+    parameters: &[(&CStr, Option<Parameter<'_>>)],
+    flags: u32,
+) -> Result<(), Error> {
+    let destination = CString::new(destination)?;
+    let (mut values, mut room) = (TypedValues { first: ptr::null_mut(), count: 0 }, 0);
+    for (name, value) in parameters {
+        let (first, count, name) = (&mut values.first, &mut values.count, name.as_ptr());
+        // SAFETY: `first`, `count` and `room` describe an array that only these calls have allocated, or none yet.
+        // Names and texts end in a null byte, and are copied.
+        checked(unsafe {
+            match *value {
+                None => continue,
+                Some(Parameter::Text(text)) => {
+                    let text = CString::new(text)?;
+                    sys::virTypedParamsAddString(first, count, &mut room, name, text.as_ptr())
+                }
+                Some(Parameter::Integer(number)) => {
+                    sys::virTypedParamsAddInt(first, count, &mut room, name, number)
+                }
+                Some(Parameter::Unsigned(number)) => {
+                    sys::virTypedParamsAddULLong(first, count, &mut room, name, number)
+                }
+            }
+        })?;
+    }
+    let count = values.count.unsigned_abs();
+    // SAFETY: the domain, the text and the array outlive the call, which keeps no reference to them.
+    checked(unsafe {
+        sys::virDomainMigrateToURI3(
+            domain.as_ptr(),
+            destination.as_ptr(),
+            values.first,
+            count,
+            flags,
+        )
+    })
+}
+
 /// Cancels the domain's job.
 pub(super) fn abort_job(domain: &Domain) -> Result<(), Error> {
     // SAFETY: the domain pointer is valid as long as `domain` lives.

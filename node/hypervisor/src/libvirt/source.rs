@@ -1,7 +1,7 @@
 //! The source's end of a move: starting it, adopting one that is found, and seeing its process exit.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -15,12 +15,13 @@ use super::{
     Inner, autostart,
     calls::{Failure, QUICK, SLOW, refused},
     domain::{id_of, job_side},
-    migration::Call,
+    migration::{Call, Offer},
     moves::Attempt,
     owner_pause, porter,
     process::Process,
     raw,
     state::{self, Side},
+    switchover::Terms,
 };
 use crate::{Copy, HypervisorError, HypervisorEvent, MigrationOrder, RunState, VmId};
 
@@ -53,10 +54,13 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
     let Some(attempt) = inner.moves.leave(vm) else {
         return Err(refused(BEGIN, "it is being migrated already"));
     };
+    let otherwise = Terms::measured(&order);
+    let terms =
+        if inner.bandwidth_refused.load(Relaxed) { otherwise } else { Terms::by_share(&order) };
     let prepared = if order.shut_off {
         porter::start(&inner, vm).await.map(|definition| call.definition = Some(definition))
     } else {
-        prepare(&inner, vm, order.max_downtime_ms).await.map(|(name, paused)| {
+        prepare(&inner, vm, terms).await.map(|(name, paused)| {
             if paused {
                 inner.moves.paused(vm, attempt);
             }
@@ -67,7 +71,10 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
         })
     };
     prepared.inspect_err(|_| inner.moves.stays(vm, attempt))?;
-    let mut ended = call.start(inner.config.uri.clone(), vm);
+    inner.moves.allows(vm, terms.limit_ms);
+    inner.moves.set_tentative(vm, terms != otherwise);
+    let offer = Offer { terms, otherwise, refused: Arc::clone(&inner.bandwidth_refused) };
+    let mut ended = call.start(inner.config.uri.clone(), vm, offer);
     match timeout(ACCEPTANCE, accepted(&inner, vm, &mut ended)).await {
         Ok(Some(Err(reason))) => {
             inner.moves.stays(vm, attempt);
@@ -92,23 +99,19 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
 }
 
 /// Makes a VM ready to leave; returns its name, and whether its guest stands still.
-async fn prepare(
-    inner: &Inner,
-    vm: VmId,
-    max_downtime_ms: u64,
-) -> Result<(String, bool), HypervisorError> {
+async fn prepare(inner: &Inner, vm: VmId, terms: Terms) -> Result<(String, bool), HypervisorError> {
     // First what needs its QEMU: nothing is changed of a VM that hangs.
     let limit = inner.ask_qemu(vm, BEGIN, QUICK, move |domain| {
         if !domain.is_active()? || porter::is_one(domain)? {
             return Err(Failure::Refused("it is shut off by now".into()));
         }
-        Ok(domain.migrate_set_max_downtime(max_downtime_ms.max(1), 0)?)
-    });
-    limit.await?;
-    let prepare = |domain: &Domain| {
         if job_side(domain)?.is_some() {
             return Err(Failure::Refused("a migration of it is under way already".into()));
         }
+        Ok(terms.prepare(domain)?)
+    });
+    limit.await?;
+    let prepare = |domain: &Domain| {
         autostart::take(domain)?;
         identify(domain)
     };

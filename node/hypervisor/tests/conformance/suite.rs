@@ -186,6 +186,7 @@ async fn begin(lab: &impl Lab, open: bool) -> Bridge {
         vm,
         channels: near,
         max_downtime_ms: 300,
+        share: None,
         auto_converge: true,
         post_copy: false,
         copy_storage: false,

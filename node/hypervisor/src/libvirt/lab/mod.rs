@@ -98,6 +98,7 @@ impl Lab {
             vm,
             channels: self.source.source_channels(&self.source_directory, vm, false),
             max_downtime_ms: 250,
+            share: Some(SLOW as u64),
             auto_converge: true,
             post_copy: false,
             copy_storage: false,
@@ -170,6 +171,13 @@ fn output_of(arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
+/// A parameter of migrations, as the VM's QEMU itself tells it.
+fn told_to_qemu(vm: VmId, name: &str) -> u64 {
+    let all = output_of(&["qemu-monitor-command", &vm.to_string(), "query-migrate-parameters"]);
+    let (_, rest) = all.split_once(&format!("\"{name}\":")).expect("QEMU knows it");
+    rest.split([',', '}']).next().unwrap().parse().unwrap()
+}
+
 async fn next(events: &mut Events) -> HypervisorEvent {
     let event = timeout(DEADLINE, events.recv()).await.expect("an event in time").unwrap();
     eprintln!("{event:?}");
@@ -229,7 +237,10 @@ async fn a_move_that_is_given_up_leaves_the_guest_where_it_was() {
     let (mut lab, vm) = (Lab::open().await, guest(1));
     let _relay = lab.begin(vm, SLOW).await;
     under_way(&lab.source, vm).await;
+    assert_eq!(told_to_qemu(vm, "avail-switchover-bandwidth"), 11 << 20);
+    assert_eq!(told_to_qemu(vm, "downtime-limit"), 260, "the share is a little more than that");
     lab.source.set_max_downtime(vm, 700).await.unwrap();
+    assert_eq!(told_to_qemu(vm, "downtime-limit"), 700);
     lab.source.limit_rate(vm, 3_000_000).await.unwrap();
     let progress = lab.source.progress(vm).await.unwrap().unwrap();
     assert!(progress.total >= 128 << 20 && progress.remaining > 0 && progress.pass == 1);
@@ -238,6 +249,8 @@ async fn a_move_that_is_given_up_leaves_the_guest_where_it_was() {
     assert_eq!(lab.source.look(vm).await.unwrap(), Copy::Running);
     assert_eq!(lab.destination.look(vm).await.unwrap(), Copy::Absent);
     assert_eq!(lab.source.progress(vm).await.unwrap(), None);
+    assert_eq!(told_to_qemu(vm, "avail-switchover-bandwidth"), 0, "no later migration inherits it");
+    assert_eq!(told_to_qemu(vm, "downtime-limit"), 260);
 }
 
 /// It rewrites its memory faster than that is sent: what is left takes some seconds, whenever it is paused.
@@ -258,7 +271,7 @@ async fn a_guest_is_not_paused_for_longer_than_it_may_be() {
         sleep(Duration::from_millis(50)).await;
     }
     assert_eq!(lab.source.look(vm).await.unwrap(), Copy::Running, "one second was allowed");
-    lab.source.set_max_downtime(vm, 60_000).await.unwrap();
+    lab.source.set_max_downtime(vm, u64::MAX).await.unwrap();
     lab.hand_over(vm).await;
 }
 
@@ -303,6 +316,8 @@ async fn a_driver_that_starts_anew_adopts_the_move_under_way() {
     lab.source = anew;
     under_way(&lab.source, vm).await;
     assert!(lab.source.is_leaving(vm).await.unwrap());
+    let progress = lab.source.progress(vm).await.unwrap().unwrap();
+    assert_eq!(progress.switchover_bandwidth, Some(told_to_qemu(vm, "avail-switchover-bandwidth")));
     let refused = lab.source.begin(lab.order(vm)).await;
     assert!(matches!(refused, Err(HypervisorError::Refused { .. })), "{refused:?}");
     lab.hand_over(vm).await;
