@@ -302,7 +302,11 @@ impl Figures {
         if waiting().any(|one| self.pressing(one).is_some()) {
             return Vec::new();
         }
-        let mut left = self.tuning.of(SLOW_PERMILLE);
+        // A guest without its floor would make pass after pass until the slow hosts are empty.
+        let converging = order.iter().filter(|one| !one.waits() && !one.vm.yields);
+        let floors = converging.map(|one| one.vm.floor.0).fold(0, u64::saturating_add);
+        let spare = 1000_u64.saturating_sub(scaled(floors, 1000, self.capacity.0));
+        let mut left = self.tuning.of(SLOW_PERMILLE).min(spare);
         let fits = |one: &&Contender| {
             let part = u64::from(one.part_of(self.capacity));
             let fits = Some(one.vm.priority) == highest && part <= left;
@@ -512,6 +516,9 @@ mod tests {
         let mut moving = contender(3, 60, 50, None);
         moving.vm.stage = Stage::Moving;
         assert_eq!(numbers(&[slow[0], slow[1], moving]), [1, 3, 2]);
+        let mut busy = moving;
+        busy.vm.floor = CAPACITY.permille(900);
+        assert_eq!(numbers(&[slow[0], slow[1], busy]), [3, 1, 2], "that would not converge");
         let urgent = [contender(4, 2, 90, None), contender(4, 2, 50, Some(30))];
         assert_eq!(
             numbers(&[slow[0], moving, urgent[0]]),

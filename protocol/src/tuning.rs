@@ -8,7 +8,8 @@
 //!
 //! Not here: the timers of liveness, leases and repeats; what limits messages; timers that only run when
 //! something has failed; what only clusters with stewards have; the knobs in [`crate::Config`] and the
-//! cluster file, which can be set as they are; and how little of its rate a guest leaves at worst
+//! cluster file, which can be set as they are; the most streams of a move, which is what a carrier takes; the weight in the mean
+//! of the jitter, which is RFC 3550's; what is only for a real QEMU, here and in the daemon; and how little of its rate a guest leaves at worst
 //! ([`crate::vm::precopy_time`]), which is part of a formula that the daemon uses, too.
 
 /// A constant that is known by a name.
@@ -135,7 +136,6 @@ constants! {
     FirstSetup = node::schedule::FIRST_SETUP,
     FirstSetupRoundTrips = node::schedule::FIRST_SETUP_ROUND_TRIPS,
     Lightest = node::schedule::LIGHTEST,
-    CopiesOnLeftovers = node::schedule::COPIES_ON_LEFTOVERS,
     PassedOverFor = node::schedule::PASSED_OVER_FOR,
     WorthHandingOn = node::handing_on::WORTH_HANDING_ON,
     SlowFor = node::slow_link::SLOW_FOR,

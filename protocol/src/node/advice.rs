@@ -34,7 +34,7 @@ const ROOMS: usize = 4;
 pub(crate) struct Advised {
     heard_at: Instant,
     advice: Advice,
-    /// Since when nobody has been said to want the link, if so.
+    /// Since when nobody has been said to want the link, but for a VM of this host that is about to take it.
     unwanted_since: Option<Instant>,
 }
 
@@ -65,8 +65,12 @@ impl Node {
         // What is left is a mere figure.
         let same = |before: &Advice| *before == Advice { left: before.left, ..advice.clone() };
         self.news |= self.advised.get(&link).is_none_or(|before| !same(&before.advice));
-        let since = self.unwanted_since(now, link).unwrap_or(now);
-        let unwanted_since = (advice.left == 0).then_some(since);
+        let before = self.unwanted_since(now, link);
+        let is_taken = self.departures.all().any(|one| one.link == link);
+        let unwanted_since = match advice.left {
+            0 => before.or(Some(now)),
+            _ => before.filter(|_| !advice.shares.is_empty() && !is_taken),
+        };
         self.advised.insert(link, Advised { heard_at: now, advice, unwanted_since });
     }
 
@@ -91,12 +95,8 @@ impl Node {
         Some(self.advice(now, link)?.left)
     }
 
-    /// For how long the lead of a link has said that no host wants it.
-    pub(super) fn unwanted_for(&self, now: Instant, link: LinkId) -> Duration {
-        self.unwanted_since(now, link).map_or(Duration::ZERO, |since| now.since(since))
-    }
-
-    fn unwanted_since(&self, now: Instant, link: LinkId) -> Option<Instant> {
+    /// See [`Advised::unwanted_since`].
+    pub(super) fn unwanted_since(&self, now: Instant, link: LinkId) -> Option<Instant> {
         self.advice(now, link).and(self.advised.get(&link)?.unwanted_since)
     }
 
@@ -113,6 +113,7 @@ impl Node {
     /// Own moves in a large cluster: asks for room and starts as advised.
     pub(super) fn follow_advice(&mut self, now: Instant, fx: &mut Effects) {
         self.tell_stuck(now, fx);
+        self.leave_for_idle_link(now, fx);
         let links: Vec<LinkId> = self.holders.keys().copied().collect();
         for link in links {
             let Some(advice) = self.advice(now, link) else { continue };

@@ -45,9 +45,6 @@ const HELD: u16 = 1;
 /// The least weight of one that goes on: with less it might not get enough to stay alive beside one that
 /// switches over, which weighs a hundred times as much; with more it takes from that.
 pub(crate) const LIGHTEST: Constant<u16> = Name::Lightest.of(10);
-/// How often a guest is sent whole before what others leave over counts as all that it will get: VMs of a slow host may go before it
-/// until the end. With less guests are escalated that would soon have had enough; with more the link carries pass after pass for nothing.
-pub(crate) const COPIES_ON_LEFTOVERS: Constant<u64> = Name::CopiesOnLeftovers.of(4);
 /// How long a VM with a reservation is passed over before it may choose another destination: as long as a link may
 /// be idle while VMs wait.
 pub(crate) const PASSED_OVER_FOR: Constant<Duration> =
@@ -558,8 +555,7 @@ impl Node {
         let needed = contender.vm.floor.permille(tuning.of(ENOUGH_PERMILLE));
         departure.was_passed_over |=
             tokens == 0 && departure.begun() && departure.flows_since.is_none();
-        let hopes = departure.progress.sent / tuning.of(COPIES_ON_LEFTOVERS) < departure.vm.bytes();
-        departure.on_leftovers = one_pauses || hopes && !is_first && usable.share(tokens) < needed;
+        departure.on_leftovers = one_pauses || !is_first && usable.share(tokens) < needed;
         let weight = match departure.stage() {
             Some(Stage::Switching) if departure.giving_up.is_none() || departure.ahead => 1000,
             Some(Stage::Switching) => lightest,

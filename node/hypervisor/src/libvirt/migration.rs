@@ -2,10 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Weak, atomic::Ordering::Relaxed},
     thread,
 };
 
@@ -13,6 +10,7 @@ use tokio::sync::oneshot;
 use virt::{domain::Domain, error::ErrorNumber, sys};
 
 use super::{
+    Inner,
     calls::{self, Failure},
     link, occupied,
     raw::{
@@ -46,8 +44,8 @@ pub(super) struct Offer {
     pub(super) terms: Terms,
     /// For a second call, if a libvirt or QEMU is too old for those.
     pub(super) otherwise: Terms,
-    /// Set then.
-    pub(super) refused: Arc<AtomicBool>,
+    /// Is told of a refusal, and knows whether the move is still wanted then.
+    pub(super) driver: Weak<Inner>,
 }
 
 /// What `virDomainMigrateToURI3` is called with.
@@ -152,11 +150,14 @@ impl Call {
         let result = match self.migrate(&domain, offer.terms) {
             Err(error) if switchover::is_unknown(error.message()) => {
                 tracing::info!(%vm, reason = error.message(), "from now on QEMU measures the bandwidth for a switchover itself");
-                offer.refused.store(true, Relaxed);
-                offer
-                    .otherwise
-                    .prepare(&domain)
-                    .and_then(|()| self.migrate(&domain, offer.otherwise))
+                let driver = offer.driver.upgrade().ok_or_else(|| explained(&error))?;
+                driver.bandwidth_refused.store(true, Relaxed);
+                offer.otherwise.prepare(&domain).map_err(text)?;
+                if !driver.moves.is_tentative(vm) {
+                    return Err("it was given up".into());
+                }
+                drop(driver);
+                self.migrate(&domain, offer.otherwise)
             }
             result => result,
         };

@@ -130,7 +130,7 @@ struct Inner {
     storage: Pool,
     moves: Moves,
     /// A bandwidth for the switchover was refused once: no later move loses time by trying it.
-    bandwidth_refused: Arc<AtomicBool>,
+    bandwidth_refused: AtomicBool,
     /// What is being asked of which VM, and not answered yet.
     questions: Mutex<BTreeSet<(VmId, &'static str)>>,
     arrivals: Arrivals,
@@ -157,7 +157,7 @@ impl LibvirtHypervisor {
             samplers: Pool::new(PLACES_FOR_SAMPLES),
             storage: Pool::new(PLACES_FOR_STORAGE),
             moves: Moves::default(),
-            bandwidth_refused: Arc::default(),
+            bandwidth_refused: AtomicBool::default(),
             questions: Mutex::default(),
             arrivals: Arrivals::default(),
             listed: Listed::default(),
@@ -376,6 +376,8 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn abort(&self, vm: VmId) -> Result<(), HypervisorError> {
+        // Between two calls there is no job to end: the second one is not made.
+        self.0.moves.set_tentative(vm, false);
         let abort = |domain: &Domain| Ok(raw::abort_job(domain)?);
         self.0.ask_qemu(vm, "give a migration up", SLOW, abort).await
     }

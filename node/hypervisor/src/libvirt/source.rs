@@ -21,7 +21,7 @@ use super::{
     process::Process,
     raw,
     state::{self, Side},
-    switchover::Terms,
+    switchover::{self, Terms},
 };
 use crate::{Copy, HypervisorError, HypervisorEvent, MigrationOrder, RunState, VmId};
 
@@ -73,7 +73,7 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
     prepared.inspect_err(|_| inner.moves.stays(vm, attempt))?;
     inner.moves.allows(vm, terms.limit_ms);
     inner.moves.set_tentative(vm, terms != otherwise);
-    let offer = Offer { terms, otherwise, refused: Arc::clone(&inner.bandwidth_refused) };
+    let offer = Offer { terms, otherwise, driver: Arc::downgrade(&inner) };
     let mut ended = call.start(inner.config.uri.clone(), vm, offer);
     match timeout(ACCEPTANCE, accepted(&inner, vm, &mut ended)).await {
         Ok(Some(Err(reason))) => {
@@ -155,6 +155,9 @@ async fn over(inner: Arc<Inner>, vm: VmId, attempt: Attempt, mut result: Result<
                 result = Err(owner_pause::REASON.into());
             }
             autostart::give_back(Arc::clone(&inner), vm).await;
+            // At worst a later migration by hand has to be told its limit.
+            let reset = |domain: &Domain| Ok(switchover::reset_limit(domain)?);
+            let _ = inner.ask_qemu(vm, "take a downtime limit back", QUICK, reset).await;
         }
         Ok(Copy::Switching) => porter::dismiss(Arc::clone(&inner), vm).await,
         Ok(Copy::ShutOff) if inner.has_crashed(vm).await => {

@@ -21,6 +21,8 @@ const ELEMENT: i32 = sys::VIR_DOMAIN_METADATA_ELEMENT as i32;
 const MIB: u64 = 1 << 20;
 /// QEMU refuses a longer downtime limit.
 const LONGEST_LIMIT_MS: u64 = 2_000_000;
+/// The limit that a QEMU begins with.
+const USUAL_LIMIT_MS: u64 = 300;
 
 /// What QEMU decides by when a move begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +61,11 @@ impl Terms {
 /// Sets the downtime limit, or the nearest one that QEMU takes.
 pub(super) fn set_limit(domain: &Domain, milliseconds: u64) -> Result<(), Error> {
     domain.migrate_set_max_downtime(milliseconds.clamp(1, LONGEST_LIMIT_MS), 0).map(drop)
+}
+
+/// For a guest that stays: without its bandwidth a limit may be one with which no migration ever ends.
+pub(super) fn reset_limit(domain: &Domain) -> Result<(), Error> {
+    set_limit(domain, USUAL_LIMIT_MS)
 }
 
 /// The bandwidth that the domain's migration was given, bytes per second.

@@ -36,9 +36,13 @@ impl World {
             let rights =
                 rights.filter_map(|host| host.carrier.right(link.id, host.local(self.now)));
             let allowed: f64 = rights.map(|right| right.rate).sum();
-            // A host whose interface is full cannot tell that the link is, too, and can send no more whatever it may.
-            let mut moves = self.moves.iter().filter(|one| one.link == index);
-            let shows = moves.any(|one| !self.is_interface_full(one.from));
+            // A host that fills its interface by several links cannot tell which of them is full, too.
+            let cannot_tell = |host: usize| {
+                self.is_interface_full(host)
+                    && self.moves.iter().any(|one| one.from == host && one.link != index)
+            };
+            let mut moves = self.moves.iter().filter(|one| one.link == index).peekable();
+            let shows = moves.peek().is_none() || moves.any(|one| !cannot_tell(one.from));
             let memory = self.checks.oversubscribed.entry(index).or_default();
             let seconds = (self.now - memory.looked_at) as f64 / SECOND as f64;
             let left = link.left_by_production(link.reach(link.capacity));

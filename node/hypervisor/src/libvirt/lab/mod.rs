@@ -250,7 +250,7 @@ async fn a_move_that_is_given_up_leaves_the_guest_where_it_was() {
     assert_eq!(lab.destination.look(vm).await.unwrap(), Copy::Absent);
     assert_eq!(lab.source.progress(vm).await.unwrap(), None);
     assert_eq!(told_to_qemu(vm, "avail-switchover-bandwidth"), 0, "no later migration inherits it");
-    assert_eq!(told_to_qemu(vm, "downtime-limit"), 260);
+    assert_eq!(told_to_qemu(vm, "downtime-limit"), 300);
 }
 
 /// It rewrites its memory faster than that is sent: what is left takes some seconds, whenever it is paused.
