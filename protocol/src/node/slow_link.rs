@@ -11,6 +11,7 @@ use crate::{
     time::Instant,
     tuning::{Constant, Name},
     units::BytesPerSec,
+    vm::precopy_time,
 };
 
 /// How long a VM with room waits before it looks whether another link is better, and how much sooner it must be over there
@@ -108,7 +109,16 @@ impl Node {
         limit: Option<Duration>,
     ) -> Option<Duration> {
         let alone = |by: LinkId, to: NodeId| Some(self.one_move_at(now, self.known(by)?, by, to));
-        let here = alone(departure.link, departure.to)?.time_for(departure.remaining());
+        let takes = |bytes: u64, rate: BytesPerSec| {
+            let set =
+                Some(departure.vm.working_set).filter(|set| *set > 0).unwrap_or(bytes).min(bytes);
+            rate.time_for(bytes - set).saturating_add(precopy_time(
+                set,
+                rate.0,
+                departure.vm.rewrites(),
+            ))
+        };
+        let here = takes(departure.remaining(), alone(departure.link, departure.to)?);
         let whole = departure.vm.bytes();
         let and_it = |left: u64| left.saturating_sub(departure.remaining()).saturating_add(whole);
         let others = targets.iter().filter(|target| {
@@ -117,7 +127,7 @@ impl Node {
                 && self.takes(now, target, &departure.vm)
         });
         let times = others.filter_map(|target| {
-            let again = alone(target.link, target.node)?.time_for(whole);
+            let again = takes(whole, alone(target.link, target.node)?);
             // In a large cluster nobody hears what all others have, but those that want the link are told it.
             let told = if self.is_large() { self.advised_left(now, target.link)? } else { 0 };
             let left = and_it(told.max(left));
