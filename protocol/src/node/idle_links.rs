@@ -4,7 +4,7 @@
 //! wait for the same one. So some take another one, drawn by their names. If none has for some seconds, ever more do, larger ones and those with
 //! room elsewhere, too; and a link that nobody knows is tried.
 //!
-//! Invariant: who draws again while a link stays idle does not lose it.
+//! Invariant: a VM that has a share of one link draws no other. Else it could turn from each link in the moment in which that answers.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -13,7 +13,7 @@ use super::{Node, queue::Target};
 use crate::{
     departures::{Departure, Phase},
     effects::Effects,
-    ids::{LinkId, mixed},
+    ids::{LinkId, VmId, mixed},
     time::Instant,
     units::BytesPerSec,
     vm::Vm,
@@ -42,6 +42,8 @@ pub(super) struct IdleLinks {
     offered: Vec<Offered>,
     /// Bytes that are left to send by all links.
     left: u64,
+    /// VMs of this host that have a share of a link.
+    shares: Vec<(VmId, LinkId)>,
 }
 
 impl IdleLinks {
@@ -53,7 +55,9 @@ impl IdleLinks {
             drawn < u128::from(vm.bytes().saturating_mul(one.takers))
                 && one.rate.time_for(vm.bytes()) <= one.longest
         };
-        self.offered.iter().find(takes).map(|one| one.link)
+        let has_share = self.shares.iter().any(|(id, _)| *id == vm.id);
+        let may_take = |one: &&Offered| !has_share || self.shares.contains(&(vm.id, one.link));
+        self.offered.iter().filter(may_take).find(takes).map(|one| one.link)
     }
 }
 
@@ -87,8 +91,10 @@ impl Node {
             let takers = TAKE_IT * 4_u64.pow(1 + neglected.as_secs().min(16) as u32);
             Some(Offered { link, rate, longest, takers })
         };
+        let of_link = |link| self.advised_shares(now, link).map(move |vm| (vm, link));
+        let shares = links.iter().copied().flat_map(of_link).collect();
         let flowing = links.into_iter().filter(|link| !self.stands_still(now, *link));
-        Some(IdleLinks { offered: flowing.filter_map(offer).collect(), left })
+        Some(IdleLinks { offered: flowing.filter_map(offer).collect(), left, shares })
     }
 
     fn neglected_for(&self, now: Instant, link: LinkId) -> Option<Duration> {
@@ -101,7 +107,6 @@ impl Node {
             one.phase == Phase::Reserved
                 && one.vm.policy.group().is_none()
                 && now.since(one.began_at) >= NEGLECTED_AFTER
-                && self.advised_shares(now, one.link).all(|vm| vm != one.id.vm)
         };
         let is_neglected = |link: &LinkId| self.neglected_for(now, *link).is_some();
         if self.departures.is_empty() || !self.holders.keys().any(is_neglected) {
