@@ -113,27 +113,34 @@ mod tests {
     use crate::r#virtual::experiments::sensitivity::worlds;
 
     /// Constants on which nothing hangs in these worlds: they are for what goes wrong, for more hosts, or for
-    /// guests that these worlds do not have.
+    /// guests that these worlds do not have, or decide the same at half and double.
     const WITHOUT_EFFECT: &[Name] = &[
         Name::Least,
-        Name::WideStep,
         Name::Brought,
         Name::Same,
         Name::Arrived,
+        Name::Mostly,
         Name::Hardly,
-        Name::ChangingHands,
-        Name::NearlyAll,
         Name::Sunken,
-        Name::DoubtedAfter,
-        Name::DoubtedTo,
+        Name::KnownFull,
+        Name::Queue,
+        Name::Jitters,
+        Name::YieldPause,
         Name::TrialPause,
         Name::TrialPauseMost,
         Name::EndsWithinTrials,
-        Name::FirstRoundTrip,
+        Name::Several,
+        Name::Pressing,
+        Name::NearlyOver,
+        Name::TriedFirst,
+        Name::Ample,
+        Name::OutrunPasses,
+        Name::SlowedPasses,
         Name::BelievedFor,
+        Name::KeptFor,
         Name::Enough,
-        Name::FirstSetup,
-        Name::FirstSetupRoundTrips,
+        Name::WorthHandingOn,
+        Name::WorthSaving,
     ];
 
     #[test]
