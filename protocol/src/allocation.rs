@@ -23,7 +23,6 @@ use crate::{
 /// Tokens of all, where one VM at a time has the link, with which the next VM is set up while the last
 /// one finishes: its connections and first windows need few, and whatever it has the other one lacks. With
 /// less its streams have not gained speed when the link is theirs.
-/// Measured (sensitivity): with half VMs complete 2.4 % later where round trips are long.
 pub(crate) const STARTER: Constant<u16> = Name::Starter.of(50);
 /// Tokens below which no further VM is started on what the others leave over, if it can make use of as
 /// many: it would be under way all the longer for it, and the link gains less than a tenth. With more a

@@ -21,8 +21,6 @@ pub const FIRST_PAUSE_MS: u64 = 300;
 
 /// Round trips of the handover: the last bytes and the word that they are there, and the commit. Less, and
 /// guests stand still for longer than their policy says; more, and their last pages take more passes.
-/// Measured (sensitivity): at 40 ms the longest pause is a sixth longer with half, a fifth shorter with twice
-/// as much.
 pub(crate) const ROUND_TRIPS: Constant<u32> = Name::PauseRoundTrips.of(2);
 /// What it takes within the hosts: what waits in the carriers, two daemons, and the resuming. Less and more
 /// do what they do for [`ROUND_TRIPS`].
@@ -30,7 +28,6 @@ pub(crate) const LOCAL: Constant<Duration> = Name::PauseLocal.of(Duration::from_
 /// What a guest may rewrite for the handover to be taken out of its pause, thousandths of the rate at which
 /// it moves: one that rewrites more would take many passes more for it, and stands still for longer instead.
 /// With less guests stand still for longer that need not; with more some take many passes.
-/// Measured (sensitivity): with twice as much guests that rewrite much take 1 % longer.
 pub(crate) const CONVERGES_EASILY_PERMILLE: Constant<u64> = Name::ConvergesEasily.of(500);
 /// Part of a pause that is always left for the last pages: one in so many. A smaller one may be less than a
 /// guest rewrites while it is being counted; a larger one makes pauses on long paths longer still.

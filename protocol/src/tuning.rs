@@ -3,12 +3,12 @@
 //! Invariant: without the cargo feature `tuning`, which no product is built with, [`Tuning`] holds nothing
 //! and [`Tuning::of`] is the constant's value when this is compiled.
 //!
-//! Each stands where it is used, and its doc has its reason; where that says *sensitivity*, it was measured by
+//! Each stands where it is used, and its doc has its reason; what hangs on it is measured by
 //! `lifeboat-sim experiment sensitivity`, which tries all.
 //!
 //! Not here: the timers of liveness, leases and repeats; what limits messages; timers that only run when
 //! something has failed; what only clusters with stewards have; the knobs in [`crate::Config`] and the
-//! cluster file, which can be set as they are; the most streams of a move, which is what a carrier takes; the weight in the mean
+//! cluster file, which can be set as they are; the most streams of a move; the weight in the mean
 //! of the jitter, which is RFC 3550's; what is only for a real QEMU, here and in the daemon; and how little of its rate a guest leaves at worst
 //! ([`crate::vm::precopy_time`]), which is part of a formula that the daemon uses, too.
 

@@ -21,11 +21,10 @@ pub(crate) const SLOW_FOR: Constant<Duration> = Name::SlowFor.of(Duration::from_
 impl Node {
     /// A VM with room by a link that has become much slower than another one goes by that, if a host there takes it.
     pub(super) fn leave_slow_link(&mut self, now: Instant, link: LinkId, fx: &mut Effects) {
+        let slow_for = self.config.tuning().of(SLOW_FOR);
         let has_waited = |one: &&Departure| {
             let waits = one.phase == Phase::Reserved && one.vm.policy.group().is_none();
-            waits
-                && one.link == link
-                && now.since(one.began_at) >= self.config.tuning().of(SLOW_FOR)
+            waits && one.link == link && now.since(one.began_at) >= slow_for
         };
         let Some(departure) = self.departures.all().find(has_waited) else { return };
         let chosen = self.bytes_chosen(now, link);
@@ -37,7 +36,7 @@ impl Node {
             // Estimates move, but a link that nobody wants is there at once.
             let times = if chosen == 0 { 1 } else { 2 };
             let there = self.known(other).map(|usable| usable.time_for(bytes));
-            there.is_some_and(|there| there * times + self.config.tuning().of(SLOW_FOR) < here)
+            there.is_some_and(|there| there * times + slow_for < here)
         };
         let is_better = |target: &Target| {
             target.link != link
@@ -59,6 +58,7 @@ impl Node {
         if self.holders.len() < 2 {
             return;
         }
+        let slow_for = self.config.tuning().of(SLOW_FOR);
         let flows = |one: &&Departure| {
             let is_free = one.giving_up.is_none() && one.vm.policy.group().is_none();
             let moves = one.phase == Phase::Moving && one.flows_since.is_some() && !one.ahead;
@@ -82,9 +82,7 @@ impl Node {
             let patience = patience.filter(any_will_do);
             let Some(departure) = self.departures.get_mut(vm) else { continue };
             // While its link is tried with more than it carries, it seems to be fast.
-            let known = departure
-                .slow
-                .filter(|(_, last)| now.since(*last) <= self.config.tuning().of(SLOW_FOR));
+            let known = departure.slow.filter(|(_, last)| now.since(*last) <= slow_for);
             let Some(patience) = patience else {
                 departure.slow = known;
                 continue;
@@ -108,6 +106,7 @@ impl Node {
         left: u64,
         limit: Option<Duration>,
     ) -> Option<Duration> {
+        let slow_for = self.config.tuning().of(SLOW_FOR);
         let alone = |by: LinkId, to: NodeId| Some(self.one_move_at(now, self.known(by)?, by, to));
         let takes = |bytes: u64, rate: BytesPerSec| {
             let set =
@@ -135,17 +134,14 @@ impl Node {
         });
         let (everything, again) = times.min()?;
         let failures = self.setbacks.get(&departure.id.vm).map_or(0, |one| one.failures.min(20));
-        let patience =
-            (again / 2).max(self.config.tuning().of(SLOW_FOR)).saturating_mul(1 << failures);
+        let patience = (again / 2).max(slow_for).saturating_mul(1 << failures);
         // Later it would not make it by the other one either.
         let latest = everything.saturating_mul(5) / 4;
         let spare = limit.filter(|limit| here > *limit).map(|limit| limit.saturating_sub(latest));
-        match spare.filter(|spare| *spare > self.config.tuning().of(SLOW_FOR)) {
+        match spare.filter(|spare| *spare > slow_for) {
             Some(spare) => Some(patience.min(spare)),
             None => {
-                let is_better =
-                    everything.saturating_mul(2).saturating_add(self.config.tuning().of(SLOW_FOR))
-                        < here;
+                let is_better = everything.saturating_mul(2).saturating_add(slow_for) < here;
                 (is_better && limit.is_none_or(|limit| latest < limit)).then_some(patience)
             }
         }
