@@ -23,6 +23,7 @@ mod domain_xml;
 pub mod fuzz;
 #[cfg(feature = "libvirt")]
 pub mod libvirt;
+pub mod preflight;
 
 use std::path::{Path, PathBuf};
 
@@ -35,7 +36,7 @@ pub use vm::{Copy, HostCapacity, Policy, RunState, Vm, VmId};
 /// Channels of the same `name` belong together.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Channel {
-    /// `memory`, `libvirt` or `disks`.
+    /// `memory`, `libvirt`, `disks` or `files`.
     pub name: String,
     /// Absolute path of the socket on this host.
     pub path: PathBuf,
@@ -87,7 +88,8 @@ pub struct Progress {
     pub total: u64,
     /// Bytes per second that the guest dirties, once known.
     pub dirty_rate: Option<u64>,
-    /// Number of the present pass over memory, from 1.
+    /// Number of the present pass over memory, from 1. It is 0, with `remaining` above 0, while the source waits for
+    /// the destination to check files or to start QEMU.
     pub pass: u32,
     /// Whether `remaining` holds what the guest has rewritten since this pass began.
     pub rewritten_counted: bool,
@@ -133,6 +135,11 @@ pub enum HypervisorEvent {
 pub trait Hypervisor: Send + Sync + 'static {
     /// `embedded` or `libvirt`, for messages.
     fn kind(&self) -> &'static str;
+
+    /// The driver's destination checks and file handling, if it has any.
+    fn preflight(&self) -> Option<&dyn preflight::Preflight> {
+        None
+    }
 
     /// A stream of events; each call gives an independent one, from now on.
     fn events(&self) -> tokio::sync::mpsc::UnboundedReceiver<HypervisorEvent>;

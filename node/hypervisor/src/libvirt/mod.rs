@@ -93,7 +93,7 @@ use self::{
 };
 use crate::{
     Channel, Copy, HostCapacity, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder,
-    Progress, Vm, VmId,
+    Progress, Vm, VmId, preflight::Settings,
 };
 
 const KIND: &str = "libvirt";
@@ -120,6 +120,7 @@ pub struct LibvirtHypervisor(Arc<Inner>);
 /// What the driver's threads and tasks share.
 struct Inner {
     config: LibvirtConfig,
+    settings: Settings,
     link: Arc<Link>,
     pool: Pool,
     /// For calls that wait for a QEMU.
@@ -149,7 +150,17 @@ impl LibvirtHypervisor {
     ///
     /// Outside of a tokio runtime.
     pub fn connect(config: LibvirtConfig) -> Arc<Self> {
+        Self::connect_with(config, Settings::default())
+    }
+
+    /// As [`connect`](Self::connect), with the host's directories and name mappings.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
+    pub fn connect_with(config: LibvirtConfig, settings: Settings) -> Arc<Self> {
         let inner = Arc::new(Inner {
+            settings,
             link: Link::new(config.uri.clone()),
             config,
             pool: Pool::new(PLACES),

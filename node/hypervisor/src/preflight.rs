@@ -1,0 +1,217 @@
+//! Checks, before any data moves, whether a destination can run a VM and which of its files must be copied.
+//!
+//! The source describes the VM as [`Requirements`]; a destination answers with an [`Assessment`]. The driver repeats
+//! the check when a migration starts, so an outdated assessment can cost an attempt but never data.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Channel, HypervisorError, VmId};
+
+/// The name of the channel that carries files. Direct migrations need it too.
+pub const FILES_CHANNEL: &str = "files";
+
+/// What a driver needs to know about its host and the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// This host's site.
+    pub site: String,
+    /// This host's cluster addresses. A console that listens on one moves to the destination's first.
+    pub addresses: Vec<IpAddr>,
+    /// Directories outside storage pools in which arriving files may be written.
+    pub directories: Vec<PathBuf>,
+    /// Names to replace, by destination site.
+    pub mappings: BTreeMap<String, Mapping>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            site: String::new(),
+            addresses: Vec::new(),
+            directories: vec!["/var/lib/libvirt/images".into(), "/var/lib/libvirt/boot".into()],
+            mappings: BTreeMap::new(),
+        }
+    }
+}
+
+/// Names at the source, each with its replacement at one destination site.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Mapping {
+    /// Bridges, and the host interfaces of macvtap devices.
+    pub bridges: BTreeMap<String, String>,
+    /// libvirt networks.
+    pub networks: BTreeMap<String, String>,
+    /// Absolute directories, with everything below them. The longest match applies.
+    pub directories: BTreeMap<PathBuf, PathBuf>,
+}
+
+/// Everything a VM needs from a host, in the driver's own format. Holds no passwords.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Requirements {
+    /// Only a driver reads this.
+    pub manifest: serde_json::Value,
+}
+
+impl Requirements {
+    /// Wraps a driver's description of a VM.
+    pub fn new(manifest: serde_json::Value) -> Self {
+        Self { manifest }
+    }
+}
+
+/// A problem with a host or a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Finding {
+    /// Stable identifier, such as `bridge-missing`.
+    pub code: String,
+    /// Whether it prevents migration. Otherwise it is a warning.
+    pub blocks: bool,
+    /// What is wrong.
+    pub problem: String,
+    /// What to do about it.
+    pub fix: String,
+}
+
+impl Finding {
+    /// A problem that prevents migration.
+    pub fn blocker(code: &str, problem: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { code: code.into(), blocks: true, problem: problem.into(), fix: fix.into() }
+    }
+
+    /// A problem that does not.
+    pub fn warning(code: &str, problem: impl Into<String>, fix: impl Into<String>) -> Self {
+        Self { blocks: false, ..Self::blocker(code, problem, fix) }
+    }
+}
+
+impl std::fmt::Display for Finding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}; {} [{}]", self.problem, self.fix, self.code)
+    }
+}
+
+/// What happens to one of a VM's files or devices.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Disposition {
+    /// Both hosts reach the same storage.
+    Shared,
+    /// The destination has a copy with the same contents.
+    Identical,
+    /// The destination has a file of the same size, and checksums are still being computed.
+    Comparing,
+    /// It will be copied.
+    Copy,
+    /// It keeps the VM from moving; a [`Finding`] says why.
+    Blocked,
+}
+
+/// The decision about one file or device.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FileDecision {
+    /// Its path or address at the source.
+    pub source: String,
+    /// Its path or address at the destination.
+    pub destination: String,
+    /// What happens to it.
+    pub disposition: Disposition,
+    /// Whether the VM writes to it. VMs can have a read-only file in common, which is then copied once.
+    pub writable: bool,
+    /// Allocated bytes to copy; 0 unless it is copied.
+    pub bytes: u64,
+    /// The destination file system that a copy takes space from: a key of [`Assessment::free_bytes`].
+    pub filesystem: Option<u64>,
+}
+
+impl FileDecision {
+    /// A decision about a read-only file that keeps its path and takes no space.
+    pub fn new(source: &str, disposition: Disposition) -> Self {
+        let (source, destination) = (source.to_owned(), source.to_owned());
+        Self { source, destination, disposition, writable: false, bytes: 0, filesystem: None }
+    }
+}
+
+/// A destination's answer to [`Requirements`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Assessment {
+    /// Problems and warnings.
+    pub findings: Vec<Finding>,
+    /// One decision for each file or device.
+    pub files: Vec<FileDecision>,
+    /// Space left on each file system concerned, after the reservations of other arrivals.
+    pub free_bytes: BTreeMap<u64, u64>,
+    /// Changes when the VM is edited, started or stopped, or the destination's libvirt restarts.
+    pub fingerprint: u64,
+}
+
+impl Assessment {
+    /// Whether nothing prevents the migration.
+    pub fn passes(&self) -> bool {
+        !self.findings.iter().any(|finding| finding.blocks)
+    }
+
+    /// Whether a later check can say more, once the source has [learned](Preflight::learn) this one.
+    pub fn is_provisional(&self) -> bool {
+        self.files.iter().any(|file| file.disposition == Disposition::Comparing)
+    }
+}
+
+/// A driver that checks hosts and moves files.
+#[async_trait::async_trait]
+pub trait Preflight: Send + Sync {
+    /// Problems of this host's hypervisor set-up.
+    async fn check_host(&self) -> Vec<Finding>;
+
+    /// Source: describes a VM. Writes probe files beside its disks, which stay for [`PROBE_SECONDS`]; older
+    /// requirements must not be assessed.
+    async fn requirements(&self, vm: VmId) -> Result<Requirements, HypervisorError>;
+
+    /// Destination: checks whether the VM could run here. Changes and reserves nothing.
+    async fn assess(&self, requirements: Requirements) -> Result<Assessment, HypervisorError>;
+
+    /// Source: takes the destinations' answers. They correct [`Vm::local_disk`](crate::Vm::local_disk), and start
+    /// the checksums that provisional answers wait for.
+    fn learn(&self, vm: VmId, assessments: &[Assessment]);
+
+    /// Moves the sockets that QEMU opens to where the host's security policy lets this VM use them. Both ends of a
+    /// migration must apply it, with the same name.
+    ///
+    /// # Errors
+    ///
+    /// If their directory cannot be created.
+    fn confine(&self, channels: &mut [Channel], vm: VmId, name: &str) -> std::io::Result<()>;
+
+    /// VMs with a migration, in or out, that has not been [concluded](Self::conclude). Survives restarts.
+    fn unconcluded(&self) -> Vec<VmId>;
+
+    /// Cleans up after a VM's migration, whatever its outcome: releases reserved space, and keeps or rolls back files.
+    /// Call it only once the outcome is decided, and never concurrently with another order for the VM.
+    async fn conclude(&self, vm: VmId) -> Result<(), HypervisorError>;
+}
+
+/// How long the probe files of [`Preflight::requirements`] stay, in seconds.
+pub const PROBE_SECONDS: u64 = 30;
+
+impl Mapping {
+    /// Where a source path is at the destination.
+    pub fn path(&self, path: &Path) -> PathBuf {
+        // A directory sorts before those inside it, so the last match is the longest.
+        let mut longest_first = self.directories.iter().rev();
+        let mapped =
+            longest_first.find_map(|(from, to)| Some(to.join(path.strip_prefix(from).ok()?)));
+        mapped.map_or_else(|| path.to_owned(), |path| path.components().collect())
+    }
+}
