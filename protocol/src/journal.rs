@@ -14,6 +14,13 @@ use crate::{
     wire,
 };
 
+/// First byte of every stored key and value. Independent of [`wire::VERSION`].
+///
+/// The format is the order of the fields and variants of [`Key`], [`Value`] and all that they contain,
+/// including the types shared with messages ([`Vm`], [`Record`], [`Outcome`]). A change to any of them
+/// needs a new version and a step in `node/src/journal/format.rs`.
+pub const VERSION: u8 = 12;
+
 /// One change of the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Change {
@@ -152,12 +159,17 @@ pub struct Stood {
 
 /// The change that stores `value` under `key`, or removes it.
 pub fn change(key: &Key, value: Option<&Value>) -> Change {
-    Change { key: wire::encode(key), value: value.map(wire::encode) }
+    Change { key: encode(key), value: value.map(encode) }
+}
+
+/// A key or a value as it is stored.
+pub(crate) fn encode<T: Serialize>(part: &T) -> Vec<u8> {
+    wire::encode_as(VERSION, part)
 }
 
 /// Whether a change writes down what a source has decided of a move, or that one has begun: for [`crate::planted`].
 pub(crate) fn is_departure(change: &Change, is_decided: bool) -> bool {
-    let value = change.value.as_ref().and_then(|value| wire::decode(value).ok());
+    let value = change.value.as_ref().and_then(|value| wire::decode_as(VERSION, value).ok());
     let of = |record: &DepartureRecord| (record.decided != Decided::Open) == is_decided;
     matches!(value, Some(Value::Departure(record)) if of(&record))
 }
@@ -167,5 +179,5 @@ pub(crate) fn is_departure(change: &Change, is_decided: bool) -> bool {
 /// # Errors
 /// [`wire::DecodeError`] if either is not what it should be.
 pub fn read(key: &[u8], value: &[u8]) -> Result<(Key, Value), wire::DecodeError> {
-    Ok((wire::decode(key)?, wire::decode(value)?))
+    Ok((wire::decode_as(VERSION, key)?, wire::decode_as(VERSION, value)?))
 }

@@ -6,7 +6,7 @@
 use alloc::{string::String, string::ToString, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
-/// First byte of everything encoded.
+/// First byte of every message. Journal records have their own: [`crate::journal::VERSION`].
 pub const VERSION: u8 = 12;
 /// Most bytes of one encoded thing.
 pub const LIMIT: usize = 64 * 1024;
@@ -46,8 +46,13 @@ fn codec() -> impl bincode::config::Config {
 /// # Panics
 /// If the value cannot be encoded, which no type of this crate is.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    encode_as(VERSION, value)
+}
+
+/// Like [`encode`], with the given version byte.
+pub(crate) fn encode_as<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(USUAL);
-    bytes.push(VERSION);
+    bytes.push(version);
     bincode::serde::encode_into_writer(value, Appends(&mut bytes), bincode::config::standard())
         .expect("the protocol's own types always encode");
     bytes
@@ -68,11 +73,16 @@ impl bincode::enc::write::Writer for Appends<'_> {
 /// # Errors
 /// [`DecodeError`], without side effects.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    decode_as(VERSION, bytes)
+}
+
+/// Like [`decode`], with the given version byte.
+pub(crate) fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8]) -> Result<T, DecodeError> {
     if bytes.len() > LIMIT {
         return Err(DecodeError::TooLong(bytes.len()));
     }
     let (version, body) = bytes.split_first().ok_or(DecodeError::Version(None))?;
-    if *version != VERSION {
+    if *version != expected {
         return Err(DecodeError::Version(Some(*version)));
     }
     let (value, used) = bincode::serde::decode_from_slice(body, codec())

@@ -5,10 +5,13 @@
 //! - *one writer*: a second daemon on the same directory is refused;
 //! - *lose nothing*: a file that cannot be read in full is refused and left as it is. It is never
 //!   truncated, repaired at the cost of records, or deleted. An empty file is refused too: a new
-//!   journal gets its name only when it is complete.
+//!   journal gets its name only when it is complete;
+//! - *one format*: an older journal is migrated in one commit when it is opened, and a newer one is
+//!   refused and left as it is.
 //!
 //! It does not know what the records mean.
 
+mod format;
 mod writer;
 
 use std::fs::{self, File, OpenOptions};
@@ -21,9 +24,11 @@ use std::thread;
 use redb::backends::InMemoryBackend;
 use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
+    WriteTransaction,
 };
 use thiserror::Error;
 
+use format::Format;
 pub use writer::{JournalState, JournalWriter};
 
 const RECORDS: TableDefinition<&[u8], &[u8]> = TableDefinition::new("records");
@@ -58,11 +63,10 @@ pub enum JournalError {
          its own state_dir"
     )]
     InUse(PathBuf),
-    /// The file is damaged or is no journal.
+    /// The file is damaged, is no journal, or has a format that this release cannot read.
     #[error(
-        "the journal {path} cannot be read in full: {reason}. Nothing was changed in it. \
-         To go on, move it aside, for example `mv {path} {path}.damaged`, and start again: the node \
-         then looks at what its hypervisor really runs"
+        "the journal {path} cannot be read in full: {reason}. Nothing was changed in it. {}",
+        remedy(.path, .reason)
     )]
     Damaged {
         /// The file.
@@ -95,6 +99,18 @@ impl JournalError {
     }
 }
 
+/// What to do about [`JournalError::Damaged`].
+fn remedy(path: &Path, reason: &str) -> String {
+    if reason.starts_with(format::NEWER) {
+        return "The file is intact: install that release again, or a later one".to_owned();
+    }
+    let path = path.display();
+    format!(
+        "To go on, move it aside, for example `mv {path} {path}.damaged`, and start again: the node \
+         then looks at what its hypervisor really runs"
+    )
+}
+
 type OpenStore = Box<dyn Fn(&Path) -> Result<Database, DatabaseError> + Send>;
 
 /// The records on the disk. Calls block for as long as the disk takes.
@@ -114,10 +130,10 @@ impl Journal {
     /// Opens the journal, or begins one if there is none. Reads the whole file once, to be sure
     /// of it. The directory is made if needed.
     pub fn open(path: &Path) -> Result<Self, JournalError> {
-        Self::open_with(path, Box::new(open_file))
+        Self::open_with(path, Box::new(open_file), Format::CURRENT)
     }
 
-    fn open_with(path: &Path, open_store: OpenStore) -> Result<Self, JournalError> {
+    fn open_with(path: &Path, open_store: OpenStore, format: Format) -> Result<Self, JournalError> {
         let failed = |doing| {
             move |error: io::Error| JournalError::Io {
                 doing,
@@ -141,17 +157,24 @@ impl Journal {
             Err(fs::TryLockError::Error(error)) => return Err(failed("lock")(error)),
         }
         if path.symlink_metadata().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-            begin(path)?;
+            begin(path, format.version())?;
         }
         let mut journal = Self { path: path.to_owned(), open_store, store: None, _lock: lock };
-        journal.rehearse()?;
+        let (version, records) = journal.rehearse()?;
+        if version != format.version() {
+            let changes = format
+                .migrate(version, records)
+                .map_err(|reason| JournalError::Damaged { path: path.to_owned(), reason })?;
+            journal.with_store("migrate", |store| write_as(store, format.version(), &changes))?;
+            tracing::info!(from = version, to = format.version(), "migrated the journal's format");
+        }
         journal.load()?;
         Ok(journal)
     }
 
     /// Opens and reads a copy in memory. The store repairs what it opens, and may find only then that
-    /// it cannot: what is refused must stay as it was found.
-    fn rehearse(&self) -> Result<(), JournalError> {
+    /// it cannot: what is refused must stay as it was found. Returns the format version and the records.
+    fn rehearse(&self) -> Result<(u8, Vec<Record>), JournalError> {
         if self.path.is_dir() {
             let reason = "it is a directory".to_owned();
             return Err(JournalError::Damaged { path: self.path.clone(), reason });
@@ -159,10 +182,11 @@ impl Journal {
         let bytes =
             fs::read(&self.path).map_err(|error| describe("read", &self.path, error.into()))?;
         if bytes.is_empty() {
-            // A store would begin anew in it; opened as a file, it is refused.
-            return Ok(());
+            // A store would begin anew in it.
+            let reason = "it is empty".to_owned();
+            return Err(JournalError::Damaged { path: self.path.clone(), reason });
         }
-        let rehearsal = catch_unwind(AssertUnwindSafe(|| -> Result<(), redb::Error> {
+        let rehearsal = catch_unwind(AssertUnwindSafe(|| -> Result<_, redb::Error> {
             let copy = InMemoryBackend::new();
             copy.set_len(bytes.len() as u64)?;
             copy.write(0, &bytes)?;
@@ -170,10 +194,7 @@ impl Journal {
                 .set_check_integrity_on_open(true)
                 .set_cache_size(CACHE_BYTES)
                 .create_with_backend(copy)?;
-            for record in store.begin_read()?.open_table(RECORDS)?.iter()? {
-                record?;
-            }
-            Ok(())
+            Ok((format::stored_version(&store)?, read(&store)?))
         }));
         // Memory does not fail as a disk may: whatever the copy meets is in the bytes.
         let rehearsal = rehearsal.map(|ran| {
@@ -203,20 +224,12 @@ impl Journal {
 
     /// All records, by key.
     pub fn load(&mut self) -> Result<Vec<Record>, JournalError> {
-        self.with_store("read", |store| {
-            let records = store.begin_read()?.open_table(RECORDS)?;
-            let mut all = Vec::new();
-            for record in records.iter()? {
-                let (key, value) = record?;
-                all.push((key.value().to_vec(), value.value().to_vec()));
-            }
-            Ok(all)
-        })
+        self.with_store("read", read)
     }
 
     /// Makes all changes durable together, in order, or none of them.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), JournalError> {
-        self.with_store("write", |store| write(store, changes))
+        self.with_store("write", |store| write(store.begin_write()?, changes))
     }
 
     /// Sets one record.
@@ -261,7 +274,7 @@ fn open_file(path: &Path) -> Result<Database, DatabaseError> {
 }
 
 /// Makes an empty journal beside the path and gives it its name when it is whole.
-fn begin(path: &Path) -> Result<(), JournalError> {
+fn begin(path: &Path, version: u8) -> Result<(), JournalError> {
     let unfinished = path.with_extension("new");
     let made = (|| -> Result<(), redb::Error> {
         // What an interrupted beginning has left; it never held a record.
@@ -271,7 +284,7 @@ fn begin(path: &Path) -> Result<(), JournalError> {
         }
         OpenOptions::new().write(true).create_new(true).mode(OWNER_ONLY).open(&unfinished)?;
         let store = Database::builder().set_cache_size(CACHE_BYTES).create(&unfinished)?;
-        write(&store, &[])?;
+        write_as(&store, version, &[])?;
         drop(store);
         fs::rename(&unfinished, path)?;
         if let Some(directory) = path.parent() {
@@ -282,8 +295,24 @@ fn begin(path: &Path) -> Result<(), JournalError> {
     made.map_err(|error| describe("begin", path, error))
 }
 
-fn write(store: &Database, changes: &[Change]) -> Result<(), redb::Error> {
-    let mut transaction = store.begin_write()?;
+fn read(store: &Database) -> Result<Vec<Record>, redb::Error> {
+    let records = store.begin_read()?.open_table(RECORDS)?;
+    let mut all = Vec::new();
+    for record in records.iter()? {
+        let (key, value) = record?;
+        all.push((key.value().to_vec(), value.value().to_vec()));
+    }
+    Ok(all)
+}
+
+/// Commits the changes and the format version together.
+fn write_as(store: &Database, version: u8, changes: &[Change]) -> Result<(), redb::Error> {
+    let transaction = store.begin_write()?;
+    format::store_version(&transaction, version)?;
+    write(transaction, changes)
+}
+
+fn write(mut transaction: WriteTransaction, changes: &[Change]) -> Result<(), redb::Error> {
     // One phase would fall back to the commit before, should the last one be damaged later: a
     // loss that nobody notices. With two, that is an error.
     transaction.set_two_phase_commit(true);

@@ -1,6 +1,6 @@
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use redb::backends::FileBackend;
@@ -203,15 +203,24 @@ fn dropping_the_writer_writes_what_is_left() {
 #[derive(Debug)]
 struct Disk {
     file: FileBackend,
-    full: Arc<AtomicBool>,
+    writes_left: Arc<AtomicUsize>,
 }
 
 impl Disk {
     fn room(&self) -> io::Result<()> {
-        match self.full.load(Ordering::SeqCst) {
-            true => Err(io::Error::from(io::ErrorKind::StorageFull)),
-            false => Ok(()),
+        if self.writes_left.load(Ordering::SeqCst) == 0 {
+            return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
+        self.writes_left.fetch_sub(1, Ordering::SeqCst);
+        Ok(())
+    }
+
+    fn opener(writes_left: &Arc<AtomicUsize>) -> OpenStore {
+        let writes_left = Arc::clone(writes_left);
+        Box::new(move |path| {
+            let file = FileBackend::new(OpenOptions::new().read(true).write(true).open(path)?)?;
+            Database::builder().create_with_backend(Self { file, writes_left: writes_left.clone() })
+        })
     }
 }
 
@@ -246,30 +255,107 @@ async fn a_full_disk_is_told_and_nothing_is_lost() {
     let dir = tempfile::tempdir().unwrap();
     let path = journal_in(&dir);
     drop(Journal::open(&path).unwrap());
-    let full = Arc::new(AtomicBool::new(false));
-    let open_store = {
-        let full = Arc::clone(&full);
-        move |path: &Path| {
-            let file = OpenOptions::new().read(true).write(true).open(path)?;
-            let disk = Disk { file: FileBackend::new(file)?, full: Arc::clone(&full) };
-            Database::builder().create_with_backend(disk)
-        }
-    };
-    let journal = Journal::open_with(&path, Box::new(open_store)).unwrap();
+    let writes_left = Arc::new(AtomicUsize::new(usize::MAX));
+    let journal = Journal::open_with(&path, Disk::opener(&writes_left), Format::CURRENT).unwrap();
     let writer = JournalWriter::start(journal).unwrap();
     let mut state = writer.state();
     writer.submit(1, vec![put("a", "1"), put("b", "1")]);
     reach(&mut state, |state| state.durable == 1).await;
 
-    full.store(true, Ordering::SeqCst);
+    writes_left.store(0, Ordering::SeqCst);
     writer.submit(2, vec![put("a", "2"), put("c", "2")]);
     reach(&mut state, |state| state.failed.is_some()).await;
     writer.submit(3, vec![put("a", "3"), Change::Remove { key: b"b".to_vec() }]);
     assert_eq!(state.borrow().durable, 1);
 
-    full.store(false, Ordering::SeqCst);
+    writes_left.store(usize::MAX, Ordering::SeqCst);
     reach(&mut state, |state| state.durable == 3 && state.failed.is_none()).await;
     drop(writer);
     let records = Journal::open(&path).unwrap().load().unwrap();
     assert_eq!(records, [record("a", "3"), record("c", "2")]);
+}
+
+const ADD_FIELD: format::Step =
+    |all| Ok(all.into_iter().map(|(key, value)| (key, [&value[..], b"+"].concat())).collect());
+const RENAME_KEYS: format::Step =
+    |all| Ok(all.into_iter().map(|(key, value)| (key.to_ascii_uppercase(), value)).collect());
+const V12: Format = Format(&[]);
+const V13: Format = Format(&[ADD_FIELD]);
+const V14: Format = Format(&[ADD_FIELD, RENAME_KEYS]);
+
+fn load_as(path: &Path, format: Format) -> Result<Vec<Record>, JournalError> {
+    Journal::open_with(path, Box::new(open_file), format)?.load()
+}
+
+fn records_v12() -> [Record; 3] {
+    [record("\0lives", "7"), record("\x0ca", "\x0cx"), record("\x0cb", "\x0cy")]
+}
+
+fn records_v14() -> [Record; 3] {
+    [record("\0lives", "7"), record("\x0eA", "\x0ex+"), record("\x0eB", "\x0ey+")]
+}
+
+/// A journal without a version table, as release 0.1.0 writes it.
+fn journal_v12(dir: &tempfile::TempDir) -> PathBuf {
+    let path = dir.path().join("journal.redb");
+    let store = Database::create(&path).unwrap();
+    let changes = records_v12().map(|(key, value)| Change::Put { key, value });
+    write(store.begin_write().unwrap(), &changes).unwrap();
+    path
+}
+
+#[test]
+fn each_migration_step_runs_once_on_keys_and_values() {
+    for upgrades in [&[V14][..], &[V12, V13, V13, V14]] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = journal_v12(&dir);
+        for format in upgrades {
+            load_as(&path, *format).unwrap();
+        }
+        assert_eq!(load_as(&path, V14).unwrap(), records_v14());
+    }
+}
+
+#[test]
+fn a_newer_journal_is_refused_and_left_untouched() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = journal_in(&dir);
+    load_as(&path, V14).unwrap();
+    let before = fs::read(&path).unwrap();
+    let message = load_as(&path, V13).unwrap_err().to_string();
+    for part in ["newer release", "format 14", "up to 13", "install that release"] {
+        assert!(message.contains(part), "{message}");
+    }
+    assert!(!message.contains("mv "), "{message}");
+    assert!(fs::read(&path).unwrap() == before);
+}
+
+#[test]
+fn a_failed_migration_step_leaves_the_journal_untouched() {
+    const FAILING: Format = Format(&[ADD_FIELD, |_| Err("bad record".to_owned())]);
+    let dir = tempfile::tempdir().unwrap();
+    let path = journal_v12(&dir);
+    let before = fs::read(&path).unwrap();
+    let message = load_as(&path, FAILING).unwrap_err().to_string();
+    assert!(message.contains("migration from format 13 failed: bad record"), "{message}");
+    assert!(fs::read(&path).unwrap() == before);
+}
+
+#[test]
+fn a_migration_interrupted_at_any_write_is_all_or_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = journal_v12(&dir);
+    let before = fs::read(&path).unwrap();
+    let completed_after = (0..1000).find(|writes| {
+        fs::write(&path, &before).unwrap();
+        let disk = Disk::opener(&Arc::new(AtomicUsize::new(*writes)));
+        let completed = Journal::open_with(&path, disk, V14).is_ok();
+        match load_as(&path, V12) {
+            Ok(records) => assert!(!completed && records == records_v12(), "{writes} writes"),
+            Err(error) => assert!(error.to_string().contains("format 14"), "{writes}: {error}"),
+        }
+        assert_eq!(load_as(&path, V14).unwrap(), records_v14(), "{writes} writes");
+        completed
+    });
+    assert!(completed_after > Some(2), "{completed_after:?}");
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lifeboat_protocol::{journal, wire};
+use lifeboat_protocol::journal;
 
 use super::Target;
 use crate::world::{self, World};
@@ -53,7 +53,7 @@ fn replay(bytes: &[u8]) {
 }
 
 fn versioned(bytes: &[u8]) -> Vec<u8> {
-    [&[wire::VERSION], bytes].concat()
+    [&[journal::VERSION], bytes].concat()
 }
 
 /// Length of the key, key, length of the value, value, and what follows.
