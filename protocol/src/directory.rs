@@ -58,8 +58,8 @@ pub struct LinkSpec {
 
 /// Default reserve, in thousandths of the capacity.
 pub const DEFAULT_RESERVE_PERMILLE: u16 = 50;
-/// What a carrier's sixteen streams keep on their way, bytes: Linux grows a socket's window to 2 MiB, the
-/// default of `tcp_wmem` less what the kernel keeps for itself.
+/// What sixteen TCP streams keep on their way, bytes: Linux grows a socket's window to 2 MiB, the
+/// default of `tcp_wmem` less what the kernel keeps for itself. A carrier's flow control allows less.
 pub const DEFAULT_WINDOW: u64 = 32 << 20;
 
 /// All that the cluster file lists.
@@ -86,6 +86,18 @@ impl Directory {
     /// # Errors
     /// A sentence that names what is wrong: names twice, or a link with unknown or equal sites.
     pub fn new(nodes: &[(String, String)], links: &[LinkSpec]) -> Result<Self, String> {
+        Self::with_default_window(nodes, links, DEFAULT_WINDOW)
+    }
+
+    /// Like [`Self::new`], with `window` as the [`LinkEntry::window`] of links that are not configured.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn with_default_window(
+        nodes: &[(String, String)],
+        links: &[LinkSpec],
+        window: u64,
+    ) -> Result<Self, String> {
         let mut listed = Listed::default();
         for (name, site) in nodes {
             let site_id = SiteId::of(site);
@@ -117,7 +129,7 @@ impl Directory {
                         ceiling: None,
                         initial: None,
                         reserve_permille: DEFAULT_RESERVE_PERMILLE,
-                        window: DEFAULT_WINDOW,
+                        window,
                     })?;
                 }
             }

@@ -8,10 +8,10 @@
 pub(crate) const INITIAL_CREDIT: u64 = 256 * 1024;
 /// What every substream may always have outstanding.
 const FLOOR: u64 = 64 * 1024;
-/// The most that one substream may have outstanding: 200 ms at 480 Mbit/s.
-const CEILING: u64 = 12 * 1024 * 1024;
+/// The most that one substream may have outstanding.
+const CEILING: u64 = crate::Channel::WINDOW_BYTES;
 /// The most that all substreams of a move together may have outstanding beyond their floors.
-const POOL: u64 = 24 * 1024 * 1024;
+const POOL: u64 = 2 * CEILING;
 
 /// What all substreams of a move have outstanding.
 #[derive(Debug, Default)]

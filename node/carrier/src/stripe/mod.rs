@@ -17,7 +17,18 @@ pub(crate) use credit::{Credit, INITIAL_CREDIT, Pool};
 pub(crate) use inbound::{Inbound, Overflow};
 pub(crate) use outbound::{Outbound, ReadyFrame};
 
-/// The most bytes that a sender keeps unacknowledged, and a receiver ahead of a gap.
-pub(crate) const MAX_WINDOW: usize = 16 * 1024 * 1024;
+use crate::Channel;
+
+impl Channel {
+    /// The most uncompressed bytes in flight on one connection of a channel: 200 ms at 480 Mbit/s.
+    ///
+    /// A guest's memory uses one connection, so a migration sends at most this much per round trip.
+    /// The carrier's other windows derive from it, and a peer rejects data beyond its own windows.
+    pub const WINDOW_BYTES: u64 = 12 * 1024 * 1024;
+}
+
+/// The most bytes that a sender keeps unacknowledged, and a receiver ahead of a gap: one full
+/// connection, and room for the others.
+pub(crate) const MAX_WINDOW: usize = Channel::WINDOW_BYTES as usize / 3 * 4;
 /// The most frames that a sender keeps unacknowledged.
 pub(crate) const MAX_FRAMES: usize = 16 * 1024;
