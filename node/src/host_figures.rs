@@ -3,12 +3,16 @@
 //! Reads only; costs some hundred microseconds a sample. Rates are means since the sample before,
 //! so the first sample has none.
 
+mod uplinks;
+
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use sysinfo::{Networks, System};
 
+use self::uplinks::Uplinks;
 use crate::units::{ByteSize, Rate};
 
 /// Where the kernel shows its network interfaces.
@@ -39,6 +43,7 @@ pub struct HostFigures {
     system: System,
     networks: Networks,
     interfaces: Choice,
+    uplinks: Uplinks,
     sampled_at: Option<Instant>,
 }
 
@@ -50,6 +55,13 @@ enum Choice {
 }
 
 impl Choice {
+    fn root(&self) -> &Path {
+        match self {
+            Self::Named(_) => Path::new(INTERFACES),
+            Self::Physical(root) => root,
+        }
+    }
+
     fn holds(&self, interface: &str) -> bool {
         match self {
             Self::Named(names) => names.iter().any(|name| name == interface),
@@ -66,7 +78,18 @@ impl HostFigures {
             false => Choice::Named(interfaces),
         };
         let networks = Networks::new_with_refreshed_list();
-        Self { system: System::new(), networks, interfaces, sampled_at: None }
+        let uplinks = Uplinks::default();
+        Self { system: System::new(), networks, interfaces, uplinks, sampled_at: None }
+    }
+
+    /// Watches only the ports and bonds that lead to `peers`. Has no effect if interfaces are named, or
+    /// while no route to a peer leads through a port or a bond.
+    #[must_use]
+    pub fn towards(mut self, peers: impl IntoIterator<Item = SocketAddr>) -> Self {
+        if let Choice::Physical(root) = &self.interfaces {
+            self.uplinks = Uplinks::new(root.clone(), peers.into_iter().collect());
+        }
+        self
     }
 
     /// Looks at the host now. Call at most a few times a second: processor load is a mean since
@@ -78,7 +101,12 @@ impl HostFigures {
         let now = Instant::now();
         let elapsed = self.sampled_at.replace(now).map(|before| now - before);
 
-        let chosen = || self.networks.iter().filter(|(name, _)| self.interfaces.holds(name));
+        let uplinks = self.uplinks.current(now, &self.networks);
+        let counts = |name: &str| match uplinks.is_empty() {
+            true => self.interfaces.holds(name),
+            false => uplinks.contains(name),
+        };
+        let chosen = || self.networks.iter().filter(|(name, _)| counts(name));
         let rate = |bytes: u64| {
             let nanos = elapsed.map_or(0, |elapsed| elapsed.as_nanos());
             let per_sec = (u128::from(bytes) * 1_000_000_000).checked_div(nanos).unwrap_or(0);
@@ -92,7 +120,7 @@ impl HostFigures {
             received: rate(chosen().map(|(_, data)| data.received()).sum()),
             sent: rate(chosen().map(|(_, data)| data.transmitted()).sum()),
             link_speed: chosen()
-                .filter_map(|(name, _)| link_speed(&Path::new(INTERFACES).join(name)))
+                .filter_map(|(name, _)| link_speed(&self.interfaces.root().join(name)))
                 .max(),
         }
     }
@@ -138,6 +166,21 @@ mod tests {
         let choice = Choice::Physical(dir.path().to_owned());
         assert!(choice.holds("eth0"));
         assert!(!choice.holds("lo"));
+    }
+
+    #[test]
+    fn the_speed_is_that_of_the_bond_on_the_route_to_the_peers() {
+        // The loopback interface plays the bond, since every machine has a route through it.
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir_all(dir.path().join("lo/bonding")).unwrap();
+        fs::write(dir.path().join("lo/speed"), "2000").unwrap();
+        let peer = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let speed = |peer: Option<SocketAddr>| {
+            let interfaces = Choice::Physical(dir.path().to_owned());
+            HostFigures { interfaces, ..HostFigures::new(vec![]) }.towards(peer).sample().link_speed
+        };
+        assert_eq!(speed(peer.local_addr().ok()), Some(Rate::from_bits_per_sec(2_000_000_000)));
+        assert_eq!(speed(None), None);
     }
 
     #[test]
