@@ -12,6 +12,7 @@ use libp2p::swarm::NetworkBehaviour;
 use libp2p::{PeerId, Swarm, SwarmBuilder, Transport as _, noise, ping, tcp, yamux};
 
 use super::codec::{BytesCodec, PROTOCOL};
+use super::forwarding::{floods, marker};
 use super::stall::StallLimit;
 use super::{Limits, TransportError};
 
@@ -19,8 +20,6 @@ use super::{Limits, TransportError};
 const TOPIC: &str = "lifeboat/1";
 /// What every node listens to for those that others cannot reach directly.
 const RELAY_TOPIC: &str = "lifeboat/1/relayed";
-/// Up to this many nodes, whoever broadcasts tells every node itself.
-const SMALL_CLUSTER: usize = 16;
 /// What a broadcast may weigh on top of its bytes: author, number, signature, topic; and room to
 /// receive a message that is too large, so that its author can be named.
 const ENVELOPE_BYTES: usize = 64 * 1024;
@@ -49,8 +48,7 @@ pub(super) fn relay_topic() -> IdentTopic {
 /// TCP, Noise and Yamux, and on top of them what nodes say to each other.
 pub(super) fn build_swarm(
     keypair: &Keypair,
-    peers: impl Iterator<Item = PeerId>,
-    nodes: usize,
+    peers: &[PeerId],
     limits: &Limits,
 ) -> Result<Swarm<Behaviour>, TransportError> {
     let setup = |reason: &dyn ToString| TransportError::Setup { reason: reason.to_string() };
@@ -61,7 +59,7 @@ pub(super) fn build_swarm(
                 .with_max_pending_incoming(Some(MAX_PENDING_INCOMING))
                 .with_max_established_per_peer(Some(MAX_PER_PEER)),
         ),
-        gossip: gossip(keypair, nodes, limits).map_err(|reason| setup(&reason))?,
+        gossip: gossip(keypair, peers, limits).map_err(|reason| setup(&reason))?,
         direct: request_response::Behaviour::with_codec(
             BytesCodec { max_bytes: limits.message_bytes },
             [(PROTOCOL, ProtocolSupport::Full)],
@@ -72,7 +70,7 @@ pub(super) fn build_swarm(
         ),
     };
     for peer in peers {
-        behaviour.allowed.allow_peer(peer);
+        behaviour.allowed.allow_peer(*peer);
     }
     let noise = noise::Config::new(keypair).map_err(|reason| setup(&reason))?;
     let (dial_timeout, stall_limit) = (limits.dial_timeout, limits.silence);
@@ -99,11 +97,25 @@ pub(super) fn build_swarm(
 /// is old is of no use, because the next broadcast replaces it.
 fn gossip(
     keypair: &Keypair,
-    nodes: usize,
+    peers: &[PeerId],
     limits: &Limits,
 ) -> Result<gossipsub::Behaviour, String> {
-    let config = ConfigBuilder::default()
-        .flood_publish(nodes <= SMALL_CLUSTER)
+    let me = keypair.public().to_peer_id();
+    let flood = floods(peers.len() + 1);
+    let mut builder = ConfigBuilder::default();
+    if flood {
+        // Duplicates are rare, so asking the mesh not to send one costs more than it saves.
+        builder.idontwant_message_size_threshold(usize::MAX);
+        // Markers carry no messages and need no mesh.
+        for topic in peers.iter().chain([&me]).map(|node| marker(node).hash()) {
+            builder
+                .mesh_outbound_min_for_topic(0, topic.clone())
+                .mesh_n_low_for_topic(0, topic.clone())
+                .mesh_n_for_topic(0, topic);
+        }
+    }
+    let config = builder
+        .flood_publish(flood)
         .mesh_n(8)
         .mesh_n_low(6)
         .mesh_n_high(12)
@@ -126,7 +138,7 @@ fn gossip(
         .map_err(|reason| reason.to_string())?;
     let mut gossip =
         gossipsub::Behaviour::new(MessageAuthenticity::Signed(keypair.clone()), config)?;
-    for topic in [topic(), relay_topic()] {
+    for topic in [topic(), relay_topic()].into_iter().chain(flood.then(|| marker(&me))) {
         gossip.subscribe(&topic).map_err(|reason| reason.to_string())?;
     }
     Ok(gossip)

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use libp2p::allow_block_list::NotAllowed;
-use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, PublishError};
+use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, MessageId, PublishError};
 use libp2p::request_response;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, ListenError, SwarmEvent};
@@ -18,6 +18,7 @@ use tokio::time::MissedTickBehavior;
 use tracing::{debug, warn};
 
 use super::behaviour::{Behaviour, BehaviourEvent, relay_topic, topic};
+use super::forwarding::Forwarding;
 use super::peers::{Changes, PeerTable};
 use super::queue::{BoundedQueue, Keep};
 use super::relayed::Relayed;
@@ -85,6 +86,7 @@ impl Throttle {
 pub(super) struct Driver {
     swarm: Swarm<Behaviour>,
     peers: PeerTable,
+    forwarding: Forwarding,
     shared: Arc<Shared>,
     events: mpsc::Sender<TransportEvent>,
     inbox: BoundedQueue<TransportEvent>,
@@ -109,6 +111,7 @@ impl Driver {
     ) -> Self {
         Self {
             swarm,
+            forwarding: Forwarding::new(peers.ids()),
             peers,
             shared,
             events,
@@ -173,6 +176,9 @@ impl Driver {
         let now = Instant::now();
         let changes = self.peers.give_up_silent(now);
         self.apply(changes);
+        let heartbeat = self.shared.heartbeat.get().copied().unwrap_or(self.silence / 5);
+        let gossip = &mut self.swarm.behaviour_mut().gossip;
+        self.forwarding.withdraw_overdue(gossip, heartbeat.saturating_mul(2), now);
         for (peer, addresses) in self.peers.due(now) {
             let dial = DialOpts::peer_id(peer)
                 .addresses(addresses)
@@ -266,7 +272,10 @@ impl Driver {
                 connection,
                 result,
             })) => match result {
-                Ok(_) => self.peers.heard(&peer, connection, now),
+                Ok(_) => {
+                    self.peers.heard(&peer, connection, now);
+                    self.forwarding.heard(&mut self.swarm.behaviour_mut().gossip, peer, now);
+                }
                 Err(error) => debug!(node = self.peers.name(&peer), %error, "no answer to a ping"),
             },
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
@@ -297,12 +306,11 @@ impl Driver {
     fn on_gossip(&mut self, event: gossipsub::Event) {
         match event {
             gossipsub::Event::Message { propagation_source, message_id, message } => {
-                let verdict = self.judge_broadcast(&propagation_source, message);
-                self.swarm.behaviour_mut().gossip.report_message_validation_result(
-                    &message_id,
-                    &propagation_source,
-                    verdict,
-                );
+                self.on_broadcast(propagation_source, &message_id, message);
+            }
+            gossipsub::Event::Unsubscribed { topic, .. } => {
+                let gossip = &mut self.swarm.behaviour_mut().gossip;
+                self.forwarding.release(gossip, &topic, Instant::now());
             }
             gossipsub::Event::Subscribed { peer_id, topic: heard } if heard == topic().hash() => {
                 if let Some(name) = self.peers.subscribed(&peer_id) {
@@ -321,7 +329,22 @@ impl Driver {
         }
     }
 
-    /// Whether a broadcast is handed on to the daemon and to other nodes.
+    fn on_broadcast(&mut self, from: PeerId, id: &MessageId, message: gossipsub::Message) {
+        let now = Instant::now();
+        // A relayed message is always forwarded: its author has no path to the recipient.
+        let first_hand = message.source == Some(from) && message.topic == topic().hash();
+        let verdict = self.judge_broadcast(&from, message);
+        let gossip = &mut self.swarm.behaviour_mut().gossip;
+        if first_hand && matches!(verdict, MessageAcceptance::Accept) {
+            self.forwarding.heard(gossip, from, now);
+            if self.forwarding.hold(gossip, id, from, now) {
+                return;
+            }
+        }
+        gossip.report_message_validation_result(id, &from, verdict);
+    }
+
+    /// Whether a broadcast is handed on to the daemon, and may be to other nodes.
     fn judge_broadcast(
         &mut self,
         carried_by: &PeerId,

@@ -16,6 +16,7 @@
 mod behaviour;
 mod codec;
 mod driver;
+mod forwarding;
 mod peers;
 mod queue;
 mod relayed;
@@ -26,7 +27,7 @@ mod tests;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use libp2p::identity::Keypair;
@@ -177,6 +178,7 @@ struct Shared {
     filled: Notify,
     max_bytes: usize,
     counts: Counts,
+    heartbeat: OnceLock<Duration>,
 }
 
 #[derive(Debug)]
@@ -204,6 +206,13 @@ impl Transport {
     /// nor, while its broadcasts come, through others.
     pub fn send(&self, to: &str, bytes: Vec<u8>) {
         self.submit(Keep::Longer, bytes.len(), Outgoing::Direct { to: to.to_owned(), bytes });
+    }
+
+    /// States how often every node broadcasts; only the first call counts. After two intervals without
+    /// direct contact to a peer, other nodes are asked to forward its broadcasts. Default: a fifth of
+    /// [`Limits::silence`].
+    pub fn expect_heartbeats(&self, interval: Duration) {
+        self.shared.heartbeat.get_or_init(|| interval);
     }
 
     /// What was dropped or refused so far.
@@ -263,8 +272,7 @@ pub async fn start(
     });
     let table = PeerTable::new(me, listed, pace, Instant::now());
 
-    let nodes = table.ids().count() + 1;
-    let mut swarm = build_swarm(keypair, table.ids(), nodes, &limits)?;
+    let mut swarm = build_swarm(keypair, &table.ids().collect::<Vec<_>>(), &limits)?;
     let bound = driver::listen(&mut swarm, listen).await?;
 
     let shared = Arc::new(Shared {
@@ -272,6 +280,7 @@ pub async fn start(
         filled: Notify::new(),
         max_bytes: limits.message_bytes,
         counts: Counts::default(),
+        heartbeat: OnceLock::new(),
     });
     let (events, receiver) = mpsc::channel(16);
     tokio::spawn(Driver::new(swarm, table, Arc::clone(&shared), events, limits).run());

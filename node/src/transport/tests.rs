@@ -1,3 +1,5 @@
+mod forwarding;
+
 use std::time::Duration;
 
 use tokio::io::copy_bidirectional;
