@@ -12,12 +12,18 @@
  *   lifeboat.dirty_kib_s=N  rate of rewriting (default 0)
  *   lifeboat.beat_ms=N      time between heartbeats (default 1000)
  *   lifeboat.pass_ms=N      time of one full verification pass (default 5000)
+ *   lifeboat.disks=N        number of virtio disks to write and verify (default 0); see disks.c
+ *   lifeboat.disk_kib=N     the part of each that is used, from its start (default 1024)
+ *   lifeboat.write_kib_s=N  rate of writing to each (default 32)
  *
  * Lines on the console:
  *   BOOT <boot id>
  *   BEAT <boot id> tick=<n> checked=<pages> written=<pages>
  *   OK <n>                                  after the n-th full pass without a fault
  *   CORRUPT page=<n> expected=<generation> found=<generation>
+ *   CORRUPT disk=<name> ...
+ *   DISK <boot id> <name> found=<last write before this boot> written=<last write>
+ *   TPM <identity>
  */
 #include <fcntl.h>
 #include <stdint.h>
@@ -30,31 +36,19 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { PAGE = 4096, WORDS = PAGE / 8, TICK_MS = 50 };
+#include "devices.h"
+#include "stamp.h"
+
+enum { TICK_MS = 50 };
 
 static uint64_t boot_id;
 static uint64_t *region;
 /* What each page should hold, kept apart from the pages themselves. */
 static uint32_t *generations;
 
-static uint64_t mix(uint64_t x)
-{
-    x += 0x9e3779b97f4a7c15u;
-    x = (x ^ (x >> 30)) * 0xbf58476d1ce4e5b9u;
-    x = (x ^ (x >> 27)) * 0x94d049bb133111ebu;
-    return x ^ (x >> 31);
-}
-
 static uint64_t page_seed(uint64_t page, uint32_t generation)
 {
     return mix(boot_id ^ mix(page << 32 | generation)) | 1;
-}
-
-static uint64_t next_word(uint64_t word)
-{
-    word ^= word << 13;
-    word ^= word >> 7;
-    return word ^ word << 17;
 }
 
 static void write_page(uint64_t page)
@@ -146,6 +140,7 @@ int main(void)
     uint64_t dirty_kib_s = knob(cmdline, "lifeboat.dirty_kib_s=", 0);
     uint64_t beat_ms = knob(cmdline, "lifeboat.beat_ms=", 1000);
     uint64_t pass_ms = knob(cmdline, "lifeboat.pass_ms=", 5000);
+    uint64_t write_kib_s = knob(cmdline, "lifeboat.write_kib_s=", 32);
 
     uint64_t pages = fill_kib / 4 ? fill_kib / 4 : 1;
     uint64_t set = set_kib / 4 ? set_kib / 4 : 1;
@@ -158,11 +153,15 @@ int main(void)
     generations = map(pages * sizeof *generations);
     for (uint64_t page = 0; page < pages; page++)
         write_page(page);
+    disks_open(knob(cmdline, "lifeboat.disks=", 0), knob(cmdline, "lifeboat.disk_kib=", 1024));
+    tpm_report();
 
     uint64_t tick = 0, checked = 0, written = 0, passes = 0, faults = 0;
     uint64_t to_check = 0, to_write = 0;
     /* KiB x ms: what is owed of rewriting, so that low rates do not round down to nothing. */
     uint64_t owed = 0;
+    /* The same for the disks. Every boot writes at least one block. */
+    uint64_t disk_owed = 4 * 1000;
     uint64_t next_beat = 0, due = now_ms();
     uint64_t pages_per_tick = pages * TICK_MS / (pass_ms ? pass_ms : 1) + 1;
 
@@ -173,17 +172,22 @@ int main(void)
             to_write = (to_write + 1) % set;
             written++;
         }
+        disk_owed += write_kib_s * TICK_MS;
+        faults += disks_write(disk_owed / (4 * 1000));
+        disk_owed %= 4 * 1000;
         for (uint64_t i = 0; i < pages_per_tick; i++) {
             faults += !check_page(to_check);
             checked++;
             if (++to_check == pages) {
                 to_check = 0;
+                faults += disks_check();
                 if (!faults)
                     printf("OK %llu\n", (unsigned long long)++passes);
             }
         }
         if (now_ms() >= next_beat) {
             next_beat = now_ms() + beat_ms;
+            disks_report(boot_id);
             printf("BEAT %016llx tick=%llu checked=%llu written=%llu\n",
                    (unsigned long long)boot_id, (unsigned long long)tick,
                    (unsigned long long)checked, (unsigned long long)written);

@@ -73,6 +73,7 @@ migration_address = "0.0.0.0"
 keepalive_interval = ${keepalive%x*}
 keepalive_count = ${keepalive#*x}
 CONF
+    [[ ! -e $lab/nfs ]] || echo "shared_filesystems = [ \"$lab/shared-images\" ]" >>"$etc/qemu.conf"
 }
 
 # Enters the namespaces of a host that lives: host_enter HOST CMD...

@@ -20,7 +20,10 @@ parse_dirty() {
     esac
 }
 
-vm_xml() {
+# Parses NAME [options], and calls a function that reads them from these variables.
+with_vm_options() {
+    local action=$1 verify='' disk_set=1 write=32 image disk_knobs=''
+    shift
     local name=${1:-} memory=128 fill='' set='' dirty=0 beat=1000 pass=5000 disk='' policy=''
     [[ $name =~ ^[A-Za-z0-9._-]+$ ]] || fail "a VM needs a name of letters, digits, dots and dashes"
     shift
@@ -33,6 +36,9 @@ vm_xml() {
             --beat) beat=$(argument "$@") ;;
             --pass) pass=$(argument "$@") ;;
             --disk) disk=$(argument "$@") ;;
+            --verify) verify=$(argument "$@") ;;
+            --disk-set) disk_set=$(argument "$@") ;;
+            --write) write=$(parse_dirty "$(argument "$@")") ;;
             --*) policy+=" ${1#--}=\"$(argument "$@")\"" ;;
             *) fail "unknown option $1; see: lab help" ;;
         esac
@@ -40,6 +46,23 @@ vm_xml() {
     done
     fill=${fill:-$((memory - 64))}
     set=${set:-$fill}
+    case $verify in
+        '' | local) image=/var/lib/libvirt/images/$name.img ;;
+        shared) image=$lab/shared-images/$name.img ;;
+        *) fail "--verify is local or shared; got $verify" ;;
+    esac
+    if [[ -n $verify ]]; then
+        ((${disk:-0} >= disk_set)) || fail "--verify needs a --disk of at least $disk_set MiB"
+        disk_knobs=" lifeboat.disks=1 lifeboat.disk_kib=$((disk_set * 1024)) lifeboat.write_kib_s=$write"
+    fi
+    "$action"
+}
+
+vm_xml() {
+    with_vm_options vm_print_xml "$@"
+}
+
+vm_print_xml() {
     cat <<XML
 <domain type='qemu'>
   <name>$name</name>
@@ -53,7 +76,7 @@ vm_xml() {
     <type arch='x86_64' machine='pc'>hvm</type>
     <kernel>$cache/vmlinuz</kernel>
     <initrd>$cache/initrd</initrd>
-    <cmdline>console=ttyS0 quiet panic=1 lifeboat.fill_kib=$((fill * 1024)) lifeboat.set_kib=$((set * 1024)) lifeboat.dirty_kib_s=$dirty lifeboat.beat_ms=$beat lifeboat.pass_ms=$pass</cmdline>
+    <cmdline>console=ttyS0 quiet panic=1 lifeboat.fill_kib=$((fill * 1024)) lifeboat.set_kib=$((set * 1024)) lifeboat.dirty_kib_s=$dirty lifeboat.beat_ms=$beat lifeboat.pass_ms=$pass$disk_knobs</cmdline>
   </os>
   <features><acpi/><apic/></features>
   <clock offset='utc'/>
@@ -66,39 +89,39 @@ vm_xml() {
       <target port='0'/>
     </serial>
     <memballoon model='none'/>
-$(vm_disk_xml "$name" "$disk")
+$(vm_disk_xml)
   </devices>
 </domain>
 XML
 }
 
 vm_disk_xml() {
-    [[ -n $2 ]] || return 0
+    [[ -n $disk ]] || return 0
     cat <<XML
     <disk type='file' device='disk'>
       <driver name='qemu' type='raw' cache='none'/>
-      <source file='/var/lib/libvirt/images/$1.img'/>
+      <source file='$image'/>
       <target dev='vda' bus='virtio'/>
     </disk>
 XML
 }
 
 vm_define() {
-    local host=${1:-} name=${2:-} xml option
+    local host=${1:-} xml
     require_host "$host"
     shift
     xml=$(vm_xml "$@")
-    while (($#)); do
-        if [[ $1 == --disk ]]; then vm_make_disk "$host" "$name" "$2"; fi
-        shift
-    done
+    with_vm_options vm_make_disk "$@"
     host_enter "$host" virsh -q -c qemu:///system define /dev/stdin <<<"$xml" >&2
 }
 
 vm_make_disk() {
-    local image=$lab/hosts/$1/var/lib/libvirt/images/$2.img
-    mkdir -p "${image%/*}"
-    head -c "$(($3 * 1048576))" /dev/urandom >"$image"
+    [[ -n $disk ]] || return 0
+    local file=$image
+    [[ $verify == shared ]] || file=$lab/hosts/$host$image
+    mkdir -p "${file%/*}"
+    head -c "${disk}M" /dev/urandom >"$file"
+    [[ -z $verify ]] || dd if=/dev/zero of="$file" bs=1M count="$disk_set" conv=notrunc status=none
 }
 
 vm_start() {

@@ -13,6 +13,7 @@ pub(crate) struct Story {
     pub(crate) boots: u32,
     pub(crate) last: String,
     pub(crate) passes: u64,
+    pub(crate) disk_writes: u64,
     pub(crate) corrupt: u64,
     pub(crate) panics: u64,
     pub(crate) both: u64,
@@ -20,6 +21,11 @@ pub(crate) struct Story {
 
 /// Of every guest, in its policy: how long it may be paused.
 pub(crate) const MAX_DOWNTIME_MS: &str = "300";
+
+/// A disk that the guest writes and verifies. All hosts see the image, and QEMU locks it.
+pub(crate) const SHARED_DISK: &[&str] = &["--disk", "2", "--verify", "shared"];
+/// The same with an image that only the guest's host has.
+pub(crate) const LOCAL_DISK: &[&str] = &["--disk", "8", "--verify", "local"];
 
 /// A guest that rewrites memory and checks all of it every three seconds.
 #[derive(Debug, Clone, Copy, Serialize)]
@@ -29,8 +35,8 @@ pub(crate) struct Guest {
     pub(crate) dirty_mb_per_sec: u64,
 }
 
-/// Boots guests, spread over the hosts of the first site.
-pub(crate) fn boot(cluster: &Cluster, guests: &[Guest]) -> anyhow::Result<()> {
+/// Boots guests, spread over the hosts of the first site, with further options of `lab vm boot`.
+pub(crate) fn boot(cluster: &Cluster, guests: &[Guest], options: &[&str]) -> anyhow::Result<()> {
     let hosts = cluster.lab.hosts_of(&cluster.home);
     thread::scope(|scope| {
         let boots: Vec<_> = guests
@@ -44,6 +50,7 @@ pub(crate) fn boot(cluster: &Cluster, guests: &[Guest]) -> anyhow::Result<()> {
                     words.extend(["--memory", &memory, "--dirty", &dirty]);
                     words.extend(["--max-downtime-ms", MAX_DOWNTIME_MS]);
                     words.extend(["--beat", "50", "--pass", "3000"]);
+                    words.extend(options);
                     cluster.lab.run(&words)
                 })
             })
@@ -59,8 +66,8 @@ pub(crate) fn story(cluster: &Cluster, name: &str) -> anyhow::Result<Story> {
     serde_json::from_str(&printed).with_context(|| printed)
 }
 
-/// Every guest never ran twice, never rebooted, lost nothing, and goes on checking its memory on
-/// the host that it is expected on.
+/// Every guest never ran twice, never rebooted, lost nothing, and goes on checking its memory and
+/// disk on the host that it is expected on.
 pub(crate) fn are_well(cluster: &Cluster, runs_on: &[(String, String)]) -> anyhow::Result<()> {
     let before: Vec<Story> =
         runs_on.iter().map(|(name, _)| story(cluster, name)).collect::<anyhow::Result<_>>()?;
@@ -74,6 +81,10 @@ pub(crate) fn are_well(cluster: &Cluster, runs_on: &[(String, String)]) -> anyho
         ensure!(
             now.boots == 1 && now.corrupt == 0 && now.panics == 0 && now.both == 0,
             "{name}: {now:?}"
+        );
+        ensure!(
+            before.disk_writes == 0 || now.disk_writes > before.disk_writes,
+            "{name} no longer writes to its disk"
         );
         ensure!(now.last == *host, "{name} runs on {host} and speaks on {}", now.last);
     }

@@ -30,7 +30,7 @@ impl Lab {
         }
         let sites: Vec<String> =
             lab.sites.iter().map(|(site, hosts)| format!("{site}={}", hosts.join(","))).collect();
-        let mut words = vec!["up", "--rate", rate, "--rtt", rtt];
+        let mut words = vec!["up", "--rate", rate, "--rtt", rtt, "--nfs", "yes"];
         for site in &sites {
             words.extend(["--site", site]);
         }

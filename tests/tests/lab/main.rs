@@ -8,7 +8,8 @@
 //!
 //! Every scenario prints what it saw, and ends with the same questions (see [`verdict`]): what does
 //! each hypervisor run, what did each guest see, what did the WAN carry. One lab serves all of
-//! them: the guests go from site A to site B, back, and so on.
+//! them: the guests go from site A to site B, back, and so on. Their disks are shared, locked images.
+//! `--full` repeats some scenarios in a second lab, in which the disks are copied.
 
 mod bench;
 mod cluster;
@@ -29,6 +30,7 @@ use std::{
 use cluster::Cluster;
 use guests::Guest;
 use lab::Lab;
+use scenarios::Scenario;
 
 /// What the WAN carries, as daemons are told.
 const CAPACITY: &str = "200Mbit/s";
@@ -38,7 +40,7 @@ fn main() -> ExitCode {
     let outcome = match env::var("LIFEBOAT_LAB").as_deref() {
         Ok("1") => {
             let words = env::args().skip(1).filter(|word| !word.starts_with('-'));
-            run(&words.collect::<Vec<_>>())
+            run(&words.collect::<Vec<_>>(), env::args().any(|word| word == "--full"))
         }
         Ok("bench") => bench::run(env::args().skip(1)),
         _ => {
@@ -55,21 +57,31 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(wanted: &[String]) -> anyhow::Result<()> {
-    let chosen = |name: &str| {
-        wanted.is_empty() || wanted.iter().any(|beginning| name.starts_with(beginning.as_str()))
+fn run(wanted: &[String], full: bool) -> anyhow::Result<()> {
+    let choose = |all: &[(&'static str, Scenario)], by_default: bool| -> Vec<_> {
+        let named =
+            |name: &str| wanted.iter().any(|beginning| name.starts_with(beginning.as_str()));
+        let chosen = |name: &str| if wanted.is_empty() { by_default } else { named(name) };
+        all.iter().copied().filter(|(name, _)| chosen(name)).collect()
     };
+    let (shared, copied) = (choose(scenarios::ALL, true), choose(scenarios::COPIED, full));
+    anyhow::ensure!(shared.len() + copied.len() > 0, "no scenario's name starts with {wanted:?}");
+    run_in_one_lab(&shared, guests::SHARED_DISK)?;
+    run_in_one_lab(&copied, guests::LOCAL_DISK)
+}
+
+fn run_in_one_lab(scenarios: &[(&str, Scenario)], disk: &[&str]) -> anyhow::Result<()> {
+    if scenarios.is_empty() {
+        return Ok(());
+    }
     let began = Instant::now();
     let lab = Lab::up(&[("A", &["a1", "a2"]), ("B", &["b1", "b2"])], "200mbit", "20ms")?;
     println!("lab: up after {:.0} s", began.elapsed().as_secs_f64());
     let mut cluster = Cluster::start(lab, CAPACITY)?;
     let guest = |name| Guest { name, memory_mib: 96, dirty_mb_per_sec: 1 };
-    guests::boot(&cluster, &GUESTS.map(guest))?;
+    guests::boot(&cluster, &GUESTS.map(guest), disk)?;
     let mut failed = Vec::new();
-    for (name, scenario) in scenarios::ALL {
-        if !chosen(name) {
-            continue;
-        }
+    for (name, scenario) in scenarios {
         println!("\n== {name}");
         let started = Instant::now();
         let seen = panic::catch_unwind(panic::AssertUnwindSafe(|| scenario(&mut cluster)))

@@ -27,6 +27,8 @@ pub(crate) struct Event {
 pub(crate) const PAUSED: &str = "Suspended Migrated";
 /// The guest runs on at the source.
 pub(crate) const RAN_ON: &str = "Resumed";
+/// The source cannot resume the guest: the complete copy at the destination holds the image's lock.
+pub(crate) const LOCKED_OUT: &str = "Suspended API error";
 /// The copy is complete, at the destination.
 pub(crate) const COMPLETE: &str = "Suspended Paused";
 /// The destination's libvirt makes the arrival its own: the first thing that it does in the last

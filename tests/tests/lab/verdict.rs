@@ -26,7 +26,10 @@ pub(crate) fn all_arrived(cluster: &Cluster) -> anyhow::Result<()> {
         Ok(Some(runs_on))
     })?;
     guests::are_well(cluster, &runs_on)?;
-    println!("   {} guests run once each, memory intact, never rebooted, both 0", runs_on.len());
+    println!(
+        "   {} guests run once each, memory and disks intact, never rebooted, both 0",
+        runs_on.len()
+    );
     Ok(())
 }
 

@@ -54,7 +54,7 @@ fn play(setting: &Setting, rounds: usize) -> anyhow::Result<Vec<Run>> {
     let hosts: Vec<String> = cluster.lab.hosts().map(str::to_owned).collect();
     let events = Events::of(&cluster, &hosts)?;
     let guests = setting.guests();
-    guests::boot(&cluster, &guests)?;
+    guests::boot(&cluster, &guests, &[])?;
     let mut runs = Vec::new();
     for round in 0..rounds {
         let mut order = strategies::ALL;

@@ -19,7 +19,9 @@ pub(super) fn paused_and_shut_off(cluster: &mut Cluster) -> anyhow::Result<()> {
     let options = ["--memory", "128", "--beat", "50", "--pass", "3000"];
     let policy = ["--priority", "90", "--group", "pair"];
     for (order, guest) in [("boot", PAUSED), ("define", SHUT_OFF)] {
-        cluster.lab.run(&[&["vm", order, &home, guest][..], &options, &policy].concat())?;
+        cluster.lab.run(
+            &[&["vm", order, &home, guest][..], &options, guests::SHARED_DISK, &policy].concat(),
+        )?;
     }
     cluster.virsh(&home, &["suspend", PAUSED])?;
     cluster.guests += 2;

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::Context;
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, cluster::Cluster, shares::Meter, verdict, wait::until};
+use crate::{PATIENCE, cluster::Cluster, guests, shares::Meter, verdict, wait::until};
 
 pub(crate) type Scenario = fn(&mut Cluster) -> anyhow::Result<()>;
 
@@ -39,6 +39,16 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("paused-and-shut-off", at_rest::paused_and_shut_off),
 ];
 
+/// Those that run again with disks that are copied.
+pub(crate) const COPIED: &[(&str, Scenario)] = &[
+    ("copied-link-cut", cuts::link_cut),
+    ("copied-source-libvirtd-killed", deaths::source_libvirtd_killed),
+    ("copied-cut-at-the-handover", windows::cut_at_the_handover),
+    ("copied-libvirtd-killed-at-the-handover", windows::libvirtd_killed_at_the_handover),
+    ("copied-destination-carrier-killed", deaths::destination_carrier_killed),
+    ("copied-aborted-and-started-again", aborted::aborted_and_started_again),
+];
+
 /// Boots a guest at a host for one scenario, which ends it.
 fn boot_one_more(
     cluster: &mut Cluster,
@@ -47,7 +57,7 @@ fn boot_one_more(
     options: &[&str],
 ) -> anyhow::Result<()> {
     let boot = ["vm", "boot", host, name, "--beat", "50", "--pass", "3000"];
-    cluster.lab.run(&[&boot[..], options].concat())?;
+    cluster.lab.run(&[&boot[..], guests::SHARED_DISK, options].concat())?;
     cluster.guests += 1;
     until(&format!("{host} lists {name}"), PATIENCE, || {
         let vms = cluster.ask(host, &json!({"op": "vms"}))?;

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use crate::{
     PATIENCE,
     cluster::Cluster,
-    triggers::{COMPLETE, Event, Events, FINISHING, Hangman, PAUSED, RAN_ON, Scissors},
+    triggers::{COMPLETE, Event, Events, FINISHING, Hangman, LOCKED_OUT, PAUSED, RAN_ON, Scissors},
 };
 
 const WITHIN: Duration = Duration::from_secs(240);
@@ -25,6 +25,8 @@ const THAW_WITHIN: Duration = Duration::from_secs(4);
 const RESTART: Duration = Duration::from_secs(1);
 /// Further libvirtds killed if none was hit in its window.
 const MORE_TRIES: usize = 2;
+/// The state of a source after [`LOCKED_OUT`].
+const RESUME_FAILED: &str = "paused (api error)";
 
 /// The link is cut when the guest is paused, with data in flight, and at moments after that: the
 /// guest runs on at the source within seconds, or is complete at the destination already.
@@ -42,6 +44,7 @@ pub(super) fn cut_while_paused(cluster: &mut Cluster) -> anyhow::Result<()> {
             let ran_on = events.next("the guest runs on", OUTAGE + THAW_WITHIN, |event| {
                 event.guest == paused.guest
                     && (event.what.starts_with(RAN_ON)
+                        || event.what.starts_with(LOCKED_OUT)
                         || event.what.starts_with("Stopped Migrated"))
             })?;
             let after = ran_on.at.saturating_duration_since(cut);
@@ -64,7 +67,7 @@ pub(super) fn cut_while_paused(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 /// The link is cut when the copy is complete and before its source knows: libvirt by itself then
-/// leaves the guest running on both hosts.
+/// leaves the guest running on both hosts, or paused on both if its image is shared and locked.
 pub(super) fn cut_at_the_handover(cluster: &mut Cluster) -> anyhow::Result<()> {
     let offsets_ms = [0, 20, 0, 0, 0];
     super::evacuate(cluster, WITHIN, false, |cluster, _| {
@@ -82,7 +85,8 @@ pub(super) fn cut_at_the_handover(cluster: &mut Cluster) -> anyhow::Result<()> {
             thread::sleep(OUTAGE);
             let seen = copies(cluster, &complete.guest);
             println!("   {} cut {offset_ms} ms after it was complete: {seen}", complete.guest);
-            open += u32::from(seen.contains("running (") && seen.contains("paused ("));
+            let ran_on = seen.contains("running (") && seen.contains("paused (");
+            open += u32::from(ran_on || seen.contains(RESUME_FAILED));
             scissors.heal()?;
         }
         ensure!(open > 0, "no cut hit the window in which both hosts have the guest");
@@ -151,7 +155,8 @@ fn kill_libvirtd(
         seen.guest,
         copies(cluster, &seen.guest)
     );
-    Ok(matches!(end, End::Destination) && before.contains("migration canceled"))
+    let source_kept_it = before.contains("migration canceled") || before.contains(RESUME_FAILED);
+    Ok(matches!(end, End::Destination) && source_kept_it)
 }
 
 /// One end of a guest's move.
