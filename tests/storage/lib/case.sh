@@ -1,0 +1,79 @@
+# Sourced by every case: the lab, its hosts, and how a case fails.
+set -Eeuo pipefail
+shopt -s inherit_errexit
+
+lib=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
+export LIFEBOAT_LAB_DIR=/var/tmp/lb-storage-$$ LC_ALL=C.UTF-8
+# Each host has its own IMAGES. All hosts see SHARED.
+export IMAGES=/var/lib/libvirt/images SHARED=$LIFEBOAT_LAB_DIR/shared-images
+WORK=$LIFEBOAT_LAB_DIR/work
+# The deadline of every wait, in seconds.
+PATIENCE=${PATIENCE:-180}
+HOSTS=()
+
+. "$lib/vms.sh"
+. "$lib/lifeboat.sh"
+. "$lib/expect.sh"
+
+lab() { "$lib/../../lab/lab" "$@"; }
+on() { lab exec "$1" -- "${@:2}"; }
+host_path() { echo "$LIFEBOAT_LAB_DIR/hosts/$1$2"; }
+address() { cat "$(host_path "$1" /ip)"; }
+virsh_at() { virsh -q -c "qemu+unix:///system?socket=$(host_path "$1" /run/libvirt/libvirt-sock)" "${@:2}"; }
+sent_mib() { lab wan stats | jq '(.A.out_bytes + .B.out_bytes) / 1048576 | floor'; }
+
+fail() {
+    echo "FAILED: $*" >&2
+    exit 1
+}
+
+skip() {
+    echo "$*"
+    exit 77
+}
+
+eventually() { # COMMAND...
+    local deadline=$((SECONDS + PATIENCE))
+    until ("$@") >"$WORK/polled" 2>&1; do
+        ((SECONDS < deadline)) || fail "not within $PATIENCE s: $*: $(<"$WORK/polled")"
+        sleep 0.3
+    done
+}
+
+# Starts the hosts, each with a pool "default" for its images.
+lab_up() { # SITE=HOST,HOST...
+    local host site
+    local -a sites=()
+    for site; do sites+=(--site "$site"); done
+    trap lab_down EXIT
+    trap 'echo "FAILED: ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND" >&2' ERR
+    lab up --rate 400mbit --rtt 10ms "${sites[@]}"
+    mkdir "$WORK"
+    mapfile -t HOSTS < <(lab hosts | cut -d' ' -f1)
+    for host in "${HOSTS[@]}"; do pool "$host" default "$IMAGES"; done
+}
+
+lab_down() {
+    local logs
+    logs=${LOGS:?}/$(basename "$0" .sh)
+    rm -rf "$logs"
+    mkdir -p "$logs"
+    (cd "$LIFEBOAT_LAB_DIR/hosts" && find . -name '*.log' -exec cp --parents -t "$logs" {} +) || true
+    lab down
+}
+
+pool() { # HOST NAME DIRECTORY
+    virsh_at "$1" "pool-define-as $2 dir --target $3; pool-autostart $2; pool-start $2 --build"
+}
+
+limit_space() { # HOST MIB
+    on "$1" mount -t tmpfs -o "size=$2m,mode=755" none "$IMAGES"
+    virsh_at "$1" pool-refresh default
+}
+
+bridge() { on "$1" ip link add "$2" up type bridge; }
+
+network() { # HOST NAME BRIDGE
+    virsh_at "$1" net-define /dev/stdin <<<"<network><name>$2</name><forward mode='bridge'/><bridge name='$3'/></network>"
+    virsh_at "$1" net-start "$2"
+}
