@@ -260,6 +260,11 @@ Exit status:
   1  not all of them did, or it could not be played, or Ctrl-C was pressed, or nobody reads the output
   2  wrong usage, or a file or directory that cannot be written; nothing was started";
 
+const COMPLETIONS_EXAMPLES: &str = "\
+Examples:
+  source <(lifeboat completions bash)
+  lifeboat completions fish >~/.config/fish/completions/lifeboat.fish";
+
 /// The whole command line.
 #[derive(Debug, Parser)]
 #[command(
@@ -342,6 +347,18 @@ pub enum Command {
     Man {
         /// Where to; the directory must exist.
         directory: PathBuf,
+    },
+}
+
+// Subcommands outside `Command`, which is public and exhaustive and so takes no new variant. A doc comment here
+// would replace the program's description in --help.
+#[derive(Debug, Subcommand)]
+pub(super) enum Tool {
+    /// Print a shell completion script.
+    #[command(after_long_help = COMPLETIONS_EXAMPLES)]
+    Completions {
+        /// The shell.
+        shell: clap_complete::Shell,
     },
 }
 
@@ -574,7 +591,7 @@ pub struct ReportArgs {
 
 /// The command line, with `--config` hidden from commands for which it has no meaning.
 pub fn command() -> clap::Command {
-    let mut command = Cli::command();
+    let mut command = Tool::augment_subcommands(Cli::command());
     let config = command.get_arguments().find(|one| one.get_id() == "config");
     let hidden = config.expect("it is defined").clone().hide(true);
     for name in WITHOUT_CONFIG {
@@ -585,7 +602,8 @@ pub fn command() -> clap::Command {
 }
 
 /// Commands that read no configuration.
-const WITHOUT_CONFIG: [&str; 4] = ["demo", "man", "embedded-hypervisor", "wan-emulator"];
+const WITHOUT_CONFIG: [&str; 5] =
+    ["demo", "man", "completions", "embedded-hypervisor", "wan-emulator"];
 
 fn name(text: &str) -> Result<String, String> {
     match text.trim() {

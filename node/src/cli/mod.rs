@@ -6,6 +6,7 @@
 
 pub mod args;
 mod cancel;
+mod completions;
 mod connect;
 mod display;
 mod evacuate;
@@ -30,11 +31,25 @@ mod words;
 use std::path::Path;
 use std::process::ExitCode;
 
-use args::{Cli, ClientArgs, Command};
+use clap::{FromArgMatches, Subcommand};
+
+use args::{Cli, ClientArgs, Command, Tool};
 use connect::Daemon;
 use failure::Failure;
 
 use crate::config::DEFAULT_PATH;
+
+/// Parses this process's arguments and runs the command. Exits on a usage error.
+pub async fn main() -> ExitCode {
+    let given = args::command().get_matches();
+    if !given.subcommand_name().is_some_and(Tool::has_subcommand) {
+        return run(Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit())).await;
+    }
+    let done = match Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit()) {
+        Tool::Completions { shell } => completions::run(shell),
+    };
+    done.map_or_else(|failure| failure.tell(), |()| ExitCode::SUCCESS)
+}
 
 /// Does what the command line says.
 pub async fn run(cli: Cli) -> ExitCode {

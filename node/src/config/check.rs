@@ -45,6 +45,7 @@ pub(super) fn check(path: &Path, raw: RawConfig, problems: &mut Problems) -> Opt
         );
     }
     let links = check_links(raw.links, &nodes, problems);
+    raw.storage.check(&nodes, problems);
     let directory = path.parent().unwrap_or(Path::new("/"));
     let run_dir = optional(raw.run_dir, problems, parse_run_dir)
         .unwrap_or_else(|| PathBuf::from("/run/lifeboat"));
@@ -118,7 +119,7 @@ fn check_hypervisor(
     };
     HypervisorConfig {
         kind,
-        copy_storage: flag(raw.copy_storage, problems),
+        copy_storage: copy_storage(raw.copy_storage, problems),
         direct: flag(raw.direct, problems),
     }
 }
@@ -258,20 +259,11 @@ fn check_links(
     nodes: &[NodeConfig],
     problems: &mut Problems,
 ) -> Vec<LinkConfig> {
-    let mut sites: Vec<&str> = nodes.iter().map(|node| node.site.as_str()).collect();
-    sites.sort_unstable();
-    sites.dedup();
     let mut pairs: BTreeMap<(String, String), usize> = BTreeMap::new();
     let mut links = Vec::new();
     for raw in raw {
         let line = raw.line;
-        let site = |text: &str| match sites.contains(&text) {
-            true => Ok(text.to_owned()),
-            false => Err(format!(
-                "no [[node]] is in a site of that name; there are {}",
-                sites.join(", ")
-            )),
-        };
+        let site = |text: &str| parse_site(nodes, text);
         let from = required(raw.from, "from", "[[link]]", line, problems, site);
         if raw.to.is_none() {
             missing("to", "[[link]]", line, problems);
@@ -339,7 +331,19 @@ pub(super) fn parse_name(text: &str) -> Result<String, String> {
     ))
 }
 
-fn parse_path(text: &str) -> Result<PathBuf, String> {
+pub(super) fn parse_site(nodes: &[NodeConfig], text: &str) -> Result<String, String> {
+    let mut sites: Vec<&str> = nodes.iter().map(|node| node.site.as_str()).collect();
+    sites.sort_unstable();
+    sites.dedup();
+    match sites.contains(&text) {
+        true => Ok(text.to_owned()),
+        false => {
+            Err(format!("no [[node]] is in a site of that name; there are {}", sites.join(", ")))
+        }
+    }
+}
+
+pub(super) fn parse_path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
     match path.is_absolute() {
         true => Ok(path),
@@ -404,7 +408,7 @@ fn missing(key: &str, place: &str, line: usize, problems: &mut Problems) {
     problems.at(line, format!("{place} has no {key}; it is needed"));
 }
 
-fn required<T>(
+pub(super) fn required<T>(
     entry: Option<Entry>,
     key: &str,
     place: &str,
@@ -428,7 +432,7 @@ fn optional<T>(
 }
 
 /// One text, or a list of them; an empty list is a problem.
-fn texts<T>(
+pub(super) fn texts<T>(
     entry: Option<Entry>,
     problems: &mut Problems,
     parse: impl Fn(&str) -> Result<T, String>,
@@ -447,7 +451,7 @@ fn texts<T>(
 }
 
 /// Numbers reach the parser as written, so that it can say which unit they lack.
-fn scalar<T>(
+pub(super) fn scalar<T>(
     entry: &Entry,
     problems: &mut Problems,
     parse: &impl Fn(&str) -> Result<T, String>,
@@ -461,6 +465,21 @@ fn scalar<T>(
         Value::Other(kind) => (format!("a {kind}"), Err("it must be text in quotes".to_owned())),
     };
     parsed.map_err(|reason| problems.at(*line, format!("{key} = {shown}: {reason}"))).ok()
+}
+
+fn copy_storage(entry: Option<Entry>, problems: &mut Problems) -> bool {
+    match entry {
+        None => false,
+        Some(Entry { value: Value::Flag(flag), .. }) => flag,
+        Some(Entry { value: Value::Text(text), .. }) if text == "auto" => true,
+        Some(Entry { key, line, .. }) => {
+            problems.at(
+                line,
+                format!("{key} must be \"auto\", true or false; only \"auto\" takes quotes"),
+            );
+            false
+        }
+    }
 }
 
 fn flag(entry: Option<Entry>, problems: &mut Problems) -> bool {

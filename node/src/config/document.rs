@@ -152,6 +152,20 @@ impl Section {
         found
     }
 
+    /// The entries of a table whose keys the user chooses.
+    pub(super) fn pairs(&mut self, name: &'static str, problems: &mut Problems) -> Vec<Entry> {
+        if let Some(entry) = self.entries.remove(name) {
+            let what = format!("{name} must be a table: {name} = {{ \"old\" = \"new\" }}");
+            problems.at(entry.line, what);
+        }
+        let table = self.table(name, problems);
+        for inner in table.sections.values().flatten() {
+            let what = format!("{name} has a nested table; put names that contain a dot in quotes");
+            problems.at(inner.line, what);
+        }
+        table.entries.into_values().collect()
+    }
+
     /// Reports every key that nobody took.
     pub(super) fn finish(self, problems: &mut Problems) {
         let unknown_entries = self.entries.iter().map(|(key, entry)| (key, entry.line));

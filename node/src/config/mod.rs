@@ -8,6 +8,7 @@ mod check;
 mod document;
 mod init;
 mod raw;
+mod storage;
 mod template;
 
 use std::fmt::Write as _;
@@ -84,7 +85,7 @@ pub struct LogConfig {
 pub struct HypervisorConfig {
     /// Which one, and how to reach it.
     pub kind: HypervisorKind,
-    /// Whether disks move with their machine; not needed on shared storage. Default no.
+    /// Whether disks that the destination does not share may be copied: `"auto"` or `true`. Default no.
     pub copy_storage: bool,
     /// Let hypervisors talk to each other over the network without the carrier: shares are then
     /// kept only roughly and an outage costs the move. Default no.

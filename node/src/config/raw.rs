@@ -1,6 +1,7 @@
 //! The configuration file as it was written: known keys, any values.
 
 use super::document::{Entry, Problems, Section};
+use super::storage::RawStorage;
 
 /// The whole file. Unknown keys were reported when this was read.
 #[derive(Debug)]
@@ -13,6 +14,7 @@ pub(super) struct RawConfig {
     pub(super) control_group: Option<Entry>,
     pub(super) log: RawLog,
     pub(super) hypervisor: RawHypervisor,
+    pub(super) storage: RawStorage,
     pub(super) host: RawHost,
     pub(super) timing: RawTiming,
     pub(super) nodes: Vec<RawNode>,
@@ -82,6 +84,7 @@ impl RawConfig {
             control_group: top.take("control_group"),
             log: RawLog::read(top.table("log", problems), problems),
             hypervisor: RawHypervisor::read(top.table("hypervisor", problems), problems),
+            storage: RawStorage::read(&mut top, problems),
             host: RawHost::read(top.table("host", problems), problems),
             timing: RawTiming::read(top.table("timing", problems), problems),
             nodes: read_all(top.tables("node", problems), problems, RawNode::read),

@@ -45,12 +45,23 @@ target = "terminal"
 [hypervisor]
 # libvirt, or embedded: an emulated one to try things out.
 {hypervisor}
-# Move disks too: all of them, so never where both sites see any. libvirt then needs an active
-# storage pool at the destination for each directory that holds images.
-copy_storage = false
+# "auto" or true: copy each disk that the destination does not share.
+# false: a VM with such a disk is blocked.
+copy_storage = "auto"
 # Let hypervisors talk to each other without the carrier. A fallback: shares are then kept only
 # roughly, and an outage costs the move.
 direct = false
+
+# Where arriving files may be written, besides libvirt's storage pools.
+# [storage]
+# directories = ["/var/lib/libvirt/images", "/var/lib/libvirt/boot"]
+
+# Names that differ at a destination site, as source = "destination".
+# [[mapping]]
+# site = "b"
+# bridges = {{ br0 = "br1" }}
+# networks = {{ production = "recovery" }}
+# directories = {{ "/srv/a" = "/srv/b" }}
 
 [host]
 # How long this host can still run once power fails, such as "20m"; counted from the start of the

@@ -13,9 +13,12 @@ use std::{
 };
 
 use lifeboat_carrier::{AcceptMove, Compress, GuestState, OpenMove, SetMove};
-use lifeboat_hypervisor::{Channel, Copy, Direct, Hypervisor, HypervisorError, MigrationOrder};
+use lifeboat_hypervisor::{
+    Channel, Copy, Direct, Hypervisor, HypervisorError, MigrationOrder, preflight::FILES_CHANNEL,
+};
 use lifeboat_protocol::{
     Input, MoveId, VmId,
+    departures::DESTINATION_STARTS_WITHIN,
     input::{ArrivalEvent, DepartureEvent},
     output::{Escalation, Guest},
     pause::FIRST_PAUSE_MS,
@@ -27,12 +30,14 @@ use tokio::{
 };
 use tracing::{debug, warn};
 
-use super::{carrier::CarrierLink, convert, queues::Queues};
+use super::{carrier::CarrierLink, cleanup::Ticket, convert, queues::Queues};
 
 /// How long a destination may take until the memory of a guest flows that is to go ahead of it.
 const FLOWS_WITHIN: Duration = Duration::from_secs(30);
 /// How often it is looked whether it does: its guest waits for nothing meanwhile, but nearly nothing flows.
 const FLOWS_POLL: Duration = Duration::from_millis(50);
+/// Pause before a failed clean-up is tried again.
+const CLEANUP_RETRY: Duration = Duration::from_secs(10);
 
 /// Where a node can be reached, and by which key it is known.
 #[derive(Debug, Clone)]
@@ -46,7 +51,7 @@ pub(super) struct Endpoint {
 pub(super) enum Task {
     Look,
     ReadDefinition(MoveId),
-    Open { id: MoveId, to: Endpoint, link: String, streams: u16 },
+    Open { id: MoveId, name: String, to: Endpoint, link: String, streams: u16 },
     Begin { id: MoveId, vm: Box<Vm>, to: Endpoint, rate: u64, max_downtime_ms: u64 },
     Weight(MoveId, u16),
     Guest(MoveId, Guest),
@@ -61,6 +66,7 @@ pub(super) enum Task {
     Resume(MoveId),
     Discard(MoveId),
     Close(MoveId),
+    Conclude(Ticket),
 }
 
 /// What the tasks work with.
@@ -97,8 +103,8 @@ impl Means {
                 let event = DepartureEvent::Definition(definition.map_err(|e| e.to_string()));
                 self.tell(Input::Departure(id, event));
             }
-            Task::Open { id, to, link, streams } => {
-                if let Err(reason) = self.open(id, to, link, streams).await {
+            Task::Open { id, name, to, link, streams } => {
+                if let Err(reason) = self.open(id, &name, to, link, streams).await {
                     self.tell(Input::Departure(id, DepartureEvent::OpenFailed(reason)));
                 }
             }
@@ -158,7 +164,20 @@ impl Means {
                 logged("discard", vm, self.hypervisor.discard(there)).await;
             }
             Task::Close(id) => self.close(id).await,
+            Task::Conclude(ticket) => self.conclude(vm, ticket).await,
         }
+    }
+
+    async fn conclude(&self, vm: VmId, ticket: Ticket) {
+        let Some(preflight) = self.hypervisor.preflight() else { return };
+        let done = preflight.conclude(convert::hypervisor_id(vm)).await;
+        if done.is_err() {
+            tokio::spawn(async move {
+                sleep(CLEANUP_RETRY).await;
+                drop(ticket);
+            });
+        }
+        logged("clean up after", vm, async { done }).await;
     }
 
     async fn look(&self, vm: VmId) {
@@ -173,21 +192,22 @@ impl Means {
     async fn open(
         &self,
         id: MoveId,
+        name: &str,
         to: Endpoint,
         link: String,
         streams: u16,
     ) -> Result<(), String> {
-        if self.direct {
+        let channels = self.carried(self.channels_out(id.vm, name)?);
+        if channels.is_empty() {
             return Ok(());
         }
-        let channels = self.channels_out(id.vm);
         let order = OpenMove {
             move_id: id.to_string(),
             link,
             peer_id: to.peer,
             addresses: to.addresses,
             streams,
-            channels: channels.into_iter().map(carried).collect(),
+            channels,
             weight: 100,
             compress: Compress::Auto,
         };
@@ -195,9 +215,38 @@ impl Means {
         carrier.open_move(order).await.map_err(|error| error.to_string())
     }
 
-    fn channels_out(&self, vm: VmId) -> Vec<Channel> {
+    fn channels_out(&self, vm: VmId, name: &str) -> Result<Vec<Channel>, String> {
         let there = convert::hypervisor_id(vm);
-        self.hypervisor.source_channels(&self.moves_dir, there, self.copy_storage)
+        let channels = self.hypervisor.source_channels(&self.moves_dir, there, self.copy_storage);
+        self.confined(channels, vm, name)
+    }
+
+    fn confined(
+        &self,
+        mut channels: Vec<Channel>,
+        vm: VmId,
+        name: &str,
+    ) -> Result<Vec<Channel>, String> {
+        if let Some(preflight) = self.hypervisor.preflight() {
+            preflight
+                .confine(&mut channels, convert::hypervisor_id(vm), name)
+                .map_err(|error| format!("cannot create the migration sockets: {error}"))?;
+        }
+        Ok(channels)
+    }
+
+    /// The channels that go through the carrier: in a direct migration, only files do.
+    fn carried(&self, channels: Vec<Channel>) -> Vec<lifeboat_carrier::Channel> {
+        channels
+            .into_iter()
+            .filter(|channel| !self.direct || channel.name == FILES_CHANNEL)
+            .map(|Channel { name, path }| lifeboat_carrier::Channel { name, path })
+            .collect()
+    }
+
+    /// Whether disks may be copied. A driver with preflight checks decides per file, whatever size was listed.
+    fn copies_storage(&self, vm: &Vm) -> bool {
+        self.copy_storage && (vm.disk > 0 || self.hypervisor.preflight().is_some())
     }
 
     async fn begin(
@@ -211,12 +260,12 @@ impl Means {
         let direct = self.direct.then(|| to.addresses.first().map(SocketAddr::ip)).flatten();
         let order = MigrationOrder {
             vm: convert::hypervisor_id(id.vm),
-            channels: self.channels_out(id.vm),
+            channels: self.channels_out(id.vm, &vm.name)?,
             max_downtime_ms: max_downtime_ms.min(FIRST_PAUSE_MS),
             share: Some(rate),
             auto_converge: vm.policy.auto_converge && vm.state == RunState::Running,
             post_copy: vm.policy.post_copy,
-            copy_storage: self.copy_storage && vm.disk > 0,
+            copy_storage: self.copies_storage(&vm) && !vm.policy.post_copy,
             shut_off: vm.state == RunState::ShutOff,
             direct: direct.map(|address| Direct { host: in_uri(address), rate }),
         };
@@ -231,8 +280,12 @@ impl Means {
         from: Endpoint,
     ) -> ArrivalEvent {
         let there = convert::hypervisor_id(id.vm);
-        let copy_storage = self.copy_storage && vm.disk > 0;
+        let copy_storage = self.copies_storage(vm);
         let channels = self.hypervisor.destination_channels(&self.moves_dir, there, copy_storage);
+        let channels = match self.confined(channels, id.vm, &vm.name) {
+            Ok(channels) => channels,
+            Err(reason) => return ArrivalEvent::Prepared(Err(reason)),
+        };
         let ready = match &definition {
             Some(definition) => self.hypervisor.define(definition).await,
             None if vm.is_only_disks() => self.prepare_for_disks(id.vm, &channels).await,
@@ -243,7 +296,7 @@ impl Means {
                 ArrivalEvent::PreparationUnknown(error.to_string())
             }
             Err(error) => ArrivalEvent::Prepared(Err(error.to_string())),
-            Ok(()) if definition.is_some() || self.direct => ArrivalEvent::Prepared(Ok(())),
+            Ok(()) if definition.is_some() => ArrivalEvent::Prepared(Ok(())),
             Ok(()) => ArrivalEvent::Prepared(self.accept(id, from, channels).await),
         }
     }
@@ -294,11 +347,11 @@ impl Means {
         from: Endpoint,
         channels: Vec<Channel>,
     ) -> Result<(), String> {
-        let accept = AcceptMove {
-            move_id: id.to_string(),
-            from_peer: from.peer,
-            channels: channels.into_iter().map(carried).collect(),
-        };
+        let channels = self.carried(channels);
+        if channels.is_empty() {
+            return Ok(());
+        }
+        let accept = AcceptMove { move_id: id.to_string(), from_peer: from.peer, channels };
         let carrier = self.carrier.client().map_err(|error| error.to_string())?;
         carrier.accept_move(accept).await.map_err(|error| error.to_string())
     }
@@ -307,11 +360,17 @@ impl Means {
     /// the guest goes: from then on nothing may close its way.
     async fn go_ahead(&self, id: MoveId) {
         let there = convert::hypervisor_id(id.vm);
-        let deadline = Instant::now() + FLOWS_WITHIN;
+        let latest = Instant::now() + DESTINATION_STARTS_WITHIN;
+        let mut deadline = Instant::now() + FLOWS_WITHIN;
         let went = loop {
             let flows = match self.hypervisor.progress(there).await {
                 // It is over, and others tell why.
                 Ok(None) => return,
+                // The destination is still starting.
+                Ok(Some(progress)) if progress.pass == 0 && progress.remaining > 0 => {
+                    deadline = latest.min(Instant::now() + FLOWS_WITHIN);
+                    false
+                }
                 Ok(Some(progress)) => progress.sent > 0 || progress.remaining > 0,
                 Err(_) => false,
             };
@@ -367,10 +426,6 @@ impl Means {
             let _ = carrier.close_move(&id.to_string()).await;
         }
     }
-}
-
-fn carried(channel: Channel) -> lifeboat_carrier::Channel {
-    lifeboat_carrier::Channel { name: channel.name, path: channel.path }
 }
 
 async fn logged(what: &str, vm: VmId, done: impl Future<Output = Result<(), HypervisorError>>) {

@@ -49,6 +49,7 @@ pub(super) fn copy(copy: hypervisor::Copy) -> vm::Copy {
 
 /// `copy_storage`: whether local disks travel with their VM; `post_copy`: whether a guest can go ahead of its memory.
 pub(crate) fn vm(one: hypervisor::Vm, copy_storage: bool, post_copy: bool) -> vm::Vm {
+    let disk = if copy_storage { one.local_disk } else { 0 };
     vm::Vm {
         id: vm_id(one.id),
         name: legible::name(&one.name),
@@ -59,7 +60,7 @@ pub(crate) fn vm(one: hypervisor::Vm, copy_storage: bool, post_copy: bool) -> vm
         },
         memory: one.memory,
         processors: one.processors,
-        disk: if copy_storage { one.local_disk } else { 0 },
+        disk,
         dirty_rate: one.dirty_rate.unwrap_or(0),
         working_set: one.working_set.unwrap_or(0),
         policy: vm::Policy {
@@ -68,7 +69,8 @@ pub(crate) fn vm(one: hypervisor::Vm, copy_storage: bool, post_copy: bool) -> vm
             max_downtime_ms: one.policy.max_downtime_ms,
             max_downtime_escalated_ms: one.policy.max_downtime_escalated_ms,
             auto_converge: one.policy.auto_converge,
-            post_copy: one.policy.post_copy && post_copy,
+            // Disks cannot follow a guest that already runs at its destination.
+            post_copy: one.policy.post_copy && post_copy && disk == 0,
             stop_and_copy: one.policy.stop_and_copy,
         },
         obstacles: one.obstacles.iter().map(|text| legible::text(text)).collect(),

@@ -7,6 +7,7 @@ mod act;
 mod answer;
 mod carrier;
 mod carrier_log;
+mod cleanup;
 mod clock;
 mod convert;
 mod events;
@@ -33,7 +34,7 @@ pub(crate) use {
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lifeboat_carrier::{GuestState, SetShare, Status};
-use lifeboat_hypervisor::HypervisorEvent;
+use lifeboat_hypervisor::{Hypervisor, HypervisorEvent};
 use lifeboat_protocol::{
     Input, LinkId, MoveId, Node, NodeId, Output,
     departures::Departure,
@@ -54,6 +55,7 @@ use crate::{
 };
 use act::{Endpoint, Task};
 use carrier::{CarrierLink, CarrierNews, Loss, Rates};
+use cleanup::Cleanups;
 use events::EventLog;
 use hung::Patience;
 use power::Power;
@@ -66,6 +68,8 @@ pub use start::run;
 
 /// How often a daemon that stops looks whether it still has to stay.
 const LOOKS_WHETHER_OVER: std::time::Duration = std::time::Duration::from_millis(50);
+/// Interval between looks for due clean-ups and destination checks.
+const HOUSEKEEPING: Duration = Duration::from_millis(500);
 
 /// The daemon's loop and what it owns.
 struct Daemon {
@@ -74,7 +78,9 @@ struct Daemon {
     transport: Transport,
     journal: JournalWriter,
     journal_state: JournalState,
+    hypervisor: Arc<dyn Hypervisor>,
     actor: Queues<Task>,
+    cleanups: Cleanups,
     carrier: CarrierLink,
     supervisor: tokio::task::JoinHandle<()>,
     carrier_up: bool,
@@ -110,6 +116,9 @@ impl Daemon {
     async fn serve(mut self, mut sources: Sources, mut watchdog: Watchdog) {
         let mut stop = start::StopSignal::new();
         let mut stopping: Option<Stopping> = None;
+        let has_preflight = self.hypervisor.preflight().is_some();
+        let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
+        housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             self.drain();
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
@@ -138,6 +147,7 @@ impl Daemon {
                 }
                 Some(request) = sources.control.recv() => self.answer(request),
                 () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
+                _ = housekeeping.tick(), if has_preflight => self.clean_up(),
                 () = watchdog.shows_life() => {}
                 () = stop.recv() => {
                     if stopping.is_some() {
@@ -178,6 +188,19 @@ impl Daemon {
         self.node.handle(now, input);
     }
 
+    /// Has the driver clean up after migrations that the protocol has finished with.
+    fn clean_up(&mut self) {
+        let Some(preflight) = self.hypervisor.preflight() else { return };
+        for vm in preflight.unconcluded().into_iter().map(convert::vm_id) {
+            if self.node.departures().get(vm).is_none()
+                && self.node.arrivals().get(vm).is_none()
+                && let Some(ticket) = self.cleanups.admit(vm)
+            {
+                self.actor.submit(vm, Task::Conclude(ticket));
+            }
+        }
+    }
+
     fn drain(&mut self) {
         while let Some(output) = self.node.poll_output() {
             self.perform(output);
@@ -212,8 +235,10 @@ impl Daemon {
             Output::Look { vm } => self.actor.submit(vm, Task::Look),
             Output::ReadDefinition { id } => self.actor.submit(id.vm, Task::ReadDefinition(id)),
             Output::OpenMove { id, to, link } => {
+                let Some(departure) = self.node.departures().get(id.vm) else { return };
                 let task = Task::Open {
                     id,
+                    name: departure.vm.name.clone(),
                     to: self.endpoint(to),
                     link: self.link_name(link),
                     streams: self.node.streams(clock::now(), link),
@@ -370,6 +395,9 @@ impl Daemon {
     /// had: the switchover takes less than the time between two counts. Nothing waits for that; the
     /// word that the guest runs at its destination takes a round trip at least.
     fn count_last(&self, id: MoveId) {
+        if self.config.hypervisor.direct {
+            return;
+        }
         let (carrier, inputs) = (self.carrier.clone(), self.inputs.clone());
         tokio::spawn(async move {
             let Ok(client) = carrier.client() else { return };
@@ -424,6 +452,8 @@ impl Daemon {
                 self.carrier_failed = Some(reason.clone());
                 self.handle(Input::Carrier(Err(reason)));
             }
+            // It carried only files, and the driver notices if those did not arrive.
+            CarrierNews::Closed { .. } if self.config.hypervisor.direct => {}
             CarrierNews::Closed { id, reason } => {
                 let closed = self
                     .node
@@ -458,6 +488,8 @@ impl Daemon {
             self.adopt(status);
         }
         self.watch_settings(status);
+        // The carrier sees only the files of direct migrations, so its counters would mislead.
+        let direct = self.config.hypervisor.direct;
         let mut samples: BTreeMap<LinkId, LinkSample> = BTreeMap::new();
         let empty = |link| LinkSample {
             link,
@@ -469,6 +501,9 @@ impl Daemon {
         for link in &status.links {
             let id = LinkId::of(&link.link);
             let sample = samples.entry(id).or_insert_with(|| empty(id));
+            if direct {
+                continue;
+            }
             let name = format!("sent {}", link.link);
             sample.sent =
                 BytesPerSec(self.rates.per_second(name, status.at_ns, link.wire_sent_bytes));
@@ -482,7 +517,7 @@ impl Daemon {
             sample.round_trip = round_trip.map(std::time::Duration::from_micros);
         }
         let site = self.node.directory().site_of(self.node.id());
-        for peer in &status.received {
+        for peer in status.received.iter().filter(|_| !direct) {
             let from = self.endpoints.iter().find(|(_, one)| one.peer == peer.from_peer);
             let from = from.and_then(|(node, _)| self.node.directory().site_of(*node));
             let link =
@@ -503,7 +538,7 @@ impl Daemon {
         });
         for (id, is_paused, post_copy, pause) in under_way.collect::<Vec<_>>() {
             let name = id.to_string();
-            let counted = status.moves.iter().find(|one| one.move_id == name);
+            let counted = status.moves.iter().find(|one| !direct && one.move_id == name);
             let wire = counted.map_or(0, |one| one.wire_sent_bytes);
             if let Some(one) = counted {
                 self.handle(Input::Departure(id, DepartureEvent::Saved(one.saved_bytes())));
@@ -515,7 +550,7 @@ impl Daemon {
             }
             let share = self.granted_rate(id);
             // Somewhat more than the carrier takes, which holds the move back; without it this is what does.
-            let most = if self.config.hypervisor.direct { share } else { share + share / 4 };
+            let most = if direct { share } else { share + share / 4 };
             let _ = self.progress_wanted.send(Asked {
                 id,
                 wire,

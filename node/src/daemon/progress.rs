@@ -154,7 +154,7 @@ pub(super) async fn answer(
                         Err(error) => debug!(vm = %id.vm, %error, "cannot set the longest pause"),
                     }
                 }
-                if !post_copy && limit.is_due(found.pass, found.remaining, most) {
+                if !post_copy && found.pass > 0 && limit.is_due(found.pass, found.remaining, most) {
                     match hypervisor.limit_rate(vm, most).await {
                         Ok(()) => limit.set = Some(most),
                         Err(error) => {

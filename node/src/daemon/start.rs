@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::Context;
 use lifeboat_carrier::SetShare;
-use lifeboat_hypervisor::Hypervisor;
+use lifeboat_hypervisor::{Hypervisor, preflight::Settings};
 use lifeboat_protocol::{
     Config as Timers, Directory, Incarnation, Node, NodeId,
     directory::{DEFAULT_WINDOW, LinkSpec},
@@ -28,6 +28,7 @@ use super::{
     Daemon, Sources,
     act::{Endpoint, Means, actor},
     carrier::{CarrierLink, Rates, Supervisor},
+    cleanup::Cleanups,
     clock,
     events::EventLog,
     hung::Patience,
@@ -111,7 +112,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     ));
 
     let actor = actor(Means {
-        hypervisor,
+        hypervisor: Arc::clone(&hypervisor),
         carrier: carrier.clone(),
         moves_dir: config.moves_dir(),
         copy_storage: config.hypervisor.copy_storage,
@@ -133,7 +134,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         transport,
         journal,
         journal_state: JournalState::default(),
+        hypervisor,
         actor,
+        cleanups: Cleanups::default(),
         carrier,
         supervisor,
         carrier_up: false,
@@ -213,20 +216,21 @@ fn hypervisor(config: &Config) -> anyhow::Result<Arc<dyn Hypervisor>> {
         HypervisorKind::Embedded { socket } => {
             Ok(lifeboat_hypervisor::embedded::EmbeddedHypervisor::connect(socket.clone()))
         }
-        HypervisorKind::Libvirt { uri } => libvirt(config, uri),
+        HypervisorKind::Libvirt { uri } => libvirt(config, uri, config.driver_settings()?),
     }
 }
 
 #[cfg(feature = "libvirt")]
-fn libvirt(config: &Config, uri: &str) -> anyhow::Result<Arc<dyn Hypervisor>> {
+fn libvirt(config: &Config, uri: &str, settings: Settings) -> anyhow::Result<Arc<dyn Hypervisor>> {
     use lifeboat_hypervisor::libvirt::{LibvirtConfig, LibvirtHypervisor, Storage};
     let storage = if config.hypervisor.copy_storage { Storage::Local } else { Storage::Shared };
     let definitions = config.state_dir.join("definitions");
-    Ok(LibvirtHypervisor::connect(LibvirtConfig { storage, definitions, ..LibvirtConfig::at(uri) }))
+    let config = LibvirtConfig { storage, definitions, ..LibvirtConfig::at(uri) };
+    Ok(LibvirtHypervisor::connect_with(config, settings))
 }
 
 #[cfg(not(feature = "libvirt"))]
-fn libvirt(config: &Config, _uri: &str) -> anyhow::Result<Arc<dyn Hypervisor>> {
+fn libvirt(config: &Config, _uri: &str, _: Settings) -> anyhow::Result<Arc<dyn Hypervisor>> {
     anyhow::bail!(
         "{} asks for the libvirt hypervisor, but this lifeboat was built without it: build it with \
          `cargo build --release --features libvirt`, or set kind = \"embedded\" to try things out",

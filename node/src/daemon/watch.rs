@@ -96,9 +96,10 @@ async fn look(
         nic_received: BytesPerSec(figures.received.bytes_per_sec()),
         nic_speed: BytesPerSec(speed.map_or(0, |speed| speed.bytes_per_sec())),
     };
-    // Nothing else holds a guest back that is to go ahead of its memory, and its disks cannot follow it.
-    let (copy_storage, direct) = (config.hypervisor.copy_storage, config.hypervisor.direct);
-    let post_copy = hypervisor.has_post_copy() && !copy_storage && !direct;
+    // A driver with preflight checks reports exactly the bytes that travel.
+    let copy_storage = config.hypervisor.copy_storage || hypervisor.preflight().is_some();
+    // Only the carrier can hold memory back until post-copy starts.
+    let post_copy = hypervisor.has_post_copy() && !config.hypervisor.direct;
     for vm in without_effect.news(&vms).into_iter().filter(|_| !post_copy) {
         warn!(
             vm,

@@ -28,6 +28,7 @@ use core::time::Duration;
 
 use self::patience::Patience;
 pub(crate) use self::post_copy::Remedy;
+pub use self::stall::DESTINATION_STARTS_WITHIN;
 use crate::{
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
     journal::{Decided, DepartureRecord},

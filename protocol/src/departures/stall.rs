@@ -21,6 +21,8 @@ const TOLD_AFTER: Duration = Duration::from_secs(10);
 const ELSEWHERE_AFTER: Duration = Duration::from_secs(15);
 /// The same where there is none, and at most: a new attempt at the same one may do better.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
+/// How long a source waits for its destination to check files or start QEMU. A loaded host takes 40 s and more.
+pub const DESTINATION_STARTS_WITHIN: Duration = Duration::from_secs(120);
 /// What a move that stands still asks for: enough to be seen to flow again within a second, whatever
 /// blocks a hypervisor writes in.
 const SHOWS_LIFE: BytesPerSec = BytesPerSec(64 * 1024);
@@ -90,9 +92,15 @@ impl Departure {
         self.is_copying() && now.since(self.flowed_at) >= STANDS_STILL_AFTER
     }
 
-    /// The same for so long that people are told.
+    /// Whether the hypervisor waits for a destination that is alive to check files or start QEMU.
+    pub(crate) fn awaits_destination(&self) -> bool {
+        self.progress.pass == 0 && self.progress.remaining > 0 && !self.held
+    }
+
+    /// Whether it has stood still for so long that people are told.
     pub(crate) fn stands_still_long(&self, now: Instant) -> bool {
-        self.is_copying() && now.since(self.flowed_at) >= TOLD_AFTER
+        let after = if self.awaits_destination() { DESTINATION_STARTS_WITHIN } else { TOLD_AFTER };
+        self.is_copying() && now.since(self.flowed_at) >= after
     }
 
     /// Gives it up once it has stood still for so long that another attempt may do better. `again`: how long it takes to
@@ -103,7 +111,10 @@ impl Departure {
         again: Option<Duration>,
         fx: &mut Effects,
     ) {
-        let after = again.unwrap_or(AGAIN_AFTER).clamp(ELSEWHERE_AFTER, AGAIN_AFTER);
+        let after = match self.awaits_destination() {
+            true => DESTINATION_STARTS_WITHIN,
+            false => again.unwrap_or(AGAIN_AFTER).clamp(ELSEWHERE_AFTER, AGAIN_AFTER),
+        };
         let stands = self.is_copying() && now.since(self.flowed_at) >= after;
         if stands && self.giving_up.is_none() {
             self.abort(GivingUp::StandsStill, fx);
@@ -131,7 +142,20 @@ mod tests {
     }
 
     fn progress(sent: u64) -> Progress {
-        Progress { sent, remaining: 1000 * MIB, ..Progress::default() }
+        Progress { sent, remaining: 1000 * MIB, pass: 1, ..Progress::default() }
+    }
+
+    #[test]
+    fn a_slow_destination_frees_the_link_but_is_not_a_stall() {
+        for (pass, seconds, stalled) in [(0, 100, false), (0, 125, true), (1, 20, true)] {
+            let mut departure = moving();
+            departure.progressed(at(1), Tuning::default(), Progress { pass, ..progress(0) });
+            departure.watch_flow(at(seconds), BytesPerSec(10 * MIB), None);
+            departure.give_up_standing(at(seconds), Some(Duration::ZERO), &mut Effects::default());
+            assert_eq!(departure.limit, Some(SHOWS_LIFE));
+            assert_eq!(departure.stands_still_long(at(seconds)), stalled);
+            assert_eq!(departure.giving_up.is_some(), stalled);
+        }
     }
 
     #[test]

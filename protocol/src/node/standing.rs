@@ -16,7 +16,10 @@ use crate::{
 impl Node {
     /// Whether nothing of this host's moves flows over a link, although it may.
     pub(super) fn stands_still(&self, now: Instant, link: LinkId) -> bool {
-        let mut moving = self.departures.all().filter(|one| one.link == link && one.is_copying());
+        let mut moving = self
+            .departures
+            .all()
+            .filter(|one| one.link == link && one.is_copying() && !one.awaits_destination());
         let mut any = false;
         moving.all(|one| {
             any = true;

@@ -1,0 +1,193 @@
+//! `[storage]` and `[[mapping]]`: where arriving files may be written, and which names change between sites.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Component, PathBuf};
+
+use lifeboat_hypervisor::preflight::{Mapping, Settings};
+
+use super::check::{parse_path, parse_site, required, scalar, texts};
+use super::document::{Entry, Problems, Section, Value};
+use super::{Config, ConfigError, NodeConfig};
+
+/// Linux limits interface names to `IFNAMSIZ - 1` bytes.
+const MAX_INTERFACE_BYTES: usize = 15;
+
+/// Both sections, unchecked.
+#[derive(Debug)]
+pub(super) struct RawStorage {
+    storage: Section,
+    mappings: Vec<Section>,
+}
+
+impl RawStorage {
+    pub(super) fn read(top: &mut Section, problems: &mut Problems) -> Self {
+        Self { storage: top.table("storage", problems), mappings: top.tables("mapping", problems) }
+    }
+
+    pub(super) fn check(mut self, nodes: &[NodeConfig], problems: &mut Problems) -> Settings {
+        let mut settings = Settings::default();
+        match self.storage.take("directories") {
+            None => {}
+            // Storage pools only.
+            Some(Entry { value: Value::List(list), .. }) if list.is_empty() => {
+                settings.directories.clear();
+            }
+            entry => settings.directories = texts(entry, problems, parse_directory),
+        }
+        self.storage.finish(problems);
+
+        let mut lines = BTreeMap::new();
+        for mut section in self.mappings {
+            let line = section.line;
+            let known = |text: &str| parse_site(nodes, text);
+            let site = required(section.take("site"), "site", "[[mapping]]", line, problems, known);
+            let mut mapping = Mapping::default();
+            mapping.bridges = pairs(&mut section, "bridges", problems, parse_interface);
+            mapping.networks = pairs(&mut section, "networks", problems, parse_network);
+            mapping.directories = pairs(&mut section, "directories", problems, parse_directory);
+            section.finish(problems);
+            let Some(site) = site else { continue };
+            if let Some(first) = lines.insert(site.clone(), line) {
+                let what = format!(
+                    "site \"{site}\" already has a [[mapping]] in line {first}; merge the two"
+                );
+                problems.at(line, what);
+            }
+            settings.mappings.insert(site, mapping);
+        }
+        settings
+    }
+}
+
+impl Config {
+    /// Reads the driver's settings from [`Config::file`]. A configuration without a file gets the defaults.
+    pub(crate) fn driver_settings(&self) -> Result<Settings, ConfigError> {
+        let path = self.file.clone();
+        let text = match path.is_file().then(|| fs::read_to_string(&path)).transpose() {
+            Ok(text) => text.unwrap_or_default(),
+            Err(cause) => return Err(ConfigError::Unreadable { path, cause }),
+        };
+        let mut problems = Problems::default();
+        let mut settings = Section::parse(&text, &mut problems)
+            .map(|mut top| {
+                RawStorage::read(&mut top, &mut problems).check(&self.nodes, &mut problems)
+            })
+            .unwrap_or_default();
+        problems.into_result().map_err(|problems| ConfigError::Invalid { path, problems })?;
+        settings.site = self.own_node().site.clone();
+        settings.addresses = self.own_node().addresses.iter().map(SocketAddr::ip).collect();
+        Ok(settings)
+    }
+}
+
+/// A table of `source = "destination"` entries.
+fn pairs<T: Ord>(
+    section: &mut Section,
+    key: &'static str,
+    problems: &mut Problems,
+    parse: impl Fn(&str) -> Result<T, String>,
+) -> BTreeMap<T, T> {
+    let mut pairs = BTreeMap::new();
+    for entry in section.pairs(key, problems) {
+        let from = parse(&entry.key)
+            .map_err(|why| problems.at(entry.line, format!("\"{}\" in {key}: {why}", entry.key)));
+        pairs.extend(from.ok().zip(scalar(&entry, problems, &parse)));
+    }
+    pairs
+}
+
+fn parse_directory(text: &str) -> Result<PathBuf, String> {
+    let path = parse_path(text)?;
+    if path.components().any(|part| part == Component::ParentDir) {
+        return Err("it must not contain \"..\"".into());
+    }
+    if path.parent().is_none() {
+        return Err("it must be a directory below /".into());
+    }
+    Ok(path.components().collect())
+}
+
+fn parse_interface(text: &str) -> Result<String, String> {
+    let forbidden = |c: char| c == '/' || c.is_whitespace() || c.is_control();
+    if text.is_empty() || text.len() > MAX_INTERFACE_BYTES || text.contains(forbidden) {
+        return Err(format!(
+            "an interface name has 1 to {MAX_INTERFACE_BYTES} bytes and no space or /"
+        ));
+    }
+    Ok(text.to_owned())
+}
+
+fn parse_network(text: &str) -> Result<String, String> {
+    if text.is_empty() || text.contains(|c: char| c == '/' || c.is_control()) {
+        return Err("it must be a network name as in `virsh net-list`".into());
+    }
+    Ok(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn text(middle: &str) -> String {
+        let peer = libp2p::PeerId::random();
+        format!(
+            "name = 'a1'\n{middle}\n[[node]]\nname = 'a1'\nsite = 'a'\npeer = '{peer}'\naddress = '10.0.0.1:1'"
+        )
+    }
+
+    fn load(middle: &str) -> Result<Settings, ConfigError> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text(middle)).unwrap();
+        Config::load(file.path())?.driver_settings()
+    }
+
+    #[test]
+    fn reads_directories_and_mappings() {
+        let settings = load(
+            "[storage]\ndirectories = ['/srv/vms/']\n[[mapping]]\nsite = 'a'\nbridges = { 'br0.7' = 'br1' }\n\
+             networks = { prod = 'dr' }\n[mapping.directories]\n'/srv/a' = '/srv/b'",
+        )
+        .unwrap();
+        assert_eq!(settings.directories, [Path::new("/srv/vms")]);
+        let mapping = &settings.mappings["a"];
+        assert_eq!([&mapping.bridges["br0.7"], &mapping.networks["prod"]], ["br1", "dr"]);
+        assert_eq!(mapping.path(Path::new("/srv/a/x")), Path::new("/srv/b/x"));
+        assert!(load("[storage]\ndirectories = []").unwrap().directories.is_empty());
+    }
+
+    #[test]
+    fn a_configuration_without_a_file_has_defaults() {
+        let text = text("[hypervisor]\ncopy_storage = 'auto'");
+        let config = Config::parse(Path::new("/nonexistent"), &text).unwrap();
+        assert!(config.hypervisor.copy_storage);
+        let settings = config.driver_settings().unwrap();
+        assert_eq!(settings.directories, Settings::default().directories);
+        assert_eq!((&*settings.site, &*settings.addresses[0].to_string()), ("a", "10.0.0.1"));
+    }
+
+    #[test]
+    fn errors_name_their_line() {
+        let mapping = |rest: &str| format!("[[mapping]]\nsite = 'a'\n{rest}");
+        for (middle, line, says) in [
+            ("[hypervisor]\ncopy_storage = 'yes'".into(), 3, "\"auto\", true or false"),
+            ("[storage]\ndirectories = ['/']".into(), 3, "below /"),
+            ("[storage]\ndirectories = ['/a/../etc']".into(), 3, "must not contain"),
+            ("[[mapping]]\nsite = 'z'".into(), 3, "there are a"),
+            ("[[mapping]]".into(), 2, "has no site"),
+            (mapping(&mapping("")), 4, "in line 2"),
+            (mapping("bridges = 'br0'"), 4, "must be a table"),
+            (mapping("bridges = { br0.7 = 'br1' }"), 4, "in quotes"),
+            (mapping("bridges = { br0 = '' }"), 4, "1 to 15 bytes"),
+            (mapping("bridge = { br0 = 'br1' }"), 4, "did you mean \"bridges\""),
+            (mapping("directories = { srv = '/srv' }"), 4, "absolute"),
+        ] {
+            let error = load(&middle).unwrap_err().to_string();
+            assert!(error.contains(&format!(":{line}: ")) && error.contains(says), "{error}");
+            assert!(error.contains("Correct this line"), "{error}");
+        }
+    }
+}
