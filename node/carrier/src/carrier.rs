@@ -24,9 +24,10 @@ use crate::{
         AcceptMove, Channel, CloseReason, Event, LinkStatus, OpenMove, PeerStatus, SetMove,
         SetShare, Status,
     },
+    endpoint,
     moves::{Move, Plan, Side, Surroundings},
     pace::{Link, Share},
-    socket::{listen_private, remove_socket},
+    socket::remove_socket,
     tls::Identity,
     wire::{MAX_CHANNEL_NAME, MAX_STREAMS},
 };
@@ -99,6 +100,7 @@ impl Carrier {
             events: broadcast::Sender::new(EVENTS_KEPT),
             attended: Arc::default(),
             asked_ns: Arc::default(),
+            startup: Arc::default(),
         };
         Arc::new(Self {
             identity,
@@ -180,7 +182,8 @@ impl Carrier {
         check_channels(&channels)?;
         let peer = parse_peer(&from_peer)?;
         let mut moves = self.moves_with_room(&move_id)?;
-        let channels = channels.into_iter().map(|channel| (channel.name, channel.path)).collect();
+        let channels =
+            channels.into_iter().map(|channel| (channel.name.clone(), channel)).collect();
         let received = lock(&self.received).entry(peer).or_default().clone();
         let side = Side::Destination { channels, received };
         let link = Link::new(Share::EXEMPT);
@@ -301,13 +304,14 @@ fn check_channels(channels: &[Channel]) -> Result<(), OrderError> {
 }
 
 /// Listens on the sockets of all channels, or of none.
-fn listen_all(channels: Vec<Channel>) -> Result<Vec<(String, UnixListener)>, OrderError> {
+fn listen_all(channels: Vec<Channel>) -> Result<Vec<(Channel, UnixListener)>, OrderError> {
     let mut listeners = Vec::new();
     let mut made: Vec<PathBuf> = Vec::new();
-    for Channel { name, path } in channels {
-        match listen_private(&path) {
+    for channel in channels {
+        let path = channel.path.clone();
+        match endpoint::listen(&channel) {
             Ok(listener) => {
-                listeners.push((name, listener));
+                listeners.push((channel, listener));
                 made.push(path);
             }
             Err(error) => {

@@ -13,6 +13,7 @@
 //! | `pace` | the budget of each link |
 //! | `squeeze` | compression when it pays |
 //! | `moves` | the moves: tasks around all this |
+//! | `endpoint`, `selinux` | the hypervisor's sockets: links, credentials and labels |
 //! | `control` | the daemon's orders |
 //!
 //! Architecture invariants: the carrier decides nothing about the cluster; it keeps no state on disk; the
@@ -24,12 +25,14 @@ mod carrier;
 mod clock;
 mod config;
 mod control;
+mod endpoint;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod moves;
 mod pace;
 mod port;
 mod relay;
+mod selinux;
 mod socket;
 mod squeeze;
 mod stripe;

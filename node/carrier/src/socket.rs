@@ -3,23 +3,25 @@
 use std::{
     fs,
     io::{self, ErrorKind},
-    os::unix::{
-        fs::{FileTypeExt, PermissionsExt},
-        net::UnixListener as BlockingUnixListener,
-    },
+    os::unix::{fs::FileTypeExt, net::UnixListener as BlockingUnixListener},
     path::Path,
     sync::atomic::{AtomicU32, Ordering::Relaxed},
     time::Duration,
 };
 
-use rustix::ioctl::{Getter, Opcode, ioctl};
-use socket2::{SockRef, Socket};
+use rustix::{
+    fs::{Mode, fchmod},
+    ioctl::{Getter, Opcode, ioctl},
+};
+use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use tokio::net::{TcpStream, UnixListener};
 
 use crate::pace::{Share, UNSENT};
 
 /// How long to wait when the system has no sockets left.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Connections that may wait to be accepted.
+const BACKLOG: i32 = 1024;
 /// The bounds of what may wait in the kernel, unsent, on one stream.
 const LEAST_UNSENT: u32 = 16 * 1024;
 const MOST_UNSENT: u32 = 256 * 1024;
@@ -29,17 +31,18 @@ const BYTES_NOT_SENT: Opcode = 0x894b;
 /// Listens on a UNIX socket that only this user may connect to; replaces a stale socket, and nothing but a
 /// socket.
 pub(crate) fn listen_private(path: &Path) -> io::Result<UnixListener> {
+    UnixListener::from_std(bind_private(path)?)
+}
+
+/// The part of [`listen_private`] that needs no runtime.
+pub(crate) fn bind_private(path: &Path) -> io::Result<BlockingUnixListener> {
     remove_socket(path)?;
-    // It is made under another name and renamed when its mode is right: nobody connects in between.
-    let mut fresh = path.as_os_str().to_owned();
-    fresh.push("~");
-    let fresh = Path::new(&fresh);
-    remove_socket(fresh)?;
-    let listener = BlockingUnixListener::bind(fresh)?;
-    fs::set_permissions(fresh, fs::Permissions::from_mode(0o600))?;
-    fs::rename(fresh, path)?;
-    listener.set_nonblocking(true)?;
-    UnixListener::from_std(listener)
+    let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+    // Linux creates the file with the mode of the socket. A later chmod by path could follow a link.
+    fchmod(&socket, Mode::RUSR | Mode::WUSR)?;
+    socket.bind(&SockAddr::unix(path)?)?;
+    socket.listen(BACKLOG)?;
+    Ok(socket.into())
 }
 
 /// Removes a socket; no error if there is none.

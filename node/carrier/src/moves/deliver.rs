@@ -139,11 +139,11 @@ impl Move {
         if core.substreams.contains_key(&number) {
             return false;
         }
-        let path = std::str::from_utf8(channel).ok().and_then(|name| channels.get(name));
-        match path {
-            Some(path) if core.substreams.len() < MAX_SUBSTREAMS => {
+        let agreed = std::str::from_utf8(channel).ok().and_then(|name| channels.get(name));
+        match agreed {
+            Some(agreed) if core.substreams.len() < MAX_SUBSTREAMS => {
                 core.add_substream(Some(number));
-                self.spawn(local::connect(self.clone(), number, path.clone()));
+                self.spawn(local::connect(self.clone(), number, agreed.clone()));
             }
             Some(_) => {
                 warn!(move_id = %self.id, "refused: too many connections at a time");

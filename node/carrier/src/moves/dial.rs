@@ -10,7 +10,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -40,6 +40,9 @@ use crate::{
 /// The pause between two tries, which grows by half each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+/// The pause after a lane's first connection has reached the peer and awaits its handshake; it is
+/// multiplied by the number of pending tries. More handshakes would only slow a busy host further.
+const HANDSHAKE_PAUSE: Duration = Duration::from_secs(1);
 /// How long one try may take.
 const TRY_WITHIN: Duration = Duration::from_secs(5);
 
@@ -97,17 +100,25 @@ async fn dial(mv: &Move, key: LaneKey, generation: &AtomicU64) -> Result<Agreed,
     let Side::Source { addresses, connector, .. } = &mv.side else {
         unreachable!("only the source dials");
     };
+    let is_first = !mv.core().generations.contains_key(&key);
+    let reached = AtomicBool::new(false);
     let mut tries = FuturesUnordered::new();
     let mut pause = FIRST_PAUSE;
     for &address in addresses.iter().cycle() {
         let generation = generation.fetch_add(1, Relaxed);
-        tries.push(try_once(mv, key, address, connector, generation));
-        let next_try = Instant::now() + pause;
+        tries.push(try_once(mv, key, address, connector, generation, &reached));
+        let mut next_try = Instant::now() + pause;
         pause = (pause * 3 / 2).min(LONGEST_PAUSE);
         loop {
             let tried = tokio::select! {
                 Some(tried) = tries.next() => tried,
-                () = sleep_until(next_try) => break,
+                () = sleep_until(next_try) => {
+                    if !is_first || !reached.swap(false, Relaxed) {
+                        break;
+                    }
+                    next_try += HANDSHAKE_PAUSE * tries.len() as u32;
+                    continue;
+                }
             };
             let failed = match tried {
                 Ok(mut agreed) => match write_confirmation(&mut agreed.stream).await {
@@ -131,9 +142,11 @@ async fn try_once(
     address: SocketAddr,
     connector: &TlsConnector,
     generation: u64,
+    reached: &AtomicBool,
 ) -> Result<Agreed, Failed> {
     let greet = async {
         let stream = TcpStream::connect(address).await?;
+        reached.store(true, Relaxed);
         let tuning = Tuning::of(&stream)?;
         let mut stream = tls::connect(connector, stream).await?;
         let hello = Hello {

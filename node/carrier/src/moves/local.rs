@@ -2,7 +2,6 @@
 
 use std::{
     io,
-    path::Path,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
@@ -20,6 +19,8 @@ use super::{
     moving::Move,
 };
 use crate::{
+    control::Channel,
+    endpoint,
     socket::ACCEPT_PAUSE,
     squeeze::{Squeezer, expand},
     wire::{Frame, Header, Kind, blank_frame, sequenced_frame},
@@ -35,10 +36,15 @@ enum Outcome {
 }
 
 /// At the source: carries every connection to a channel's socket.
-pub(super) async fn take_connections(mv: Arc<Move>, channel: String, listener: UnixListener) {
+pub(super) async fn take_connections(mv: Arc<Move>, channel: Channel, listener: UnixListener) {
+    let Channel { name: channel, path } = channel;
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
+                if let Err(error) = endpoint::check_client(&stream, &path) {
+                    warn!(move_id = %mv.id, channel, %error, "refused a local connection");
+                    continue;
+                }
                 let mut core = mv.core();
                 if core.substreams.len() >= MAX_SUBSTREAMS {
                     warn!(move_id = %mv.id, channel, "closed: too many local connections");
@@ -59,11 +65,11 @@ pub(super) async fn take_connections(mv: Arc<Move>, channel: String, listener: U
 }
 
 /// At the destination: connects a new substream to the socket that the daemon named for its channel.
-pub(super) async fn connect(mv: Arc<Move>, number: u32, path: impl AsRef<Path>) {
-    match UnixStream::connect(path.as_ref()).await {
+pub(super) async fn connect(mv: Arc<Move>, number: u32, channel: Channel) {
+    match endpoint::connect(&channel).await {
         Ok(stream) => carry(mv, number, stream).await,
         Err(error) => {
-            warn!(move_id = %mv.id, path = %path.as_ref().display(), %error, "cannot connect");
+            warn!(move_id = %mv.id, path = %channel.path.display(), %error, "cannot connect");
             give_up(&mv, number);
         }
     }

@@ -23,6 +23,7 @@ mod lane;
 mod life;
 mod local;
 mod moving;
+mod startup;
 mod status;
 mod watch;
 

@@ -20,11 +20,11 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tracing::{info, warn};
 
-use super::{core::Core, dial, life::Guest, local, watch::keep_watch};
+use super::{core::Core, dial, life::Guest, local, startup::StartupLimits, watch::keep_watch};
 use crate::{
     Patience,
     clock::now_ns,
-    control::{CloseReason, Compress, Event, GuestState, MoveState},
+    control::{Channel, CloseReason, Compress, Event, GuestState, MoveState},
     pace::{Head, Link, Queue, Share},
     socket::remove_socket,
     stripe::{MAX_FRAMES, MAX_WINDOW},
@@ -61,6 +61,7 @@ pub(crate) struct Surroundings {
     pub(crate) attended: Arc<AtomicUsize>,
     /// When a daemon last asked for anything; 0 before the first.
     pub(crate) asked_ns: Arc<AtomicU64>,
+    pub(crate) startup: Arc<StartupLimits>,
 }
 
 /// What only one end of a move has.
@@ -76,7 +77,7 @@ pub(crate) enum Side {
     /// The guest comes here.
     Destination {
         /// By name.
-        channels: BTreeMap<String, PathBuf>,
+        channels: BTreeMap<String, Channel>,
         /// Bytes from this peer, over all its moves.
         received: Arc<AtomicU64>,
     },
@@ -160,7 +161,7 @@ impl Move {
         plan: Plan,
         around: Surroundings,
         streams: u16,
-        listeners: Vec<(String, UnixListener)>,
+        listeners: Vec<(Channel, UnixListener)>,
     ) -> Arc<Self> {
         let this = Self::begin(plan, around, MoveState::Connecting);
         for (channel, listener) in listeners {

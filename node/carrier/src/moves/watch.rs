@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::{
     life::{Guest, Silence},
-    moving::Move,
+    moving::{Move, Surroundings},
 };
 use crate::{
     Patience,
@@ -56,6 +56,8 @@ struct Watch {
     stalled_at: u64,
     since_streams: Duration,
     ever_up: bool,
+    /// The silence at the previous tick.
+    last_silence: Duration,
 }
 
 /// Watches a move until it ends.
@@ -71,6 +73,7 @@ pub(super) async fn keep_watch(mv: Arc<Move>) {
         stalled_at: 0,
         since_streams: Duration::ZERO,
         ever_up: false,
+        last_silence: Duration::ZERO,
     };
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -87,6 +90,9 @@ impl Watch {
     fn tick(&mut self, mv: &Arc<Move>, elapsed: Duration) {
         let silent = self.any.note(mv.heard.any_ns.load(Relaxed), elapsed, MOST_PER_TICK);
         self.note_state(mv, silent);
+        if mv.guest() == Guest::Paused {
+            mv.around.startup.record_pause(Instant::now().into_std());
+        }
         if let Some(reason) = self.has_to_end(mv, silent, elapsed) {
             return mv.end(reason, true);
         }
@@ -138,14 +144,7 @@ impl Watch {
             let core = mv.core();
             (core.lanes.len(), core.substreams.len(), core.substreams_made > 0)
         };
-        let hardly_begun = mv.counters.local_in.load(Relaxed) < HARDLY_BEGUN;
-        let bearable = match self.ever_up {
-            true => patience.paused.max(mv.rtt().unwrap_or_default() * SUSPECT_RTTS),
-            // Its first streams take three round trips, and a second more for a packet that is lost.
-            false => patience.unattended,
-        };
-        let may_start_over = hardly_begun && guest != Guest::Ahead;
-        if mv.is_source() && substreams > 0 && may_start_over && silent >= bearable {
+        if self.is_silent_at_start(mv, silent, substreams > 0) {
             return Some(CloseReason::SilentAtStart);
         }
         let may_send = mv.share().lapses_in(now_ns()).is_some() && !mv.waits_for_daemon();
@@ -167,6 +166,32 @@ impl Watch {
         let orphaned = self.ever_up && streams == 0 && !mv.is_source() && guest != Guest::Ahead;
         self.orphaned = if orphaned { self.orphaned + elapsed } else { Duration::ZERO };
         (self.orphaned >= patience.orphan).then_some(CloseReason::PeerGone)
+    }
+
+    /// Whether the destination of a move that has sent almost nothing has exceeded its silence limit.
+    fn is_silent_at_start(&mut self, mv: &Move, silent: Duration, in_use: bool) -> bool {
+        let hardly_begun = mv.counters.local_in.load(Relaxed) < HARDLY_BEGUN;
+        if !mv.is_source() || !hardly_begun || mv.guest() == Guest::Ahead {
+            return false;
+        }
+        let Surroundings { patience, startup, .. } = &mv.around;
+        let now = Instant::now().into_std();
+        let before = std::mem::replace(&mut self.last_silence, silent);
+        if silent < before {
+            startup.record_silence(mv.peer, before, now);
+        }
+        let basic = match self.ever_up {
+            true => patience.paused.max(mv.rtt().unwrap_or_default() * SUSPECT_RTTS),
+            // Its first streams take three round trips, and a second more for a packet that is lost.
+            false => patience.unattended,
+        };
+        // Without a daemon, a pause would not be reported.
+        let limit = if mv.is_deserted() { basic } else { startup.limit(&mv.peer, basic, now) };
+        let exceeded = in_use && silent >= limit;
+        if exceeded {
+            startup.record_silence(mv.peer, silent, now);
+        }
+        exceeded
     }
 
     /// Has the control lane dialled afresh after silence, and the data lanes when the peer is back: TCP would

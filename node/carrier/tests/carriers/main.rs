@@ -6,5 +6,7 @@ mod measure;
 mod outage;
 mod pacing;
 mod relay;
+mod slow_peer;
+mod sockets;
 mod streams;
 mod world;
