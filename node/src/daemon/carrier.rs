@@ -32,8 +32,8 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(250);
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// Longest pause before that.
 const RETRY_MAX: Duration = Duration::from_secs(5);
-/// How long a carrier that was started may take before its socket answers.
-const START_WITHIN: Duration = Duration::from_secs(5);
+/// How long a carrier that was started may take before its socket answers. No guest waits for it yet.
+const START_WITHIN: Duration = Duration::from_secs(60);
 
 /// What the carrier tells the daemon.
 #[derive(Debug)]
@@ -170,21 +170,29 @@ impl Supervisor {
     async fn start(&self) -> Result<(), String> {
         let log = CarrierLog::begin(&self.log)
             .map_err(|error| format!("cannot write {}: {error}", self.log.display()))?;
-        let started = std::env::current_exe().and_then(|program| {
-            let mut command = tokio::process::Command::new(program);
+        let started = log.stderr().and_then(|stderr| {
+            let mut command = own_program();
             command.arg("carrier").arg("--config").arg(&self.config_file);
             // A group of its own: what stops the daemon does not stop the carrier.
             command.process_group(0).stdin(lifeline::passed_on()).stdout(Stdio::null());
-            command.stderr(log.stderr()?);
+            command.stderr(stderr);
             command.spawn()
         });
         let mut child = started.map_err(|error| error.to_string())?;
         info!(pid = child.id(), "the carrier is started");
         let deadline = tokio::time::Instant::now() + START_WITHIN;
-        while tokio::time::Instant::now() < deadline && Client::connect(&self.socket).await.is_err()
-        {
+        while Client::connect(&self.socket).await.is_err() {
             if let Ok(Some(status)) = child.try_wait() {
                 return Err(format!("{status}; {}", log.said()));
+            }
+            if tokio::time::Instant::now() >= deadline {
+                // Left running, it would compete with the next one for the socket and the port.
+                let _ = child.start_kill();
+                return Err(format!(
+                    "no answer within {} s; {}",
+                    START_WITHIN.as_secs(),
+                    log.said()
+                ));
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
@@ -201,7 +209,7 @@ impl Supervisor {
             client.set_upstream(Some(self.upstream)).await?;
             client.subscribe().await
         };
-        let mut events = match answered(&self.patience, prepare).await {
+        let mut events = match answered(&self.patience, client.process(), prepare).await {
             Ok(events) => events,
             Err(reason) => return reason,
         };
@@ -215,7 +223,7 @@ impl Supervisor {
                     Some(event) => self.tell(event),
                     None => return Unanswered::Failed(ClientError::Disconnected),
                 },
-                _ = ticks.tick() => match answered(&self.patience, || client.status()).await {
+                _ = ticks.tick() => match answered(&self.patience, client.process(), || client.status()).await {
                     Ok(status) => { let _ = self.news.send(CarrierNews::Status(Box::new(status))); }
                     Err(reason) => return reason,
                 },
@@ -236,6 +244,19 @@ impl Supervisor {
         };
         let _ = self.news.send(news);
     }
+}
+
+/// A command that runs this program, even after an upgrade has replaced its file.
+fn own_program() -> tokio::process::Command {
+    // The real path is preferred because the process is named after it.
+    if let Ok(path) = std::env::current_exe()
+        && path.exists()
+    {
+        return tokio::process::Command::new(path);
+    }
+    let mut command = tokio::process::Command::new("/proc/self/exe");
+    command.arg0(std::env::args_os().next().unwrap_or_default());
+    command
 }
 
 /// Ends a carrier that hangs, and waits until it has ended: the hypervisors' sockets close with it, and

@@ -2,9 +2,11 @@
 //!
 //! What a hypervisor sends to a hung carrier waits, and with it a guest that is paused for its last bytes.
 //! Only time in which this daemon itself ran counts: a daemon that stood still, alone or with its host, has
-//! not heard a carrier that answered.
+//! not heard a carrier that answered. A carrier that is computing, or waiting for a processor or a disk,
+//! gets more time, unless a guest is paused.
 
 use std::{
+    fs,
     future::Future,
     pin::pin,
     sync::{
@@ -31,6 +33,9 @@ const MOST_STEPS_PAUSED: u32 = 20;
 /// How many while a guest runs ahead of its memory, out of here or into here, and would end with the carrier: one
 /// that hangs for a minute does not come back.
 const MOST_STEPS_AHEAD: u32 = 600;
+
+/// The limit, 30 s, for a carrier that is busy while no guest is paused. It ends an endless loop.
+const MOST_STEPS_BUSY: u32 = 300;
 
 /// Why a request has no answer.
 #[derive(Debug)]
@@ -69,21 +74,43 @@ impl Patience {
 
 /// How long a request has been waiting, in steps.
 #[derive(Debug, Default)]
-struct Waited(u32);
+struct Waited {
+    steps: u32,
+    /// The steps at whose end the carrier was not busy.
+    idle: u32,
+}
 
 impl Waited {
-    fn step(&mut self, took: Duration) {
-        self.0 = if took < STOOD_STILL { self.0 + 1 } else { 0 };
+    fn step(&mut self, took: Duration, busy: bool) {
+        if took < STOOD_STILL {
+            self.steps += 1;
+            self.idle += u32::from(!busy);
+        } else {
+            *self = Self::default();
+        }
     }
 
     fn is_too_long(&self, patience: &Patience) -> bool {
-        self.0 >= patience.steps()
+        match patience.steps() {
+            MOST_STEPS => self.idle >= MOST_STEPS || self.steps >= MOST_STEPS_BUSY,
+            limit => self.steps >= limit,
+        }
     }
+}
+
+/// Whether a thread of the process is runnable or waits for a disk. A stopped or deadlocked one has none.
+fn is_busy(process: i32) -> bool {
+    let Ok(threads) = fs::read_dir(format!("/proc/{process}/task")) else { return false };
+    let mut stats =
+        threads.flatten().filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    // The state follows the thread's name, which is in parentheses and may contain any.
+    stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D'])))
 }
 
 /// Asks until there is an answer, or the carrier counts as hung.
 pub(super) async fn answered<T, F>(
     patience: &Patience,
+    process: Option<i32>,
     ask: impl Fn() -> F,
 ) -> Result<T, Unanswered>
 where
@@ -101,7 +128,7 @@ where
                 answer => return answer.map_err(Unanswered::Failed),
             },
             () = sleep(STEP) => {
-                waited.step(began.elapsed());
+                waited.step(began.elapsed(), process.is_some_and(is_busy));
                 if waited.is_too_long(patience) {
                     return Err(Unanswered::Hangs);
                 }
@@ -120,7 +147,7 @@ mod tests {
         patience.set(paused, ahead);
         let mut steps = 0;
         while !waited.is_too_long(&patience) {
-            waited.step(took);
+            waited.step(took, false);
             steps += 1;
         }
         steps
@@ -132,7 +159,7 @@ mod tests {
         assert_eq!(within(false, false), Duration::from_secs(5));
         assert_eq!(within(true, false), Duration::from_secs(2));
         assert_eq!(within(true, true), Duration::from_secs(60));
-        let begun = steps(true, false, Waited(30), STEP);
+        let begun = steps(true, false, Waited { steps: 30, idle: 0 }, STEP);
         assert_eq!(begun, 0, "a pause that begins while it hangs");
     }
 
@@ -140,16 +167,43 @@ mod tests {
     fn time_in_which_the_daemon_stood_still_does_not_count() {
         // On a machine that has too much to do, steps take longer.
         assert_eq!(steps(false, false, Waited::default(), STEP * 5), MOST_STEPS);
-        let mut waited = Waited(MOST_STEPS - 1);
-        waited.step(Duration::from_secs(60));
+        let mut waited = Waited { steps: MOST_STEPS - 1, idle: MOST_STEPS - 1 };
+        waited.step(Duration::from_secs(60), false);
         assert_eq!(steps(false, false, waited, STEP), MOST_STEPS, "it has its time anew");
+    }
+
+    #[test]
+    fn a_busy_carrier_gets_more_time_unless_a_guest_is_paused() {
+        for (paused, ahead, seconds) in [(false, false, 30), (true, false, 2), (true, true, 60)] {
+            let (patience, mut waited) = (Patience::default(), Waited::default());
+            patience.set(paused, ahead);
+            while !waited.is_too_long(&patience) {
+                waited.step(STEP, true);
+            }
+            assert_eq!(waited.steps * STEP, Duration::from_secs(seconds));
+        }
+    }
+
+    #[test]
+    fn a_running_process_is_busy_and_a_stopped_one_is_not() {
+        use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, waitpid};
+
+        assert!(is_busy(getpid().as_raw_pid()));
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let pid = Pid::from_child(&child);
+        kill_process(pid, Signal::STOP).unwrap();
+        waitpid(Some(pid), WaitOptions::UNTRACED).unwrap();
+        let busy = is_busy(pid.as_raw_pid());
+        child.kill().unwrap();
+        child.wait().unwrap();
+        assert!(!busy);
     }
 
     #[tokio::test]
     async fn what_is_late_by_the_clock_alone_is_asked_again() {
         let asked = std::cell::Cell::new(0);
         let nobody = Patience::default();
-        let answer = answered(&nobody, || {
+        let answer = answered(&nobody, None, || {
             asked.set(asked.get() + 1);
             std::future::ready(if asked.get() < 3 {
                 Err(ClientError::Late)

@@ -3,9 +3,10 @@
 //!
 //! The carrier outlives the daemon, so what is changed between two daemons in what the carrier was started
 //! with is not in force. It is ended only while it has no move and none is about to begin here; the
-//! [supervisor](super::carrier::Supervisor) starts the next one.
+//! [supervisor](super::carrier::Supervisor) starts the next one. A carrier from before an upgrade is
+//! replaced in the same way.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs};
 
 use lifeboat_carrier::Status;
 use lifeboat_protocol::output::NoticeKind;
@@ -33,7 +34,9 @@ impl Daemon {
         let works = status.moves.iter().any(|one| carrier::is_open(one.state))
             || self.node.departures().all().next().is_some()
             || self.node.arrivals().all().next().is_some();
-        if self.carrier_differs.is_none() || works || self.carrier_replaced {
+        let process = self.carrier.client().ok().and_then(|client| client.process());
+        let outdated = self.carrier_differs.is_some() || process.is_some_and(predates_upgrade);
+        if !outdated || works || self.carrier_replaced {
             return;
         }
         self.carrier_replaced = true;
@@ -45,6 +48,14 @@ impl Daemon {
             }
         });
     }
+}
+
+/// Whether the program file of a process has been replaced or removed, while this daemon's has not.
+fn predates_upgrade(process: i32) -> bool {
+    let is_deleted = |link: &str| {
+        fs::read_link(link).is_ok_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
+    };
+    is_deleted(&format!("/proc/{process}/exe")) && !is_deleted("/proc/self/exe")
 }
 
 /// The name of the one setting that a carrier reads from its key.
