@@ -1,0 +1,48 @@
+# Packages the files that ../build has staged. Uses no distribution's macros, so it builds on Debian too.
+%global debug_package %{nil}
+%global __os_install_post %{nil}
+%global _build_id_links none
+%global _binary_payload w6.gzdio
+
+Name: lifeboat
+Version: %{lifeboat_version}
+Release: %{lifeboat_release}
+Summary: Evacuate libvirt virtual machines without a controller
+License: Apache-2.0
+Requires: qemu-img
+Recommends: libvirt-daemon-kvm
+
+%description
+Lifeboat runs on every libvirt/KVM host. When a site has to be evacuated, the
+hosts share the WAN links and migrate their virtual machines to other sites.
+
+%install
+mkdir -p "%{buildroot}"
+cp -a "%{_sourcedir}/usr" "%{buildroot}/"
+
+%post
+if [ -d /run/systemd/system ]; then
+    systemctl daemon-reload || :
+    # This restarts only the daemon. The carrier keeps the migrations, and the new daemon adopts them.
+    systemctl try-restart lifeboat.service || :
+fi
+
+%preun
+if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+    systemctl disable --now lifeboat.service || :
+    if [ -e /etc/lifeboat/lifeboat.toml ]; then /usr/bin/lifeboat carrier --stop >/dev/null || :; fi
+fi
+
+%postun
+if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
+
+%files
+%defattr(-,root,root,-)
+/usr/bin/lifeboat
+/usr/lib/systemd/system/lifeboat.service
+/usr/share/bash-completion/completions/lifeboat
+/usr/share/fish/vendor_completions.d/lifeboat.fish
+/usr/share/zsh/site-functions/_lifeboat
+/usr/share/man/man1/lifeboat*.1.gz
+%doc /usr/share/doc/lifeboat
+%license /usr/share/licenses/lifeboat
