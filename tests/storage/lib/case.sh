@@ -19,11 +19,12 @@ lab() { "$lib/../../lab/lab" "$@"; }
 on() { lab exec "$1" -- "${@:2}"; }
 host_path() { echo "$LIFEBOAT_LAB_DIR/hosts/$1$2"; }
 address() { cat "$(host_path "$1" /ip)"; }
-virsh_at() { virsh -q -c "qemu+unix:///system?socket=$(host_path "$1" /run/libvirt/libvirt-sock)" "${@:2}"; }
+libvirt_uri() { echo "qemu+unix:///system?socket=$(host_path "$1" /run/libvirt/libvirt-sock)"; }
+virsh_at() { virsh -q -c "$(libvirt_uri "$1")" "${@:2}"; }
 sent_mib() { lab wan stats | jq '(.A.out_bytes + .B.out_bytes) / 1048576 | floor'; }
 
 fail() {
-    echo "FAILED: $*" >&2
+    echo "FAILED at line ${BASH_LINENO[-2]} of ${0##*/}: $*" >&2
     exit 1
 }
 
@@ -40,14 +41,14 @@ eventually() { # COMMAND...
     done
 }
 
-# Starts the hosts, each with a pool "default" for its images.
+# Starts the hosts, each with a pool "default" for its images. With NFS=yes, libvirt knows that SHARED is shared.
 lab_up() { # SITE=HOST,HOST...
     local host site
     local -a sites=()
     for site; do sites+=(--site "$site"); done
     trap lab_down EXIT
-    trap 'echo "FAILED: ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND" >&2' ERR
-    lab up --rate 400mbit --rtt 10ms "${sites[@]}"
+    trap 'fail "$BASH_COMMAND"' ERR
+    lab up --rate 400mbit --rtt 10ms --nfs "${NFS:-no}" "${sites[@]}"
     mkdir "$WORK"
     mapfile -t HOSTS < <(lab hosts | cut -d' ' -f1)
     for host in "${HOSTS[@]}"; do pool "$host" default "$IMAGES"; done
