@@ -18,8 +18,7 @@ pub fn domain_xml(xml: &str) {
     }
     let disks = description.disks.iter();
     let disks = disks.map(|disk| disk.target.len() + disk.source.as_ref().map_or(0, String::len));
-    let named = disks.chain(description.obstacles.iter().map(String::len));
-    assert!(named.sum::<usize>() <= 64 + 64 * xml.len());
+    assert!(disks.sum::<usize>() <= 64 + 64 * xml.len());
 }
 
 /// Reads an embedded hypervisor's description of a VM.

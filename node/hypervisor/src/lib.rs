@@ -11,6 +11,8 @@
 //! - Every call ends within its own deadline; none blocks the runtime.
 
 mod error;
+#[cfg(feature = "libvirt")]
+mod files;
 mod vm;
 
 pub mod embedded;

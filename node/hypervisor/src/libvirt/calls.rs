@@ -17,6 +17,7 @@ pub(super) const QUICK: Duration = Duration::from_secs(5);
 pub(super) const SLOW: Duration = Duration::from_secs(30);
 
 /// Why a call failed, before it is known what was asked of which VM.
+#[derive(Debug)]
 pub(super) enum Failure {
     Libvirt(Error),
     Refused(String),
@@ -25,6 +26,21 @@ pub(super) enum Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         Self::Libvirt(error)
+    }
+}
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        Self::Refused(error.to_string())
+    }
+}
+
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Libvirt(error) => f.write_str(error.message()),
+            Self::Refused(reason) => f.write_str(reason),
+        }
     }
 }
 
@@ -59,6 +75,17 @@ pub(super) async fn call_apart<T: Send + 'static>(
     deadline: Duration,
     ask: impl FnOnce(&Domain) -> Result<T, Failure> + Send + 'static,
 ) -> Result<Option<T>, HypervisorError> {
+    call_alone(link, pool, what, deadline, move |connection| about(connection, vm, ask)).await
+}
+
+/// As [`call`], over a connection of its own.
+pub(super) async fn call_alone<T: Send + 'static>(
+    link: &Link,
+    pool: &Pool,
+    what: &str,
+    deadline: Duration,
+    ask: impl FnOnce(&Connect) -> Result<T, Failure> + Send + 'static,
+) -> Result<T, HypervisorError> {
     let overdue = || HypervisorError::Timeout { what: what.into(), seconds: deadline.as_secs() };
     // Where it is known to be away, nobody waits for another one.
     let up = tokio::time::timeout(deadline, link.connection()).await.map_err(|_| overdue())?;
@@ -66,7 +93,7 @@ pub(super) async fn call_apart<T: Send + 'static>(
     let uri = link.uri().to_owned();
     let answer = pool.run(deadline, move || {
         let connection = super::link::open(&uri).map_err(|error| (error.into(), false))?;
-        asked(&connection, |connection| about(connection, vm, ask))
+        asked(&connection, ask)
     });
     answer.await.map_err(|_| overdue())?.map_err(|failure| told(what, failure))
 }
@@ -99,7 +126,7 @@ pub(super) async fn call_about<T: Send + 'static>(
     call(link, pool, what, deadline, move |connection| about(connection, vm, ask)).await
 }
 
-fn about<T>(
+pub(super) fn about<T>(
     connection: &Connect,
     vm: VmId,
     ask: impl FnOnce(&Domain) -> Result<T, Failure>,

@@ -8,7 +8,7 @@ pub enum Storage {
     /// On storage that both sites see: disks never travel.
     #[default]
     Shared,
-    /// On this host: they travel with `copy_storage`, and their sizes are reported.
+    /// Wherever each file turns out to be: those that are not shared are copied.
     Local,
 }
 
@@ -25,7 +25,7 @@ pub struct LibvirtConfig {
     /// Where disks are; shared unless said.
     pub storage: Storage,
     /// Where the definitions of shut-off VMs are saved before their disks leave; `/var/lib/lifeboat/definitions`
-    /// unless said.
+    /// unless said. The records of transfers are kept in directories beside it.
     pub definitions: PathBuf,
 }
 

@@ -4,12 +4,15 @@ use virt::{domain::Domain, error::ErrorNumber, sys};
 
 use super::{
     calls::{self, Failure},
+    compat::porter,
     events::Part,
-    porter,
     raw::{self, Job},
     state::{self, Side},
 };
 use crate::{Copy, Progress, VmId};
+
+/// The libvirt version that introduced `VIR_DOMAIN_UNDEFINE_KEEP_TPM`.
+const KEEPS_TPM_SINCE: u32 = 8_009_000;
 
 /// What this host has of a domain.
 ///
@@ -91,10 +94,32 @@ pub(super) fn definition_of(domain: &Domain) -> Result<String, virt::error::Erro
     domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)
 }
 
-/// Removes a definition alone: libvirt refuses it of a domain with a saved state, snapshots or
-/// checkpoints, unless told to delete these, too.
-pub(super) fn undefine(domain: &Domain) -> Result<(), Failure> {
-    Ok(domain.undefine_flags(sys::VIR_DOMAIN_UNDEFINE_KEEP_NVRAM)?)
+/// Removes a definition and keeps its NVRAM and TPM state. Without further `flags` libvirt refuses it for a domain
+/// with a managed save, snapshots or checkpoints.
+pub(super) fn undefine(domain: &Domain, flags: u32) -> Result<(), Failure> {
+    let (connection, flags) = (domain.connect()?, flags | sys::VIR_DOMAIN_UNDEFINE_KEEP_NVRAM);
+    if connection.lib_version()? >= KEEPS_TPM_SINCE {
+        return Ok(domain.undefine_flags(flags | sys::VIR_DOMAIN_UNDEFINE_KEEP_TPM)?);
+    }
+    let (definition, backend) = (definition_of(domain)?, "<backend type='emulator'");
+    if definition.contains(backend) && !definition.contains("persistent_state=") {
+        connection.define_domain_xml(
+            &definition.replace(backend, &format!("{backend} persistent_state='yes'")),
+        )?;
+    }
+    Ok(domain.undefine_flags(flags)?)
+}
+
+/// Whether libvirt tried to resume the guest after a failed migration and could not. The usual cause is that the
+/// destination's complete copy holds the locks of shared images.
+pub(super) fn failed_to_resume(domain: &Domain) -> Result<bool, Failure> {
+    Ok(raw::state(domain)? == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_API_ERROR))
+}
+
+/// Has the guest agent correct the clock, which under KVM continues where it stopped.
+pub(super) fn set_clock(domain: &Domain) -> Result<(), Failure> {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Ok(domain.set_time(now.as_secs().cast_signed(), now.subsec_nanos().cast_signed(), 0)?)
 }
 
 /// libvirt would start the VM from that state when it is next started here, in place of its own.

@@ -1,4 +1,4 @@
-//! What lifeboat reads from a domain's XML: its policy, what forbids moving it, and its disks.
+//! What lifeboat reads from a domain's XML: its policy and its disks.
 //!
 //! The policy stands in the domain's metadata, so that it travels with the VM:
 //!
@@ -27,8 +27,6 @@ pub(super) struct Description {
     pub(super) id: Option<VmId>,
     /// The policy, or what is wrong with the one that stands there; `None` if none does.
     pub(super) policy: Option<Result<Policy, String>>,
-    /// Why it cannot be migrated at all.
-    pub(super) obstacles: Vec<String>,
     /// The disks that it keeps, without removable media and those that VMs share.
     pub(super) disks: Vec<Disk>,
     /// What its host keeps in files beside its disks while it is shut off.
@@ -115,13 +113,6 @@ fn visit(
 ) {
     if ours && is(path, &["domain", "metadata", "policy"]) {
         description.policy = Some(policy(element));
-    } else if is(path, &["domain", "devices", "hostdev"]) {
-        let kind = attribute(element, "type").unwrap_or_else(|| "unknown".into());
-        description.obstacles.push(format!("a host device is passed through ({kind})"));
-    } else if is(path, &["domain", "devices", "interface"]) {
-        if attribute(element, "type").as_deref() == Some("hostdev") {
-            description.obstacles.push("a host network device is passed through".into());
-        }
     } else if is(path, &["domain", "devices", "disk"]) {
         let device = attribute(element, "device");
         *disk = DiskElement {
@@ -185,6 +176,8 @@ fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
             "auto-converge" => policy.auto_converge = flag()?,
             "post-copy" => policy.post_copy = flag()?,
             "stop-and-copy" => policy.stop_and_copy = flag()?,
+            // Read with the storage policy.
+            "accept-loss" => {}
             _ => return Err(format!("{name}: no such attribute")),
         }
     }
@@ -275,18 +268,6 @@ mod tests {
         ] {
             assert_eq!(described(inside).policy, None, "{inside}");
         }
-    }
-
-    #[test]
-    fn passed_through_devices_are_obstacles() {
-        let description = described(
-            "<devices><hostdev mode='subsystem' type='pci'><source/></hostdev>
-             <interface type='hostdev'/><interface type='bridge'/></devices>",
-        );
-        assert_eq!(
-            description.obstacles,
-            ["a host device is passed through (pci)", "a host network device is passed through"]
-        );
     }
 
     #[test]

@@ -16,13 +16,14 @@ use std::{
 use virt::{connect::Connect, domain::Domain, sys};
 
 use super::{
-    Inner, Storage, autostart,
+    Inner, autostart,
     calls::{self, Failure, QUICK},
+    compat::porter,
     dirty_rates,
     domain::{copy_here, id_of},
     domain_xml,
-    obstacles::obstacles,
-    porter, porter_xml,
+    needs::describe,
+    obstacles::{self, Versions},
     raw::{self, Busy},
     state,
 };
@@ -32,6 +33,7 @@ use crate::{Copy, HypervisorError, Policy, RunState, Vm, VmId};
 const HANGS_AFTER: Duration = Duration::from_secs(3);
 /// How often a busy domain is asked of which nothing is known yet.
 const BUSY_POLL: Duration = Duration::from_millis(50);
+const MEASURED_WITHIN: Duration = Duration::from_millis(500);
 /// Why such a VM stays.
 const HANGS: &str =
     "its QEMU does not answer libvirt: look whether its storage does, and at its process";
@@ -43,8 +45,6 @@ pub(super) struct Listed(Mutex<Tables>);
 #[derive(Default)]
 struct Tables {
     vms: BTreeMap<VmId, Vm>,
-    /// Sizes of disks in bytes, by VM, target and source: only a QEMU can tell them.
-    sizes: BTreeMap<(VmId, domain_xml::Disk), u64>,
     /// Complaints about policies that were made already.
     complaints: BTreeSet<(VmId, String)>,
 }
@@ -62,8 +62,8 @@ struct Described {
     vm: Vm,
     /// What is wrong with its policy.
     problem: Option<String>,
-    /// The disks whose sizes are wanted.
-    disks: Vec<domain_xml::Disk>,
+    /// The hash of its definition.
+    definition: blake3::Hash,
     /// Whether it bears the mark of `autostart`.
     marked: bool,
 }
@@ -77,6 +77,7 @@ pub(super) async fn vms(inner: &Arc<Inner>) -> Result<Vec<Vm>, HypervisorError> 
     let domains = domains.await?;
     let present: BTreeSet<VmId> = domains.iter().map(|(id, _)| *id).collect();
     inner.listed.keep(&present);
+    inner.estimates.keep(&present);
     inner.dirty_rates.keep(&present);
     let mut vms = Vec::new();
     for (id, domain) in domains {
@@ -107,7 +108,7 @@ async fn listed(
     let hung = match inner.call("describe a VM", QUICK, find).await {
         Ok(Found::NoVmOfThisHost) => return Ok(None),
         Ok(Found::Vm(described)) => {
-            let Described { vm, problem, disks, marked } = *described;
+            let Described { vm, problem, definition, marked } = *described;
             if let Some(problem) = problem {
                 inner.listed.complain(id, &vm.name, problem);
             }
@@ -118,7 +119,7 @@ async fn listed(
                 }
                 dirty_rates::keep_measuring(inner, id);
             }
-            let local_disk = local_disk(inner, id, disks).await;
+            let local_disk = local_disk(inner, &vm, definition).await;
             let rewrites = inner.dirty_rates.of(id).filter(|_| vm.state != RunState::ShutOff);
             let dirty_rate = rewrites.map(|known| known.bytes_per_sec);
             let working_set = rewrites.and_then(|known| known.set);
@@ -146,25 +147,36 @@ async fn listed(
 
 /// A domain as lifeboat knows it.
 fn find(inner: &Arc<Inner>, id: VmId, domain: &Domain) -> Result<Found, Failure> {
-    let storage = inner.config.storage;
     let found = || {
         let has_porter = porter::is_one(domain)?;
         if has_porter {
             inner.runtime.spawn(porter::dismiss(Arc::clone(inner), id));
         }
-        let Some(mut vm) = bare(inner, id, domain)? else { return Ok(Found::NoVmOfThisHost) };
+        let Some(vm) = bare(inner, id, domain)? else { return Ok(Found::NoVmOfThisHost) };
         if let Some(busy) = raw::busy(domain)? {
             return Ok(Found::Busy(busy));
         }
         let shut_off = vm.state == RunState::ShutOff;
         let xml = domain.xml_desc(if shut_off { sys::VIR_DOMAIN_XML_INACTIVE } else { 0 })?;
-        if has_porter && let Some(size) = porter_xml::own_size(&xml) {
-            (vm.memory, vm.processors) = size;
-        }
         let description = domain_xml::describe(&xml).unwrap_or_else(|problem| {
             domain_xml::Description { policy: Some(Err(problem)), ..Default::default() }
         });
-        let obstacles = obstacles(domain, vm.state, &description, storage)?;
+        if vm.state != RunState::Paused {
+            inner.unresumed.clear(id);
+        }
+        let (connection, unresumed) = (domain.connect()?, inner.unresumed.waited(id).is_some());
+        // An unknown version counts as old.
+        let versions = || Versions {
+            libvirt: connection.lib_version().unwrap_or(0),
+            qemu: connection.hyp_version().unwrap_or(0),
+        };
+        let obstacles = match super::xml::parse(&xml) {
+            Ok(document) => obstacles::find(document.root_element(), vm.state, unresumed, versions)
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            Err(failure) => vec![format!("its definition cannot be read: {failure}")],
+        };
         let (policy, problem) = match description.policy {
             None => (Policy::default(), None),
             Some(Ok(policy)) => (policy, None),
@@ -174,18 +186,11 @@ fn find(inner: &Arc<Inner>, id: VmId, domain: &Domain) -> Result<Found, Failure>
         if bare(inner, id, domain)?.is_none() {
             return Ok(Found::NoVmOfThisHost);
         }
-        let disks = match storage {
-            Storage::Shared => Vec::new(),
-            Storage::Local if shut_off => {
-                description.disks.into_iter().filter(porter_xml::is_carried).collect()
-            }
-            Storage::Local => description.disks.into_iter().filter(|disk| disk.written).collect(),
-        };
         let vm = Vm { policy, obstacles, ..vm };
         Ok(Found::Vm(Box::new(Described {
             vm,
             problem,
-            disks,
+            definition: blake3::hash(xml.as_bytes()),
             marked: autostart::is_marked(&xml),
         })))
     };
@@ -229,8 +234,8 @@ fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure>
         state: if has_porter { RunState::ShutOff } else { state::run_state_of(state, reason) },
         memory: info.max_mem * 1024,
         processors: info.nr_virt_cpu,
-        // That it may have some is enough for them to travel; how much there is is known later.
-        local_disk: u64::from(inner.config.storage == Storage::Local),
+        // Not known yet, which must not pass for nothing.
+        local_disk: 1,
         dirty_rate: None,
         working_set: None,
         policy: Policy::default(),
@@ -238,28 +243,22 @@ fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure>
     }))
 }
 
-/// Bytes of disks; a disk whose size is not told counts as next to empty until it is: it has to travel.
-async fn local_disk(inner: &Inner, vm: VmId, disks: Vec<domain_xml::Disk>) -> u64 {
-    let mut sum = 0;
-    for disk in disks {
-        let size = match inner.listed.size(vm, &disk) {
-            Some(size) => size,
-            None => {
-                let target = disk.target.clone();
-                let size = inner.ask_qemu(vm, "tell a disk's size", QUICK, move |domain| {
-                    Ok(domain.block_info(&target, 0)?.capacity)
-                });
-                let Ok(size) = size.await else {
-                    sum += 1;
-                    continue;
-                };
-                inner.listed.know_size(vm, disk, size);
-                size
-            }
-        };
-        sum += size;
+/// The bytes of files that will probably be copied. At least 1 while that is unknown, and for a shut-off VM, whose
+/// files are checked in a transfer even if none is copied.
+async fn local_disk(inner: &Arc<Inner>, vm: &Vm, definition: blake3::Hash) -> u64 {
+    let id = vm.id;
+    if inner.outgoing.get(id).is_none() && inner.estimates.take_due(id, definition) {
+        let measure =
+            inner.on_storage_once(id, "measure a VM's files", move |inner, connection| {
+                if let Some(domain) = calls::find(connection, id)? {
+                    inner.estimates.measure(&describe::manifest(inner, &domain, id)?);
+                }
+                Ok(())
+            });
+        // Slow storage must not hold up the list. The work goes on, and a later list has its result.
+        let _ = tokio::time::timeout(MEASURED_WITHIN, measure).await;
     }
-    sum
+    inner.estimates.bytes(id).unwrap_or(1).max((vm.state == RunState::ShutOff).into())
 }
 
 impl Listed {
@@ -271,19 +270,10 @@ impl Listed {
         self.tables().vms.insert(vm.id, vm);
     }
 
-    fn size(&self, vm: VmId, disk: &domain_xml::Disk) -> Option<u64> {
-        self.tables().sizes.get(&(vm, disk.clone())).copied()
-    }
-
-    fn know_size(&self, vm: VmId, disk: domain_xml::Disk, size: u64) {
-        self.tables().sizes.insert((vm, disk), size);
-    }
-
     /// Forgets what was known of VMs that are not here any more.
     fn keep(&self, present: &BTreeSet<VmId>) {
         let mut tables = self.tables();
         tables.vms.retain(|vm, _| present.contains(vm));
-        tables.sizes.retain(|(vm, _), _| present.contains(vm));
     }
 
     /// Logs what is wrong with a policy, once.

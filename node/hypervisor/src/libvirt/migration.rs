@@ -1,29 +1,23 @@
 //! The migration call: what it is given, and the thread that waits for it.
 
 use std::{
-    path::{Path, PathBuf},
     sync::{Weak, atomic::Ordering::Relaxed},
     thread,
 };
 
 use tokio::sync::oneshot;
-use virt::{domain::Domain, error::ErrorNumber, sys};
+use virt::{domain::Domain, sys};
 
 use super::{
-    Inner,
-    calls::{self, Failure},
-    link, occupied,
+    Inner, calls, link,
     raw::{
         self,
         Parameter::{Integer, Text, Unsigned},
     },
+    sockets::{DISKS, LIBVIRT, MEMORY},
     switchover::{self, Terms},
 };
-use crate::{Channel, Direct, MigrationOrder, VmId};
-
-const LIBVIRT: &str = "libvirt";
-const MEMORY: &str = "memory";
-const DISKS: &str = "disks";
+use crate::{Direct, MigrationOrder, VmId};
 
 /// libvirt's word for "no limit", in MiB per second: its own default.
 const UNLIMITED: u64 = (i64::MAX as u64) / (1024 * 1024);
@@ -48,6 +42,22 @@ pub(super) struct Offer {
     pub(super) driver: Weak<Inner>,
 }
 
+/// What the two drivers have agreed about a guest's storage.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct StoragePlan {
+    /// The targets of the disks to mirror. Their images exist at the destination.
+    pub(super) mirrored: Vec<String>,
+    /// Whether some have backing images, which the destination has too.
+    pub(super) top_only: bool,
+    /// Whether the guest's writes wait for the mirror.
+    pub(super) synchronous: bool,
+    /// Whether it has shared files, which libvirt refuses on file systems that it does not know to be shared.
+    pub(super) sharing_proven: bool,
+    /// The definitions for the destination, where they differ from the source's.
+    pub(super) live_xml: Option<String>,
+    pub(super) persistent_xml: Option<String>,
+}
+
 /// What `virDomainMigrateToURI3` is called with.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Call {
@@ -57,8 +67,7 @@ pub(super) struct Call {
     /// MiB per second.
     bandwidth: u64,
     flags: u32,
-    /// What the destination defines, if a porter is migrated.
-    pub(super) definition: Option<String>,
+    storage: StoragePlan,
 }
 
 impl Call {
@@ -83,9 +92,6 @@ impl Call {
         if order.auto_converge {
             flags |= sys::VIR_MIGRATE_AUTO_CONVERGE;
         }
-        if order.copy_storage {
-            flags |= sys::VIR_MIGRATE_NON_SHARED_DISK;
-        }
         if let Some(Direct { host, rate }) = &order.direct {
             return Ok(Self {
                 destination: format!("qemu+tcp://{host}/system"),
@@ -94,7 +100,7 @@ impl Call {
                 disks: None,
                 bandwidth: (rate / (1024 * 1024)).max(1),
                 flags,
-                definition: None,
+                storage: StoragePlan::default(),
             });
         }
         let path = |name: &str| {
@@ -110,8 +116,29 @@ impl Call {
             disks,
             bandwidth: if order.post_copy { BEFORE_POST_COPY } else { UNLIMITED },
             flags,
-            definition: None,
+            storage: StoragePlan::default(),
         })
+    }
+
+    /// Without a list libvirt would mirror every writable disk, shared ones onto themselves. So the flag for
+    /// mirroring is set only together with one.
+    pub(super) fn with_storage(mut self, storage: StoragePlan) -> Self {
+        if storage.mirrored.is_empty() {
+            self.disks = None;
+        } else {
+            self.flags |= if storage.top_only {
+                sys::VIR_MIGRATE_NON_SHARED_INC
+            } else {
+                sys::VIR_MIGRATE_NON_SHARED_DISK
+            };
+            if storage.synchronous {
+                self.flags |= sys::VIR_MIGRATE_NON_SHARED_SYNCHRONOUS_WRITES;
+            }
+        }
+        if storage.sharing_proven {
+            self.flags |= sys::VIR_MIGRATE_UNSAFE;
+        }
+        Self { storage, ..self }
     }
 
     /// Makes the call on a thread and a connection of its own; the receiver gets its result.
@@ -141,16 +168,10 @@ impl Call {
         let domain = calls::find(&connection, vm)
             .map_err(text)?
             .ok_or_else(|| "the VM is no longer on this host".to_owned())?;
-        if self.flags & sys::VIR_MIGRATE_NON_SHARED_DISK != 0 {
-            occupied::refuse(&domain, &self.destination).map_err(|failure| match failure {
-                Failure::Libvirt(error) => text(error),
-                Failure::Refused(reason) => reason,
-            })?;
-        }
         let result = match self.migrate(&domain, offer.terms) {
             Err(error) if switchover::is_unknown(error.message()) => {
                 tracing::info!(%vm, reason = error.message(), "from now on QEMU measures the bandwidth for a switchover itself");
-                let driver = offer.driver.upgrade().ok_or_else(|| explained(&error))?;
+                let driver = offer.driver.upgrade().ok_or_else(|| text(error))?;
                 driver.bandwidth_refused.store(true, Relaxed);
                 offer.otherwise.prepare(&domain).map_err(text)?;
                 if !driver.moves.is_tentative(vm) {
@@ -161,66 +182,27 @@ impl Call {
             }
             result => result,
         };
-        result.map_err(|error| explained(&error))
+        result.map_err(text)
     }
 
     fn migrate(&self, domain: &Domain, terms: Terms) -> Result<(), virt::error::Error> {
         let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
         let slowdown = |per_cent| slows.then_some(Integer(per_cent));
-        let parameters = [
+        let mut parameters = vec![
             (sys::VIR_MIGRATE_PARAM_URI, self.memory.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_DISKS_URI, self.disks.as_deref().map(Text)),
-            (sys::VIR_MIGRATE_PARAM_PERSIST_XML, self.definition.as_deref().map(Text)),
+            (sys::VIR_MIGRATE_PARAM_PERSIST_XML, self.storage.persistent_xml.as_deref().map(Text)),
+            (sys::VIR_MIGRATE_PARAM_DEST_XML, self.storage.live_xml.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_BANDWIDTH, Some(Unsigned(self.bandwidth))),
             (sys::VIR_MIGRATE_PARAM_BANDWIDTH_AVAIL_SWITCHOVER, terms.bandwidth.map(Unsigned)),
             (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INITIAL, slowdown(FIRST_SLOWDOWN)),
             (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INCREMENT, slowdown(FURTHER_SLOWDOWN)),
         ];
+        let disks = self.storage.mirrored.iter();
+        parameters
+            .extend(disks.map(|disk| (sys::VIR_MIGRATE_PARAM_MIGRATE_DISKS, Some(Text(disk)))));
         raw::migrate(domain, &self.destination, &parameters, self.flags)
     }
-}
-
-/// What libvirt says, and what to do where it does not say that.
-fn explained(error: &virt::error::Error) -> String {
-    if error.code() != ErrorNumber::MigrateUnsafe.into() {
-        return error.message().to_owned();
-    }
-    format!(
-        "libvirt takes its move for unsafe ({}): the destination may not see what its disks hold. A \
-         disk on this host alone travels with `copy_storage = true`; shared storage must be one that \
-         libvirt knows to be shared (NFS, Ceph, iSCSI and the like), and the disk's cache mode `none` or \
-         `directsync` where it says so",
-        error.message()
-    )
-}
-
-/// The sockets of a move at either end; only libvirt's own has a place of its own there.
-///
-/// The paths of memory and disks are the same strings on both hosts: libvirt tells the
-/// destination's QEMU to bind what the source's connects to.
-pub(super) fn channels(libvirt: PathBuf, directory: &Path, vm: VmId, disks: bool) -> Vec<Channel> {
-    let channel = |name: &str, path| Channel { name: name.into(), path };
-    let mut channels =
-        vec![channel(LIBVIRT, libvirt), channel(MEMORY, directory.join(format!("{vm}-q")))];
-    if disks {
-        channels.push(channel(DISKS, directory.join(format!("{vm}-n"))));
-    }
-    channels
-}
-
-/// Where the carrier listens at the source in libvirt's stead.
-pub(super) fn source_libvirt_socket(directory: &Path, vm: VmId) -> PathBuf {
-    directory.join(format!("{vm}-drv"))
-}
-
-/// The sockets that QEMU itself binds at the destination.
-pub(super) fn bound_by_qemu(channels: &[Channel]) -> impl Iterator<Item = &Path> {
-    channels.iter().filter(|channel| channel.name != LIBVIRT).map(|channel| channel.path.as_path())
-}
-
-/// Whether disks are copied, too.
-pub(super) fn disks_travel(channels: &[Channel]) -> bool {
-    channels.iter().any(|channel| channel.name == DISKS)
 }
 
 fn unix(path: &str) -> String {
@@ -234,10 +216,10 @@ pub(super) mod tests {
     const VM: VmId = VmId([0x11; 16]);
 
     pub(in crate::libvirt) fn order(copy_storage: bool) -> MigrationOrder {
-        let directory = Path::new("/run/lifeboat");
+        let directory = std::path::Path::new("/run/lifeboat");
         MigrationOrder {
             vm: VM,
-            channels: channels(source_libvirt_socket(directory, VM), directory, VM, copy_storage),
+            channels: crate::libvirt::sockets::at_source(directory, VM, copy_storage),
             max_downtime_ms: 300,
             share: None,
             auto_converge: true,
@@ -258,8 +240,8 @@ pub(super) mod tests {
                 memory: Some(format!("unix://{name}-q")),
                 disks: Some(format!("unix://{name}-n")),
                 bandwidth: UNLIMITED,
-                flags: 1 | 2 | 8 | 32 | 64 | 8192,
-                definition: None,
+                flags: 1 | 2 | 8 | 32 | 8192,
+                storage: StoragePlan::default(),
             })
         );
     }
@@ -301,8 +283,14 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn socket_paths_fit_into_an_address() {
-        let longest = source_libvirt_socket(Path::new("/var/run/lifeboat/migrations"), VM);
-        assert!(longest.as_os_str().len() < 107);
+    fn disks_are_mirrored_only_by_an_explicit_list() {
+        let call = |mirrored| {
+            Call::new(&order(true))
+                .unwrap()
+                .with_storage(StoragePlan { mirrored, ..StoragePlan::default() })
+        };
+        let (none, one) = (call(Vec::new()), call(vec!["vda".into()]));
+        assert_eq!(one.flags & !none.flags, sys::VIR_MIGRATE_NON_SHARED_DISK);
+        assert!(none.disks.is_none() && one.disks.is_some());
     }
 }

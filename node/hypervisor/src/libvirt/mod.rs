@@ -10,21 +10,19 @@
 //!   pool apart, and of a domain whose QEMU libvirt waits for nothing is asked that waits with it.
 //! - *What may still take effect is not over*: libvirtd goes on with an order whose deadline has passed. Until it
 //!   has, [`look`](crate::Hypervisor::look) does not say what came of it.
-//! - *A definition never takes with it what it does not carry*: [`definition`](crate::Hypervisor::definition)
-//!   is refused for whatever `obstacles` names, and libvirt is not allowed to delete a saved state,
-//!   snapshots or checkpoints with one.
+//! - *A VM leaves with everything it needs, or not at all*: `needs` describes it, the destination decides in
+//!   `admission`, and `transfer` copies what libvirt does not.
 //!
-//! It never talks to another host: reaching the destination is libvirtd's work, over the sockets
-//! that the carrier listens on, or at the address of a direct migration.
+//! It reaches the destination only over the sockets that the carrier listens on; libvirtd may also use the address of
+//! a direct migration.
 //!
 //! What an operator should know:
 //! - Autostart is off while a VM moves: see `autostart`.
-//! - While the disks of a shut-off VM travel, libvirt shows it as paused: see `porter`.
 //! - With the carrier, libvirt's own keepalive between the hosts must outlast every outage that
 //!   the carrier bridges: set `keepalive_interval` and `keepalive_count` to e.g. 30 and 10 in
 //!   `qemu.conf` (source) and `libvirtd.conf` (destination). For direct migrations 1 and 3 suit.
 //! - QEMU binds sockets in the directory of the channels at the destination: the driver asks
-//!   libvirt which user QEMU runs as, and gives the directory to that user.
+//!   libvirt which user QEMU runs as, and lets its group create sockets there.
 //! - A migration that is given up before the destination's libvirt has answered ends only when
 //!   the carrier closes the sockets.
 //! - Post-copy needs the carrier, storage that both sites see, and a QEMU at the destination that may handle its
@@ -32,42 +30,51 @@
 //! - A direct migration is limited by libvirt in whole MiB per second, rounded down, at least 1;
 //!   the limit does not hold for the switchover.
 
+mod admission;
 mod arrivals;
 mod autostart;
 mod calls;
+mod compat;
 mod config;
 mod dirty_rates;
-mod disk_files;
 mod domain;
 mod domain_xml;
 mod events;
+mod host_checks;
 mod link;
 mod list;
 mod migration;
 mod moves;
+mod needs;
 mod obstacles;
-mod occupied;
+mod offline;
 mod owner;
 mod owner_pause;
 mod pool;
-mod porter;
-mod porter_xml;
+mod preflight;
 mod process;
 mod questions;
 mod raw;
+mod snapshots;
+mod sockets;
 mod source;
 mod state;
 mod switchover;
+mod teardown;
+mod transfer;
+mod unresumed;
+mod xml;
 
 #[cfg(test)]
 mod lab;
 
 use std::{
     collections::BTreeSet,
-    fs, io,
-    os::unix::fs::{DirBuilderExt, FileTypeExt, chown},
     path::Path,
-    sync::{Arc, Mutex, Weak, atomic::AtomicBool},
+    sync::{
+        Arc, Mutex, Weak,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
     thread,
     time::{Duration, Instant},
 };
@@ -80,25 +87,32 @@ use self::{
     arrivals::Arrivals,
     calls::{Failure, QUICK, SLOW, refused},
     dirty_rates::DirtyRates,
-    disk_files::DiskFile,
-    domain::{copy_here, end_half, job_side, progress_of, refuse_over_saved_state, undefine},
+    domain::{copy_here, end_half, refuse_over_saved_state},
     events::Subscribers,
     link::{Link, LinkChange},
     list::Listed,
     moves::Moves,
-    owner::Owner,
+    needs::estimates::Estimates,
     pool::Pool,
     raw::DomainEvent,
-    state::Side,
+    transfer::{
+        arrival::Absence,
+        conclude::{conclude, undefine},
+        departure::Departure,
+        incoming::Incoming,
+        outgoing::Outgoing,
+    },
+    unresumed::Unresumed,
 };
 use crate::{
     Channel, Copy, HostCapacity, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder,
-    Progress, Vm, VmId, preflight::Settings,
+    Progress, Vm, VmId,
+    files::{digests::Digests, provenance::Provenance, sharing::Probes, store::Store},
+    preflight::{Preflight, Settings},
 };
 
 const KIND: &str = "libvirt";
 const DEFINE: &str = "define a VM";
-const GIVE_DEFINITION: &str = "give a VM's definition";
 const MAKE_READY: &str = "make ready for an arrival";
 const DISCARD: &str = "discard a VM's copy";
 /// What changes what a host has of a VM that comes, or may still come.
@@ -113,6 +127,8 @@ const PLACES_FOR_STORAGE: usize = 64;
 /// How much later than this driver libvirt may learn that a process has exited.
 const LIBVIRT_LAG: Duration = Duration::from_secs(5);
 const LIBVIRT_LAG_POLL: Duration = Duration::from_millis(20);
+/// A pause after which the guest's clock is corrected.
+const LONG_PAUSE: Duration = Duration::from_secs(5);
 
 /// The driver. Reconnects by itself; calls made while libvirtd is away fail at once.
 pub struct LibvirtHypervisor(Arc<Inner>);
@@ -135,6 +151,16 @@ struct Inner {
     /// What is being asked of which VM, and not answered yet.
     questions: Mutex<BTreeSet<(VmId, &'static str)>>,
     arrivals: Arrivals,
+    incoming: Incoming,
+    outgoing: Outgoing,
+    departures: Store<Departure>,
+    provenance: Provenance,
+    digests: Digests,
+    probes: Probes,
+    estimates: Estimates,
+    unresumed: Unresumed,
+    /// How often libvirt has been connected to.
+    connections: AtomicU64,
     listed: Listed,
     dirty_rates: DirtyRates,
     subscribers: Subscribers,
@@ -161,6 +187,15 @@ impl LibvirtHypervisor {
     pub fn connect_with(config: LibvirtConfig, settings: Settings) -> Arc<Self> {
         let inner = Arc::new(Inner {
             settings,
+            incoming: Incoming::open(config.definitions.with_file_name("incoming")),
+            outgoing: Outgoing::default(),
+            departures: Store::open(config.definitions.with_file_name("outgoing")),
+            provenance: Provenance::new(config.definitions.with_file_name("origins")),
+            digests: Digests::default(),
+            probes: Probes::default(),
+            estimates: Estimates::default(),
+            unresumed: Unresumed::new(config.run_directory.join("lifeboat-unresumed")),
+            connections: AtomicU64::default(),
             link: Link::new(config.uri.clone()),
             config,
             pool: Pool::new(PLACES),
@@ -202,6 +237,7 @@ impl Inner {
     fn on_link_change(self: &Arc<Self>, change: LinkChange) {
         match change {
             LinkChange::Up => {
+                self.connections.fetch_add(1, Relaxed);
                 self.subscribers.publish(&HypervisorEvent::Connected);
                 self.runtime.spawn(source::adopt(Arc::clone(self)));
                 owner::learn(self);
@@ -217,6 +253,14 @@ impl Inner {
             DomainEvent::Lifecycle { vm, event, detail } => {
                 let part = self.moves.lifecycle(vm, event, detail);
                 let meaning = events::meaning(vm, event, detail, part);
+                if meaning == Some(HypervisorEvent::Arrived(vm)) {
+                    self.unresumed.mark(vm);
+                } else if (sys::VIR_DOMAIN_EVENT_STARTED..=sys::VIR_DOMAIN_EVENT_STOPPED)
+                    .contains(&event)
+                {
+                    self.unresumed.clear(vm);
+                    self.outgoing.state_changed(vm);
+                }
                 if let Some(meaning) = &meaning {
                     self.subscribers.publish(meaning);
                     if matches!(meaning, HypervisorEvent::GuestPaused(_))
@@ -234,7 +278,6 @@ impl Inner {
                 }
                 if events::begins_to_arrive(event, detail) {
                     self.arrivals.begins(vm);
-                    self.runtime.spawn(arrivals::note_images(Arc::clone(self), vm));
                 }
                 if event == sys::VIR_DOMAIN_EVENT_STOPPED
                     && let Some(attempt) = self.moves.attempt(vm)
@@ -249,28 +292,14 @@ impl Inner {
     }
 }
 
-/// Makes the directories in which QEMU will bind its sockets, writable for it.
-fn prepare_directories(channels: &[Channel], owner: Option<Owner>) -> io::Result<()> {
-    for path in migration::bound_by_qemu(channels) {
-        if let Some(directory) = path.parent() {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            if let Some(Owner { user, group }) = owner {
-                chown(directory, Some(user), Some(group))?;
-            }
-        }
-        // What an earlier attempt left would make QEMU fail to bind.
-        match fs::symlink_metadata(path) {
-            Ok(left) if left.file_type().is_socket() => fs::remove_file(path)?,
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
 #[async_trait::async_trait]
 impl Hypervisor for LibvirtHypervisor {
     fn kind(&self) -> &'static str {
         KIND
+    }
+
+    fn preflight(&self) -> Option<&dyn Preflight> {
+        Some(self)
     }
 
     fn events(&self) -> mpsc::UnboundedReceiver<HypervisorEvent> {
@@ -301,12 +330,11 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     fn source_channels(&self, directory: &Path, vm: VmId, copy_storage: bool) -> Vec<Channel> {
-        let libvirt = migration::source_libvirt_socket(directory, vm);
-        migration::channels(libvirt, directory, vm, copy_storage)
+        sockets::at_source(directory, vm, copy_storage)
     }
 
     fn destination_channels(&self, directory: &Path, vm: VmId, copy_storage: bool) -> Vec<Channel> {
-        migration::channels(self.0.config.socket.clone(), directory, vm, copy_storage)
+        sockets::at_destination(&self.0.config.socket, directory, vm, copy_storage)
     }
 
     async fn prepare_arrival(&self, vm: VmId, channels: &[Channel]) -> Result<(), HypervisorError> {
@@ -318,19 +346,22 @@ impl Hypervisor for LibvirtHypervisor {
             }
         }
         self.0.call_about(vm, what, QUICK, refuse_over_saved_state).await?;
-        let sockets = migration::bound_by_qemu(channels).map(Path::to_path_buf).collect();
-        let disks_travel = migration::disks_travel(channels);
+        conclude(Arc::clone(&self.0), vm, Absence::Unexplained).await?;
+        let sockets = sockets::bound_by_qemu(channels).map(Path::to_path_buf).collect();
         let channels = channels.to_vec();
         let owner = self.0.owner.get().await?;
-        let question = self.0.open_question(vm, what)?;
-        let prepare = move |_: &Connect| {
-            let _question = question;
-            prepare_directories(&channels, owner).map_err(|error| {
-                Failure::Refused(format!("its sockets' directory cannot be made ready: {error}"))
-            })
+        let prepare = move |inner: &Arc<Inner>, _: &Connect| {
+            let listen = |socket: std::path::PathBuf| {
+                inner.incoming.listen(Arc::downgrade(inner), vm, &socket, owner)
+            };
+            sockets::prepare_for_qemu(&channels, owner)
+                .and_then(|()| sockets::files(&channels).map_or(Ok(()), listen))
+                .map_err(|error| {
+                    Failure::Refused(format!("its sockets cannot be created: {error}"))
+                })
         };
-        self.0.call(what, QUICK, prepare).await?;
-        self.0.arrivals.expect(vm, sockets, disks_travel);
+        self.0.on_storage_once(vm, what, prepare).await?;
+        self.0.arrivals.expect(vm, sockets);
         Ok(())
     }
 
@@ -340,22 +371,16 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn progress(&self, vm: VmId) -> Result<Option<Progress>, HypervisorError> {
-        let progress = self.0.call_once_about(vm, "tell a migration's progress", |domain| {
-            Ok(match job_side(domain)? {
-                Some(Side::Source) => {
-                    Some(progress_of(&raw::job(domain)?, switchover::bandwidth(domain)?))
-                }
-                _ => None,
-            })
-        });
-        let progress = progress.await?.flatten();
-        if progress.is_some_and(|progress| progress.sent > 0) {
-            self.0.moves.set_tentative(vm, false);
-        }
-        Ok(progress)
+        source::progress(&self.0, vm).await
     }
 
     async fn limit_rate(&self, vm: VmId, bytes_per_second: u64) -> Result<(), HypervisorError> {
+        if self.0.outgoing.before_job(vm).is_some() {
+            return Err(refused(
+                "limit the rate of a migration",
+                "its files are still being copied",
+            ));
+        }
         let set = self.0.ask_qemu(vm, "limit the rate of a migration", QUICK, move |domain| {
             // In MiB per second.
             domain.migrate_set_max_speed(bytes_per_second.div_ceil(1 << 20).max(1), 0)?;
@@ -387,10 +412,7 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn abort(&self, vm: VmId) -> Result<(), HypervisorError> {
-        // Between two calls there is no job to end: the second one is not made.
-        self.0.moves.set_tentative(vm, false);
-        let abort = |domain: &Domain| Ok(raw::abort_job(domain)?);
-        self.0.ask_qemu(vm, "give a migration up", SLOW, abort).await
+        source::abort(&self.0, vm).await
     }
 
     async fn resume(&self, vm: VmId) -> Result<(), HypervisorError> {
@@ -402,40 +424,42 @@ impl Hypervisor for LibvirtHypervisor {
                 Err(Failure::Refused(format!("it is not a paused, complete copy ({other:?})")))
             }
         };
+        let waited = self.0.unresumed.waited(vm);
         self.0.ask(vm, "resume a VM", SLOW, resume).await?;
+        if self.0.incoming.has(vm) {
+            self.0.runtime.spawn(conclude(Arc::clone(&self.0), vm, Absence::Unexplained));
+        }
+        if waited > Some(LONG_PAUSE) {
+            let inner = Arc::clone(&self.0);
+            // This fails for a guest without an agent.
+            self.0.runtime.spawn(async move {
+                inner.ask_qemu(vm, "set a guest's clock", SLOW, domain::set_clock).await
+            });
+        }
         self.0.arrivals.over(vm);
         self.0.runtime.spawn(autostart::give_back(Arc::clone(&self.0), vm));
         Ok(())
     }
 
     async fn discard(&self, vm: VmId) -> Result<(), HypervisorError> {
-        let question = self.0.open_question(vm, DISCARD)?;
-        let discard = move |domain: &Domain| {
-            let _question = question;
-            if domain.is_active()? {
-                match domain.destroy() {
-                    Err(error) if !calls::is_wrong_state(&error) => return Err(error.into()),
-                    _ => {}
+        let discard = move |inner: &Arc<Inner>, connection: &Connect| {
+            inner.incoming.stop(vm);
+            calls::about(connection, vm, |domain| {
+                if domain.is_active()? {
+                    teardown::destroy(domain, &inner.config.run_directory)?;
                 }
-            }
-            // What was never defined here vanished with its process.
-            if domain.is_persistent()? {
-                undefine(domain)?;
-            }
-            Ok(())
+                // What was never defined here vanished with its process.
+                if domain.is_persistent()? { undefine(inner, vm, domain) } else { Ok(()) }
+            })
         };
-        self.0.call_about(vm, DISCARD, SLOW, discard).await?;
-        if let Some(arrival) = self.0.arrivals.over(vm) {
-            let clear = move |connection: &Connect| {
-                arrivals::clear(connection, &arrival);
-                Ok(())
-            };
-            self.0.call(DISCARD, SLOW, clear).await?;
-        }
-        Ok(())
+        self.0.on_storage_once(vm, DISCARD, discard).await?;
+        self.0.arrivals.over(vm);
+        conclude(Arc::clone(&self.0), vm, Absence::KeptBySource).await
     }
 
     async fn forget(&self, vm: VmId) -> Result<(), HypervisorError> {
+        offline::confirm_delivery(&self.0, vm).await?;
+        let inner = Arc::clone(&self.0);
         let exited = self.0.moves.part(vm).exited;
         let under_way = self.0.moves.is_under_way(vm);
         let forget = move |domain: &Domain| {
@@ -453,7 +477,7 @@ impl Hypervisor for LibvirtHypervisor {
                 thread::sleep(LIBVIRT_LAG_POLL);
             }
             let definition = domain::definition_of(domain)?;
-            undefine(domain)?;
+            undefine(&inner, vm, domain)?;
             // Started in this moment, it would run on as a transient one, and vanish when it is shut off.
             if domain.is_active().unwrap_or(false) {
                 domain.connect()?.define_domain_xml(&definition)?;
@@ -470,44 +494,10 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn definition(&self, vm: VmId) -> Result<String, HypervisorError> {
-        let storage = self.0.config.storage;
-        let definition = move |domain: &Domain| {
-            let (xml, described) = obstacles::free_definition(domain, storage)?;
-            if storage == Storage::Local && described.disks.iter().any(porter_xml::is_carried) {
-                return Err(Failure::Refused("its disks would be left behind".into()));
-            }
-            let xml = if domain.autostart()? { autostart::marked(&xml) } else { xml };
-            Ok((xml, described))
-        };
-        let (xml, described) = self.0.ask(vm, GIVE_DEFINITION, QUICK, definition).await?;
-        let noted = move |files: &[DiskFile]| disk_files::noted(&xml, files);
-        self.0.look_at_disks(Some(vm), described, noted).await
+        compat::definition::export(&self.0, vm).await
     }
 
     async fn define(&self, definition: &str) -> Result<(), HypervisorError> {
-        let definition = definition.to_owned();
-        let described =
-            domain_xml::describe(&definition).map_err(|problem| refused(DEFINE, problem))?;
-        let id = described.id;
-        let noted = definition.clone();
-        let missing = move |files: &[DiskFile]| disk_files::missing_here(&noted, files);
-        if let Some(missing) = self.0.look_at_disks(id, described, missing).await? {
-            return Err(refused(DEFINE, missing));
-        }
-        let question = id.map(|vm| self.0.open_question(vm, DEFINE)).transpose()?;
-        let define = move |connection: &Connect| {
-            let _question = question;
-            // libvirt would take it as the definition from the next start of the live one on.
-            let present = id.map(|vm| calls::find(connection, vm)).transpose()?.flatten();
-            if let Some(domain) = present {
-                if domain.is_active()? {
-                    return Err(Failure::Refused("a live copy is on this host".into()));
-                }
-                refuse_over_saved_state(&domain)?;
-            }
-            connection.define_domain_xml(&definition)?;
-            Ok(())
-        };
-        self.0.call(DEFINE, QUICK, define).await
+        compat::definition::import(&self.0, definition.to_owned()).await
     }
 }

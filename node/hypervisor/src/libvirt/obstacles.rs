@@ -1,120 +1,144 @@
-//! What keeps a VM from leaving, as far as its own host can tell.
-//!
-//! The move of a shut-off VM carries its definition and the disks that it writes to. Whatever more its host keeps
-//! of it would be left behind, or deleted together with the definition; so such a VM stays, and why
-//! is said. Of snapshots and checkpoints libvirt keeps what it knows beside every definition, and
-//! lets no running VM go that has snapshots.
+//! What prevents a VM's live migration to any host. Follows libvirt's `qemuMigrationSrcIsAllowed`.
 
-use virt::{domain::Domain, error::Error};
+use roxmltree::Node;
 
-use super::{
-    Storage,
-    calls::Failure,
-    domain::definition_of,
-    domain_xml::{self, Description},
-    raw,
-};
-use crate::RunState;
+use super::xml::Query;
+use crate::{RunState, preflight::Finding};
 
-/// Everything that keeps a domain here.
-pub(super) fn obstacles(
-    domain: &Domain,
+const SHUT_DOWN: &str = "detach it, or shut the VM down so that it is moved as files";
+
+/// Versions as libvirt encodes them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Versions {
+    pub(super) libvirt: u32,
+    pub(super) qemu: u32,
+}
+
+/// `unresumed`: the guest arrived paused and has not run here. `versions` is asked only where it matters.
+pub(super) fn find<'a>(
+    domain: Node<'a, 'a>,
     state: RunState,
-    description: &Description,
-    storage: Storage,
-) -> Result<Vec<String>, Error> {
-    let mut obstacles = description.obstacles.clone();
-    obstacles.extend(known_here("snapshot", domain.num_snapshots(0)?));
-    obstacles.extend(known_here("checkpoint", raw::checkpoints(domain)?));
-    if state == RunState::ShutOff {
-        if domain.has_managed_save(0)? {
-            obstacles.push(
-                "it is shut off with a saved state, which would be left behind: start it, or give \
-                 the state up (virsh managedsave-remove)"
-                    .into(),
+    unresumed: bool,
+    versions: impl Fn() -> Versions,
+) -> Vec<Finding> {
+    let mut found = Vec::new();
+    let mut add = |code, problem: &str, fix| found.push(Finding::blocker(code, problem, fix));
+    let passed_nics = domain
+        .all("devices/interface")
+        .into_iter()
+        .filter(|nic| nic.attribute("type") == Some("hostdev"));
+    for device in domain.all("devices/hostdev").into_iter().chain(passed_nics) {
+        let kind = if device.has_tag_name("interface") {
+            "network"
+        } else {
+            device.attribute("type").unwrap_or("unknown")
+        };
+        let has_failover = device.attribute_at("teaming", "type") == Some("transient");
+        // QEMU decides about mediated devices and variant drivers, before any memory is sent.
+        let may_migrate = kind == "mdev" || device.attribute_at("driver", "model").is_some();
+        // This holds for a shut-off VM too: the same address is another device at the destination.
+        if kind != "usb" && !has_failover && !may_migrate {
+            add(
+                "host-device",
+                &format!("a host device is passed through ({kind})"),
+                "detach it (virsh detach-device)",
             );
         }
-        obstacles.extend(left_behind(description, storage));
     }
-    Ok(obstacles)
-}
-
-/// The definition of a domain that is shut off and that nothing keeps here: it may have been started, saved or
-/// changed since it was listed.
-pub(super) fn free_definition(
-    domain: &Domain,
-    storage: Storage,
-) -> Result<(String, Description), Failure> {
-    if domain.is_active()? {
-        return Err(Failure::Refused("it is not shut off".into()));
+    if state == RunState::ShutOff {
+        return found;
     }
-    let xml = definition_of(domain)?;
-    let described = domain_xml::describe(&xml).map_err(Failure::Refused)?;
-    let obstacles = obstacles(domain, RunState::ShutOff, &described, storage)?;
-    if !obstacles.is_empty() {
-        return Err(Failure::Refused(obstacles.join("; ")));
+    if domain.first("devices/disk/transient").is_some() {
+        add("transient-disk", "it has a transient disk", SHUT_DOWN);
     }
-    Ok((xml, described))
-}
-
-fn known_here(what: &str, number: u32) -> Option<String> {
-    let plural = if number == 1 { "" } else { "s" };
-    (number > 0).then(|| {
-        format!(
-            "it has {number} {what}{plural}, which cannot travel: delete them (virsh {what}-delete)"
-        )
-    })
-}
-
-/// What the move of a shut-off VM leaves behind.
-fn left_behind(description: &Description, storage: Storage) -> Vec<String> {
-    let disks = description.disks.iter().filter(|disk| storage == Storage::Local && !disk.written);
-    let disks = disks.filter_map(|disk| disk.source.as_ref()).map(|source| {
-        format!(
-            "it is shut off and its disk {source} is local and read-only, which libvirt does not \
-             copy: detach it, or copy its disks and its definition by hand"
-        )
-    });
-    let beside = description.kept_beside.iter().map(|what| {
-        format!(
-            "it is shut off and this host keeps {what} in a file, which only a running VM takes \
-             along: start it, or copy the file and its definition by hand"
-        )
-    });
-    disks.chain(beside).collect()
+    if domain.first("devices/disk/mirror").is_some() {
+        add(
+            "block-job",
+            "a block copy or commit is running on its disk",
+            "finish or abort it (virsh blockjob)",
+        );
+    }
+    if domain.all("devices/shmem").iter().any(|device| device.attribute("role") != Some("master")) {
+        add("shared-memory", "it has a shared memory device", SHUT_DOWN);
+    }
+    let has = |path, name, value| {
+        domain.all(path).into_iter().find(|node| node.attribute(name) == Some(value))
+    };
+    if has("cpu/feature", "name", "invtsc")
+        .is_some_and(|feature| feature.attribute("policy") == Some("require"))
+        && has("clock/timer", "name", "tsc").is_none_or(|timer| !timer.has_attribute("frequency"))
+    {
+        add(
+            "invtsc",
+            "its CPU has invtsc without a fixed TSC frequency",
+            "set a frequency in <timer name='tsc'> and restart it, or shut it down",
+        );
+    }
+    if has("devices/filesystem/driver", "type", "virtiofs").is_some()
+        && (versions().libvirt < 10_005_000 || versions().qemu < 8_002_000)
+    {
+        add("virtiofs", "this libvirt or QEMU cannot migrate a virtiofs device", SHUT_DOWN);
+    }
+    if unresumed
+        && state == RunState::Paused
+        && domain.first("devices/disk").or(domain.first("os/nvram")).is_some()
+        && versions().qemu < 10_000_000
+    {
+        add(
+            "never-resumed",
+            "it arrived paused, and QEMU before 10.0 would crash if it migrated again",
+            "run virsh resume, then virsh suspend",
+        );
+    }
+    found
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::libvirt::domain_xml::Disk;
 
-    #[test]
-    fn read_only_local_disks_keep_a_shut_off_vm_and_are_named() {
-        let disk = |source: Option<&str>, written| Disk {
-            target: "vda".into(),
-            source: source.map(Into::into),
-            written,
-            ..Disk::default()
-        };
-        let disks =
-            vec![disk(Some("/images/web.img"), false), disk(None, false), disk(Some("/a"), true)];
-        let mut description = Description { disks, ..Description::default() };
-        assert_eq!(left_behind(&description, Storage::Shared), Vec::<String>::new());
-        let told = left_behind(&description, Storage::Local);
-        assert!(
-            told.len() == 1 && told[0].contains("its disk /images/web.img is local"),
-            "{told:?}"
-        );
-        description.kept_beside = vec!["its TPM's state"];
-        let told = left_behind(&description, Storage::Shared);
-        assert!(told.len() == 1 && told[0].contains("keeps its TPM's state in a file"), "{told:?}");
+    fn codes(inside: &str, state: RunState, qemu: u32) -> String {
+        let xml = format!("<domain>{inside}</domain>");
+        let document = roxmltree::Document::parse(&xml).unwrap();
+        let found =
+            find(document.root_element(), state, true, || Versions { libvirt: 11_003_000, qemu });
+        found.into_iter().map(|finding| finding.code).collect()
     }
 
     #[test]
-    fn snapshots_are_counted() {
-        assert_eq!(known_here("snapshot", 0), None);
-        assert!(known_here("snapshot", 1).unwrap().starts_with("it has 1 snapshot, "));
-        assert!(known_here("checkpoint", 2).unwrap().starts_with("it has 2 checkpoints, "));
+    fn only_what_libvirt_refuses_is_an_obstacle() {
+        for (device, expected) in [
+            ("<hostdev type='pci'/>", "host-device"),
+            ("<interface type='hostdev'/>", "host-device"),
+            ("<hostdev type='usb'/><hostdev type='mdev'/><interface type='bridge'/>", ""),
+            ("<interface type='hostdev'><teaming type='transient'/></interface>", ""),
+            ("<disk><transient/></disk>", "transient-disk"),
+            ("<filesystem><driver type='virtiofs'/></filesystem>", "virtiofs"),
+        ] {
+            assert_eq!(
+                codes(&format!("<devices>{device}</devices>"), RunState::Running, 7_002_000),
+                expected
+            );
+        }
+        let cpu = "<cpu><feature policy='require' name='invtsc'/></cpu>";
+        assert_eq!(codes(cpu, RunState::Running, 0), "invtsc");
+        assert_eq!(codes(cpu, RunState::ShutOff, 0), "");
+        assert_eq!(
+            codes(
+                &format!("{cpu}<clock><timer name='tsc' frequency='1'/></clock>"),
+                RunState::Running,
+                0
+            ),
+            ""
+        );
+    }
+
+    #[test]
+    fn a_guest_that_never_ran_here_stays_only_on_an_old_qemu() {
+        assert_eq!(
+            codes("<devices><disk/></devices>", RunState::Paused, 9_002_000),
+            "never-resumed"
+        );
+        assert_eq!(codes("<devices><disk/></devices>", RunState::Paused, 10_000_000), "");
     }
 }

@@ -6,24 +6,22 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, MutexGuard},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use virt::{connect::Connect, domain::Domain, sys};
 
 use super::{
     Inner,
-    calls::{self, Failure, QUICK, refused},
-    disk_files::{self, DiskFile},
-    domain::{copy_here, job_side},
-    domain_xml::Description,
+    calls::{self, Failure, QUICK, SLOW, refused},
+    domain::{copy_here, failed_to_resume, job_side},
     list::refuse_if_it_hangs,
-    raw,
+    offline, raw,
     state::Side,
 };
 use crate::{Copy, HypervisorError, VmId};
 
-const LOOK_AT_DISKS: &str = "look at a VM's disks";
+const TURN_POLL: Duration = Duration::from_millis(20);
 
 /// Open until it is dropped, on whichever thread that is in the end.
 pub(super) struct OpenQuestion {
@@ -86,32 +84,53 @@ impl Inner {
             .ok_or(HypervisorError::NoSuchVm(vm))
     }
 
-    /// Runs what looks at the files of a VM's disks.
-    pub(super) async fn look_at_disks<T: Send + 'static>(
+    /// Runs work that may wait for storage, on a thread and a connection that nothing else needs.
+    pub(super) async fn on_storage<T: Send + 'static>(
         self: &Arc<Self>,
-        vm: Option<VmId>,
-        described: Description,
-        look: impl FnOnce(&[DiskFile]) -> T + Send + 'static,
+        what: &'static str,
+        work: impl FnOnce(&Arc<Self>, &Connect) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, HypervisorError> {
-        let question = vm.map(|vm| self.open_question(vm, LOOK_AT_DISKS)).transpose()?;
-        let look = move |connection: &Connect| {
-            let _question = question;
-            Ok(look(&disk_files::of(connection, &described)))
-        };
-        let found = calls::call(&self.link, &self.storage, LOOK_AT_DISKS, QUICK, look).await;
-        found.map_err(|error| match error {
-            HypervisorError::Timeout { .. } => {
-                refused(LOOK_AT_DISKS, "their storage does not answer")
+        let (inner, lent) = (Arc::clone(self), Arc::clone(self));
+        let task = self.runtime.spawn(async move {
+            calls::call_alone(&inner.link, &inner.storage, what, SLOW, move |connection| {
+                work(&lent, connection)
+            })
+            .await
+        });
+        task.await.map_err(|error| refused(what, error.to_string()))?
+    }
+
+    /// As `on_storage`, after the same work for the same VM has ended: storage that hangs holds one thread for it.
+    pub(super) async fn on_storage_once<T: Send + 'static>(
+        self: &Arc<Self>,
+        vm: VmId,
+        what: &'static str,
+        work: impl FnOnce(&Arc<Self>, &Connect) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, HypervisorError> {
+        let asked = Instant::now();
+        let question = loop {
+            match self.open_question(vm, what) {
+                Err(_) if asked.elapsed() < QUICK => tokio::time::sleep(TURN_POLL).await,
+                question => break question?,
             }
-            other => other,
-        })
+        };
+        let work = move |inner: &Arc<Self>, connection: &Connect| {
+            let _question = question;
+            work(inner, connection)
+        };
+        self.on_storage(what, work).await
     }
 
     pub(super) async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {
-        let part = self.moves.part(vm);
+        let (part, departing) = (self.moves.part(vm), self.departures.contains(vm));
         let copy =
-            self.call_about(vm, "tell a VM's state", QUICK, move |domain| copy_here(domain, part));
-        Ok(copy.await?.unwrap_or(Copy::Absent))
+            self.call_about(vm, "tell a VM's state", QUICK, move |domain| {
+                match copy_here(domain, part)? {
+                    Copy::Paused if departing && failed_to_resume(domain)? => Ok(Copy::Switching),
+                    copy => Ok(copy),
+                }
+            });
+        Ok(offline::copy(self, vm, copy.await?.unwrap_or(Copy::Absent)))
     }
 
     /// As `call_about`, but refused while the same question is open: what waits for a QEMU, or a
@@ -162,6 +181,9 @@ impl Inner {
     }
 
     pub(super) async fn is_leaving(self: &Arc<Self>, vm: VmId) -> Result<bool, HypervisorError> {
+        if self.outgoing.before_job(vm).is_some() {
+            return Ok(true);
+        }
         let is_tentative = self.moves.is_tentative(vm);
         match self.side(vm).await {
             Ok(side) => Ok(is_tentative || side == Some(Side::Source)),

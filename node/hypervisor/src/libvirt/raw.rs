@@ -5,7 +5,6 @@
 use std::{
     ffi::{CStr, CString, c_int, c_void},
     mem::{self, ManuallyDrop},
-    path::PathBuf,
     ptr,
     sync::{Arc, OnceLock},
     thread,
@@ -285,45 +284,31 @@ pub(super) fn dirty_rate(domain: &Domain) -> Result<Option<u64>, Error> {
     Ok(rate)
 }
 
-/// What a domain's drives are on.
-pub(super) struct Drives {
-    pub(super) domain: Domain,
-    /// Of each drive and each base image that libvirt knows of, where it tells one.
-    pub(super) paths: Vec<Option<PathBuf>>,
-}
-
-/// The drives of all domains in these states, in one request that waits for no migration.
-pub(super) fn drives(connection: &Connect, states: u32) -> Result<Vec<Drives>, Error> {
-    let flags = states
-        | sys::VIR_CONNECT_GET_ALL_DOMAINS_STATS_NOWAIT
-        | sys::VIR_CONNECT_GET_ALL_DOMAINS_STATS_BACKING;
-    let mut records = ptr::null_mut();
-    // SAFETY: the pointer is valid as long as `connection` lives; libvirt writes to the out-parameter only during the call.
-    let found = unsafe {
-        sys::virConnectGetAllDomainStats(
+/// Fails, with the reason, unless this host can give a guest this `<cpu>`. `platform` is the guest's emulator,
+/// architecture, machine type and accelerator.
+pub(super) fn compare_cpu(
+    connection: &Connect,
+    platform: [Option<&str>; 4],
+    cpu: &str,
+) -> Result<(), Error> {
+    let [emulator, architecture, machine, accelerator] =
+        platform.map(|text| text.map(CString::new).transpose());
+    let (texts, cpu) = ([emulator?, architecture?, machine?, accelerator?], CString::new(cpu)?);
+    let [emulator, architecture, machine, accelerator] =
+        texts.each_ref().map(|text| text.as_deref().map_or(ptr::null(), CStr::as_ptr));
+    let flags = sys::VIR_CONNECT_COMPARE_CPU_FAIL_INCOMPATIBLE;
+    // SAFETY: the connection and the texts outlive the call, which keeps no reference to them and accepts null.
+    checked(unsafe {
+        sys::virConnectCompareHypervisorCPU(
             connection.as_ptr(),
-            sys::VIR_DOMAIN_STATS_BLOCK,
-            &mut records,
+            emulator,
+            architecture,
+            machine,
+            accelerator,
+            cpu.as_ptr(),
             flags,
         )
-    };
-    checked(found)?;
-    let read = |index| {
-        // SAFETY: libvirt allocated as many records as it says, all valid until the list is freed.
-        let record = unsafe { &**records.add(index) };
-        // SAFETY: the list's reference is only borrowed; the clone has one of its own.
-        let domain = Domain::clone(&ManuallyDrop::new(unsafe { Domain::from_ptr(record.dom) }));
-        let values = ManuallyDrop::new(TypedValues { first: record.params, count: record.nparams });
-        let path = |drive: u32| {
-            values.text(&format!("block.{drive}.name"))?;
-            Some(values.text(&format!("block.{drive}.path")).map(PathBuf::from))
-        };
-        Drives { domain, paths: (0..).map_while(path).collect() }
-    };
-    let drives = (0..found.unsigned_abs() as usize).map(read).collect();
-    // SAFETY: libvirt allocated the list, and nothing refers to it any more.
-    unsafe { sys::virDomainStatsRecordListFree(records) };
-    Ok(drives)
+    })
 }
 
 /// An array that libvirt allocated.
@@ -341,16 +326,6 @@ impl TypedValues {
             sys::virTypedParamsGetULLong(self.first, self.count, name.as_ptr(), &mut value)
         };
         (found == 1).then_some(value)
-    }
-
-    fn text(&self, name: &str) -> Option<String> {
-        let (name, mut value) = (CString::new(name).ok()?, ptr::null());
-        // SAFETY: as in `unsigned`.
-        let found = unsafe {
-            sys::virTypedParamsGetString(self.first, self.count, name.as_ptr(), &mut value)
-        };
-        // SAFETY: what was found ends in a null byte, and lives as long as the array.
-        (found == 1).then(|| unsafe { CStr::from_ptr(value) }.to_string_lossy().into_owned())
     }
 
     fn long(&self, name: &CStr) -> Option<i64> {

@@ -14,33 +14,37 @@ use virt::{domain::Domain, sys};
 use super::{
     Inner, autostart,
     calls::{Failure, QUICK, SLOW, refused},
-    domain::{id_of, job_side},
-    migration::{Call, Offer},
+    compat::{self, porter},
+    domain::{id_of, job_side, progress_of},
+    migration::{Call, Offer, StoragePlan},
     moves::Attempt,
-    owner_pause, porter,
+    offline, owner_pause,
     process::Process,
-    raw,
+    raw, sockets,
     state::{self, Side},
     switchover::{self, Terms},
+    transfer::{
+        arrival::Absence,
+        conclude::conclude,
+        outgoing::{Stage, Transfer},
+        send,
+    },
 };
-use crate::{Copy, HypervisorError, HypervisorEvent, MigrationOrder, RunState, VmId};
+use crate::{Copy, HypervisorError, HypervisorEvent, MigrationOrder, Progress, RunState, VmId};
 
-const BEGIN: &str = "start a migration";
+pub(super) const BEGIN: &str = "start a migration";
 const GO_AHEAD: &str = "have a guest run at its destination";
-/// How long libvirt may take to connect to the destination and to accept.
-const ACCEPTANCE: Duration = Duration::from_secs(30);
+/// How long `begin` waits for a refusal. A later one comes as an event.
+const ACCEPTANCE: Duration = Duration::from_secs(2);
 /// How often a job is asked for whose end no call of ours tells.
 const JOB_POLL: Duration = Duration::from_millis(500);
 const ACCEPTANCE_POLL: Duration = Duration::from_millis(50);
 /// How often a VM that hangs is asked whether it has a migration under way.
 const ADOPT_POLL: Duration = Duration::from_secs(2);
 
-/// What QEMU says when a disk is to be copied onto an image of another size.
-const OTHER_SIZE: &str = "Source and target image have different sizes";
-
 type Ended = oneshot::Receiver<Result<(), String>>;
 
-/// Starts a migration and returns once libvirt has accepted it.
+/// Starts a migration and returns once libvirt has accepted it, or its files are being copied.
 ///
 /// The work is a task of its own: giving up waiting for this does not lose track of the migration.
 pub(super) async fn begin(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), HypervisorError> {
@@ -50,52 +54,125 @@ pub(super) async fn begin(inner: Arc<Inner>, order: MigrationOrder) -> Result<()
 
 async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), HypervisorError> {
     let vm = order.vm;
-    let mut call = Call::new(&order).map_err(|reason| refused(BEGIN, reason))?;
-    let Some(attempt) = inner.moves.leave(vm) else {
-        return Err(refused(BEGIN, "it is being migrated already"));
-    };
+    conclude(Arc::clone(&inner), vm, Absence::Unexplained).await?;
+    if order.shut_off {
+        return offline::begin(inner, order).await;
+    }
+    let call = Call::new(&order).map_err(|reason| refused(BEGIN, reason))?;
+    let busy = || refused(BEGIN, "it is being migrated already");
+    let attempt = inner.moves.leave(vm).ok_or_else(busy)?;
     let otherwise = Terms::measured(&order);
     let terms =
         if inner.bandwidth_refused.load(Relaxed) { otherwise } else { Terms::by_share(&order) };
-    let prepared = if order.shut_off {
-        porter::start(&inner, vm).await.map(|definition| call.definition = Some(definition))
-    } else {
-        prepare(&inner, vm, terms).await.map(|(name, paused)| {
-            if paused {
-                inner.moves.paused(vm, attempt);
-            }
-            if order.post_copy {
-                inner.moves.goes_ahead(vm);
-            }
-            watch_process(&inner, vm, attempt, &name);
-        })
-    };
-    prepared.inspect_err(|_| inner.moves.stays(vm, attempt))?;
+    let prepared = prepare(&inner, vm, terms).await.and_then(|(name, paused)| {
+        if paused {
+            inner.moves.paused(vm, attempt);
+        }
+        if order.post_copy {
+            inner.moves.goes_ahead(vm);
+        }
+        watch_process(&inner, vm, attempt, &name);
+        inner.outgoing.start(vm, false).ok_or_else(busy)
+    });
+    let transfer = prepared.inspect_err(|_| inner.moves.stays(vm, attempt))?;
     inner.moves.allows(vm, terms.limit_ms);
     inner.moves.set_tentative(vm, terms != otherwise);
     let offer = Offer { terms, otherwise, driver: Arc::downgrade(&inner) };
-    let mut ended = call.start(inner.config.uri.clone(), vm, offer);
-    match timeout(ACCEPTANCE, accepted(&inner, vm, &mut ended)).await {
-        Ok(Some(Err(reason))) => {
-            inner.moves.stays(vm, attempt);
-            if order.shut_off {
-                porter::dismiss(Arc::clone(&inner), vm).await;
+    let (tell, mut told) = oneshot::channel();
+    inner.runtime.clone().spawn(async move {
+        let result = match launch(&inner, &order, call, offer, &transfer).await {
+            Ok(ended) => {
+                // `begin` may have returned already.
+                let _ = tell.send(Ok(()));
+                match ended {
+                    Some(ended) => flat(ended.await),
+                    None => Ok(()),
+                }
             }
-            Err(refused(BEGIN, reason))
-        }
-        Ok(Some(Ok(()))) => {
-            inner.runtime.spawn(over(Arc::clone(&inner), vm, attempt, Ok(())));
-            Ok(())
-        }
-        Ok(None) => {
-            inner.runtime.spawn(wait_for_end(Arc::clone(&inner), vm, attempt, ended));
-            Ok(())
-        }
-        Err(_) => {
-            inner.runtime.spawn(wait_for_end(Arc::clone(&inner), vm, attempt, ended));
-            Err(HypervisorError::Timeout { what: BEGIN.into(), seconds: ACCEPTANCE.as_secs() })
+            Err(reason) => {
+                inner.outgoing.end(vm, false);
+                inner.moves.stays(vm, attempt);
+                let Err(untold) = tell.send(Err(reason)) else { return };
+                return over(inner, vm, attempt, untold).await;
+            }
+        };
+        let result = result
+            .map_err(|reason| transfer.check().map_or_else(|why| why.to_string(), |()| reason));
+        inner.outgoing.end(vm, result.is_ok());
+        over(inner, vm, attempt, result).await;
+    });
+    let answer = timeout(ACCEPTANCE, &mut told).await.ok().and_then(Result::ok);
+    told.close();
+    answer
+        .or_else(|| told.try_recv().ok())
+        .unwrap_or(Ok(()))
+        .map_err(|reason| refused(BEGIN, reason))
+}
+
+/// Transfers the guest's files and has libvirt start its job. `None` if that has completed already.
+async fn launch(
+    inner: &Arc<Inner>,
+    order: &MigrationOrder,
+    call: Call,
+    offer: Offer,
+    transfer: &Arc<Transfer>,
+) -> Result<Option<Ended>, String> {
+    let storage = if compat::needs_no_transfer(order) {
+        StoragePlan::default()
+    } else {
+        let socket = sockets::files(&order.channels).ok_or("the order has no channel for files")?;
+        send::run(inner, order, socket, transfer).await?.1
+    };
+    transfer.set_stage(Stage::Starting);
+    transfer.check().map_err(|why| why.to_string())?;
+    let mut ended = call.with_storage(storage).start(inner.config.uri.clone(), order.vm, offer);
+    if let Some(result) = accepted(inner, order.vm, &mut ended).await {
+        return result.map(|()| None);
+    }
+    transfer.set_stage(Stage::Migrating);
+    if transfer.check().is_err() {
+        // It was cancelled before libvirt had a job to abort. If that has ended since, its result tells.
+        let _ = abort(inner, order.vm).await;
+    }
+    Ok(Some(ended))
+}
+
+pub(super) async fn abort(inner: &Inner, vm: VmId) -> Result<(), HypervisorError> {
+    // Between two calls there is no job to end: the second one is not made.
+    inner.moves.set_tentative(vm, false);
+    if let Some(transfer) = inner.outgoing.get(vm) {
+        transfer.cancel("the migration was cancelled");
+        if transfer.stage() != Stage::Migrating {
+            return Ok(());
         }
     }
+    inner.ask_qemu(vm, "give a migration up", SLOW, |domain| Ok(raw::abort_job(domain)?)).await
+}
+
+/// The progress of files, disks and memory together. Aborts a disk mirror that does not converge.
+pub(super) async fn progress(
+    inner: &Arc<Inner>,
+    vm: VmId,
+) -> Result<Option<Progress>, HypervisorError> {
+    if let Some(transfer) = inner.outgoing.before_job(vm) {
+        return Ok(Some(transfer.progress(&raw::Job::default(), Progress::default())));
+    }
+    let found = inner.call_once_about(vm, "tell a migration's progress", |domain| {
+        Ok(match job_side(domain)? {
+            Some(Side::Source) => Some((raw::job(domain)?, switchover::bandwidth(domain)?)),
+            _ => None,
+        })
+    });
+    let Some((job, bandwidth)) = found.await?.flatten() else { return Ok(None) };
+    let progress = progress_of(&job, bandwidth);
+    if progress.sent > 0 {
+        inner.moves.set_tentative(vm, false);
+    }
+    if inner.outgoing.mirror_lags(vm, &job) {
+        let inner = Arc::clone(inner);
+        inner.runtime.clone().spawn(async move { abort(&inner, vm).await });
+    }
+    Ok(Some(inner.outgoing.get(vm).map_or(progress, |transfer| transfer.progress(&job, progress))))
 }
 
 /// Makes a VM ready to leave; returns its name, and whether its guest stands still.
@@ -136,11 +213,6 @@ async fn accepted(inner: &Arc<Inner>, vm: VmId, ended: &mut Ended) -> Option<Res
             return None;
         }
     }
-}
-
-async fn wait_for_end(inner: Arc<Inner>, vm: VmId, attempt: Attempt, ended: Ended) {
-    let result = flat(ended.await);
-    over(inner, vm, attempt, result).await;
 }
 
 /// The migration is over: tells so, and forgets it if the guest runs here.
@@ -291,31 +363,5 @@ pub(super) async fn confirm_stopped(inner: Arc<Inner>, vm: VmId, attempt: Attemp
 }
 
 fn flat(result: Result<Result<(), String>, oneshot::error::RecvError>) -> Result<(), String> {
-    let result = result.unwrap_or_else(|_| Err("the migration call ended without a result".into()));
-    result.map_err(with_remedy)
-}
-
-/// What libvirt says of a migration that failed, and what to do where it does not tell.
-fn with_remedy(reason: String) -> String {
-    if !reason.contains(OTHER_SIZE) {
-        return reason;
-    }
-    format!(
-        "{reason}: an older image of it lies there; delete that if it is of no use any more (virsh vol-delete \
-         --pool POOL NAME)"
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_image_that_is_in_the_way_is_named_with_what_to_do() {
-        let other_size =
-            "migration of disk vda failed: Source and target image have different sizes";
-        let told = flat(Ok(Err(other_size.into()))).unwrap_err();
-        assert!(told.starts_with(other_size) && told.contains("vol-delete"), "{told}");
-        assert_eq!(flat(Ok(Err("cancelled".into()))), Err("cancelled".into()));
-    }
+    result.unwrap_or_else(|_| Err("the migration call ended without a result".into()))
 }

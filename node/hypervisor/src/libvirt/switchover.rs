@@ -34,7 +34,7 @@ pub(super) struct Terms {
 
 impl Terms {
     /// The share as the bandwidth; the limit makes up for its being rounded. A guest that goes ahead of its memory
-    /// is not to switch over, and a porter has none that would stand still.
+    /// is not to switch over, and a shut-off VM has no switchover.
     pub(super) fn by_share(order: &MigrationOrder) -> Self {
         let Some(share) = order.share.filter(|_| !order.post_copy && !order.shut_off) else {
             return Self::measured(order);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn post_copies_and_porters_are_given_no_bandwidth() {
+    fn post_copies_and_shut_off_vms_are_given_no_bandwidth() {
         let shared = || MigrationOrder { share: Some(MIB / 2), ..order(false) };
         for order in [
             MigrationOrder { post_copy: true, ..shared() },

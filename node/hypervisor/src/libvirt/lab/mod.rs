@@ -2,7 +2,8 @@
 //!
 //! These run inside the source host. The destination's libvirt and sockets are reached through the
 //! file system, below the directory in `LIFEBOAT_LAB_DESTINATION`; the guests that they may use up
-//! are named, in order, in `LIFEBOAT_LAB_VMS`.
+//! are named, in order, in `LIFEBOAT_LAB_VMS`. `LIFEBOAT_LAB_DESTINATION_MOUNTS` is an open file
+//! descriptor of the destination's mount namespace.
 
 mod autostart;
 mod dirty_rates;
@@ -17,11 +18,12 @@ use std::{
     env,
     path::PathBuf,
     process::Command,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
 use tokio::{
+    runtime::{Builder, Runtime},
     sync::mpsc::UnboundedReceiver,
     time::{sleep, timeout},
 };
@@ -57,12 +59,15 @@ impl Lab {
         let socket = run.join("libvirt-sock");
         let source = LibvirtHypervisor::connect(LibvirtConfig::default());
         let destination_uri = format!("qemu+unix:///system?socket={}", socket.display());
+        let entered = destination_runtime().enter();
         let destination = LibvirtHypervisor::connect(LibvirtConfig {
+            definitions: root.join("var/lib/lifeboat/definitions"),
             uri: destination_uri.clone(),
             socket,
             run_directory: run.join("qemu"),
             ..LibvirtConfig::default()
         });
+        drop(entered);
         let lab = Self {
             source_events: source.events(),
             source,
@@ -151,6 +156,21 @@ impl Lab {
 /// The destination's files, as they are seen here.
 fn destination_root() -> PathBuf {
     PathBuf::from(env::var("LIFEBOAT_LAB_DESTINATION").expect("run in the lab"))
+}
+
+/// A runtime whose threads, and those that they start, see the destination's file system.
+fn destination_runtime() -> &'static Runtime {
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+    let enter = || {
+        let namespace = env::var("LIFEBOAT_LAB_DESTINATION_MOUNTS").unwrap().parse().unwrap();
+        // SAFETY: neither call takes a pointer, and both affect only this thread.
+        let codes =
+            unsafe { (libc::unshare(libc::CLONE_FS), libc::setns(namespace, libc::CLONE_NEWNS)) };
+        assert_eq!(codes, (0, 0));
+    };
+    RUNTIME.get_or_init(|| {
+        Builder::new_multi_thread().enable_all().on_thread_start(enter).build().unwrap()
+    })
 }
 
 /// The VM at a place in `LIFEBOAT_LAB_VMS`: every test has its own.
@@ -389,7 +409,6 @@ async fn a_destination_that_stays_silent_costs_nothing() {
     assert!(lab.source.is_leaving(vm).await.unwrap());
     assert!(lab.source.progress(vm).await.unwrap().is_some());
     lab.source.abort(vm).await.unwrap();
-    // libvirt waits for the destination's libvirt all the same, until its socket is closed.
     silent.cut();
     assert!(ended(&mut lab.source_events, vm).await.is_err());
     assert_eq!(lab.source.look(vm).await.unwrap(), Copy::Running);

@@ -16,7 +16,7 @@ use std::{
 
 use virt::connect::Connect;
 
-use super::domain_xml::{Description, Disk};
+use crate::libvirt::domain_xml::{Description, Disk};
 
 /// Begins the note. libvirt drops comments when it takes a definition.
 const NOTE: &str = "<!-- lifeboat disks:";
@@ -55,7 +55,7 @@ pub(super) fn of(connection: &Connect, description: &Description) -> Vec<DiskFil
 }
 
 /// Where the volumes of a pool are. Of those that another host has made libvirt knows only after a refresh.
-pub(super) fn directory_of(connection: &Connect, pool: &str) -> Option<PathBuf> {
+fn directory_of(connection: &Connect, pool: &str) -> Option<PathBuf> {
     let pool = connection.lookup_storage_pool_by_name(pool).ok()?;
     directory_in(&pool.xml_desc(0).ok()?)
 }

@@ -1,0 +1,75 @@
+//! Framing on the `files` channel: a 4-byte length, then JSON that holds a message or the peer's error.
+
+use std::{
+    io::{self, Read, Write},
+    os::unix::net::UnixStream,
+};
+
+use serde::{Serialize, de::DeserializeOwned};
+
+/// Room for a definition with hundreds of snapshots.
+const LONGEST_MESSAGE: u32 = 16 << 20;
+
+pub(crate) struct FileChannel(UnixStream);
+
+impl FileChannel {
+    pub(crate) fn new(stream: UnixStream) -> Self {
+        Self(stream)
+    }
+
+    pub(crate) fn send(&self, message: &impl Serialize) -> io::Result<()> {
+        self.send_frame(&Ok(message))
+    }
+
+    /// Tells the peer why this end stops.
+    pub(crate) fn fail(&self, reason: &str) {
+        // The connection may be what failed.
+        let _ = self.send_frame::<()>(&Err(reason));
+    }
+
+    fn send_frame<T: Serialize>(&self, frame: &Result<T, &str>) -> io::Result<()> {
+        let body = serde_json::to_vec(frame)?;
+        let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+        self.send_bytes(&[&length.to_be_bytes()[..], &body].concat())
+    }
+
+    pub(super) fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
+        (&self.0).write_all(bytes).map_err(|_| self.closing_reason())
+    }
+
+    pub(crate) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
+        let mut length = [0; 4];
+        self.receive_bytes(&mut length)?;
+        let length = u32::from_be_bytes(length);
+        if length > LONGEST_MESSAGE {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the other host's message is too long",
+            ));
+        }
+        let mut body = vec![0; length as usize];
+        self.receive_bytes(&mut body)?;
+        serde_json::from_slice::<Result<T, String>>(&body)?.map_err(io::Error::other)
+    }
+
+    pub(super) fn receive_bytes(&self, bytes: &mut [u8]) -> io::Result<()> {
+        (&self.0).read_exact(bytes).map_err(|_| closed())
+    }
+
+    /// Fails if the peer has closed the channel or spoken out of turn, which it does only to report an error.
+    pub(crate) fn check_open(&self) -> io::Result<()> {
+        use rustix::net::{RecvFlags, recv};
+        match recv(&self.0, &mut [0u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+            Err(rustix::io::Errno::AGAIN) => Ok(()),
+            _ => Err(self.closing_reason()),
+        }
+    }
+
+    fn closing_reason(&self) -> io::Error {
+        self.receive::<serde::de::IgnoredAny>().err().unwrap_or_else(closed)
+    }
+}
+
+fn closed() -> io::Error {
+    io::Error::new(io::ErrorKind::ConnectionAborted, "the connection to the other host was closed")
+}

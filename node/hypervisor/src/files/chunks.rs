@@ -1,0 +1,79 @@
+//! A file as numbered chunks. Chunks of zeros are left out, whether or not they are holes.
+
+use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt};
+
+use rustix::{
+    fs::{SeekFrom, seek},
+    io::Errno,
+};
+
+use super::digests::Digest;
+
+pub(super) const CHUNK_BYTES: u64 = 1 << 20;
+/// The unit in which file systems keep holes.
+pub(super) const BLOCK_BYTES: usize = 4096;
+
+/// The hash of every chunk that holds data, by number.
+pub(super) type Hashes = BTreeMap<u64, blake3::Hash>;
+
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    bytes.chunks(BLOCK_BYTES).all(|block| block == &ZEROS[..block.len()])
+}
+
+/// The length of a chunk in a file of `size` bytes.
+pub(super) fn length(size: u64, index: u64) -> io::Result<usize> {
+    match size.saturating_sub(index.saturating_mul(CHUNK_BYTES)).min(CHUNK_BYTES) {
+        0 => Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "a chunk lies beyond the end of the file",
+        )),
+        length => Ok(length as usize),
+    }
+}
+
+pub(super) fn read(file: &File, size: u64, index: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; length(size, index)?];
+    file.read_exact_at(&mut bytes, index * CHUNK_BYTES)?;
+    Ok(bytes)
+}
+
+/// The numbers of the chunks that are not wholly in a hole.
+pub(super) fn allocated(file: &File, size: u64) -> impl Iterator<Item = u64> {
+    let from = move |index: u64| {
+        let index = match seek(file, SeekFrom::Data(index * CHUNK_BYTES)) {
+            Ok(offset) => offset / CHUNK_BYTES,
+            Err(Errno::NXIO) => return None,
+            // Block devices do not report holes.
+            Err(_) => index,
+        };
+        (index * CHUNK_BYTES < size).then_some(index)
+    };
+    std::iter::successors(from(0), move |index| from(index + 1))
+}
+
+/// Hashes a whole file, and shows each hash to `each` as soon as it is known.
+pub(super) fn hash_all(
+    file: &File,
+    size: u64,
+    mut each: impl FnMut(u64, blake3::Hash) -> io::Result<()>,
+) -> io::Result<Hashes> {
+    let mut hashes = Hashes::new();
+    for index in allocated(file, size) {
+        let bytes = read(file, size, index)?;
+        if !is_zero(&bytes) {
+            each(index, *hashes.entry(index).or_insert(blake3::hash(&bytes)))?;
+        }
+    }
+    Ok(hashes)
+}
+
+/// The checksum of a whole file.
+pub(super) fn digest(size: u64, hashes: &Hashes) -> Digest {
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&size.to_le_bytes());
+    for (index, hash) in hashes {
+        hasher.update(&index.to_le_bytes()).update(hash.as_bytes());
+    }
+    hasher.finalize().into()
+}

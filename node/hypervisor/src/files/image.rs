@@ -1,0 +1,148 @@
+//! Reads qcow2 headers, and has `qemu-img` write them.
+//!
+//! Headers are read directly because a check walks the chains of all VMs of a host. The layout is that of QEMU's
+//! `docs/interop/qcow2.rst`.
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::paths;
+
+const MAGIC: u64 = 0x5146_49fb;
+const BACKING_FORMAT: u64 = 0xe279_2aca;
+const DATA_FILE: u64 = 0x4441_5441;
+const EXTENDED_L2: u64 = 1 << 4;
+const LONGEST_NAME: u64 = 4096;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Qcow2 {
+    pub(crate) virtual_size: u64,
+    pub(crate) backing_file: Option<String>,
+    pub(crate) backing_format: Option<String>,
+    pub(crate) data_file: Option<String>,
+    pub(crate) encrypted: bool,
+    pub(crate) snapshots: u64,
+    cluster_size: u64,
+    extended_l2: bool,
+}
+
+impl Qcow2 {
+    /// `None` if the file has another format.
+    pub(crate) fn read(file: &File) -> io::Result<Option<Self>> {
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the qcow2 header is damaged");
+        let number = |offset: u64, width: usize| {
+            let mut bytes = [0; 8];
+            file.read_exact_at(&mut bytes[8 - width..], offset).map(|()| u64::from_be_bytes(bytes))
+        };
+        let text = |offset: u64, length: u64| {
+            if length > LONGEST_NAME {
+                return Err(damaged());
+            }
+            let mut bytes = vec![0; length as usize];
+            file.read_exact_at(&mut bytes, offset)?;
+            let text = String::from_utf8(bytes).map_err(|_| damaged())?;
+            Ok((offset > 0 && !text.is_empty()).then_some(text))
+        };
+        match number(0, 4) {
+            Ok(MAGIC) => {}
+            Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+            _ => return Ok(None),
+        }
+        let (version, backing_offset, cluster_bits) =
+            (number(4, 4)?, number(8, 8)?, number(20, 4)?);
+        if !(2..=3).contains(&version) || !(9..=21).contains(&cluster_bits) {
+            return Err(damaged());
+        }
+        let mut header = Self {
+            virtual_size: number(24, 8)?,
+            backing_file: text(backing_offset, number(16, 4)?)?,
+            encrypted: number(32, 4)? != 0,
+            snapshots: number(60, 4)?,
+            cluster_size: 1 << cluster_bits,
+            extended_l2: version == 3 && number(72, 8)? & EXTENDED_L2 != 0,
+            ..Self::default()
+        };
+        let mut extension = if version == 3 { number(100, 4)? } else { 72 };
+        while extension < header.cluster_size && extension != backing_offset {
+            let length = number(extension + 4, 4)?;
+            match number(extension, 4)? {
+                0 => break,
+                BACKING_FORMAT => header.backing_format = text(extension + 8, length)?,
+                DATA_FILE => header.data_file = text(extension + 8, length)?,
+                _ => {}
+            }
+            extension += 8 + length.next_multiple_of(8);
+        }
+        Ok(Some(header))
+    }
+
+    /// The backing file of an image at `path` with this header; `None` also if it is a URL.
+    pub(crate) fn backing_path(&self, path: &Path) -> Option<PathBuf> {
+        let name = self.backing_file.as_deref()?;
+        let is_url = name.split('/').next().is_some_and(|start| start.contains(':'));
+        (!is_url).then(|| paths::normalize(&paths::directory(path).join(name)))
+    }
+
+    /// Makes `path` an empty image of the same geometry, without a backing file.
+    pub(crate) fn create_empty(&self, path: &Path) -> io::Result<()> {
+        let extended = if self.extended_l2 { ",extended_l2=on" } else { "" };
+        let options =
+            format!("size={},cluster_size={}{extended}", self.virtual_size, self.cluster_size);
+        qemu_img(&["create", "-f", "qcow2", "-o", &options], path)
+    }
+}
+
+/// Changes the backing file that an image's header names, and none of its data.
+pub(crate) fn set_backing(path: &Path, name: &str, format: &str) -> io::Result<()> {
+    qemu_img(&["rebase", "-u", "-f", "qcow2", "-b", name, "-F", format], path)
+}
+
+pub(crate) fn has_qemu_img() -> bool {
+    let search = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
+    std::env::split_paths(&search).any(|directory| directory.join("qemu-img").exists())
+}
+
+fn qemu_img(arguments: &[&str], path: &Path) -> io::Result<()> {
+    let output = Command::new("qemu-img").args(arguments).arg("--").arg(path).output();
+    let output = output.map_err(super::at(Path::new("qemu-img")))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_reads_as_qemu_img_wrote_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a,b: c.qcow2");
+        let header = Qcow2 {
+            virtual_size: 5 << 30,
+            cluster_size: 128 << 10,
+            extended_l2: true,
+            backing_file: Some("../base,1.raw".into()),
+            backing_format: Some("raw".into()),
+            ..Qcow2::default()
+        };
+        header.create_empty(&path).unwrap();
+        set_backing(&path, "../base,1.raw", "raw").unwrap();
+        let read = || Qcow2::read(&File::open(&path).unwrap());
+        assert_eq!(read().unwrap().as_ref(), Some(&header));
+        assert_eq!(header.backing_path(Path::new("/i/vm/disk")), Some("/i/base,1.raw".into()));
+
+        std::fs::write(&path, b"QFI\xfb\0\0\0\x03").unwrap();
+        assert!(read().is_err(), "a truncated header must not pass for one without a backing file");
+        std::fs::write(&path, b"").unwrap();
+        assert_eq!(read().unwrap(), None);
+    }
+}

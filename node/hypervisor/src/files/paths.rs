@@ -1,0 +1,108 @@
+//! Resolves the paths that peers name, and renames files without ever replacing one.
+
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    io,
+    path::{Component, Path, PathBuf},
+};
+
+use rustix::{
+    fs::{CWD, RenameFlags, renameat_with},
+    io::Errno,
+};
+
+use super::{at, if_present};
+
+/// The path with all links followed. Its last components need not exist, but must be plain names.
+pub(crate) fn resolve(path: &Path) -> io::Result<PathBuf> {
+    let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, why);
+    if !path.is_absolute() {
+        return Err(invalid("the path is not absolute"));
+    }
+    if let Some(resolved) = if_present(fs::canonicalize(path))? {
+        return Ok(resolved);
+    }
+    match (path.parent(), path.components().next_back()) {
+        _ if path.is_symlink() => Err(invalid("a symbolic link points to nothing")),
+        (Some(parent), Some(Component::Normal(name))) => Ok(resolve(parent)?.join(name)),
+        _ => Err(invalid("the path has `..` after a missing directory")),
+    }
+}
+
+/// Removes `.` and `..` from a path where that does not change which file it names.
+pub(crate) fn normalize(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::new();
+    for component in path.components() {
+        if component != Component::ParentDir {
+            plain.push(component);
+            continue;
+        }
+        if plain.is_symlink() {
+            plain = fs::canonicalize(&plain).unwrap_or(plain);
+        }
+        plain.pop();
+    }
+    plain
+}
+
+/// The directory that holds a file.
+pub(crate) fn directory(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
+
+/// A file beside `path`, with more text before and after the name.
+pub(crate) fn sibling(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
+    let mut name = OsString::from(prefix);
+    name.extend([path.file_name().unwrap_or_default(), suffix.as_ref()]);
+    path.with_file_name(name)
+}
+
+/// Where a file is written until it is complete.
+pub(crate) fn partial(path: &Path) -> PathBuf {
+    sibling(path, ".", ".lifeboat-part")
+}
+
+/// Renames a file durably. Fails if `to` exists.
+pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
+    match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // NFS does not support the flag, but a link does not replace either.
+        Err(Errno::INVAL) => fs::hard_link(from, to).and_then(|()| fs::remove_file(from)),
+        result => result.map_err(io::Error::from),
+    }
+    .and_then(|()| File::open(directory(to))?.sync_all())
+    .map_err(at(to))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn links_and_dots_cannot_hide_where_a_path_leads() {
+        let top = tempfile::tempdir().unwrap();
+        let top = top.path().canonicalize().unwrap();
+        let pool = top.join("pool");
+        fs::create_dir(&pool).unwrap();
+        symlink(&top, pool.join("out")).unwrap();
+        symlink(top.join("missing"), pool.join("dangling")).unwrap();
+        assert_eq!(resolve(&pool.join("new/disk")).unwrap(), pool.join("new/disk"));
+        assert_eq!(resolve(&pool.join("out/disk")).unwrap(), top.join("disk"));
+        assert_eq!(resolve(&pool.join("../disk")).unwrap(), top.join("disk"));
+        for refused in [pool.join("new/../../disk"), pool.join("dangling"), "disk".into()] {
+            assert!(resolve(&refused).is_err(), "{refused:?}");
+        }
+    }
+
+    #[test]
+    fn a_rename_never_replaces() {
+        let top = tempfile::tempdir().unwrap();
+        let (new, old) = (top.path().join("new"), top.path().join("old"));
+        fs::write(&new, "new").unwrap();
+        fs::write(&old, "old").unwrap();
+        assert!(rename_new(&new, &old).is_err());
+        assert_eq!(fs::read(&old).unwrap(), b"old");
+    }
+}

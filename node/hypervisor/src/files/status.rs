@@ -1,0 +1,119 @@
+//! What the kernel knows about a file: its version, its locks and its file system.
+
+use std::{
+    fs::{self, File, Metadata},
+    io::{self, Seek, SeekFrom},
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
+
+use nix::{
+    errno::Errno,
+    fcntl::{FcntlArg, fcntl},
+};
+use serde::{Deserialize, Serialize};
+
+use super::access;
+
+/// `statfs` types that several hosts can mount: NFS, CIFS, SMB2, Ceph, FUSE, GFS2, OCFS2, GPFS, Lustre, BeeGFS, 9p.
+const NETWORK_FILESYSTEMS: [u32; 11] = [
+    0x6969,
+    0xff53_4d42,
+    0xfe53_4d42,
+    0x00c3_6400,
+    0x6573_5546,
+    0x0116_1970,
+    0x7461_636f,
+    0x4750_4653,
+    0x0bd0_0bd0,
+    0x1983_0326,
+    0x0102_1997,
+];
+/// QEMU locks this byte of an image for as long as it may write to it (`block/file-posix.c`).
+const QEMU_WRITE_LOCK: i64 = 101;
+
+/// Changes whenever a file is written or replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    inode: u64,
+    size: u64,
+    modified: (i64, i64),
+}
+
+impl Stamp {
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        let modified = (metadata.mtime(), metadata.mtime_nsec());
+        Self { inode: metadata.ino(), size: metadata.len(), modified }
+    }
+
+    /// Opens the file, since NFS may answer from its cache otherwise.
+    pub(crate) fn read(path: &Path) -> io::Result<Self> {
+        Ok(Self::of(&access::open(path)?.metadata()?))
+    }
+}
+
+/// The length of a file or block device.
+pub(crate) fn length(mut file: &File) -> io::Result<u64> {
+    file.seek(SeekFrom::End(0))
+}
+
+/// The space that a file's contents take.
+pub(crate) fn allocated(metadata: &Metadata) -> u64 {
+    metadata.blocks().saturating_mul(512).min(metadata.len())
+}
+
+/// Whether a QEMU on any host has the image open for writing.
+pub(crate) fn has_writer(file: &File) -> bool {
+    is_locked(file, QEMU_WRITE_LOCK, 1)
+}
+
+/// Whether a QEMU on any host has the image open.
+pub(crate) fn has_user(file: &File) -> bool {
+    is_locked(file, 0, 0)
+}
+
+/// Locks the first byte, which QEMU never does, until the file is closed. False if somebody else has.
+pub(crate) fn try_lock(file: &File) -> io::Result<bool> {
+    match fcntl(file, FcntlArg::F_OFD_SETLK(&exclusive(0, 1))) {
+        Err(Errno::EAGAIN | Errno::EACCES) => Ok(false),
+        locked => Ok(locked.map(|_| true)?),
+    }
+}
+
+fn exclusive(l_start: i64, l_len: i64) -> libc::flock {
+    libc::flock {
+        l_type: libc::F_WRLCK as i16,
+        l_whence: libc::SEEK_SET as i16,
+        l_start,
+        l_len,
+        l_pid: 0,
+    }
+}
+
+fn is_locked(file: &File, start: i64, length: i64) -> bool {
+    let mut lock = exclusive(start, length);
+    fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && lock.l_type != libc::F_UNLCK as i16
+}
+
+/// The file system that holds a path, or would hold it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Filesystem {
+    pub(crate) id: u64,
+    pub(crate) free_bytes: u64,
+    pub(crate) read_only: bool,
+    /// Whether other hosts may have mounted it too.
+    pub(crate) networked: bool,
+}
+
+impl Filesystem {
+    pub(crate) fn of(path: &Path) -> io::Result<Self> {
+        let existing = path.ancestors().find(|path| path.exists()).unwrap_or(path);
+        let space = rustix::fs::statvfs(existing)?;
+        Ok(Self {
+            id: fs::metadata(existing)?.dev(),
+            free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
+            read_only: space.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY),
+            networked: NETWORK_FILESYSTEMS.contains(&(rustix::fs::statfs(existing)?.f_type as u32)),
+        })
+    }
+}

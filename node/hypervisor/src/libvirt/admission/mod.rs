@@ -1,0 +1,239 @@
+//! The destination's decision about a VM: whether it can run here, and what happens to each of its files.
+//!
+//! The same decision answers `plan` and opens every migration. It changes nothing on the host.
+
+mod devices;
+mod files;
+pub(super) mod machine;
+pub(super) mod rewrite;
+mod space;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cell::OnceCell,
+    hash::{DefaultHasher, Hash, Hasher},
+    path::PathBuf,
+    sync::atomic::Ordering::Relaxed,
+};
+
+use virt::{connect::Connect, error::ErrorNumber, sys};
+
+pub(super) use self::files::{Action, Occupant, Placement};
+use self::{files::Destination, rewrite::Rewrite};
+use super::{
+    Inner,
+    calls::{self, Failure},
+    domain::id_of,
+    needs::{
+        self, Manifest,
+        pools::Pool,
+        residents::{Resident, Use},
+    },
+    raw,
+    transfer::arrival::Arrival,
+    xml,
+};
+use crate::{
+    VmId,
+    files::paths,
+    preflight::{Assessment, Disposition, FileDecision, Finding, Mapping},
+};
+
+pub(super) struct Decision {
+    pub(super) assessment: Assessment,
+    /// One for each item of the manifest.
+    pub(super) actions: Vec<Action>,
+    pub(super) rewrite: Rewrite,
+    /// Directories to create for console logs and sockets.
+    pub(super) directories: Vec<PathBuf>,
+}
+
+pub(super) fn decide(
+    inner: &Inner,
+    connection: &Connect,
+    manifest: &Manifest,
+) -> Result<Decision, Failure> {
+    let pools = Pool::all(connection)?;
+    let arrivals = inner.incoming.others(manifest.vm);
+    let mut findings = manifest.findings.clone();
+    findings.extend(clash(inner, connection, manifest, &arrivals)?);
+    if manifest.run.is_some() {
+        findings.extend(super::host_checks::check_name(connection, &manifest.name)?);
+    }
+    let mut rewrite =
+        Rewrite { mapping: mapping(inner, manifest, &pools, &mut findings), ..Rewrite::default() };
+
+    let mapping = rewrite.mapping.clone();
+    let destination = Destination {
+        manifest,
+        mapping: &mapping,
+        pools: &pools,
+        directories: &inner.settings.directories,
+        provenance: &inner.provenance,
+        digests: &inner.digests,
+        find_uses: &|| {
+            uses(inner, connection, manifest.vm, &pools).map_err(|failure| failure.to_string())
+        },
+        uses: OnceCell::new(),
+        arrivals: &arrivals,
+    };
+    let mut actions: Vec<Action> =
+        manifest.items.iter().map(|item| destination.decide(item, &mut findings)).collect();
+    let free_bytes = space::check(&mut actions, &arrivals, &mut findings);
+
+    let mut directories = Vec::new();
+    for (index, text) in manifest.definitions().enumerate() {
+        let text = rewrite.apply(text)?;
+        let document = xml::parse(&text)?;
+        let (domain, has_memory) =
+            (document.root_element(), index == 0 && manifest.live_xml.is_some());
+        let running = has_memory && manifest.run.is_some();
+        findings.extend(machine::check(connection, domain, manifest, has_memory)?);
+        findings.extend(devices::check(connection, domain));
+        findings.extend(rewrite.adapt_consoles(
+            domain,
+            &manifest.addresses,
+            &inner.settings.addresses,
+            running,
+        ));
+        for directory in devices::missing_directories(domain) {
+            match destination.permit(&directory) {
+                Ok(directory) => directories.push(directory),
+                Err(finding) => findings.push(finding),
+            }
+        }
+    }
+
+    let mut assessment = Assessment {
+        free_bytes,
+        fingerprint: fingerprint(inner, manifest),
+        ..Assessment::default()
+    };
+    for (item, action) in manifest.items.iter().zip(&actions) {
+        let placement = action.placement();
+        assessment.files.push(FileDecision {
+            source: item.name.clone(),
+            destination: mapping.path(item.path()).to_string_lossy().into_owned(),
+            disposition: match action {
+                Action::Shared => Disposition::Shared,
+                Action::Identical(_) => Disposition::Identical,
+                Action::Comparing => Disposition::Comparing,
+                Action::Copy(_) => Disposition::Copy,
+                Action::Blocked => Disposition::Blocked,
+            },
+            writable: item.writable,
+            bytes: placement.map_or(0, |placement| placement.bytes),
+            filesystem: placement.and_then(|placement| Some(placement.filesystem?.id)),
+        });
+    }
+    for finding in findings {
+        if !assessment.findings.contains(&finding) {
+            assessment.findings.push(finding);
+        }
+    }
+    Ok(Decision { assessment, actions, rewrite, directories })
+}
+
+/// Everything that the other VMs of this host have in their chains.
+pub(super) fn uses(
+    inner: &Inner,
+    connection: &Connect,
+    vm: VmId,
+    pools: &[Pool],
+) -> Result<Vec<Use>, Failure> {
+    let residents = Resident::all_but(vm, connection, &inner.config.run_directory, pools)?;
+    Ok(residents.into_iter().flat_map(Resident::uses).collect())
+}
+
+/// The configured mapping, and the directories of pools that have the same name and another path here.
+fn mapping(
+    inner: &Inner,
+    manifest: &Manifest,
+    pools: &[Pool],
+    findings: &mut Vec<Finding>,
+) -> Mapping {
+    let site = &inner.settings.site;
+    let mut mapping = inner
+        .settings
+        .mappings
+        .get(site)
+        .or(manifest.mappings.get(site))
+        .cloned()
+        .unwrap_or_default();
+    for theirs in &manifest.pools {
+        match pools
+            .iter()
+            .find(|own| own.name == theirs.name && own.active && own.remote == theirs.remote)
+        {
+            Some(own) => {
+                mapping.directories.extend(theirs.directory.clone().zip(own.directory.clone()))
+            }
+            None => findings.push(Finding::blocker(
+                "pool-missing",
+                format!(
+                    "storage pool {} is missing, inactive or on another server at the destination",
+                    theirs.name
+                ),
+                "define and start it there (virsh pool-define-as, virsh pool-start)",
+            )),
+        }
+    }
+    mapping
+}
+
+fn clash(
+    inner: &Inner,
+    connection: &Connect,
+    manifest: &Manifest,
+    arrivals: &[Arrival],
+) -> Result<Option<Finding>, Failure> {
+    let Manifest { vm, name, .. } = manifest;
+    let namesake = match connection.lookup_domain_by_name(name) {
+        Ok(domain) => id_of(&domain) != Some(*vm),
+        Err(error) if error.code() == ErrorNumber::NoDomain.into() => false,
+        Err(error) => return Err(error.into()),
+    };
+    if namesake || arrivals.iter().any(|arrival| arrival.name() == name) {
+        let problem = format!("the destination already has another VM with the name {name}");
+        return Ok(Some(Finding::blocker(
+            "name-taken",
+            problem,
+            "rename one of them (virsh domrename)",
+        )));
+    }
+    let migrated_away = (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_MIGRATED);
+    if let Some(domain) = calls::find(connection, *vm)?
+        && !inner.incoming.has(*vm)
+        && raw::state(&domain)? != migrated_away
+    {
+        let problem =
+            format!("the destination already has a VM with this UUID, named {}", domain.name()?);
+        return Ok(Some(Finding::blocker(
+            "uuid-taken",
+            problem,
+            "if it is outdated, remove it there (virsh undefine)",
+        )));
+    }
+    let save = needs::managed_save(name);
+    if paths::resolve(&save)?.try_exists()? && manifest.items.iter().all(|item| item.path() != save)
+    {
+        let problem = format!(
+            "the VM would later be restored from {}, an old save at the destination",
+            save.display()
+        );
+        return Ok(Some(Finding::blocker("file-exists", problem, "move that file away")));
+    }
+    Ok(None)
+}
+
+/// Leaves out the live definition, which every attempt changes.
+fn fingerprint(inner: &Inner, manifest: &Manifest) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (inner.connections.load(Relaxed), std::process::id(), manifest.run).hash(&mut hasher);
+    let lines = manifest.persistent_xml.iter().flat_map(|xml| xml.lines());
+    let is_mark = |line: &&str| super::autostart::is_marked(line) || line.ends_with("metadata>");
+    lines.filter(|line| !is_mark(line)).for_each(|line| line.hash(&mut hasher));
+    manifest.items.iter().for_each(|item| item.name.hash(&mut hasher));
+    hasher.finish()
+}

@@ -1,0 +1,206 @@
+//! Adapts a definition to its destination. Everything else in the XML stays byte for byte.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
+    net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket},
+    ops::Range,
+    path::Path,
+};
+
+use quick_xml::escape::escape;
+use roxmltree::Node;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    libvirt::{
+        calls::Failure,
+        xml::{self, Query},
+    },
+    preflight::{Finding, Mapping},
+};
+
+/// The changes that a destination asks for.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(in crate::libvirt) struct Rewrite {
+    pub(in crate::libvirt) mapping: Mapping,
+    /// Console addresses that the destination does not have, with their replacements.
+    pub(super) listen: BTreeMap<String, String>,
+    /// Fixed ports of graphical consoles that are in use at the destination.
+    pub(super) busy_ports: BTreeSet<String>,
+}
+
+impl Rewrite {
+    /// Finds replacements for the console addresses and ports that this host cannot listen on.
+    ///
+    /// Only a console on the source's cluster address gets this host's. Any other becomes local, so that no console
+    /// is exposed to a network that could not reach it before.
+    pub(super) fn adapt_consoles<'a>(
+        &mut self,
+        domain: Node<'a, 'a>,
+        theirs: &[IpAddr],
+        own: &[IpAddr],
+        running: bool,
+    ) -> Vec<Finding> {
+        let mut changes = Vec::new();
+        for node in domain.elements() {
+            let Some(old) = listen_attribute(node).and_then(|name| node.attribute(name)) else {
+                continue;
+            };
+            if UdpSocket::bind((old, 0)).is_err() {
+                let on_cluster = old.parse().is_ok_and(|address| theirs.contains(&address));
+                let usable = own
+                    .iter()
+                    .find(|address| on_cluster && UdpSocket::bind((**address, 0)).is_ok());
+                let new = usable.copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
+                changes.push(format!("its console will listen on {new} instead of {old}"));
+                self.listen.insert(old.into(), new.to_string());
+            }
+            let address = self.listen.get(old).map_or(old, String::as_str);
+            if running
+                && node.attribute("autoport") == Some("no")
+                && let Some(port) = node.attribute("port").and_then(|port| port.parse::<u16>().ok())
+                && TcpListener::bind((address, port))
+                    .is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+            {
+                changes.push(format!(
+                    "its console will get an automatic port, since {port} is in use"
+                ));
+                self.busy_ports.insert(port.to_string());
+            }
+        }
+        let warn = |change| {
+            Finding::warning(
+                "console-moved",
+                change,
+                "virsh domdisplay shows it after the migration",
+            )
+        };
+        changes.into_iter().map(warn).collect()
+    }
+
+    /// Rewrites the XML of a domain or snapshot.
+    pub(in crate::libvirt) fn apply(&self, text: &str) -> Result<String, Failure> {
+        let document = xml::parse(text)?;
+        let mut edits = Vec::new();
+        for node in document.root_element().elements() {
+            for attribute in node.attributes() {
+                let new = self.attribute(node, attribute.name(), attribute.value());
+                edits.extend(new.map(|new| (attribute.range_value(), escape(new).into_owned())));
+            }
+            let holds_path =
+                ["kernel", "initrd", "dtb", "shim", "table", "nvram", "loader", "emulator", "path"]
+                    .contains(&node.tag_name().name());
+            if let Some(content) = node.first_child().filter(|child| holds_path && child.is_text())
+            {
+                let new = content.text().and_then(|path| self.path(path));
+                edits.extend(new.map(|new| (content.range(), escape(new).into_owned())));
+            }
+        }
+        Ok(splice(text, edits))
+    }
+
+    fn attribute(&self, node: Node<'_, '_>, name: &str, value: &str) -> Option<String> {
+        let in_interface = node.parent().is_some_and(|parent| parent.has_tag_name("interface"));
+        match (node.tag_name().name(), name) {
+            _ if listen_attribute(node) == Some(name) => self.listen.get(value).cloned(),
+            ("graphics", "autoport") => {
+                self.busy_ports.contains(node.attribute("port")?).then(|| "yes".into())
+            }
+            ("source", "bridge" | "dev") if in_interface => {
+                self.mapping.bridges.get(value).cloned()
+            }
+            ("source" | "listen", "network") => self.mapping.networks.get(value).cloned(),
+            ("source", "file" | "dev" | "dir" | "path")
+            | ("log" | "memory" | "rom" | "entry", "file")
+            | ("nvram", "template") => self.path(value),
+            _ => None,
+        }
+    }
+
+    fn path(&self, old: &str) -> Option<String> {
+        let plain = crate::files::paths::normalize(Path::new(old));
+        let new = self.mapping.path(&plain);
+        (new != plain).then(|| new.to_string_lossy().into_owned())
+    }
+}
+
+/// The attribute of this element that holds an address to listen on.
+fn listen_attribute(node: Node<'_, '_>) -> Option<&'static str> {
+    match node.tag_name().name() {
+        "graphics" => Some("listen"),
+        "listen" => Some("address"),
+        "source" if node.attribute("mode") == Some("bind") => Some("host"),
+        _ => None,
+    }
+}
+
+/// Sets `discard='unmap'` on these disks. Without it QEMU allocates all the zeros that a mirror writes to a raw file.
+pub(in crate::libvirt) fn allow_holes(text: &str, targets: &[String]) -> Result<String, Failure> {
+    let document = xml::parse(text)?;
+    let mut edits = Vec::new();
+    for disk in document.root_element().all("devices/disk") {
+        let is_listed =
+            targets.iter().any(|target| disk.attribute_at("target", "dev") == Some(target));
+        if let Some(driver) = disk.first("driver").filter(|_| is_listed) {
+            let after_name = driver.range().start + "<driver".len();
+            edits.push(match driver.attribute_node("discard") {
+                Some(discard) => (discard.range_value(), "unmap".into()),
+                None => (after_name..after_name, " discard='unmap'".into()),
+            });
+        }
+    }
+    Ok(splice(text, edits))
+}
+
+/// `edits` are in document order.
+fn splice(text: &str, edits: Vec<(Range<usize>, String)>) -> String {
+    let mut text = text.to_owned();
+    for (range, new) in edits.into_iter().rev() {
+        text.replace_range(range, &new);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_mapped_names_change_and_they_stay_text() {
+        let mut rewrite = Rewrite::default();
+        rewrite.mapping.bridges.insert("br0".into(), "br1".into());
+        rewrite
+            .mapping
+            .directories
+            .extend([("/a".into(), "/b'<".into()), ("/a/deep".into(), "/c".into())]);
+        let xml = |kernel: &str, disk: &str, bridge: &str| {
+            format!(
+            "<domain><metadata><source file='/a/x'/></metadata><os><kernel>{kernel}</kernel></os><devices>
+             <disk><source file='{disk}'/></disk><disk><source file='/ab/x'/></disk>
+             <interface><source bridge='{bridge}'/><target dev='br0'/></interface></devices></domain>"
+        )
+        };
+        assert_eq!(
+            rewrite.apply(&xml("/a/deep/k&amp;l", "/a/x", "br0")).unwrap(),
+            xml("/c/k&amp;l", "/b&apos;&lt;/x", "br1")
+        );
+    }
+
+    #[test]
+    fn a_console_follows_the_cluster_address_or_becomes_local() {
+        let xml = |address: &str| {
+            format!(
+                "<domain><graphics listen='{address}'><listen address='{address}'/></graphics></domain>"
+            )
+        };
+        let (theirs, own) = (["192.0.2.1".parse().unwrap()], ["127.0.0.2".parse().unwrap()]);
+        for (old, new) in
+            [("192.0.2.1", "127.0.0.2"), ("192.0.2.9", "127.0.0.1"), ("0.0.0.0", "0.0.0.0")]
+        {
+            let (mut rewrite, text) = (Rewrite::default(), xml(old));
+            rewrite.adapt_consoles(xml::parse(&text).unwrap().root_element(), &theirs, &own, true);
+            assert_eq!(rewrite.apply(&text).unwrap(), xml(new));
+        }
+    }
+}

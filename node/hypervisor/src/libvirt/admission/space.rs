@@ -1,0 +1,78 @@
+//! Checks that a VM's copies fit beside those that other arrivals have reserved.
+
+use std::collections::BTreeMap;
+
+use super::{Action, Placement};
+use crate::{
+    files::{paths, status::Filesystem},
+    libvirt::transfer::arrival::{self, Arrival},
+    preflight::Finding,
+};
+
+/// Returns the bytes available to this VM on each file system concerned.
+pub(super) fn check(
+    actions: &mut [Action],
+    arrivals: &[Arrival],
+    findings: &mut Vec<Finding>,
+) -> BTreeMap<u64, u64> {
+    let mut groups: BTreeMap<u64, (Filesystem, Vec<&mut Placement>)> = BTreeMap::new();
+    for action in actions {
+        if let Action::Copy(placement) = action
+            && let Some(filesystem) = placement.filesystem
+        {
+            groups.entry(filesystem.id).or_insert((filesystem, Vec::new())).1.push(placement);
+        }
+    }
+    let mut available = BTreeMap::new();
+    for (id, (filesystem, mut placements)) in groups {
+        // By path, so that a base image counts once.
+        let mut reserved: BTreeMap<_, _> =
+            arrivals.iter().flat_map(|arrival| arrival.outstanding(id)).collect();
+        reserved.retain(|path, _| placements.iter().all(|own| own.path != *path));
+        let resumed =
+            sum(placements.iter().map(|own| arrival::allocated_at(&paths::partial(&own.path))));
+        let free = filesystem
+            .free_bytes
+            .saturating_add(resumed)
+            .saturating_sub(sum(reserved.into_values()));
+        let needed = sum(placements.iter().map(|own| own.bytes));
+        let mut reclaimable = free;
+        for occupant in placements
+            .iter_mut()
+            .filter_map(|own| own.occupant.as_mut())
+            .filter(|occupant| occupant.own)
+        {
+            occupant.delete_first = with_headroom(needed) > reclaimable;
+            reclaimable = reclaimable.saturating_add(occupant.bytes);
+        }
+        let directory = paths::directory(&placements[0].path).display();
+        if filesystem.read_only {
+            findings.push(Finding::blocker(
+                "storage-read-only",
+                format!("{directory} is read-only at the destination"),
+                "mount it read-write",
+            ));
+        } else if with_headroom(needed) > reclaimable {
+            findings.push(Finding::blocker(
+                "no-space",
+                format!(
+                    "not enough disk space in {directory}: {} MiB needed, {} MiB free and unreserved",
+                    with_headroom(needed).div_ceil(1 << 20),
+                    reclaimable >> 20
+                ),
+                "free space at the destination, or map the directory with [[mapping]]",
+            ));
+        }
+        available.insert(id, reclaimable);
+    }
+    available
+}
+
+/// Image and file system metadata take space too.
+fn with_headroom(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 100 + (1 << 20))
+}
+
+fn sum(bytes: impl Iterator<Item = u64>) -> u64 {
+    bytes.fold(0, u64::saturating_add)
+}

@@ -1,0 +1,98 @@
+//! Moves a shut-off VM as a definition alone. The daemon uses a transfer instead, which also moves files.
+
+use std::sync::Arc;
+
+use virt::{connect::Connect, domain::Domain, sys};
+
+use super::disk_files;
+use crate::{
+    HypervisorError, RunState, VmId,
+    libvirt::{
+        DEFINE, Inner, Storage, autostart,
+        calls::{self, Failure, refused},
+        domain::refuse_over_saved_state,
+        domain_xml,
+        needs::{Role, describe},
+        obstacles::{self, Versions},
+        raw, xml,
+    },
+};
+
+/// Refuses a VM that has more than its definition would carry.
+pub(in crate::libvirt) async fn export(
+    inner: &Arc<Inner>,
+    vm: VmId,
+) -> Result<String, HypervisorError> {
+    let work = move |inner: &Arc<Inner>, connection: &Connect| {
+        calls::about(connection, vm, |domain| read(inner, domain, vm))
+    };
+    inner
+        .on_storage_once(vm, "give a VM's definition", work)
+        .await?
+        .ok_or(HypervisorError::NoSuchVm(vm))
+}
+
+fn read(inner: &Inner, domain: &Domain, vm: VmId) -> Result<String, Failure> {
+    if domain.is_active()? {
+        return Err(Failure::Refused("it is not shut off".into()));
+    }
+    let text = domain.xml_desc(
+        sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE | sys::VIR_DOMAIN_XML_MIGRATABLE,
+    )?;
+    let described = domain_xml::describe(&text).map_err(Failure::Refused)?;
+    let manifest = describe::manifest(inner, domain, vm)?;
+    let has_disks =
+        manifest.items.iter().any(|item| item.role == Role::Disk && item.path().is_absolute());
+    let more = [
+        (manifest.live_xml.is_some() || domain.has_managed_save(0)?, "its saved state"),
+        (domain.num_snapshots(0)? > 0, "its snapshots"),
+        (raw::checkpoints(domain)? > 0, "its checkpoints"),
+        (has_disks && inner.config.storage == Storage::Local, "its disks"),
+    ];
+    if let Some(what) = more
+        .iter()
+        .filter(|(has, _)| *has)
+        .map(|(_, what)| what)
+        .chain(&described.kept_beside)
+        .next()
+    {
+        return Err(Failure::Refused(format!("{what} would be left behind")));
+    }
+    let irrelevant = || Versions { libvirt: 0, qemu: 0 };
+    if let Some(obstacle) =
+        obstacles::find(xml::parse(&text)?.root_element(), RunState::ShutOff, false, irrelevant)
+            .pop()
+    {
+        return Err(Failure::Refused(obstacle.to_string()));
+    }
+    let text = if domain.autostart()? { autostart::marked(&text) } else { text };
+    Ok(disk_files::noted(&text, &disk_files::of(&domain.connect()?, &described)))
+}
+
+pub(in crate::libvirt) async fn import(
+    inner: &Arc<Inner>,
+    definition: String,
+) -> Result<(), HypervisorError> {
+    let described =
+        domain_xml::describe(&definition).map_err(|problem| refused(DEFINE, problem))?;
+    let question = described.id.map(|vm| inner.open_question(vm, DEFINE)).transpose()?;
+    let define = move |_: &Arc<Inner>, connection: &Connect| {
+        let _question = question;
+        if let Some(missing) =
+            disk_files::missing_here(&definition, &disk_files::of(connection, &described))
+        {
+            return Err(Failure::Refused(missing));
+        }
+        // libvirt would take it as the live guest's definition from its next start on.
+        if let Some(domain) =
+            described.id.map(|vm| calls::find(connection, vm)).transpose()?.flatten()
+        {
+            if domain.is_active()? {
+                return Err(Failure::Refused("a live copy is on this host".into()));
+            }
+            refuse_over_saved_state(&domain)?;
+        }
+        Ok(connection.define_domain_xml(&definition).map(drop)?)
+    };
+    inner.on_storage(DEFINE, define).await
+}

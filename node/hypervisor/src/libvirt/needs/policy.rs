@@ -1,0 +1,86 @@
+//! The storage part of a VM's policy.
+//!
+//! ```xml
+//! <policy accept-loss="snapshots checkpoints managed-save"><disk target="vdb" storage="shared"/></policy>
+//! ```
+
+use std::collections::BTreeMap;
+
+use roxmltree::Node;
+
+use super::Declared;
+use crate::libvirt::xml::Query;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct StoragePolicy {
+    pub(super) may_lose_snapshots: bool,
+    pub(super) may_lose_checkpoints: bool,
+    pub(super) may_lose_managed_save: bool,
+    /// By the disk's target.
+    pub(super) disks: BTreeMap<String, Declared>,
+}
+
+impl StoragePolicy {
+    /// Adds what one definition says.
+    pub(super) fn read<'a>(&mut self, domain: Node<'a, 'a>) -> Result<(), String> {
+        let is_ours =
+            |node: &Node<'_, '_>| node.tag_name().namespace() == Some("urn:lifeboat:domain:1");
+        let Some(policy) = domain.all("metadata/policy").into_iter().find(is_ours) else {
+            return Ok(());
+        };
+        for word in policy.attribute("accept-loss").unwrap_or_default().split([' ', ',']) {
+            match word {
+                "" => {}
+                "snapshots" => self.may_lose_snapshots = true,
+                "checkpoints" => self.may_lose_checkpoints = true,
+                "managed-save" => self.may_lose_managed_save = true,
+                _ => {
+                    return Err(format!(
+                        "accept-loss takes snapshots, checkpoints and managed-save, not {word:?}"
+                    ));
+                }
+            }
+        }
+        for disk in policy.all("disk") {
+            let (target, declared) = match (disk.attribute("target"), disk.attribute("storage")) {
+                (Some(target), Some("shared")) => (target, Declared::Shared),
+                (Some(target), Some("copy")) => (target, Declared::Copy),
+                _ => {
+                    return Err(
+                        "<disk> needs a target, and storage='shared' or storage='copy'".into()
+                    );
+                }
+            };
+            self.disks.entry(target.into()).or_insert(declared);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(rest: &str) -> Result<StoragePolicy, String> {
+        let xml = format!(
+            "<domain><metadata><l:policy xmlns:l='urn:lifeboat:domain:1' {rest}</l:policy></metadata></domain>"
+        );
+        let mut policy = StoragePolicy::default();
+        policy.read(roxmltree::Document::parse(&xml).unwrap().root_element()).map(|()| policy)
+    }
+
+    #[test]
+    fn only_what_is_spelt_out_is_accepted() {
+        let policy =
+            read("accept-loss='snapshots, checkpoints'><l:disk target='vdb' storage='copy'/>")
+                .unwrap();
+        assert!(
+            policy.may_lose_snapshots
+                && policy.may_lose_checkpoints
+                && !policy.may_lose_managed_save
+        );
+        assert_eq!(policy.disks["vdb"], Declared::Copy);
+        assert!(read("accept-loss='all'>").is_err());
+        assert!(read("><disk target='vdb' storage='yes'/>").is_err());
+    }
+}

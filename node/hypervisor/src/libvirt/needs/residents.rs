@@ -1,0 +1,115 @@
+//! The storage that the other VMs of this host use.
+//!
+//! Definitions are read from libvirt's files where those exist. Its API does not answer for a VM that is arriving
+//! or whose QEMU hangs, and one such VM must not hold up all others.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use virt::{connect::Connect, domain::Domain, sys};
+
+use super::{
+    pools::Pool,
+    references::{self, Reference},
+    survey::Survey,
+};
+use crate::{
+    VmId,
+    files::{if_present, paths},
+    libvirt::{
+        calls::{self, Failure},
+        domain::id_of,
+        snapshots,
+        xml::{self, Query},
+    },
+};
+
+pub(in crate::libvirt) struct Resident {
+    vm: VmId,
+    name: String,
+    references: Vec<Reference>,
+}
+
+/// One VM's use of one file or device.
+#[derive(Debug, Clone)]
+pub(in crate::libvirt) struct Use {
+    pub(in crate::libvirt) vm: VmId,
+    pub(in crate::libvirt) vm_name: String,
+    /// With all links followed. The file may be missing.
+    pub(in crate::libvirt) path: PathBuf,
+    pub(in crate::libvirt) identity: Option<String>,
+    pub(in crate::libvirt) writes: bool,
+    /// The image cannot be read, so its backing files are unknown.
+    pub(in crate::libvirt) unreadable: bool,
+}
+
+impl Resident {
+    pub(in crate::libvirt) fn all_but(
+        except: VmId,
+        connection: &Connect,
+        run_directory: &Path,
+        pools: &[Pool],
+    ) -> Result<Vec<Self>, Failure> {
+        let mut residents = Vec::new();
+        for domain in connection.list_all_domains(0)? {
+            let Some(vm) = id_of(&domain).filter(|vm| *vm != except) else { continue };
+            let texts = match definitions(&domain, vm, run_directory) {
+                Err(Failure::Libvirt(error)) if calls::is_absent(&error) => continue,
+                texts => texts?,
+            };
+            let mut references = Vec::new();
+            for text in texts {
+                let document = xml::parse(&text)?;
+                let root = document.root_element();
+                references.extend(match root.has_tag_name("domainsnapshot") {
+                    true => references::of_snapshot(root, pools),
+                    false => references::of_domain(root.first("domain").unwrap_or(root), pools),
+                });
+            }
+            residents.push(Self { vm, name: domain.name()?, references });
+        }
+        Ok(residents)
+    }
+
+    /// The VM's name, if its definition has it write to this path. Does not touch its storage, which may hang.
+    pub(super) fn writes(&self, path: &Path) -> Option<&str> {
+        self.references.iter().any(|one| one.written_path() == Some(path)).then_some(&self.name)
+    }
+
+    /// Everything in its chains.
+    pub(in crate::libvirt) fn uses(self) -> Vec<Use> {
+        let mut survey = Survey::default();
+        let named = self.references.into_iter().map(|one| Reference { optional: false, ..one });
+        survey.add(named.collect(), false);
+        survey.errors.retain(|(_, error)| error.kind() != io::ErrorKind::NotFound);
+        let uses = survey.items.iter().map(|item| Use {
+            vm: self.vm,
+            vm_name: self.name.clone(),
+            path: paths::resolve(item.path()).unwrap_or_else(|_| item.path().into()),
+            identity: item.local().map(|local| local.identity.clone()),
+            writes: item.writable,
+            unreadable: item.format == "qcow2"
+                && survey.errors.iter().any(|(name, _)| *name == item.name),
+        });
+        uses.collect()
+    }
+}
+
+fn definitions(domain: &Domain, vm: VmId, run_directory: &Path) -> Result<Vec<String>, Failure> {
+    let mut texts = Vec::new();
+    for (exists, directory, flags) in [
+        (domain.id().is_some(), run_directory, 0),
+        (domain.is_persistent()?, Path::new("/etc/libvirt/qemu"), sys::VIR_DOMAIN_XML_INACTIVE),
+    ] {
+        if exists {
+            let stored =
+                if_present(fs::read_to_string(directory.join(format!("{}.xml", domain.name()?))))?;
+            let stored = stored.filter(|text| text.contains(&vm.to_string()));
+            texts.push(stored.map_or_else(|| domain.xml_desc(flags), Ok)?);
+        }
+    }
+    texts.extend(snapshots::read(domain)?.into_iter().map(|snapshot| snapshot.xml));
+    Ok(texts)
+}

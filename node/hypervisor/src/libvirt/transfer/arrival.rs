@@ -1,0 +1,226 @@
+//! The durable record of one incoming VM: its reservation, and what is needed to undo its files.
+//!
+//! Invariant: a rename is recorded before it is made, and undoing it touches only the recorded inode.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    VmId,
+    files::{at, if_present, paths, status},
+    libvirt::{
+        admission::Action,
+        needs::{Manifest, residents::Use},
+        snapshots::Snapshot,
+    },
+};
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::libvirt) struct Arrival {
+    vm: VmId,
+    name: String,
+    claims: Vec<Claim>,
+    /// To be given to libvirt once the guest is here.
+    pub(super) snapshots: Vec<Snapshot>,
+}
+
+/// A path that no other arrival may write.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Claim {
+    path: PathBuf,
+    writable: bool,
+    /// File system and bytes reserved.
+    space: Option<(u64, u64)>,
+    placed: Option<Placed>,
+}
+
+/// A file that this arrival has put at a claimed path.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Placed {
+    pub(super) inode: u64,
+    /// Whether QEMU fills it, so that it is useless after a failure.
+    pub(super) mirrored: bool,
+    /// The new name of the file that had the path before.
+    pub(super) aside: Option<PathBuf>,
+    /// Whether that file is the VM's own earlier copy.
+    pub(super) aside_is_own: bool,
+}
+
+/// Why a VM is not here after all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::libvirt) enum Absence {
+    /// Its source has confirmed that it keeps the VM.
+    KeptBySource,
+    /// The files might be the only copy, so none is deleted.
+    Unexplained,
+}
+
+impl Arrival {
+    pub(super) fn new(manifest: &Manifest, actions: &[Action]) -> Self {
+        let claims = manifest.items.iter().zip(actions).filter_map(|(item, action)| {
+            let (path, space) = match action {
+                Action::Identical(path) => (path, None),
+                Action::Copy(to) => {
+                    (&to.path, to.filesystem.map(|filesystem| (filesystem.id, to.bytes)))
+                }
+                _ => return None,
+            };
+            // Replacing an earlier copy can be undone, so no other VM may rely on the result yet.
+            let writable =
+                item.writable || action.placement().is_some_and(|to| to.occupant.is_some());
+            Some(Claim { path: path.clone(), writable, space, placed: None })
+        });
+        Self {
+            vm: manifest.vm,
+            name: manifest.name.clone(),
+            claims: claims.collect(),
+            snapshots: Vec::new(),
+        }
+    }
+
+    pub(in crate::libvirt) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(in crate::libvirt) fn uses(&self) -> impl Iterator<Item = Use> {
+        self.claims.iter().map(|claim| Use {
+            vm: self.vm,
+            vm_name: self.name.clone(),
+            path: claim.path.clone(),
+            identity: None,
+            writes: claim.writable,
+            unreadable: false,
+        })
+    }
+
+    /// The reserved bytes on a file system that have not been written yet, by path.
+    pub(in crate::libvirt) fn outstanding(
+        &self,
+        filesystem: u64,
+    ) -> impl Iterator<Item = (&Path, u64)> {
+        self.claims.iter().filter_map(move |claim| {
+            let (_, bytes) = claim.space.filter(|(id, _)| *id == filesystem)?;
+            let in_place = claim.placed.is_some() || !claim.writable && claim.path.exists();
+            let written = allocated_at(&if in_place {
+                claim.path.clone()
+            } else {
+                paths::partial(&claim.path)
+            });
+            Some((claim.path.as_path(), bytes.saturating_sub(written)))
+        })
+    }
+
+    pub(super) fn note_placed(&mut self, path: &Path, placed: Placed) {
+        if let Some(claim) = self.claims.iter_mut().find(|claim| claim.path == path) {
+            claim.placed = Some(placed);
+        }
+    }
+
+    fn placed(&self) -> impl Iterator<Item = (&Path, &Placed)> {
+        self.claims.iter().filter_map(|claim| Some((claim.path.as_path(), claim.placed.as_ref()?)))
+    }
+
+    /// The VM lives here: deletes its earlier copies. Can be repeated.
+    pub(super) fn commit(&self) -> io::Result<()> {
+        for (path, placed) in self.placed() {
+            match &placed.aside {
+                Some(aside) if placed.aside_is_own => {
+                    if_present(fs::remove_file(aside)).map_err(at(aside))?;
+                }
+                Some(aside) => tracing::warn!(
+                    "{} now belongs to VM {}; the previous file is kept as {}",
+                    path.display(),
+                    self.name,
+                    aside.display()
+                ),
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The VM does not live here: frees its paths and puts back what was there. Can be repeated.
+    pub(super) fn roll_back(&self, absence: Absence) -> io::Result<()> {
+        for (path, placed) in self.placed() {
+            if if_present(path.symlink_metadata())?.is_some_and(|file| file.ino() == placed.inode) {
+                match absence {
+                    Absence::KeptBySource if placed.mirrored => {
+                        fs::remove_file(path).map_err(at(path))?
+                    }
+                    // The next attempt resumes from it.
+                    Absence::KeptBySource => {
+                        fs::rename(path, paths::partial(path)).map_err(at(path))?
+                    }
+                    Absence::Unexplained => {
+                        let kept = dated(path, "incomplete");
+                        paths::rename_new(path, &kept)?;
+                        tracing::warn!(
+                            "VM {} did not arrive; {} may be incomplete. Delete it if the VM is safe elsewhere",
+                            self.name,
+                            kept.display()
+                        );
+                    }
+                }
+            }
+            if let Some(aside) =
+                placed.aside.as_ref().filter(|aside| aside.exists() && !path.exists())
+            {
+                paths::rename_new(aside, path)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// `PATH.lifeboat-LABEL-TIME`.
+pub(super) fn dated(path: &Path, label: &str) -> PathBuf {
+    let seconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    paths::sibling(path, "", &format!(".lifeboat-{label}-{seconds}"))
+}
+
+/// 0 for a missing file.
+pub(in crate::libvirt) fn allocated_at(path: &Path) -> u64 {
+    path.symlink_metadata().map_or(0, |metadata| status::allocated(&metadata))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The contents of the files that remain, `disk` first, if `end` runs twice on a stored record.
+    fn after(aside_is_own: bool, end: impl Fn(&Arrival) -> io::Result<()>) -> Vec<String> {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, aside) = (directory.path().join("disk"), directory.path().join("disk.aside"));
+        fs::write(&path, "new").unwrap();
+        fs::write(&aside, "old").unwrap();
+        let stored = serde_json::json!({
+            "vm": "11111111-1111-1111-1111-111111111111", "name": "web", "snapshots": [],
+            "claims": [{"path": path, "writable": true, "space": [1, 10], "placed":
+                {"inode": path.metadata().unwrap().ino(), "mirrored": true, "aside": aside, "aside_is_own": aside_is_own}}],
+        });
+        let arrival: Arrival = serde_json::from_value(stored).unwrap();
+        assert_eq!(Vec::from_iter(arrival.outstanding(1)), [(path.as_path(), 7)]);
+        end(&arrival).and_then(|()| end(&arrival)).unwrap();
+        let mut files: Vec<_> =
+            fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
+        files.sort();
+        files.iter().map(|file| fs::read_to_string(file).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_commit_deletes_only_the_vms_own_earlier_copy() {
+        assert_eq!(after(true, Arrival::commit), ["new"]);
+        assert_eq!(after(false, Arrival::commit), ["new", "old"]);
+    }
+
+    #[test]
+    fn a_rollback_restores_the_old_file_and_deletes_only_what_the_source_still_has() {
+        assert_eq!(after(true, |arrival| arrival.roll_back(Absence::KeptBySource)), ["old"]);
+        assert_eq!(after(true, |arrival| arrival.roll_back(Absence::Unexplained)), ["old", "new"]);
+    }
+}

@@ -1,0 +1,107 @@
+//! Ends a transfer at either host, once it is decided where the VM lives.
+
+use std::{fs, sync::Arc};
+
+use virt::{connect::Connect, domain::Domain, sys};
+
+use super::arrival::Absence;
+use crate::{
+    Copy, HypervisorError, VmId,
+    files::{if_present, paths, provenance::Origin},
+    libvirt::{
+        Inner,
+        calls::{self, Failure},
+        domain::{self, copy_here},
+        needs, snapshots,
+    },
+};
+
+/// Keeps or rolls back the files of a VM's last migration, by whether the VM is here now.
+pub(in crate::libvirt) async fn conclude(
+    inner: Arc<Inner>,
+    vm: VmId,
+    absence: Absence,
+) -> Result<(), HypervisorError> {
+    if !inner.departures.contains(vm) && !inner.incoming.vms().contains(&vm) {
+        return Ok(());
+    }
+    let work = move |inner: &Arc<Inner>, connection: &Connect| {
+        inner.incoming.stop(vm);
+        let domain = calls::find(connection, vm)?;
+        let domain = match domain
+            .as_ref()
+            .map(|domain| copy_here(domain, inner.moves.part(vm)))
+            .transpose()?
+        {
+            Some(Copy::Incoming | Copy::Switching | Copy::Ahead) => {
+                return Err(Failure::Refused("it is still migrating".into()));
+            }
+            // The departure's record is needed to undefine it.
+            Some(Copy::MovedAway) => return arrival(inner, vm, None, absence),
+            _ => domain.as_ref(),
+        };
+        departure(inner, vm, domain)?;
+        arrival(inner, vm, domain, absence)
+    };
+    inner.on_storage_once(vm, "clean up after a migration", work).await
+}
+
+fn arrival(
+    inner: &Inner,
+    vm: VmId,
+    domain: Option<&Domain>,
+    absence: Absence,
+) -> Result<(), Failure> {
+    let Some(record) = inner.incoming.records.get(vm) else { return Ok(()) };
+    match domain {
+        Some(domain) => {
+            snapshots::attach(domain, &record.snapshots)?;
+            record.commit()?;
+        }
+        None => record.roll_back(absence)?,
+    }
+    Ok(inner.incoming.records.remove(vm)?)
+}
+
+fn departure(inner: &Inner, vm: VmId, domain: Option<&Domain>) -> Result<(), Failure> {
+    let is_over = inner.outgoing.get(vm).is_none() && !inner.moves.is_under_way(vm);
+    let Some(record) = inner.departures.get(vm).filter(|_| is_over) else { return Ok(()) };
+    match domain {
+        Some(domain) => snapshots::attach(domain, &record.detached_snapshots)?,
+        None => {
+            for path in record.files.iter().filter(|path| path.exists()) {
+                inner.provenance.set(path, path, Origin::LeftBy(vm));
+            }
+        }
+    }
+    Ok(inner.departures.remove(vm)?)
+}
+
+/// Undefines a domain. Snapshot metadata and a managed save stand in the way, unless a transfer has accounted for
+/// them. The save is then kept as `NAME.save.lifeboat-moved`, where libvirt will not restore from it.
+pub(in crate::libvirt) fn undefine(
+    inner: &Inner,
+    vm: VmId,
+    domain: &Domain,
+) -> Result<(), Failure> {
+    let keep_save = match inner.departures.get(vm) {
+        Some(record) => record.shares_save,
+        // The rollback removes it, if it is a copy.
+        None if inner.incoming.has(vm) => true,
+        None => return domain::undefine(domain, 0),
+    };
+    let save = needs::managed_save(&domain.name()?);
+    let (kept, has_save) = (paths::sibling(&save, "", ".lifeboat-moved"), save.try_exists()?);
+    let mut flags =
+        sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA | sys::VIR_DOMAIN_UNDEFINE_CHECKPOINTS_METADATA;
+    if has_save {
+        if_present(fs::remove_file(&kept))?;
+        fs::hard_link(&save, &kept)?;
+        flags |= sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE;
+    }
+    let undefined = domain::undefine(domain, flags);
+    if has_save && (keep_save || undefined.is_err()) {
+        fs::rename(&kept, &save)?;
+    }
+    undefined
+}

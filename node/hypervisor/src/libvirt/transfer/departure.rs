@@ -1,0 +1,18 @@
+//! The durable record of one outgoing VM.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use crate::libvirt::snapshots::Snapshot;
+
+/// Written once the destination has accepted everything that the VM has.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::libvirt) struct Departure {
+    /// The VM's own files of which the destination has copies.
+    pub(super) files: Vec<PathBuf>,
+    /// Metadata that was taken from libvirt for the migration.
+    pub(super) detached_snapshots: Vec<Snapshot>,
+    /// Whether the destination uses the very same managed save file.
+    pub(super) shares_save: bool,
+}

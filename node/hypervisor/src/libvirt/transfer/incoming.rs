@@ -1,0 +1,116 @@
+//! The incoming transfers of this host: their threads, and their durable records.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::{fs::PermissionsExt, net::UnixListener},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    thread,
+};
+
+use rustix::{net::sockopt::socket_peercred, process::geteuid};
+
+use super::{arrival::Arrival, interrupt::Interrupt, receive};
+use crate::{
+    VmId,
+    files::{channel::FileChannel, if_present, store::Store},
+    libvirt::{Inner, owner::Owner},
+};
+
+pub(in crate::libvirt) struct Incoming {
+    pub(super) records: Store<Arrival>,
+    sessions: Mutex<BTreeMap<VmId, Arc<Session>>>,
+    admitting: Mutex<()>,
+}
+
+struct Session {
+    socket: PathBuf,
+    interrupt: Interrupt,
+    /// Held while its thread may change anything.
+    working: Mutex<()>,
+}
+
+impl Incoming {
+    pub(in crate::libvirt) fn open(directory: PathBuf) -> Self {
+        Self {
+            records: Store::open(directory),
+            sessions: Mutex::default(),
+            admitting: Mutex::default(),
+        }
+    }
+
+    pub(in crate::libvirt) fn has(&self, vm: VmId) -> bool {
+        self.records.contains(vm)
+    }
+
+    /// The VMs that have a thread or a record.
+    pub(in crate::libvirt) fn vms(&self) -> Vec<VmId> {
+        lock(&self.sessions).keys().copied().chain(self.records.vms()).collect()
+    }
+
+    pub(in crate::libvirt) fn others(&self, vm: VmId) -> Vec<Arrival> {
+        self.records
+            .vms()
+            .into_iter()
+            .filter(|other| *other != vm)
+            .filter_map(|other| self.records.get(other))
+            .collect()
+    }
+
+    /// Held from a decision until its reservation is recorded.
+    pub(super) fn admit_alone(&self) -> MutexGuard<'_, ()> {
+        lock(&self.admitting)
+    }
+
+    /// Serves the first connection to `socket` on a new thread.
+    pub(in crate::libvirt) fn listen(
+        &self,
+        inner: Weak<Inner>,
+        vm: VmId,
+        socket: &Path,
+        qemu: Option<Owner>,
+    ) -> io::Result<()> {
+        if_present(fs::remove_file(socket))?;
+        let listener = UnixListener::bind(socket)?;
+        fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
+        let session = Arc::new(Session {
+            socket: socket.into(),
+            interrupt: Interrupt::default(),
+            working: Mutex::default(),
+        });
+        session.interrupt.watch(&listener)?;
+        lock(&self.sessions).insert(vm, Arc::clone(&session));
+        let serve = move || {
+            let mut streams = listener.incoming().map_while(Result::ok);
+            let stream = streams
+                .find(|stream| socket_peercred(stream).is_ok_and(|peer| peer.uid == geteuid()));
+            let _working = lock(&session.working);
+            if let Some((stream, inner)) = stream.zip(inner.upgrade())
+                && session.interrupt.watch(&stream).is_ok()
+            {
+                let channel = FileChannel::new(stream);
+                if let Err(failure) = receive::run(&inner, vm, &channel, qemu) {
+                    tracing::info!(%vm, %failure, "an incoming transfer ended");
+                    channel.fail(&failure.to_string());
+                }
+            }
+            session.interrupt.close_sockets();
+        };
+        thread::Builder::new().name("receive-files".into()).spawn(serve).map(drop)
+    }
+
+    /// Returns once the VM's thread can change nothing more.
+    pub(in crate::libvirt) fn stop(&self, vm: VmId) {
+        let Some(session) = lock(&self.sessions).get(&vm).cloned() else { return };
+        session.interrupt.trigger("the migration was cancelled");
+        drop(lock(&session.working));
+        // The next listener replaces a socket that stays.
+        let _ = fs::remove_file(&session.socket);
+        lock(&self.sessions).remove(&vm);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

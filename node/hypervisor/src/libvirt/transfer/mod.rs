@@ -1,0 +1,64 @@
+//! The exchange between two drivers that opens every migration.
+//!
+//! ```text
+//! source                          destination
+//!   Offer(manifest)        ->     decides; reserves paths and space
+//!                          <-     Compare(names), and the offer is repeated; or Accept
+//!                          <-     Send(item), for each file that QEMU does not mirror
+//!   the file               ->
+//!                          <-     Done
+//!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM
+//!                          <-     ()
+//! ```
+//!
+//! libvirt then migrates a running guest. Either side may answer with an error instead. The exchange does not decide
+//! where the VM lives: both ends keep a durable record until the handover protocol has.
+
+pub(super) mod arrival;
+pub(super) mod conclude;
+mod convergence;
+pub(super) mod departure;
+pub(super) mod incoming;
+mod interrupt;
+pub(super) mod outgoing;
+mod receive;
+pub(super) mod send;
+mod staging;
+
+use serde::{Deserialize, Serialize};
+
+use super::{admission::rewrite::Rewrite, needs::Manifest, snapshots::Snapshot};
+use crate::{files::digests::Digest, preflight::Assessment};
+
+/// The variant is the version of the exchange.
+#[derive(Serialize, Deserialize)]
+enum Offer {
+    V1(Manifest),
+}
+
+#[derive(Serialize, Deserialize)]
+enum Answer {
+    /// The destination needs the checksums of these items.
+    Compare(Vec<String>),
+    Accept {
+        assessment: Assessment,
+        rewrite: Box<Rewrite>,
+    },
+}
+
+/// Items are given by their index in the manifest.
+#[derive(Serialize, Deserialize)]
+enum Request {
+    Send(usize),
+    /// Another VM has brought a file of this name meanwhile. The source gives up unless its own is equal.
+    Verify(usize, Digest),
+    Done,
+}
+
+/// Already rewritten for the destination.
+#[derive(Serialize, Deserialize)]
+struct Finish {
+    /// The definition of a shut-off VM.
+    definition: Option<String>,
+    snapshots: Vec<Snapshot>,
+}

@@ -1,0 +1,209 @@
+//! The state of this host's outgoing transfers, for the calls that ask about them while they run.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    os::unix::net::UnixStream,
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Instant,
+};
+
+use super::{convergence::Convergence, interrupt::Interrupt, send::Sent};
+use crate::{
+    Progress, VmId,
+    files::{channel::FileChannel, copy::Step},
+    libvirt::raw::Job,
+};
+
+#[derive(Default)]
+pub(in crate::libvirt) struct Outgoing {
+    transfers: Mutex<BTreeMap<VmId, Arc<Transfer>>>,
+    /// VMs whose disk mirrors did not keep up in an earlier attempt.
+    fast_writers: Mutex<BTreeSet<VmId>>,
+}
+
+pub(in crate::libvirt) struct Transfer {
+    pub(in crate::libvirt) shut_off: bool,
+    /// Whether its mirrors write synchronously.
+    pub(in crate::libvirt) synchronous: bool,
+    interrupt: Interrupt,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::libvirt) enum Stage {
+    /// The two drivers check and copy files.
+    #[default]
+    Files,
+    /// libvirt has been asked to migrate the guest, and shows no job yet.
+    Starting,
+    Migrating,
+    /// The destination has all of a shut-off VM.
+    Delivered,
+}
+
+#[derive(Default)]
+struct State {
+    stage: Stage,
+    /// Whether file data flows, as opposed to waiting for the destination.
+    copying: bool,
+    sent_bytes: u64,
+    file_bytes_left: u64,
+    mirror_bytes: u64,
+    memory_bytes: u64,
+    convergence: Convergence,
+    delivered: Option<Arc<Sent>>,
+}
+
+impl Outgoing {
+    /// `None` if the VM has a transfer already.
+    pub(in crate::libvirt) fn start(&self, vm: VmId, shut_off: bool) -> Option<Arc<Transfer>> {
+        let mut transfers = lock(&self.transfers);
+        if transfers.contains_key(&vm) {
+            return None;
+        }
+        let synchronous = lock(&self.fast_writers).contains(&vm);
+        let transfer = Transfer {
+            shut_off,
+            synchronous,
+            interrupt: Interrupt::default(),
+            state: Mutex::default(),
+        };
+        Some(Arc::clone(transfers.entry(vm).or_insert(Arc::new(transfer))))
+    }
+
+    pub(in crate::libvirt) fn get(&self, vm: VmId) -> Option<Arc<Transfer>> {
+        lock(&self.transfers).get(&vm).cloned()
+    }
+
+    /// The transfer, while libvirt has no job for it.
+    pub(in crate::libvirt) fn before_job(&self, vm: VmId) -> Option<Arc<Transfer>> {
+        self.get(vm).filter(|transfer| matches!(transfer.stage(), Stage::Files | Stage::Starting))
+    }
+
+    pub(in crate::libvirt) fn end(&self, vm: VmId, succeeded: bool) {
+        let transfer = lock(&self.transfers).remove(&vm);
+        if succeeded {
+            lock(&self.fast_writers).remove(&vm);
+        } else if transfer.is_some_and(|transfer| lock(&transfer.state).convergence.was_behind()) {
+            lock(&self.fast_writers).insert(vm);
+        }
+    }
+
+    /// Somebody started, stopped, paused or resumed the VM, so what was copied may be outdated.
+    pub(in crate::libvirt) fn state_changed(&self, vm: VmId) {
+        let Some(transfer) = self.get(vm) else { return };
+        if transfer.shut_off || transfer.stage() == Stage::Files {
+            transfer
+                .cancel("the VM was started, stopped or paused while its files were being copied");
+        }
+        if transfer.stage() == Stage::Delivered {
+            self.end(vm, false);
+        }
+    }
+
+    /// Takes in libvirt's figures. True if the migration must be aborted so that the next one writes synchronously.
+    pub(in crate::libvirt) fn mirror_lags(&self, vm: VmId, job: &Job) -> bool {
+        let Some(transfer) = self.get(vm).filter(|transfer| !transfer.synchronous) else {
+            return false;
+        };
+        let mut state = lock(&transfer.state);
+        let allocated = state.mirror_bytes;
+        let lags = state.convergence.should_restart(Instant::now(), job, allocated);
+        if lags {
+            lock(&self.fast_writers).insert(vm);
+            transfer.cancel("the guest writes to disk faster than it can be copied; the next attempt uses synchronous writes");
+        }
+        lags
+    }
+}
+
+impl Transfer {
+    pub(in crate::libvirt) fn stage(&self) -> Stage {
+        lock(&self.state).stage
+    }
+
+    pub(in crate::libvirt) fn set_stage(&self, stage: Stage) {
+        lock(&self.state).stage = stage;
+    }
+
+    pub(in crate::libvirt) fn set_delivered(&self, sent: Sent) {
+        let mut state = lock(&self.state);
+        (state.stage, state.delivered) = (Stage::Delivered, Some(Arc::new(sent)));
+    }
+
+    pub(in crate::libvirt) fn delivered(&self) -> Option<Arc<Sent>> {
+        lock(&self.state).delivered.clone()
+    }
+
+    pub(in crate::libvirt) fn cancel(&self, reason: &'static str) {
+        self.interrupt.trigger(reason);
+    }
+
+    /// Fails with the reason if it was cancelled.
+    pub(in crate::libvirt) fn check(&self) -> io::Result<()> {
+        self.interrupt.check()
+    }
+
+    pub(super) fn connect(&self, socket: &Path) -> io::Result<FileChannel> {
+        let stream = UnixStream::connect(socket)?;
+        self.interrupt.watch(&stream).map(|()| FileChannel::new(stream))
+    }
+
+    pub(super) fn disconnect(&self) {
+        self.interrupt.close_sockets();
+    }
+
+    pub(super) fn expect(&self, file_bytes: u64, mirror_bytes: u64, memory_bytes: u64) {
+        let mut state = lock(&self.state);
+        (state.file_bytes_left, state.mirror_bytes, state.memory_bytes) =
+            (file_bytes, mirror_bytes, memory_bytes);
+    }
+
+    pub(super) fn advance(&self, step: Step) {
+        let mut state = lock(&self.state);
+        let (sent, done) = match step {
+            Step::Sent(bytes) => (bytes, bytes),
+            Step::Skipped(bytes) => (0, bytes),
+            // One byte, so that a long comparison is not taken for a stall.
+            Step::Compared => (0, 1),
+        };
+        state.copying = true;
+        state.sent_bytes += sent;
+        state.file_bytes_left = state.file_bytes_left.saturating_sub(done);
+    }
+
+    pub(super) fn wait_for_destination(&self) {
+        lock(&self.state).copying = false;
+    }
+
+    /// The progress of the whole migration, given that of libvirt's job.
+    pub(in crate::libvirt) fn progress(&self, job: &Job, of_job: Progress) -> Progress {
+        let state = lock(&self.state);
+        let files = if state.stage == Stage::Files { state.file_bytes_left } else { 0 };
+        // libvirt counts memory only once the disks are copied.
+        let disks = if of_job.sent == 0 { state.mirror_bytes } else { job.disk_remaining };
+        let memory = if job.memory_total == 0 { state.memory_bytes } else { job.memory_remaining };
+        let (sent, remaining) = (state.sent_bytes + of_job.sent, files + disks + memory);
+        match of_job.sent {
+            0 => Progress {
+                sent,
+                remaining: remaining.max(1),
+                total: sent + remaining,
+                pass: state.copying.into(),
+                ..of_job
+            },
+            _ => Progress {
+                sent,
+                remaining,
+                total: state.sent_bytes + job.disk_total + job.memory_total.max(memory),
+                ..of_job
+            },
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing panics under this lock")
+}

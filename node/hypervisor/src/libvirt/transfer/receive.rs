@@ -1,0 +1,315 @@
+//! The destination's side of a transfer.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    path::Path,
+    sync::Arc,
+};
+
+use virt::{connect::Connect, sys};
+
+use super::{
+    Answer, Finish, Offer, Request,
+    arrival::{self, Arrival, Placed},
+    staging::{self, Staged},
+};
+use crate::{
+    VmId,
+    files::{
+        access, at,
+        channel::FileChannel,
+        copy,
+        digests::Digest,
+        if_present, paths,
+        provenance::Origin,
+        status::{self, Stamp},
+    },
+    libvirt::{
+        DEFINE, Inner,
+        admission::{self, Decision, Occupant, Placement},
+        calls::{self, Failure},
+        domain_xml, link,
+        needs::{self, Item, Local, Manifest, pools::Pool},
+        owner::Owner,
+        snapshots,
+    },
+    preflight::Disposition,
+};
+
+struct Receiver<'a> {
+    inner: &'a Arc<Inner>,
+    channel: &'a FileChannel,
+    connection: Connect,
+    manifest: Manifest,
+    decision: Decision,
+    /// The user and group that QEMU runs as.
+    qemu: Option<(u32, u32)>,
+}
+
+/// A file that is ready to be renamed into place.
+struct Ready<'a> {
+    item: &'a Item,
+    to: &'a Placement,
+    staged: Staged,
+    origin: Option<Origin>,
+}
+
+pub(super) fn run(
+    inner: &Arc<Inner>,
+    vm: VmId,
+    channel: &FileChannel,
+    qemu: Option<Owner>,
+) -> Result<(), Failure> {
+    let connection = link::open(&inner.config.uri)?;
+    let (manifest, decision) = admit(inner, &connection, vm, channel)?;
+    let qemu = qemu.map(|owner| (owner.user, owner.group));
+    Receiver { inner, channel, connection, manifest, decision, qemu }.receive()
+}
+
+fn admit(
+    inner: &Inner,
+    connection: &Connect,
+    vm: VmId,
+    channel: &FileChannel,
+) -> Result<(Manifest, Decision), Failure> {
+    loop {
+        let Offer::V1(manifest) = channel.receive()?;
+        if manifest.vm != vm {
+            return Err(Failure::Refused(
+                "the offer is for another VM than the reservation".into(),
+            ));
+        }
+        let alone = inner.incoming.admit_alone();
+        let decision = admission::decide(inner, connection, &manifest)?;
+        let assessment = decision.assessment.clone();
+        if !assessment.passes() {
+            let blockers = assessment
+                .findings
+                .iter()
+                .filter(|finding| finding.blocks)
+                .map(ToString::to_string);
+            return Err(Failure::Refused(Vec::from_iter(blockers).join(". ")));
+        }
+        if assessment.is_provisional() {
+            drop(alone);
+            let compared = assessment
+                .files
+                .into_iter()
+                .filter(|file| file.disposition == Disposition::Comparing);
+            channel.send(&Answer::Compare(compared.map(|file| file.source).collect()))?;
+            continue;
+        }
+        inner.incoming.records.put(vm, &Arrival::new(&manifest, &decision.actions))?;
+        drop(alone);
+        channel
+            .send(&Answer::Accept { assessment, rewrite: Box::new(decision.rewrite.clone()) })?;
+        return Ok((manifest, decision));
+    }
+}
+
+impl Receiver<'_> {
+    fn receive(&self) -> Result<(), Failure> {
+        let items = self.manifest.items.iter().zip(&self.decision.actions).enumerate();
+        let mut copies: Vec<_> = items
+            .filter_map(|(index, (item, action))| {
+                Some((index, item, item.local()?, action.placement()?))
+            })
+            .collect();
+        // Common base images first and in one order, so that arrivals cannot wait for each other in a circle.
+        copies.sort_by_key(|(_, item, _, to)| (item.writable, &to.path, !item.changing));
+        for (_, item, local, to) in &copies {
+            if copies
+                .iter()
+                .any(|other| other.3.path == to.path && other.2.identity != local.identity)
+            {
+                return Err(Failure::Refused(format!(
+                    "{} and another file are both mapped to {}; correct [[mapping]]",
+                    item.name,
+                    to.path.display()
+                )));
+            }
+            if let Some(occupant) = to.occupant.as_ref().filter(|occupant| occupant.delete_first) {
+                check_unchanged(&to.path, occupant)?;
+                if_present(fs::remove_file(&to.path)).map_err(at(&to.path))?;
+            }
+        }
+        // Two names may lead to one file.
+        copies.dedup_by_key(|(_, _, _, to)| &to.path);
+        let mut ready = Vec::new();
+        for (index, item, local, to) in copies {
+            ready.extend(self.obtain(index, item, local, to).map_err(at(&to.path))?);
+        }
+        self.channel.send(&Request::Done)?;
+
+        let finish: Finish = self.channel.receive()?;
+        self.place(ready, &finish)?;
+        for directory in &self.decision.directories {
+            staging::create_directory(directory, None, None).map_err(at(directory))?;
+        }
+        self.refresh_pools()?;
+        if let Some(definition) = &finish.definition {
+            self.define(definition, &finish)?;
+        }
+        Ok(self.channel.send(&())?)
+    }
+
+    /// `None` if nothing is left to do for the item.
+    fn obtain<'a>(
+        &self,
+        index: usize,
+        item: &'a Item,
+        local: &Local,
+        to: &'a Placement,
+    ) -> io::Result<Option<Ready<'a>>> {
+        if to.filesystem.is_none() {
+            // `O_EXCL` fails for a device that is mounted or that holds other volumes.
+            let device =
+                File::options().read(true).write(true).custom_flags(libc::O_EXCL).open(&to.path)?;
+            if !item.needs_mirror() {
+                self.fetch(index, &device, local.size)?;
+            }
+            return Ok(None);
+        }
+        staging::create_directory(
+            paths::directory(&to.path),
+            Some(&local.directory_access),
+            self.qemu,
+        )?;
+        let staged = Staged::open(&to.path, self.channel)?;
+        let is_common = !item.writable && to.occupant.is_none();
+        if is_common && to.path.try_exists()? {
+            fs::remove_file(&staged.path)?;
+            let Some(Origin::CopyOf { digest, .. }) = self.inner.provenance.get(&to.path) else {
+                return Err(io::Error::other("another file has appeared at this path"));
+            };
+            return self.channel.send(&Request::Verify(index, digest)).map(|()| None);
+        }
+        let origin = if item.needs_mirror() {
+            staged.make_empty(item, local.size)?;
+            None
+        } else {
+            staged.file.set_len(local.size)?;
+            Some(Origin::CopyOf {
+                identity: local.identity.clone(),
+                digest: self.fetch(index, &staged.file, local.size)?,
+            })
+        };
+        if let Some(backing) =
+            self.manifest.items.iter().find(|other| Some(&other.name) == item.backing.as_ref())
+        {
+            staged.link_backing(item, backing, &self.decision.rewrite.mapping)?;
+        }
+        local.access.apply(&staged.file, self.qemu)?;
+        staged.file.sync_all()?;
+        let ready = Ready { item, to, staged, origin };
+        // Other VMs may use it at once, so it stays even if this migration fails.
+        if is_common { self.rename_into_place(ready).map(|()| None) } else { Ok(Some(ready)) }
+    }
+
+    fn fetch(&self, index: usize, file: &File, size: u64) -> io::Result<Digest> {
+        self.channel.send(&Request::Send(index))?;
+        let digest = copy::receive(self.channel, file, size)?;
+        // The source confirms that the file did not change meanwhile.
+        self.channel.receive::<()>().map(|()| digest)
+    }
+
+    fn rename_into_place(&self, ready: Ready<'_>) -> io::Result<()> {
+        if let Some(origin) = ready.origin {
+            self.inner.provenance.set(&ready.to.path, &ready.staged.path, origin);
+        }
+        paths::rename_new(&ready.staged.path, &ready.to.path)
+    }
+
+    fn place(&self, ready: Vec<Ready<'_>>, finish: &Finish) -> Result<(), Failure> {
+        if ready.is_empty() && finish.snapshots.is_empty() {
+            return Ok(());
+        }
+        let vm = self.manifest.vm;
+        let mut record = Arrival::new(&self.manifest, &self.decision.actions);
+        if finish.definition.is_none() {
+            record.snapshots.clone_from(&finish.snapshots);
+        }
+        // The copy may have taken hours.
+        let uses =
+            admission::uses(self.inner, &self.connection, vm, &Pool::all(&self.connection)?)?;
+        let mut asides = Vec::new();
+        for Ready { item, to, staged, .. } in &ready {
+            if let Some(user) = uses.iter().find(|user| user.path == to.path) {
+                return Err(Failure::Refused(format!(
+                    "VM {} has begun to use {}",
+                    user.vm_name,
+                    to.path.display()
+                )));
+            }
+            let occupant = to.occupant.as_ref().filter(|_| to.path.exists());
+            occupant.map(|occupant| check_unchanged(&to.path, occupant)).transpose()?;
+            let aside = occupant.map(|_| arrival::dated(&to.path, "kept"));
+            asides.extend(aside.clone().map(|aside| (to.path.clone(), aside)));
+            let aside_is_own = occupant.is_some_and(|occupant| occupant.own);
+            record.note_placed(
+                &to.path,
+                Placed {
+                    inode: staged.file.metadata()?.ino(),
+                    mirrored: item.needs_mirror(),
+                    aside,
+                    aside_is_own,
+                },
+            );
+        }
+        self.inner.incoming.records.put(vm, &record)?;
+        asides.iter().try_for_each(|(path, aside)| paths::rename_new(path, aside))?;
+        Ok(ready.into_iter().try_for_each(|ready| self.rename_into_place(ready))?)
+    }
+
+    /// libvirt knows a new volume only after a refresh.
+    fn refresh_pools(&self) -> Result<(), Failure> {
+        for pool in Pool::all(&self.connection)?.into_iter().filter(|pool| pool.active) {
+            let mut copies = self.decision.actions.iter().filter_map(|action| action.placement());
+            let has_copy = copies.any(|to| to.path.parent() == pool.directory.as_deref());
+            let is_named = self.manifest.pools.iter().any(|named| named.name == pool.name);
+            if is_named || has_copy {
+                let refreshed = self.connection.lookup_storage_pool_by_name(&pool.name)?.refresh(0);
+                refreshed.or_else(|error| if is_named { Err(error) } else { Ok(()) })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn define(&self, definition: &str, finish: &Finish) -> Result<(), Failure> {
+        let (vm, connection) = (self.manifest.vm, &self.connection);
+        if domain_xml::describe(definition).map_err(Failure::Refused)?.id != Some(vm)
+            || calls::find(connection, vm)?.is_some()
+        {
+            return Err(Failure::Refused("the definition would replace that of another VM".into()));
+        }
+        if self.manifest.live_xml.is_some() {
+            let save = needs::managed_save(&self.manifest.name);
+            let saved = connection.save_image_xml_desc(
+                &save.to_string_lossy(),
+                sys::VIR_DOMAIN_SAVE_IMAGE_XML_SECURE,
+            )?;
+            let adapted = self.decision.rewrite.apply(&saved)?;
+            if adapted != saved {
+                connection.save_image_define_xml(&save.to_string_lossy(), &adapted, 0)?;
+            }
+        }
+        // The VM is reported neither as absent nor as complete until this is done.
+        let _order = self
+            .inner
+            .open_question(vm, DEFINE)
+            .map_err(|error| Failure::Refused(error.to_string()))?;
+        self.channel.check_open()?;
+        Ok(snapshots::attach(&connection.define_domain_xml(definition)?, &finish.snapshots)?)
+    }
+}
+
+fn check_unchanged(path: &Path, occupant: &Occupant) -> io::Result<()> {
+    match if_present(access::open(path))? {
+        Some(file) if Stamp::of(&file.metadata()?) != occupant.stamp || status::has_user(&file) => {
+            Err(at(path)(io::Error::other("it was changed or opened during the migration")))
+        }
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,308 @@
+//! The source's side of a transfer. Never writes to a VM's files.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use tokio::sync::oneshot;
+use virt::{connect::Connect, domain::Domain, sys};
+
+use super::{Answer, Finish, Offer, Request, departure::Departure, outgoing::Transfer};
+use crate::{
+    MigrationOrder, VmId,
+    files::{
+        access, at,
+        channel::FileChannel,
+        copy::{self, Step},
+        sharing::Probes,
+        status::Stamp,
+        store,
+    },
+    libvirt::{
+        Inner,
+        admission::rewrite::{self, Rewrite},
+        calls::{self, Failure},
+        domain::definition_of,
+        link,
+        migration::StoragePlan,
+        needs::{self, Item, Kind, Local, Manifest, describe},
+        snapshots::{self, Snapshot},
+    },
+    preflight::{Assessment, Disposition},
+};
+
+const CHECKSUM_POLL: Duration = Duration::from_millis(500);
+const EXPORTED: u32 = sys::VIR_DOMAIN_XML_MIGRATABLE | sys::VIR_DOMAIN_XML_SECURE;
+
+/// The VM as it was sent.
+pub(in crate::libvirt) struct Sent {
+    manifest: Manifest,
+    snapshots: Vec<Snapshot>,
+    assessment: Assessment,
+    rewrite: Rewrite,
+}
+
+/// Runs the exchange on a thread of its own. The plan says what is left for libvirt to do.
+pub(in crate::libvirt) async fn run(
+    inner: &Arc<Inner>,
+    order: &MigrationOrder,
+    socket: PathBuf,
+    transfer: &Arc<Transfer>,
+) -> Result<(Sent, StoragePlan), String> {
+    let (inner, order, transfer) = (Arc::clone(inner), order.clone(), Arc::clone(transfer));
+    let (sender, receiver) = oneshot::channel();
+    let work = move || {
+        let result = exchange(&inner, &order, &socket, &transfer);
+        transfer.disconnect();
+        // Nobody waits if the driver was dropped.
+        let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
+    };
+    thread::Builder::new()
+        .name("send-files".into())
+        .spawn(work)
+        .map_err(|error| error.to_string())?;
+    receiver.await.map_err(|error| error.to_string())?.map_err(|failure| failure.to_string())
+}
+
+fn exchange(
+    inner: &Inner,
+    order: &MigrationOrder,
+    socket: &Path,
+    transfer: &Transfer,
+) -> Result<(Sent, StoragePlan), Failure> {
+    let (vm, connection) = (order.vm, link::open(&inner.config.uri)?);
+    let domain = find(&connection, vm)?;
+    let mut manifest =
+        Manifest { copy_storage: order.copy_storage, ..describe::manifest(inner, &domain, vm)? };
+    if manifest.run.is_none() != order.shut_off {
+        return Err(changed("its state"));
+    }
+    let snapshots = snapshots::read(&domain)?;
+    let memory_bytes = if order.shut_off { 0 } else { domain.info()?.max_mem * 1024 };
+    // New probes: an older one might have reached another site by replication.
+    let probes = describe::add_evidence(inner, &domain, &mut manifest, &Probes::default())?;
+    let channel = transfer.connect(socket).map_err(at(socket))?;
+    let (assessment, rewrite) = offer(inner, &channel, &mut manifest)?;
+    drop(probes);
+    inner.estimates.learn(vm, std::slice::from_ref(&assessment));
+    let sent = Sent { manifest, snapshots, assessment, rewrite };
+
+    let bytes = |mirrored| {
+        sent.with(Disposition::Copy)
+            .filter(|(item, _)| item.needs_mirror() == mirrored)
+            .map(|(_, local)| local.allocated)
+            .sum()
+    };
+    transfer.expect(bytes(false), bytes(true), memory_bytes);
+    sent.serve(inner, &channel, transfer)?;
+    sent.check_current(inner, &connection)?;
+
+    let definition = domain
+        .is_persistent()?
+        .then(|| domain.xml_desc(EXPORTED | sys::VIR_DOMAIN_XML_INACTIVE))
+        .transpose()?;
+    let adapted = definition.as_deref().map(|text| sent.rewrite.apply(text)).transpose()?;
+    sent.record(inner, &domain)?;
+    channel.send(&Finish {
+        definition: adapted.clone().filter(|_| order.shut_off),
+        snapshots: sent.travelling_snapshots()?,
+    })?;
+    channel.receive::<()>()?;
+    if order.shut_off {
+        return Ok((sent, StoragePlan::default()));
+    }
+    snapshots::detach(&domain)?;
+    let persistent_xml = if adapted == definition { None } else { adapted };
+    let plan = sent.plan(&domain, persistent_xml, transfer.synchronous)?;
+    Ok((sent, plan))
+}
+
+fn offer(
+    inner: &Inner,
+    channel: &FileChannel,
+    manifest: &mut Manifest,
+) -> Result<(Assessment, Rewrite), Failure> {
+    let mut pause = Duration::ZERO;
+    loop {
+        channel.send(&Offer::V1(manifest.clone()))?;
+        match channel.receive()? {
+            Answer::Accept { assessment, rewrite }
+                if assessment.files.len() == manifest.items.len() =>
+            {
+                return Ok((assessment, *rewrite));
+            }
+            Answer::Accept { .. } => {
+                return Err(Failure::Refused("the destination's answer leaves files out".into()));
+            }
+            Answer::Compare(names) => {
+                thread::sleep(std::mem::replace(&mut pause, CHECKSUM_POLL));
+                describe::add_digests(inner, manifest, &names)?;
+            }
+        }
+    }
+}
+
+impl Sent {
+    fn with(&self, disposition: Disposition) -> impl Iterator<Item = (&Item, &Local)> {
+        let decided = self.manifest.items.iter().zip(&self.assessment.files);
+        decided
+            .filter(move |(_, file)| file.disposition == disposition)
+            .filter_map(|(item, _)| Some((item, item.local()?)))
+    }
+
+    fn duplicated(&self) -> impl Iterator<Item = (&Item, &Local)> {
+        self.with(Disposition::Copy).chain(self.with(Disposition::Identical))
+    }
+
+    /// Sends the files that the destination asks for.
+    fn serve(
+        &self,
+        inner: &Inner,
+        channel: &FileChannel,
+        transfer: &Transfer,
+    ) -> Result<(), Failure> {
+        let local = |index: usize| {
+            let local = self.manifest.items.get(index).and_then(Item::local);
+            local.ok_or_else(|| io::Error::other("the destination asked for an unknown file"))
+        };
+        loop {
+            transfer.wait_for_destination();
+            match channel.receive()? {
+                Request::Done => return Ok(()),
+                Request::Send(index) => {
+                    let Local { resolved, size, stamp, .. } = local(index)?;
+                    let file = access::open(resolved).map_err(at(resolved))?;
+                    let digest = copy::send(channel, &file, *size, |step| transfer.advance(step))?;
+                    if Stamp::of(&file.metadata()?) == *stamp {
+                        inner.digests.remember(resolved, *stamp, digest);
+                    } else if !self.manifest.items[index].changing {
+                        return Err(changed(&resolved.to_string_lossy()));
+                    }
+                    channel.send(&())?;
+                }
+                Request::Verify(index, theirs) => {
+                    let Local { resolved, allocated, .. } = local(index)?;
+                    while inner.digests.get(resolved)?.is_none() {
+                        transfer.check()?;
+                        thread::sleep(CHECKSUM_POLL);
+                    }
+                    if inner.digests.get(resolved)? != Some(theirs) {
+                        return Err(Failure::Refused(format!(
+                            "another VM has brought a different {}",
+                            resolved.display()
+                        )));
+                    }
+                    transfer.advance(Step::Skipped(*allocated));
+                }
+            }
+        }
+    }
+
+    /// Fails if the VM, or a file that was copied as it lay, has changed since.
+    pub(in crate::libvirt) fn check_current(
+        &self,
+        inner: &Inner,
+        connection: &Connect,
+    ) -> Result<(), Failure> {
+        let (then, domain) = (&self.manifest, find(connection, self.manifest.vm)?);
+        let now = describe::manifest(inner, &domain, then.vm)?;
+        let storage = |manifest: &Manifest| {
+            Vec::from_iter(manifest.items.iter().map(|item| {
+                (
+                    item.name.clone(),
+                    item.target.clone(),
+                    item.header().map(|header| header.snapshots),
+                )
+            }))
+        };
+        if now.run != then.run {
+            return Err(changed("its state"));
+        }
+        let edited = then.run.is_none() && now.persistent_xml != then.persistent_xml;
+        if edited
+            || storage(&now) != storage(then)
+            || now.findings != then.findings
+            || snapshots::read(&domain)? != self.snapshots
+        {
+            return Err(changed("its definition"));
+        }
+        for (item, local) in self.duplicated().filter(|(item, _)| !item.changing) {
+            if Stamp::read(item.path())? != local.stamp {
+                return Err(changed(&item.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes what this host needs if it crashes now, and what an operator needs if the destination does.
+    fn record(&self, inner: &Inner, domain: &Domain) -> Result<(), Failure> {
+        let Manifest { vm, name, run, .. } = &self.manifest;
+        let save = |name: String, text: &str| {
+            store::write_private(&inner.config.definitions.join(name), text.as_bytes())
+        };
+        if run.is_none() {
+            save(format!("{vm}.xml"), &definition_of(domain)?)?;
+        }
+        for (index, snapshot) in self.snapshots.iter().enumerate() {
+            save(format!("{vm}.snapshot-{index}.xml"), &snapshot.xml)?;
+        }
+        let own =
+            self.duplicated().filter(|(item, local)| item.writable && local.kind == Kind::File);
+        let departure = Departure {
+            files: own.map(|(_, local)| local.resolved.clone()).collect(),
+            detached_snapshots: if run.is_some() { self.snapshots.clone() } else { Vec::new() },
+            shares_save: self
+                .with(Disposition::Shared)
+                .any(|(item, _)| item.path() == needs::managed_save(name)),
+        };
+        Ok(inner.departures.put(*vm, &departure)?)
+    }
+
+    fn travelling_snapshots(&self) -> Result<Vec<Snapshot>, Failure> {
+        let loses_data = |item: &Item| {
+            item.needs_mirror() && item.header().is_some_and(|header| header.snapshots > 0)
+        };
+        if self.with(Disposition::Copy).any(|(item, _)| loses_data(item)) {
+            return Ok(Vec::new());
+        }
+        self.snapshots
+            .iter()
+            .map(|one| Ok(Snapshot { xml: self.rewrite.apply(&one.xml)?, current: one.current }))
+            .collect()
+    }
+
+    fn plan(
+        &self,
+        domain: &Domain,
+        persistent_xml: Option<String>,
+        synchronous: bool,
+    ) -> Result<StoragePlan, Failure> {
+        let mirrored = || self.with(Disposition::Copy).filter(|(item, _)| item.needs_mirror());
+        let sparse =
+            mirrored().filter(|(_, local)| local.header.is_none() && local.allocated < local.size);
+        let sparse: Vec<String> = sparse.filter_map(|(item, _)| item.target.clone()).collect();
+        let live = domain.xml_desc(EXPORTED)?;
+        let adapted = rewrite::allow_holes(&self.rewrite.apply(&live)?, &sparse)?;
+        Ok(StoragePlan {
+            mirrored: mirrored().filter_map(|(item, _)| item.target.clone()).collect(),
+            top_only: mirrored().any(|(item, _)| item.backing.is_some()),
+            synchronous,
+            sharing_proven: self.with(Disposition::Shared).any(|(item, _)| item.changing),
+            live_xml: (adapted != live).then_some(adapted),
+            persistent_xml,
+        })
+    }
+}
+
+fn find(connection: &Connect, vm: VmId) -> Result<Domain, Failure> {
+    calls::find(connection, vm)?
+        .ok_or_else(|| Failure::Refused("the VM is no longer on this host".into()))
+}
+
+fn changed(what: &str) -> Failure {
+    Failure::Refused(format!("{what} changed while the VM's files were being copied"))
+}
