@@ -18,5 +18,6 @@ mod legible;
 pub mod lifeline;
 pub mod logging;
 mod memory_of_others;
+mod preflight;
 pub mod transport;
 pub use lifeboat_units as units;

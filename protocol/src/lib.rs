@@ -47,6 +47,7 @@ pub(crate) mod packing;
 pub mod pause;
 pub mod plan;
 pub mod planted;
+pub mod preflight;
 pub mod settled;
 pub mod sorted;
 pub mod time;

@@ -17,6 +17,7 @@ use crate::{
     order::{Contender, common_order},
     packing::places,
     pause::Pause,
+    preflight::{Bookings, Verdict, Verdicts},
     sorted::Map,
     time::{Instant, milliseconds},
     units::BytesPerSec,
@@ -114,9 +115,19 @@ struct Assigned {
     free: Map<NodeId, u64>,
     /// Where the groups go.
     sites: Map<GroupId, SiteId>,
+    /// Names, paths and disk space taken at each host.
+    bookings: Map<NodeId, Bookings>,
 }
 
 impl Assigned {
+    /// Why a host cannot take a VM that it has checked, alone or beside the others.
+    fn blockers(&self, node: NodeId, name: &str, verdict: &Verdict) -> Vec<String> {
+        match self.bookings.get(&node) {
+            Some(bookings) if verdict.blockers.is_empty() => bookings.conflicts(name, verdict),
+            _ => verdict.blockers.clone(),
+        }
+    }
+
     /// Whether a VM finds room whatever the others take.
     fn has_place(&self, vm: VmId) -> bool {
         self.places.as_ref().is_none_or(|places| places.contains_key(&vm))
@@ -206,6 +217,11 @@ impl Candidate {
 impl Node {
     /// Plans an evacuation with these terms, without starting it.
     pub fn plan(&self, now: Instant, terms: &Terms) -> Plan {
+        self.plan_with(now, terms, &self.eligibility.verdicts())
+    }
+
+    /// As [`Self::plan`], with verdicts about the VMs of any host in place of this node's own.
+    pub fn plan_with(&self, now: Instant, terms: &Terms, verdicts: &Verdicts) -> Plan {
         let mut plan = Plan::default();
         let covers = |node: NodeId, site: SiteId| {
             terms.from_sites.contains(&site) || terms.from_hosts.contains(&node)
@@ -259,12 +275,12 @@ impl Node {
             let vm = &candidate.one.vm;
             (core::cmp::Reverse(vm.policy.priority), vm.bytes(), vm.id)
         });
-        let mut assigned = self.places_for(now, terms, &candidates, &covers);
+        let mut assigned = self.places_for(now, terms, verdicts, &candidates, &covers);
         // Who has no place is told what is left of the room once the others have theirs.
         for has_place in [true, false] {
             for candidate in candidates.iter_mut().filter(|one| !one.stays) {
                 if assigned.has_place(candidate.one.vm.id) == has_place {
-                    self.assign(now, terms, candidate, &mut assigned, &covers);
+                    self.assign(now, terms, verdicts, candidate, &mut assigned, &covers);
                 }
             }
         }
@@ -369,6 +385,7 @@ impl Node {
         &self,
         now: Instant,
         terms: &Terms,
+        verdicts: &Verdicts,
         candidates: &[Candidate],
         covers: &impl Fn(NodeId, SiteId) -> bool,
     ) -> Assigned {
@@ -378,12 +395,16 @@ impl Node {
         });
         let free: Map<NodeId, u64> = open.collect();
         let wait = candidates.iter().filter(|one| {
-            !one.stays && one.reasons.is_empty() && self.destination_of(one).is_none()
+            let allowed = |to: &NodeId| {
+                verdicts.get(&(one.one.vm.id, *to)).is_none_or(|it| it.blockers.is_empty())
+            };
+            let blocked = !free.is_empty() && !free.keys().any(allowed);
+            !one.stays && !blocked && one.reasons.is_empty() && self.destination_of(one).is_none()
         });
         let wait = wait.map(|one| (one.one.vm.id, memory_needed(&one.one.vm)));
         let vms: Vec<(VmId, u64)> = wait.collect();
         let rooms: Vec<(NodeId, u64)> = free.iter().map(|(node, free)| (*node, *free)).collect();
-        Assigned { places: places(&vms, &rooms), free, sites: Map::new() }
+        Assigned { places: places(&vms, &rooms), free, ..Assigned::default() }
     }
 
     /// Where a VM is on its way to, or has room set aside.
@@ -402,6 +423,7 @@ impl Node {
         &self,
         now: Instant,
         terms: &Terms,
+        verdicts: &Verdicts,
         candidate: &mut Candidate,
         assigned: &mut Assigned,
         covers: &impl Fn(NodeId, SiteId) -> bool,
@@ -414,6 +436,8 @@ impl Node {
         let settled = self.destination_of(candidate);
         let mut open: Vec<(NodeId, SiteId, LinkId, u64)> = Vec::new();
         let mut reserved = None;
+        let (vm, waits) = (candidate.one.vm.id, !candidate.is_under_way());
+        let verdict = |node| verdicts.get(&(vm, node)).filter(|_| waits);
         for (node, entry) in self.directory.nodes() {
             if !terms.to.contains(&entry.site) || node == candidate.source {
                 continue;
@@ -434,7 +458,11 @@ impl Node {
                 refuse("a VM with this id is already there".into());
                 continue;
             }
-            if settled == Some(node) {
+            let name = &candidate.one.vm.name;
+            let blockers = verdict(node).map_or(Vec::new(), |it| assigned.blockers(node, name, it));
+            let passes = blockers.is_empty();
+            blockers.into_iter().for_each(&mut refuse);
+            if passes && settled == Some(node) {
                 // Room is set aside for it there.
                 reserved = Some((node, link));
                 break;
@@ -443,13 +471,13 @@ impl Node {
             if needed > room {
                 let (needed, free) = too_little(needed, room);
                 refuse(format!("{needed} MiB of memory are needed and {free} MiB would be free"));
-            } else {
+            } else if passes {
                 open.push((node, entry.site, link, room));
             }
         }
         let place = assigned.places.as_ref().and_then(|places| places.get(&candidate.one.vm.id));
         let best = open.into_iter().rev().max_by_key(|(node, site, _, room)| {
-            (place == Some(node), with_group == Some(*site), *room)
+            (place == Some(node), verdict(*node).is_some(), with_group == Some(*site), *room)
         });
         let best = reserved.or(best.map(|(node, _, link, _)| (node, link)));
         let reasons = reasons.into_reasons();
@@ -457,6 +485,12 @@ impl Node {
             Some((node, link)) if candidate.reasons.is_empty() => {
                 candidate.to = Some(node);
                 candidate.link = Some(link);
+                if let Some(verdict) = verdict(node) {
+                    let one = &mut candidate.one;
+                    one.vm.disk =
+                        assigned.bookings.entry(node).or_default().book(&one.vm.name, verdict);
+                    one.remaining = one.vm.bytes();
+                }
                 if let Some(room) = assigned.free.get_mut(&node).filter(|_| settled != Some(node)) {
                     *room = room.saturating_sub(needed);
                 }

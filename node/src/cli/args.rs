@@ -140,9 +140,9 @@ Examples:
   lifeboat plan --from a1,a2 --to b c --deadline 20m
 
 Nothing is started. A machine that cannot go is listed with everything that the hosts know to keep \
-it, so that all of it can be put right at once. The hypervisor of the destination is asked only when \
-a machine moves: a bridge that is missing there, an older processor, or another machine of the same \
-name are found then. Hosts of which it is not known what they run are named. In a cluster \
+it, so that all of it can be put right at once. With libvirt, each destination is asked about each machine: \
+CPU, firmware, networks, names, files and disk space. What could not be checked within 45 s is \
+listed; --json has the decision about each file. Hosts of which it is not known what they run are named. In a cluster \
 of more than 32 hosts each daemon plans for the machines of its own host, towards the hosts that it hears.
 
 Exit status:
@@ -260,6 +260,21 @@ Exit status:
   1  not all of them did, or it could not be played, or Ctrl-C was pressed, or nobody reads the output
   2  wrong usage, or a file or directory that cannot be written; nothing was started";
 
+const DOCTOR_EXAMPLES: &str = "\
+Examples:
+  lifeboat doctor
+  lifeboat doctor --from a1 --to b
+  lifeboat doctor --json | jq '.vms[] | select(.ready | not)'
+
+Each source and destination host checks its hypervisor set-up, and each source connects to the port of \
+each destination. Every machine is checked as in `lifeboat plan`. Nothing is moved. If the daemon is \
+down, this host's configuration, key, hypervisor socket and the peers' ports are still checked.
+
+Exit status:
+  0  everything is ready; there may be warnings
+  1  a host has a problem, a machine could not be evacuated, or something could not be checked
+  2  wrong usage, a site or host that does not exist, or a wrong file given with --config";
+
 const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
   source <(lifeboat completions bash)
@@ -354,6 +369,9 @@ pub enum Command {
 // would replace the program's description in --help.
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
+    /// Check that hosts and virtual machines are ready to be evacuated, and say what to fix.
+    #[command(after_long_help = DOCTOR_EXAMPLES)]
+    Doctor(DoctorArgs),
     /// Print a shell completion script.
     #[command(after_long_help = COMPLETIONS_EXAMPLES)]
     Completions {
@@ -516,6 +534,19 @@ pub struct PlanArgs {
     /// The daemon.
     #[command(flatten)]
     pub client: ClientArgs,
+}
+
+/// `lifeboat doctor`.
+#[derive(Debug, Args)]
+pub(super) struct DoctorArgs {
+    /// Sites and hosts whose machines are checked [default: this host's site].
+    #[arg(long, value_name = "SITE|HOST", value_delimiter = ',', num_args = 1.., value_parser = name)]
+    pub(super) from: Vec<String>,
+    /// Sites that the machines would go to [default: all other sites].
+    #[arg(long, value_name = "SITE", value_delimiter = ',', num_args = 1.., value_parser = name)]
+    pub(super) to: Vec<String>,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
 }
 
 /// `lifeboat evacuate`.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::time::timeout;
 
@@ -12,6 +12,7 @@ use super::failure::Failure;
 use crate::api::Request;
 use crate::config::{Config, DEFAULT_PATH};
 use crate::control::{ClientError, ControlClient, Reply};
+use crate::preflight::report::CheckRequest;
 
 /// Where a daemon listens whose configuration says nothing else.
 const DEFAULT_SOCKET: &str = "/run/lifeboat/lifeboat.sock";
@@ -43,13 +44,29 @@ impl Daemon {
 
     /// Asks, and waits for the one answer.
     pub(super) async fn ask<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Failure> {
+        self.call(request, PATIENCE).await
+    }
+
+    /// The same for a request that waits for other hosts.
+    pub(super) async fn check<T: DeserializeOwned>(
+        &self,
+        request: &CheckRequest,
+    ) -> Result<T, Failure> {
+        self.call(request, CheckRequest::WITHIN + PATIENCE).await
+    }
+
+    async fn call<T: DeserializeOwned>(
+        &self,
+        request: &impl Serialize,
+        patience: Duration,
+    ) -> Result<T, Failure> {
         let answer = async {
             let mut client = ControlClient::connect(&self.socket).await?;
             client.call(request).await
         };
-        let answer = timeout(PATIENCE, answer)
+        let answer = timeout(patience, answer)
             .await
-            .map_err(|_| Failure::NoAnswer { path: self.socket.clone(), waited: PATIENCE })??;
+            .map_err(|_| Failure::NoAnswer { path: self.socket.clone(), waited: patience })??;
         read(answer)
     }
 

@@ -9,6 +9,7 @@ use super::follow::{self, Interrupt};
 use super::output::{ask, can_ask, print, print_json_line, remark};
 use super::{plan, words};
 use crate::api::{PlanInfo, Request, Started};
+use crate::preflight::report::CheckedPlan;
 
 /// Shows the plan, asks, starts, follows.
 pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Failure> {
@@ -56,13 +57,14 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
 }
 
 async fn show_plan(daemon: &Daemon, args: &EvacuateArgs) -> Result<PlanInfo, Failure> {
-    let plan: PlanInfo = daemon.ask(&Request::Plan(args.terms.terms())).await?;
+    // The quick plan: a slow host must not delay an evacuation.
+    let plan: CheckedPlan = daemon.ask(&Request::Plan(args.terms.terms())).await?;
     if args.client.json {
         print_json_line(&json!({ "plan": plan }))?;
     } else {
         print(&plan::render(&plan, args.terms.deadline))?;
     }
-    Ok(plan)
+    Ok(plan.plan)
 }
 
 /// What the one who started it should know.

@@ -9,6 +9,7 @@ mod cancel;
 mod completions;
 mod connect;
 mod display;
+mod doctor;
 mod evacuate;
 mod events;
 mod failure;
@@ -28,7 +29,7 @@ mod vms;
 mod web;
 mod words;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{FromArgMatches, Subcommand};
@@ -46,6 +47,9 @@ pub async fn main() -> ExitCode {
         return run(Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit())).await;
     }
     let done = match Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit()) {
+        Tool::Doctor(args) => {
+            doctor::run(args, given.get_one("config").map(PathBuf::as_path)).await
+        }
         Tool::Completions { shell } => completions::run(shell),
     };
     done.map_or_else(|failure| failure.tell(), |()| ExitCode::SUCCESS)

@@ -12,16 +12,25 @@ use super::output::{print, print_json};
 use super::table::{Mood, cell, table, text};
 use super::words::{rate, short, size, time, vms};
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
+use crate::control::ClientError;
+use crate::preflight::report::{CheckRequest, CheckedPlan};
 use crate::units::format_duration;
 
 /// Asks and prints.
 pub(super) async fn run(daemon: &Daemon, args: &PlanArgs) -> Result<(), Failure> {
-    let plan: PlanInfo = daemon.ask(&Request::Plan(args.terms.terms())).await?;
+    let plan: CheckedPlan = match daemon.check(&CheckRequest::FullPlan(args.terms.terms())).await {
+        // An older daemon does not know that request.
+        Err(Failure::Client(ClientError::Refused(_))) => {
+            daemon.ask(&Request::Plan(args.terms.terms())).await?
+        }
+        answer => answer?,
+    };
     if args.client.json { print_json(&plan) } else { print(&render(&plan, args.terms.deadline)) }
 }
 
 /// The plan as text, its totals last.
-pub(super) fn render(plan: &PlanInfo, deadline: Option<Duration>) -> String {
+pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> String {
+    let plan = &checked.plan;
     let (go, stay): (Vec<&PlannedVmInfo>, Vec<&PlannedVmInfo>) =
         plan.vms.iter().partition(|vm| vm.reasons.is_empty());
     let mut out = String::new();
@@ -37,6 +46,21 @@ pub(super) fn render(plan: &PlanInfo, deadline: Option<Duration>) -> String {
             }
         }
         out.push('\n');
+    }
+    let (mut warnings, mut unchecked) = (String::new(), String::new());
+    for (vm, (to, check)) in go.iter().filter_map(|vm| Some((vm, checked.chosen(vm)?))) {
+        for finding in &check.findings {
+            let _ = writeln!(warnings, "{} to {to}: {finding}", vm.name);
+        }
+        if let Some(why) = &check.unchecked {
+            let _ = writeln!(unchecked, "{} to {to}: {why}", vm.name);
+        }
+    }
+    if !warnings.is_empty() {
+        let _ = writeln!(out, "WARNINGS\n{warnings}");
+    }
+    if !unchecked.is_empty() {
+        let _ = writeln!(out, "NOT CHECKED, so the destination may still refuse them\n{unchecked}");
     }
     if !plan.silent.is_empty() {
         let _ = write!(
@@ -67,7 +91,8 @@ pub(super) fn render(plan: &PlanInfo, deadline: Option<Duration>) -> String {
             plan.not_told_yet.join(", ")
         );
     }
-    out.push_str(&totals(plan, go.len(), deadline));
+    let confirmed = checked.checks.is_some() && unchecked.is_empty();
+    out.push_str(&totals(plan, go.len(), confirmed, deadline));
     out
 }
 
@@ -123,7 +148,7 @@ fn order(go: &[&PlannedVmInfo]) -> String {
     text(made)
 }
 
-fn totals(plan: &PlanInfo, go: usize, deadline: Option<Duration>) -> String {
+fn totals(plan: &PlanInfo, go: usize, confirmed: bool, deadline: Option<Duration>) -> String {
     let unknown = [&plan.silent, &plan.hypervisor_down, &plan.untold, &plan.not_told_yet];
     if plan.vms.is_empty() {
         return match unknown.iter().all(|hosts| hosts.is_empty()) {
@@ -138,7 +163,8 @@ fn totals(plan: &PlanInfo, go: usize, deadline: Option<Duration>) -> String {
     };
     if go > 0 {
         let (bytes, total) = (size(plan.bytes), time(plan.total_ms));
-        let _ = write!(out, ", if the hypervisors there agree: {bytes} in about {total}");
+        let caveat = if confirmed { "" } else { ", if the hypervisors there agree" };
+        let _ = write!(out, "{caveat}: {bytes} in about {total}");
     }
     out.push('.');
     for GuessInfo { link, bytes_per_sec } in &plan.guessed {
@@ -170,6 +196,39 @@ fn totals(plan: &PlanInfo, go: usize, deadline: Option<Duration>) -> String {
 mod tests {
     use super::*;
     use crate::cli::samples::planned;
+    use crate::preflight::diagnosis::VmHealth;
+    use lifeboat_hypervisor::preflight::{Assessment, Finding};
+
+    fn render(plan: &PlanInfo, deadline: Option<Duration>) -> String {
+        super::render(&CheckedPlan { plan: plan.clone(), checks: None }, deadline)
+    }
+
+    #[test]
+    fn warnings_are_shown_and_a_missing_check_is_not_a_pass() {
+        let vm = planned("db");
+        let plan = PlanInfo { vms: vec![vm.clone()], ..PlanInfo::default() };
+        let mut warned = Assessment::default();
+        warned.findings.push(Finding::warning("slow", "it is slow", "wait"));
+        for (answer, expect) in [
+            (Some(Ok(warned)), "WARNINGS\ndb to b1: it is slow; wait [slow]"),
+            (Some(Err("timed out".to_owned())), "refuse them\ndb to b1: timed out"),
+            (None, "refuse them\ndb to b1: b1 was not asked"),
+        ] {
+            let passed = matches!(answer, Some(Ok(_)));
+            let answers = answer.into_iter().map(|answer| ("b1".to_owned(), answer)).collect();
+            let checked = CheckedPlan::new(plan.clone(), [(vm.id.clone(), answers)].into());
+            let text = super::render(&checked, None);
+            assert!(text.contains(expect), "{text}");
+            assert_eq!(text.contains("1 VM can go: "), passed, "{text}");
+            assert_eq!(VmHealth::of(&vm, &[], &checked).ready, passed);
+            let json = serde_json::to_value(&checked).unwrap();
+            assert_eq!(
+                serde_json::from_value::<PlanInfo>(json).unwrap(),
+                plan,
+                "for older clients"
+            );
+        }
+    }
 
     #[test]
     fn what_cannot_go_has_all_its_reasons() {

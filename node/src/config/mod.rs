@@ -114,7 +114,7 @@ pub struct HostConfig {
     pub runtime: Option<Duration>,
     /// Speed of its network card; `None` to ask the kernel.
     pub nic: Option<Rate>,
-    /// Network interfaces whose traffic counts; empty for all physical ones.
+    /// Network interfaces whose traffic counts; empty for the ports or bonds that lead to other sites.
     pub interfaces: Vec<String>,
     /// Memory that is never given to arriving machines. Default 1 GiB.
     pub memory_reserve: ByteSize,

@@ -69,7 +69,7 @@ direct = false
 runtime = "unknown"
 # Speed of its network card; without it the kernel is asked.
 # nic = "1Gbit/s"
-# Network interfaces whose traffic counts; without it all physical ones.
+# Network interfaces whose traffic counts; without it the ports or bonds that lead to other sites.
 # interfaces = ["eth0"]
 # Memory that is never given to arriving machines.
 memory_reserve = "1GiB"

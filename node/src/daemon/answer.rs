@@ -12,12 +12,14 @@ use lifeboat_protocol::{
 };
 
 use super::{
-    Daemon, clock,
+    Daemon,
+    checks::Purpose,
+    clock,
     infos::{
-        fallen_info, gone_info, host_info, link_info, milliseconds, moved_info, plan_info,
-        state_name, vm_info,
+        fallen_info, gone_info, host_info, link_info, milliseconds, moved_info, state_name, vm_info,
     },
     report::no_such_evacuation,
+    survey::Survey,
 };
 use crate::{
     api::{
@@ -25,6 +27,7 @@ use crate::{
         Started, Status, Terms,
     },
     control::{self, Responder},
+    preflight::report::CheckRequest,
 };
 
 /// How long the journal may take to make a person's word durable.
@@ -34,6 +37,15 @@ impl Daemon {
     /// Answers one request, or says why not.
     pub(super) fn answer(&mut self, request: control::Request) {
         let control::Request { value, responder } = request;
+        if CheckRequest::OPS.iter().any(|op| value["op"] == *op) {
+            return match serde_json::from_value(value) {
+                Ok(CheckRequest::FullPlan(terms)) => {
+                    self.survey(responder, terms, Purpose::FullPlan)
+                }
+                Ok(CheckRequest::Doctor(terms)) => self.survey(responder, terms, Purpose::Doctor),
+                Err(why) => refuse(responder, format!("this request is not understood: {why}")),
+            };
+        }
         let request = match understood(value) {
             Ok(request) => request,
             Err(why) => return refuse(responder, format!("this request is not understood: {why}")),
@@ -44,13 +56,7 @@ impl Daemon {
                 let vms = self.node.vms_view(clock::now());
                 finish(responder, &vms.into_iter().map(vm_info).collect::<Vec<_>>());
             }
-            Request::Plan(terms) => match self.terms(&terms) {
-                Ok(terms) => {
-                    let plan = self.node.plan(clock::now(), &terms);
-                    finish(responder, &plan_info(plan));
-                }
-                Err(reasons) => wrong(responder, reasons.join("\n")),
-            },
+            Request::Plan(terms) => self.survey(responder, terms, Purpose::QuickPlan),
             Request::Evacuate(terms) => match self.terms_to_begin(&terms) {
                 Ok(terms) => {
                     let id = self.new_id();
@@ -88,6 +94,45 @@ impl Daemon {
                 Err(reason) => refuse(responder, reason),
             },
         }
+    }
+
+    /// Answers once the hosts concerned have been asked.
+    fn survey(&mut self, responder: Responder, terms: Terms, purpose: Purpose) {
+        let doctor = purpose == Purpose::Doctor;
+        match if doctor { self.doctor_terms(terms) } else { self.terms(&terms) } {
+            Ok(terms) => {
+                let survey = Survey::new(&self.node, terms, self.hypervisor.preflight().is_some());
+                let survey = if doctor { survey.with_hosts(&self.node) } else { survey };
+                self.checks.start_survey(survey, purpose, responder);
+            }
+            Err(reasons) => wrong(responder, reasons.join("\n")),
+        }
+    }
+
+    /// Fills in the defaults: from this site, to all others.
+    fn doctor_terms(&self, mut terms: Terms) -> Result<plan::Terms, Vec<String>> {
+        let (own, sites) = (&self.config.own_node().site, self.config.sites());
+        if terms.from.is_empty() {
+            if terms.to.is_empty() && sites.len() == 1 {
+                // The lack of a second site is a finding, not a usage error.
+                return Ok(plan::Terms {
+                    from_sites: vec![SiteId::of(own)],
+                    ..plan::Terms::default()
+                });
+            }
+            terms.from.push(own.clone());
+        }
+        if terms.to.is_empty() {
+            let is_source = |site: &str| {
+                terms
+                    .from
+                    .iter()
+                    .any(|name| self.config.node(name).map_or(name, |node| &node.site) == site)
+            };
+            terms.to =
+                sites.into_iter().filter(|site| !is_source(site)).map(str::to_owned).collect();
+        }
+        self.terms(&terms)
     }
 
     fn status(&self) -> Status {
@@ -391,7 +436,7 @@ fn understood(value: serde_json::Value) -> Result<Request, String> {
     }
 }
 
-fn finish(responder: Responder, answer: &impl serde::Serialize) {
+pub(super) fn finish(responder: Responder, answer: &impl serde::Serialize) {
     let answer = serde_json::to_value(answer);
     tokio::spawn(async move {
         // A client that has gone needs no answer.

@@ -7,6 +7,7 @@ mod act;
 mod answer;
 mod carrier;
 mod carrier_log;
+mod checks;
 mod cleanup;
 mod clock;
 mod convert;
@@ -22,6 +23,7 @@ mod replace;
 mod report;
 mod start;
 mod stopping;
+mod survey;
 mod watch;
 mod watchdog;
 
@@ -51,10 +53,12 @@ use crate::{
     config::Config,
     control::{ControlServer, Request},
     journal::{Change, JournalState, JournalWriter},
+    preflight,
     transport::{Transport, TransportEvent},
 };
 use act::{Endpoint, Task};
 use carrier::{CarrierLink, CarrierNews, Loss, Rates};
+use checks::Checks;
 use cleanup::Cleanups;
 use events::EventLog;
 use hung::Patience;
@@ -81,6 +85,7 @@ struct Daemon {
     hypervisor: Arc<dyn Hypervisor>,
     actor: Queues<Task>,
     cleanups: Cleanups,
+    checks: Checks,
     carrier: CarrierLink,
     supervisor: tokio::task::JoinHandle<()>,
     carrier_up: bool,
@@ -117,6 +122,9 @@ impl Daemon {
         let mut stop = start::StopSignal::new();
         let mut stopping: Option<Stopping> = None;
         let has_preflight = self.hypervisor.preflight().is_some();
+        if has_preflight {
+            self.node.expect_checks();
+        }
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -147,7 +155,11 @@ impl Daemon {
                 }
                 Some(request) = sources.control.recv() => self.answer(request),
                 () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
-                _ = housekeeping.tick(), if has_preflight => self.clean_up(),
+                _ = housekeeping.tick(), if has_preflight => {
+                    self.clean_up();
+                    self.checks.start_due(&self.node);
+                }
+                Some(finished) = self.checks.next() => self.checks.apply(&mut self.node, finished),
                 () = watchdog.shows_life() => {}
                 () = stop.recv() => {
                     if stopping.is_some() {
@@ -312,6 +324,14 @@ impl Daemon {
 
     fn transport_event(&mut self, event: TransportEvent) {
         match event {
+            TransportEvent::Received { from, bytes, .. } if preflight::is_frame(&bytes) => {
+                if let Err(error) = self.checks.receive(&from, &bytes) {
+                    self.notice(
+                        NoticeKind::Rejected,
+                        format!("a message from {from} was refused: {error}"),
+                    );
+                }
+            }
             TransportEvent::Received { from, bytes, .. } => {
                 self.handle(Input::Received { from: NodeId::of(&from), bytes });
             }
@@ -359,6 +379,7 @@ impl Daemon {
             }
             HypervisorEvent::Changed(vm) => {
                 let vm = convert::vm_id(vm);
+                self.node.check_again(vm);
                 // Something unasked-for may have happened to a VM that is on its way.
                 if self.node.arrivals().get(vm).is_some() {
                     self.actor.submit(vm, Task::Look);

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::Context;
-use lifeboat_carrier::SetShare;
+use lifeboat_carrier::{Channel, SetShare};
 use lifeboat_hypervisor::{Hypervisor, preflight::Settings};
 use lifeboat_protocol::{
     Config as Timers, Directory, Incarnation, Node, NodeId,
@@ -28,6 +28,7 @@ use super::{
     Daemon, Sources,
     act::{Endpoint, Means, actor},
     carrier::{CarrierLink, Rates, Supervisor},
+    checks::Checks,
     cleanup::Cleanups,
     clock,
     events::EventLog,
@@ -76,6 +77,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (transport, transport_events, bound) =
         transport::start(identity.keypair(), &config.name, peers, loopback, Limits::default())
             .await?;
+    transport.expect_heartbeats(config.timing.heartbeat);
 
     let hypervisor = hypervisor(&config)?;
     let me = NodeId::of(&config.name);
@@ -130,6 +132,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     };
     let daemon = Daemon {
         endpoints: endpoints(&config),
+        checks: Checks::new(Arc::clone(&config), Arc::clone(&hypervisor), transport.clone()),
         node,
         transport,
         journal,
@@ -258,6 +261,7 @@ pub(crate) fn directory(config: &Config) -> Result<Directory, String> {
     // Without the carriers nobody measures what a link carries: what is configured as the most has to do.
     let configured =
         |link: &LinkConfig| link.initial.or(link.ceiling.filter(|_| config.hypervisor.direct));
+    let window = if config.hypervisor.direct { DEFAULT_WINDOW } else { Channel::WINDOW_BYTES };
     let links: Vec<LinkSpec> = config
         .links
         .iter()
@@ -267,10 +271,10 @@ pub(crate) fn directory(config: &Config) -> Result<Directory, String> {
             ceiling: link.ceiling.map(|rate| BytesPerSec(rate.bytes_per_sec())),
             initial: configured(link).map(|rate| BytesPerSec(rate.bytes_per_sec())),
             reserve_permille: link.reserve.get(),
-            window: DEFAULT_WINDOW,
+            window,
         })
         .collect();
-    Directory::new(&nodes, &links)
+    Directory::with_default_window(&nodes, &links, window)
 }
 
 fn endpoints(config: &Config) -> BTreeMap<NodeId, Endpoint> {
@@ -328,5 +332,28 @@ async fn next(signal: Option<&mut Signal>) {
             signal.recv().await;
         }
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn configured_and_implied_links_have_the_same_window() {
+        for (direct, window) in [(false, Channel::WINDOW_BYTES), (true, DEFAULT_WINDOW)] {
+            let mut text = format!(
+                "name = 'a1'\nhypervisor.direct = {direct}\n[[link]]\nfrom = 'a'\nto = 'b'\n"
+            );
+            for (site, port) in [("a", 1), ("b", 2)] {
+                let peer = libp2p::PeerId::random();
+                text += &format!(
+                    "[[node]]\nname = '{site}1'\nsite = '{site}'\npeer = '{peer}'\naddress = '10.0.0.1:{port}'\n"
+                );
+            }
+            let directory = directory(&Config::parse(Path::new("x"), &text).unwrap()).unwrap();
+            let windows: Vec<_> = directory.links().map(|(_, link)| link.window).collect();
+            assert_eq!(windows, [window; 2]);
+        }
     }
 }

@@ -27,7 +27,9 @@ pub(super) async fn inventory(
     own_events: UnboundedSender<HypervisorEvent>,
 ) {
     let mut events = hypervisor.events();
-    let mut figures = HostFigures::new(config.host.interfaces.clone());
+    let remote = config.other_nodes().filter(|node| node.site != config.own_node().site);
+    let mut figures = HostFigures::new(config.host.interfaces.clone())
+        .towards(remote.flat_map(|node| node.addresses.clone()));
     let mut without_effect = WithoutEffect::default();
     loop {
         let mut told =

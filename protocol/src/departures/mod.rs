@@ -138,6 +138,8 @@ pub struct Departure {
     pub(crate) pause_seen: bool,
     pub(crate) ran_on: bool,
     pub(crate) giving_up: Option<GivingUp>,
+    /// The error with which the hypervisor ended the migration.
+    pub(crate) error: Option<String>,
     pub(crate) renewed_at: Instant,
     /// When hypervisor or carrier last said anything of it.
     pub(crate) heard_at: Instant,

@@ -183,6 +183,9 @@ impl Departure {
             self.bytes_saved = self.bytes_saved.max(bytes);
             return Ended::No;
         }
+        if let DepartureEvent::JobEnded(Err(error)) = &event {
+            self.error = Some(error.clone());
+        }
         self.heard_at = now;
         let open = matches!(
             self.phase,
@@ -405,6 +408,7 @@ pub(crate) fn restored(
         pause_seen: false,
         ran_on: false,
         giving_up: None,
+        error: None,
         renewed_at: now,
         heard_at: now,
         bytes_saved: 0,

@@ -25,6 +25,10 @@ impl Refusals {
         }
     }
 
+    pub(crate) fn add_all<'a>(&mut self, host: &str, all: impl IntoIterator<Item = &'a String>) {
+        all.into_iter().for_each(|why| self.add(host, why.clone()));
+    }
+
     pub(crate) fn into_reasons(self) -> Vec<String> {
         let reason = |(why, hosts): (String, Vec<String>)| match hosts.as_slice() {
             [host] => format!("{host}: {why}"),

@@ -184,6 +184,7 @@ impl Node {
                 let is_kept = matches!(departure.phase, crate::departures::Phase::Kept { .. });
                 if is_kept && !departure.has_half {
                     fx.erase(&Key::Departure(id));
+                    self.review_failure(now, id.vm, fx);
                     self.departures.remove(id.vm);
                 }
                 Ended::No

@@ -125,6 +125,7 @@ impl Node {
             self.departures.kept.insert(id, evacuation);
         }
         if !telling || reason.is_empty() {
+            self.review_failure(now, vm, fx);
             self.departures.remove(vm);
         }
         if reason.is_empty() {

@@ -14,6 +14,7 @@ mod begun_groups;
 pub(crate) mod behind_links;
 mod both_ends;
 mod busy_destination;
+mod checks;
 mod claims;
 mod commit;
 mod confirms;
@@ -79,6 +80,7 @@ use crate::{
     message::{Inventory, InventoryVm},
     output::Output,
     planted::Bug,
+    preflight::Eligibility,
     sorted::{ByNode, Map, Set},
     time::{Instant, milliseconds},
     tokens::{
@@ -87,7 +89,6 @@ use crate::{
     },
     units::BytesPerSec,
     vm::{Outcome, Vm},
-    wire,
 };
 
 /// Longest time between two wake-ups.
@@ -177,6 +178,7 @@ pub struct Node {
     /// Memory that the largest of them needs elsewhere, bytes.
     largest: u64,
     pub(crate) setbacks: Map<VmId, Setback>,
+    pub(crate) eligibility: Eligibility,
     /// VMs that ended here before they had left, and whether the hypervisor has been told in this life that
     /// they stay.
     ended: Map<VmId, bool>,
@@ -306,6 +308,7 @@ impl Node {
             vms: Map::new(),
             largest: 0,
             setbacks: Map::new(),
+            eligibility: Eligibility::default(),
             ended: Map::new(),
             stuck_since: Map::new(),
             stuck_looked_at: Instant::default(),
@@ -489,6 +492,7 @@ impl Node {
         for id in self.arrivals.put_away(now, fx) {
             self.left_its_source(id);
         }
+        self.expire_checks(now);
         self.tick_moves(now, fx);
         self.tick_stranded(now, fx);
         self.clear_remains(now, fx);
@@ -525,7 +529,7 @@ impl Node {
         let departures = begun.map(Departure::entry);
         let arrivals = self.arrivals.all().map(Arrival::entry);
         let all = departures.chain(arrivals);
-        all.map(|(key, value)| (wire::encode(&key), wire::encode(&value))).collect()
+        all.map(|(key, value)| (journal::encode(&key), journal::encode(&value))).collect()
     }
 
     fn flush(&mut self, now: Instant, mut fx: Effects) {

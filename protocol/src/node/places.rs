@@ -68,9 +68,17 @@ impl Node {
                 *room = room.saturating_add(memory_needed(vm));
             }
         }
+        // A VM that is blocked wherever it fits must not keep a place from others.
+        let has_a_host = |vm: &&Vm| {
+            let usable = |(to, room): &(NodeId, u64)| {
+                *room >= memory_needed(vm) && !self.eligibility.blocks(vm.id, *to)
+            };
+            rooms.iter().any(usable)
+        };
         let mut vms: Vec<(Rank, u64)> = waiting
             .iter()
             .copied()
+            .filter(has_a_host)
             .chain(self.waiting_elsewhere(now))
             .chain(reserved.into_iter().map(|(_, vm)| vm))
             .map(|vm| (rank(vm), memory_needed(vm)))
@@ -100,6 +108,7 @@ impl Node {
                 let target = targets.iter().find(|target| target.node == *at);
                 target.is_some_and(|target| target.free < memory_needed(vm))
             })
+            .filter(|(vm, at)| !self.eligibility.blocks(vm.id, *at))
             .map(|(_, at)| at)
             .collect();
         let kept_for = self.config.tuning().of(super::schedule::KEPT_FOR);
@@ -107,7 +116,11 @@ impl Node {
             let place = places.get(&one.id.vm);
             one.is_only_reserved()
                 && memory_needed(&one.vm) > 0
-                && place.is_none_or(|place| *place != one.to && in_need.contains(&one.to))
+                && place.is_none_or(|place| {
+                    *place != one.to
+                        && in_need.contains(&one.to)
+                        && !self.eligibility.blocks(one.id.vm, *place)
+                })
                 && now.since(one.began_at) >= kept_for
         };
         let yielding: Vec<VmId> =

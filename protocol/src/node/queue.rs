@@ -245,7 +245,7 @@ impl Node {
         let refused = setback.and_then(|setback| setback.refused.get(&place));
         let for_long = refused.is_some_and(|(until, _)| *until > now + REFUSED_FOR);
         let takes = || there.is_some_and(|there| self.takes(now, there, vm));
-        failures < PATIENT_FOR && !for_long && !takes()
+        failures < PATIENT_FOR && !for_long && !self.eligibility.blocks(vm.id, place) && !takes()
     }
 
     /// What waits at other hosts, with the link that it would take and its bytes, in order.
@@ -408,7 +408,7 @@ impl Node {
     }
 
     pub(super) fn has_refused(&self, now: Instant, vm: &Vm, node: NodeId) -> bool {
-        self.refusal(now, vm, node).is_some()
+        self.refusal(now, vm, node).is_some() || self.eligibility.blocks(vm.id, node)
     }
 
     pub(super) fn takes(&self, now: Instant, target: &Target, vm: &Vm) -> bool {
@@ -433,6 +433,7 @@ impl Node {
 
     /// Of the hosts that take a VM the best, and the link there. Where several links lead away, one on
     /// which something flows is taken; then the `place` that leaves the others room, where that is scarce; then
+    /// one that has passed its check; then
     /// one that is the way of the VM's group, then an idle link that it has `drawn`, else the one on which it would be over first; of a
     /// group in which all choose at once, the same site; then the host whose interface would have taken in
     /// all that is on its way first, this VM included, then one with about the most memory.
@@ -445,8 +446,16 @@ impl Node {
         (place, drawn): (Option<NodeId>, Option<LinkId>),
     ) -> Option<(NodeId, LinkId)> {
         use core::cmp::Reverse;
-        type Merit =
-            (bool, bool, (bool, bool), (Reverse<Duration>, bool), u64, Reverse<u128>, u32, u64);
+        type Merit = (
+            bool,
+            (bool, bool),
+            (bool, bool),
+            (Reverse<Duration>, bool),
+            u64,
+            Reverse<u128>,
+            u32,
+            u64,
+        );
         let mut best: Option<(Merit, NodeId, LinkId)> = None;
         let usable = |choice: &Choice| self.usable(choice.target.link);
         let most = choices.iter().map(usable).max().unwrap_or_default();
@@ -474,7 +483,7 @@ impl Node {
             let leaves_room = place == Some(target.node);
             let merit = (
                 choice.flows,
-                leaves_room,
+                (leaves_room, self.eligibility.passes(vm.id, target.node)),
                 (together, drawn == Some(target.link)),
                 (Reverse(over), !choice.is_hoped),
                 as_group,
@@ -505,11 +514,19 @@ impl Node {
 
     /// Why no host takes a VM: a reason for each host, or for those that have the same.
     fn refusals(&self, now: Instant, sites: &[SiteId], vm: &Vm) -> Vec<String> {
+        let mut reasons = Refusals::default();
         if self.is_large() {
-            return alloc::vec!["no host is known yet that has room for it".into()];
+            for target in self.targets(now, sites) {
+                reasons.add_all(
+                    &self.directory.name(target.node),
+                    self.eligibility.blockers(vm.id, target.node),
+                );
+            }
+            let mut reasons = reasons.into_reasons();
+            reasons.push("no host is known yet that has room for it".into());
+            return reasons;
         }
         let failed = self.failed_lately(now, vm.id).map(|setback| setback.reason.as_str());
-        let mut reasons = Refusals::default();
         for (node, entry) in self.directory.nodes() {
             if !sites.contains(&entry.site) || node == self.me {
                 continue;
@@ -522,6 +539,10 @@ impl Node {
                 }
                 None => "it is not heard".into(),
                 Some(host) if !host.takes_arrivals => self.why_no_arrivals(node, &host),
+                Some(_) if self.eligibility.blocks(vm.id, node) => {
+                    reasons.add_all(&entry.name, self.eligibility.blockers(vm.id, node));
+                    continue;
+                }
                 Some(host) => match self.refusal(now, vm, node) {
                     // The reason stands beside the attempt that failed.
                     Some(why) if failed.is_some_and(|failed| failed.ends_with(why)) => {

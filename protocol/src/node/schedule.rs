@@ -430,6 +430,7 @@ impl Node {
             pause_seen: false,
             ran_on: false,
             giving_up: None,
+            error: None,
             renewed_at: now,
             heard_at: now,
             bytes_saved: 0,

@@ -29,6 +29,7 @@ mod offline_and_paused;
 mod one_way_partition;
 mod persons_word;
 mod post_copy;
+mod preflight;
 mod shown;
 mod silent_destination;
 mod switchover_cut;

@@ -9,6 +9,7 @@ mod daemon_restarted;
 mod deadlines;
 mod demo;
 mod destination_lost;
+mod doctor;
 mod followed;
 mod holder_killed;
 mod hypervisor_late;

@@ -165,6 +165,12 @@ impl World {
         }
     }
 
+    /// The hypervisor ends a VM's migration with an error.
+    pub(crate) fn fail(&mut self, vm: VmId, error: &str) {
+        let index = self.moves.iter().position(|one| one.id.vm == vm).expect("it moves");
+        self.give_up(index, error);
+    }
+
     /// A person ends a VM that is on its way out of a host: it is nowhere after that.
     pub(crate) fn end_by_hand(&mut self, host: usize, vm: VmId) {
         self.died_with_host.insert(vm);

@@ -1,0 +1,114 @@
+//! Runs destination checks beside the daemon's loop and brings their results back into it.
+
+use std::{sync::Arc, time::Duration};
+
+use lifeboat_hypervisor::{Hypervisor, VmId};
+use lifeboat_protocol::Node;
+use tokio::{
+    sync::mpsc::{UnboundedReceiver, unbounded_channel},
+    task::JoinSet,
+    time::Instant,
+};
+use tracing::debug;
+
+use super::{answer::finish, clock, convert, survey::Survey};
+use crate::{
+    config::Config,
+    control::Responder,
+    preflight::{Answers, Checker, Schedule, report::CheckRequest, verdicts},
+    transport::Transport,
+};
+
+/// How long the plan before an unattended evacuation waits for checks.
+const QUICK: Duration = Duration::from_secs(4);
+/// How long a check during an evacuation may take.
+const BACKGROUND: Duration = Duration::from_secs(20);
+
+/// What a client wants from a survey.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    QuickPlan,
+    FullPlan,
+    Doctor,
+}
+
+pub(super) enum Finished {
+    Vm(VmId, Answers),
+    Survey(Survey, Purpose, Responder),
+}
+
+pub(super) struct Checks {
+    checker: Arc<Checker>,
+    schedule: Schedule,
+    results: UnboundedReceiver<(VmId, Answers)>,
+    surveys: JoinSet<Finished>,
+}
+
+impl Checks {
+    pub(super) fn new(
+        config: Arc<Config>,
+        hypervisor: Arc<dyn Hypervisor>,
+        transport: Transport,
+    ) -> Self {
+        let (sender, results) = unbounded_channel();
+        let checker =
+            Checker::new(config, hypervisor, move |to, bytes| transport.send(to, bytes), sender);
+        Self { checker, schedule: Schedule::default(), results, surveys: JoinSet::new() }
+    }
+
+    pub(super) fn receive(&self, from: &str, bytes: &[u8]) -> std::io::Result<()> {
+        self.checker.receive(from, bytes)
+    }
+
+    /// Starts the checks that an evacuation of this host needs now.
+    pub(super) fn start_due(&mut self, node: &Node) {
+        for (vm, to) in node.checks_due(clock::now()) {
+            let now = Instant::now();
+            if self.schedule.start(now, vm) {
+                let (checker, me) = (Arc::clone(&self.checker), node.directory().name(node.id()));
+                let to: Vec<String> = to.into_iter().map(|to| node.directory().name(to)).collect();
+                let vm = convert::hypervisor_id(vm);
+                tokio::spawn(async move { checker.vm(&me, vm, &to, now + BACKGROUND).await });
+            }
+        }
+    }
+
+    pub(super) fn start_survey(
+        &mut self,
+        mut survey: Survey,
+        purpose: Purpose,
+        responder: Responder,
+    ) {
+        let within = if purpose == Purpose::QuickPlan { QUICK } else { CheckRequest::WITHIN };
+        let checker = Arc::clone(&self.checker);
+        self.surveys.spawn(async move {
+            survey.run(&checker, Instant::now() + within).await;
+            Finished::Survey(survey, purpose, responder)
+        });
+    }
+
+    /// The next result, for [`Self::apply`]. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Finished> {
+        tokio::select! {
+            // The protocol gets its verdicts before the client gets the plan and starts to evacuate.
+            biased;
+            result = self.results.recv() => result.map(|(vm, answers)| Finished::Vm(vm, answers)),
+            Some(survey) = self.surveys.join_next() => survey.ok(),
+        }
+    }
+
+    pub(super) fn apply(&mut self, node: &mut Node, finished: Finished) {
+        match finished {
+            Finished::Vm(vm, answers) => {
+                debug!(%vm, ?answers, "destinations checked");
+                let vm = convert::vm_id(vm);
+                self.schedule.finish(Instant::now(), vm, answers.values().all(Result::is_ok));
+                node.checked(clock::now(), vm, verdicts(&answers));
+            }
+            Finished::Survey(survey, Purpose::Doctor, client) => {
+                finish(client, &survey.into_diagnosis(node))
+            }
+            Finished::Survey(survey, _, client) => finish(client, &survey.into_plan(node)),
+        }
+    }
+}

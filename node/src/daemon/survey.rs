@@ -1,0 +1,180 @@
+//! The checks behind one `plan` or `doctor` request.
+//!
+//! A survey is prepared from the protocol's state, runs outside the daemon's loop, and is then combined with the
+//! state of that later moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::{
+    Node, NodeId, SiteId, VmId,
+    membership::Liveness,
+    message::VmState,
+    plan::{Plan, Terms},
+    view::NodeView,
+};
+use tokio::time::Instant;
+
+use super::{
+    clock, convert,
+    infos::{host_info, plan_info},
+};
+use crate::preflight::{
+    Answers, Checker,
+    diagnosis::{Diagnosis, HostHealth, VmHealth},
+    report::CheckedPlan,
+    verdicts,
+};
+
+/// Most destinations that one source contacts. Only clusters of more than 32 hosts reach it.
+const MAX_DESTINATIONS: usize = 32;
+
+pub(super) struct Survey {
+    terms: Terms,
+    /// `None` if the hypervisor has no checks.
+    vms: Option<Vec<VmCheck>>,
+    hosts: Vec<HostCheck>,
+}
+
+struct VmCheck {
+    vm: VmId,
+    source: String,
+    to: Vec<String>,
+    answers: Answers,
+}
+
+struct HostCheck {
+    view: NodeView,
+    peers: Vec<String>,
+    findings: Result<Vec<Finding>, String>,
+}
+
+impl Survey {
+    /// A survey of the VMs that the terms would move.
+    pub(super) fn new(node: &Node, terms: Terms, has_preflight: bool) -> Self {
+        Self { vms: has_preflight.then(|| vm_checks(node, &terms)), terms, hosts: Vec::new() }
+    }
+
+    /// Adds the source and destination hosts themselves.
+    pub(super) fn with_hosts(mut self, node: &Node) -> Self {
+        let mut views = node.nodes_view(clock::now());
+        views.sort_by(|one, other| (&one.site, &one.name).cmp(&(&other.site, &other.name)));
+        for view in &views {
+            let site = SiteId::of(&view.site);
+            let peers = if self.terms.from_sites.contains(&site)
+                || self.terms.from_hosts.contains(&view.id)
+            {
+                destinations(&views, &self.terms, Some(site))
+            } else if self.terms.to.contains(&site) {
+                Vec::new()
+            } else {
+                continue;
+            };
+            let findings = Err(format!("{} is not heard", view.name));
+            self.hosts.push(HostCheck { view: view.clone(), peers, findings });
+        }
+        self
+    }
+
+    pub(super) async fn run(&mut self, checker: &Checker, deadline: Instant) {
+        let mut hosts = Vec::new();
+        for one in self.hosts.iter_mut().filter(|one| one.view.distant || is_heard(&one.view)) {
+            hosts.push(async move {
+                one.findings = checker.host(&one.view.name, one.peers.clone(), deadline).await
+            });
+        }
+        let mut vms = Vec::new();
+        for one in self.vms.iter_mut().flatten().filter(|one| !one.to.is_empty()) {
+            let vm = convert::hypervisor_id(one.vm);
+            vms.push(
+                async move { one.answers = checker.vm(&one.source, vm, &one.to, deadline).await },
+            );
+        }
+        tokio::join!(join_all(hosts), join_all(vms));
+    }
+
+    pub(super) fn into_plan(self, node: &Node) -> CheckedPlan {
+        with_checks(node, self.plan(node), self.vms)
+    }
+
+    pub(super) fn into_diagnosis(self, node: &Node) -> Diagnosis {
+        let plan = self.plan(node);
+        let obstacles: Vec<Vec<String>> =
+            plan.vms.iter().map(|one| one.vm.obstacles.clone()).collect();
+        let checked = with_checks(node, plan, self.vms);
+        let hosts = self.hosts.into_iter().map(|HostCheck { view, mut findings, .. }| {
+            if let (Ok(findings), []) = (&mut findings, &self.terms.to[..]) {
+                let fix = "add the [[node]] entries of another site to the configuration";
+                findings.push(Finding::blocker(
+                    "no-destination",
+                    "there is no site to evacuate to",
+                    fix,
+                ));
+            }
+            HostHealth::of(host_info(view), findings, &checked.plan)
+        });
+        let vms = checked
+            .plan
+            .vms
+            .iter()
+            .zip(&obstacles)
+            .map(|(vm, obstacles)| VmHealth::of(vm, obstacles, &checked));
+        Diagnosis::new(hosts.collect(), vms.collect())
+    }
+
+    fn plan(&self, node: &Node) -> Plan {
+        let moving = under_way(node);
+        let all = self.vms.iter().flatten().filter(|one| !moving.contains(&one.vm));
+        let all =
+            all.flat_map(|one| verdicts(&one.answers).map(|(to, verdict)| ((one.vm, to), verdict)));
+        node.plan_with(clock::now(), &self.terms, &all.collect())
+    }
+}
+
+fn vm_checks(node: &Node, terms: &Terms) -> Vec<VmCheck> {
+    let (now, moving) = (clock::now(), under_way(node));
+    let mut open = node.nodes_view(now);
+    open.retain(|view| is_heard(view) && view.host.is_some_and(|host| host.takes_arrivals));
+    let waiting = node.plan(now, terms).vms.into_iter().filter(|one| !moving.contains(&one.vm.id));
+    let checks = waiting.map(|one| {
+        let to = destinations(&open, terms, node.directory().site_of(NodeId::of(&one.from)));
+        VmCheck { vm: one.vm.id, source: one.from, to, answers: Answers::new() }
+    });
+    checks.collect()
+}
+
+fn with_checks(node: &Node, plan: Plan, checks: Option<Vec<VmCheck>>) -> CheckedPlan {
+    let Some(checks) = checks else { return CheckedPlan { plan: plan_info(plan), checks: None } };
+    let mut found: BTreeMap<VmId, Answers> =
+        checks.into_iter().map(|one| (one.vm, one.answers)).collect();
+    let moving = under_way(node);
+    // A VM that appeared during the survey has no answers, and so shows as unchecked.
+    let waiting = plan.vms.iter().map(|one| one.vm.id).filter(|vm| !moving.contains(vm));
+    let answers =
+        waiting.map(|vm| (vm.to_string(), found.remove(&vm).unwrap_or_default())).collect();
+    CheckedPlan::new(plan_info(plan), answers)
+}
+
+/// VMs that a destination already has a part of. A check would find them in their own way.
+fn under_way(node: &Node) -> BTreeSet<VmId> {
+    let all = node.vms_view(clock::now()).into_iter().map(|view| view.vm);
+    let moving = all.filter(|one| match one.state {
+        VmState::Moving | VmState::Switching | VmState::Committing => true,
+        VmState::Reserved => one.vm.is_only_definition(),
+        _ => false,
+    });
+    moving.map(|one| one.vm.id).collect()
+}
+
+fn destinations(views: &[NodeView], terms: &Terms, from: Option<SiteId>) -> Vec<String> {
+    let named = views.iter().filter(|view| {
+        let site = SiteId::of(&view.site);
+        terms.to.contains(&site) && Some(site) != from
+    });
+    named.take(MAX_DESTINATIONS).map(|view| view.name.clone()).collect()
+}
+
+fn is_heard(view: &NodeView) -> bool {
+    matches!(view.liveness, Liveness::Alive | Liveness::Suspected)
+}
