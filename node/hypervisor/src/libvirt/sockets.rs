@@ -111,11 +111,16 @@ pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
 
 /// Lets QEMU create its sockets. The directory is root's and sticky, so QEMU cannot replace root's sockets.
 pub(super) fn prepare_for_qemu(channels: &[Channel], owner: Option<Owner>) -> io::Result<()> {
+    let own_user = Some(rustix::process::geteuid().as_raw());
+    if let Some(socket) = files(channels) {
+        create_directory(paths::directory(&socket))?;
+        chown(paths::directory(&socket), own_user, None)?;
+    }
     for path in bound_by_qemu(channels) {
         let directory = paths::directory(path);
         create_directory(directory)?;
         if let Some(Owner { group, .. }) = owner {
-            chown(directory, Some(rustix::process::geteuid().as_raw()), Some(group))?;
+            chown(directory, own_user, Some(group))?;
             fs::set_permissions(directory, fs::Permissions::from_mode(0o1731))?;
         }
         // QEMU could not bind over what an earlier attempt left.

@@ -186,20 +186,11 @@ impl Transfer {
         let disks = if of_job.sent == 0 { state.mirror_bytes } else { job.disk_remaining };
         let memory = if job.memory_total == 0 { state.memory_bytes } else { job.memory_remaining };
         let (sent, remaining) = (state.sent_bytes + of_job.sent, files + disks + memory);
+        let whole =
+            Progress { sent, remaining, total: state.sent_bytes + files + of_job.total, ..of_job };
         match of_job.sent {
-            0 => Progress {
-                sent,
-                remaining: remaining.max(1),
-                total: sent + remaining,
-                pass: state.copying.into(),
-                ..of_job
-            },
-            _ => Progress {
-                sent,
-                remaining,
-                total: state.sent_bytes + job.disk_total + job.memory_total.max(memory),
-                ..of_job
-            },
+            0 => Progress { remaining: remaining.max(1), pass: state.copying.into(), ..whole },
+            _ => whole,
         }
     }
 }
