@@ -1,0 +1,7 @@
+//! What release 0.1.0 stored, and code that was written against it, keep working.
+
+mod client;
+mod driver;
+mod journal;
+#[rustfmt::skip]
+mod surface;
