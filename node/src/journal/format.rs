@@ -13,7 +13,7 @@ use redb::{Database, ReadableDatabase, TableDefinition, TableError, WriteTransac
 use super::{Change, Record};
 
 const VERSION_TABLE: TableDefinition<(), u8> = TableDefinition::new("format");
-/// The version of release 0.1.0, whose journals have no version table.
+/// The version of release 0.1.0. Journals of this version have no version table.
 const OLDEST: u8 = 12;
 /// The start of the reason for refusing a newer journal.
 pub(super) const NEWER: &str = "a newer release of lifeboat wrote it";
@@ -78,6 +78,8 @@ pub(super) fn store_version(
     transaction: &WriteTransaction,
     version: u8,
 ) -> Result<(), redb::Error> {
-    transaction.open_table(VERSION_TABLE)?.insert((), version)?;
+    if version != OLDEST {
+        transaction.open_table(VERSION_TABLE)?.insert((), version)?;
+    }
     Ok(())
 }
