@@ -51,10 +51,9 @@ fn pieces(quotation: &str) -> Vec<String> {
 
 #[test]
 fn the_table_of_trouble_quotes_the_program() {
-    let text = fs::read_to_string(workspace().join("docs/operating.md")).expect("it is there");
-    let (_, section) = text.split_once("\n## Trouble\n").expect("it has this section");
-    let section = section.split("\n## ").next().unwrap_or_default();
-    let rows = section.lines().filter(|line| line.starts_with("| ")).skip(1);
+    let page = workspace().join("docs/troubleshooting.md");
+    let text = fs::read_to_string(page).expect("the page exists");
+    let rows = text.lines().filter(|line| line.starts_with("| "));
     let all = ["node/src", "node/hypervisor/src", "protocol/src", "sim-net/src/live"];
     let said: String = all.iter().map(|part| sources(&workspace().join(part))).collect();
     let said = said.replace("\\\"", "\"");

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Part of the time to a predicted finish, one of so many, by which nine in ten forecasts err less: measured, see
-/// `docs/measurements.md`. With more VMs are late that were said to be in time.
+/// `docs/benchmarks.md`. With more VMs are late that were said to be in time.
 const ERRS_BY: u64 = 6;
 
 /// One VM of a plan.

@@ -43,7 +43,7 @@ Every host needs the [[node]] entries of all the others: this command prints the
 host, ready to be pasted into their configurations.
 
 The embedded hypervisor needs nothing installed: `lifeboat embedded-hypervisor --help` shows how it \
-is run, and docs/operating.md, \"Trying it without libvirt\", a whole example.
+is run, and docs/getting-started.md, \"Trying it without libvirt\", a whole example.
 
 Exit status:
   0  both files are written

@@ -24,7 +24,7 @@ use crate::{
 /// configured has had no time to settle between two forecasts; with more it is said later.
 const EVERY: Duration = Duration::from_secs(5);
 /// Part of the time to its predicted finish by which a VM must be late to be named, thousandths: what a
-/// forecast errs, see `docs/measurements.md`. With less VMs are named that make it.
+/// forecast errs, see `docs/benchmarks.md`. With less VMs are named that make it.
 const ERRS_PERMILLE: u64 = 100;
 /// Most VMs that one notice names.
 const NAMED: usize = 10;
