@@ -4,7 +4,7 @@
 . "$(dirname "$0")/../lib/case.sh"
 NFS=yes lab_up A=a1 B=b1
 lab vm boot a1 db --memory 96 --fill 1 --pass 1000 --disk 2 --verify shared --max-downtime-ms 2000
-exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1)
+exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
 start_lifeboat
 plan
 # The window is half a round trip wide.

@@ -6,7 +6,8 @@ FROM=A TO=B
 lifeboat_at() { on "$1" timeout "$PATIENCE" "$LB" "${@:2}"; }
 lifeboat() { lifeboat_at "${FROM,}1" "$@"; }
 config() { host_path "$1" /etc/lifeboat/lifeboat.toml; }
-start_daemon() { lab spawn "$1" lifeboat -- "$LB" node; }
+# In its own session, as under systemd. The kernel divides CPU time by session, and each QEMU has one.
+start_daemon() { lab spawn "$1" lifeboat -- setsid "$LB" node; }
 
 # Keeps what `lifeboat init` writes, and adds the peers and the links.
 configure() { # [MBIT_PER_SECOND]
