@@ -220,7 +220,7 @@ mod tests {
         };
         let options = InitOptions { others: vec![other], ..options() };
         let text = template("a1", Path::new("/k"), &own, &options);
-        let example = |line: &str| line.contains(" = ") || line.starts_with("# [[");
+        let example = |line: &str| line.contains(" = ") || line.starts_with("# [");
         let uncommented: Vec<&str> = text
             .lines()
             .map(|line| line.strip_prefix("# ").filter(|_| example(line)).unwrap_or(line))

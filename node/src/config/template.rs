@@ -56,7 +56,7 @@ direct = false
 # [storage]
 # directories = ["/var/lib/libvirt/images", "/var/lib/libvirt/boot"]
 
-# Names that differ at a destination site, as source = "destination".
+# Names that differ at a destination site: source name first, then its replacement.
 # [[mapping]]
 # site = "b"
 # bridges = {{ br0 = "br1" }}
