@@ -25,7 +25,7 @@ expect_exit 1 qemu-img compare -q "$WORK/before/db/vda" "$WORK/old"
 
 plan
 start_evacuation
-eventually expect_output Copy virsh_at a1 blockjob db vda
+eventually expect_output Copy virsh_at a1 blockjob db vda --raw
 lifeboat cancel --abort
 eventually cmp "$WORK/old" "$there"
 expect_exit 1 compgen -G "$there.lifeboat-kept-*"
