@@ -19,6 +19,10 @@ const MAGIC: u64 = 0x5146_49fb;
 const BACKING_FORMAT: u64 = 0xe279_2aca;
 const DATA_FILE: u64 = 0x4441_5441;
 const EXTENDED_L2: u64 = 1 << 4;
+const TABLE_OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
+const COMPRESSED: u8 = 1 << 6;
+/// How much of an image is searched for compressed clusters. Cloud images are smaller.
+const SEARCHED_BYTES: u64 = 32 << 30;
 const LONGEST_NAME: u64 = 4096;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,10 +41,7 @@ impl Qcow2 {
     /// `None` if the file has another format.
     pub(crate) fn read(file: &File) -> io::Result<Option<Self>> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the qcow2 header is damaged");
-        let number = |offset: u64, width: usize| {
-            let mut bytes = [0; 8];
-            file.read_exact_at(&mut bytes[8 - width..], offset).map(|()| u64::from_be_bytes(bytes))
-        };
+        let number = |offset, width| number(file, offset, width);
         let text = |offset: u64, length: u64| {
             if length > LONGEST_NAME {
                 return Err(damaged());
@@ -83,6 +84,26 @@ impl Qcow2 {
         Ok(Some(header))
     }
 
+    /// The size that the compressed clusters near the start of the image have when uncompressed.
+    pub(crate) fn compressed_bytes(&self, file: &File) -> io::Result<u64> {
+        let entry_bytes = if self.extended_l2 { 16 } else { 8 };
+        let bytes_per_table = self.cluster_size / entry_bytes * self.cluster_size;
+        let (tables, first) = (number(file, 36, 4)?, number(file, 40, 8)? & TABLE_OFFSET);
+        let (mut table, mut clusters) = (vec![0; self.cluster_size as usize], 0);
+        for index in 0..tables.min(SEARCHED_BYTES.div_ceil(bytes_per_table)) {
+            let offset = number(file, first + 8 * index, 8)? & TABLE_OFFSET;
+            if offset > 0 {
+                file.read_exact_at(&mut table, offset)?;
+                clusters += table
+                    .iter()
+                    .step_by(entry_bytes as usize)
+                    .filter(|flags| *flags & COMPRESSED != 0)
+                    .count() as u64;
+            }
+        }
+        Ok(clusters * self.cluster_size)
+    }
+
     /// The backing file of an image at `path` with this header; `None` also if it is a URL.
     pub(crate) fn backing_path(&self, path: &Path) -> Option<PathBuf> {
         let name = self.backing_file.as_deref()?;
@@ -97,6 +118,11 @@ impl Qcow2 {
             format!("size={},cluster_size={}{extended}", self.virtual_size, self.cluster_size);
         qemu_img(&["create", "-f", "qcow2", "-o", &options], path)
     }
+}
+
+fn number(file: &File, offset: u64, width: usize) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    file.read_exact_at(&mut bytes[8 - width..], offset).map(|()| u64::from_be_bytes(bytes))
 }
 
 /// Changes the backing file that an image's header names, and none of its data.
@@ -121,6 +147,21 @@ fn qemu_img(arguments: &[&str], path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn compressed_clusters_count_at_their_full_size() {
+        let directory = tempfile::tempdir().unwrap();
+        let (raw, image) = (directory.path().join("raw"), directory.path().join("image"));
+        std::fs::write(&raw, vec![1; 1 << 20]).unwrap();
+        for (option, expected) in [("-c", 1 << 20), ("-q", 0)] {
+            qemu_img(&["convert", option, "-O", "qcow2", raw.to_str().unwrap()], &image).unwrap();
+            let file = File::open(&image).unwrap();
+            assert_eq!(
+                Qcow2::read(&file).unwrap().unwrap().compressed_bytes(&file).unwrap(),
+                expected
+            );
+        }
+    }
 
     #[test]
     fn a_header_reads_as_qemu_img_wrote_it() {

@@ -23,8 +23,10 @@ use crate::VmId;
 pub(crate) enum Origin {
     /// This VM wrote to it until it migrated away with a copy.
     LeftBy(VmId),
-    /// It is a copy of another host's file, which had this identity and checksum.
-    CopyOf { identity: String, digest: Digest },
+    /// It is a copy of another host's file, which had this stamp and checksum.
+    CopyOf { source: Stamp, digest: Digest },
+    /// This attempt to receive the VM put it here, and may still take it back. Holds while the file is written, too.
+    Pending { vm: VmId, attempt: u64 },
 }
 
 #[derive(Serialize, Deserialize)]
@@ -45,18 +47,22 @@ impl Provenance {
     pub(crate) fn get(&self, path: &Path) -> Option<Origin> {
         let bytes = fs::read(self.record_path(path).ok()?).ok()?;
         let record: Record = serde_json::from_slice(&bytes).ok()?;
-        (Stamp::read(path).ok()? == record.stamp).then_some(record.origin)
+        let stamp = Stamp::read(path).ok()?;
+        let is_pending =
+            matches!(record.origin, Origin::Pending { .. }) && stamp.inode == record.stamp.inode;
+        (is_pending || stamp == record.stamp).then_some(record.origin)
     }
 
-    /// `file` is at `path`, or is about to be renamed to it.
-    pub(crate) fn set(&self, path: &Path, file: &Path, origin: Origin) {
-        let written = Stamp::read(file).and_then(|stamp| {
-            let record = serde_json::to_vec(&Record { stamp, origin })?;
-            store::write_private(&self.record_path(path)?, &record)
-        });
-        if let Err(error) = written {
-            tracing::info!(path = %path.display(), %error, "cannot record a file's origin; it counts as unknown");
-        }
+    /// `stamp` is that of the file which is at `path`, or is about to be renamed to it.
+    pub(crate) fn set(&self, path: &Path, stamp: Stamp, origin: Origin) -> io::Result<()> {
+        store::write_private(
+            &self.record_path(path)?,
+            &serde_json::to_vec(&Record { stamp, origin })?,
+        )
+    }
+
+    pub(crate) fn clear(&self, path: &Path) -> io::Result<()> {
+        super::if_present(fs::remove_file(self.record_path(path)?)).map(drop)
     }
 
     /// On a network file system the record is beside the file, where all hosts of the site find it.

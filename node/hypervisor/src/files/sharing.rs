@@ -70,6 +70,16 @@ fn remove_abandoned_probes(directory: &Path) {
     }
 }
 
+/// Whether a file that this process creates at `path` would be its own. With NFS root squashing it is not.
+pub(crate) fn can_own_file_at(path: &Path) -> bool {
+    let probe = path
+        .ancestors()
+        .find(|above| above.is_dir())
+        .and_then(|directory| Probe::write(directory).ok());
+    let created = probe.and_then(|probe| probe_path(&probe.directory, probe.nonce).metadata().ok());
+    created.is_some_and(|file| file.uid() == rustix::process::geteuid().as_raw())
+}
+
 /// Hands out one probe for each directory at a time.
 #[derive(Default)]
 pub(crate) struct Probes(Mutex<BTreeMap<PathBuf, Weak<Probe>>>);

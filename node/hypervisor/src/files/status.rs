@@ -35,7 +35,7 @@ const QEMU_WRITE_LOCK: i64 = 101;
 /// Changes whenever a file is written or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stamp {
-    inode: u64,
+    pub(crate) inode: u64,
     size: u64,
     modified: (i64, i64),
 }

@@ -7,26 +7,25 @@
 
 use std::{
     cell::OnceCell,
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
+use super::{
+    allowed::Allowed,
+    occupant::{self, Occupant},
+};
 use crate::{
     files::{
         access,
         digests::Digests,
-        if_present,
-        image::{self, Qcow2},
-        paths,
+        if_present, image, paths,
         provenance::{Origin, Provenance},
         sharing::{self, Probe},
-        status::{self, Filesystem, Stamp},
+        status::{self, Filesystem},
     },
     libvirt::{
-        needs::{
-            self, Backend, Declared, Item, Kind, Local, Manifest, Role, pools::Pool,
-            residents::Use, survey,
-        },
+        needs::{Backend, Declared, Item, Kind, Local, Manifest, Role, residents::Use, survey},
         transfer::arrival::Arrival,
     },
     preflight::{Finding, Mapping},
@@ -58,23 +57,11 @@ pub(in crate::libvirt) struct Placement {
     pub(in crate::libvirt) occupant: Option<Occupant>,
 }
 
-/// An unused file that has the path now. It is renamed to make way.
-#[derive(Debug)]
-pub(in crate::libvirt) struct Occupant {
-    pub(in crate::libvirt) stamp: Stamp,
-    pub(in crate::libvirt) bytes: u64,
-    /// It is the VM's own earlier copy, and is deleted once the VM has arrived.
-    pub(in crate::libvirt) own: bool,
-    /// There is no room for both, so that earlier copy is deleted beforehand.
-    pub(in crate::libvirt) delete_first: bool,
-}
-
 /// What the decisions about one VM's items are based on.
 pub(super) struct Destination<'a> {
     pub(super) manifest: &'a Manifest,
     pub(super) mapping: &'a Mapping,
-    pub(super) pools: &'a [Pool],
-    pub(super) directories: &'a [PathBuf],
+    pub(super) allowed: &'a Allowed<'a>,
     pub(super) provenance: &'a Provenance,
     pub(super) digests: &'a Digests,
     pub(super) arrivals: &'a [Arrival],
@@ -217,11 +204,12 @@ impl Destination<'_> {
         if theirs.kind == Kind::Device {
             return self.copy_to_device(item, theirs, &path, own.as_ref());
         }
-        self.permit(&path)?;
+        self.allowed.file(&path)?;
         let filesystem = Filesystem::of(&resolved).map_err(&unreadable)?;
-        let is_own = origin == Some(Origin::LeftBy(self.manifest.vm));
         let occupant = own
-            .map(|own| occupant(item, theirs, &own, is_own, filesystem, findings))
+            .map(|own| {
+                occupant::check(self, item, theirs, &own, origin.as_ref(), filesystem, findings)
+            })
             .transpose()?;
         Ok(Action::Copy(Placement {
             path: resolved,
@@ -249,11 +237,14 @@ impl Destination<'_> {
             .map(|user| user.vm)
             .chain(item.writable.then_some(self.manifest.vm));
         let related = writers.all(|writer| match origin {
-            Some(Origin::CopyOf { identity, .. }) => *identity == theirs.identity,
+            Some(Origin::CopyOf { source, .. }) => *source == theirs.stamp,
             Some(Origin::LeftBy(vm)) => *vm == writer,
-            None => false,
+            Some(Origin::Pending { .. }) | None => false,
         });
-        let at_rest = !item.changing && !theirs.has_writer && !own.has_writer;
+        let at_rest = !item.changing
+            && !theirs.has_writer
+            && !own.has_writer
+            && !matches!(origin, Some(Origin::Pending { .. }));
         let files = theirs.kind == Kind::File && own.kind == Kind::File;
         related
             && at_rest
@@ -307,7 +298,7 @@ impl Destination<'_> {
             );
         }
         if let Some(other) = theirs.other_writer.as_ref().filter(|_| !declared) {
-            let problem = format!("VM {other} writes to it too, so their copies would diverge");
+            let problem = format!("{other} writes to it too, so their copies would diverge");
             return blocked(
                 "disk-multi-writer",
                 &problem,
@@ -370,18 +361,7 @@ impl Destination<'_> {
         path: &Path,
         own: Option<&Local>,
     ) -> Result<Action, Finding> {
-        // Device names are links that lead out of their directory, so only the directory is resolved.
-        let directory = paths::resolve(paths::directory(path)).map_err(unreadable(path))?;
-        let pools = self
-            .pools
-            .iter()
-            .filter(|pool| pool.active && ["logical", "zfs"].contains(&pool.kind.as_str()));
-        if !is_below(
-            &directory,
-            pools.filter_map(|pool| pool.directory.as_ref()).chain(self.directories),
-        ) {
-            return Err(not_allowed(path));
-        }
+        self.allowed.device(path)?;
         match own {
             Some(own)
                 if own.kind == Kind::Device && own.size == theirs.size && item.format == "raw" =>
@@ -403,31 +383,6 @@ impl Destination<'_> {
             )),
         }
     }
-
-    /// The resolved path, if a peer may have something created there.
-    pub(super) fn permit(&self, path: &Path) -> Result<PathBuf, Finding> {
-        let resolved = paths::resolve(path).map_err(unreadable(path))?;
-        let mut pools = self
-            .pools
-            .iter()
-            .filter(|pool| pool.holds_files() && is_below(&resolved, &pool.directory));
-        if let Some(pool) = pools.clone().find(|pool| !pool.active && pool.kind != "dir") {
-            let problem = format!("storage pool {} is not mounted at the destination", pool.name);
-            return Err(Finding::blocker(
-                "pool-missing",
-                problem,
-                "start it there (virsh pool-start)",
-            ));
-        }
-        let of_libvirt = [
-            needs::NVRAM_DIRECTORY.into(),
-            needs::tpm_directory(self.manifest.vm),
-            needs::managed_save(&self.manifest.name),
-        ];
-        let allowed = pools.next().is_some()
-            || is_below(&resolved, self.directories.iter().chain(&of_libvirt));
-        if allowed { Ok(resolved) } else { Err(not_allowed(path)) }
-    }
 }
 
 /// `None` if the evidence is missing or contradictory.
@@ -442,56 +397,6 @@ fn is_shared(theirs: &Local, own: &Local) -> io::Result<Option<bool>> {
     let same_name =
         own.kind == Kind::Directory || own.resolved.file_name() == theirs.resolved.file_name();
     Ok((same_name && own.kind == theirs.kind).then_some(true))
-}
-
-/// Whether an unused file may be moved out of the way.
-fn occupant(
-    item: &Item,
-    theirs: &Local,
-    own: &Local,
-    is_own: bool,
-    filesystem: Filesystem,
-    findings: &mut Vec<Finding>,
-) -> Result<Occupant, Finding> {
-    if !is_own {
-        let path = own.resolved.display();
-        let shape = |local: &Local| {
-            (local.kind, local.header.as_ref().map(|header| header.virtual_size).ok_or(local.size))
-        };
-        let resembles =
-            shape(own) == shape(theirs) || item.role != Role::Disk && own.kind == Kind::File;
-        // On a network file system it may belong to a shut-off VM of another host.
-        if !(resembles && item.writable) || filesystem.networked {
-            let problem = format!("the destination has a different file at {path}");
-            return Err(Finding::blocker(
-                "file-exists",
-                problem,
-                "move it away if nothing needs it, or map the directory with [[mapping]]",
-            ));
-        }
-        if let Some(overlay) = overlay_beside(&own.resolved) {
-            return Err(in_use(&own.resolved, &format!("the image {}", overlay.display())));
-        }
-        findings.push(Finding::warning(
-            "file-kept",
-            format!("the destination has an unused file at {path}, which will be renamed to {path}.lifeboat-kept-TIME"),
-            "delete it if it is an old copy",
-        ));
-    }
-    Ok(Occupant { stamp: own.stamp, bytes: own.allocated, own: is_own, delete_first: false })
-}
-
-/// An image in the same directory that has this backing file, whether or not a VM uses it.
-fn overlay_beside(path: &Path) -> Option<PathBuf> {
-    let backing = |image: &Path| {
-        Qcow2::read(&access::open(image).ok()?).ok()??.backing_path(image)?.canonicalize().ok()
-    };
-    let mut files = fs::read_dir(paths::directory(path)).ok()?.flatten().map(|entry| entry.path());
-    files.find(|file| file.is_file() && backing(file).as_deref() == Some(path))
-}
-
-fn is_below<'a>(resolved: &Path, roots: impl IntoIterator<Item = &'a PathBuf>) -> bool {
-    roots.into_iter().any(|root| paths::resolve(root).is_ok_and(|root| resolved.starts_with(root)))
 }
 
 fn unknown(item: &Item, why: &str) -> Finding {
@@ -511,7 +416,7 @@ fn unknown(item: &Item, why: &str) -> Finding {
     )
 }
 
-fn in_use(path: &Path, user: &str) -> Finding {
+pub(super) fn in_use(path: &Path, user: &str) -> Finding {
     let problem = format!("{} at the destination is used by {user}", path.display());
     Finding::blocker(
         "file-in-use",
@@ -520,16 +425,7 @@ fn in_use(path: &Path, user: &str) -> Finding {
     )
 }
 
-fn not_allowed(path: &Path) -> Finding {
-    let problem = format!("{} is outside the destination's storage pools", path.display());
-    Finding::blocker(
-        "path-not-allowed",
-        problem,
-        "define a pool there, add the directory to [storage] directories, or map it with [[mapping]]",
-    )
-}
-
-fn unreadable(path: &Path) -> impl Fn(io::Error) -> Finding {
+pub(super) fn unreadable(path: &Path) -> impl Fn(io::Error) -> Finding {
     move |error| {
         Finding::blocker(
             "file-unreadable",

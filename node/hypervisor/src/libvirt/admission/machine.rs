@@ -57,6 +57,8 @@ pub(super) fn check<'a>(
     };
     let document = xml::parse(&text)?;
     let offered = document.root_element();
+    findings.extend(unsupported_devices(domain, offered));
+    findings.extend(missing_cpu(domain));
     let backends = offered.all("devices/tpm/enum/value");
     if domain.attribute_at("devices/tpm/backend", "type") == Some("emulator")
         && offered.first("devices/tpm").is_some()
@@ -134,6 +136,40 @@ fn required_cpu<'a>(
     (is_enforced && cpu.first("model").is_some()).then(|| xml::source_text(cpu))
 }
 
+/// Distributions package SPICE and some video devices apart from QEMU.
+fn unsupported_devices<'a>(domain: Node<'a, 'a>, offered: Node<'a, 'a>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (device, path) in [("graphics", "devices/graphics"), ("video", "devices/video/model")] {
+        let known = offered.all(&format!("devices/{device}/enum/value"));
+        for kind in domain.all(path).iter().filter_map(|node| node.attribute("type")) {
+            if !known.is_empty() && known.iter().all(|value| value.text() != Some(kind)) {
+                let problem = format!("the destination's QEMU has no {kind} {device} device");
+                findings.push(Finding::blocker(
+                    "machine-unsupported",
+                    problem,
+                    "install the same QEMU modules there",
+                ));
+            }
+        }
+    }
+    findings
+}
+
+fn missing_cpu<'a>(domain: Node<'a, 'a>) -> Option<Finding> {
+    let sets = domain.elements().filter_map(|node| node.attribute("cpuset"));
+    let highest: u32 =
+        sets.flat_map(|set| set.split([',', '-'])).filter_map(|cpu| cpu.parse().ok()).max()?;
+    let problem = format!("it is pinned to CPU {highest}, which the destination does not have");
+    let missing = !Path::new(&format!("/sys/devices/system/cpu/cpu{highest}")).exists();
+    missing.then(|| {
+        Finding::blocker(
+            "cpu-incompatible",
+            problem,
+            "change the pinning (virsh vcpupin, virsh emulatorpin)",
+        )
+    })
+}
+
 fn huge_pages<'a>(domain: Node<'a, 'a>, sysfs: &Path) -> Option<Finding> {
     let pages = domain.first("memoryBacking/hugepages")?.all("page");
     let mut sizes_kib: Vec<u64> =
@@ -173,6 +209,25 @@ mod tests {
         let document = Document::parse("<domain><cpu mode='host-passthrough'/></domain>").unwrap();
         assert_eq!(required_cpu(document.root_element(), Some("source"), true), Some("source"));
         assert_eq!(required_cpu(document.root_element(), Some("source"), false), None);
+    }
+
+    #[test]
+    fn display_devices_and_pinned_cpus_must_exist() {
+        let offered = Document::parse(
+            "<c><devices><graphics><enum><value>vnc</value></enum></graphics></devices></c>",
+        )
+        .unwrap();
+        for (kind, cpus, fits) in [("vnc", "0", true), ("spice", "0,2-99999", false)] {
+            let xml = format!(
+                "<domain><vcpu cpuset='{cpus}'/><devices><graphics type='{kind}'/></devices></domain>"
+            );
+            let domain = Document::parse(&xml).unwrap();
+            assert_eq!(
+                unsupported_devices(domain.root_element(), offered.root_element()).is_empty(),
+                fits
+            );
+            assert_eq!(missing_cpu(domain.root_element()).is_none(), fits);
+        }
     }
 
     #[test]

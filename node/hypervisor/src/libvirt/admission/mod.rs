@@ -2,9 +2,11 @@
 //!
 //! The same decision answers `plan` and opens every migration. It changes nothing on the host.
 
+mod allowed;
 mod devices;
 mod files;
 pub(super) mod machine;
+mod occupant;
 pub(super) mod rewrite;
 mod space;
 #[cfg(test)]
@@ -19,8 +21,11 @@ use std::{
 
 use virt::{connect::Connect, error::ErrorNumber, sys};
 
-pub(super) use self::files::{Action, Occupant, Placement};
-use self::{files::Destination, rewrite::Rewrite};
+use self::{allowed::Allowed, files::Destination, rewrite::Rewrite};
+pub(super) use self::{
+    files::{Action, Placement},
+    occupant::Occupant,
+};
 use super::{
     Inner,
     calls::{self, Failure},
@@ -65,11 +70,11 @@ pub(super) fn decide(
         Rewrite { mapping: mapping(inner, manifest, &pools, &mut findings), ..Rewrite::default() };
 
     let mapping = rewrite.mapping.clone();
+    let allowed = Allowed::new(manifest, &pools, &inner.settings.directories);
     let destination = Destination {
         manifest,
         mapping: &mapping,
-        pools: &pools,
-        directories: &inner.settings.directories,
+        allowed: &allowed,
         provenance: &inner.provenance,
         digests: &inner.digests,
         find_uses: &|| {
@@ -98,7 +103,7 @@ pub(super) fn decide(
             running,
         ));
         for directory in devices::missing_directories(domain) {
-            match destination.permit(&directory) {
+            match allowed.file(&directory) {
                 Ok(directory) => directories.push(directory),
                 Err(finding) => findings.push(finding),
             }

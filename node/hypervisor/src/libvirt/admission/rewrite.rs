@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     libvirt::{
         calls::Failure,
+        needs::Kind,
         xml::{self, Query},
     },
     preflight::{Finding, Mapping},
@@ -135,26 +136,55 @@ fn listen_attribute(node: Node<'_, '_>) -> Option<&'static str> {
     }
 }
 
-/// Sets `discard='unmap'` on these disks. Without it QEMU allocates all the zeros that a mirror writes to a raw file.
-pub(in crate::libvirt) fn allow_holes(text: &str, targets: &[String]) -> Result<String, Failure> {
-    let document = xml::parse(text)?;
-    let mut edits = Vec::new();
-    for disk in document.root_element().all("devices/disk") {
-        let is_listed =
-            targets.iter().any(|target| disk.attribute_at("target", "dev") == Some(target));
-        if let Some(driver) = disk.first("driver").filter(|_| is_listed) {
-            let after_name = driver.range().start + "<driver".len();
-            edits.push(match driver.attribute_node("discard") {
-                Some(discard) => (discard.range_value(), "unmap".into()),
-                None => (after_name..after_name, " discard='unmap'".into()),
-            });
-        }
-    }
-    Ok(splice(text, edits))
+/// Sets `discard='unmap'` on a disk. Without it QEMU allocates all the zeros that a mirror writes to a raw file.
+pub(in crate::libvirt) fn allow_holes(text: &str, target: &str) -> Result<String, Failure> {
+    edit_disk(text, target, |disk| {
+        let driver = disk.first("driver")?;
+        let after_name = driver.range().start + "<driver".len();
+        Some(vec![match driver.attribute_node("discard") {
+            Some(discard) => (discard.range_value(), "unmap".into()),
+            None => (after_name..after_name, " discard='unmap'".into()),
+        }])
+    })
 }
 
-/// `edits` are in document order.
-fn splice(text: &str, edits: Vec<(Range<usize>, String)>) -> String {
+/// Gives a volume disk by its path. When only top images are mirrored, libvirt overlooks an existing volume and
+/// refuses to create one.
+pub(in crate::libvirt) fn name_volume_by_path(
+    text: &str,
+    target: &str,
+    path: &Path,
+    kind: Kind,
+) -> Result<String, Failure> {
+    let (kind, attribute) = if kind == Kind::Device { ("block", "dev") } else { ("file", "file") };
+    edit_disk(text, target, |disk| {
+        let source = disk.first("source")?;
+        Some(vec![
+            (disk.attribute_node("type")?.range_value(), kind.into()),
+            (
+                source.attribute_node("pool")?.range(),
+                format!("{attribute}='{}'", escape(path.to_string_lossy())),
+            ),
+            (source.attribute_node("volume")?.range(), String::new()),
+        ])
+    })
+}
+
+fn edit_disk(
+    text: &str,
+    target: &str,
+    edit: impl for<'a> Fn(Node<'a, 'a>) -> Option<Edits>,
+) -> Result<String, Failure> {
+    let document = xml::parse(text)?;
+    let mut disks = document.root_element().all("devices/disk").into_iter();
+    let disk = disks.find(|disk| disk.attribute_at("target", "dev") == Some(target));
+    Ok(splice(text, disk.and_then(edit).unwrap_or_default()))
+}
+
+type Edits = Vec<(Range<usize>, String)>;
+
+fn splice(text: &str, mut edits: Edits) -> String {
+    edits.sort_by_key(|(range, _)| range.start);
     let mut text = text.to_owned();
     for (range, new) in edits.into_iter().rev() {
         text.replace_range(range, &new);

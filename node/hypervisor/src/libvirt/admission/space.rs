@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Action, Placement};
 use crate::{
-    files::{paths, status::Filesystem},
+    files::{paths, sharing, status::Filesystem},
     libvirt::transfer::arrival::{self, Arrival},
     preflight::Finding,
 };
@@ -46,11 +46,13 @@ pub(super) fn check(
             reclaimable = reclaimable.saturating_add(occupant.bytes);
         }
         let directory = paths::directory(&placements[0].path).display();
-        if filesystem.read_only {
+        if filesystem.read_only
+            || filesystem.networked && !sharing::can_own_file_at(&placements[0].path)
+        {
             findings.push(Finding::blocker(
                 "storage-read-only",
-                format!("{directory} is read-only at the destination"),
-                "mount it read-write",
+                format!("root cannot write to {directory} at the destination"),
+                "mount it read-write, and export NFS with no_root_squash",
             ));
         } else if with_headroom(needed) > reclaimable {
             findings.push(Finding::blocker(

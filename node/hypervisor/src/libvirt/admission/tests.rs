@@ -8,6 +8,7 @@ use crate::{
         digests::Digests,
         provenance::{Origin, Provenance},
         sharing::Probes,
+        status::Stamp,
     },
     libvirt::needs::{Backend, Declared, Item, references, survey::Survey},
 };
@@ -102,14 +103,14 @@ impl Hosts {
             addresses: Vec::new(),
             mappings: BTreeMap::new(),
         };
+        let directories = [self.path("b")];
         let destination = Destination {
             manifest: &manifest,
             mapping: &Mapping {
                 directories: [(self.path("a"), self.path("b"))].into(),
                 ..Mapping::default()
             },
-            pools: &[],
-            directories: &[self.path("b")],
+            allowed: &Allowed::new(&manifest, &[], &directories),
             provenance: &self.provenance,
             digests: &digests,
             arrivals: &[],
@@ -165,8 +166,12 @@ fn only_the_unchanged_earlier_copy_of_the_same_vm_is_replaced() {
     let mut hosts = Hosts::new();
     let top = hosts.path("b/top");
     fs::write(&top, "earlier").unwrap();
-    for (vm, expected) in [(OTHER, "file-exists"), (VM, "replace")] {
-        hosts.provenance.set(&top, &top, Origin::LeftBy(vm));
+    for (origin, expected) in [
+        (Origin::LeftBy(OTHER), "file-exists"),
+        (Origin::Pending { vm: VM, attempt: 1 }, "file-kept"),
+        (Origin::LeftBy(VM), "replace"),
+    ] {
+        hosts.provenance.set(&top, Stamp::read(&top).unwrap(), origin).unwrap();
         assert_eq!(hosts.decide()[0], expected);
     }
     hosts.used("b/top", false);
@@ -193,6 +198,9 @@ fn the_backing_file_of_a_detached_image_stays() {
     let hosts = Hosts::new();
     hosts.qemu_img("create -q -f qcow2 b/top 4096");
     hosts.qemu_img("create -q -f qcow2 -F qcow2 -b top b/detached");
+    assert_eq!(hosts.decide()[0], "file-in-use");
+    let top = hosts.path("b/top");
+    hosts.provenance.set(&top, Stamp::read(&top).unwrap(), Origin::LeftBy(VM)).unwrap();
     assert_eq!(hosts.decide()[0], "file-in-use");
 }
 

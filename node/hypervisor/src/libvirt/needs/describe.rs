@@ -14,7 +14,10 @@ use super::{
 };
 use crate::{
     VmId,
-    files::sharing::{self, Probe, Probes},
+    files::{
+        sharing::{self, Probe, Probes},
+        status::Filesystem,
+    },
     libvirt::{
         Inner, Storage,
         admission::machine,
@@ -106,6 +109,11 @@ pub(in crate::libvirt) fn manifest(
         survey
             .add(references::of_snapshot(xml::parse(&snapshot.xml)?.root_element(), &pools), false);
     }
+    let pid_file = inner.config.run_directory.join(format!("{}.pid", manifest.name));
+    if let Some(pid) = run.and_then(|_| std::fs::read_to_string(pid_file).ok()?.trim().parse().ok())
+    {
+        survey.recover_deleted_media(pid);
+    }
     for item in &mut survey.items {
         item.declared = item.target.as_ref().and_then(|target| policy.disks.get(target)).copied();
         let error = survey.errors.iter().find(|(name, _)| *name == item.name);
@@ -156,7 +164,7 @@ pub(in crate::libvirt) fn add_evidence(
         false => Vec::new(),
     };
     let mut held = Vec::new();
-    for Item { name, backend, writable, .. } in &mut manifest.items {
+    for Item { name, backend, writable, shareable, .. } in &mut manifest.items {
         match backend {
             Backend::Local(local) => {
                 let probe = local
@@ -169,7 +177,10 @@ pub(in crate::libvirt) fn add_evidence(
                 let writer = residents.iter().find_map(|other| {
                     other.writes(name.as_ref()).or(other.writes(&local.resolved))
                 });
-                local.other_writer = writer.filter(|_| *writable).map(String::from);
+                let on_other_hosts = *shareable && Filesystem::of(&local.resolved)?.networked;
+                let unseen = on_other_hosts.then(|| "a VM of another host probably".into());
+                local.other_writer =
+                    writer.map(|name| format!("VM {name}")).or(unseen).filter(|_| *writable);
             }
             Backend::Network { servers, addresses } => *addresses = sharing::addresses(servers),
             Backend::Opaque => {}

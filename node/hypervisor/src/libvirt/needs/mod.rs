@@ -83,6 +83,8 @@ pub(super) struct Item {
     pub(super) writable: bool,
     /// Whether the guest is writing to it now.
     pub(super) changing: bool,
+    /// Whether the definition expects other VMs to write to it too.
+    pub(super) shareable: bool,
     pub(super) encrypted: bool,
     /// The name of the item that is its backing image.
     pub(super) backing: Option<String>,
@@ -160,7 +162,7 @@ pub(super) struct Local {
     pub(super) allocated: u64,
     /// Whether some QEMU has it open for writing.
     pub(super) has_writer: bool,
-    /// Another VM of the source that is defined to write to it too.
+    /// Who else is defined to write to it.
     pub(super) other_writer: Option<String>,
     pub(super) access: Access,
     pub(super) directory_access: Access,

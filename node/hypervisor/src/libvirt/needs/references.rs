@@ -30,6 +30,7 @@ pub(in crate::libvirt) struct Reference {
     /// Whether the definition says that the chain ends there.
     pub(super) terminated: bool,
     pub(super) writable: bool,
+    pub(super) shareable: bool,
     pub(super) encrypted: bool,
     /// Whether the VM starts without it.
     pub(super) optional: bool,
@@ -49,7 +50,16 @@ impl Reference {
             vec![Layer { address: Address::Path(path.into()), format: Some("raw".into()) }];
         // libvirt creates device state at the first start.
         let optional = role == Role::DeviceState;
-        Self { role, target: None, layers, terminated: true, writable, encrypted: false, optional }
+        Self {
+            role,
+            target: None,
+            layers,
+            terminated: true,
+            writable,
+            shareable: false,
+            encrypted: false,
+            optional,
+        }
     }
 }
 
@@ -128,6 +138,7 @@ fn disk<'a>(node: Node<'a, 'a>, pools: &[Pool]) -> Option<Reference> {
         layers,
         terminated: below.is_some(),
         writable: !is_cdrom && node.first("readonly").or(node.first("transient")).is_none(),
+        shareable: node.first("shareable").is_some(),
         encrypted: node.first("encryption").or(node.first("source/encryption")).is_some(),
         optional: node.attribute_at("source", "startupPolicy") == Some("optional"),
     })

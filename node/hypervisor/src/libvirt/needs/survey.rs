@@ -1,6 +1,11 @@
 //! Examines the storage that definitions name, and follows backing chains to their ends. Writes nothing.
 
-use std::{collections::BTreeSet, fs, io, os::unix::fs::FileTypeExt, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    os::unix::fs::FileTypeExt,
+    path::{Path, PathBuf},
+};
 
 use super::{
     Backend, Item, Kind, Local, Role,
@@ -41,7 +46,7 @@ impl Survey {
         for depth in 0.. {
             let Some(layer) = next else { return };
             let (name, writable) = (name_of(&layer.address), reference.writable && depth == 0);
-            let backend = match backend(&layer) {
+            let backend = match backend(&layer, writable && running) {
                 _ if depth == LONGEST_CHAIN => {
                     return self
                         .errors
@@ -84,6 +89,7 @@ impl Survey {
                     .format
                     .unwrap_or_else(|| if header.is_some() { "qcow2" } else { "raw" }.into()),
                 writable,
+                shareable: reference.shareable,
                 changing: writable && running,
                 encrypted: reference.encrypted || header.is_some_and(|header| header.encrypted),
                 backing_in_header: in_header
@@ -92,6 +98,25 @@ impl Survey {
                 declared: None,
                 backend,
             });
+        }
+    }
+
+    /// Finds deleted CD-ROM images among the open files of the guest's QEMU. `virt-install --cloud-init` deletes
+    /// its image as soon as the guest has started.
+    pub(super) fn recover_deleted_media(&mut self, qemu_pid: u32) {
+        for item in self.items.iter_mut().filter(|item| {
+            item.role == Role::Media && item.format == "raw" && item.local().is_none()
+        }) {
+            let deleted = PathBuf::from(format!("{} (deleted)", item.name));
+            let descriptors =
+                fs::read_dir(format!("/proc/{qemu_pid}/fd")).into_iter().flatten().flatten();
+            let open = descriptors
+                .map(|entry| entry.path())
+                .find(|link| link.read_link().is_ok_and(|target| target == deleted));
+            if let Some(local) = open.and_then(|link| examine_at(item.path(), link, false).ok()) {
+                item.backend = Backend::Local(Box::new(local));
+                self.errors.retain(|(name, _)| *name != item.name);
+            }
         }
     }
 
@@ -136,12 +161,17 @@ fn backing_layer(header: &Qcow2, path: &Path) -> Option<Layer> {
     })
 }
 
-fn backend(layer: &Layer) -> io::Result<Backend> {
+fn backend(layer: &Layer, mirrored: bool) -> io::Result<Backend> {
     match &layer.address {
         Address::Path(path) => {
             // A raw disk is never parsed: its guest could write a header that names any file of the host.
             let may_be_qcow2 = layer.format.as_deref().is_none_or(|format| format == "qcow2");
-            examine(path, may_be_qcow2).map(|local| Backend::Local(Box::new(local)))
+            let mut local = examine(path, may_be_qcow2)?;
+            if let Some(header) = local.header.as_ref().filter(|_| mirrored) {
+                // A mirror writes them uncompressed. The tables of an image in use may be unreadable for a moment.
+                local.allocated += header.compressed_bytes(&access::open(path)?).unwrap_or(0);
+            }
+            Ok(Backend::Local(Box::new(local)))
         }
         Address::Network { servers, .. } => {
             Ok(Backend::Network { servers: servers.clone(), addresses: BTreeSet::new() })
@@ -151,7 +181,10 @@ fn backend(layer: &Layer) -> io::Result<Backend> {
 }
 
 pub(in crate::libvirt) fn examine(path: &Path, may_be_qcow2: bool) -> io::Result<Local> {
-    let resolved = fs::canonicalize(path)?;
+    examine_at(path, fs::canonicalize(path)?, may_be_qcow2)
+}
+
+fn examine_at(path: &Path, resolved: PathBuf, may_be_qcow2: bool) -> io::Result<Local> {
     // Before it is opened, which has side effects for some character devices.
     let kind = match fs::metadata(&resolved)?.file_type() {
         kind if kind.is_file() => Kind::File,

@@ -1,10 +1,12 @@
 //! The durable record of one incoming VM: its reservation, and what is needed to undo its files.
 //!
-//! Invariant: a rename is recorded before it is made, and undoing it touches only the recorded inode.
+//! Invariant: a rename is recorded before it is made, and undoing it touches only a file that is still marked as this
+//! attempt's. Another host on the same network file system may have received the VM meanwhile.
 
 use std::{
-    fs, io,
-    os::unix::fs::MetadataExt,
+    fs,
+    hash::BuildHasher,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -12,7 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     VmId,
-    files::{at, if_present, paths, status},
+    files::{
+        at, if_present, paths,
+        provenance::{Origin, Provenance},
+        status::{self, Stamp},
+    },
     libvirt::{
         admission::Action,
         needs::{Manifest, residents::Use},
@@ -24,6 +30,7 @@ use crate::{
 pub(in crate::libvirt) struct Arrival {
     vm: VmId,
     name: String,
+    attempt: u64,
     claims: Vec<Claim>,
     /// To be given to libvirt once the guest is here.
     pub(super) snapshots: Vec<Snapshot>,
@@ -42,13 +49,13 @@ struct Claim {
 /// A file that this arrival has put at a claimed path.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Placed {
-    pub(super) inode: u64,
-    /// Whether QEMU fills it, so that it is useless after a failure.
-    pub(super) mirrored: bool,
+    pub(super) stamp: Stamp,
+    /// `None` if QEMU fills it, so that it is useless after a failure.
+    pub(super) origin: Option<Origin>,
     /// The new name of the file that had the path before.
     pub(super) aside: Option<PathBuf>,
-    /// Whether that file is the VM's own earlier copy.
-    pub(super) aside_is_own: bool,
+    /// Its stamp, if that file is the VM's own earlier copy.
+    pub(super) earlier_copy: Option<Stamp>,
 }
 
 /// Why a VM is not here after all.
@@ -78,6 +85,7 @@ impl Arrival {
         Self {
             vm: manifest.vm,
             name: manifest.name.clone(),
+            attempt: std::hash::RandomState::new().hash_one(manifest.vm),
             claims: claims.collect(),
             snapshots: Vec::new(),
         }
@@ -121,15 +129,24 @@ impl Arrival {
         }
     }
 
+    /// The mark of this attempt's files.
+    pub(super) fn pending(&self) -> Origin {
+        Origin::Pending { vm: self.vm, attempt: self.attempt }
+    }
+
     fn placed(&self) -> impl Iterator<Item = (&Path, &Placed)> {
         self.claims.iter().filter_map(|claim| Some((claim.path.as_path(), claim.placed.as_ref()?)))
     }
 
     /// The VM lives here: deletes its earlier copies. Can be repeated.
-    pub(super) fn commit(&self) -> io::Result<()> {
+    pub(super) fn commit(&self, provenance: &Provenance) -> io::Result<()> {
         for (path, placed) in self.placed() {
+            match placed.origin.clone() {
+                Some(origin) => provenance.set(path, placed.stamp, origin)?,
+                None => provenance.clear(path)?,
+            }
             match &placed.aside {
-                Some(aside) if placed.aside_is_own => {
+                Some(aside) if placed.earlier_copy.is_some() => {
                     if_present(fs::remove_file(aside)).map_err(at(aside))?;
                 }
                 Some(aside) => tracing::warn!(
@@ -145,11 +162,11 @@ impl Arrival {
     }
 
     /// The VM does not live here: frees its paths and puts back what was there. Can be repeated.
-    pub(super) fn roll_back(&self, absence: Absence) -> io::Result<()> {
+    pub(super) fn roll_back(&self, provenance: &Provenance, absence: Absence) -> io::Result<()> {
         for (path, placed) in self.placed() {
-            if if_present(path.symlink_metadata())?.is_some_and(|file| file.ino() == placed.inode) {
+            if provenance.get(path) == Some(self.pending()) {
                 match absence {
-                    Absence::KeptBySource if placed.mirrored => {
+                    Absence::KeptBySource if placed.origin.is_none() => {
                         fs::remove_file(path).map_err(at(path))?
                     }
                     // The next attempt resumes from it.
@@ -166,11 +183,15 @@ impl Arrival {
                         );
                     }
                 }
+                provenance.clear(path)?;
             }
             if let Some(aside) =
                 placed.aside.as_ref().filter(|aside| aside.exists() && !path.exists())
             {
                 paths::rename_new(aside, path)?;
+                if let Some(stamp) = placed.earlier_copy {
+                    provenance.set(path, stamp, Origin::LeftBy(self.vm))?;
+                }
             }
         }
         Ok(())
@@ -193,23 +214,39 @@ mod tests {
     use super::*;
 
     /// The contents of the files that remain, `disk` first, if `end` runs twice on a stored record.
-    fn after(aside_is_own: bool, end: impl Fn(&Arrival) -> io::Result<()>) -> Vec<String> {
+    fn after(
+        aside_is_own: bool,
+        end: impl Fn(&Arrival, &Provenance) -> io::Result<()>,
+    ) -> Vec<String> {
         let directory = tempfile::tempdir().unwrap();
         let (path, aside) = (directory.path().join("disk"), directory.path().join("disk.aside"));
         fs::write(&path, "new").unwrap();
         fs::write(&aside, "old").unwrap();
+        let (stamp, earlier) =
+            (Stamp::read(&path).unwrap(), Stamp::read(&aside).ok().filter(|_| aside_is_own));
         let stored = serde_json::json!({
-            "vm": "11111111-1111-1111-1111-111111111111", "name": "web", "snapshots": [],
+            "vm": "11111111-1111-1111-1111-111111111111", "name": "web", "attempt": 7, "snapshots": [],
             "claims": [{"path": path, "writable": true, "space": [1, 10], "placed":
-                {"inode": path.metadata().unwrap().ino(), "mirrored": true, "aside": aside, "aside_is_own": aside_is_own}}],
+                {"stamp": stamp, "origin": null, "aside": aside, "earlier_copy": earlier}}],
         });
         let arrival: Arrival = serde_json::from_value(stored).unwrap();
         assert_eq!(Vec::from_iter(arrival.outstanding(1)), [(path.as_path(), 7)]);
-        end(&arrival).and_then(|()| end(&arrival)).unwrap();
+        let origins = tempfile::tempdir().unwrap();
+        let provenance = Provenance::new(origins.path().into());
+        provenance.set(&path, stamp, arrival.pending()).unwrap();
+        end(&arrival, &provenance).and_then(|()| end(&arrival, &provenance)).unwrap();
         let mut files: Vec<_> =
             fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         files.sort();
         files.iter().map(|file| fs::read_to_string(file).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_late_rollback_leaves_the_file_of_a_later_attempt_alone() {
+        let late = |arrival: &Arrival, origins: &Provenance| {
+            Arrival { attempt: 6, ..arrival.clone() }.roll_back(origins, Absence::KeptBySource)
+        };
+        assert_eq!(after(true, late), ["new", "old"]);
     }
 
     #[test]
@@ -220,7 +257,13 @@ mod tests {
 
     #[test]
     fn a_rollback_restores_the_old_file_and_deletes_only_what_the_source_still_has() {
-        assert_eq!(after(true, |arrival| arrival.roll_back(Absence::KeptBySource)), ["old"]);
-        assert_eq!(after(true, |arrival| arrival.roll_back(Absence::Unexplained)), ["old", "new"]);
+        assert_eq!(
+            after(true, |arrival, origins| arrival.roll_back(origins, Absence::KeptBySource)),
+            ["old"]
+        );
+        assert_eq!(
+            after(true, |arrival, origins| arrival.roll_back(origins, Absence::Unexplained)),
+            ["old", "new"]
+        );
     }
 }

@@ -7,7 +7,7 @@ use virt::{connect::Connect, domain::Domain, sys};
 use super::arrival::Absence;
 use crate::{
     Copy, HypervisorError, VmId,
-    files::{if_present, paths, provenance::Origin},
+    files::{if_present, paths, provenance::Origin, status::Stamp},
     libvirt::{
         Inner,
         calls::{self, Failure},
@@ -56,9 +56,9 @@ fn arrival(
     match domain {
         Some(domain) => {
             snapshots::attach(domain, &record.snapshots)?;
-            record.commit()?;
+            record.commit(&inner.provenance)?;
         }
-        None => record.roll_back(absence)?,
+        None => record.roll_back(&inner.provenance, absence)?,
     }
     Ok(inner.incoming.records.remove(vm)?)
 }
@@ -70,7 +70,11 @@ fn departure(inner: &Inner, vm: VmId, domain: Option<&Domain>) -> Result<(), Fai
         Some(domain) => snapshots::attach(domain, &record.detached_snapshots)?,
         None => {
             for path in record.files.iter().filter(|path| path.exists()) {
-                inner.provenance.set(path, path, Origin::LeftBy(vm));
+                let noted = Stamp::read(path)
+                    .and_then(|stamp| inner.provenance.set(path, stamp, Origin::LeftBy(vm)));
+                if let Err(error) = noted {
+                    tracing::info!(%error, "{} will count as unknown if its VM returns", path.display());
+                }
             }
         }
     }

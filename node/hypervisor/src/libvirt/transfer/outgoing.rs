@@ -182,8 +182,12 @@ impl Transfer {
     pub(in crate::libvirt) fn progress(&self, job: &Job, of_job: Progress) -> Progress {
         let state = lock(&self.state);
         let files = if state.stage == Stage::Files { state.file_bytes_left } else { 0 };
-        // libvirt counts memory only once the disks are copied.
-        let disks = if of_job.sent == 0 { state.mirror_bytes } else { job.disk_remaining };
+        // libvirt counts the holes of thin disks too, and memory only once the disks are copied.
+        let disks = if of_job.sent == 0 {
+            state.mirror_bytes
+        } else {
+            job.disk_remaining.min(state.mirror_bytes)
+        };
         let memory = if job.memory_total == 0 { state.memory_bytes } else { job.memory_remaining };
         let (sent, remaining) = (state.sent_bytes + of_job.sent, files + disks + memory);
         let whole =

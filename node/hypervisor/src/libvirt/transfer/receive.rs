@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    os::unix::fs::OpenOptionsExt,
     path::Path,
     sync::Arc,
 };
@@ -50,7 +50,6 @@ struct Receiver<'a> {
 
 /// A file that is ready to be renamed into place.
 struct Ready<'a> {
-    item: &'a Item,
     to: &'a Placement,
     staged: Staged,
     origin: Option<Origin>,
@@ -159,7 +158,7 @@ impl Receiver<'_> {
     fn obtain<'a>(
         &self,
         index: usize,
-        item: &'a Item,
+        item: &Item,
         local: &Local,
         to: &'a Placement,
     ) -> io::Result<Option<Ready<'a>>> {
@@ -192,7 +191,7 @@ impl Receiver<'_> {
         } else {
             staged.file.set_len(local.size)?;
             Some(Origin::CopyOf {
-                identity: local.identity.clone(),
+                source: local.stamp,
                 digest: self.fetch(index, &staged.file, local.size)?,
             })
         };
@@ -203,7 +202,7 @@ impl Receiver<'_> {
         }
         local.access.apply(&staged.file, self.qemu)?;
         staged.file.sync_all()?;
-        let ready = Ready { item, to, staged, origin };
+        let ready = Ready { to, staged, origin };
         // Other VMs may use it at once, so it stays even if this migration fails.
         if is_common { self.rename_into_place(ready).map(|()| None) } else { Ok(Some(ready)) }
     }
@@ -217,7 +216,7 @@ impl Receiver<'_> {
 
     fn rename_into_place(&self, ready: Ready<'_>) -> io::Result<()> {
         if let Some(origin) = ready.origin {
-            self.inner.provenance.set(&ready.to.path, &ready.staged.path, origin);
+            self.inner.provenance.set(&ready.to.path, Stamp::read(&ready.staged.path)?, origin)?;
         }
         paths::rename_new(&ready.staged.path, &ready.to.path)
     }
@@ -235,7 +234,7 @@ impl Receiver<'_> {
         let uses =
             admission::uses(self.inner, &self.connection, vm, &Pool::all(&self.connection)?)?;
         let mut asides = Vec::new();
-        for Ready { item, to, staged, .. } in &ready {
+        for Ready { to, staged, origin } in &ready {
             if let Some(user) = uses.iter().find(|user| user.path == to.path) {
                 return Err(Failure::Refused(format!(
                     "VM {} has begun to use {}",
@@ -247,20 +246,23 @@ impl Receiver<'_> {
             occupant.map(|occupant| check_unchanged(&to.path, occupant)).transpose()?;
             let aside = occupant.map(|_| arrival::dated(&to.path, "kept"));
             asides.extend(aside.clone().map(|aside| (to.path.clone(), aside)));
-            let aside_is_own = occupant.is_some_and(|occupant| occupant.own);
+            let earlier_copy =
+                occupant.filter(|occupant| occupant.own).map(|occupant| occupant.stamp);
             record.note_placed(
                 &to.path,
                 Placed {
-                    inode: staged.file.metadata()?.ino(),
-                    mirrored: item.needs_mirror(),
+                    stamp: Stamp::read(&staged.path)?,
+                    origin: origin.clone(),
                     aside,
-                    aside_is_own,
+                    earlier_copy,
                 },
             );
         }
         self.inner.incoming.records.put(vm, &record)?;
         asides.iter().try_for_each(|(path, aside)| paths::rename_new(path, aside))?;
-        Ok(ready.into_iter().try_for_each(|ready| self.rename_into_place(ready))?)
+        Ok(ready.into_iter().try_for_each(|ready| {
+            self.rename_into_place(Ready { origin: Some(record.pending()), ..ready })
+        })?)
     }
 
     /// libvirt knows a new volume only after a refresh.

@@ -108,7 +108,7 @@ fn exchange(
     let adapted = definition.as_deref().map(|text| sent.rewrite.apply(text)).transpose()?;
     sent.record(inner, &domain)?;
     channel.send(&Finish {
-        definition: adapted.clone().filter(|_| order.shut_off),
+        definition: adapted.filter(|_| order.shut_off),
         snapshots: sent.travelling_snapshots()?,
     })?;
     channel.receive::<()>()?;
@@ -116,8 +116,7 @@ fn exchange(
         return Ok((sent, StoragePlan::default()));
     }
     snapshots::detach(&domain)?;
-    let persistent_xml = if adapted == definition { None } else { adapted };
-    let plan = sent.plan(&domain, persistent_xml, transfer.synchronous)?;
+    let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous)?;
     Ok((sent, plan))
 }
 
@@ -231,7 +230,9 @@ impl Sent {
             return Err(changed("its definition"));
         }
         for (item, local) in self.duplicated().filter(|(item, _)| !item.changing) {
-            if Stamp::read(item.path())? != local.stamp {
+            let current =
+                now.items.iter().find(|other| other.name == item.name).and_then(Item::local);
+            if current.map(|current| current.stamp) != Some(local.stamp) {
                 return Err(changed(&item.name));
             }
         }
@@ -278,22 +279,38 @@ impl Sent {
     fn plan(
         &self,
         domain: &Domain,
-        persistent_xml: Option<String>,
+        definition: Option<&str>,
         synchronous: bool,
     ) -> Result<StoragePlan, Failure> {
         let mirrored = || self.with(Disposition::Copy).filter(|(item, _)| item.needs_mirror());
-        let sparse =
-            mirrored().filter(|(_, local)| local.header.is_none() && local.allocated < local.size);
-        let sparse: Vec<String> = sparse.filter_map(|(item, _)| item.target.clone()).collect();
+        let top_only = mirrored().any(|(item, _)| item.backing.is_some());
         let live = domain.xml_desc(EXPORTED)?;
-        let adapted = rewrite::allow_holes(&self.rewrite.apply(&live)?, &sparse)?;
+        let mut adapted = self.rewrite.apply(&live)?;
+        for (item, local) in mirrored() {
+            let Some(target) = &item.target else { continue };
+            if local.header.is_none() && local.allocated < local.size {
+                adapted = rewrite::allow_holes(&adapted, target)?;
+            }
+            if top_only {
+                adapted = rewrite::name_volume_by_path(
+                    &adapted,
+                    target,
+                    &self.rewrite.mapping.path(item.path()),
+                    local.kind,
+                )?;
+            }
+        }
+        // Both or neither: given only a live definition, some versions of libvirt make it the persistent one.
+        let definition = definition.unwrap_or(&live);
+        let persistent = self.rewrite.apply(definition)?;
+        let differs = adapted != live || persistent != definition;
         Ok(StoragePlan {
             mirrored: mirrored().filter_map(|(item, _)| item.target.clone()).collect(),
-            top_only: mirrored().any(|(item, _)| item.backing.is_some()),
+            top_only,
             synchronous,
             sharing_proven: self.with(Disposition::Shared).any(|(item, _)| item.changing),
-            live_xml: (adapted != live).then_some(adapted),
-            persistent_xml,
+            live_xml: differs.then_some(adapted),
+            persistent_xml: differs.then_some(persistent),
         })
     }
 }

@@ -1,0 +1,91 @@
+//! Decides whether a file that no VM of this host uses may make way for a copy.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use super::files::{Destination, in_use};
+use crate::{
+    files::{
+        access,
+        image::Qcow2,
+        paths,
+        provenance::Origin,
+        status::{Filesystem, Stamp},
+    },
+    libvirt::needs::{Item, Kind, Local, Role},
+    preflight::Finding,
+};
+
+/// An unused file that has the path now. It is renamed to make way.
+#[derive(Debug)]
+pub(in crate::libvirt) struct Occupant {
+    pub(in crate::libvirt) stamp: Stamp,
+    pub(in crate::libvirt) bytes: u64,
+    /// It is the VM's own earlier copy, and is deleted once the VM has arrived.
+    pub(in crate::libvirt) own: bool,
+    /// There is no room for both, so that earlier copy is deleted beforehand.
+    pub(in crate::libvirt) delete_first: bool,
+}
+
+/// `theirs` is the item at the source, `own` the file here, and `origin` where that came from.
+pub(super) fn check(
+    destination: &Destination<'_>,
+    item: &Item,
+    theirs: &Local,
+    own: &Local,
+    origin: Option<&Origin>,
+    filesystem: Filesystem,
+    findings: &mut Vec<Finding>,
+) -> Result<Occupant, Finding> {
+    let (manifest, path) = (destination.manifest, own.resolved.display());
+    let is_own = origin == Some(&Origin::LeftBy(manifest.vm));
+    // Left by a host of this site that failed while it received the VM.
+    let is_abandoned = matches!(origin, Some(Origin::Pending { vm, .. }) if *vm == manifest.vm);
+    let shape =
+        |local: &Local| local.header.as_ref().map(|header| header.virtual_size).ok_or(local.size);
+    let resembles = item.writable
+        && own.kind == Kind::File
+        && (item.role != Role::Disk || shape(own) == shape(theirs));
+    // On a network file system an unknown file may belong to a shut-off VM of another host.
+    if !(is_own || is_abandoned || resembles && !filesystem.networked) {
+        let problem = format!("the destination has a different file at {path}");
+        return Err(Finding::blocker(
+            "file-exists",
+            problem,
+            "move it away if nothing needs it, or map the directory with [[mapping]]",
+        ));
+    }
+    let is_foreign = |overlay: &PathBuf| {
+        let mut own_paths = manifest
+            .items
+            .iter()
+            .filter_map(|item| paths::resolve(&destination.mapping.path(item.path())).ok());
+        own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
+    };
+    if let Some(overlay) = overlays_beside(&own.resolved).find(is_foreign) {
+        return Err(in_use(&own.resolved, &format!("the image {}", overlay.display())));
+    }
+    if !is_own {
+        findings.push(Finding::warning(
+            "file-kept",
+            format!("the destination has an unused file at {path}, which will be renamed to {path}.lifeboat-kept-TIME"),
+            "delete it if it is an old copy",
+        ));
+    }
+    Ok(Occupant { stamp: own.stamp, bytes: own.allocated, own: is_own, delete_first: false })
+}
+
+/// The images in the same directory that have this backing file, whether or not a VM uses them.
+fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let backing = |image: &Path| {
+        Qcow2::read(&access::open(image).ok()?).ok()??.backing_path(image)?.canonicalize().ok()
+    };
+    let files = fs::read_dir(paths::directory(path))
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path());
+    files.filter(move |file| file.is_file() && backing(file).as_deref() == Some(path))
+}
