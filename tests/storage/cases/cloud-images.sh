@@ -9,7 +9,7 @@ image a1 "$IMAGES/sparse.raw" 256M
 boot a1 volume --disk source.pool=default,source.volume=volume.qcow2,driver.type=qcow2 \
     --disk "$IMAGES/sparse.raw,format=raw,driver.discard=ignore"
 virsh_at a1 desc volume --config 'an edit for the next start'
-definition=$(virsh_at a1 dumpxml --inactive volume)
+virsh_at a1 dumpxml --inactive volume >"$WORK/volume.xml"
 
 seq 2000000 >"$WORK/text"
 on a1 qemu-img convert -c -f raw -O qcow2 "$WORK/text" "$IMAGES/seeded.qcow2"
@@ -20,7 +20,8 @@ on a1 rm "$IMAGES/seed.iso"
 
 start_lifeboat
 evacuate_all
-expect_equal "the persistent definition" "$(virsh_at b1 dumpxml --inactive volume)" "$definition"
+# libvirt indents metadata anew in every migration.
+virsh_at b1 dumpxml --inactive volume | diff -b "$WORK/volume.xml" -
 expect_below "MiB allocated for sparse.raw" "$(on b1 du -m "$IMAGES/sparse.raw" | cut -f1)" 16
 expect_json plan "any(.. | objects; .source == \"$IMAGES/seeded.qcow2\" and .bytes >= $(stat -c %s "$WORK/text"))"
 expect_arrived b1 volume seeded

@@ -236,7 +236,7 @@ fn clash(
 fn fingerprint(inner: &Inner, manifest: &Manifest) -> u64 {
     let mut hasher = DefaultHasher::new();
     (inner.connections.load(Relaxed), std::process::id(), manifest.run).hash(&mut hasher);
-    let lines = manifest.persistent_xml.iter().flat_map(|xml| xml.lines());
+    let lines = manifest.persistent_xml.iter().flat_map(|xml| xml.lines()).map(str::trim);
     let is_mark = |line: &&str| super::autostart::is_marked(line) || line.ends_with("metadata>");
     lines.filter(|line| !is_mark(line)).for_each(|line| line.hash(&mut hasher));
     manifest.items.iter().for_each(|item| item.name.hash(&mut hasher));
