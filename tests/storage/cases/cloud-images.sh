@@ -5,6 +5,8 @@
 lab_up A=a1 B=b1
 image a1 "$IMAGES/base.qcow2"
 overlay a1 "$IMAGES/volume.qcow2" "$IMAGES/base.qcow2"
+# Zeros that hide data of the base image must not arrive as holes.
+on a1 qemu-io -c 'write -q -P 0 2M 256k' -c 'write -q -z 2560k 256k' "$IMAGES/volume.qcow2"
 image a1 "$IMAGES/sparse.raw" 256M
 boot a1 volume --disk source.pool=default,source.volume=volume.qcow2,driver.type=qcow2 \
     --disk "$IMAGES/sparse.raw,format=raw,driver.discard=ignore"

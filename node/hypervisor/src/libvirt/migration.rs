@@ -47,6 +47,8 @@ pub(super) struct Offer {
 pub(super) struct StoragePlan {
     /// The targets of the disks to mirror. Their images exist at the destination.
     pub(super) mirrored: Vec<String>,
+    /// Those of them whose zeros are sent as holes. Their images are new and empty.
+    pub(super) thin: Vec<String>,
     /// Whether some have backing images, which the destination has too.
     pub(super) top_only: bool,
     /// Whether the guest's writes wait for the mirror.
@@ -198,9 +200,12 @@ impl Call {
             (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INITIAL, slowdown(FIRST_SLOWDOWN)),
             (sys::VIR_MIGRATE_PARAM_AUTO_CONVERGE_INCREMENT, slowdown(FURTHER_SLOWDOWN)),
         ];
-        let disks = self.storage.mirrored.iter();
-        parameters
-            .extend(disks.map(|disk| (sys::VIR_MIGRATE_PARAM_MIGRATE_DISKS, Some(Text(disk)))));
+        for (name, disks) in [
+            (sys::VIR_MIGRATE_PARAM_MIGRATE_DISKS, &self.storage.mirrored),
+            (sys::VIR_MIGRATE_PARAM_MIGRATE_DISKS_DETECT_ZEROES, &self.storage.thin),
+        ] {
+            parameters.extend(disks.iter().map(|disk| (name, Some(Text(disk)))));
+        }
         raw::migrate(domain, &self.destination, &parameters, self.flags)
     }
 }

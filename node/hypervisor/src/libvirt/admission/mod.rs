@@ -45,11 +45,16 @@ use crate::{
     preflight::{Assessment, Disposition, FileDecision, Finding, Mapping},
 };
 
+/// The libvirt version that introduced `migrate_disks_detect_zeroes`.
+const MIRRORS_HOLES_SINCE: u32 = 10_009_000;
+
 pub(super) struct Decision {
     pub(super) assessment: Assessment,
     /// One for each item of the manifest.
     pub(super) actions: Vec<Action>,
     pub(super) rewrite: Rewrite,
+    /// Whether both hosts' libvirt can mirror a disk without filling its holes.
+    pub(super) mirrors_holes: bool,
     /// Directories to create for console logs and sockets.
     pub(super) directories: Vec<PathBuf>,
 }
@@ -85,6 +90,17 @@ pub(super) fn decide(
     };
     let mut actions: Vec<Action> =
         manifest.items.iter().map(|item| destination.decide(item, &mut findings)).collect();
+    let mirrors_holes =
+        connection.lib_version()?.min(manifest.libvirt_version) >= MIRRORS_HOLES_SINCE;
+    if !mirrors_holes {
+        findings.extend(
+            manifest
+                .items
+                .iter()
+                .zip(&mut actions)
+                .filter_map(|(item, action)| space::count_holes(item, action)),
+        );
+    }
     let free_bytes = space::check(&mut actions, &arrivals, &mut findings);
 
     let mut directories = Vec::new();
@@ -137,7 +153,7 @@ pub(super) fn decide(
             assessment.findings.push(finding);
         }
     }
-    Ok(Decision { assessment, actions, rewrite, directories })
+    Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories })
 }
 
 /// Everything that the other VMs of this host have in their chains.

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use super::{Action, Placement};
 use crate::{
     files::{paths, sharing, status::Filesystem},
-    libvirt::transfer::arrival::{self, Arrival},
+    libvirt::{
+        needs::Item,
+        transfer::arrival::{self, Arrival},
+    },
     preflight::Finding,
 };
 
@@ -68,6 +71,22 @@ pub(super) fn check(
         available.insert(id, reclaimable);
     }
     available
+}
+
+/// Reserves the whole size of a sparse raw image whose mirror will fill its holes.
+pub(super) fn count_holes(item: &Item, action: &mut Action) -> Option<Finding> {
+    let Action::Copy(placement) = action else { return None };
+    let local = item.local().filter(|local| item.needs_mirror() && local.is_sparse_raw())?;
+    placement.bytes = local.size;
+    Some(Finding::warning(
+        "holes-filled",
+        format!(
+            "the sparse image {} will take its full {} MiB at the destination",
+            item.name,
+            local.size >> 20
+        ),
+        "to keep it sparse, use libvirt 10.9 or later on both hosts, or run virsh managedsave first",
+    ))
 }
 
 /// Image and file system metadata take space too.

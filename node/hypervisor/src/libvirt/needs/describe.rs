@@ -48,6 +48,7 @@ pub(in crate::libvirt) fn manifest(
         copy_storage: inner.config.storage == Storage::Local,
         may_lose_snapshots: false,
         host_cpu: None,
+        libvirt_version: connection.lib_version()?,
         addresses: inner.settings.addresses.clone(),
         mappings: inner.settings.mappings.clone(),
         name,

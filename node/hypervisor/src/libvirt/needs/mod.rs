@@ -61,6 +61,7 @@ pub(super) struct Manifest {
     pub(super) may_lose_snapshots: bool,
     /// The CPU that the source's hypervisor offers, as a `<cpu>` element.
     pub(super) host_cpu: Option<String>,
+    pub(super) libvirt_version: u32,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) mappings: BTreeMap<String, Mapping>,
 }
@@ -170,6 +171,12 @@ pub(super) struct Local {
     /// The probe file beside it, if one could be written.
     pub(super) probe: Option<u64>,
     pub(super) digest: Option<Digest>,
+}
+
+impl Local {
+    pub(super) fn is_sparse_raw(&self) -> bool {
+        self.header.is_none() && self.allocated < self.size
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -40,10 +40,14 @@ enum Offer {
 enum Answer {
     /// The destination needs the checksums of these items.
     Compare(Vec<String>),
-    Accept {
-        assessment: Assessment,
-        rewrite: Box<Rewrite>,
-    },
+    Accept(Box<Acceptance>),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Acceptance {
+    assessment: Assessment,
+    rewrite: Rewrite,
+    mirrors_holes: bool,
 }
 
 /// Items are given by their index in the manifest.

@@ -11,7 +11,7 @@ use std::{
 use virt::{connect::Connect, sys};
 
 use super::{
-    Answer, Finish, Offer, Request,
+    Acceptance, Answer, Finish, Offer, Request,
     arrival::{self, Arrival, Placed},
     staging::{self, Staged},
 };
@@ -102,8 +102,11 @@ fn admit(
         }
         inner.incoming.records.put(vm, &Arrival::new(&manifest, &decision.actions))?;
         drop(alone);
-        channel
-            .send(&Answer::Accept { assessment, rewrite: Box::new(decision.rewrite.clone()) })?;
+        channel.send(&Answer::Accept(Box::new(Acceptance {
+            assessment,
+            rewrite: decision.rewrite.clone(),
+            mirrors_holes: decision.mirrors_holes,
+        })))?;
         return Ok((manifest, decision));
     }
 }

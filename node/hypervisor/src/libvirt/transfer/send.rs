@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::oneshot;
 use virt::{connect::Connect, domain::Domain, sys};
 
-use super::{Answer, Finish, Offer, Request, departure::Departure, outgoing::Transfer};
+use super::{Acceptance, Answer, Finish, Offer, Request, departure::Departure, outgoing::Transfer};
 use crate::{
     MigrationOrder, VmId,
     files::{
@@ -86,7 +86,7 @@ fn exchange(
     // New probes: an older one might have reached another site by replication.
     let probes = describe::add_evidence(inner, &domain, &mut manifest, &Probes::default())?;
     let channel = transfer.connect(socket).map_err(at(socket))?;
-    let (assessment, rewrite) = offer(inner, &channel, &mut manifest)?;
+    let Acceptance { assessment, rewrite, mirrors_holes } = offer(inner, &channel, &mut manifest)?;
     drop(probes);
     inner.estimates.learn(vm, std::slice::from_ref(&assessment));
     let sent = Sent { manifest, snapshots, assessment, rewrite };
@@ -116,7 +116,7 @@ fn exchange(
         return Ok((sent, StoragePlan::default()));
     }
     snapshots::detach(&domain)?;
-    let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous)?;
+    let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
     Ok((sent, plan))
 }
 
@@ -124,17 +124,15 @@ fn offer(
     inner: &Inner,
     channel: &FileChannel,
     manifest: &mut Manifest,
-) -> Result<(Assessment, Rewrite), Failure> {
+) -> Result<Acceptance, Failure> {
     let mut pause = Duration::ZERO;
     loop {
         channel.send(&Offer::V1(manifest.clone()))?;
         match channel.receive()? {
-            Answer::Accept { assessment, rewrite }
-                if assessment.files.len() == manifest.items.len() =>
-            {
-                return Ok((assessment, *rewrite));
+            Answer::Accept(accepted) if accepted.assessment.files.len() == manifest.items.len() => {
+                return Ok(*accepted);
             }
-            Answer::Accept { .. } => {
+            Answer::Accept(_) => {
                 return Err(Failure::Refused("the destination's answer leaves files out".into()));
             }
             Answer::Compare(names) => {
@@ -281,6 +279,7 @@ impl Sent {
         domain: &Domain,
         definition: Option<&str>,
         synchronous: bool,
+        mirrors_holes: bool,
     ) -> Result<StoragePlan, Failure> {
         let mirrored = || self.with(Disposition::Copy).filter(|(item, _)| item.needs_mirror());
         let top_only = mirrored().any(|(item, _)| item.backing.is_some());
@@ -288,7 +287,7 @@ impl Sent {
         let mut adapted = self.rewrite.apply(&live)?;
         for (item, local) in mirrored() {
             let Some(target) = &item.target else { continue };
-            if local.header.is_none() && local.allocated < local.size {
+            if mirrors_holes && local.is_sparse_raw() {
                 adapted = rewrite::allow_holes(&adapted, target)?;
             }
             if top_only {
@@ -304,7 +303,11 @@ impl Sent {
         let definition = definition.unwrap_or(&live);
         let persistent = self.rewrite.apply(definition)?;
         let differs = adapted != live || persistent != definition;
+        let thin = mirrored().filter(|(_, local)| {
+            mirrors_holes && (local.is_sparse_raw() || local.header.is_some())
+        });
         Ok(StoragePlan {
+            thin: thin.filter_map(|(item, _)| item.target.clone()).collect(),
             mirrored: mirrored().filter_map(|(item, _)| item.target.clone()).collect(),
             top_only,
             synchronous,
