@@ -31,7 +31,7 @@ boot a1 modest --cpu qemu64 --xml "./devices/emulator=$own/qemu-wrapped"
 
 start_lifeboat
 plan
-expect_blocked twin uuid-taken
+expect_json plan 'any(.vms[]; .name == "twin" and .to == null) and any(.. | objects; .code == "uuid-taken")'
 expect_blocked emulator machine-unsupported
 expect_blocked firmware firmware-missing
 expect_blocked secret secret-missing

@@ -72,7 +72,7 @@ pub(super) fn check<'a>(
     }
     if let Some(cpu) = required_cpu(domain, manifest.host_cpu.as_deref(), has_memory)
         && (manifest.host_cpu.is_none() || host_model(offered) != manifest.host_cpu)
-        && let Err(error) = raw::compare_cpu(connection, platform(domain), cpu)
+        && let Err(error) = raw::compare_cpu(connection, platform(domain), &cpu)
     {
         findings.push(Finding::blocker(
             "cpu-incompatible",
@@ -127,13 +127,16 @@ fn required_cpu<'a>(
     domain: Node<'a, 'a>,
     source_cpu: Option<&'a str>,
     has_memory: bool,
-) -> Option<&'a str> {
+) -> Option<String> {
     let cpu = domain.first("cpu")?;
     if cpu.attribute("mode").is_some_and(|mode| mode != "custom") {
-        return source_cpu.filter(|_| has_memory);
+        return source_cpu.filter(|_| has_memory).map(Into::into);
     }
     let is_enforced = has_memory || cpu.attribute("check") != Some("none");
-    (is_enforced && cpu.first("model").is_some()).then(|| xml::source_text(cpu))
+    // libvirt's comparison skips forced features, but a guest that has one cannot lose it.
+    let forced = if has_memory { "policy='require'" } else { "policy='force'" };
+    (is_enforced && cpu.first("model").is_some())
+        .then(|| xml::source_text(cpu).replace("policy='force'", forced))
 }
 
 /// Distributions package SPICE and some video devices apart from QEMU.
@@ -207,7 +210,10 @@ mod tests {
     #[test]
     fn a_passed_through_cpu_matters_only_for_a_guest_with_memory() {
         let document = Document::parse("<domain><cpu mode='host-passthrough'/></domain>").unwrap();
-        assert_eq!(required_cpu(document.root_element(), Some("source"), true), Some("source"));
+        assert_eq!(
+            required_cpu(document.root_element(), Some("source"), true).as_deref(),
+            Some("source")
+        );
         assert_eq!(required_cpu(document.root_element(), Some("source"), false), None);
     }
 
