@@ -39,6 +39,17 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("paused-and-shut-off", at_rest::paused_and_shut_off),
 ];
 
+/// Those of [`ALL`] that run only with `--full` or by name.
+pub(crate) const SLOW: &[&str] = &[
+    "destination-libvirtd-killed",
+    "source-daemon-restarted",
+    "libvirtd-killed-at-the-handover",
+    "destination-carrier-killed",
+    "aborted-and-started-again",
+    "outrun",
+    "paused-and-shut-off",
+];
+
 /// Those that run again with disks that are copied.
 pub(crate) const COPIED: &[(&str, Scenario)] = &[
     ("copied-link-cut", cuts::link_cut),
