@@ -55,15 +55,15 @@ pub(crate) async fn end(socket: &Path) -> Result<End, String> {
     let owner = connection.peer_cred().ok().and_then(|owner| owner.pid());
     let pid = owner
         .and_then(Pid::from_raw)
-        .ok_or_else(|| format!("it is not known which process listens at {}", socket.display()))?;
+        .ok_or_else(|| format!("cannot identify the process listening at {}", socket.display()))?;
     kill_process(pid, Signal::TERM).map_err(|error| {
-        format!("cannot end the carrier, process {}: {error}", owner.unwrap_or(0))
+        format!("cannot stop the carrier, process {}: {error}", owner.unwrap_or(0))
     })?;
     let mut rest = Vec::new();
     match timeout(ENDS_WITHIN, connection.read_to_end(&mut rest)).await {
         Ok(_) => Ok(End::Ended),
         Err(_) => Err(format!(
-            "the carrier, process {}, has not ended within {} s",
+            "the carrier, process {}, did not exit within {} s",
             owner.unwrap_or(0),
             ENDS_WITHIN.as_secs()
         )),
@@ -78,9 +78,9 @@ pub(crate) async fn end(socket: &Path) -> Result<End, String> {
 pub(crate) fn kill(process: Option<i32>) -> Result<(), String> {
     let pid = process
         .and_then(Pid::from_raw)
-        .ok_or_else(|| "it is not known which process is the carrier".to_owned())?;
+        .ok_or_else(|| "cannot identify the carrier process".to_owned())?;
     kill_process(pid, Signal::KILL)
-        .map_err(|error| format!("cannot end the carrier, process {pid}: {error}"))
+        .map_err(|error| format!("cannot stop the carrier, process {pid}: {error}"))
 }
 
 fn is_nobody(kind: io::ErrorKind) -> bool {

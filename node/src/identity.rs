@@ -41,8 +41,8 @@ pub enum IdentityError {
     Directory(PathBuf),
     /// Others than the owner can read or change the file.
     #[error(
-        "the key file {path} has mode {mode:04o}, so others than its owner can use it; \
-         run `chmod 600 {path}`, and make a new key if somebody may have read this one"
+        "the key file {path} has mode {mode:04o}, so other users can access it; run `chmod \
+         600 {path}`, and replace the key if it may have been read"
     )]
     ReadableByOthers {
         /// The file.

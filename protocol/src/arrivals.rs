@@ -220,7 +220,7 @@ impl Arrivals {
                 if known.id.source == id.source {
                     fx.send(id.source, Direct::Preparing { id });
                 } else {
-                    let answer = "another host's attempt for this VM is not settled here yet";
+                    let answer = "another host's migration of this VM is still open here";
                     fx.send(id.source, Direct::Reserved { id, answer: Err(answer.into()) });
                 }
             }
@@ -244,7 +244,7 @@ impl Arrivals {
             return Some(reason.clone());
         }
         if room.present {
-            return Some("a VM with this id is already here".into());
+            return Some("a VM with this UUID already exists here".into());
         }
         let free = room.memory_free.saturating_sub(self.reserved());
         let needed = memory_needed(vm);

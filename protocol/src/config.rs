@@ -145,14 +145,15 @@ impl Config {
         }
         if self.dead_after < self.heartbeat * 3 {
             return Err(
-                "dead_after must be at least three heartbeats, or every lost message is a death",
+                "dead_after must be at least three heartbeats, or one lost message marks a \
+                 host as failed",
             );
         }
         if self.mesh > LARGEST_MESH {
             return Err("mesh must be at most 256 nodes, or heartbeats would not fit a message");
         }
         if self.stewards == 0 || self.stewards > 64 {
-            return Err("stewards must be 1 to 64: without one nobody issues tokens");
+            return Err("stewards must be 1 to 64: at least one must issue tokens");
         }
         if self.waiting_heartbeat < self.heartbeat
             || self.distant_heartbeat < self.waiting_heartbeat
@@ -163,7 +164,8 @@ impl Config {
         }
         if self.waiting_heartbeat > Duration::from_secs(3) {
             return Err(
-                "waiting_heartbeat must be at most 3 s, or the dead are given tokens for too long",
+                "waiting_heartbeat must be at most 3 s, or failed hosts keep their tokens \
+                 too long",
             );
         }
         if self.suspect_after > self.dead_after {
@@ -176,7 +178,8 @@ impl Config {
         }
         if self.lease > self.longest_lease {
             return Err(
-                "lease must not be longer than longest_lease, or others give on what is still used",
+                "lease must not be longer than longest_lease, or tokens in use are granted \
+                 again",
             );
         }
         if self.dead_after + self.lease_with_drift() > Duration::from_secs(10) {

@@ -145,9 +145,7 @@ impl Listed {
         let name = link_name(&spec.from, &to);
         for site in to.iter().copied().chain([spec.from.as_str()]) {
             if !self.sites.contains_key(&SiteId::of(site)) {
-                return Err(format!(
-                    "link {name} names the site {site:?}, in which no node stands"
-                ));
+                return Err(format!("link {name} names the site {site:?}, which has no node"));
             }
         }
         if to.is_empty() || to.contains(&spec.from.as_str()) {

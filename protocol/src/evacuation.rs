@@ -316,16 +316,16 @@ impl Evacuations {
     ) -> Vec<String> {
         let mut reasons = Vec::new();
         if from_sites.is_empty() && from_hosts.is_empty() {
-            reasons.push("nothing to evacuate is named: give at least one site or host".into());
+            reasons.push("no source given: name at least one site or host".into());
         }
         if to.is_empty() {
-            reasons.push("no destination is named: give at least one site".into());
+            reasons.push("no destination given: name at least one site".into());
         }
         for site in to {
             if from_sites.contains(site) {
                 let name = directory.site_name(*site);
                 reasons.push(alloc::format!(
-                    "the destination {name} is itself to be evacuated: name another site"
+                    "the destination {name} is also a source: name another site"
                 ));
             }
         }
@@ -334,7 +334,7 @@ impl Evacuations {
                 && to.contains(&site)
             {
                 reasons.push(alloc::format!(
-                    "host {} stands in the destination site {}: name another site",
+                    "host {} is in the destination site {}: name another site",
                     directory.name(*host),
                     directory.site_name(site)
                 ));
@@ -342,7 +342,8 @@ impl Evacuations {
         }
         if from_hosts.len() > NAMED {
             reasons.push(alloc::format!(
-                "{} hosts are named, and {NAMED} is the most: name their site instead, or evacuate some after the others",
+                "{} hosts given, but the limit is {NAMED}: name their site instead, or \
+                 evacuate them in batches",
                 from_hosts.len()
             ));
         }

@@ -13,6 +13,7 @@ use crate::{
     evacuation::Record,
     groups::Grouped,
     ids::{EvacuationId, Incarnation, LinkId, MoveId, NodeId, VmId},
+    problem,
     tokens::{Acceptance, HandOn, Table},
     told::Told,
     units::BytesPerSec,
@@ -170,6 +171,14 @@ impl Hindrance {
         match self {
             Self::Journal => "journal",
             Self::Carrier => "carrier",
+        }
+    }
+
+    /// Completes a message about this fault with the next step and the code.
+    pub(crate) fn problem(self, what: &str) -> String {
+        match self {
+            Self::Journal => problem!(JournalFailed, "{what}; check the disk of state_dir there"),
+            Self::Carrier => problem!(CarrierFailed, "{what}; see `journalctl -u lifeboat` there"),
         }
     }
 

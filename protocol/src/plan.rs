@@ -18,6 +18,7 @@ use crate::{
     packing::places,
     pause::Pause,
     preflight::{Bookings, Verdict, Verdicts},
+    problem,
     sorted::Map,
     time::{Instant, milliseconds},
     units::BytesPerSec,
@@ -205,7 +206,8 @@ impl Candidate {
             }
         }
         if self.reasons.is_empty() {
-            self.reasons.push("it is not certain where it runs".into());
+            self.reasons
+                .push(problem!(VmInDoubt, "its location is in doubt; run `lifeboat status`"));
         }
     }
 
@@ -260,7 +262,7 @@ impl Node {
                     let reason = format!("the {} of {} {}", it.what(), entry.name, it.wrong());
                     // Its host says why, too, once it was asked to let it go.
                     if !candidate.one.reasons.iter().any(|known| known.starts_with(&reason)) {
-                        candidate.reasons.push(reason);
+                        candidate.reasons.push(it.problem(&reason));
                     }
                 }
                 if candidate.one.state == VmState::Unknown || asked && candidate.is_kept() {
@@ -333,7 +335,7 @@ impl Node {
             let mut reasons: Vec<String> =
                 other.reasons.iter().map(|reason| format!("on {host}: {reason}")).collect();
             if reasons.is_empty() {
-                reasons.push(format!("it is on {host}, too"));
+                reasons.push(problem!(VmInDoubt, "it is also on {host}; run `lifeboat vms`"));
             }
             first.stays(reasons);
         }
@@ -368,13 +370,14 @@ impl Node {
             self.membership.up_peer(now, node).map(|peer| peer.heartbeat.host)
         };
         match host {
-            None => Err("it is not heard".into()),
+            None => Err(problem!(HostUnreachable, "unreachable; run `lifeboat doctor` there")),
             Some(HostReport { hindrance: Some(it), .. }) => {
-                Err(format!("its {} {}", it.what(), it.wrong()))
+                Err(it.problem(&format!("its {} {}", it.what(), it.wrong())))
             }
-            Some(_) if covers(node, site) => {
-                Err("it takes no arrivals: it is to be emptied, too".into())
-            }
+            Some(_) if covers(node, site) => Err(problem!(
+                HostDrained,
+                "this evacuation would drain it too; change --from or --to"
+            )),
             Some(host) if !host.takes_arrivals => Err(self.why_no_arrivals(node, &host)),
             Some(host) => Ok(host),
         }
@@ -451,11 +454,18 @@ impl Node {
                 }
             };
             let Some(link) = self.directory.link_between(from, entry.site) else {
-                refuse("it stands in the very site that the VM leaves".into());
+                refuse(problem!(
+                    SameSite,
+                    "in the same site as the VM; name another site with --to"
+                ));
                 continue;
             };
             if self.has_already(now, node, candidate) {
-                refuse("a VM with this id is already there".into());
+                refuse(problem!(
+                    UuidTaken,
+                    "a VM with this UUID already exists there; inspect it with `virsh list \
+                     --all`"
+                ));
                 continue;
             }
             let name = &candidate.one.vm.name;
@@ -470,7 +480,11 @@ impl Node {
             let room = *assigned.free.entry(node).or_insert(host.memory_free);
             if needed > room {
                 let (needed, free) = too_little(needed, room);
-                refuse(format!("{needed} MiB of memory are needed and {free} MiB would be free"));
+                refuse(problem!(
+                    NoMemory,
+                    "{needed} MiB of memory are needed and {free} MiB would be free; free \
+                     memory there, or add a site to --to"
+                ));
             } else if passes {
                 open.push((node, entry.site, link, room));
             }
@@ -500,7 +514,10 @@ impl Node {
             }
             Some(_) => {}
             None if reasons.is_empty() => {
-                candidate.reasons.push("no host stands in the destination sites".into());
+                candidate.reasons.push(problem!(
+                    NoDestination,
+                    "the destination sites have no hosts; name another site with --to"
+                ));
             }
             None => candidate.reasons.extend(reasons),
         }

@@ -107,44 +107,43 @@ impl Bug {
     pub fn about(self) -> &'static str {
         match self {
             Self::GrantFromReceipt => {
-                "a grant lives for a lease from its receipt, not from the heartbeat's sending"
+                "a lease counts from the grant's receipt, not from when the heartbeat was \
+                 sent"
             }
             Self::LoweredGivenOn => {
-                "what a grant was lowered by is given on before that is confirmed or has run out"
+                "revoked tokens are granted again before the revocation is confirmed or \
+                 expires"
             }
             Self::TakenOverAtOnce => "a slice of a dead issuer is issued without waiting",
             Self::RestartedGrantsAtOnce => "a restarted issuer grants at once",
             Self::TableGoesBack => "a sender goes back to an older version of a table",
-            Self::FormerLifeForgotten => {
-                "what the former life of a sender was granted is given on as soon as it restarts"
-            }
+            Self::FormerLifeForgotten => "a restarted sender's tokens are granted again at once",
             Self::FormerLifeAnswered => {
-                "what a sender answered to the former life of an issuer confirms the tables of the present one"
+                "an acknowledgement to an issuer's earlier incarnation confirms its \
+                 current tables"
             }
             Self::FormerAttemptBelieved => {
-                "what a source says of a former attempt is taken for word of the present one"
+                "a message about an earlier attempt is applied to the current one"
             }
-            Self::GiversClock => "what is left of a lease handed on counts from its receipt",
+            Self::GiversClock => "a transferred lease counts from its receipt",
             Self::ContestedAdded => "tokens that two issuers claim are added, not taken away",
-            Self::DeadIssuerAwaited => "issuers wait for the word of a dead one for ever",
-            Self::ArrivalsCountedTwice => "what arrives counts twice in the estimate of a link",
-            Self::LostReplyIsFailure => "silence about a migration is taken for its failure",
-            Self::ResumesWithoutCommit => "a complete copy is resumed without the source's word",
-            Self::CommitToldOnce => "the commit is told once, and not to whoever asks",
+            Self::DeadIssuerAwaited => "issuers wait for a dead issuer for ever",
+            Self::ArrivalsCountedTwice => "received bytes count twice in the capacity estimate",
+            Self::LostReplyIsFailure => "a migration without reports is assumed to have failed",
+            Self::ResumesWithoutCommit => "a complete copy is resumed without the source's commit",
+            Self::CommitToldOnce => "the commit is sent once and never repeated",
             Self::ReservationForEver => "a reservation that nobody renews stays",
-            Self::BeyondFreeMemory => "room is set aside beyond the memory that is free",
-            Self::ArrivesWhileEvacuated => "a host takes VMs in while it is being emptied",
+            Self::BeyondFreeMemory => "more memory is reserved than is free",
+            Self::ArrivesWhileEvacuated => "a drained host accepts VMs",
             Self::CancelledRevived => "an old message revives a cancelled evacuation",
             Self::QueueEntryDropped => "a restarted daemon drops the VMs that it was moving",
             Self::JournalOrderMatters => "of several arrivals only the first one read is restored",
-            Self::BeginningUnwritten => "that a move has begun is not written down",
-            Self::DecisionUnwritten => "what is decided of a move is not written down",
-            Self::EndlessInventory => "an inventory repeats all that was ever told",
+            Self::BeginningUnwritten => "the start of a migration is not journalled",
+            Self::DecisionUnwritten => "the outcome of a migration is not journalled",
+            Self::EndlessInventory => "an inventory repeats all earlier entries",
             Self::HeadPassedOver => "the head of the order gets nothing while others want the link",
             Self::LeftBehind => "the last VM of a host never leaves",
-            Self::LastPassDropped => {
-                "the hypervisor does not send what was rewritten since the move began (of the world)"
-            }
+            Self::LastPassDropped => "the simulated hypervisor does not resend dirtied pages",
         }
     }
 }

@@ -9,7 +9,6 @@
 //!   the VM again nor misses it when it is not here any more;
 //! - *no obstacle*: nothing here keeps a VM from leaving, nor, once it has left, from coming back.
 
-use alloc::format;
 use core::time::Duration;
 
 use crate::{
@@ -19,6 +18,7 @@ use crate::{
     journal::{ArrivalRecord, Key, Stood},
     message::Direct,
     output::NoticeKind,
+    problem,
     sorted::Map,
     time::{Instant, milliseconds},
     vm::Vm,
@@ -161,9 +161,10 @@ impl AllSettled {
                 self.all.remove(&id.vm);
             }
             Direct::SourceKept { .. } => {
-                let text = format!(
-                    "the source says that it keeps {}, which it had given away: check both hosts \
-                     by hand",
+                let text = problem!(
+                    HandoverConflict,
+                    "the source rolled back the migration of {} after committing it; run \
+                     `virsh list --all` on both hosts",
                     settled.vm.name
                 );
                 fx.vm_notice(NoticeKind::Alarm, id.vm, settled.evacuation, text);

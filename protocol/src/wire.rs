@@ -29,7 +29,7 @@ impl core::fmt::Display for DecodeError {
         match self {
             Self::TooLong(length) => write!(f, "{length} bytes, more than the {LIMIT} allowed"),
             Self::Version(Some(version)) => {
-                write!(f, "version {version} where this node speaks version {VERSION}")
+                write!(f, "protocol version {version}, but this node uses version {VERSION}")
             }
             Self::Version(None) => f.write_str("empty"),
             Self::Malformed(reason) => write!(f, "malformed: {reason}"),
@@ -88,7 +88,7 @@ pub(crate) fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8]) -> Resu
     let (value, used) = bincode::serde::decode_from_slice(body, codec())
         .map_err(|error| DecodeError::Malformed(error.to_string()))?;
     if used != body.len() {
-        return Err(DecodeError::Malformed("bytes are left over".to_string()));
+        return Err(DecodeError::Malformed("trailing bytes".to_string()));
     }
     Ok(value)
 }

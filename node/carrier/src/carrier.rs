@@ -42,24 +42,25 @@ const KEEP_CLOSED_NS: u64 = 600_000_000_000;
 /// Why an order was not carried out; nothing has changed then.
 #[derive(Debug, Error)]
 pub(crate) enum OrderError {
-    #[error("there is a move {0} already; every attempt needs an id of its own")]
+    #[error("migration {0} already exists; each attempt needs its own id")]
     MoveExists(String),
-    #[error("there is no open move {0}; ask for the status to see what there is")]
+    #[error("migration {0} is not open; request the status to list them")]
     NoSuchMove(String),
-    #[error("there are {MAX_MOVES} moves already; close some first")]
+    #[error("the limit of {MAX_MOVES} migrations is reached; close some first")]
     TooManyMoves,
-    #[error("a move's id has 1 to {MAX_MOVE_ID} bytes")]
+    #[error("a migration id has 1 to {MAX_MOVE_ID} bytes")]
     MoveId,
     #[error("{0} is not a peer id")]
     PeerId(String),
-    #[error("a move needs an address of the other carrier")]
+    #[error("a migration needs the address of the peer carrier")]
     NoAddress,
-    #[error("a move has 1 to {MAX_STREAMS} streams")]
+    #[error("a migration has 1 to {MAX_STREAMS} streams")]
     Streams,
     #[error("only the source decides on the number of streams")]
     NotSource,
     #[error(
-        "a move has 1 to {MAX_CHANNELS} channels with names of 1 to {MAX_CHANNEL_NAME} bytes, each once"
+        "a migration has 1 to {MAX_CHANNELS} channels with unique names of 1 to \
+         {MAX_CHANNEL_NAME} bytes"
     )]
     Channels,
     #[error("cannot listen on {path}: {error}", path = path.display())]

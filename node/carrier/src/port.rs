@@ -56,7 +56,7 @@ pub(crate) async fn serve(carrier: Arc<Carrier>, listener: TcpListener) {
 }
 
 fn log_silence(address: SocketAddr, error: &io::Error) {
-    debug!(%address, %error, "closed before it said anything");
+    debug!(%address, %error, "closed before any data arrived");
 }
 
 async fn first_byte(stream: &TcpStream) -> io::Result<u8> {

@@ -11,7 +11,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(5);
 /// Passes bytes until both sides have closed; closes at once if the daemon is not there.
 pub(crate) async fn relay(mut stream: TcpStream, upstream: Option<SocketAddr>) {
     let Some(upstream) = upstream else {
-        debug!("a libp2p connection is closed: the daemon has not said where it listens");
+        debug!("libp2p connection closed: the daemon has not registered its address");
         return;
     };
     match timeout(CONNECT_WITHIN, TcpStream::connect(upstream)).await {

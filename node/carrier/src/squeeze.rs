@@ -71,7 +71,7 @@ pub(crate) fn expand(packed: &[u8], raw_len: usize) -> io::Result<Vec<u8>> {
     if raw.len() == raw_len {
         Ok(raw)
     } else {
-        Err(io::Error::new(io::ErrorKind::InvalidData, "a block of another length than announced"))
+        Err(io::Error::new(io::ErrorKind::InvalidData, "block length differs from its header"))
     }
 }
 

@@ -109,7 +109,7 @@ impl Hypervisor for EmbeddedHypervisor {
 
     async fn capacity(&self) -> Result<HostCapacity, HypervisorError> {
         let Capacity { memory_total, processors, .. } =
-            self.ask("tell its capacity", Request::Capacity).await?;
+            self.ask("report its capacity", Request::Capacity).await?;
         Ok(HostCapacity { memory_total, processors })
     }
 
@@ -119,7 +119,7 @@ impl Hypervisor for EmbeddedHypervisor {
     }
 
     async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {
-        let look: Look = self.ask("look at a VM", Request::Look { vm: uuid(vm) }).await?;
+        let look: Look = self.ask("inspect a VM", Request::Look { vm: uuid(vm) }).await?;
         Ok(match look.state {
             State::Absent | State::Expected => Copy::Absent,
             State::Incoming => Copy::Incoming,
@@ -171,7 +171,7 @@ impl Hypervisor for EmbeddedHypervisor {
 
     async fn progress(&self, vm: VmId) -> Result<Option<Progress>, HypervisorError> {
         let request = Request::Progress { vm: uuid(vm) };
-        let figures: Option<Figures> = self.ask("tell a migration's progress", request).await?;
+        let figures: Option<Figures> = self.ask("report migration progress", request).await?;
         Ok(figures.map(|figures| Progress {
             remaining: figures.remaining,
             sent: figures.sent,
@@ -215,7 +215,7 @@ impl Hypervisor for EmbeddedHypervisor {
     }
 
     async fn forget(&self, vm: VmId) -> Result<(), HypervisorError> {
-        self.ask("forget a VM", Request::Forget { vm: uuid(vm) }).await
+        self.ask("undefine a VM", Request::Forget { vm: uuid(vm) }).await
     }
 
     async fn restore(&self, _: VmId) -> Result<(), HypervisorError> {
@@ -224,14 +224,14 @@ impl Hypervisor for EmbeddedHypervisor {
 
     async fn definition(&self, vm: VmId) -> Result<String, HypervisorError> {
         let request = Request::Definition { vm: uuid(vm) };
-        let definition: Definition = self.ask("tell a VM's definition", request).await?;
+        let definition: Definition = self.ask("read a VM's definition", request).await?;
         Ok(serde_json::to_string(&definition).expect("a definition is plain data"))
     }
 
     async fn define(&self, definition: &str) -> Result<(), HypervisorError> {
         let what = "define a VM";
         let definition = serde_json::from_str(definition)
-            .map_err(|reason| refused(what, format!("the definition makes no sense: {reason}")))?;
+            .map_err(|reason| refused(what, format!("invalid definition: {reason}")))?;
         self.ask(what, Request::Define { definition }).await
     }
 }
@@ -326,7 +326,10 @@ pub(crate) fn vm(described: Description) -> Option<Vm> {
         Policy::default()
     } else {
         serde_json::from_value(definition.policy).unwrap_or_else(|reason| {
-            obstacles.push(format!("its policy cannot be understood: {reason}"));
+            obstacles.push(format!(
+                "its policy is invalid: {reason}; correct it in the VM's definition \
+                 [vm-obstacle]"
+            ));
             Policy::default()
         })
     };

@@ -7,7 +7,8 @@ use crate::VmId;
 pub enum HypervisorError {
     /// No connection; the driver keeps trying by itself.
     #[error(
-        "the {kind} hypervisor cannot be reached ({reason}); the daemon goes on when it comes back"
+        "the {kind} hypervisor cannot be reached ({reason}); the daemon reconnects \
+         automatically"
     )]
     Unreachable {
         /// Which driver.

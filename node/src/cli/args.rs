@@ -14,23 +14,22 @@ use crate::units::parse_duration;
 const ABOUT: &str = "\
 Evacuates the virtual machines of a failing site to a safe one.
 
-A daemon (`lifeboat node`) runs on every host. The hosts agree among themselves who may use how \
-much of the thin link between the sites, and live-migrate the machines, the urgent ones first. \
-There is no controller: every command can be given on any host, and whichever host dies, the \
-others go on.
+A daemon (`lifeboat node`) runs on every host. The hosts share the bandwidth between the sites and \
+live-migrate the VMs in priority order. There is no controller: any command works on any host, and an \
+evacuation survives the loss of any host.
 
-The usual way: `lifeboat status` to see that all hosts are heard, `lifeboat plan` to see what \
-would happen, `lifeboat evacuate` to do it, `lifeboat report` to see how it went.";
+Check readiness with `lifeboat doctor`, preview with `lifeboat plan`, start with `lifeboat evacuate` and \
+review with `lifeboat report`. Each problem ends with a [code] that troubleshooting.md explains.";
 
 const EXIT_STATUS: &str = "\
 Exit status:
   0  done
   1  not all done, or refused by the daemon, or no daemon answers
-  2  wrong usage, a site or host that does not exist, or a wrong configuration; nothing was done
+  2  invalid arguments, a site or host that does not exist, or an invalid configuration; nothing was done
 
 Files:
   /etc/lifeboat/lifeboat.toml  the configuration of this host
-  /run/lifeboat/lifeboat.sock  where its daemon listens for these commands";
+  /run/lifeboat/lifeboat.sock  the daemon's control socket";
 
 const INIT_EXAMPLES: &str = "\
 Examples:
@@ -47,8 +46,8 @@ is run, and docs/getting-started.md, \"Trying it without libvirt\", a whole exam
 
 Exit status:
   0  both files are written
-  1  a file is there already, or cannot be written; nothing is overwritten
-  2  the options do not make a sound configuration; nothing was written";
+  1  a file already exists or cannot be written; nothing is overwritten
+  2  the options give an invalid configuration; nothing was written";
 
 const NODE_HELP: &str = "\
 Examples:
@@ -58,40 +57,39 @@ Examples:
   lifeboat node --json 2>&1 | jq -r 'select(.level == \"ERROR\") | .message'
   systemctl enable --now lifeboat
 
-It runs in the foreground and starts the carrier of this host, a process of its own through which \
-everything to and from other hosts goes. A daemon that is started anew adopts the carrier that runs \
-and the moves that are under way.
+Runs in the foreground and starts the carrier, a separate process that proxies all traffic between \
+hosts. A restarted daemon adopts the running carrier and the migrations in progress.
 
 Signals:
-  SIGTERM, SIGINT  says goodbye to the other hosts and ends. The carrier stays; moves from here wait \
-for the next daemon, and their VMs run on meanwhile. To end the carrier, too: `lifeboat carrier --stop`.
-  SIGKILL          loses nothing: what matters stands in the journal.
+  SIGTERM, SIGINT  notify the other hosts and exit. The carrier keeps running. Outgoing migrations wait for the next daemon \
+while their VMs keep running. To stop the carrier: `lifeboat carrier --stop`.
+  SIGKILL          safe: the state is in the journal.
 
 Environment:
-  LIFEBOAT_LOG     how much is logged, instead of `level` in the configuration: error, warn, info, \
+  LIFEBOAT_LOG     log level, overriding `level` in the configuration: error, warn, info, \
 debug, trace, or a filter such as debug,libp2p=info
   LIFEBOAT_CONFIG  as --config
   NO_COLOR         no colours in the log
 
 Exit status:
-  0  it was told to stop
+  0  stopped on request
   1  it cannot start: key, journal, sockets or hypervisor; the message says what to do
-  2  wrong usage, or a wrong configuration; nothing was started";
+  2  invalid arguments or configuration; nothing was started";
 
 const CARRIER_HELP: &str = "\
-The daemon starts it, and it outlives the daemon, so that a restart of the daemon costs no move. To \
-end it, to free its port or to start the next one from a newer program:
+The daemon starts the carrier, which outlives it so that migrations survive a daemon restart. To stop \
+the carrier, for example to free its port or to upgrade it:
 
   systemctl stop lifeboat
   lifeboat carrier --stop
   systemctl start lifeboat
 
-Moves that are under way are given up by that; their machines run on where they are, and move later.
+This aborts migrations in progress. Their VMs stay at the source and migrate later.
 
 Exit status:
-  0  it was told to stop; with --stop: none runs (any more)
+  0  stopped on request; with --stop: no carrier is running
   1  it cannot start, or does not stop; with --stop: the daemon still runs
-  2  wrong usage, or a wrong configuration";
+  2  invalid arguments or configuration";
 
 const EMBEDDED_HYPERVISOR_HELP: &str = "\
 Example of FILE, and of the file that its `vms` names:
@@ -109,15 +107,15 @@ Examples:
   watch -n 2 lifeboat status
   lifeboat status --json | jq '.hosts[] | select(.state != \"alive\")'
 
-What is wrong comes first. The view is that of the host asked: another host may hear more or less. \
-In a cluster of more than 32 hosts those that have no reason to speak to this one are `distant`; the \
-stewards of each site, which are named then, hear all hosts of their site. \
-On a narrow terminal the less important columns are left out; --json has everything.
+Problems come first. This is the local host's view; other hosts may differ. With more than 32 hosts, \
+those that do not report to this one are `distant`, and each site's stewards, which track all its hosts, \
+are listed. A `cordoned` host accepts no VMs. Narrow terminals omit some columns. --json has everything; \
+there `unreachable` is `dead` and `stopped` is `left`.
 
 Exit status:
-  0  answered
+  0  success
   1  no daemon answers
-  2  wrong usage, or a wrong configuration";
+  2  invalid arguments or configuration";
 
 const VMS_EXAMPLES: &str = "\
 Examples:
@@ -126,30 +124,28 @@ Examples:
   lifeboat vms --host a1,a2 --state failed,unknown
   lifeboat vms --json | jq -r '.[] | select(.reasons != []) | .name'
 
-Below the list stands of which hosts it is not known what they run, and why. In a cluster of more than \
-32 hosts each daemon knows only the machines of its own host.
+Hosts whose VMs are unknown are listed below the table. With more than 32 hosts, each daemon knows only \
+its own VMs.
 
 Exit status:
-  0  answered
+  0  success
   1  no daemon answers
-  2  wrong usage, a host or VM that does not exist, or a wrong configuration";
+  2  invalid arguments, a host or VM that does not exist, or an invalid configuration";
 
 const PLAN_EXAMPLES: &str = "\
 Examples:
   lifeboat plan --from a --to b
   lifeboat plan --from a1,a2 --to b c --deadline 20m
 
-Nothing is started. A machine that cannot go is listed with everything that the hosts know to keep \
-it, so that all of it can be put right at once. With libvirt, each destination is asked about each machine: \
-CPU, firmware, networks, names, files and disk space. What could not be checked within 45 s is \
-listed; --json has the decision about each file. Hosts of which it is not known what they run are named. In a cluster \
-of more than 32 hosts each daemon plans for the machines of its own host, towards the hosts that it hears.
+Nothing is started. A blocked VM is listed with all known reasons. With libvirt, each destination checks \
+each VM: CPU, firmware, networks, names, files and disk space. Checks not finished within 45 s are \
+listed, as are hosts whose VMs are unknown; --json has the decision about each file. With more than 32 \
+hosts, each daemon plans only its own VMs, towards the hosts that report to it.
 
 Exit status:
-  0  there is a plan, whatever it says
+  0  a plan was printed, even if VMs are blocked
   1  no daemon answers
-  2  wrong usage, terms that make no sense (such as a site that does not exist), or a wrong
-     configuration";
+  2  invalid arguments (such as an unknown site) or configuration";
 
 const EVACUATE_EXAMPLES: &str = "\
 Examples:
@@ -157,19 +153,16 @@ Examples:
   lifeboat evacuate --from a1,a2 --to b --yes --detach
   lifeboat evacuate --from a --to b --yes --json >evacuation.jsonl
 
-The plan is printed first; then it is asked whether to start, unless --yes is given. Without a \
-terminal --yes must be given. The evacuation belongs to no host: when this command ends, or is \
-ended with Ctrl-C, or when the daemon that it was given to dies, the evacuation goes on. \
-`lifeboat report --follow` follows it again, from any host; `lifeboat cancel` ends it.
+Prints the plan and asks for confirmation. --yes skips the prompt and is required without a terminal. \
+The evacuation continues if this command exits or the local daemon dies. Follow it from any host with \
+`lifeboat report --follow`; stop it with `lifeboat cancel`.
 
 Exit status:
-  0  every machine has arrived, or is nowhere any more since it ended or was removed, which is said;
-     or it was started with --detach; or Ctrl-C was pressed
-  1  not all have arrived: some cannot go (all reasons are printed), or no host that is to be emptied
-     is heard, or it was cancelled, or it was answered that it is not to start; or one that has
-     arrived is not known to run
-  2  wrong usage, terms that make no sense (such as a site that does not exist), a wrong
-     configuration, or no terminal to ask at and no --yes; nothing was started";
+  0  every VM arrived or is reported as stopped or removed; or --detach or Ctrl-C was used
+  1  VMs are blocked, no source host is reachable, the evacuation was cancelled or declined,
+     or an arrived VM is not confirmed running
+  2  invalid arguments (such as an unknown site) or configuration, or no terminal and no --yes;
+     nothing was started";
 
 const CANCEL_EXAMPLES: &str = "\
 Examples:
@@ -177,26 +170,22 @@ Examples:
   lifeboat cancel 68f3a2c100000007 --abort
   lifeboat cancel --declare-dead a3
 
-Without --abort no further machine starts to move, and those on their way arrive. With --abort \
-these are given up, too, and go on running where they are; only one that is already switching over \
-arrives. Without an ID all that are active are ended; with --abort also those that were merely \
-cancelled and still have machines on their way. What is printed is what they are now.
+No new migration starts. Those in progress finish, unless --abort rolls them back; a VM that is already \
+switching over still arrives. Without an ID, all active evacuations are cancelled, and --abort also \
+covers cancelled ones that still have migrations in progress.
 
---declare-dead is for one rare case: a host fell silent at the very moment at which a machine \
-switched over from it or to it. Nobody can then know from afar whether the machine runs there, so it \
-stands still and is shown as `unknown`; `lifeboat status` says which host to ask.
-  The host that it LEFT is dead: say so on the host where its copy waits, and it runs there. If that \
-host is alive after all, the machine runs twice and its disks may be destroyed.
-  The host that it went TO is dead: say so on the host that it left. From then on its copy there is \
-never resumed, even if that host comes back, so you can start the machine cold from its disk on \
-another host.
-If no host of that site is heard, most likely only the link is cut; --whole-site says that you know \
-better.
+Use --declare-dead only when a host became unreachable during a switchover. The VM is then in doubt and \
+shown as `unknown`; `lifeboat status` says where to run the command.
+  SOURCE dead: run it on the destination, which resumes its copy. If the source is in fact alive, the VM \
+runs twice and may corrupt its disks.
+  DESTINATION dead: run it on the source. The destination's copy is then never resumed, even if that \
+host returns, so you can boot the VM from its disks on another host.
+If the whole site is unreachable, the link is probably down; --whole-site overrides this check.
 
 Exit status:
   0  done
   1  refused by the daemon, or no daemon answers, or not confirmed
-  2  wrong usage, a host or an evacuation that does not exist, a wrong configuration, or no terminal
+  2  invalid arguments, a host or an evacuation that does not exist, an invalid configuration, or no terminal
      to confirm at and no --yes";
 
 const EVENTS_EXAMPLES: &str = "\
@@ -205,13 +194,13 @@ Examples:
   lifeboat events --follow --kind failed,alarm
   lifeboat events --json | jq -r .text
 
-Each host remembers what it saw itself since its daemon started, at most the last 2000 events: what \
-became of a machine is told by the hosts that it left and came to.
+Each daemon keeps its last 2000 events until it restarts. A VM's events are on its source and \
+destination hosts.
 
 Exit status:
   0  all events are printed
-  1  no daemon answers, or it ended while it was followed
-  2  wrong usage, or a wrong configuration";
+  1  no daemon answers, or it stopped during --follow
+  2  invalid arguments or configuration";
 
 const REPORT_EXAMPLES: &str = "\
 Examples:
@@ -220,9 +209,9 @@ Examples:
   lifeboat report 68f3a2c100000007 --json
 
 Exit status:
-  0  answered; with --follow: every machine has arrived, or Ctrl-C was pressed
+  0  success; with --follow: every VM has arrived, or Ctrl-C was pressed
   1  none was started yet, or no daemon answers; with --follow: not all have arrived
-  2  wrong usage, an evacuation that does not exist, or a wrong configuration";
+  2  invalid arguments, an evacuation that does not exist, or an invalid configuration";
 
 const WEB_EXAMPLES: &str = "\
 Examples:
@@ -230,13 +219,13 @@ Examples:
   ssh -t -L 7421:127.0.0.1:7421 a1 lifeboat web
   curl -s http://127.0.0.1:7421/state.json | jq .problems
 
-The page is to look at: nothing can be started or ended there. What it shows is what the daemon of this host \
-knows, also as JSON under /state.json. It goes on when that daemon is started anew.
+The page is read-only and shows the local daemon's view, also as JSON at /state.json. It reconnects when \
+the daemon restarts.
 
 Exit status:
-  0  it was told to end
-  1  the address cannot be had
-  2  wrong usage, or a wrong configuration";
+  0  stopped on request
+  1  cannot listen on the address
+  2  invalid arguments or configuration";
 
 const DEMO_EXAMPLES: &str = "\
 Examples:
@@ -246,19 +235,17 @@ Examples:
   lifeboat demo --keep /tmp/demo     and meanwhile, to ask one of its hosts:
   lifeboat status --config /tmp/demo/a1/lifeboat.toml
 
-Nothing needs to be installed or configured, and it needs no root: every host is a few processes on \
-this machine, with a hypervisor whose guests hold real memory and write to it, and the link between \
-the sites is emulated. The guests' memory is random, so that nothing can be compressed and the \
-bytes sent can be held against physics. It takes about a minute and, unless said otherwise, 4 GiB \
-of memory at most. Lines appear when something was seen, up to a quarter of a second after it \
-happened; the table at the end has the times at which it happened.
+Needs no installation, configuration or root. Each host is a few local processes, with an embedded \
+hypervisor whose guests write to real memory; the link is emulated. Guest memory is random, so \
+compression does not affect the results. By default it takes about a minute and at most 4 GiB of memory. \
+Progress lines lag by up to 250 ms; the final table has exact times.
 
-More than 16 hosts at each site are a large cluster, in which hosts do not all speak to each other.
+With more than 16 hosts per site, the cluster no longer uses a full mesh.
 
 Exit status:
-  0  every machine arrived once, intact
-  1  not all of them did, or it could not be played, or Ctrl-C was pressed, or nobody reads the output
-  2  wrong usage, or a file or directory that cannot be written; nothing was started";
+  0  every VM arrived once, intact
+  1  some did not, the demo failed, Ctrl-C was pressed, or the output was closed
+  2  invalid arguments, or a file or directory that cannot be written; nothing was started";
 
 const DOCTOR_EXAMPLES: &str = "\
 Examples:
@@ -267,13 +254,13 @@ Examples:
   lifeboat doctor --json | jq '.vms[] | select(.ready | not)'
 
 Each source and destination host checks its hypervisor set-up, and each source connects to the port of \
-each destination. Every machine is checked as in `lifeboat plan`. Nothing is moved. If the daemon is \
+each destination. Every VM is checked as in `lifeboat plan`. Nothing is moved. If the daemon is \
 down, this host's configuration, key, hypervisor socket and the peers' ports are still checked.
 
 Exit status:
   0  everything is ready; there may be warnings
-  1  a host has a problem, a machine could not be evacuated, or something could not be checked
-  2  wrong usage, a site or host that does not exist, or a wrong file given with --config";
+  1  a host has a problem, a VM could not be evacuated, or something could not be checked
+  2  invalid arguments, a site or host that does not exist, or an invalid file given with --config";
 
 const COMPLETIONS_EXAMPLES: &str = "\
 Examples:
@@ -301,18 +288,18 @@ pub struct Cli {
 /// What is to be done.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Write the first configuration and the key of this host.
+    /// Create this host's configuration and key.
     #[command(after_long_help = INIT_EXAMPLES)]
     Init(InitArgs),
     /// Run the daemon of this host.
     #[command(after_long_help = NODE_HELP)]
     Node {
-        /// Log one JSON object a line to standard error, whatever the configuration says. The carrier, which logs
-        /// apart, goes by `[log] target`.
+        /// Log JSON lines to standard error, overriding the configuration. The carrier still uses
+        /// `[log] target`.
         #[arg(long)]
         json: bool,
     },
-    /// Show hosts, links and evacuations; what is wrong comes first.
+    /// Show problems, hosts, links and evacuations.
     #[command(after_long_help = STATUS_EXAMPLES)]
     Status(StatusArgs),
     /// List the virtual machines of all hosts.
@@ -321,28 +308,28 @@ pub enum Command {
     /// Show what an evacuation would do, without starting it.
     #[command(after_long_help = PLAN_EXAMPLES)]
     Plan(PlanArgs),
-    /// Start an evacuation and follow it to its end.
+    /// Start an evacuation and follow its progress.
     #[command(after_long_help = EVACUATE_EXAMPLES)]
     Evacuate(EvacuateArgs),
-    /// End evacuations, or declare a host dead.
+    /// Cancel evacuations, or declare a host dead.
     #[command(after_long_help = CANCEL_EXAMPLES)]
     Cancel(CancelArgs),
-    /// Print what happened.
+    /// Print this host's event log.
     #[command(after_long_help = EVENTS_EXAMPLES)]
     Events(EventsArgs),
-    /// Show how an evacuation went so far, measured against physics.
+    /// Show an evacuation's results and timings.
     #[command(after_long_help = REPORT_EXAMPLES)]
     Report(ReportArgs),
-    /// Show hosts, links, evacuations and virtual machines as a page in a browser.
+    /// Serve a read-only status page.
     #[command(after_long_help = WEB_EXAMPLES)]
     Web(WebArgs),
-    /// See it work on this machine: two sites, an evacuation, and a host that dies.
+    /// Run a local demo: two sites, an evacuation and a daemon crash.
     #[command(after_long_help = DEMO_EXAMPLES)]
     Demo(DemoOptions),
-    /// Run the carrier of this host, as the daemon does by itself, or stop it.
+    /// Run or stop the carrier, the migration proxy that the daemon starts.
     #[command(after_long_help = CARRIER_HELP)]
     Carrier {
-        /// Stop the one that runs, with all its moves; stop the daemon first.
+        /// Stop the running carrier and abort its migrations; stop the daemon first.
         #[arg(long)]
         stop: bool,
     },
@@ -358,9 +345,9 @@ pub enum Command {
         /// A JSON file: control socket, links and routes, as `lifeboat demo --keep` leaves one.
         file: PathBuf,
     },
-    /// Write the manual pages, one per command, made from the words of --help.
+    /// Write the manual pages, one per command.
     Man {
-        /// Where to; the directory must exist.
+        /// Output directory, which must exist.
         directory: PathBuf,
     },
 }
@@ -383,10 +370,10 @@ pub(super) enum Tool {
 /// How to reach the daemon and how to print its answers.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ClientArgs {
-    /// The socket of the daemon to ask; without it run_dir of the configuration says where it is.
+    /// The daemon's control socket [default: lifeboat.sock in the configured run_dir].
     #[arg(long, value_name = "PATH", env = "LIFEBOAT_SOCKET")]
     pub socket: Option<PathBuf>,
-    /// Print JSON: one value, or one per line where the output goes on.
+    /// Print JSON: one value, or one per line for streams.
     #[arg(long)]
     pub json: bool,
 }
@@ -394,7 +381,7 @@ pub struct ClientArgs {
 /// `lifeboat status`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct StatusArgs {
-    /// Also the evacuations that ended and are older than an hour; --json always has them.
+    /// Include ended evacuations older than an hour, as --json always does.
     #[arg(long)]
     pub all: bool,
     /// The daemon.
@@ -407,34 +394,34 @@ pub struct StatusArgs {
 pub struct InitArgs {
     /// The name of this host.
     pub name: String,
-    /// The site that it stands in.
+    /// The site of this host.
     #[arg(long)]
     pub site: String,
-    /// Where the other hosts reach it. The port is 7420 unless said.
+    /// The address that other hosts connect to. The default port is 7420.
     #[arg(long, value_name = "IP:PORT", value_parser = address)]
     pub address: SocketAddr,
-    /// Where the files go [default: the directory of the configuration, /etc/lifeboat].
+    /// Output directory [default: the directory of the configuration, /etc/lifeboat].
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Where it listens [default: all addresses, the port of --address].
+    /// Listen address [default: all addresses, the port of --address].
     #[arg(long, value_name = "IP:PORT", value_parser = address)]
     pub listen: Option<SocketAddr>,
-    /// What must survive a restart [default: /var/lib/lifeboat].
+    /// Directory for persistent state [default: /var/lib/lifeboat].
     #[arg(long, value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// Sockets [default: /run/lifeboat].
+    /// Directory for sockets [default: /run/lifeboat].
     #[arg(long, value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
-    /// What runs the virtual machines.
+    /// The hypervisor driver.
     #[arg(long, value_enum, default_value_t = HypervisorName::Libvirt)]
     pub hypervisor: HypervisorName,
-    /// The connection address of libvirt [default: qemu:///system].
+    /// The libvirt connection URI [default: qemu:///system].
     #[arg(long, value_name = "URI")]
     pub libvirt_uri: Option<String>,
     /// The socket of the embedded hypervisor [default: hypervisor.sock in --run-dir].
     #[arg(long, value_name = "PATH")]
     pub hypervisor_socket: Option<PathBuf>,
-    /// Print what was made as JSON: both files, the key's public name, and the entry for the other hosts.
+    /// Print JSON: both paths, the peer id and the entry for the other hosts.
     #[arg(long)]
     pub json: bool,
 }
@@ -444,14 +431,14 @@ pub struct InitArgs {
 pub enum HypervisorName {
     /// libvirt with QEMU.
     Libvirt,
-    /// The emulated one, for trying things out.
+    /// An emulated hypervisor for trials.
     Embedded,
 }
 
 /// `lifeboat web`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct WebArgs {
-    /// Where browsers find it. Whoever reaches that can read all that it shows.
+    /// Listen address. The page has no authentication.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7421")]
     pub listen: SocketAddr,
     /// The daemon.
@@ -462,13 +449,13 @@ pub struct WebArgs {
 /// `lifeboat vms`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct VmsArgs {
-    /// Only these, by name or UUID; one that no host has told of is refused.
+    /// Only these VMs, by name or UUID; an unknown VM is an error.
     #[arg(value_name = "VM")]
     pub vm: Vec<String>,
     /// Only those on these hosts.
     #[arg(long, value_delimiter = ',', num_args = 1.., value_parser = name)]
     pub host: Vec<String>,
-    /// Only those in these states.
+    /// Only VMs in these states; `resting` is shown as "not migrating".
     #[arg(long, value_delimiter = ',', num_args = 1.., value_parser = VM_STATES)]
     pub state: Vec<String>,
     /// The daemon.
@@ -492,20 +479,20 @@ const VM_STATES: [&str; 9] = [
 /// The terms of an evacuation.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct TermsArgs {
-    /// Sites and hosts to be emptied.
+    /// Sites and hosts to drain.
     #[arg(
         long, required = true, value_name = "SITE|HOST", value_delimiter = ',', num_args = 1..,
         value_parser = name,
     )]
     pub from: Vec<String>,
-    /// Sites that the machines go to; their hosts share them.
+    /// Destination sites; VMs are spread over their hosts.
     #[arg(
         long, required = true, value_name = "SITE", value_delimiter = ',', num_args = 1..,
         value_parser = name,
     )]
     pub to: Vec<String>,
-    /// By when all should have left, from now, such as 20m or 1h30m. What can still make it goes
-    /// first, and what cannot is named at once.
+    /// Time from now by which all VMs should have moved, such as 20m or 1h30m. VMs that can meet it
+    /// go first; the others are reported at once.
     #[arg(
         long, value_name = "DURATION", value_parser = deadline, allow_hyphen_values = true,
     )]
@@ -569,16 +556,16 @@ pub struct EvacuateArgs {
 /// `lifeboat cancel`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct CancelArgs {
-    /// Which evacuation, as the status shows it; all active ones if it is not given.
+    /// Evacuation id from `lifeboat status` [default: all active evacuations].
     #[arg(value_name = "ID")]
     pub id: Option<String>,
-    /// Give up the moves under way, too: these machines stay where they are.
+    /// Also abort migrations in progress; those VMs stay at the source.
     #[arg(long)]
     pub abort: bool,
-    /// Your word that this host is dead and that its machines cannot run. Read --help first.
+    /// Confirm that this host is powered off (manual fencing). Read --help first.
     #[arg(long, value_name = "HOST", conflicts_with_all = ["id", "abort"])]
     pub declare_dead: Option<String>,
-    /// The same of a host of whose site nobody is heard: most often that is a cut link, and it runs on.
+    /// Allow --declare-dead when the host's whole site is unreachable, which is usually a link failure.
     #[arg(long, requires = "declare_dead")]
     pub whole_site: bool,
     /// Do not ask before declaring a host dead.
@@ -592,7 +579,7 @@ pub struct CancelArgs {
 /// `lifeboat events`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct EventsArgs {
-    /// Go on with what happens from now on; Ctrl-C ends it.
+    /// Keep printing new events until Ctrl-C.
     #[arg(long, short)]
     pub follow: bool,
     /// Only these kinds.
@@ -610,7 +597,7 @@ const EVENT_KINDS: [&str; 8] =
 /// `lifeboat report`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ReportArgs {
-    /// Which evacuation, as the status shows it; the latest one if it is not given.
+    /// Evacuation id from `lifeboat status` [default: the latest].
     pub id: Option<String>,
     /// Follow it to its end, as `lifeboat evacuate` does.
     #[arg(long, short)]

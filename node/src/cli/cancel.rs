@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use lifeboat_protocol::problem;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -53,7 +54,7 @@ fn unheard(cancelled: &[Cancelled], status: &Status) -> Vec<String> {
 fn what_it_is_now(one: &Cancelled) -> String {
     let Cancelled { id, state, was_so, was_done, goes_on } = one;
     let now = match (was_so, was_done) {
-        (true, _) => format!("evacuation {id} was {state} before, and stays so"),
+        (true, _) => format!("evacuation {id} was already {state}"),
         (false, true) => format!("evacuation {id}, which was done, is {state}"),
         (false, false) => format!("evacuation {id} is {state}"),
     };
@@ -61,18 +62,16 @@ fn what_it_is_now(one: &Cancelled) -> String {
         _ if !goes_on.is_empty() => {
             let others = goes_on.join(", ");
             return format!(
-                "{now}, but VMs go on to leave its hosts: still active there is {others}; `lifeboat \
-                 cancel` ends all that are active"
+                "{now}, but its hosts are still drained by {others}; `lifeboat cancel` \
+                 cancels all active evacuations"
             );
         }
-        _ if *was_done => {
-            "the hosts that it emptied take arrivals again, unless another evacuation empties them"
-        }
+        _ if *was_done => "its hosts accept VMs again, unless another evacuation drains them",
         "aborted" => {
-            "no further VM starts to move, those on their way stay where they are unless they have \
-             switched over already"
+            "no new migration starts, and those in progress are rolled back unless they \
+             have switched over"
         }
-        _ => "no further VM starts to move, those on their way arrive",
+        _ => "no new migration starts, and those in progress will finish",
     };
     format!("{now}: {then}")
 }
@@ -103,18 +102,21 @@ async fn declare_dead(daemon: &Daemon, args: &CancelArgs, host: &str) -> Result<
     if !args.yes {
         if !can_ask() {
             return Err(Failure::Usage(
-                "there is no terminal to ask on whether the host is really dead; if you know that \
-                 it is, give --yes"
+                "no terminal to confirm on; if you know that the host is powered off, add \
+                 --yes"
                     .to_owned(),
             ));
         }
         remark(&what_waits(&status.node, &vms));
         let question = format!(
-            "If {host} runs one of them, or another host does by then, it will run twice and its disks \
-             may be destroyed.\nDo you KNOW that {host} is dead, its power off?"
+            "If {host} or another host runs one of them, it will run twice and may corrupt \
+             its disks.\nDo you KNOW that {host} is powered off?"
         );
         if !ask(&question)? {
-            return Err(Failure::NotDone("not confirmed; nothing was done".to_owned()));
+            return Err(Failure::NotDone(problem!(
+                NotConfirmed,
+                "not confirmed; nothing was done"
+            )));
         }
     }
     let request = Request::DeclareDead { host: host.to_owned(), whole_site: args.whole_site };
@@ -141,9 +143,9 @@ async fn declare_dead(daemon: &Daemon, args: &CancelArgs, host: &str) -> Result<
 /// What can be done with VMs that had left for a host which is dead.
 fn what_is_not_given(dead: &str, here: &str, names: &[String]) -> Option<String> {
     let text = format!(
-        "{here} takes {dead} for dead and will not tell it any more to run what left for it: {}. It may \
-         run there as long as {dead} has power: once that is off for certain, start it cold from its disk \
-         on another host; if {dead} comes back, end the copy there by hand",
+        "{here} declared {dead} dead and withdrew the handover of: {}. They may run there \
+         while {dead} has power. Once it is certainly off, boot them from their disks on \
+         another host. If {dead} returns, `virsh destroy` the copies there",
         names.join(", ")
     );
     (!names.is_empty()).then_some(text)
@@ -152,7 +154,7 @@ fn what_is_not_given(dead: &str, here: &str, names: &[String]) -> Option<String>
 /// What becomes of VMs that did not move because a host which is dead had said that it runs them, too.
 fn what_is_free(dead: &str, here: &str, names: &[String]) -> Option<String> {
     let text = format!(
-        "{here} takes {dead} for dead: what it said to run holds nothing back here any more: {}",
+        "{here} declared {dead} dead; no longer blocked by an instance there: {}",
         names.join(", ")
     );
     (!names.is_empty()).then_some(text)
@@ -189,13 +191,16 @@ fn what_came_of_it(
 ) -> String {
     let run: Vec<&str> =
         waited.iter().filter(|name| !left.contains(name)).map(String::as_str).collect();
-    let mut text = format!("{here} takes {dead} for dead: ");
+    let mut text = format!("{here} declared {dead} dead: ");
     text += &match run.as_slice() {
         [] if waited.is_empty() => {
-            format!("no VM waited here for its word{}", waits_elsewhere(&[dead, here], vms))
+            format!(
+                "no VM here was awaiting its confirmation{}",
+                waits_elsewhere(&[dead, here], vms)
+            )
         }
-        [] => "no VM that waits here runs by that".to_owned(),
-        run => format!("it is certain now of {}; see `lifeboat vms --host {here}`", run.join(", ")),
+        [] => "no waiting VM was resumed".to_owned(),
+        run => format!("resolved {}; see `lifeboat vms --host {here}`", run.join(", ")),
     };
     if !left.is_empty() {
         text += &format!("; still waiting here: {}", left.join(", "));
@@ -211,11 +216,7 @@ fn waits_elsewhere(but: &[&str], vms: &[VmInfo]) -> String {
     hosts.dedup();
     match hosts.as_slice() {
         [] => String::new(),
-        hosts => format!(
-            "; VMs of which it is not certain where they run are on: {}. The word has to be given \
-             there.",
-            hosts.join(", ")
-        ),
+        hosts => format!("; VMs are in doubt on: {}. Run this command there.", hosts.join(", ")),
     }
 }
 
@@ -229,16 +230,14 @@ fn what_waits(here: &str, vms: &[VmInfo]) -> String {
     elsewhere.sort_unstable();
     elsewhere.dedup();
     match (on_here.as_slice(), elsewhere.as_slice()) {
-        ([], []) => "No VM waits for the word of another host.".to_owned(),
+        ([], []) => "No VM is awaiting handover confirmation.".to_owned(),
         ([], elsewhere) => format!(
-            "No VM waits on {here}; VMs of which it is not certain where they run are on: {}. The \
-             word has to be given there.",
+            "No VM is waiting on {here}; VMs are in doubt on: {}. Run this command there.",
             elsewhere.join(", ")
         ),
-        (on_here, _) => format!(
-            "On {here} it is not certain of these VMs whether they run elsewhere: {}.",
-            on_here.join(", ")
-        ),
+        (on_here, _) => {
+            format!("These VMs on {here} may be running elsewhere: {}.", on_here.join(", "))
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::failure::Failure;
 use super::output::{can_redraw, print, print_json_line, remark};
+use super::problems::with_code;
 use super::tracker::Change;
 use super::words::{maybe_time, moment, percent, rate, size, time, time_left, vms};
 use crate::api::{Report, VmInfo};
@@ -39,7 +40,7 @@ impl Display {
     pub(super) fn change(&self, change: &Change) -> Result<(), Failure> {
         let now = moment(SystemTime::now());
         match self {
-            Self::Json => print_json_line(&json!({ "time": now, "change": change })),
+            Self::Json => print_json_line(&json!({ "time": now, "change": with_code(change) })),
             Self::Lines => print(&format!("{now} {}", change.text)),
             Self::Bars(bars) => {
                 bars.all.println(format!("{now} {}", change.text)).map_err(Failure::Output)
@@ -69,7 +70,7 @@ impl Display {
     pub(super) fn no_news(&mut self) {
         if let Self::Bars(bars) = self {
             bars.clear();
-            bars.total.set_message("no news");
+            bars.total.set_message("waiting for the daemon");
         }
     }
 
@@ -165,7 +166,7 @@ fn overall(report: &Report) -> String {
     let all = report.arrived.len() + report.waiting.len();
     let mut parts = vec![format!("{} of {}", report.arrived.len(), vms(all))];
     if one.vms_stuck > 0 {
-        parts.push(format!("{} cannot go", one.vms_stuck));
+        parts.push(format!("{} blocked", one.vms_stuck));
     }
     for link in &report.links {
         parts.push(format!(

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::{codes::Code, problem};
 use tokio::net::UnixStream;
 
 use super::args::DoctorArgs;
@@ -38,9 +39,10 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
     if args.client.json { print_json(&diagnosis) } else { print(&render(&diagnosis)) }?;
     match diagnosis.ready {
         true => Ok(()),
-        false => {
-            Err(Failure::NotDone("not ready to evacuate; apply the fixes and check again".into()))
-        }
+        false => Err(Failure::NotDone(problem!(
+            NotReady,
+            "not ready to evacuate; apply the fixes and run `lifeboat doctor` again"
+        ))),
     }
 }
 
@@ -48,7 +50,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
 async fn without_daemon(socket: &Path, config: Option<&Path>) -> HostHealth {
     let mut name = "this host".to_owned();
     let mut findings = vec![Finding::blocker(
-        "daemon-down",
+        Code::DaemonDown.name(),
         format!(
             "no daemon answers at {}, so VMs and other hosts were not checked",
             socket.display()
@@ -59,12 +61,12 @@ async fn without_daemon(socket: &Path, config: Option<&Path>) -> HostHealth {
         None => {}
         Some(Err(error)) => {
             let fix = "correct the file, or create it with `lifeboat init`";
-            findings.push(Finding::blocker("config-invalid", error.to_string(), fix));
+            findings.push(Finding::blocker(Code::ConfigInvalid.name(), error.to_string(), fix));
         }
         Some(Ok(config)) => {
             if let Err(error) = check_key(&config) {
                 let fix = "make key_file name this host's key, readable by its owner only";
-                findings.push(Finding::blocker("key-invalid", error.to_string(), fix));
+                findings.push(Finding::blocker(Code::KeyInvalid.name(), error.to_string(), fix));
             }
             findings.extend(check_hypervisor(&config.hypervisor.kind).await);
             findings.extend(ports::check(config.other_nodes()).await);
@@ -86,7 +88,7 @@ async fn check_hypervisor(kind: &HypervisorKind) -> Option<Finding> {
         HypervisorKind::Libvirt { .. } if !cfg!(feature = "libvirt") => {
             let fix = "install the package, or build with `--features libvirt`";
             return Some(Finding::blocker(
-                "libvirt-unsupported",
+                Code::LibvirtUnsupported.name(),
                 "this lifeboat was built without libvirt",
                 fix,
             ));
@@ -96,7 +98,11 @@ async fn check_hypervisor(kind: &HypervisorKind) -> Option<Finding> {
         }
         HypervisorKind::Libvirt { uri } => {
             let fix = format!("try `virsh -c '{uri}' version`");
-            return Some(Finding::warning("host-unchecked", "libvirt was not checked", fix));
+            return Some(Finding::warning(
+                Code::HostUnchecked.name(),
+                "libvirt was not checked",
+                fix,
+            ));
         }
     };
     let mut errors = Vec::new();
@@ -105,7 +111,7 @@ async fn check_hypervisor(kind: &HypervisorKind) -> Option<Finding> {
         errors.push(format!("{}: {error}", socket.display()));
     }
     let problem = format!("cannot connect to the hypervisor at {}", errors.join(", or "));
-    Some(Finding::blocker("hypervisor-down", problem, fix))
+    Some(Finding::blocker(Code::HypervisorDown.name(), problem, fix))
 }
 
 fn render(diagnosis: &Diagnosis) -> String {

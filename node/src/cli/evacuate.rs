@@ -1,5 +1,6 @@
 //! `lifeboat evacuate`: the plan, the question, the start, and following it to the end.
 
+use lifeboat_protocol::problem;
 use serde_json::json;
 
 use super::args::EvacuateArgs;
@@ -17,8 +18,8 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
         // Terms that cannot be meant are worth more words than a missing terminal.
         let _: PlanInfo = daemon.ask(&Request::Plan(args.terms.terms())).await?;
         return Err(Failure::Usage(
-            "there is no terminal to ask on whether to start, so nothing was started; give --yes \
-             to start without asking, or see first what would happen with `lifeboat plan`"
+            "no terminal to confirm on, so nothing was started; add --yes, or preview with \
+             `lifeboat plan`"
                 .to_owned(),
         ));
     }
@@ -29,19 +30,22 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
             return Err(error);
         }
         if !ask("\nStart this evacuation?")? {
-            return Err(Failure::NotDone("not confirmed; nothing was started".to_owned()));
+            return Err(Failure::NotDone(problem!(
+                NotConfirmed,
+                "not confirmed; nothing was started"
+            )));
         }
     }
     let interrupt = Interrupt::catch()?;
     let started: Started = daemon.ask(&Request::Evacuate(args.terms.terms())).await?;
     match &plan {
         Ok(plan) => remarks(plan, &started).iter().for_each(|text| remark(text)),
-        Err(error) => remark(&format!("There was no plan to show: {error}")),
+        Err(error) => remark(&format!("Cannot show the plan: {error}")),
     }
     let id = &started.id;
     let told = match args.client.json {
         true => print_json_line(&json!({ "started": started })),
-        false => print(&format!("\nEvacuation {id} is started.")),
+        false => print(&format!("\nEvacuation {id} started.")),
     };
     told.map_err(|failure| follow::unread(id, failure))?;
     if !args.detach {
@@ -60,7 +64,7 @@ async fn show_plan(daemon: &Daemon, args: &EvacuateArgs) -> Result<PlanInfo, Fai
     // The quick plan: a slow host must not delay an evacuation.
     let plan: CheckedPlan = daemon.ask(&Request::Plan(args.terms.terms())).await?;
     if args.client.json {
-        print_json_line(&json!({ "plan": plan }))?;
+        print_json_line(&json!({ "plan": plan::json(&plan) }))?;
     } else {
         print(&plan::render(&plan, args.terms.deadline))?;
     }
@@ -75,8 +79,8 @@ fn remarks(plan: &PlanInfo, started: &Started) -> Vec<String> {
     }
     if let Some(id) = &started.merged_into {
         remarks.push(format!(
-            "Evacuation {id} of the same hosts to the same sites stands already, and this one is merged into it: to end \
-             it all, both have to be cancelled."
+            "Merged into evacuation {id}, which has the same sources and destinations. To \
+             stop, cancel both."
         ));
     }
     remarks

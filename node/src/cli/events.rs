@@ -2,10 +2,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use lifeboat_protocol::problem;
+
 use super::args::EventsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json_line};
+use super::problems::with_code;
 use super::words::moment;
 use crate::api::{EventInfo, Request, Status};
 
@@ -19,17 +22,17 @@ pub(super) async fn run(daemon: &Daemon, args: &EventsArgs) -> Result<(), Failur
             continue;
         }
         if args.client.json {
-            print_json_line(&event)?;
+            print_json_line(&with_code(&event))?;
         } else {
             print(&line(&event))?;
         }
     }
     if args.follow {
-        return Err(Failure::NotDone(
-            "the daemon on this host is stopping, so there are no further events from it; follow \
-             them on another host, or give the command again once it runs"
-                .to_owned(),
-        ));
+        return Err(Failure::NotDone(problem!(
+            DaemonDown,
+            "the daemon on this host is stopping; run `lifeboat events --follow` on \
+             another host, or here after it restarts"
+        )));
     }
     Ok(())
 }

@@ -5,11 +5,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use lifeboat_protocol::codes::Code;
 use thiserror::Error;
 
 use super::output::remark;
+use super::problems::entry;
 use crate::config::{ConfigError, InitError};
 use crate::control::ClientError;
+use crate::identity::IdentityError;
+use crate::journal::JournalError;
 use crate::logging::LoggingError;
 
 /// Why a command did not do what was asked. What it prints says what to do next.
@@ -26,8 +30,8 @@ pub(super) enum Failure {
     Client(#[from] ClientError),
     /// The daemon is there and says nothing.
     #[error(
-        "the daemon at {path} has taken the request and not answered it for {waited:?}; it may \
-         still do it. Look into its log, or ask another host",
+        "the daemon at {path} did not answer within {waited:?} and may still carry out the \
+         request; see `journalctl -u lifeboat`, or use another host",
         path = path.display()
     )]
     NoAnswer {
@@ -58,13 +62,45 @@ pub(super) enum Failure {
 
 impl Failure {
     /// Says it, unless nobody listens any more, and chooses the exit status.
-    pub(super) fn tell(&self) -> ExitCode {
+    pub(super) fn tell(&self, json: bool) -> ExitCode {
         match self {
             Self::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => {}
             Self::Logged(_) => {}
-            _ => remark(&format!("error: {self}")),
+            _ => {
+                let text = self.message();
+                remark(&format!("error: {text}"));
+                if json {
+                    remark(&serde_json::json!({ "error": entry(&text) }).to_string());
+                }
+            }
         }
         ExitCode::from(self.status())
+    }
+
+    /// The text, ending with its code.
+    pub(super) fn message(&self) -> String {
+        let (text, code) = (self.to_string(), self.code());
+        if Code::of(&text) == Some(code) { text } else { code.tag(text) }
+    }
+
+    pub(super) fn code(&self) -> Code {
+        match self {
+            Self::NotDone(text) => Code::of(text).unwrap_or(Code::CommandFailed),
+            Self::Client(ClientError::Refused(text)) => {
+                Code::of(text).unwrap_or(Code::RequestRefused)
+            }
+            Self::Client(ClientError::Wrong(text)) => Code::of(text).unwrap_or(Code::Usage),
+            Self::Client(ClientError::NotRunning(_) | ClientError::Ended)
+            | Self::NoAnswer { .. } => Code::DaemonDown,
+            Self::Client(ClientError::Denied(_)) => Code::PermissionDenied,
+            Self::Config(_) => Code::ConfigInvalid,
+            Self::Process(error) if error.is::<ConfigError>() => Code::ConfigInvalid,
+            Self::Process(error) if error.is::<IdentityError>() => Code::KeyInvalid,
+            Self::Process(error) if error.is::<JournalError>() => Code::JournalFailed,
+            Self::Logged(failure) => failure.code(),
+            _ if self.status() == 2 => Code::Usage,
+            _ => Code::CommandFailed,
+        }
     }
 
     fn status(&self) -> u8 {

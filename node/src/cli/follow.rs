@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use lifeboat_protocol::problem;
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
@@ -71,7 +72,7 @@ pub(super) async fn to_the_end(
         }
         End::Over { report, verdict } => {
             if json {
-                print_json_line(&json!({ "report": report }))?;
+                print_json_line(&json!({ "report": super::report::json(&report) }))?;
             } else {
                 print(&format!(
                     "\n{}\n\n`lifeboat report {id}` lists every VM.",
@@ -91,18 +92,17 @@ pub(super) async fn to_the_end(
 
 fn goes_on(id: &str) -> String {
     format!(
-        "the evacuation goes on. `lifeboat status` shows it, `lifeboat report --follow {id}` follows it again, \
-         `lifeboat cancel {id}` ends it."
+        "the evacuation continues. `lifeboat status` shows it, `lifeboat report --follow \
+         {id}` follows it again, `lifeboat cancel {id}` ends it."
     )
 }
 
 /// If nobody reads what is printed any more: that this ends nothing but the printing.
 pub(super) fn unread(id: &str, failure: Failure) -> Failure {
     match failure {
-        Failure::Output(error) => Failure::NotDone(format!(
-            "what happens cannot be shown any more ({error}), but {}",
-            goes_on(id)
-        )),
+        Failure::Output(error) => {
+            Failure::NotDone(format!("cannot show progress ({error}), but {}", goes_on(id)))
+        }
         failure => failure,
     }
 }
@@ -110,8 +110,8 @@ pub(super) fn unread(id: &str, failure: Failure) -> Failure {
 /// What is in force after the last VM has left.
 fn stays_empty(one: &EvacuationInfo) -> String {
     format!(
-        "What is started on {} from now on leaves, too, until `lifeboat cancel {}`, and until the same is said to \
-         any other evacuation of it that `lifeboat status` shows.",
+        "Still drained: {}. VMs started there are evacuated too. To reopen: `lifeboat \
+         cancel {}`, and likewise any other evacuation of it in `lifeboat status`.",
         one.from.join(", "),
         one.id
     )
@@ -124,14 +124,14 @@ fn conclude(one: &EvacuationInfo, verdict: Verdict) -> Result<(), Failure> {
         Verdict::Ended(how) => {
             let why = one.barred_by.as_ref().map(|by| format!(": {}", words::barred(one, by)));
             let why = why.unwrap_or_default();
-            Some(format!("evacuation {id} was {how}, and not all VMs have left{why}"))
+            Some(format!("evacuation {id} was {how} before all VMs had moved{why}"))
         }
         Verdict::NotAll(missing) => Some(format!(
-            "not all have left:\n  {}\n{}; `lifeboat cancel {id}` ends it.",
+            "not all VMs have moved:\n  {}\n{}; `lifeboat cancel {id}` ends it.",
             missing.join("\n  "),
             match one.state.as_str() {
-                "done" => "No host that is heard has anything to move, so the evacuation is done",
-                _ => "The evacuation stays active and takes them as soon as they can go",
+                "done" => "No reachable host has VMs to move, so the evacuation is done",
+                _ => "The evacuation stays active and moves them when it can",
             }
         )),
     };
@@ -141,12 +141,18 @@ fn conclude(one: &EvacuationInfo, verdict: Verdict) -> Result<(), Failure> {
     let lines = stand_still.join("\n  ");
     match (left, stand_still.is_empty()) {
         (None, true) => Ok(()),
-        (None, false) => Err(Failure::NotDone(format!(
-            "nothing is left to move, but not all are known to run:\n  {lines}"
+        (None, false) => Err(Failure::NotDone(problem!(
+            NotConfirmedRunning,
+            "no VMs remain, but some are not confirmed running:\n  {lines}\nSee `lifeboat \
+             report {id}`"
         ))),
-        (Some(left), true) => Err(Failure::NotDone(left)),
-        (Some(left), false) => Err(Failure::NotDone(format!(
-            "{left}\nOf those that have left, not all are known to run:\n  {lines}"
+        (Some(left), true) => Err(Failure::NotDone(problem!(
+            EvacuationIncomplete,
+            "{left}\nSee `lifeboat report {id}`"
+        ))),
+        (Some(left), false) => Err(Failure::NotDone(problem!(
+            EvacuationIncomplete,
+            "{left}\nMoved, but not confirmed running:\n  {lines}\nSee `lifeboat report {id}`"
         ))),
     }
 }
@@ -158,7 +164,7 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
         match daemon.ask::<Report>(&Request::Report { id: Some(id.to_owned()) }).await {
             Ok(report) => {
                 if lost_at.take().is_some() {
-                    display.remark("The daemon answers again.")?;
+                    display.remark("Reconnected to the daemon.")?;
                 }
                 let (changes, verdict) = tracker.take(Instant::now(), &report);
                 for change in &changes {
@@ -191,17 +197,18 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
 
 fn lost(error: &Failure) -> String {
     format!(
-        "{}. The evacuation goes on without it; looking for it for {}s. Any other host shows it, \
-         too: `lifeboat status` there, or --socket with the socket of another daemon.",
+        "{}. The evacuation continues; reconnecting for up to {}s. You can also run \
+         `lifeboat status` on another host, or use --socket.",
         what_happened(error),
         SEARCH.as_secs()
     )
 }
 
 fn given_up(id: &str, error: &Failure) -> Failure {
-    Failure::NotDone(format!(
-        "{}, and did not come back. The evacuation goes on without it: follow it with `lifeboat \
-         report --follow {id}` on another host, or with --socket",
+    Failure::NotDone(problem!(
+        DaemonDown,
+        "{}, and did not come back. The evacuation continues; run `lifeboat report \
+         --follow {id}` on another host, or use --socket",
         what_happened(error)
     ))
 }
@@ -211,8 +218,8 @@ fn what_happened(error: &Failure) -> String {
         Failure::Client(ClientError::NotRunning(path)) => {
             format!("The daemon at {} is gone", path.display())
         }
-        Failure::Client(ClientError::Ended) => "The daemon has ended the connection".to_owned(),
-        error => format!("The daemon gives no answer ({error})"),
+        Failure::Client(ClientError::Ended) => "The daemon closed the connection".to_owned(),
+        error => format!("The daemon does not answer ({error})"),
     }
 }
 

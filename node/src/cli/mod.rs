@@ -18,6 +18,7 @@ mod init;
 mod man;
 mod output;
 mod plan;
+mod problems;
 mod processes;
 mod report;
 #[cfg(test)]
@@ -46,20 +47,38 @@ pub async fn main() -> ExitCode {
     if !given.subcommand_name().is_some_and(Tool::has_subcommand) {
         return run(Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit())).await;
     }
-    let done = match Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit()) {
+    let tool = Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
+    let json = matches!(&tool, Tool::Doctor(args) if args.client.json);
+    let done = match tool {
         Tool::Doctor(args) => {
             doctor::run(args, given.get_one("config").map(PathBuf::as_path)).await
         }
         Tool::Completions { shell } => completions::run(shell),
     };
-    done.map_or_else(|failure| failure.tell(), |()| ExitCode::SUCCESS)
+    done.map_or_else(|failure| failure.tell(json), |()| ExitCode::SUCCESS)
 }
 
 /// Does what the command line says.
 pub async fn run(cli: Cli) -> ExitCode {
+    let json = prints_json(&cli.command);
     match dispatch(cli).await {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => failure.tell(),
+        Err(failure) => failure.tell(json),
+    }
+}
+
+fn prints_json(command: &Command) -> bool {
+    match command {
+        Command::Init(args) => args.json,
+        Command::Status(args) => args.client.json,
+        Command::Vms(args) => args.client.json,
+        Command::Plan(args) => args.client.json,
+        Command::Evacuate(args) => args.client.json,
+        Command::Cancel(args) => args.client.json,
+        Command::Events(args) => args.client.json,
+        Command::Report(args) => args.client.json,
+        Command::Web(args) => args.client.json,
+        _ => false,
     }
 }
 

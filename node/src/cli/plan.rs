@@ -4,13 +4,15 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use comfy_table::Cell;
+use lifeboat_protocol::problem;
 
 use super::args::PlanArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
+use super::problems::with_problems;
 use super::table::{Mood, cell, table, text};
-use super::words::{rate, short, size, time, vms};
+use super::words::{self, about, rate, short, size, time, vms};
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
 use crate::control::ClientError;
 use crate::preflight::report::{CheckRequest, CheckedPlan};
@@ -25,7 +27,11 @@ pub(super) async fn run(daemon: &Daemon, args: &PlanArgs) -> Result<(), Failure>
         }
         answer => answer?,
     };
-    if args.client.json { print_json(&plan) } else { print(&render(&plan, args.terms.deadline)) }
+    if args.client.json {
+        print_json(&json(&plan))
+    } else {
+        print(&render(&plan, args.terms.deadline))
+    }
 }
 
 /// The plan as text, its totals last.
@@ -38,7 +44,7 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
         let _ = write!(out, "{}\n\n", order(&go));
     }
     if !stay.is_empty() {
-        out.push_str("CANNOT GO NOW\n");
+        out.push_str("BLOCKED\n");
         for vm in &stay {
             let _ = writeln!(out, "{} on {}, {}:", vm.name, vm.from, size(vm.memory_bytes));
             for reason in &vm.reasons {
@@ -62,38 +68,31 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     if !unchecked.is_empty() {
         let _ = writeln!(out, "NOT CHECKED, so the destination may still refuse them\n{unchecked}");
     }
-    if !plan.silent.is_empty() {
-        let _ = write!(
-            out,
-            "NOT HEARD, so that it is not known what they run: {}\n\n",
-            plan.silent.join(", ")
-        );
-    }
-    if !plan.hypervisor_down.is_empty() {
-        let _ = write!(
-            out,
-            "NO HYPERVISOR ANSWERS, so that it is not known what they run now: {}\n\n",
-            plan.hypervisor_down.join(", ")
-        );
-    }
-    if !plan.untold.is_empty() {
-        let _ = write!(
-            out,
-            "NOT TOLD HERE what they run: {}\nIn a cluster of more than 32 hosts none tells the others \
-             of its VMs: `lifeboat plan` on each of these shows them.\n\n",
-            plan.untold.join(", ")
-        );
-    }
-    if !plan.not_told_yet.is_empty() {
-        let _ = write!(
-            out,
-            "NOT TOLD YET what they run: {}\nThey have been heard for some seconds only: ask again.\n\n",
-            plan.not_told_yet.join(", ")
-        );
+    for problem in unseen_hosts(plan) {
+        let _ = write!(out, "! {problem}\n\n");
     }
     let confirmed = checked.checks.is_some() && unchecked.is_empty();
     out.push_str(&totals(plan, go.len(), confirmed, deadline));
     out
+}
+
+/// The plan with its problem codes.
+pub(super) fn json(checked: &CheckedPlan) -> serde_json::Value {
+    let mut problems = unseen_hosts(&checked.plan);
+    problems.extend(checked.plan.vms.iter().filter(|vm| vm.late).map(|vm| {
+        problem!(DeadlineAtRisk, "{} would be late; shut down or reprioritise VMs", vm.name)
+    }));
+    with_problems(checked, &problems)
+}
+
+fn unseen_hosts(plan: &PlanInfo) -> Vec<String> {
+    let all = [
+        about(&plan.silent, words::hosts_unreachable),
+        about(&plan.hypervisor_down, words::hypervisors_down),
+        about(&plan.untold, words::no_inventory),
+        about(&plan.not_told_yet, words::inventory_pending),
+    ];
+    all.into_iter().flatten().collect()
 }
 
 /// Where the column of groups stands, if any VM belongs to one.
@@ -153,17 +152,19 @@ fn totals(plan: &PlanInfo, go: usize, confirmed: bool, deadline: Option<Duration
     if plan.vms.is_empty() {
         return match unknown.iter().all(|hosts| hosts.is_empty()) {
             true => "There is no VM to move.".to_owned(),
-            false => "It is not known whether there is a VM to move; see above.".to_owned(),
+            false => {
+                "No VM to move is known, but the inventory is incomplete; see above.".to_owned()
+            }
         };
     }
     let mut out = if go == plan.vms.len() {
-        format!("{} can go", vms(go))
+        format!("{} can migrate", vms(go))
     } else {
-        format!("{go} of {} can go", vms(plan.vms.len()))
+        format!("{go} of {} can migrate", vms(plan.vms.len()))
     };
     if go > 0 {
         let (bytes, total) = (size(plan.bytes), time(plan.total_ms));
-        let caveat = if confirmed { "" } else { ", if the hypervisors there agree" };
+        let caveat = if confirmed { "" } else { ", if the destinations accept them" };
         let _ = write!(out, "{caveat}: {bytes} in about {total}");
     }
     out.push('.');
@@ -171,7 +172,7 @@ fn totals(plan: &PlanInfo, go: usize, confirmed: bool, deadline: Option<Duration
         let rate = rate(*bytes_per_sec);
         let _ = write!(
             out,
-            " Nobody has measured {link} yet: {rate} are assumed, and times may be quite different."
+            " Link {link} is not measured yet: times assume {rate} and may be far off."
         );
     }
     let late_for = |what: &str| {
@@ -179,13 +180,13 @@ fn totals(plan: &PlanInfo, go: usize, confirmed: bool, deadline: Option<Duration
     };
     let (late, powerless) = (late_for("deadline"), late_for("power"));
     if powerless > 0 {
-        let _ = write!(out, " The power of their hosts would end before {} left.", vms(powerless));
+        let _ = write!(out, " {} would not leave before host power runs out.", vms(powerless));
     }
     if let Some(deadline) = deadline {
         let deadline = format_duration(deadline);
         let _ = match late {
-            0 if powerless > 0 => write!(out, " All others make the deadline of {deadline}."),
-            0 => write!(out, " All of these make the deadline of {deadline}."),
+            0 if powerless > 0 => write!(out, " All others meet the deadline of {deadline}."),
+            0 => write!(out, " All of these meet the deadline of {deadline}."),
             late => write!(out, " {} would miss the deadline of {deadline}.", vms(late)),
         };
     }

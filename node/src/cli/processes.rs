@@ -48,7 +48,7 @@ fn logged(failure: Failure) -> Failure {
     if !tracing::enabled!(Level::ERROR) {
         return failure;
     }
-    error!("{failure}");
+    error!(code = failure.code().name(), "{}", failure.message());
     Failure::Logged(Box::new(failure))
 }
 
@@ -86,16 +86,16 @@ pub(super) async fn stop_carrier(config: &Path) -> Result<(), Failure> {
     let config = Config::load(config)?;
     if UnixStream::connect(config.control_socket()).await.is_ok() {
         return Err(Failure::NotDone(
-            "the daemon of this host runs and would start another carrier at once; stop it first, \
-             for example with `systemctl stop lifeboat`"
+            "the daemon is running and would restart the carrier; run `systemctl stop \
+             lifeboat` first"
                 .to_owned(),
         ));
     }
     let ends = carrier_process::would_end(&config.carrier_socket()).await;
     if !ends.is_empty() {
         return Err(Failure::NotDone(format!(
-            "guests that run ahead of their memory would end with the carrier: {}. Start the daemon and wait until \
-             they have arrived",
+            "stopping the carrier would crash these post-copy guests: {}; run `systemctl \
+             start lifeboat` and wait until they have arrived",
             ends.join(", ")
         )));
     }
@@ -104,7 +104,7 @@ pub(super) async fn stop_carrier(config: &Path) -> Result<(), Failure> {
         Ok(End::Ended) => {
             // Its number may belong to another process later.
             let _ = std::fs::remove_file(pid_file(&config));
-            print("The carrier has ended; moves that were under way start over later.")
+            print("The carrier has stopped; interrupted migrations restart later.")
         }
         Err(reason) => Err(Failure::NotDone(reason)),
     }
@@ -138,7 +138,7 @@ pub(super) async fn demo(options: DemoOptions) -> Result<(), Failure> {
     let demo = demo::Demo::new(options).map_err(|wrong| Failure::Usage(format!("{wrong:#}")))?;
     match demo.run().await {
         Ok(true) => Ok(()),
-        Ok(false) => Err(Failure::NotDone("not every machine arrived once, intact".to_owned())),
+        Ok(false) => Err(Failure::NotDone("not every VM arrived once, intact".to_owned())),
         Err(error) if error.is::<demo::NobodyReads>() => {
             Err(Failure::Output(io::ErrorKind::BrokenPipe.into()))
         }
@@ -151,5 +151,5 @@ fn read<T: serde::de::DeserializeOwned>(file: &Path) -> Result<T, Failure> {
     let text = std::fs::read_to_string(file)
         .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", file.display())))?;
     serde_json::from_str(&text)
-        .map_err(|error| Failure::Usage(format!("{} is not understood: {error}", file.display())))
+        .map_err(|error| Failure::Usage(format!("cannot parse {}: {error}", file.display())))
 }

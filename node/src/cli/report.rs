@@ -7,11 +7,10 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::follow;
 use super::output::{print, print_json};
+use super::problems::with_problems;
 use super::table::{row, table, text};
 use super::vms;
-use super::words::{
-    self, known, maybe_time, not_heard_from, percent, rate_in_both, short, size, time,
-};
+use super::words::{self, known, maybe_time, percent, rate_in_both, short, size, time};
 use crate::api::{
     Arrived, DoubleInfo, EvacuationInfo, GoneInfo, Measures, Report, Request, VmInfo,
 };
@@ -24,7 +23,26 @@ pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failur
         return follow::to_the_end(daemon, &report.evacuation.id, args.client.json, interrupt)
             .await;
     }
-    if args.client.json { print_json(&report) } else { print(&render(&report)) }
+    if args.client.json { print_json(&json(&report)) } else { print(&render(&report)) }
+}
+
+/// The report with its problem codes.
+pub(super) fn json(report: &Report) -> serde_json::Value {
+    let one = &report.evacuation;
+    let mut problems = words::unseen_sources(one);
+    problems.extend(one.barred_by.iter().map(|by| words::barred(one, by)));
+    problems.extend(vm_problems(report));
+    problems.extend(words::gone(one.gone.iter().filter(|gone| gone.how != "elsewhere")));
+    with_problems(report, &problems)
+}
+
+fn vm_problems(report: &Report) -> Vec<String> {
+    let late = (!report.late.is_empty()).then(|| words::not_in_time(report.late.iter()));
+    late.into_iter()
+        .chain(report.doubles.iter().map(words::runs_twice))
+        .chain(report.evacuation.ended.iter().map(words::ended))
+        .chain(words::fallen(&report.evacuation))
+        .collect()
 }
 
 fn render(report: &Report) -> String {
@@ -35,26 +53,17 @@ fn render(report: &Report) -> String {
     if !report.waiting.is_empty() {
         let stays = has_ended(&report.evacuation) && report.goes_on.is_empty();
         let what = match stays {
-            true if not_heard(report) > 0 => "STILL THERE WHEN LAST HEARD",
-            true => "STILL THERE",
-            false => "STILL TO LEAVE",
+            true if not_heard(report) > 0 => "NOT MOVED, AS LAST REPORTED",
+            true => "NOT MOVED",
+            false => "REMAINING",
         };
         let _ = write!(out, "\n\n{what}\n{}", vms::render(&report.waiting));
     }
     let elsewhere: Vec<VmInfo> = words::uncertain_elsewhere(report).cloned().collect();
     if !elsewhere.is_empty() {
-        let _ = write!(out, "\n\nNOT CERTAIN WHERE THEY RUN\n{}", vms::render(&elsewhere));
+        let _ = write!(out, "\n\nIN DOUBT\n{}", vms::render(&elsewhere));
     }
-    if !report.late.is_empty() {
-        let _ = write!(out, "\n\n{}", words::not_in_time(report.late.iter()));
-    }
-    for double in &report.doubles {
-        let _ = write!(out, "\n\n{}", words::runs_twice(double));
-    }
-    for one in &report.evacuation.ended {
-        let _ = write!(out, "\n\n{}", words::ended(one));
-    }
-    for text in words::fallen(&report.evacuation) {
+    for text in vm_problems(report) {
         let _ = write!(out, "\n\n{text}");
     }
     for text in words::gone(report.evacuation.gone.iter()) {
@@ -75,7 +84,7 @@ fn heading(one: &EvacuationInfo) -> String {
         time(one.age_ms)
     );
     if let Some(id) = &one.merged_into {
-        let _ = write!(out, "\nmerged into {id}, an earlier one with the same terms");
+        let _ = write!(out, "\nmerged into {id}, which has the same sources and destinations");
     }
     if let Some(other) = &one.barred_by {
         let _ = write!(out, "\n{}", words::barred(one, other));
@@ -87,15 +96,8 @@ fn heading(one: &EvacuationInfo) -> String {
         }
         None => {}
     }
-    if !one.silent.is_empty() {
-        let _ = write!(out, "\n{}", not_heard_from(one));
-    }
-    if !one.distant.is_empty() {
-        let hosts = one.distant.join(", ");
-        let _ = write!(out, "\nnot known here what is left on: {hosts}");
-    }
-    if !one.hypervisor_down.is_empty() {
-        let _ = write!(out, "\nno hypervisor answers on: {}", one.hypervisor_down.join(", "));
+    for problem in words::unseen_sources(one) {
+        let _ = write!(out, "\n{problem}");
     }
     out
 }
@@ -143,28 +145,28 @@ pub(super) fn summary(report: &Report) -> String {
     let mut out = how_many(report);
     out.push_str(&missed_deadline(report));
     if !one.ended.is_empty() {
-        let _ = write!(out, ", {} of them shut off, having ended on the way", one.ended.len());
+        let _ = write!(out, ", {} of them stopped and arrived shut off", one.ended.len());
     }
     let count = |how: &[&str]| one.gone.iter().filter(|gone| how.contains(&&*gone.how)).count();
     let (nowhere, unheard) = (count(&["ended", "with_host"]), count(&["unheard"]));
     let sought = count(&["sought"]);
     if nowhere > 0 {
-        let _ = write!(out, ", {nowhere} nowhere any more");
+        let _ = write!(out, ", {nowhere} missing");
     }
     if unheard > 0 {
-        let _ = write!(out, ", what became of {unheard} is known once their hosts are heard");
+        let _ = write!(out, ", {unheard} on unreachable hosts");
     }
     if sought > 0 {
-        let _ = write!(out, ", {sought} looked for");
+        let _ = write!(out, ", {sought} being located");
     }
     let by_somebody = |gone: &&GoneInfo| gone.how == "elsewhere" && gone.by.is_none();
     let elsewhere = one.gone.iter().filter(by_somebody).count();
     if elsewhere > 0 {
-        let _ = write!(out, ", {elsewhere} moved or started elsewhere by somebody else");
+        let _ = write!(out, ", {elsewhere} moved or started outside lifeboat");
     }
     let stuck = (one.vms_stuck as usize).saturating_sub(doubles_to_leave(report));
     if stuck > 0 {
-        let _ = write!(out, ", {stuck} cannot leave for now");
+        let _ = write!(out, ", {stuck} blocked");
     }
     let is_of_it = |double: &&DoubleInfo| {
         report.arrived.iter().any(|one| one.name == double.name)
@@ -177,11 +179,11 @@ pub(super) fn summary(report: &Report) -> String {
     }
     let unknown = (one.vms_unknown as usize).saturating_sub(report.doubles.len());
     if unknown > 0 {
-        let _ = write!(out, ", of {unknown} it is not certain where they run");
+        let _ = write!(out, ", {unknown} in doubt");
     }
     for other in &report.moved_by {
         let have = if other.vms == 1 { "has" } else { "have" };
-        let _ = write!(out, ", {} {have} left by evacuation {}", words::vms(other.vms), other.id);
+        let _ = write!(out, ", {} {have} moved in evacuation {}", words::vms(other.vms), other.id);
     }
     match &report.measures {
         Some(measures) => {
@@ -209,7 +211,7 @@ fn how_many(report: &Report) -> String {
         let have = if one.vms_arrived == 1 { "has" } else { "have" };
         let stays = if stay == 1 { "has" } else { "have" };
         return format!(
-            "{} {have} arrived, {stay} {stays} still to leave: evacuation {} goes on to move them",
+            "{} {have} arrived, {stay} {stays} yet to move: evacuation {} continues with them",
             words::vms(one.vms_arrived),
             report.goes_on.join(", ")
         );
@@ -221,7 +223,7 @@ fn how_many(report: &Report) -> String {
         let _ = write!(out, ", {} stayed", stay - not_heard);
     }
     if not_heard > 0 {
-        let _ = write!(out, ", what became of {not_heard} is known once their hosts are heard");
+        let _ = write!(out, ", {not_heard} on unreachable hosts");
     }
     out
 }
@@ -270,21 +272,33 @@ fn has_ended(one: &EvacuationInfo) -> bool {
 }
 
 fn table_of_measures(measures: &Measures) -> String {
-    let bound = |bound: u64| format!("physics allows {} at best", time(bound));
+    let bound = |took: u64, bound: u64| {
+        let saved = measures.bytes_saved > 0
+            || measures.bytes_sent.is_some_and(|sent| sent < measures.bytes_needed);
+        let why = match (took < bound, saved) {
+            (false, _) => "",
+            (true, true) => "; compression or zero pages saved time",
+            (true, false) => "; the link capacity is underestimated",
+        };
+        format!("{} if every byte were sent{why}", time(bound))
+    };
     let score = match measures.score < 1.0 {
-        false => "sqrt(total / its bound x mean individual / its bound); 1.00 is physics",
+        false => {
+            "sqrt(total / its ideal x mean per VM / its ideal); 1.00 is every byte sent \
+             once at link capacity"
+        }
         true => {
-            "below 1.00, where every byte is sent once: compression or empty memory saved some, or \
-             the capacity is underestimated"
+            "below 1.00 because compression or zero pages saved bytes, or the capacity is \
+             underestimated"
         }
     };
     let mut made = table(&["measure", ">value", "~"]);
     for (name, value, note) in [
-        ("total time", time(measures.total_ms), bound(measures.bound_total_ms)),
+        ("total time", time(measures.total_ms), bound(measures.total_ms, measures.bound_total_ms)),
         (
-            "mean individual time",
+            "mean time per VM",
             time(measures.mean_individual_ms),
-            bound(measures.bound_individual_ms),
+            bound(measures.mean_individual_ms, measures.bound_individual_ms),
         ),
         (
             "mean completion time",

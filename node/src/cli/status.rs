@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use comfy_table::Cell;
+use lifeboat_protocol::{codes::Code, problem};
 
 use super::args::StatusArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
+use super::problems::with_problems;
 use super::table::{Mood, Sheet, cell, row, table, text};
 use super::words::{
-    ended, endless, fallen, lost, maybe_time, not_heard_from, percent, rate, rate_in_both,
-    runs_twice, size, time, time_left, uncertain, vms,
+    ended, endless, fallen, lost, maybe_time, percent, rate, rate_in_both, runs_twice, size,
+    state_label, time, time_left, uncertain, unseen_sources, vms,
 };
 use crate::api::{EvacuationInfo, HostInfo, LinkInfo, Request, Status};
 
@@ -27,7 +29,7 @@ const UNCERTAIN_SHOWN: usize = 8;
 pub(super) async fn run(daemon: &Daemon, args: &StatusArgs) -> Result<(), Failure> {
     let status: Status = daemon.ask(&Request::Status).await?;
     match args.client.json {
-        true => print_json(&status),
+        true => print_json(&with_problems(&status, &problems(&status))),
         false => print(&render(&status, args.all)),
     }
 }
@@ -43,7 +45,7 @@ fn render(status: &Status, all: bool) -> String {
         }
         out.push('\n');
     }
-    let _ = write!(out, "HOSTS, as {} in {} sees them\n{}\n", status.node, status.site, {
+    let _ = write!(out, "HOSTS, seen from {} (site {})\n{}\n", status.node, status.site, {
         hosts(&status.hosts)
     });
     out.push_str(&who_sees_more(status));
@@ -59,9 +61,13 @@ fn evacuations(evacuations: &[EvacuationInfo], all: bool) -> String {
         evacuations.iter().filter(|one| all || is_of_now(one)).collect();
     let older = match evacuations.len() - shown.len() {
         0 => String::new(),
-        1 => "\nOne that ended is older than an hour: `lifeboat status --all` shows it.".to_owned(),
+        1 => "\n1 ended evacuation is older than an hour: `lifeboat status --all` shows it."
+            .to_owned(),
         n => {
-            format!("\n{n} that ended are older than an hour: `lifeboat status --all` shows them.")
+            format!(
+                "\n{n} ended evacuations are older than an hour: `lifeboat status --all` \
+                 shows them."
+            )
         }
     };
     match (evacuations, shown.as_slice()) {
@@ -81,8 +87,8 @@ fn who_sees_more(status: &Status) -> String {
         stewards.entry(&host.site).or_default().push(&host.name);
     }
     let mut text = format!(
-        "\nThis cluster has {} hosts, more than 32: hosts that are distant have no reason to speak to \
-         {}.\nAll hosts of a site are heard by its stewards:\n",
+        "\nThis cluster has {} hosts, more than 32: distant hosts do not report to \
+         {}.\nEach site's stewards track all its hosts:\n",
         status.hosts.len(),
         status.node
     );
@@ -107,48 +113,79 @@ pub(super) fn problems(status: &Status) -> Vec<String> {
     let own = &status.node;
     let mut problems = Vec::new();
     if let Some(why) = &status.hypervisor_down {
-        problems.push(format!("the hypervisor of {own} does not answer: {why}"));
+        problems.push(problem!(
+            HypervisorDown,
+            "the hypervisor of {own} does not answer: {why}; run `lifeboat doctor`"
+        ));
     }
     if let Some(why) = &status.journal_failed {
-        problems.push(format!(
-            "the journal of {own} cannot be written, so it starts no move and takes no arrival: {why}"
+        problems.push(problem!(
+            JournalFailed,
+            "the journal of {own} cannot be written, so no migration can start: {why}; \
+             check the disk of state_dir"
         ));
     }
     if !status.carrier_up {
-        let what = "nothing can move from or to this host";
+        let what = "no VM can migrate from or to this host";
         problems.push(match &status.carrier_failed {
-            Some(why) => format!("the carrier of {own} cannot be started, so {what}: {why}"),
-            None => format!("the carrier of {own} does not answer: {what}"),
+            Some(why) => problem!(
+                CarrierFailed,
+                "the carrier of {own} cannot be started, so {what}: {why}; see `journalctl \
+                 -u lifeboat`"
+            ),
+            None => problem!(
+                CarrierFailed,
+                "the carrier of {own} does not answer, so {what}; see `journalctl -u \
+                 lifeboat`"
+            ),
         });
     }
     if let Some(why) = &status.carrier_differs {
-        problems.push(format!(
-            "the carrier of {own} runs with another configuration than its daemon: {why}. It is \
-             replaced as soon as nothing moves from or to this host; to have it at once, at the cost of \
-             what moves, stop the daemon, give `lifeboat carrier --stop`, and start the daemon"
+        problems.push(problem!(
+            CarrierOutdated,
+            "the carrier of {own} has an outdated configuration and is replaced once idle: \
+             {why}; to interrupt its migrations and replace it now, stop the daemon, run \
+             `lifeboat carrier --stop` and start the daemon"
         ));
     }
     for host in status.hosts.iter().filter(|host| host.name != *own) {
         match host.state.as_str() {
             "alive" | "left" | "distant" => {}
-            "unseen" => problems.push(format!("{} has not been heard yet", host.name)),
-            state => problems.push(format!("{} is {state}", host.name)),
+            "unseen" => problems.push(problem!(
+                HostUnreachable,
+                "{} has not been seen yet; run `lifeboat doctor` there",
+                host.name
+            )),
+            state => problems.push(problem!(
+                HostUnreachable,
+                "{} is {}; run `lifeboat doctor` there",
+                host.name,
+                state_label(state)
+            )),
         }
         if is_heard(host) && !host.hypervisor_up {
-            problems.push(format!("the hypervisor of {} does not answer", host.name));
-        }
-        if let Some(what) = host.lacks.as_ref().filter(|_| is_heard(host)) {
-            problems.push(format!(
-                "the {what} of {0} does not work, so it starts no move and takes no arrival: \
-                 `lifeboat status` on {0} says why",
+            problems.push(problem!(
+                HypervisorDown,
+                "the hypervisor of {} does not answer; run `lifeboat doctor` there",
                 host.name
             ));
         }
+        if let Some(what) = host.lacks.as_ref().filter(|_| is_heard(host)) {
+            let code = if what == "journal" { Code::JournalFailed } else { Code::CarrierFailed };
+            problems.push(code.tag(format!(
+                "the {what} of {0} does not work, so no migration can start there; run \
+                 `lifeboat status` on {0}",
+                host.name
+            )));
+        }
     }
     for link in status.links.iter().filter(|link| link.contested_slices > 0) {
-        problems.push(format!(
-            "two issuers claim {} slices of link {}: its receiving site is split",
-            link.contested_slices, link.name
+        problems.push(problem!(
+            SiteSplit,
+            "two hosts allocate the same {} slices of link {}: the destination site is \
+             partitioned; run `lifeboat status` on its hosts",
+            link.contested_slices,
+            link.name
         ));
     }
     problems.extend(status.doubles.iter().map(runs_twice));
@@ -177,33 +214,27 @@ fn troubles(one: &EvacuationInfo, shown: usize) -> Vec<String> {
     }
     let id = &one.id;
     if one.vms_unknown as usize > shown {
-        problems.push(format!(
-            "evacuation {id}: of {} the place is not certain; see `lifeboat vms --state unknown`",
+        problems.push(problem!(
+            VmInDoubt,
+            "evacuation {id}: {} in doubt; see `lifeboat vms --state unknown`",
             vms(one.vms_unknown as usize)
         ));
     }
     if one.vms_stuck > 0 {
-        problems.push(format!(
-            "evacuation {id}: {} cannot leave for now; `lifeboat report {id}` says why",
+        problems.push(problem!(
+            VmsBlocked,
+            "evacuation {id}: {} blocked; see `lifeboat report {id}`",
             vms(one.vms_stuck as usize)
         ));
     }
-    if !one.silent.is_empty() {
-        problems.push(format!("evacuation {id}: {}", not_heard_from(one)));
-    }
-    if !one.distant.is_empty() {
-        let hosts = one.distant.join(", ");
-        problems.push(format!("evacuation {id}: not known here what is left on: {hosts}"));
-    }
-    if !one.hypervisor_down.is_empty() {
-        let hosts = one.hypervisor_down.join(", ");
-        problems.push(format!("evacuation {id}: no hypervisor answers on: {hosts}"));
-    }
+    problems.extend(unseen_sources(one).iter().map(|text| format!("evacuation {id}: {text}")));
     if let (Some(left), Some(deadline)) = (time_left(one), one.deadline_ms)
         && one.age_ms + left > deadline
     {
-        problems.push(format!(
-            "evacuation {id}: at the present rate it ends {} after its deadline",
+        problems.push(problem!(
+            DeadlineAtRisk,
+            "evacuation {id}: at the current rate it ends {} after its deadline; see \
+             `lifeboat report {id}`",
             time(one.age_ms + left - deadline)
         ));
     }
@@ -224,13 +255,13 @@ fn sheet_of_hosts(hosts: &[HostInfo]) -> Sheet {
         "site",
         "state",
         ">free",
-        "?>of",
+        "?>total",
         "?>cpu idle",
-        "?>sends",
-        "?>receives",
+        "?>tx",
+        "?>rx",
         ">runtime",
-        ">to leave",
-        ">stuck",
+        ">remaining",
+        ">blocked",
         "?>rtt",
     ]);
     for host in hosts {
@@ -263,13 +294,13 @@ fn state_of(host: &HostInfo) -> (String, Mood) {
         _ => Mood::Bad,
     };
     if !is_heard(host) {
-        return (host.state.clone(), mood);
+        return (state_label(&host.state).to_owned(), mood);
     }
     match (host.hypervisor_up, host.takes_arrivals) {
         (false, _) => (format!("{}, no hypervisor", host.state), Mood::Bad),
         (true, false) => match &host.lacks {
             Some(what) => (format!("{}, no {what}", host.state), Mood::Bad),
-            None => (format!("{}, no arrivals", host.state), mood),
+            None => (format!("{}, cordoned", host.state), mood),
         },
         (true, true) => (host.state.clone(), mood),
     }
@@ -284,16 +315,17 @@ fn round_trip(microseconds: u64) -> String {
 
 /// The links, with who may use them.
 pub(super) fn links(links: &[LinkInfo]) -> String {
+    let share = |tokens: u16| percent(tokens.into(), 1000);
     let mut made =
-        table(&["link", ">carries", ">arrives", ">use", "?>rtt", "~tokens of 1000", "?issued by"]);
+        table(&["link", ">capacity", ">traffic", ">use", "?>rtt", "~shares", "?allocated by"]);
     for link in links {
         let senders =
             link.senders.iter().filter(|one| one.tokens > 0 || one.sent_bytes_per_sec > 0);
         let senders = senders.map(|one| {
             let sent = rate(one.sent_bytes_per_sec);
-            format!("{} {}: {sent}, {}", one.host, one.tokens, held_back(&one.held_back))
+            format!("{} {}: {sent}, {}", one.host, share(one.tokens), held_back(&one.held_back))
         });
-        let issuers = link.issuers.iter().map(|one| format!("{} {}", one.host, one.tokens));
+        let issuers = link.issuers.iter().map(|one| format!("{} {}", one.host, share(one.tokens)));
         made.add_row(row([
             link.name.clone(),
             match link.capacity_assumed {
@@ -312,9 +344,9 @@ pub(super) fn links(links: &[LinkInfo]) -> String {
 
 fn held_back(by: &str) -> &str {
     match by {
-        "tokens" => "held back by its tokens",
-        "link" => "held back by the link",
-        "source" => "held back by its own host",
+        "tokens" => "limited by its share",
+        "link" => "limited by the link",
+        "source" => "limited by the host",
         other => other,
     }
 }
@@ -335,9 +367,9 @@ fn sheet_of_evacuations(evacuations: &[&EvacuationInfo]) -> Sheet {
         "state",
         "?>started",
         ">arrived",
-        ">to leave",
-        ">stuck",
-        "?>left",
+        ">remaining",
+        ">blocked",
+        "?>to send",
         ">ends in",
         "?>deadline in",
     ]);

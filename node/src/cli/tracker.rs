@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use lifeboat_protocol::{codes::Code, problem};
 use serde::Serialize;
 
 use super::words::{self, runs_twice, size, time, uncertain, uncertain_elsewhere, vms};
@@ -160,11 +161,11 @@ impl Tracker {
         self.arrived = report.arrived.iter().map(|one| one.id.clone()).collect();
         if let Some(id) = &report.evacuation.merged_into {
             changes.push(said(format!(
-                "evacuation {id} of the same hosts to the same sites stands already: this one is merged into it"
+                "merged into evacuation {id}, which has the same sources and destinations"
             )));
         }
         if !self.arrived.is_empty() {
-            changes.push(said(format!("arrived before: {}", vms(self.arrived.len()))));
+            changes.push(said(format!("already arrived: {}", vms(self.arrived.len()))));
         }
     }
 
@@ -173,12 +174,15 @@ impl Tracker {
         let silent: BTreeSet<String> = one.silent.iter().cloned().collect();
         let unheard = one.fallen.iter().filter(|fallen| fallen.now == "unheard");
         let unheard: BTreeSet<String> = unheard.flat_map(|fallen| fallen.hosts.clone()).collect();
-        let of_sources = [" is not heard", " is heard again"];
-        let of_others = [", or the hypervisor there, does not answer", " answers again"];
-        for (now, before, [lost, found]) in
-            [(&silent, &self.silent, of_sources), (&unheard, &self.unheard, of_others)]
-        {
-            let fallen_silent = now.difference(before).map(|host| format!("{host}{lost}"));
+        let of_sources = [" is unreachable", " is reachable again"];
+        let of_others = [" or its hypervisor does not answer", " answers again"];
+        for (now, before, [lost, found], code) in [
+            (&silent, &self.silent, of_sources, Code::HostUnreachable),
+            (&unheard, &self.unheard, of_others, Code::NotConfirmedRunning),
+        ] {
+            let fallen_silent = now
+                .difference(before)
+                .map(|host| code.tag(format!("{host}{lost}; run `lifeboat doctor` there")));
             let back = before.difference(now).map(|host| format!("{host}{found}"));
             changes.extend(fallen_silent.chain(back).map(said));
         }
@@ -190,8 +194,9 @@ impl Tracker {
         let is_late = one.state == "active" && one.deadline_left_ms == Some(0);
         if is_late && !std::mem::replace(&mut self.told_late, true) {
             let left = one.vms_left.saturating_add(one.vms_stuck).saturating_add(one.vms_not_heard);
-            changes.push(said(format!(
-                "the deadline is past, and {} had still to leave",
+            changes.push(said(problem!(
+                DeadlineMissed,
+                "the deadline passed with {} remaining; see `lifeboat report`",
                 vms(left as usize)
             )));
         }
@@ -230,7 +235,8 @@ impl Tracker {
         }
         let many = under_way.len();
         self.finishing = Some(under_way);
-        (many > 0).then(|| said(format!("it was {state}; still on their way: {}", vms(many))))
+        (many > 0)
+            .then(|| said(format!("the evacuation was {state}; still migrating: {}", vms(many))))
     }
 
     fn count_failure(&mut self, before: Option<&VmInfo>, vm: &VmInfo) {
@@ -274,15 +280,16 @@ impl Tracker {
             let all = self.arrived.len() + self.seen.keys().filter(waits).count();
             let not_well = |ended: &&MovedInfo| self.arrived.contains(&ended.id);
             let well = self.arrived.len() - report.evacuation.ended.iter().filter(not_well).count();
-            let (state, how) = match report.evacuation.ended.iter().find(|ended| ended.id == one.id)
-            {
-                Some(ended) => ("ended", words::ended(ended)),
-                None => ("arrived", has_arrived(one)),
-            };
+            let done = format!("{well} of {} done", vms(all));
+            let (state, text) =
+                match report.evacuation.ended.iter().find(|ended| ended.id == one.id) {
+                    Some(ended) => ("ended", format!("{done}: {}", words::ended(ended))),
+                    None => ("arrived", format!("{}; {done}", has_arrived(one))),
+                };
             changes.push(Change {
                 vm: Some(one.name.clone()),
                 state: Some(state.to_owned()),
-                text: format!("{how}; {well} of {} done", vms(all)),
+                text,
             });
         }
     }
@@ -358,11 +365,16 @@ impl Tracker {
             .map(|vm| {
                 let (name, host) = (&vm.name, &vm.host);
                 if self.silent.contains(host) {
-                    format!("{name} is on {host}, which is not heard")
+                    problem!(
+                        HostUnreachable,
+                        "{name} is on {host}, which is unreachable; run `lifeboat doctor` \
+                         there"
+                    )
                 } else if !waiting.contains(vm.id.as_str()) {
-                    format!(
-                        "{name} was on {host}, is not there any more and has not arrived; see \
-                         `lifeboat vms`, and whether somebody has removed it"
+                    problem!(
+                        VmMissing,
+                        "{name} is no longer on {host} and has not arrived; see `lifeboat \
+                         vms`, and check whether it was removed"
                     )
                 } else if vm.state == UNCERTAIN {
                     uncertain(vm)
@@ -373,7 +385,7 @@ impl Tracker {
                 } else if let Some((_, why)) = self.failed.get(&vm.id) {
                     format!("{name} cannot leave {host}: {why}")
                 } else {
-                    format!("{name} is still on {host}, {}", vm.state)
+                    format!("{name} is still on {host}, {}", words::state_label(&vm.state))
                 }
             })
             .collect();
@@ -382,19 +394,25 @@ impl Tracker {
         missing.extend(uncertain_elsewhere(report).map(uncertain));
         let is_named = |name: &str| report.waiting.iter().any(|vm| vm.name == name);
         missing.extend(report.doubles.iter().filter(|one| !is_named(&one.name)).map(runs_twice));
-        missing.extend(
-            self.never_heard
-                .iter()
-                .map(|host| format!("{host} is not heard: it is not known what it runs")),
-        );
+        missing.extend(self.never_heard.iter().map(|host| {
+            problem!(
+                HostUnreachable,
+                "{host} is unreachable, so its VMs are unknown; run `lifeboat doctor` \
+                     there"
+            )
+        }));
         missing.extend(report.evacuation.hypervisor_down.iter().map(|host| {
-            format!("the hypervisor of {host} does not answer: it is not known what it runs")
+            problem!(
+                HypervisorDown,
+                "the hypervisor of {host} does not answer, so its VMs are unknown; run \
+                 `lifeboat doctor` there"
+            )
         }));
         if !report.evacuation.distant.is_empty() {
-            missing.push(format!(
-                "it is not known here what is left on {}, which do not speak to this host; the \
-                 stewards of their site, which `lifeboat status` names, know: \
-                 `lifeboat report --follow` there",
+            missing.push(problem!(
+                VmsUnknown,
+                "no VM inventory here from {}; run `lifeboat report --follow` on a steward \
+                 of their site (see `lifeboat status`)",
                 report.evacuation.distant.join(", ")
             ));
         }
@@ -404,7 +422,11 @@ impl Tracker {
                     || self.seen.values().any(|vm| vm.host == *host && !self.is_out(&vm.id))
             };
             missing.extend(self.silent.iter().filter(|host| !is_named(host)).map(|host| {
-                format!("{host} is not heard any more: it is not known what is left there")
+                problem!(
+                    HostUnreachable,
+                    "{host} became unreachable, so its remaining VMs are unknown; run \
+                     `lifeboat doctor` there"
+                )
             }));
         }
         if !self.was_done && missing.is_empty() {
@@ -412,12 +434,12 @@ impl Tracker {
             let left = one.vms_left.saturating_add(one.vms_stuck) as usize;
             missing.push(match (left, one.vms_unknown as usize) {
                 (0, 0) => {
-                    "it is not known yet of all where they went; see `lifeboat report`".to_owned()
+                    problem!(VmMissing, "some VMs are not located yet; see `lifeboat report`")
                 }
                 (0, unknown) => {
-                    format!("not certain where they run: {}; see `lifeboat status`", vms(unknown))
+                    problem!(VmInDoubt, "in doubt: {}; see `lifeboat status`", vms(unknown))
                 }
-                (left, _) => format!("still to leave: {}; see `lifeboat vms`", vms(left)),
+                (left, _) => problem!(VmsBlocked, "remaining: {}; see `lifeboat vms`", vms(left)),
             });
         }
         missing
@@ -471,7 +493,7 @@ fn changed(before: Option<&VmInfo>, vm: &VmInfo, failures: u32) -> Option<Change
         return None;
     }
     let again = match failures {
-        FAILS_AGAIN => "; further attempts are not listed",
+        FAILS_AGAIN => " (further attempts are not listed)",
         _ => "",
     };
     let text = match vm.state.as_str() {
@@ -481,7 +503,7 @@ fn changed(before: Option<&VmInfo>, vm: &VmInfo, failures: u32) -> Option<Change
         }
         "failed" | "queued" | "resting" if !reasons.is_empty() => (!was_kept
             || (vm.state == "failed" && !same_state))
-            .then(|| format!("{name} cannot leave {host} now: {reasons}{again}")),
+            .then(|| format!("{name} cannot leave {host} now{again}: {reasons}")),
         UNCERTAIN if before.is_none_or(|before| before.reasons != vm.reasons) => {
             Some(uncertain(vm))
         }

@@ -6,8 +6,9 @@ use super::args::VmsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json, remark};
+use super::problems::with_codes;
 use super::table::{Mood, cell, table, text};
-use super::words::{is_large, short, size};
+use super::words::{self, about, is_large, short, size};
 use crate::api::{HostInfo, Request, Status, VmInfo};
 
 /// Asks and prints.
@@ -22,7 +23,7 @@ pub(super) async fn run(daemon: &Daemon, args: &VmsArgs) -> Result<(), Failure> 
     let not_known = not_known(&status, &args.host);
     if args.client.json {
         not_known.iter().for_each(|why| remark(why));
-        return print_json(&vms);
+        return print_json(&with_codes(&vms));
     }
     let all = args.vm.is_empty() && args.host.is_empty() && args.state.is_empty();
     let listed = match (vms.as_slice(), all) {
@@ -46,30 +47,14 @@ fn not_known(status: &Status, asked: &[String]) -> Vec<String> {
     let told = |host: &HostInfo| host.vms_told || down.contains(&host.name.as_str());
     let untold = hosts(&|host| !told(host) && (heard(host) || host.state == "distant"));
     let silent = hosts(&|host| !heard(host) && host.state != "distant");
-    let mut text = Vec::new();
-    if !silent.is_empty() {
-        text.push(format!(
-            "Not heard, so that it is not known what they run now: {}",
-            silent.join(", ")
-        ));
-    }
-    if !down.is_empty() {
-        text.push(format!(
-            "No hypervisor answers, so that it is not known what they run now: {}",
-            down.join(", ")
-        ));
-    }
-    if !untold.is_empty() {
-        let why = match is_large(status.hosts.len()) {
-            true => {
-                "In a cluster of more than 32 hosts none tells the others of its VMs: `lifeboat vms` \
-                 on each of these lists them."
-            }
-            false => "They have been heard for some seconds only: ask again.",
-        };
-        text.push(format!("Not told here what they run: {}. {why}", untold.join(", ")));
-    }
-    text
+    let why =
+        if is_large(status.hosts.len()) { words::no_inventory } else { words::inventory_pending };
+    let all = [
+        about(&silent, words::hosts_unreachable),
+        about(&down, words::hypervisors_down),
+        about(&untold, why),
+    ];
+    all.into_iter().flatten().collect()
 }
 
 /// Refuses names that no host has.
@@ -92,7 +77,7 @@ fn refuse_untold(asked: &[String], vms: &[VmInfo], not_known: &[String]) -> Resu
         return Ok(());
     }
     let mut why = format!(
-        "no host has told of a VM {}; `lifeboat vms` lists all that are known",
+        "no host has reported a VM {}; `lifeboat vms` lists all known VMs",
         untold.join(" or ")
     );
     for hosts in not_known {
@@ -118,16 +103,8 @@ const GROUP_AT: usize = 5;
 /// The VMs with what keeps them.
 pub(super) fn render(vms: &[VmInfo]) -> String {
     let with_groups = vms.iter().any(|vm| vm.group.is_some());
-    let mut titles = vec![
-        "vm",
-        "host",
-        "state",
-        "guest",
-        "?>priority",
-        "?>memory",
-        ">to send",
-        "~why it does not move",
-    ];
+    let mut titles =
+        vec!["vm", "host", "state", "guest", "?>priority", "?>memory", ">to send", "~problem"];
     if with_groups {
         titles.insert(GROUP_AT, "?group");
     }
@@ -141,7 +118,7 @@ pub(super) fn render(vms: &[VmInfo]) -> String {
         let mut row = vec![
             Cell::new(short(&vm.name)),
             Cell::new(&vm.host),
-            cell(&vm.state, mood),
+            cell(words::state_label(&vm.state), mood),
             Cell::new(vm.run_state.replace('_', " ")),
             Cell::new(vm.priority),
             Cell::new(size(vm.memory_bytes)),
@@ -164,9 +141,9 @@ fn why(vm: &VmInfo) -> String {
     }
     let host = &vm.host;
     match (vm.heard, reasons.is_empty()) {
-        (true, _) => format!("the hypervisor of {host} does not answer: this is what it said last"),
-        (false, true) => format!("{host} is not heard: this is what it said last"),
-        (false, false) => format!("{host} is not heard: this is what it said last: {reasons}"),
+        (true, _) => format!("last known state (the hypervisor of {host} does not answer)"),
+        (false, true) => format!("last known state ({host} is unreachable)"),
+        (false, false) => format!("last known state ({host} is unreachable): {reasons}"),
     }
 }
 

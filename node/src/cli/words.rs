@@ -1,7 +1,10 @@
 //! Quantities as people read them, always with their unit.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
+
+use lifeboat_protocol::problem;
 
 use crate::api::{DoubleInfo, EvacuationInfo, GoneInfo, LateInfo, MovedInfo, Report, VmInfo};
 use crate::units::{ByteSize, Rate, format_duration};
@@ -79,10 +82,14 @@ pub(super) fn uncertain_elsewhere(report: &Report) -> impl Iterator<Item = &VmIn
 /// Which VM waits for whom, and what can be done.
 pub(super) fn uncertain(vm: &VmInfo) -> String {
     let why = match vm.reasons.as_slice() {
-        [] => "both ends look at what they have".to_owned(),
+        [] => problem!(
+            VmInDoubt,
+            "both hosts are checking their copies; do not start it, and watch `lifeboat \
+             status`"
+        ),
         reasons => reasons.join("; "),
     };
-    format!("{} on {}: it is not certain where it runs: {why}", vm.name, vm.host)
+    format!("{} on {} is in doubt: {why}", vm.name, vm.host)
 }
 
 /// That the move of a VM may never end, why, and what to do.
@@ -109,17 +116,22 @@ pub(super) fn fallen(one: &EvacuationInfo) -> Vec<String> {
     let line = |((now, hosts), names): ((&str, &[String]), Vec<&str>)| {
         let (host, names) = (hosts.join(" and "), names.join(", "));
         match now {
-            "unheard" => format!(
-                "no answer from {host}, or the hypervisor there, and it is not known whether what has arrived \
-                 there still runs: {names}. If a whole site is silent, most likely the link is cut, and they \
-                 run on. Only if all power there is off for good, start them elsewhere from their disks"
+            "unheard" => problem!(
+                NotConfirmedRunning,
+                "{host} or its hypervisor does not answer, so these arrived VMs are not \
+                 confirmed running: {names}; run `lifeboat status` there, and boot them \
+                 elsewhere only if it is powered off for good (if a whole site is \
+                 unreachable, the link is probably down and they still run)"
             ),
-            "shut_off" => format!(
-                "shut off at {host}, though they ran when they left: {names}. Start them, unless they shall stay off"
+            "shut_off" => problem!(
+                ArrivedShutOff,
+                "shut off on {host}, but running before migration: {names}; run `virsh \
+                 start` there unless they should stay off"
             ),
-            _ => format!(
-                "not at {host} any more, where they had arrived, nor at any other host that is heard: {names}. \
-                 If nobody has removed them, start them from their disks"
+            _ => problem!(
+                VmMissing,
+                "arrived on {host}, but now on no reachable host: {names}; unless they \
+                 were removed, boot them from their disks with `virsh start`"
             ),
         }
     };
@@ -137,24 +149,37 @@ pub(super) fn gone<'a>(all: impl Iterator<Item = &'a GoneInfo>) -> Vec<String> {
     let line = |((how, host, by, unheard), names): (Alike<'_>, Vec<&str>)| {
         let names = names.join(", ");
         if !unheard.is_empty() {
-            return format!(
-                "not at {host} any more, nor at any host that is heard, and not arrived: {names}. Not heard, so that \
-                 they may be there: {}",
+            return problem!(
+                VmMissing,
+                "missing from {host} and all reachable hosts: {names}; run `virsh list \
+                 --all` on the unreachable {}",
                 unheard.join(", ")
             );
         }
         match (how, by) {
             ("elsewhere", Some(by)) => format!("moved to {host} by evacuation {by}: {names}"),
             ("elsewhere", None) => {
-                format!("moved to {host}, or started there, by somebody else: {names}")
+                format!("moved to {host} or started there outside lifeboat: {names}")
             }
-            ("unheard", _) => format!("still at {host} when that was heard last: {names}"),
-            ("sought", _) => format!("not at {host} any more, and looked for: {names}"),
-            ("with_host", _) => format!(
-                "lost at {host}, since it, its hypervisor or its daemon was down before they had left: {names}. Unless somebody has \
-                 removed them, start them from their disks"
+            ("unheard", _) => problem!(
+                HostUnreachable,
+                "last reported on {host}, which is unreachable: {names}; run `lifeboat \
+                 doctor` there"
             ),
-            _ => format!("ended or removed at {host} before they had left: {names}"),
+            ("sought", _) => problem!(
+                VmMissing,
+                "no longer on {host}, being located: {names}; see `lifeboat vms`"
+            ),
+            ("with_host", _) => problem!(
+                VmLost,
+                "lost on {host} when it, its hypervisor or its daemon went down: {names}; \
+                 unless they were removed, boot them from their disks with `virsh start`"
+            ),
+            _ => problem!(
+                VmVanished,
+                "stopped or removed on {host} before migration: {names}; if unintended, \
+                 check the libvirt log there"
+            ),
         }
     };
     alike.into_iter().map(line).collect()
@@ -172,14 +197,15 @@ pub(super) fn removed(one: &EvacuationInfo) -> Vec<String> {
 
 /// Who does not know yet what was asked for.
 pub(super) fn learn_later(hosts: &[String]) -> String {
-    format!("Not heard here, so that they learn of it only when they are: {}", hosts.join(", "))
+    format!("Unreachable, and notified when they reconnect: {}", hosts.join(", "))
 }
 
 /// Why one was ended although nobody cancelled it.
 pub(super) fn barred(one: &EvacuationInfo, by: &str) -> String {
-    format!(
-        "it could not stand beside evacuation {by}, which was asked for first and empties {}: if this one is the \
-         right one, `lifeboat cancel {by}`, and ask again",
+    problem!(
+        EvacuationConflict,
+        "it conflicts with the earlier evacuation {by}, which drains {}; if that one is \
+         wrong, run `lifeboat cancel {by}` and evacuate again",
         one.to.join(", ")
     )
 }
@@ -221,9 +247,11 @@ pub(super) fn vms(count: usize) -> String {
 pub(super) fn not_heard_from(evacuation: &EvacuationInfo) -> String {
     let hosts = evacuation.silent.join(", ");
     match evacuation.vms_not_heard {
-        0 => format!("not heard from: {hosts}: it is not known what is left there"),
-        left => format!(
-            "not heard from: {hosts}, where {} had still to leave when last heard",
+        0 => hosts_unreachable(&hosts),
+        left => problem!(
+            HostUnreachable,
+            "unreachable, with {} remaining at the last report: {hosts}; run `lifeboat \
+             doctor` there",
             vms(left as usize)
         ),
     }
@@ -232,6 +260,47 @@ pub(super) fn not_heard_from(evacuation: &EvacuationInfo) -> String {
 /// A moment in UTC.
 pub(super) fn moment(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
+}
+
+pub(super) fn hosts_unreachable(hosts: &str) -> String {
+    problem!(HostUnreachable, "unreachable, VMs unknown: {hosts}; run `lifeboat doctor` there")
+}
+
+pub(super) fn hypervisors_down(hosts: &str) -> String {
+    problem!(HypervisorDown, "hypervisor down, VMs unknown: {hosts}; run `lifeboat doctor` there")
+}
+
+pub(super) fn no_inventory(hosts: &str) -> String {
+    problem!(
+        VmsUnknown,
+        "no VM inventory from: {hosts}; with more than 32 hosts, run this command on each"
+    )
+}
+
+pub(super) fn inventory_pending(hosts: &str) -> String {
+    problem!(VmsUnknown, "waiting for VM inventory from: {hosts}; try again in a few seconds")
+}
+
+/// One problem for each kind of source host whose VMs an evacuation cannot see.
+pub(super) fn unseen_sources(one: &EvacuationInfo) -> Vec<String> {
+    let silent = (!one.silent.is_empty()).then(|| not_heard_from(one));
+    let others = [about(&one.distant, no_inventory), about(&one.hypervisor_down, hypervisors_down)];
+    silent.into_iter().chain(others.into_iter().flatten()).collect()
+}
+
+/// A message about these hosts, if there are any.
+pub(super) fn about(hosts: &[impl Borrow<str>], message: fn(&str) -> String) -> Option<String> {
+    (!hosts.is_empty()).then(|| message(&hosts.join(", ")))
+}
+
+/// How a host's or VM's `state` in the JSON is shown.
+pub(super) fn state_label(state: &str) -> &str {
+    match state {
+        "dead" => "unreachable",
+        "left" => "stopped",
+        "resting" => "not migrating",
+        other => other,
+    }
 }
 
 #[cfg(test)]

@@ -129,9 +129,7 @@ fn check_host(raw: RawHost, problems: &mut Problems) -> HostConfig {
         runtime: optional(raw.runtime, problems, |text| match text {
             "unknown" => Ok(None),
             text => match parse_duration(text) {
-                Ok(Duration::ZERO) => {
-                    Err("a host that runs has some time left, or \"unknown\"".into())
-                }
+                Ok(Duration::ZERO) => Err("it must be greater than zero, or \"unknown\"".into()),
                 length => length.map(Some).map_err(|error| format!("{error}, or \"unknown\"")),
             },
         })
@@ -175,8 +173,8 @@ fn check_timing_rules(timing: Timing, line: usize, problems: &mut Problems) {
     }
     if dead_after < heartbeat.saturating_mul(3) {
         refuse(format!(
-            "dead_after is {dead_after:?}; it must be at least three heartbeats of {heartbeat:?}, \
-             or two lost messages would count as a death"
+            "dead_after is {dead_after:?}; it must be at least three heartbeats of \
+             {heartbeat:?}, or two lost messages would mark a host as failed"
         ));
     }
     if lease <= heartbeat.saturating_mul(2) {
@@ -196,8 +194,8 @@ fn check_timing_rules(timing: Timing, line: usize, problems: &mut Problems) {
     let hand_over = dead_after.saturating_add(shared.lease_with_drift());
     if hand_over >= HAND_OVER_LIMIT {
         refuse(format!(
-            "dead_after is {dead_after:?}; with the {longest:?} for which a dead host's share may still be \
-             used that makes {hand_over:?}; it must be below 10s, in which the share is in use again"
+            "dead_after is {dead_after:?}; with the longest lease of {longest:?}, \
+             reassigning a failed host's share takes {hand_over:?}; it must be below 10s"
         ));
     }
 }
@@ -313,7 +311,7 @@ fn parse_reserve(text: &str) -> Result<PerMille, String> {
 
 fn parse_rate(text: &str) -> Result<Rate, String> {
     match text.parse::<Rate>() {
-        Ok(rate) if rate.bytes_per_sec() == 0 => Err("it must be more than nothing".to_owned()),
+        Ok(rate) if rate.bytes_per_sec() == 0 => Err("it must be greater than zero".to_owned()),
         Ok(rate) => Ok(rate),
         Err(error) => Err(error.to_string()),
     }
@@ -356,8 +354,8 @@ fn parse_run_dir(text: &str) -> Result<PathBuf, String> {
     match text.len() <= LONGEST_RUN_DIR {
         true => Ok(path),
         false => Err(format!(
-            "it has {} bytes and may have {LONGEST_RUN_DIR} bytes, since the sockets of moves stand \
-             below it and the system limits their paths; choose a shorter one",
+            "it has {} bytes and may have {LONGEST_RUN_DIR} bytes, because it holds \
+             sockets, whose paths are limited; choose a shorter one",
             text.len()
         )),
     }
@@ -386,8 +384,9 @@ fn parse_address(text: &str) -> Result<SocketAddr, String> {
         Ok(address) if address.port() == 0 => Err("the port must not be 0".to_owned()),
         Ok(address) => Ok(address),
         Err(_) => Err(format!(
-            "it must be an IP address with a port, such as 10.0.0.1:{DEFAULT_PORT} or [fd00::1]:{DEFAULT_PORT}; \
-             host names are not accepted, since name servers may be gone when this is needed"
+            "it must be an IP address with a port, such as 10.0.0.1:{DEFAULT_PORT} or \
+             [fd00::1]:{DEFAULT_PORT}; host names are not accepted, since DNS may be down \
+             in an emergency"
         )),
     }
 }
@@ -397,15 +396,12 @@ fn parse_reachable(text: &str) -> Result<SocketAddr, String> {
     let address = parse_address(text)?;
     match address.ip().is_unspecified() || address.ip().is_multicast() {
         false => Ok(address),
-        true => Err(format!(
-            "no host is reached at {}; name an address of its own, such as 10.0.0.1",
-            address.ip()
-        )),
+        true => Err(format!("{} is not a host address; use one such as 10.0.0.1", address.ip())),
     }
 }
 
 fn missing(key: &str, place: &str, line: usize, problems: &mut Problems) {
-    problems.at(line, format!("{place} has no {key}; it is needed"));
+    problems.at(line, format!("{place} has no {key}; it is required"));
 }
 
 pub(super) fn required<T>(
@@ -460,9 +456,9 @@ pub(super) fn scalar<T>(
     let (shown, parsed) = match value {
         Value::Text(text) => (format!("\"{text}\""), parse(text)),
         Value::Number(text) => (text.clone(), parse(text)),
-        Value::Flag(flag) => (flag.to_string(), Err("it must be text in quotes".to_owned())),
-        Value::List(_) => ("[...]".to_owned(), Err("it must be one text in quotes".to_owned())),
-        Value::Other(kind) => (format!("a {kind}"), Err("it must be text in quotes".to_owned())),
+        Value::Flag(flag) => (flag.to_string(), Err("it must be a quoted string".to_owned())),
+        Value::List(_) => ("[...]".to_owned(), Err("it must be a single quoted string".to_owned())),
+        Value::Other(kind) => (format!("a {kind}"), Err("it must be a quoted string".to_owned())),
     };
     parsed.map_err(|reason| problems.at(*line, format!("{key} = {shown}: {reason}"))).ok()
 }

@@ -134,7 +134,7 @@ impl Section {
         let mut found = self.sections.remove(name).unwrap_or_default();
         if self.listed.get(name) == Some(&true) {
             let line = found.first().map_or(self.line, |section| section.line);
-            problems.at(line, format!("[[{name}]] may stand only once; write [{name}]"));
+            problems.at(line, format!("[[{name}]] may appear only once; write [{name}]"));
         }
         found.pop().unwrap_or_else(|| Self::empty(format!("[{name}]"), self.line))
     }
@@ -180,7 +180,7 @@ impl Section {
             };
             let advice = match nearest(key, &self.known) {
                 Some(near) => format!("did you mean \"{near}\"?"),
-                None => format!("known here are {}", self.known.join(", ")),
+                None => format!("valid keys are {}", self.known.join(", ")),
             };
             problems.at(line, format!("unknown key \"{key}\" {place}; {advice}"));
         }

@@ -89,7 +89,7 @@ pub enum InitError {
         reason: String,
     },
     /// The options do not make a sound configuration.
-    #[error("the options do not make a sound configuration, so nothing was written:\n{}", list(.0))]
+    #[error("the options give an invalid configuration, so nothing was written:\n{}", list(.0))]
     Unsound(Vec<Problem>),
     /// The key could not be written.
     #[error(transparent)]

@@ -191,8 +191,8 @@ pub enum ConfigError {
     Missing(PathBuf),
     /// The file could not be read.
     #[error(
-        "cannot read the configuration {path}: {cause}; put that right, or name another file with \
-         --config"
+        "cannot read the configuration {path}: {cause}; fix that, or name another file \
+         with --config"
     )]
     Unreadable {
         /// The file.
@@ -235,7 +235,8 @@ impl Config {
         let text = String::from_utf8(bytes).map_err(|error| {
             let sound = &error.as_bytes()[..error.utf8_error().valid_up_to()];
             let line = 1 + sound.iter().filter(|byte| **byte == b'\n').count();
-            let what = "this line is not UTF-8 text; is this a configuration at all?".to_owned();
+            let what =
+                "this line is not UTF-8 text; check that this is a configuration file".to_owned();
             let problems = vec![Problem { line, what }];
             ConfigError::Invalid { path: path.to_owned(), problems }
         })?;
@@ -329,8 +330,8 @@ fn list(path: &Path, problems: &[Problem]) -> String {
         let _ = writeln!(text, "{}:{}: {}", path.display(), problem.line, problem.what);
     }
     let _ = match problems.len() {
-        1 => write!(text, "Correct this line; nothing of the file is used until then."),
-        n => write!(text, "Correct these {n} lines; nothing of the file is used until then."),
+        1 => write!(text, "Correct this line; the file was not loaded."),
+        n => write!(text, "Correct these {n} lines; the file was not loaded."),
     };
     text
 }

@@ -27,13 +27,13 @@ pub fn template(name: &str, key_file: &Path, own: &NodeConfig, options: &InitOpt
 name = {name}
 # Its secret key, mode 0600. Never copy it to another host.
 key_file = {key_file}
-# What must survive a restart.
+# Persistent state.
 state_dir = {state_dir}
-# Sockets of the command line, the carrier and the moves under way.
+# Control and migration sockets.
 run_dir = {run_dir}
 # The one port between hosts; open it in the firewall for the other hosts.
 listen = "{listen}"
-# Members of this group may use the command line, beside root.
+# Members of this group may use the command line, as root can.
 # control_group = "lifeboat"
 
 [log]
@@ -48,8 +48,8 @@ target = "terminal"
 # "auto" or true: copy each disk that the destination does not share.
 # false: a VM with such a disk is blocked.
 copy_storage = "auto"
-# Let hypervisors talk to each other without the carrier. A fallback: shares are then kept only
-# roughly, and an outage costs the move.
+# Migrate without the carrier (the migration proxy). A fallback: bandwidth shares are approximate,
+# and a link outage aborts the migration.
 direct = false
 
 # Where arriving files may be written, besides libvirt's storage pools.
@@ -65,20 +65,20 @@ direct = false
 
 [host]
 # How long this host can still run once power fails, such as "20m"; counted from the start of the
-# evacuation that empties it.
+# evacuation that drains it.
 runtime = "unknown"
-# Speed of its network card; without it the kernel is asked.
+# Network interface speed. Default: as reported by the kernel.
 # nic = "1Gbit/s"
-# Network interfaces whose traffic counts; without it the ports or bonds that lead to other sites.
+# Network interfaces to measure. Default: the ports or bonds that lead to other sites.
 # interfaces = ["eth0"]
-# Memory that is never given to arriving machines.
+# Memory kept free of incoming VMs.
 memory_reserve = "1GiB"
 
 [timing]
 # lan: fast networks, few hosts. wan: sites apart. slow: long or lossy links, or over 50 hosts.
 preset = "wan"
-# Each can be set alone. dead_after is at least three heartbeats, and the same on all hosts: while sites
-# are cut apart, hosts that disagree on who is dead may give the same share of a link away twice.
+# Overrides of the preset. dead_after must be at least three heartbeats and equal on all hosts,
+# or a network partition can oversubscribe a link.
 # lease is more than two heartbeats, and 4s at most.
 # heartbeat = "500ms"
 # dead_after = "3s"
@@ -95,15 +95,15 @@ preset = "wan"
 }
 
 const LINK_EXAMPLE: &str = "\
-# The path from one site to others, where something is known about it.
+# Optional settings for the link from one site to others.
 # [[link]]
 # from = \"a\"
 # to = [\"b\"]
-# Never use more than this; without it, what is measured.
+# Bandwidth limit. Default: the measured capacity.
 # ceiling = \"400Mbit/s\"
-# What stays free for other traffic.
+# Share kept free for other traffic.
 # reserve = \"5%\"
-# What to assume before anything was measured; 100Mbit/s unless said.
+# Capacity assumed until measured. Default: 100Mbit/s.
 # initial = \"50Mbit/s\"
 ";
 

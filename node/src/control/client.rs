@@ -17,8 +17,8 @@ use super::{Line, MAX_LINE_BYTES, Reply, encode, read_line};
 pub enum ClientError {
     /// Nobody listens.
     #[error(
-        "the lifeboat daemon is not running on this host: nobody answers at {0}; \
-         start it with `systemctl start lifeboat`, or check run_dir in its configuration"
+        "the lifeboat daemon is not running on this host: no answer at {0}; start it with \
+         `systemctl start lifeboat`, or check run_dir in its configuration"
     )]
     NotRunning(PathBuf),
     /// The socket is closed to this user.
@@ -38,8 +38,8 @@ pub enum ClientError {
     Wrong(String),
     /// The connection ended before the answer did.
     #[error(
-        "the daemon ended the connection before it had answered; it may have been restarted, \
-         and what was asked may or may not have been done: look with `lifeboat status`"
+        "the daemon closed the connection before answering, so the request may or may not \
+         have been carried out; check with `lifeboat status`"
     )]
     Ended,
     /// The answer cannot be read.
@@ -48,7 +48,7 @@ pub enum ClientError {
     )]
     Garbled(String),
     /// The system refused.
-    #[error("cannot speak to the daemon at {path}: {cause}")]
+    #[error("cannot connect to the daemon at {path}: {cause}")]
     Io {
         /// The socket.
         path: PathBuf,

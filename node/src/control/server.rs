@@ -69,7 +69,7 @@ pub enum ControlError {
 
 /// The client has gone; nothing more needs to be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("the client has gone")]
+#[error("the client disconnected")]
 pub struct ClientGone;
 
 /// Listens for the command line. Dropping it closes and removes the socket.
@@ -271,7 +271,7 @@ async fn serve(stream: UnixStream, requests: mpsc::Sender<Request>, asks_within:
     loop {
         let Ok(read) = timeout(asks_within, read_line(&mut reader)).await else {
             let seconds = asks_within.as_secs();
-            let reason = format!("nothing was asked for {seconds} s; connect again to ask more");
+            let reason = format!("idle for {seconds} s; reconnect to send more requests");
             client.write(Reply::Error(reason)).await;
             return;
         };
@@ -318,7 +318,7 @@ async fn answer(
             biased;
             reply = replies.recv() => {
                 let reply = reply.unwrap_or_else(|| {
-                    Reply::Error("the daemon gave no answer; look into its log".to_owned())
+                    Reply::Error("the daemon gave no answer; see `journalctl -u lifeboat`".to_owned())
                 });
                 let last = !matches!(reply, Reply::More(_));
                 if !client.write(reply).await {
@@ -362,11 +362,11 @@ impl Client {
         match timeout(WRITE_TIMEOUT, self.writer.write_all(&line)).await {
             Ok(Ok(())) => true,
             Ok(Err(error)) => {
-                debug!(%error, "a client has gone");
+                debug!(%error, "a client disconnected");
                 false
             }
             Err(_) => {
-                debug!("a client takes nothing");
+                debug!("a client is not reading");
                 false
             }
         }

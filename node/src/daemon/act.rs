@@ -332,8 +332,8 @@ impl Means {
         self.forget_moved(vm).await?;
         if self.hypervisor.look(there).await? == Copy::ShutOff {
             return Err(HypervisorError::Refused {
-                what: "make ready for an arrival".into(),
-                reason: "a VM with this id is already here".into(),
+                what: "prepare an incoming migration".into(),
+                reason: "a VM with this UUID already exists here".into(),
             });
         }
         self.hypervisor.prepare_arrival(there, channels).await
@@ -386,7 +386,7 @@ impl Means {
             sleep(FLOWS_POLL).await;
         };
         if let Err(error) = went {
-            warn!(vm = %id.vm, %error, "it cannot run ahead of its memory");
+            warn!(vm = %id.vm, %error, "post-copy is not available for it");
             // Refused of one that has gone after all.
             if self.hypervisor.abort(there).await.is_ok() {
                 return self.set_guest(id, GuestState::Runs).await;

@@ -7,7 +7,7 @@ use lifeboat_protocol::{
     command::Command,
     evacuation::{Evacuations, State},
     message::{Stage, VmState},
-    plan,
+    plan, problem,
     view::{EvacuationView, VmView},
 };
 
@@ -43,12 +43,12 @@ impl Daemon {
                     self.survey(responder, terms, Purpose::FullPlan)
                 }
                 Ok(CheckRequest::Doctor(terms)) => self.survey(responder, terms, Purpose::Doctor),
-                Err(why) => refuse(responder, format!("this request is not understood: {why}")),
+                Err(why) => refuse(responder, format!("invalid request: {why}")),
             };
         }
         let request = match understood(value) {
             Ok(request) => request,
-            Err(why) => return refuse(responder, format!("this request is not understood: {why}")),
+            Err(why) => return refuse(responder, format!("invalid request: {why}")),
         };
         match request {
             Request::Status => finish(responder, &self.status()),
@@ -189,7 +189,7 @@ impl Daemon {
                 checked.to.push(SiteId::of(name));
             } else if self.config.node(name).is_some() {
                 wrong.push(format!(
-                    "--to {name} is a host: name a site, its hosts share what arrives"
+                    "--to {name} is a host: name a site, and VMs are spread over its hosts"
                 ));
             } else {
                 wrong.push(self.unknown("site", name));
@@ -222,9 +222,10 @@ impl Daemon {
         let checked = self.terms(terms)?;
         match self.node.evacuation_emptying(&checked.to) {
             None => Ok(checked),
-            Some(id) => Err(vec![format!(
-                "evacuation {id} empties {}, and nothing arrives there as long as it stands: if that is over, \
-                 `lifeboat cancel {id}` first",
+            Some(id) => Err(vec![problem!(
+                HostDrained,
+                "evacuation {id} drains {}, so no VM can migrate there; to reopen it, run \
+                 `lifeboat cancel {id}`",
                 terms.to.join(", ")
             )]),
         }
@@ -276,9 +277,11 @@ impl Daemon {
                 Ok(Ok(_)) => finish(responder, &Declared { not_given, freed }),
                 _ => refuse(
                     responder,
-                    "the journal here could not be written, so the word may be forgotten if this daemon \
-                     restarts: start nothing cold; see `lifeboat status`"
-                        .to_owned(),
+                    problem!(
+                        JournalFailed,
+                        "the journal could not be written, so a restart may lose this \
+                     declaration; do not boot any VM, and run `lifeboat status`"
+                    ),
                 ),
             }
         });
@@ -469,8 +472,8 @@ fn nothing_is_active(done: &[String]) -> String {
     let reason = "no evacuation is active".to_owned();
     let Some(one) = done.first() else { return reason };
     format!(
-        "{reason}. Done, and still barring arrivals at the hosts that they emptied, are: {}; `lifeboat \
-         cancel {one}` ends that",
+        "{reason}. Finished evacuations that still drain their hosts: {}; to reopen the \
+         hosts, run `lifeboat cancel {one}`",
         done.join(", ")
     )
 }

@@ -78,18 +78,18 @@ impl Loss {
     pub(super) fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Died => (
-                "the carrier here died",
-                "the carrier here died; its moves start over with a new one",
+                "the local carrier died",
+                "the local carrier died, and its migrations restart with a new one",
             ),
             Self::Ended => (
-                "the carrier here hung and was ended",
-                "the carrier here did not answer and was ended, so that no guest waits for it; its \
-                 moves start over with a new one",
+                "the local carrier hung and was killed",
+                "the local carrier hung and was killed, and its migrations restart with a \
+                 new one",
             ),
             Self::Silent => (
-                "the carrier here does not answer",
-                "the carrier here does not answer and could not be ended; its moves go on if it does \
-                 so again, and start over if it ends",
+                "the local carrier does not answer",
+                "the local carrier hangs and cannot be killed, so its migrations wait \
+                 until it recovers or exits",
             ),
         }
     }
@@ -144,7 +144,7 @@ impl Supervisor {
                     let loss = match self.attend(&client).await {
                         Unanswered::Hangs => end(&client).await,
                         Unanswered::Failed(reason) => {
-                            warn!(%reason, "the carrier is lost; looking for it, or starting it again");
+                            warn!(%reason, "lost the carrier; reconnecting or restarting it");
                             Loss::Died
                         }
                     };
@@ -179,7 +179,7 @@ impl Supervisor {
             command.spawn()
         });
         let mut child = started.map_err(|error| error.to_string())?;
-        info!(pid = child.id(), "the carrier is started");
+        info!(pid = child.id(), "started the carrier");
         let deadline = tokio::time::Instant::now() + START_WITHIN;
         while Client::connect(&self.socket).await.is_err() {
             if let Ok(Some(status)) = child.try_wait() {
@@ -198,7 +198,7 @@ impl Supervisor {
         }
         tokio::spawn(async move {
             if let Ok(status) = child.wait().await {
-                info!(%status, "the carrier has ended");
+                info!(%status, "the carrier exited");
             }
         });
         Ok(())
@@ -262,14 +262,14 @@ fn own_program() -> tokio::process::Command {
 /// Ends a carrier that hangs, and waits until it has ended: the hypervisors' sockets close with it, and
 /// their guests run on here.
 async fn end(client: &Client) -> Loss {
-    warn!(pid = client.process(), "the carrier does not answer; it is ended");
+    warn!(pid = client.process(), "the carrier does not answer; killing it");
     if let Err(reason) = carrier_process::kill(client.process()) {
-        warn!(reason, "the carrier could not be ended");
+        warn!(reason, "cannot kill the carrier");
         return Loss::Silent;
     }
     match client.status().await {
         Err(ClientError::Late) => {
-            warn!(pid = client.process(), "the carrier was killed and has not ended");
+            warn!(pid = client.process(), "the carrier was killed but has not exited");
             Loss::Silent
         }
         // Its end of the connection went with it.
@@ -284,20 +284,18 @@ pub(super) fn is_open(state: MoveState) -> bool {
 
 fn explained(reason: CloseReason) -> &'static str {
     match reason {
-        CloseReason::Requested => "it was closed here",
-        CloseReason::RequestedByPeer => "the other end closed it",
-        CloseReason::SilentWhilePaused => "the other end fell silent while the guest was paused",
-        CloseReason::SilentAtStart => "the other end fell silent when it had hardly begun",
-        CloseReason::SilentUnattended => "the other end fell silent while no daemon was here",
-        CloseReason::NoShareWhilePaused => {
-            "nothing of it might be sent while its guest was, or may have been, paused"
-        }
-        CloseReason::SilentTooLong => "the other end was silent for too long",
-        CloseReason::PeerGone => "the other carrier went away",
-        CloseReason::PeerLostState => "the other carrier restarted and lost the move",
-        CloseReason::Refused => "the other carrier did not expect it",
-        CloseReason::Idle => "nothing used it",
-        CloseReason::Protocol => "the other carrier sent what cannot be",
+        CloseReason::Requested => "closed locally",
+        CloseReason::RequestedByPeer => "closed by the peer",
+        CloseReason::SilentWhilePaused => "the peer timed out during the switchover",
+        CloseReason::SilentAtStart => "the peer timed out at the start of the transfer",
+        CloseReason::SilentUnattended => "the peer timed out while the local daemon was down",
+        CloseReason::NoShareWhilePaused => "no bandwidth was granted during a possible switchover",
+        CloseReason::SilentTooLong => "the peer timed out",
+        CloseReason::PeerGone => "the peer carrier went away",
+        CloseReason::PeerLostState => "the peer carrier restarted and lost the migration",
+        CloseReason::Refused => "the peer carrier did not expect the migration",
+        CloseReason::Idle => "the connection was never used",
+        CloseReason::Protocol => "the peer carrier violated the protocol",
     }
 }
 

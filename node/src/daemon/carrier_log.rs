@@ -59,10 +59,10 @@ impl CarrierLog {
     /// What the carrier said before it ended, or where that stands.
     pub(super) fn said(&self) -> String {
         match self {
-            Self::Journal => "its own message stands in the log".to_owned(),
+            Self::Journal => "see the log for its error".to_owned(),
             Self::File { path, from, .. } => match words(path, *from) {
                 Ok(words) if !words.is_empty() => words,
-                _ => format!("its own message stands in {}", path.display()),
+                _ => format!("see {} for its error", path.display()),
             },
         }
     }

@@ -62,7 +62,7 @@ impl EventLog {
             match self.refusals.next(Instant::now()) {
                 None => return,
                 Some(0) => {}
-                Some(before) => text += &format!(" ({before} more were refused before)"),
+                Some(before) => text = format!("({before} earlier rejections not shown) {text}"),
             }
         }
         match level(notice.kind) {

@@ -43,6 +43,7 @@ use lifeboat_protocol::{
     input::{ArrivalEvent, DepartureEvent, LinkSample},
     message::{HeldBack, Stage},
     output::{Notice, NoticeKind},
+    problem,
     time::milliseconds,
     units::BytesPerSec,
 };
@@ -169,7 +170,8 @@ impl Daemon {
                     self.handle(Input::Command(lifeboat_protocol::command::Command::Leave));
                     // Without systemd there is nobody to tell.
                     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-                    info!("stopping; the carrier stays, and moves wait for the next daemon");
+                    info!("stopping; the carrier keeps running, and migrations wait for the \
+                         next daemon");
                     stopping = Some(Stopping::begin());
                 }
                 () = tokio::time::sleep(LOOKS_WHETHER_OVER), if stopping.is_some() => {}
@@ -195,7 +197,7 @@ impl Daemon {
         // Definitions hold passwords.
         let is_secret = matches!(input, Input::Departure(_, DepartureEvent::Definition(_)));
         if !is_secret && !matches!(input, Input::Received { .. } | Input::Wake) {
-            trace!(?input, "the protocol hears");
+            trace!(?input, "protocol input");
         }
         self.node.handle(now, input);
     }
@@ -222,7 +224,7 @@ impl Daemon {
     fn perform(&mut self, output: Output) {
         let is_secret = matches!(output, Output::PrepareArrival { .. } | Output::Persist { .. });
         if !is_secret && !matches!(output, Output::Broadcast(_) | Output::Send { .. }) {
-            trace!(?output, "the protocol wants");
+            trace!(?output, "protocol output");
         }
         match output {
             Output::Broadcast(bytes) => self.transport.broadcast(bytes),
@@ -328,7 +330,11 @@ impl Daemon {
                 if let Err(error) = self.checks.receive(&from, &bytes) {
                     self.notice(
                         NoticeKind::Rejected,
-                        format!("a message from {from} was refused: {error}"),
+                        problem!(
+                            MessageRejected,
+                            "rejected a message from {from}: {error}; if this repeats, run \
+                             `lifeboat doctor` there"
+                        ),
                     );
                 }
             }
@@ -336,17 +342,23 @@ impl Daemon {
                 self.handle(Input::Received { from: NodeId::of(&from), bytes });
             }
             TransportEvent::PeerUp(node) => info!(node, "connected"),
-            TransportEvent::PeerDown(node) => info!(node, "connection lost; dialling again"),
+            TransportEvent::PeerDown(node) => info!(node, "connection lost; reconnecting"),
             TransportEvent::StrangerRefused { peer, address } => self.notice(
                 NoticeKind::Rejected,
-                format!(
-                    "a stranger was refused: {peer} at {address} is not listed in the cluster file"
+                problem!(
+                    UnknownPeer,
+                    "rejected unknown peer {peer} at {address}; if the host is yours, add \
+                     its [[node]] entry"
                 ),
             ),
             TransportEvent::Rejected { from, reason } => {
                 self.notice(
                     NoticeKind::Rejected,
-                    format!("a message from {from} was refused: {reason}"),
+                    problem!(
+                        MessageRejected,
+                        "rejected a message from {from}: {reason}; if this repeats, run \
+                         `lifeboat doctor` there"
+                    ),
                 );
             }
         }
@@ -360,10 +372,14 @@ impl Daemon {
         if state.failed != self.journal_state.failed {
             match &state.failed {
                 Some(reason) => {
-                    let text = format!("the journal cannot be written, trying again: {reason}");
+                    let text = problem!(
+                        JournalFailed,
+                        "the journal cannot be written, retrying: {reason}; check the disk \
+                         of state_dir"
+                    );
                     self.notice(NoticeKind::Alarm, text);
                 }
-                None => self.notice(NoticeKind::Member, "the journal is written again".into()),
+                None => self.notice(NoticeKind::Member, "the journal is writable again".into()),
             }
             self.handle(Input::Journal(state.failed.clone().map_or(Ok(()), Err)));
         }
@@ -453,7 +469,10 @@ impl Daemon {
                 self.carrier_differs = None;
                 let was_up = std::mem::replace(&mut self.carrier_up, false);
                 if (was_up || loss == Loss::Ended) && !self.carrier_replaced {
-                    self.notice(NoticeKind::Failed, text.into());
+                    self.notice(
+                        NoticeKind::Failed,
+                        problem!(CarrierFailed, "{text}; see `journalctl -u lifeboat`"),
+                    );
                 }
                 let lost: Vec<MoveId> =
                     self.node.departures().all().map(|departure| departure.id).collect();
@@ -465,9 +484,10 @@ impl Daemon {
             CarrierNews::NotStarted(reason) => {
                 self.notice(
                     NoticeKind::Failed,
-                    format!(
-                        "the carrier here cannot be started ({reason}): no VM can leave or arrive \
-                         until it can; trying again"
+                    problem!(
+                        CarrierFailed,
+                        "the local carrier cannot be started ({reason}), so no VM can \
+                         migrate until a retry succeeds; see `journalctl -u lifeboat`"
                     ),
                 );
                 self.carrier_failed = Some(reason.clone());
@@ -496,10 +516,14 @@ impl Daemon {
         let listed = config.nodes.iter().find(|node| node.peer.to_string() == peer);
         match listed {
             // It was on its way when the move ended or the carrier was restarted.
-            Some(node) => info!(node = node.name, "a move that is not expected here was refused"),
+            Some(node) => info!(node = node.name, "rejected an unexpected migration"),
             None => self.notice(
                 NoticeKind::Rejected,
-                format!("a stranger was refused by the carrier: {peer} at {address}"),
+                problem!(
+                    UnknownPeer,
+                    "the carrier rejected unknown peer {peer} at {address}; if the host is \
+                     yours, add its [[node]] entry"
+                ),
             ),
         }
     }
@@ -602,15 +626,16 @@ impl Daemon {
         let lost: Vec<MoveId> = begun.map(|one| one.id).filter(|id| !open(*id)).collect();
         for id in lost {
             // Its end was told to nobody, and its hypervisor does not see it as one.
-            let event = DepartureEvent::CarrierClosed("no carrier has it any more".into());
+            let event =
+                DepartureEvent::CarrierClosed("the carrier no longer has this migration".into());
             self.handle(Input::Departure(id, event));
         }
         for one in status.moves.iter().filter(|one| carrier::is_open(one.state)) {
             // Without its memory a guest ends, whoever has forgotten it.
             if known.contains(&one.move_id) || one.guest == GuestState::Ahead {
-                info!(id = one.move_id, "a move under way is adopted");
+                info!(id = one.move_id, "adopted a migration in progress");
             } else {
-                info!(id = one.move_id, "a move that was made ready for a former daemon is closed");
+                info!(id = one.move_id, "closed a migration prepared by an earlier daemon");
                 let carrier = self.carrier.clone();
                 let id = one.move_id.clone();
                 tokio::spawn(async move {

@@ -151,14 +151,14 @@ pub(super) async fn answer(
                 if let Some(pause_ms) = pause_ms {
                     match hypervisor.set_max_downtime(vm, pause_ms).await {
                         Ok(()) => limit.pause_ms = pause_ms,
-                        Err(error) => debug!(vm = %id.vm, %error, "cannot set the longest pause"),
+                        Err(error) => debug!(vm = %id.vm, %error, "cannot set the downtime limit"),
                     }
                 }
                 if !post_copy && found.pass > 0 && limit.is_due(found.pass, found.remaining, most) {
                     match hypervisor.limit_rate(vm, most).await {
                         Ok(()) => limit.set = Some(most),
                         Err(error) => {
-                            debug!(vm = %id.vm, %error, "cannot limit the rate of a move")
+                            debug!(vm = %id.vm, %error, "cannot limit the rate of a migration")
                         }
                     }
                 }

@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, fs};
 
 use lifeboat_carrier::Status;
 use lifeboat_protocol::output::NoticeKind;
+use lifeboat_protocol::problem;
 use tracing::warn;
 
 use super::{Daemon, carrier};
@@ -23,9 +24,10 @@ impl Daemon {
         let differs = differences(&wanted, status);
         if differs != self.carrier_differs {
             if let Some(why) = &differs {
-                let text = format!(
-                    "the carrier here runs with another configuration than its daemon: {why}. It is \
-                     replaced as soon as nothing moves from or to this host"
+                let text = problem!(
+                    CarrierOutdated,
+                    "the local carrier has an outdated configuration and is replaced once \
+                     idle: {why}; see `lifeboat status`"
                 );
                 self.notice(NoticeKind::Failed, text);
             }
@@ -40,7 +42,7 @@ impl Daemon {
             return;
         }
         self.carrier_replaced = true;
-        self.notice(NoticeKind::Member, "the carrier here is replaced; nothing moves".to_owned());
+        self.notice(NoticeKind::Member, "replacing the idle carrier".to_owned());
         let socket = self.config.carrier_socket();
         tokio::spawn(async move {
             if let Err(reason) = carrier_process::end(&socket).await {

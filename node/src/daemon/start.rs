@@ -203,7 +203,7 @@ fn open_journal(path: &Path) -> anyhow::Result<(Journal, Incarnation, Vec<journa
     records.retain(|(key, _)| key != LIVES);
     for (key, value) in &records {
         lifeboat_protocol::journal::read(key, value).map_err(|error| {
-            let reason = format!("it holds something that this version does not know: {error}");
+            let reason = format!("it has a record unknown to this version: {error}");
             JournalError::Damaged { path: path.to_owned(), reason }
         })?;
     }

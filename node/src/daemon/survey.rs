@@ -9,6 +9,7 @@ use futures::future::join_all;
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{
     Node, NodeId, SiteId, VmId,
+    codes::Code,
     membership::Liveness,
     message::VmState,
     plan::{Plan, Terms},
@@ -71,7 +72,7 @@ impl Survey {
             } else {
                 continue;
             };
-            let findings = Err(format!("{} is not heard", view.name));
+            let findings = Err(format!("{} is unreachable", view.name));
             self.hosts.push(HostCheck { view: view.clone(), peers, findings });
         }
         self
@@ -107,7 +108,7 @@ impl Survey {
             if let (Ok(findings), []) = (&mut findings, &self.terms.to[..]) {
                 let fix = "add the [[node]] entries of another site to the configuration";
                 findings.push(Finding::blocker(
-                    "no-destination",
+                    Code::NoDestination.name(),
                     "there is no site to evacuate to",
                     fix,
                 ));

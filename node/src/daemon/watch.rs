@@ -105,8 +105,8 @@ async fn look(
     for vm in without_effect.news(&vms).into_iter().filter(|_| !post_copy) {
         warn!(
             vm,
-            "post-copy=\"yes\" in its policy has no effect: it takes libvirt, the carrier and storage that both \
-             sites see; max-downtime-escalated-ms and stop-and-copy say what may be done instead"
+            "post-copy=\"yes\" in its policy has no effect without libvirt, the carrier \
+             and shared storage; use max-downtime-escalated-ms or stop-and-copy instead"
         );
     }
     let vms = vms.into_iter().map(|vm| convert::vm(vm, copy_storage, post_copy)).collect();

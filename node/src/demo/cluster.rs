@@ -416,7 +416,7 @@ impl Cluster {
                 }
                 if tokio::time::Instant::now() > deadline {
                     bail!(
-                        "not all hosts hear each other after {} s: {}",
+                        "not all hosts are connected after {} s: {}",
                         self.patience().as_secs(),
                         amiss.join("; ")
                     );
@@ -447,12 +447,12 @@ fn amiss(status: &Status, hosts: &[&str]) -> Vec<String> {
     let heard_as_it_ought = |host: &HostInfo| matches!(host.state.as_str(), "alive" | "distant");
     let silent = others(&|host| !host.is_some_and(heard_as_it_ought));
     if !silent.is_empty() {
-        amiss.push(format!("{own} does not hear {}", silent.join(", ")));
+        amiss.push(format!("{own} cannot reach {}", silent.join(", ")));
     }
     let down =
         others(&|host| host.is_some_and(|host| host.state == "alive" && !host.hypervisor_up));
     if !down.is_empty() {
-        amiss.push(format!("{own} hears that no hypervisor answers on {}", down.join(", ")));
+        amiss.push(format!("{own} reports the hypervisor down on {}", down.join(", ")));
     }
     amiss
 }

@@ -148,7 +148,7 @@ async fn play(
     written?;
     if !is_over {
         bail!(
-            "it was not over after {}, five times what physics allows and a minute",
+            "timed out after {}, five times the ideal time plus a minute",
             format_duration(time_limit(options, guests))
         );
     }
@@ -185,11 +185,10 @@ async fn tokens_issued(cluster: &Cluster) -> anyhow::Result<u16> {
 
 fn announcement(options: &DemoOptions, guests: &[(String, Definition)]) -> String {
     format!(
-        "Two sites, a and b, of {} {} each, as processes on this machine.\n\
-         {} with {} of memory run at site a. The link to site b carries {}\n\
-         at a round-trip time of {}: no evacuation takes less than {}. The hosts do not\n\
-         know what it carries; they find out.\n\
-         Bringing up {} daemons, carriers and hypervisors ...",
+        "Two sites, a and b, of {} {} each, as processes on this machine.\n{} with {} of \
+         memory run at site a. The link to site b carries {}\nat a round-trip time of {}: \
+         sending every byte takes {}. The hosts\nmeasure the capacity \
+         themselves.\nStarting {} daemons, carriers and hypervisors ...",
         options.hosts,
         if options.hosts == 1 { "host" } else { "hosts" },
         words::vms(guests.len()),
@@ -273,7 +272,7 @@ impl Show {
             limit: time_limit(options, guests),
             wan_before,
         };
-        show.tell(0, format!("{initiator} is told once: evacuate --from a --to b"))?;
+        show.tell(0, format!("on {initiator}: lifeboat evacuate --from a --to b"))?;
         Ok(show)
     }
 

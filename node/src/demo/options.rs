@@ -24,24 +24,24 @@ pub struct DemoOptions {
     #[arg(long, value_name = "N", default_value_t = 16,
           value_parser = clap::value_parser!(u16).range(1..=500))]
     pub vms: u16,
-    /// What the link between the sites carries, in each direction.
+    /// Link capacity between the sites, in each direction.
     #[arg(long, value_name = "RATE", default_value = "400Mbit/s", value_parser = wan)]
     pub wan: Rate,
     /// Its round-trip time.
     #[arg(long, value_name = "TIME", default_value = "40ms", value_parser = rtt)]
     pub rtt: Duration,
-    /// Decides what the guests hold, how large they are and how much they write.
+    /// Random seed for the guests' contents, sizes and dirty rates.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub seed: u64,
-    /// Whose daemon is killed: `initiator` (the host that the command was given to, after the
-    /// second arrival and in the middle of a move of its own), `none`, or a host and a time, such as
+    /// The daemon to kill: `initiator` (the host that started the evacuation, after the
+    /// second arrival and during one of its own migrations), `none`, or a host and a time, such as
     /// `b2@10s`. It is started again 8 seconds later.
     #[arg(long, value_name = "WHOM", default_value_t = Kill::Initiator)]
     pub kill: Kill,
-    /// Write everything that was seen to this file, as JSON.
+    /// Write all observations to this file, as JSON.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Draw the course of it in this file, as SVG.
+    /// Write a timeline to this file, as SVG.
     #[arg(long, value_name = "FILE")]
     pub svg: Option<PathBuf>,
     /// Keep configurations, journals and logs in this directory, which must be new or empty.
@@ -135,7 +135,7 @@ fn rtt(text: &str) -> Result<Duration, String> {
     let rtt = parse_duration(text).map_err(|error| error.to_string())?;
     if rtt > MOST_RTT {
         return Err(format!(
-            "{} is more than {}, the longest at which hosts do not take each other for dead",
+            "{} is more than {}, above which hosts consider each other unreachable",
             format_duration(rtt),
             format_duration(MOST_RTT)
         ));

@@ -247,7 +247,7 @@ impl Picture {
             if !silent || std::mem::replace(&mut now.silence_told, true) {
                 return Vec::new();
             }
-            return vec![format!("{name}'s daemon gives no answer")];
+            return vec![format!("{name}'s daemon is unreachable")];
         };
         now.heard_at_ms = at_ms;
         let mut happened = Vec::new();
@@ -313,14 +313,17 @@ impl Picture {
                 vm.paused_at_ms = None;
                 now.phase = Phase::Waits("queued".to_owned());
                 now.remaining = vm.memory_bytes;
-                return Some(format!("{} did not get away and runs on at {}", vm.name, vm.from));
+                return Some(format!(
+                    "{} failed to migrate and still runs on {}",
+                    vm.name, vm.from
+                ));
             }
             _ => {}
         }
         if moves && !is_open {
             vm.attempts.push(Attempt { start_ms: at_ms, end_ms: None });
             let size = ByteSize(vm.memory_bytes);
-            return Some(format!("{} begins to leave {}, {size}", vm.name, vm.from));
+            return Some(format!("{} starts migrating from {}, {size}", vm.name, vm.from));
         }
         None
     }
@@ -328,8 +331,8 @@ impl Picture {
 
 fn again(vm: &VmInfo) -> String {
     match vm.reasons.join("; ").as_str() {
-        "" => format!("{} has to try again", vm.name),
-        reasons => format!("{} has to try again: {reasons}", vm.name),
+        "" => format!("{} will be retried", vm.name),
+        reasons => format!("{} will be retried: {reasons}", vm.name),
     }
 }
 

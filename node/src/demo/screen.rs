@@ -22,7 +22,7 @@ const BAR: usize = 24;
 
 /// Whoever read the output has gone: the demo ends then, and leaves nothing behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("nobody reads the output any more")]
+#[error("the output was closed")]
 pub struct NobodyReads;
 
 /// Where it is shown.
@@ -165,7 +165,7 @@ fn vm_line(vm: &VmRecord, now: &Now, down: Option<&str>) -> String {
     let state = match &now.phase {
         Phase::Waits(_) if down == Some(&vm.from) => "waits for its daemon".to_owned(),
         Phase::Waits(state) => state.clone(),
-        Phase::Moves => format!("moves, {} to send", ByteSize(now.remaining)),
+        Phase::Moves => format!("migrating, {} to send", ByteSize(now.remaining)),
         Phase::Switches => "switches over".to_owned(),
         Phase::Arrived => arrival(vm),
     };

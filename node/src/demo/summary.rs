@@ -23,7 +23,7 @@ pub(super) fn text(record: &Record) -> String {
         Some(kill) => parts.push(after_the_kill(record, kill)),
         None if record.setting.kill == "none" => {}
         None => parts.push(format!(
-            "Nobody was killed (`--kill {}`): it was over first.",
+            "No daemon was killed (`--kill {}`): the evacuation finished first.",
             record.setting.kill
         )),
     }
@@ -72,7 +72,10 @@ fn accounted(record: &Record) -> String {
                 "All {all} VMs arrived once, intact: each runs on exactly one host, none was rebooted"
             ),
         };
-        return format!("{how},\nand of {} pages of memory none is wrong.", verdict.pages_verified);
+        return format!(
+            "{how},\nand all {} pages of memory were verified.",
+            verdict.pages_verified
+        );
     }
     let failures: Vec<String> =
         verdict.failures().map(|(name, fate)| format!("  {name} {fate}")).collect();
@@ -87,7 +90,7 @@ fn accounted(record: &Record) -> String {
 fn figures(record: &Record, measures: &Measures) -> String {
     let against = |value: u64, bound: u64| {
         let ratio = value as f64 / bound.max(1) as f64;
-        format!("{:<8} physics allows {:<8} x {ratio:.2}", seconds(value), seconds(bound))
+        format!("{:<8} uncompressed ideal {:<8} x {ratio:.2}", seconds(value), seconds(bound))
     };
     let capacity = record.setting.capacity_bytes_per_sec;
     let missing = record.vms.iter().filter(|vm| vm.arrived_at_ms.is_none()).count();
@@ -97,9 +100,12 @@ fn figures(record: &Record, measures: &Measures) -> String {
             "Each VM, mean      {}",
             against(measures.mean_individual_ms, measures.bound_individual_ms)
         ),
-        format!("Score              {:.2}, 1.0 being physics", measures.score),
         format!(
-            "Until a VM is out  {:<8} on average, from the command to its arrival",
+            "Score              {:.2} (1.0 is every byte sent once at link capacity)",
+            measures.score
+        ),
+        format!(
+            "Completion time    {:<8} on average, from the command to a VM's arrival",
             seconds(measures.mean_completion_ms)
         ),
         format!(
@@ -109,7 +115,7 @@ fn figures(record: &Record, measures: &Measures) -> String {
         ),
         bytes_sent(measures),
         format!(
-            "On the WAN         {} from a to b and {} back, gossip and all",
+            "On the WAN         {} from a to b and {} back, including control traffic",
             ByteSize(record.wan_sent_bytes),
             ByteSize(record.wan_returned_bytes)
         ),
@@ -128,7 +134,7 @@ fn figures(record: &Record, measures: &Measures) -> String {
     ];
     if missing > 0 {
         lines.push(format!(
-            "{} did not arrive: not in the figures, nor in what physics allows.",
+            "{} did not arrive: excluded from the figures and the ideal times.",
             vms(missing)
         ));
     }
@@ -161,17 +167,17 @@ fn after_the_kill(record: &Record, kill: &KillRecord) -> String {
     let host = &kill.host;
     let back = match kill.restarted_at_ms {
         Some(at) => format!("started again at {}", seconds(at)),
-        None => "all was over before it would have been started again".to_owned(),
+        None => "the evacuation finished before its restart".to_owned(),
     };
     let under_way = if kill.under_way.is_empty() {
-        "No VM was on its way to or from it at that moment.".to_owned()
+        "No VM was migrating to or from it at that moment.".to_owned()
     } else {
-        format!("On their way to or from it at that moment: {}.", kill.under_way.join(", "))
+        format!("Migrating to or from it at that moment: {}.", kill.under_way.join(", "))
     };
     let under_way = [under_way].into_iter().chain(record.stood_still(kill).into_iter().map(|vm| {
         let pause = seconds(vm.downtime_ms.map_or(0, |pause| pause.round() as u64));
         format!(
-            "{} stood still for {pause}: its switchover waited for {host}'s daemon to come back.",
+            "{} was paused for {pause}: its switchover waited for {host}'s daemon to restart.",
             vm.name
         )
     }));

@@ -130,7 +130,7 @@ fn heading(out: &mut String, record: &Record) {
     let figures = record.measures.as_ref().map_or(String::new(), |measures| {
         let seconds = |ms: u64| ms as f64 / 1000.0;
         format!(
-            "; {:.1} s in all (physics allows {:.1} s); each VM {:.1} s (physics allows {:.1} s); \
+            "; total {:.1} s (uncompressed ideal {:.1} s); per VM {:.1} s (ideal {:.1} s); \
              score {:.2}",
             seconds(measures.total_ms),
             seconds(measures.bound_total_ms),
@@ -160,7 +160,7 @@ fn legend(out: &mut String, record: &Record) {
         "<rect x=\"{failed:.1}\" y=\"62\" width=\"14\" height=\"12\" fill=\"#999\" \
          fill-opacity=\"0.35\" stroke=\"#999\"/>"
     );
-    label(out, failed + 19.0, 72.0, "", "an attempt that did not arrive");
+    label(out, failed + 19.0, 72.0, "", "failed attempt");
 }
 
 fn time_axis(out: &mut String, stage: &Stage) {
@@ -177,7 +177,7 @@ fn time_axis(out: &mut String, stage: &Stage) {
         at += step;
     }
     let middle = (LEFT + WIDTH - RIGHT) / 2.0;
-    label(out, middle, bottom + 36.0, "text-anchor=\"middle\"", "after the command to evacuate");
+    label(out, middle, bottom + 36.0, "text-anchor=\"middle\"", "time since the evacuate command");
 }
 
 /// The VMs in the order in which they began to leave.
@@ -236,7 +236,7 @@ fn row(out: &mut String, vm: &VmRecord, y: f64, colour: &str, stage: &Stage) {
 fn link(out: &mut String, record: &Record, stage: &Stage) {
     let (top, bottom) = (stage.link_top, stage.link_bottom());
     let (right, capacity) = (WIDTH - RIGHT, record.setting.capacity_bytes_per_sec);
-    let caption = "Link: each host's share (areas) and what really flowed (black line)";
+    let caption = "Link: each host's share (areas) and measured traffic (black line)";
     label(out, LEFT, top - 8.0, "font-weight=\"bold\"", caption);
     rate_axis(out, stage);
     areas(out, record, stage);
@@ -249,7 +249,7 @@ fn link(out: &mut String, record: &Record, stage: &Stage) {
     );
     label(out, right + 5.0, y + 4.0, "fill=\"#c00\" font-size=\"11\"", "capacity");
     if overshoots(record) {
-        let why = "Above the capacity: the hosts take the link for more until they have learnt it";
+        let why = "Shares exceed the capacity until the hosts have measured it";
         let look = "fill=\"#555\" font-size=\"11\" text-anchor=\"end\"";
         label(out, right, top - 8.0, look, why);
     }

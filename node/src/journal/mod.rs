@@ -106,8 +106,8 @@ fn remedy(path: &Path, reason: &str) -> String {
     }
     let path = path.display();
     format!(
-        "To go on, move it aside, for example `mv {path} {path}.damaged`, and start again: the node \
-         then looks at what its hypervisor really runs"
+        "To continue, move it aside, for example `mv {path} {path}.damaged`, and start \
+         again: the daemon recovers its state from the hypervisor"
     )
 }
 
@@ -217,7 +217,7 @@ impl Journal {
             Ok(done) => done.map_err(|error| describe(doing, &self.path, error)),
             Err(_) => Err(JournalError::Damaged {
                 path: self.path.clone(),
-                reason: "the store met a contradiction in it".to_owned(),
+                reason: "the database is inconsistent".to_owned(),
             }),
         }
     }

@@ -97,9 +97,7 @@ impl Drop for JournalWriter {
         let deadline = Instant::now() + CLOSES_WITHIN;
         while !thread.is_finished() {
             if Instant::now() >= deadline {
-                return error!(
-                    "the journal's disk hangs: what was to be written last may be missing"
-                );
+                return error!("the journal's disk hangs: the last writes may be missing");
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -123,7 +121,7 @@ impl Shared {
                     state.send_modify(|state| {
                         state.durable = number;
                         if state.failed.take().is_some() {
-                            info!("the journal is written again");
+                            info!("the journal is writable again");
                         }
                     });
                 }

@@ -1,6 +1,7 @@
 //! The result of `lifeboat doctor`: each problem of a host or a VM, with its fix.
 
 use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 
 use super::report::CheckedPlan;
@@ -52,13 +53,13 @@ impl HostHealth {
         let answered = own.is_ok();
         let mut findings = own.unwrap_or_else(|why| {
             let fix = format!("run `systemctl status lifeboat` and `lifeboat doctor` on {name}");
-            vec![Finding::blocker("host-unchecked", why, fix)]
+            vec![Finding::blocker(Code::HostUnchecked.name(), why, fix)]
         });
         let heard = matches!(host.state.as_str(), "alive" | "suspected");
         if heard && !host.hypervisor_up {
             let fix = format!("start it; `lifeboat status` on {name} shows the error");
             findings.push(Finding::blocker(
-                "hypervisor-down",
+                Code::HypervisorDown.name(),
                 "the hypervisor does not answer",
                 fix,
             ));
@@ -73,7 +74,11 @@ impl HostHealth {
         let unknown = [&plan.silent, &plan.untold, &plan.not_told_yet];
         if answered && unknown.iter().any(|hosts| hosts.contains(&name)) {
             let fix = format!("run `lifeboat doctor --from {name}` on {name}");
-            findings.push(Finding::blocker("vms-unknown", "its VMs are not known here", fix));
+            findings.push(Finding::blocker(
+                Code::VmsUnknown.name(),
+                "its VMs are not known here",
+                fix,
+            ));
         }
         Self::new(name, findings)
     }
@@ -105,7 +110,7 @@ impl VmHealth {
         }
         if let Some(why) = plan.chosen(vm).and_then(|(_, check)| check.unchecked.as_ref()) {
             let fix = "correct any problem of the hosts, then run `lifeboat doctor` again";
-            findings.push(Finding::blocker("vm-unchecked", why, fix));
+            findings.push(Finding::blocker(Code::VmUnchecked.name(), why, fix));
         }
         let PlannedVmInfo { id, name, from, to, .. } = vm.clone();
         Self { id, name, from, to, ready: passes(&findings), findings }
@@ -114,17 +119,15 @@ impl VmHealth {
 
 /// The protocol gives reasons as text. Some have the form of a printed finding, `problem; fix [code]`.
 fn from_reason(reason: &String, obstacles: &[String]) -> Finding {
-    if let Some((text, code)) = reason.strip_suffix(']').and_then(|rest| rest.rsplit_once(" ["))
+    if let Some((text, code)) = lifeboat_protocol::codes::split(reason)
         && let Some((problem, fix)) = text.rsplit_once("; ")
     {
         return Finding::blocker(code, problem, fix);
     }
     let (code, fix) = if obstacles.contains(reason) {
-        ("vm-obstacle", "remove this obstacle from the VM, or move the VM by hand")
-    } else if reason.contains("MiB of memory are needed") {
-        ("no-memory", "free memory at the destination, lower its memory_reserve, or add a host")
+        (Code::VmObstacle.name(), "remove this obstacle from the VM, or move the VM by hand")
     } else {
-        ("not-placed", "correct this on the host named, or choose another site with --to")
+        (Code::NotPlaced.name(), "correct this on the host named, or choose another site with --to")
     };
     Finding::blocker(code, reason, fix)
 }

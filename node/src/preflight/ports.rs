@@ -6,6 +6,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use futures::future::join_all;
 use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::codes::Code;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::config::NodeConfig;
@@ -22,7 +23,7 @@ async fn check_peer(peer: &NodeConfig) -> Option<Finding> {
     let errors: Vec<String> = errors.into_iter().collect::<Option<_>>()?;
     let name = &peer.name;
     Some(Finding::blocker(
-        "port-unreachable",
+        Code::PortUnreachable.name(),
         format!("cannot connect to {name} at {}", errors.join(", ")),
         format!(
             "start lifeboat on {name}, open that TCP port in the firewalls, and check its [[node]] address"

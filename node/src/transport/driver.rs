@@ -166,7 +166,7 @@ impl Driver {
         let stood_still = now - self.last_turn;
         self.last_turn = now;
         if stood_still > self.silence {
-            warn!(?stood_still, "this node stood still; it forgets what it was told meanwhile");
+            warn!(?stood_still, "this process was stalled; dropping messages received meanwhile");
             let changes = self.peers.give_up_silent(now);
             self.apply(changes);
         }
@@ -240,7 +240,7 @@ impl Driver {
     fn send_direct(&mut self, to: &str, bytes: Vec<u8>) {
         let peer = self.peers.reachable(to);
         if peer.is_none() && self.peers.heard_through_others(to, Instant::now()) {
-            debug!(node = to, "not reachable directly; a direct message goes through others");
+            debug!(node = to, "not reachable directly; relaying through other hosts");
             return self.gossip(relay_topic(), Relayed { to, bytes: &bytes }.encoded());
         }
         let Some(peer) = peer.filter(|peer| self.waiting_on(peer) < self.max_in_flight) else {
@@ -363,7 +363,10 @@ impl Driver {
         let to_others;
         let bytes = if relayed {
             let Some(relayed) = Relayed::decoded(&message.data) else {
-                self.reject(carried_by, format!("a relayed message of {author} for nobody"));
+                self.reject(
+                    carried_by,
+                    format!("a relayed message from {author} without a recipient"),
+                );
                 return MessageAcceptance::Reject;
             };
             to_others = relayed.to != self.peers.me();
@@ -470,7 +473,7 @@ impl Driver {
         let address = socket_addr(address).map_or(address.to_string(), |addr| addr.to_string());
         warn!(
             %peer, address, more,
-            "refused a peer that is not listed; if it is one of ours, add its [[node]] here"
+            "refused a peer that is not listed; if the host is yours, add its [[node]] entry"
         );
         let event = TransportEvent::StrangerRefused { peer: peer.to_string(), address };
         self.tell(Keep::WhileFresh, event);

@@ -36,9 +36,10 @@ impl<S> StallLimit<S> {
         }
         let limit = self.limit;
         let timer = self.stalled.get_or_insert_with(|| Box::pin(sleep(limit)));
-        timer.as_mut().poll(context).map(|()| {
-            Err(io::Error::new(io::ErrorKind::TimedOut, "the peer took no byte for too long"))
-        })
+        timer
+            .as_mut()
+            .poll(context)
+            .map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out writing to the peer")))
     }
 }
 

@@ -14,6 +14,7 @@ use crate::{
     message::Direct,
     output::{NoticeKind, Output},
     planted::Bug,
+    problem,
     time::{Instant, milliseconds},
     vm::{Copy, RunState, Vm},
 };
@@ -155,7 +156,11 @@ impl Arrival {
                 self.tell(
                     fx,
                     NoticeKind::Failed,
-                    format!("{} could not be resumed here, trying again: {reason}", self.vm.name),
+                    problem!(
+                        ResumeFailed,
+                        "cannot resume {} here, retrying: {reason}; run `lifeboat doctor`",
+                        self.vm.name
+                    ),
                 );
             }
             _ => {}
@@ -196,7 +201,12 @@ impl Arrival {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                format!("{} was both kept and given away by its source", self.vm.name),
+                problem!(
+                    HandoverConflict,
+                    "the source of {} both rolled back and committed its migration; run \
+                     `virsh list --all` on both hosts",
+                    self.vm.name
+                ),
             );
             return;
         }
@@ -229,10 +239,12 @@ impl Arrival {
     /// Says once that only a person can resume it.
     fn tell_withheld(&mut self, fx: &mut Effects) {
         if !core::mem::replace(&mut self.told_withheld, true) {
-            let text = format!(
-                "{} is complete here and stays paused: its source takes back that it gave it away. This \
-                 host was declared dead, or the VM started elsewhere. See in `lifeboat vms` whether a host \
-                 runs it: if so, end the copy here by hand; if none does, resume it by hand",
+            let text = problem!(
+                CommitWithheld,
+                "{} is held here: its source withdrew the commit because this host \
+                 was declared dead or the VM was started elsewhere; if `lifeboat vms` \
+                 shows it running elsewhere, `virsh destroy` this copy, and if no host \
+                 runs it, `virsh resume` it",
                 self.vm.name
             );
             self.tell(fx, NoticeKind::Unknown, text);
@@ -300,9 +312,10 @@ impl Arrival {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                format!(
-                    "the source says that it keeps {}, which it had given away: check both hosts \
-                     by hand",
+                problem!(
+                    HandoverConflict,
+                    "the source rolled back the migration of {} after committing it; run \
+                     `virsh list --all` on both hosts",
                     self.vm.name
                 ),
             );
@@ -369,8 +382,10 @@ impl Arrival {
                     self.tell(
                         fx,
                         NoticeKind::Alarm,
-                        format!(
-                            "{} was resumed here by hand before its source gave it away",
+                        problem!(
+                            HandoverConflict,
+                            "{} was resumed manually here before its source committed; run \
+                             `virsh list --all` on both hosts",
                             self.vm.name
                         ),
                     );
@@ -417,9 +432,10 @@ impl Arrival {
                 self.tell(
                     fx,
                     NoticeKind::Alarm,
-                    format!(
-                        "{} was given away by its source and is not here: start it cold from its \
-                         disk",
+                    problem!(
+                        CopyLost,
+                        "{} was handed over by its source but is missing here; boot it \
+                         from its disks with `virsh start`",
                         self.vm.name
                     ),
                 );
@@ -461,10 +477,10 @@ impl Arrival {
                     self.tell(
                         fx,
                         NoticeKind::Unknown,
-                        format!(
-                            "{} is complete here, but {source} does not say whether its own copy is \
-                             gone. It stays paused until that answers. If {source} may be dead: \
-                             `lifeboat status` says here what to do",
+                        problem!(
+                            AwaitingCommit,
+                            "{} is held here until {source} confirms the handover; if {source} may be down, run `lifeboat \
+                             status` here",
                             self.vm.name
                         ),
                     );
@@ -506,9 +522,10 @@ impl Arrival {
             self.withheld = false;
             self.source_gone(now, None, fx);
         } else if self.vm.policy.post_copy {
-            let text = format!(
-                "the source of {} was declared dead: unless all of its memory has come, it ends here. Start it \
-                 cold from its disk then",
+            let text = problem!(
+                DeclaredDead,
+                "the source of {} was declared dead, so the guest stops here unless all \
+                 its memory has arrived; if it stops, boot it with `virsh start`",
                 self.vm.name
             );
             self.tell(fx, NoticeKind::Alarm, text);
@@ -528,9 +545,10 @@ impl Arrival {
             (false, _) => (Phase::Expected, None),
             (true, true) => (Phase::Complete { since: now }, None),
             // The former life may have died before its definition was here.
-            (true, false) => {
-                (Phase::Preparing, Some("its daemon restarted while it made ready for it".into()))
-            }
+            (true, false) => (
+                Phase::Preparing,
+                Some("its daemon restarted while preparing the migration".into()),
+            ),
         };
         Self {
             phase,

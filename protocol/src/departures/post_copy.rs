@@ -15,6 +15,7 @@ use crate::{
     effects::Effects,
     message::Direct,
     output::{Escalation, Guest, NoticeKind, Output},
+    problem,
     time::Instant,
     vm::{Copy, RunState},
 };
@@ -68,10 +69,8 @@ impl Departure {
         }
         if !core::mem::replace(&mut self.ahead, true) {
             self.persist(fx);
-            let text = format!(
-                "{} runs at its destination from now on, and its memory follows",
-                self.vm.name
-            );
+            let text =
+                format!("{} entered post-copy and now runs at its destination", self.vm.name);
             self.tell(fx, NoticeKind::Vm, text);
         }
         if self.closed {
@@ -98,7 +97,7 @@ impl Departure {
         self.has_half = copy == Copy::Ahead;
         self.keep(now, fx);
         self.end_half(fx);
-        let why = format!("the way to what was still missing of it was closed: {reason}");
+        let why = format!("the post-copy connection was closed: {reason}");
         match copy {
             Copy::Absent => Ended::Vanished(why),
             _ => Ended::ShutDown(why),
@@ -117,9 +116,10 @@ impl Departure {
     pub(super) fn has_no_way_back(&mut self, why: GivingUp, fx: &mut Effects) -> bool {
         if self.ahead && why == GivingUp::Asked {
             self.giving_up = Some(why);
-            let text = format!(
-                "{}'s move is not given up: its guest runs at its destination already, and would end without \
-                 the memory that is still here. It goes on until all of that has come",
+            let text = problem!(
+                AbortRefused,
+                "cannot abort the post-copy migration of {}: the guest needs the memory \
+                 that is still here; wait for it with `lifeboat report --follow`",
                 self.vm.name
             );
             self.tell(fx, NoticeKind::Vm, text);

@@ -9,6 +9,7 @@ use crate::{
     journal::Decided,
     message::Direct,
     output::{Guest, NoticeKind, Output},
+    problem,
     time::Instant,
     vm::{Copy, RunState},
 };
@@ -115,7 +116,7 @@ impl Departure {
                     Some(Copy::Absent) => {
                         self.keep(now, fx);
                         return Ended::ShutDown(format!(
-                            "the VM shut down while it moved ({reason})"
+                            "the VM shut down during migration ({reason})"
                         ));
                     }
                     _ => {
@@ -153,9 +154,10 @@ impl Departure {
             Copy::ShutOff if !outgoing && self.vm.is_only_disks() => self.ask(now, fx),
             Copy::Running | Copy::Paused | Copy::Switching if outgoing => {
                 if !core::mem::replace(&mut self.told_foreign, true) {
-                    let text = format!(
-                        "{} was being moved by somebody else, or by a former life of this daemon: that move \
-                         is given up, and an evacuation moves it",
+                    let text = problem!(
+                        ForeignMigration,
+                        "aborting a migration of {} started by another tool or an earlier \
+                         daemon, so that an evacuation can move it; see `lifeboat vms`",
                         self.vm.name
                     );
                     self.tell(fx, NoticeKind::Vm, text);
@@ -194,9 +196,10 @@ impl Departure {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                format!(
-                    "{} was complete at its destination and is not there any more: its host lost \
-                     it. Start it cold from its disk.",
+                problem!(
+                    CopyLost,
+                    "the destination lost its complete copy of {}; boot it from its disks \
+                     with `virsh start`",
                     self.vm.name
                 ),
             );

@@ -12,6 +12,7 @@ use crate::{
     message::Direct,
     output::{Guest, NoticeKind, Output},
     pause::Pause,
+    problem,
     time::{Instant, milliseconds},
     tuning::Tuning,
     units::BytesPerSec,
@@ -97,7 +98,7 @@ impl Departure {
         fx: &mut Effects,
     ) -> Ended {
         if let (Phase::Reserved, Err(reason)) = (&self.phase, &answer) {
-            let reason = format!("the destination gave the room away: {reason}");
+            let reason = format!("the destination released the reservation: {reason}");
             self.keep(now, fx);
             return Ended::Failed(reason);
         }
@@ -148,10 +149,10 @@ impl Departure {
         let name = &self.vm.name;
         let text = match self.remedy == Remedy::SlowDown && self.attempts == 1 {
             true => format!(
-                "{name} starts to move; it writes faster than it can be sent, and is slowed down if it \
-                 goes on so"
+                "{name} started migrating; it dirties memory faster than it can be sent \
+                 and may be throttled"
             ),
-            false => format!("{name} starts to move"),
+            false => format!("{name} started migrating"),
         };
         self.tell(fx, NoticeKind::Vm, text);
     }
@@ -232,7 +233,7 @@ impl Departure {
             DepartureEvent::GuestResumed if open => {
                 self.ran_on = true;
                 self.tell_guest(Guest::Runs, fx);
-                self.decide(now, "the guest runs on at its source".into(), fx);
+                self.decide(now, "the guest resumed at the source".into(), fx);
             }
             DepartureEvent::SourceGone
             | DepartureEvent::ProcessExited
@@ -240,11 +241,15 @@ impl Departure {
                 if open && self.vm.is_only_disks() =>
             {
                 self.close_way(fx);
-                self.decide(now, "the copying of its disks ended".into(), fx);
+                self.decide(now, "the file transfer ended".into(), fx);
             }
             DepartureEvent::SourceGone if open && !self.ran_on => self.gone(now, fx),
             DepartureEvent::SourceGone if open => {
-                self.decide(now, "the guest's process exited after it had run on here".into(), fx);
+                self.decide(
+                    now,
+                    "the guest's process exited after resuming at the source".into(),
+                    fx,
+                );
             }
             DepartureEvent::ProcessExited if open => {
                 self.exited = true;
@@ -263,13 +268,13 @@ impl Departure {
             }
             DepartureEvent::CarrierClosed(reason) if open => {
                 self.closed = true;
-                self.decide(now, format!("the carrier gave the move up: {reason}"), fx);
+                self.decide(now, format!("the carrier closed the connection: {reason}"), fx);
             }
             DepartureEvent::CarrierClosed(reason) | DepartureEvent::OpenFailed(reason)
                 if self.phase == Phase::Reserved =>
             {
                 self.keep(now, fx);
-                return Ended::Failed(format!("the carrier gave the move up: {reason}"));
+                return Ended::Failed(format!("the carrier closed the connection: {reason}"));
             }
             _ => {}
         }
@@ -295,7 +300,7 @@ impl Departure {
 
     /// The same where nobody said that the migration is over.
     pub(super) fn decide_in_silence(&mut self, now: Instant, fx: &mut Effects) {
-        self.decide(now, "the hypervisor has fallen silent about it".into(), fx);
+        self.decide(now, "the hypervisor stopped reporting on this migration".into(), fx);
         self.may_flow = true;
     }
 
@@ -351,9 +356,10 @@ impl Departure {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                format!(
-                    "{} is said to run at its destination, but this host has not given it away: \
-                     check both hosts by hand",
+                problem!(
+                    HandoverConflict,
+                    "the destination reports that it runs {}, but this host has not \
+                     committed; run `virsh list --all` on both hosts",
                     self.vm.name
                 ),
             );
@@ -386,7 +392,7 @@ pub(crate) fn restored(
                 since: now,
                 looked_at: now,
                 there: None,
-                reason: "the daemon of its source restarted".into(),
+                reason: "the source daemon restarted".into(),
             }
         }
     };

@@ -11,6 +11,7 @@ use crate::{
     output::{Escalation, NoticeKind, Output},
     pause::FIRST_PAUSE_MS,
     planted::Bug,
+    problem,
     time::Instant,
     tuning::Tuning,
     units::BytesPerSec,
@@ -62,7 +63,7 @@ impl Departure {
             }
             Phase::Reserving { asked_at, since, preparing } => {
                 let (within, why) = match preparing {
-                    true => (PREPARE_WITHIN, "the destination is not ready for it in time"),
+                    true => (PREPARE_WITHIN, "the destination was not ready in time"),
                     false => (RESERVE_WITHIN, "the destination does not answer"),
                 };
                 if destination_lost
@@ -77,7 +78,7 @@ impl Departure {
                 }
             }
             Phase::Beginning { since, .. } if now.since(*since) > BEGIN_WITHIN => {
-                self.decide(now, "the hypervisor did not say that it started".into(), fx);
+                self.decide(now, "the hypervisor did not confirm the start".into(), fx);
             }
             // Its word that it began may have been lost: until it is known the move has no tokens.
             Phase::Beginning { looked_at, .. }
@@ -91,7 +92,7 @@ impl Departure {
                     && config.planted(Bug::LostReplyIsFailure) =>
             {
                 self.keep(now, fx);
-                return Ended::Failed("the hypervisor has fallen silent about it".into());
+                return Ended::Failed("the hypervisor stopped reporting on this migration".into());
             }
             Phase::Moving | Phase::Switching if now.since(self.heard_at) > SILENT_FOR => {
                 self.heard_at = now;
@@ -204,8 +205,8 @@ impl Departure {
         self.escalated = u8::try_from(index + 1).unwrap_or(u8::MAX);
         self.patience.next_step();
         let what = match step {
-            Escalation::Downtime(_) => format!("a pause of up to {longest} ms is allowed"),
-            _ => "it is paused and the rest copied".into(),
+            Escalation::Downtime(_) => format!("allowing up to {longest} ms of downtime"),
+            _ => "pausing it to copy the rest".into(),
         };
         self.tell(
             fx,
@@ -222,10 +223,11 @@ impl Departure {
     fn yield_for_good(&mut self, fx: &mut Effects) {
         if !core::mem::replace(&mut self.yields, true) {
             let (name, pass) = (&self.vm.name, self.progress.pass);
-            let text = format!(
-                "{name} does not converge after {pass} passes over its memory, and its policy allows no \
-                 further step: it leaves the link to the others, and has it again after them. Let it write \
-                 less, or allow it more once its move is given up (`lifeboat cancel --abort`)"
+            let text = problem!(
+                NotConverging,
+                "{name} does not converge after {pass} passes and its policy allows no \
+                 further step, so other VMs go first; reduce its load, or run `lifeboat \
+                 cancel --abort`, relax its policy and evacuate again"
             );
             self.tell(fx, NoticeKind::Failed, text);
             fx.urgent();

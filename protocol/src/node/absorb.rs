@@ -14,6 +14,7 @@ use crate::{
     journal::Key,
     message::Message,
     output::NoticeKind,
+    problem,
     time::Instant,
     tuning::{Constant, Name},
     vm::{RunState, Vm},
@@ -62,7 +63,11 @@ impl Node {
                 if before.is_none_or(|before| before == NOT_ANSWERED_YET) {
                     fx.notice(
                         NoticeKind::Failed,
-                        format!("the hypervisor here does not answer ({reason}); waiting for it"),
+                        problem!(
+                            HypervisorDown,
+                            "the local hypervisor does not answer ({reason}); run \
+                             `lifeboat doctor`"
+                        ),
                     );
                 }
                 self.hypervisor_down = Some(reason);
@@ -153,7 +158,14 @@ impl Node {
 
     pub(super) fn reject(&self, from: NodeId, why: &str, fx: &mut Effects) {
         let name = self.directory.name(from);
-        fx.notice(NoticeKind::Rejected, format!("a message from {name} was refused: {why}"));
+        fx.notice(
+            NoticeKind::Rejected,
+            problem!(
+                MessageRejected,
+                "rejected a message from {name}: {why}; if this repeats, run `lifeboat doctor` \
+             there"
+            ),
+        );
     }
 
     /// Whether a node is listed, and not this one.

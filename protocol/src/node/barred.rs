@@ -8,7 +8,7 @@ use alloc::{
 };
 
 use super::Node;
-use crate::{ids::NodeId, message::HostReport};
+use crate::{ids::NodeId, message::HostReport, problem};
 
 /// Most hosts that are named where the same is said of several.
 const NAMED: usize = 4;
@@ -46,13 +46,16 @@ impl Node {
     /// Why a host takes no arrivals, and what ends that, as far as this node knows.
     pub(crate) fn why_no_arrivals(&self, node: NodeId, host: &HostReport) -> String {
         match self.why_emptied(node) {
-            Some(why) => format!("it takes no arrivals: {why}"),
+            Some(why) => problem!(HostDrained, "drained by {why}"),
             None if !host.hypervisor_up => {
-                "it takes no arrivals now: its hypervisor does not answer".into()
+                problem!(
+                    HypervisorDown,
+                    "its hypervisor does not answer; run `lifeboat doctor` there"
+                )
             }
             None => match host.hindrance {
-                Some(it) => format!("its {} {}", it.what(), it.wrong()),
-                None => "it takes no arrivals now".into(),
+                Some(it) => it.problem(&format!("its {} {}", it.what(), it.wrong())),
+                None => problem!(NotAccepting, "not accepting VMs; run `lifeboat status` there"),
             },
         }
     }
@@ -65,12 +68,12 @@ impl Node {
         Some(match all.as_slice() {
             [] => return None,
             [id] => {
-                format!("evacuation {id} empties it, done or not, until `lifeboat cancel {id}`")
+                format!("evacuation {id}; to reopen it, run `lifeboat cancel {id}`")
             }
             all => {
                 let cancels = all.iter().map(|id| format!("`lifeboat cancel {id}`"));
                 let cancels = cancels.collect::<Vec<_>>().join(" and ");
-                format!("{} evacuations empty it, done or not, until {cancels}", all.len())
+                format!("{} evacuations; to reopen it, run {cancels}", all.len())
             }
         })
     }

@@ -45,7 +45,7 @@ impl Node {
             {
                 self.said_by_destination(now, from, id, direct, fx);
             }
-            _ => self.reject(from, "it speaks of a move that is not its own", fx),
+            _ => self.reject(from, "it refers to another host's migration", fx),
         }
     }
 
@@ -59,12 +59,12 @@ impl Node {
     ) {
         if let Direct::Reserve { evacuation, vm, definition, .. } = direct {
             if vm.id != id.vm {
-                return self.reject(from, "it asks for room for another VM than it names", fx);
+                return self.reject(from, "its reservation names two different VMs", fx);
             }
             let mut room = self.room(now, vm.id, from);
             if vm.is_only_disks() && self.given_away.contains_key(&vm.id) {
                 // A definition would pass for the sign that its disks have come.
-                room.refusal.get_or_insert("what it left here is not yet cleared away".into());
+                room.refusal.get_or_insert("an earlier attempt is still being cleaned up".into());
             }
             let asked = Arrival::asked_for(now, id, evacuation, vm, definition);
             self.arrivals.asked(now, asked, &room, fx);
@@ -112,7 +112,7 @@ impl Node {
                     fx.out(Output::Look { vm: id.vm });
                 }
                 Direct::Renew { .. } => {
-                    let answer = Err("the reservation is not known here any more".into());
+                    let answer = Err("the reservation no longer exists".into());
                     fx.send(from, Direct::Reserved { id, answer });
                 }
                 _ => {}
@@ -329,13 +329,13 @@ impl Node {
         let refusal = if let Some(reason) = &self.hypervisor_down {
             Some(format!("its hypervisor does not answer: {reason}"))
         } else if let Some(node) = elsewhere {
-            Some(format!("the VM runs at {}, as said there", self.directory.name(node)))
+            Some(format!("the VM is reported running on {}", self.directory.name(node)))
         } else if let Some(reason) = self.hindered() {
             Some(reason)
         } else if self.is_emptied() && !self.config.planted(Bug::ArrivesWhileEvacuated) {
             let by = self.evacuations.covering(self.me, self.site).next();
             let by = by.map(|known| format!(" by evacuation {}", known.record.id));
-            Some(format!("it is itself being evacuated{}", by.unwrap_or_default()))
+            Some(format!("it is drained{}", by.unwrap_or_default()))
         } else if self.leaving {
             Some("its daemon is stopping".into())
         } else {

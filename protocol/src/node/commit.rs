@@ -78,12 +78,12 @@ impl Node {
         let source = arrival.id.source;
         if let Some(node) = self.third_running(arrival.id.vm, source) {
             let node = self.directory.name(node);
-            return Some(format!("{node} says that it runs it: end one of the two by hand"));
+            return Some(format!("{node} also runs it, so `virsh destroy` one instance"));
         }
         let up = self.membership.is_up(now, source);
         arrival.wants_confirmation(now, up).then(|| {
             format!(
-                "the daemon here was restarted and waits for {} to say again that its copy is gone",
+                "this daemon restarted and is waiting for {} to repeat its commit",
                 self.directory.name(source)
             )
         })

@@ -5,11 +5,13 @@ use core::time::Duration;
 
 use super::{Node, ended::ended_on_its_way};
 use crate::{
+    codes::Code,
     departures::{GivingUp, Remedy, step::Ended},
     effects::Effects,
     ids::VmId,
     journal::{Decided, Key, Value},
     output::NoticeKind,
+    problem,
     time::{Instant, milliseconds, nanoseconds},
     vm::{Outcome, RunState},
 };
@@ -92,9 +94,10 @@ impl Node {
     fn departure_vanished(&mut self, vm: VmId, reason: &str, fx: &mut Effects) {
         let Some(departure) = self.departures.get(vm) else { return };
         let (name, to) = (&departure.vm.name, self.directory.name(departure.to));
-        let text = format!(
-            "{name} did not move to {to}: it ended here while it moved ({reason}), and nothing of it is \
-             left to move"
+        let text = problem!(
+            VmVanished,
+            "{name} disappeared from this host while migrating to {to} ({reason}); check \
+             `lifeboat vms` and its libvirt log"
         );
         fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
         self.vms.remove(&vm);
@@ -139,23 +142,24 @@ impl Node {
         // Given up for its destination's sake, whatever the hypervisor calls it.
         let (up, there) = (self.membership.is_up(now, to), self.directory.name(to));
         let reason = match giving_up {
-            Some(GivingUp::Silence) if up => format!("{there} was not heard for a moment"),
-            Some(GivingUp::Silence) => format!("{there} is not heard any more"),
-            Some(GivingUp::StandsStill) => format!("nothing of it flowed to {there}"),
+            Some(GivingUp::Silence) if up => format!("{there} was briefly unreachable"),
+            Some(GivingUp::Silence) => format!("{there} is unreachable"),
+            Some(GivingUp::StandsStill) => format!("no data reached {there}"),
             Some(GivingUp::SlowLink) => {
                 format!("the link to {there} has become slow, and another one is faster")
             }
             Some(GivingUp::PausedTooLong) => format!(
-                "its guest stood still for longer than its policy allows: less flowed to {there} than \
+                "the downtime limit was exceeded: throughput to {there} was lower than \
                  expected"
             ),
             Some(GivingUp::Outruns(Remedy::PostCopy)) => {
-                "its guest writes faster than it is sent, and runs at its destination from the start of the \
-                 next attempt"
+                "the guest dirties memory faster than it is sent, so the next attempt uses \
+                 post-copy"
                     .into()
             }
             Some(GivingUp::Outruns(_)) => {
-                "its guest writes faster than it is sent, and is slowed down in the next attempt"
+                "the guest dirties memory faster than it is sent, so the next attempt \
+                 throttles it"
                     .into()
             }
             Some(GivingUp::Asked) | None => reason,
@@ -190,8 +194,21 @@ impl Node {
         }
         self.blame_no_destination(now, vm);
         let Some(setback) = self.setbacks.get_mut(&vm) else { return };
-        let next = if wanted { "it is tried again" } else { "it stays here" };
-        let text = format!("{name} did not move to {there}: {reason}; {next}");
+        let next = match (wanted, self.eligibility.is_in_use()) {
+            (false, _) => "it stays on this host, see `lifeboat vms`",
+            // Whether the failure is held is decided later, when the destination has rolled back.
+            (true, true) => "`lifeboat vms` shows whether it will be retried",
+            (true, false) => "it will be retried, see `lifeboat vms`",
+        };
+        let code = match giving_up {
+            Some(GivingUp::Silence) => Code::HostUnreachable,
+            Some(GivingUp::StandsStill) => Code::MigrationStalled,
+            Some(GivingUp::SlowLink) => Code::LinkSlow,
+            Some(GivingUp::PausedTooLong) => Code::DowntimeExceeded,
+            Some(GivingUp::Outruns(_)) => Code::NotConverging,
+            Some(GivingUp::Asked) | None => Code::MigrationFailed,
+        };
+        let text = code.tag(format!("migration of {name} to {there} failed: {reason}; {next}"));
         // Why a move was given up names its destination already.
         let is_named = !matches!(giving_up, None | Some(GivingUp::Asked));
         setback.reason = if is_named { reason } else { format!("{there}: {reason}") };

@@ -12,7 +12,7 @@
 //!
 //! In a cluster so large that inventories are not told to all this sees nothing.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use super::{KnownInventory, Node};
@@ -22,6 +22,7 @@ use crate::{
     ids::{MoveId, NodeId, VmId},
     message::{InventoryVm, VmState},
     output::{Notice, NoticeKind, Output},
+    problem,
     sorted::Map,
     time::Instant,
     vm::{RunState, Vm},
@@ -75,17 +76,19 @@ impl KnownInventory {
 
 /// That a VM runs twice, and what to do.
 pub fn runs_twice(name: &str, hosts: &[String]) -> String {
-    format!(
-        "{name} runs twice: {} say that they run it. End one of them by hand, at once; if one of these \
-         hosts is lost, `lifeboat cancel --declare-dead` it on the other",
+    problem!(
+        VmDuplicate,
+        "{name} runs twice, on {}; `virsh destroy` one instance now, or if one host is \
+         lost, name it to `lifeboat cancel --declare-dead` on the other",
         hosts.join(" and ")
     )
 }
 
 /// Why a VM does not move that others say to run.
 pub(crate) fn runs_too(others: &str) -> String {
-    format!(
-        "it runs at {others}, too, as said there: it does not move until one of them is ended by hand"
+    problem!(
+        VmDuplicate,
+        "it also runs on {others} and cannot migrate; `virsh destroy` one instance"
     )
 }
 
@@ -166,7 +169,11 @@ impl Node {
         Some(match self.vms.get(&vm).map(|vm| vm.state) {
             Some(RunState::Running | RunState::Paused) => runs_too(&others),
             Some(RunState::ShutOff) | None => {
-                format!("it runs at {others}, as said there: what is here is left over")
+                problem!(
+                    StaleDefinition,
+                    "it runs on {others}, so this definition is stale; remove it with \
+                     `virsh undefine` if unwanted"
+                )
             }
         })
     }

@@ -9,7 +9,7 @@
 //!
 //! [`Outcome`]: crate::vm::Outcome
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 
 use super::{Node, elsewhere::is_certain};
 use crate::{
@@ -19,14 +19,17 @@ use crate::{
     journal::{Key, Value},
     message::InventoryVm,
     output::Output,
+    problem,
     time::Instant,
     vm::{Outcome, RunState, Vm},
 };
 
 /// That a VM arrived shut off although it ran, and what to do.
 pub fn ended_on_its_way(name: &str, from: &str, to: &str) -> String {
-    format!(
-        "{name} ran, ended at {from} before it had left, and is at {to}, shut off: start it there"
+    problem!(
+        ArrivedShutOff,
+        "{name} stopped on {from} before it could migrate and is shut off on {to}; run \
+         `virsh start` there"
     )
 }
 

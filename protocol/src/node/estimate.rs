@@ -131,9 +131,9 @@ impl Node {
                 if capacity.is_news() {
                     let name = self.directory.link(link).map_or("", |entry| entry.name.as_str());
                     let estimate = capacity.value().0 / 125_000;
-                    let beside = if capacity.gives_way() { " beside other traffic" } else { "" };
-                    let text =
-                        format!("the link {name} is taken to carry {estimate}Mbit/s{beside}");
+                    let beside =
+                        if capacity.gives_way() { ", excluding other traffic" } else { "" };
+                    let text = format!("link {name}: estimated capacity {estimate}Mbit/s{beside}");
                     fx.notice(NoticeKind::Link, text);
                 }
             }

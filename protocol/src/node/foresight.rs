@@ -16,6 +16,7 @@ use crate::{
     ids::{EvacuationId, VmId},
     output::{Notice, NoticeKind, Output},
     plan::{Limit, PlannedVm, Terms},
+    problem,
     sorted::{Map, Set},
     time::{Instant, milliseconds},
 };
@@ -68,10 +69,14 @@ impl Late {
 /// whether for the power of its host.
 pub fn not_in_time<'a>(late: impl Iterator<Item = (&'a str, u64, bool)>) -> String {
     let late = late.map(|(name, by_ms, is_power)| {
-        let what = if is_power { "the end of its host's power" } else { "the deadline" };
+        let what = if is_power { "its host loses power" } else { "the deadline" };
         format!("{name} ({}s after {what})", by_ms.div_ceil(1000))
     });
-    format!("not expected to leave in time: {}", listed(late.collect()))
+    problem!(
+        DeadlineAtRisk,
+        "expected to be late: {}; see `lifeboat report`, and shut down or reprioritise VMs",
+        listed(late.collect())
+    )
 }
 
 /// As many names as a person reads.
@@ -153,7 +158,7 @@ impl Node {
             say(not_in_time(late));
         }
         if !after_all.is_empty() {
-            say(format!("expected to leave in time after all: {}", listed(after_all)));
+            say(format!("{}: now expected to leave in time", listed(after_all)));
         }
     }
 }

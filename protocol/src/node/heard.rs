@@ -13,6 +13,7 @@ use crate::{
     message::{Heartbeat, HostReport, Inventory},
     output::{NoticeKind, Output},
     planted::Bug,
+    problem,
     sorted::{Map, Set},
     time::Instant,
 };
@@ -54,8 +55,8 @@ impl Node {
             Err(Stale::OldNumber) if self.config.planted(Bug::TableGoesBack) => {}
             Err(Stale::OldNumber) => return false,
             Err(Stale::FormerLife) => {
-                let why = "it is of a former life of that node. If this goes on, the clock there is \
-                           behind: set it right, and restart the daemon there";
+                let why = "it is from an earlier incarnation of that node (if its clock is \
+                     behind, set it and restart its daemon)";
                 self.reject(from, why, fx);
                 return false;
             }
@@ -144,15 +145,15 @@ impl Node {
         self.hurry_all(now);
         let what = match record.state {
             State::Active => "has started",
-            State::Cancelled => "is cancelled: moves under way go on to their end",
-            State::Aborted => "is cancelled and its moves under way are given up",
+            State::Cancelled => "is cancelled: migrations in progress will finish",
+            State::Aborted => "is cancelled: migrations in progress are aborted",
         };
         fx.out(Output::Notice(crate::output::Notice {
             kind: NoticeKind::Evacuation,
             vm: None,
             evacuation: Some(record.id),
             text: format!(
-                "evacuation {} (asked for at {}) {what}",
+                "evacuation {} (requested on {}) {what}",
                 record.id,
                 self.directory.name(record.initiator)
             ),
@@ -169,9 +170,11 @@ impl Node {
         let Some((first, other)) = self.evacuations.opposites(now, others_tell) else { return };
         let Some(known) = self.evacuations.get(other) else { return };
         let record = Record { state: State::Cancelled, ..known.record.clone() };
-        let text = format!(
-            "evacuation {other} cannot stand beside {first}, which was asked for first and empties the sites \
-             that it would fill"
+        let text = problem!(
+            EvacuationConflict,
+            "evacuation {other} conflicts with the earlier {first}, which drains its \
+             destination; if that one is wrong, run `lifeboat cancel {first}` and evacuate \
+             again"
         );
         fx.notice(NoticeKind::Evacuation, text);
         self.learn_evacuation(now, &record, fx);
@@ -185,7 +188,7 @@ impl Node {
         fx: &mut Effects,
     ) {
         if inventory.vms.len() > INVENTORY_PART || inventory.part >= inventory.parts {
-            return self.reject(from, "its inventory is not in the parts that it says", fx);
+            return self.reject(from, "its inventory has inconsistent part numbers", fx);
         }
         let known = self.inventories.entry(from).or_default();
         let newer = (inventory.incarnation, inventory.version);
@@ -275,8 +278,10 @@ impl Node {
                 Liveness::Alive if before == Some(Liveness::Suspected) => continue,
                 Liveness::Alive => format!("{name} is alive"),
                 Liveness::Suspected => continue,
-                Liveness::Dead => format!("{name} is silent and counts as dead"),
-                Liveness::Left => format!("{name} has left"),
+                Liveness::Dead => {
+                    problem!(HostUnreachable, "{name} is unreachable; run `lifeboat doctor` there")
+                }
+                Liveness::Left => format!("the daemon on {name} has stopped"),
                 Liveness::Unseen => continue,
             };
             fx.notice(NoticeKind::Member, text);

@@ -395,9 +395,8 @@ impl Node {
     fn restore(&mut self, now: Instant, journal: &[(Vec<u8>, Vec<u8>)]) -> Result<(), String> {
         let mut fx = Effects::default();
         for (key, value) in journal {
-            let entry = journal::read(key, value).map_err(|error| {
-                alloc::format!("the journal holds something unreadable: {error}")
-            })?;
+            let entry = journal::read(key, value)
+                .map_err(|error| alloc::format!("the journal has an unreadable record: {error}"))?;
             match entry {
                 (Key::Evacuation(_), Value::Evacuation(mut record, written_at)) => {
                     // After a restart of the host its clock may have begun anew: then less is known.
@@ -452,7 +451,7 @@ impl Node {
                 (Key::Waits(vm), Value::Waits) => {
                     self.waiting.insert(vm, false);
                 }
-                _ => return Err("the journal holds a value under a key of another kind".into()),
+                _ => return Err("a journal record does not match its key".into()),
             }
         }
         self.flush(now, fx);

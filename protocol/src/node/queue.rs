@@ -14,6 +14,7 @@ use crate::{
     message::{HeadVm, QueueReport, Stage},
     output::NoticeKind,
     planted::Bug,
+    problem,
     sorted::Map,
     time::{Instant, milliseconds},
     tuning::{Constant, Name},
@@ -121,14 +122,23 @@ impl Node {
         reasons.extend(self.why_not_alone(vm.id));
         if self.hypervisor_down.is_some() {
             let name = self.directory.name(self.me);
-            reasons.push(format!("the hypervisor of {name} does not answer"));
+            reasons.push(problem!(
+                HypervisorDown,
+                "the hypervisor of {name} does not answer; run `lifeboat doctor` there"
+            ));
         }
         if self.is_leaving(vm.id) {
             return reasons;
         }
-        reasons.extend(self.hindered());
+        reasons
+            .extend(self.hindrance().zip(self.hindered()).map(|((it, _), what)| it.problem(&what)));
         if let Some(setback) = self.failed_lately(now, vm.id) {
-            reasons.push(format!("attempt {} failed: {}", setback.failures, setback.reason));
+            reasons.push(problem!(
+                MigrationFailed,
+                "attempt {} failed: {}; see `lifeboat events` on the source",
+                setback.failures,
+                setback.reason
+            ));
         }
         let targets = self.targets(now, &sites);
         let finds_room = targets.iter().any(|target| self.takes(now, target, vm));
@@ -523,7 +533,11 @@ impl Node {
                 );
             }
             let mut reasons = reasons.into_reasons();
-            reasons.push("no host is known yet that has room for it".into());
+            reasons.push(problem!(
+                NoMemory,
+                "no known destination has enough free memory; free some, or add a site to \
+                 --to"
+            ));
             return reasons;
         }
         let failed = self.failed_lately(now, vm.id).map(|setback| setback.reason.as_str());
@@ -535,9 +549,9 @@ impl Node {
             let host = self.membership.peer(node).filter(|_| alive).map(|one| one.heartbeat.host);
             let why = match host {
                 _ if self.directory.link_between(self.site, entry.site).is_none() => {
-                    "it stands in this very site".into()
+                    problem!(SameSite, "in the same site as the VM; name another site with --to")
                 }
-                None => "it is not heard".into(),
+                None => problem!(HostUnreachable, "unreachable; run `lifeboat doctor` there"),
                 Some(host) if !host.takes_arrivals => self.why_no_arrivals(node, &host),
                 Some(_) if self.eligibility.blocks(vm.id, node) => {
                     reasons.add_all(&entry.name, self.eligibility.blockers(vm.id, node));
@@ -546,13 +560,25 @@ impl Node {
                 Some(host) => match self.refusal(now, vm, node) {
                     // The reason stands beside the attempt that failed.
                     Some(why) if failed.is_some_and(|failed| failed.ends_with(why)) => {
-                        "it did not work a moment ago".into()
+                        problem!(
+                            RetryPending,
+                            "the last attempt failed; wait, or see `lifeboat events` on the \
+                         source"
+                        )
                     }
-                    Some(why) => format!("it did not work a moment ago: {why}"),
+                    Some(why) => problem!(
+                        RetryPending,
+                        "the last attempt failed: {why}; wait, or see `lifeboat events` on \
+                         the source"
+                    ),
                     None => {
                         let free = host.memory_free.saturating_sub(self.planned_at(node));
                         let (needed, free) = too_little(memory_needed(vm), free);
-                        format!("{needed} MiB of memory are needed and {free} MiB are free")
+                        problem!(
+                            NoMemory,
+                            "{needed} MiB of memory are needed and {free} MiB are free; \
+                             free memory there, or add a site to --to"
+                        )
                     }
                 },
             };
@@ -560,7 +586,10 @@ impl Node {
         }
         let mut reasons = reasons.into_reasons();
         if reasons.is_empty() {
-            reasons.push("no host stands in the destination sites".into());
+            reasons.push(problem!(
+                NoDestination,
+                "the destination sites have no hosts; name another site with --to"
+            ));
         }
         reasons
     }
@@ -757,7 +786,7 @@ impl Node {
                 self.stuck_since.insert(vm, since);
                 continue;
             }
-            let text = format!("{name} cannot go now: {}", reasons.join("; "));
+            let text = format!("{name} is blocked: {}", reasons.join("; "));
             self.setbacks.entry(vm).or_default().reason = reasons.join("; ");
             fx.vm_notice(NoticeKind::Failed, vm, id, text);
         }

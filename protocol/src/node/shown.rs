@@ -16,7 +16,9 @@ use crate::{
     membership::Liveness,
     message::VmState,
     output::NoticeKind,
+    problem,
     time::Instant,
+    vm::RunState,
 };
 
 /// How long a destination that is not heard may owe its word before people should know.
@@ -45,7 +47,7 @@ impl Node {
         let waits = |one: &&Departure| self.waits_for_destination(now, one);
         let Some(departure) = departure.filter(waits) else { return };
         let why = self.doubts_of_departure(now, departure).join("; ");
-        let text = format!("it is not certain where {} runs: {why}", departure.vm.name);
+        let text = format!("{} is in doubt: {why}", departure.vm.name);
         fx.vm_notice(NoticeKind::Unknown, vm, departure.evacuation, text);
         if let Some(departure) = self.departures.get_mut(vm) {
             departure.told_waits = true;
@@ -59,81 +61,101 @@ impl Node {
         if self.waits_for_destination(now, departure) {
             let me = self.directory.name(self.me);
             let third = self.third_running(departure.id.vm, departure.to);
+            let state = match departure.vm.state {
+                RunState::Running => ", so it runs there or is paused until that daemon returns",
+                RunState::Paused | RunState::ShutOff => "",
+            };
             return alloc::vec![match third.map(|node| self.directory.name(node)) {
-                Some(third) if silent => format!(
-                    "{third} says that it runs it, so {to}, which is not heard, is not told to run what \
-                     it may have of it. If {to} is lost: `lifeboat cancel --declare-dead {to}` on {me}"
+                Some(third) if silent => problem!(
+                    CommitWithheld,
+                    "{third} reports running it, so the commit to {to}, which is \
+                     unreachable, is withheld; if {to} is lost, run `lifeboat cancel \
+                     --declare-dead {to}` on {me}"
                 ),
-                Some(third) => format!(
-                    "{third} says that it runs it, so {to} is not told to run what it has of it: end \
-                     one of the two by hand"
+                Some(third) => problem!(
+                    CommitWithheld,
+                    "{third} reports running it, so the commit to {to} is withheld; `virsh \
+                     destroy` one of the two copies"
                 ),
-                None if departure.lost_there => format!(
-                    "it was complete at {to} and is not there any more: start it cold from its disk"
+                None if departure.lost_there => problem!(
+                    CopyLost,
+                    "{to} lost its complete copy; boot the VM from its disks with `virsh \
+                     start`"
                 ),
-                None if silent => format!(
-                    "it has left this host for {to}, which is not heard: it runs there, or stands still \
-                     until the daemon there is back. Only if {to} is lost, its power off: `lifeboat \
-                     cancel --declare-dead {to}` on {me}, then start it cold from its disk on another host"
+                None if silent => problem!(
+                    HandoverUnconfirmed,
+                    "handed over to {to}, which is unreachable{state}; only if {to} is \
+                     powered off for good, run `lifeboat cancel --declare-dead {to}` on \
+                     {me}, then boot it from its disks on another host"
                 ),
-                None => format!(
-                    "it has left this host for {to}, which does not say that it runs there: see \
-                     `lifeboat events` on {to}"
+                None => problem!(
+                    HandoverUnconfirmed,
+                    "handed over to {to}, which has not confirmed it; run `lifeboat \
+                     events` on {to}"
                 ),
             }];
         }
         match &departure.phase {
-            Phase::Reading if departure.held => alloc::vec![
-                "the hypervisor here has not said yet that it is free to go, and is asked again and again. The \
-                 others go on"
-                    .into()
-            ],
-            Phase::Moving if departure.ahead && silent => alloc::vec![format!(
-                "it runs at {to}, which is not heard, and what is still missing of its memory is here: it goes on \
-                 once the way there is open. Only if {to} is lost, its power off: `lifeboat cancel --declare-dead \
-                 {to}` on {}, then start it cold from its disk",
+            Phase::Reading if departure.held => alloc::vec![problem!(
+                HypervisorBusy,
+                "waiting for the source hypervisor to report it ready to migrate; if this \
+                 lasts, run `lifeboat doctor`"
+            )],
+            Phase::Moving if departure.ahead && silent => alloc::vec![problem!(
+                PostCopyInterrupted,
+                "it runs on {to}, which is unreachable, and part of its memory is still \
+                 here; restore the link, or only if {to} is powered off for good, run \
+                 `lifeboat cancel --declare-dead {to}` on {}, then boot it from its disks",
                 self.directory.name(self.me)
             )],
             phase if departure.stands_still_long(now) => {
                 let how = match phase {
-                    _ if departure.ahead => "it runs there already, but",
-                    Phase::Moving => "it runs on here, but",
-                    _ => "its hypervisor does not say how its move stands, and",
+                    _ if departure.ahead => "it already runs at the destination, but",
+                    Phase::Moving => "it is still on this host, and",
+                    _ => "the hypervisor reports no progress, and",
                 };
-                alloc::vec![format!(
-                    "{how} nothing of it flows to {to} although it may: its hypervisor process hangs here \
-                     or there, or the way to {to} is cut. The others go on"
+                alloc::vec![problem!(
+                    MigrationStalled,
+                    "{how} no data is reaching {to}; check storage and the hypervisor on \
+                     both hosts, and the network with `lifeboat doctor`"
                 )]
             }
             Phase::Beginning { .. } | Phase::Moving if departure.held && silent => {
-                alloc::vec![format!(
-                    "it runs on here and waits: {to}, where it goes, is not heard, and a guest is not \
-                     paused for a host that may not resume it"
+                alloc::vec![problem!(
+                    HostUnreachable,
+                    "it stays on this host while its destination {to} is unreachable; run \
+                     `lifeboat doctor` there"
                 )]
             }
-            Phase::Moving if departure.yields => alloc::vec![
-                "it does not converge: it writes faster than it is sent, and its policy allows no further \
-                 step. Its move goes on, with what the others leave over: let it write less; or give its \
-                 move up (`lifeboat cancel --abort`), allow it a longer `max-downtime-escalated-ms`, \
+            Phase::Moving if departure.yields => alloc::vec![problem!(
+                NotConverging,
+                "it dirties memory faster than it is sent and its policy allows no further \
+                 step, so it gets only spare bandwidth; reduce its load, or run `lifeboat \
+                 cancel --abort`, raise `max-downtime-escalated-ms` or allow \
                  `auto-converge` or `stop-and-copy`, and evacuate again"
-                    .into()
-            ],
-            Phase::Kept { .. } if departure.ahead && silent => alloc::vec![format!(
-                "it has ended, and what ran of it at {to}, which is not heard, has to end before it is started \
-                 again. Only if {to} is lost, its power off: `lifeboat cancel --declare-dead {to}` on {}",
+            )],
+            Phase::Kept { .. } if departure.ahead && silent => alloc::vec![problem!(
+                PostCopyInterrupted,
+                "post-copy failed, and the instance on {to}, which is unreachable, must \
+                 stop before the VM is restarted; only if {to} is powered off for good, \
+                 run `lifeboat cancel --declare-dead {to}` on {}",
                 self.directory.name(self.me)
             )],
-            Phase::Deciding { .. } if departure.orphaned => alloc::vec![format!(
-                "nothing of it runs here, and {to} has a complete copy, paused, from before the daemon \
-                 here restarted. If this host lost power while it switched over, resume that copy by hand \
-                 on {to}: it is the newest. To start it here is to start it cold, and ends the copy there"
+            Phase::Deciding { .. } if departure.orphaned => alloc::vec![problem!(
+                OrphanedCopy,
+                "it is not running here, and {to} has a complete paused copy from before \
+                 this daemon restarted; if this host lost power during the switchover, \
+                 `virsh resume` that copy on {to} (booting the VM here discards it)"
             )],
             Phase::Deciding { reason, .. }
                 if self.shown_departure(now, departure) == VmState::Unknown =>
             {
-                let whom = if silent { format!("; {to} is not heard") } else { String::new() };
-                alloc::vec![format!(
-                    "what became of its move to {to} is looked into: {reason}{whom}"
+                let whom =
+                    if silent { format!(", and {to} is unreachable") } else { String::new() };
+                alloc::vec![problem!(
+                    VmInDoubt,
+                    "checking the outcome of its migration to {to}: {reason}{whom}; do not \
+                     start it, and watch `lifeboat status`"
                 )]
             }
             _ => Vec::new(),
@@ -170,8 +192,10 @@ impl Node {
     pub(super) fn doubts_of_arrival(&self, now: Instant, arrival: &Arrival) -> Vec<String> {
         let source = self.directory.name(arrival.id.source);
         if arrival.lost {
-            return alloc::vec![format!(
-                "{source} has given it away, and it is not here: start it cold from its disk"
+            return alloc::vec![problem!(
+                CopyLost,
+                "{source} handed it over, but it is missing here; boot it from its disks \
+                 with `virsh start`"
             )];
         }
         if !arrival.waits_for_word(now) {
@@ -179,66 +203,78 @@ impl Node {
                 && !self.membership.is_up(now, arrival.id.source);
             let why = || {
                 let why =
-                    format!("not all of it has come, and {source}, which it leaves, is not heard");
-                if !arrival.vm.policy.post_copy {
-                    return why;
+                    format!("the transfer is incomplete and its source {source} is unreachable");
+                if !arrival.vm.policy.post_copy || arrival.vm.state == RunState::ShutOff {
+                    return problem!(HostUnreachable, "{why}; run `lifeboat doctor` there");
                 }
-                format!(
-                    "{why}: it runs here, and stands still where it misses the rest. Only if {source} is lost, its \
-                     power off: `lifeboat cancel --declare-dead {source}` on {}, then start it cold from its disk",
+                problem!(
+                    PostCopyInterrupted,
+                    "{why}, so the guest here blocks on missing memory; only if {source} \
+                     is powered off for good, run `lifeboat cancel --declare-dead \
+                     {source}` on {}, then boot it from its disks",
                     self.directory.name(self.me)
                 )
             };
             return stops.then(why).into_iter().collect();
         }
+        let (copy, start, remove) = match arrival.vm.state {
+            RunState::ShutOff => ("the copy here is complete", "virsh start", "virsh undefine"),
+            _ => ("the copy here is complete and paused", "virsh resume", "virsh destroy"),
+        };
         if arrival.withheld {
             let others = self.running_beside(now, arrival.id.vm, self.me).join(" and ");
             return alloc::vec![match others.is_empty() {
-                false => format!(
-                    "it is complete here and paused: {others} says that it runs it: end the copy here by \
-                     hand"
+                false => problem!(
+                    CommitWithheld,
+                    "{copy}, but {others} reports running the VM; `{remove}` the copy here"
                 ),
-                true => format!(
-                    "it is complete here and paused: {source} takes back that it gave it away, since \
-                     this host was declared dead, or the VM started elsewhere. If a host that is not \
-                     heard runs it, end the copy here by hand; if none does, resume it by hand"
+                true => problem!(
+                    CommitWithheld,
+                    "{copy}: {source} withdrew its commit because this host was declared \
+                     dead or the VM was started elsewhere; if an unreachable host runs it, \
+                     `{remove}` the copy here, and if none does, `{start}` it"
                 ),
             }];
         }
         if arrival.committed {
             let why = self.why_not_resumed(now, arrival);
-            let why = why.unwrap_or_else(|| "the hypervisor does not resume it".into());
-            return alloc::vec![format!("it is complete here and paused: {why}")];
+            let why = why.unwrap_or_else(|| "the hypervisor has not completed the handover".into());
+            return alloc::vec![problem!(ResumeFailed, "{copy}: {why}; see `lifeboat events`")];
         }
-        let waits = format!(
-            "it is complete here and paused: {source} does not say whether its own copy is gone"
-        );
+        let waits = format!("{copy}, but {source} has not confirmed the handover");
         if self.membership.is_up(now, arrival.id.source) {
             let known = self.membership.peer(arrival.id.source);
             if known.is_some_and(|peer| !peer.heartbeat.host.hypervisor_up) {
-                return alloc::vec![format!(
-                    "{waits}, since the hypervisor there does not answer: start that again"
+                return alloc::vec![problem!(
+                    AwaitingCommit,
+                    "{waits} because its hypervisor does not answer; restart libvirt there"
                 )];
             }
-            return alloc::vec![format!(
-                "{waits}: see what `lifeboat status` says of it on {source}. If {source} lost power while \
-                 it switched over, and nobody has started it since, resume it here by hand"
+            return alloc::vec![problem!(
+                AwaitingCommit,
+                "{waits}; run `lifeboat status` on {source}, and if it lost power during \
+                 the switchover and the VM has not been started since, `{start}` it here"
             )];
         }
         if self.membership.liveness(now, arrival.id.source) == Liveness::Left {
-            return alloc::vec![format!("{waits}, since its daemon was stopped: start that again")];
+            return alloc::vec![problem!(
+                AwaitingCommit,
+                "{waits} because its daemon was stopped; run `systemctl start lifeboat` there"
+            )];
         }
         let me = self.directory.name(self.me);
         if let Some(site) = self.silent_site(now, arrival.id.source) {
-            return alloc::vec![format!(
-                "{waits}, and no host of site {site} is heard here: if only the link to it is cut, it runs on at \
-                 {source}. If you know that {source} has no power: `lifeboat cancel --declare-dead {source} \
-                 --whole-site` on {me}"
+            return alloc::vec![problem!(
+                AwaitingCommit,
+                "{waits}, and all of site {site} is unreachable, so the link may be down \
+                 with the VM still on {source}; only if you know that {source} is powered \
+                 off, run `lifeboat cancel --declare-dead {source} --whole-site` on {me}"
             )];
         }
-        alloc::vec![format!(
-            "{waits}, and is not heard. If you know that {source} is dead, its power off: `lifeboat \
-             cancel --declare-dead {source}` on {me}"
+        alloc::vec![problem!(
+            AwaitingCommit,
+            "{waits} and is unreachable; only if you know that {source} is powered off, \
+             run `lifeboat cancel --declare-dead {source}` on {me}"
         )]
     }
 

@@ -105,7 +105,7 @@ impl Node {
             let evacuation = departure.evacuation;
             let departure = departure.clone();
             let why = self.doubts_of_departure(now, &departure).join("; ");
-            let text = format!("{} stands still: {why}", departure.vm.name);
+            let text = format!("migration of {} has stalled: {why}", departure.vm.name);
             fx.vm_notice(NoticeKind::Failed, vm, evacuation, text);
         }
     }

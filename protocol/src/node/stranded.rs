@@ -20,6 +20,7 @@ use crate::{
     journal::{DepartureRecord, Key, StrandedRecord, Value},
     message::Direct,
     output::{NoticeKind, Output},
+    problem,
     sorted::Map,
     time::Instant,
     vm::{Copy, RunState, Vm},
@@ -93,23 +94,34 @@ impl Node {
         whole_site: bool,
     ) -> Option<String> {
         if let Some(reason) = self.unwritable() {
-            return Some(format!(
-                "{reason}, and the word must outlast a restart: free space first"
+            return Some(problem!(
+                JournalFailed,
+                "{reason}, so the declaration would not survive a restart; free space in \
+                 state_dir first"
             ));
         }
         let name = self.directory.name(node);
         let silence = now.since(self.silent_since(node));
         if self.membership.is_up(now, node) {
-            return Some(format!("{name} is heard, so it is not dead"));
+            return Some(problem!(
+                HostAlive,
+                "cannot declare {name} dead: it is still sending heartbeats; see `lifeboat \
+                 status`"
+            ));
         }
         if silence <= self.config.dead_after {
-            return Some(format!("{name} was heard a moment ago: try again in a few seconds"));
+            return Some(problem!(
+                HostAlive,
+                "cannot declare {name} dead: it was reachable a moment ago; try again in a \
+                 few seconds"
+            ));
         }
         let site = self.silent_site(now, node).filter(|_| !whole_site)?;
-        Some(format!(
-            "no host of site {site} is heard: most likely the link to it is cut and {name} goes on \
-             running its VMs, so that this word would make some run twice. If you know that {name} has \
-             no power, say so with --whole-site"
+        Some(problem!(
+            SiteUnreachable,
+            "all of site {site} is unreachable: if only the link is down, {name} still \
+             runs its VMs and some would run twice; if you know that {name} is powered \
+             off, add --whole-site"
         ))
     }
 
@@ -134,7 +146,12 @@ impl Node {
                 None => arrival.source_declared_dead(now, fx),
                 Some(third) => fx.notice(
                     NoticeKind::Rejected,
-                    format!("{} is not resumed: {third} says that it runs it", arrival.vm.name),
+                    problem!(
+                        CommitWithheld,
+                        "{} is not resumed because {third} reports running it; `virsh \
+                         destroy` one of the two copies",
+                        arrival.vm.name
+                    ),
                 ),
             }
         }
@@ -165,16 +182,18 @@ impl Node {
             Stranding::LostThere => None,
             Stranding::DeclaredDead => Some((
                 NoticeKind::Unknown,
-                format!(
-                    "{name} is not given to {to} any more, which was declared dead: it can be started \
-                     cold from its disk on another host"
+                problem!(
+                    DeclaredDead,
+                    "withdrew the handover of {name} to {to}, which was declared dead; \
+                     boot it from its disks on another host with `virsh start`"
                 ),
             )),
             Stranding::StartedHere => Some((
                 NoticeKind::Alarm,
-                format!(
-                    "{name} was started here although it had left for {to}: a complete copy that waits \
-                     there is not resumed any more. End it by hand"
+                problem!(
+                    CommitWithheld,
+                    "{name} was started here after its handover to {to}, so a copy waiting \
+                     there will not be resumed; `virsh destroy` that copy"
                 ),
             )),
         };
@@ -274,17 +293,22 @@ impl Node {
         open.map(move |one| {
             let to = self.directory.name(one.departure.to);
             let reason = match one.gone_there {
-                true => format!(
-                    "it left this host for {to}, which has nothing of it: start it cold from its disk"
+                true => problem!(
+                    CopyLost,
+                    "handed over to {to}, which has no copy of it; boot it from its disks \
+                     with `virsh start`"
                 ),
-                false if self.membership.is_up(now, one.departure.to) => format!(
-                    "it left this host for {to}, which was declared dead and is back: a copy that waits \
-                     there is not resumed by itself. Resume it there by hand, or end it there and start \
-                     it cold from its disk"
+                false if self.membership.is_up(now, one.departure.to) => problem!(
+                    CommitWithheld,
+                    "handed over to {to}, which was declared dead and is back, so a copy \
+                     there is not started automatically; check `virsh list --all` there, \
+                     then either use that copy, or destroy it and boot the VM from its \
+                     disks"
                 ),
-                false => format!(
-                    "it left this host for {to}, which was declared dead: once {to} is off for certain, \
-                     start it cold from its disk on another host"
+                false => problem!(
+                    DeclaredDead,
+                    "handed over to {to}, which was declared dead; once {to} is certainly \
+                     powered off, boot it from its disks on another host with `virsh start`"
                 ),
             };
             (&one.departure.vm, reason)

@@ -17,6 +17,7 @@ use crate::{
     journal::Key,
     message::{Direct, Hindrance},
     output::{NoticeKind, Output},
+    problem,
     time::Instant,
 };
 
@@ -35,9 +36,12 @@ impl Node {
         }
         let waits = self.durable < self.persists && self.journal_failed.is_none();
         if waits && now.since(self.writes_since) > HANGS_AFTER {
-            let reason =
-                format!("it has not taken what was written for {} s", HANGS_AFTER.as_secs());
-            let text = format!("the journal cannot be written, still waiting: {reason}");
+            let reason = format!("a write has been pending for {} s", HANGS_AFTER.as_secs());
+            let text = problem!(
+                JournalFailed,
+                "the journal cannot be written, still waiting: {reason}; check the disk of \
+                 state_dir"
+            );
             fx.notice(NoticeKind::Alarm, text);
             self.journal_told(now, Err(reason), fx);
             self.journal_hangs = true;
@@ -48,7 +52,7 @@ impl Node {
     pub(super) fn journal_progresses(&mut self, now: Instant, fx: &mut Effects) {
         self.writes_since = now;
         if self.journal_hangs {
-            fx.notice(NoticeKind::Member, "the journal is written again".into());
+            fx.notice(NoticeKind::Member, "the journal is writable again".into());
             self.journal_told(now, Ok(()), fx);
         }
     }

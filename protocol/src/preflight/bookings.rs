@@ -4,13 +4,13 @@
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
-    format,
     string::String,
     vec::Vec,
 };
 
 use super::{FileCopy, Verdict};
 use crate::arrivals::too_little;
+use crate::problem;
 
 #[derive(Debug, Default)]
 pub(crate) struct Bookings {
@@ -26,16 +26,19 @@ impl Bookings {
     pub(crate) fn conflicts(&self, name: &str, verdict: &Verdict) -> Vec<String> {
         let mut conflicts = Vec::new();
         if self.names.contains(name) {
-            conflicts.push(format!(
-                "another VM with the same name, {name}, would arrive there; rename one of them [name-taken]"
+            conflicts.push(problem!(
+                NameTaken,
+                "another VM with the same name, {name}, would arrive there; rename one of \
+                 them"
             ));
         }
         for copy in &verdict.copies {
             if let Some((other, writable)) = self.files.get(&copy.path)
                 && (copy.writable || *writable)
             {
-                conflicts.push(format!(
-                    "{other} would also put a file at {}; rename one of the files [file-in-use]",
+                conflicts.push(problem!(
+                    FileInUse,
+                    "{other} would also put a file at {}; rename one of the files",
                     copy.path
                 ));
             }
@@ -48,9 +51,10 @@ impl Bookings {
             if let Some(largest) = copies().max_by_key(|copy| copy.bytes).filter(|_| needed > left)
             {
                 let (needed, left) = too_little(needed, left);
-                conflicts.push(format!(
-                    "{needed} MiB are needed on the file system of {}, and the other VMs would leave {left} MiB; \
-                     free space there [no-space]",
+                conflicts.push(problem!(
+                    NoSpace,
+                    "{needed} MiB are needed on the file system of {}, and the other VMs \
+                     would leave {left} MiB; free space there",
                     largest.path
                 ));
             }

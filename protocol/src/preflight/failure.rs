@@ -1,9 +1,10 @@
 //! Decides whether a failed migration would fail again, and when its cause has changed.
 
-use alloc::{collections::BTreeMap, format, string::String};
+use alloc::{collections::BTreeMap, string::String};
 use core::time::Duration;
 
 use super::Verdict;
+use crate::problem;
 use crate::time::Instant;
 
 /// `strerror` of ENOSPC, EDQUOT, EROFS and EACCES, in lower case.
@@ -48,9 +49,10 @@ impl Failures {
         let repeated = !disturbed && self.last.as_ref() == Some(&plain);
         self.last = (!disturbed).then_some(plain);
         if storage || repeated {
-            let reason = format!(
-                "not retried until the VM or the destination changes; fix the cause, then run `lifeboat \
-                 evacuate` again. The migration failed with: {error}"
+            let reason = problem!(
+                MigrationHeld,
+                "not retried until the VM or the destination changes, after this error: \
+                 {error}; fix the cause, then run `lifeboat evacuate` again"
             );
             self.hold = Some(Hold { reason, since: now, fingerprint, measured: false });
         }

@@ -11,7 +11,7 @@ use lifeboat_sim_net::model::{Size, names, run, tested};
 use std::process::ExitCode;
 
 #[derive(Parser)]
-#[command(about = "Searches small worlds of the protocol whole, every order of everything.")]
+#[command(about = "Checks small models of the protocol exhaustively, in every order of events.")]
 struct Arguments {
     /// How much is searched.
     #[arg(long, value_enum, default_value_t = Bounds::Tested)]

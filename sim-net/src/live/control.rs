@@ -206,7 +206,7 @@ pub(crate) fn fuzz_line<R: DeserializeOwned + Serialize>(line: &[u8]) -> Option<
 
 fn understand<R: DeserializeOwned>(request: Value) -> Result<R, Refusal> {
     serde_json::from_value(request)
-        .map_err(|reason| Refusal::malformed(format!("the request makes no sense: {reason}")))
+        .map_err(|reason| Refusal::malformed(format!("invalid request: {reason}")))
 }
 
 fn reply(id: Value, answer: Result<Value, Refusal>) -> Value {

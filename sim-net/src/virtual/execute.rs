@@ -30,9 +30,9 @@ const RESUME: u64 = 5 * MILLISECOND;
 impl World {
     pub(crate) fn execute(&mut self, host: usize, output: Output) {
         self.tell_tracer(host, || match &output {
-            Output::Broadcast(bytes) => format!("says to all {}", said(bytes)),
-            Output::Send { to, bytes } => format!("says to {to:?} {}", said(bytes)),
-            other => format!("wants {other:?}"),
+            Output::Broadcast(bytes) => format!("broadcasts {}", said(bytes)),
+            Output::Send { to, bytes } => format!("sends to {to:?} {}", said(bytes)),
+            other => format!("outputs {other:?}"),
         });
         self.checks.before(&self.hosts[host], &output, self.now);
         match output {

@@ -125,7 +125,7 @@ impl World {
         if let Some(heard) = heard {
             let tokens: Vec<u16> =
                 self.links.iter().map(|l| self.hosts[host].tokens(now, l.id)).collect();
-            self.tell_tracer(host, || format!("hears {heard}; has {tokens:?}"));
+            self.tell_tracer(host, || format!("receives {heard}; has {tokens:?}"));
         }
         while let Some(output) = self.hosts[host].daemon.as_mut().and_then(Node::poll_output) {
             self.execute(host, output);

@@ -111,7 +111,7 @@ impl World {
             let issued: Vec<u16> = self.links.iter().map(|link| node.issued(link.id)).collect();
             text += &format!("{}: tokens {tokens:?}, issues {issued:?}", host.name);
             if self.is_emptied(index) {
-                text += ", emptied";
+                text += ", drained";
             }
             text += "\n";
             for departure in node.departures().all() {

@@ -27,7 +27,7 @@ pub(super) enum Violation {
     #[error(transparent)]
     Overflow(#[from] Overflow),
     /// Acknowledges what was never sent.
-    #[error("an acknowledgement of what was never sent")]
+    #[error("acknowledgement of unsent data")]
     Acknowledgement,
 }
 
@@ -151,7 +151,7 @@ impl Move {
             }
             None => {
                 let channel = String::from_utf8_lossy(channel);
-                warn!(move_id = %self.id, ?channel, "refused: the move has no such channel");
+                warn!(move_id = %self.id, ?channel, "refused: the migration has no such channel");
                 core.push_signal(Kind::Reset, number, "");
             }
         }

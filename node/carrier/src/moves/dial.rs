@@ -52,7 +52,7 @@ enum Failed {
     Io(#[from] io::Error),
     #[error("the peer refused: {0:?}")]
     Refused(Refusal),
-    #[error("another carrier answered than the one that knew the move")]
+    #[error("the peer carrier has restarted")]
     OtherSession,
 }
 
@@ -127,7 +127,7 @@ async fn dial(mv: &Move, key: LaneKey, generation: &AtomicU64) -> Result<Agreed,
                 },
                 Err(failed) => failed,
             };
-            debug!(move_id = %mv.id, ?key, %address, %failed, "a try to connect failed");
+            debug!(move_id = %mv.id, ?key, %address, %failed, "connection attempt failed");
             if let Some(reason) = failed.ends_the_move(mv) {
                 return Err(reason);
             }

@@ -39,8 +39,8 @@ pub(crate) async fn welcome(
     match timeout(GREET_WITHIN, greet(carrier, stream, address)).await {
         Ok(Ok(())) => {}
         // Most often the other end has thought better of it: it opens several, and ends those it does not need.
-        Ok(Err(error)) => debug!(%address, %error, "a stream is closed: its greeting failed"),
-        Err(_) => info!(%address, "a stream is closed: its greeting took too long"),
+        Ok(Err(error)) => debug!(%address, %error, "stream closed: handshake failed"),
+        Err(_) => info!(%address, "stream closed: handshake timed out"),
     }
     drop(slot);
 }
@@ -50,7 +50,7 @@ async fn greet(carrier: &Carrier, stream: TcpStream, address: SocketAddr) -> io:
     let (mut stream, peer) = carrier.identity().accept(stream).await?;
     let stranger = !carrier.expects(&peer);
     if stranger {
-        info!(%peer, %address, "a connection is refused: no move with this peer is agreed");
+        info!(%peer, %address, "connection refused: no migration is expected from this peer");
         carrier.tell(Event::Stranger { peer_id: peer.to_string(), address });
     }
     let hello: Hello = read_message(&mut stream).await?;

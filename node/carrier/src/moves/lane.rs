@@ -59,7 +59,7 @@ impl Move {
                 return;
             }
             if !core.outbound.acknowledge(next) {
-                warn!(move_id = %self.id, "a peer claims to have what was never sent");
+                warn!(move_id = %self.id, "the peer acknowledged unsent data");
                 return;
             }
             core.generations.insert(key, generation);
@@ -293,8 +293,8 @@ async fn say_goodbye<W: AsyncWrite + Unpin>(mv: &Move, writer: &mut W) {
     };
     match timeout(FAREWELL, farewell).await {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(move_id = %mv.id, %error, "the peer was not told of the end"),
-        Err(_) => debug!(move_id = %mv.id, "the peer could not be told of the end in time"),
+        Ok(Err(error)) => debug!(move_id = %mv.id, %error, "cannot notify the peer of the close"),
+        Err(_) => debug!(move_id = %mv.id, "timed out notifying the peer of the close"),
     }
 }
 

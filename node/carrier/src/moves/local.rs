@@ -218,11 +218,11 @@ async fn write_blocks(mv: &Arc<Move>, number: u32, mut writer: OwnedWriteHalf) -
                     match write_block(&mut writer, frame).await {
                         Ok(()) => _ = mv.counters.local_out.fetch_add(raw_len, Relaxed),
                         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                            warn!(move_id = %mv.id, %error, "a block cannot be expanded");
+                            warn!(move_id = %mv.id, %error, "cannot decompress a block");
                             return Outcome::Broken;
                         }
                         Err(error) => {
-                            debug!(move_id = %mv.id, %error, "a local connection takes no more");
+                            debug!(move_id = %mv.id, %error, "cannot write to a local connection");
                             deaf = true;
                         }
                     }

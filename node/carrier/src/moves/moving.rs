@@ -219,7 +219,7 @@ impl Move {
         if !first {
             return;
         }
-        info!(move_id = %self.id, ?reason, "the move has ended");
+        info!(move_id = %self.id, ?reason, "migration closed");
         {
             let mut core = self.core();
             core.substreams.clear();
@@ -231,7 +231,7 @@ impl Move {
         if let Side::Source { sockets, .. } = &self.side {
             for socket in sockets {
                 if let Err(error) = remove_socket(socket) {
-                    warn!(path = %socket.display(), %error, "cannot remove the socket of a move");
+                    warn!(path = %socket.display(), %error, "cannot remove a migration socket");
                 }
             }
         }

@@ -213,7 +213,7 @@ impl Watch {
             }
         };
         if changed {
-            debug!(move_id = %mv.id, ?silent, "streams are dialled afresh");
+            debug!(move_id = %mv.id, ?silent, "reconnecting streams");
             mv.lanes_may_be_wanted();
             mv.link.wake();
         }
@@ -257,7 +257,7 @@ impl Watch {
         let Some(key) = stalled.map(|(key, _)| *key) else { return };
         core.suspects.insert(key);
         drop(core);
-        debug!(move_id = %mv.id, ?key, "a stream holds up the others and is dialled afresh");
+        debug!(move_id = %mv.id, ?key, "reconnecting a stalled stream");
         mv.lanes_may_be_wanted();
     }
 }

@@ -95,7 +95,7 @@ where
 {
     let length = usize::from(stream.read_u16().await?);
     if length > MAX_GREETING {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the greeting is too long"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the handshake is too long"));
     }
     let mut body = vec![0; length];
     stream.read_exact(&mut body).await?;

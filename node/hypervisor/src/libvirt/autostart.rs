@@ -42,7 +42,7 @@ pub(super) async fn give_back(inner: Arc<Inner>, vm: VmId) {
         Ok(state == sys::VIR_DOMAIN_RUNNING && job_side(domain)?.is_none())
     };
     if let Err(error) = give_back_if(&inner, vm, runs_on).await {
-        tracing::warn!(%vm, %error, "it is tried again; until then it does not start with its host");
+        tracing::warn!(%vm, %error, "cannot restore autostart; retrying");
     }
 }
 
@@ -66,7 +66,7 @@ async fn give_back_if(
         }
         Ok(())
     };
-    let given = inner.call_about(vm, "switch a VM's autostart on again", SLOW, give_back);
+    let given = inner.call_about(vm, "restore a VM's autostart", SLOW, give_back);
     given.await.map(drop)
 }
 

@@ -120,7 +120,7 @@ pub(super) fn keep_measuring(inner: &Arc<Inner>, vm: VmId) {
             }
             // An older libvirt or QEMU cannot do it; then the figure comes from the migration.
             Err(error) => {
-                tracing::debug!(%vm, %error, "its dirty rate is not known before it moves")
+                tracing::debug!(%vm, %error, "cannot measure the dirty rate before migration")
             }
         }
     });
@@ -132,13 +132,13 @@ async fn measure(inner: &Inner, vm: VmId, seconds: u8) -> Result<Option<u64>, Hy
     let begin = calls::call_apart(link, pool, vm, "sample a VM's dirty rate", QUICK, move |vm| {
         refuse_if_it_hangs(vm)?;
         if job_side(vm)?.is_some() {
-            return Err(Failure::Refused("it moves".into()));
+            return Err(Failure::Refused("it is migrating".into()));
         }
         Ok(raw::sample_dirty_rate(vm, seconds)?)
     });
     begin.await?;
     tokio::time::sleep(Duration::from_secs(seconds.into()) + BESIDES).await;
-    let read = calls::call_apart(link, pool, vm, "tell a VM's dirty rate", QUICK, |vm| {
+    let read = calls::call_apart(link, pool, vm, "report a VM's dirty rate", QUICK, |vm| {
         refuse_if_it_hangs(vm)?;
         Ok(raw::dirty_rate(vm)?)
     });

@@ -126,8 +126,8 @@ pub(super) fn set_clock(domain: &Domain) -> Result<(), Failure> {
 pub(super) fn refuse_over_saved_state(domain: &Domain) -> Result<(), Failure> {
     if domain.has_managed_save(0)? {
         return Err(Failure::Refused(
-            "this host has a saved state of it: remove that (virsh managedsave-remove) if it is of \
-             no use any more"
+            "this host has a managed save image of it; if that is obsolete, run `virsh \
+             managedsave-remove`"
                 .into(),
         ));
     }

@@ -36,7 +36,7 @@ const BUSY_POLL: Duration = Duration::from_millis(50);
 const MEASURED_WITHIN: Duration = Duration::from_millis(500);
 /// Why such a VM stays.
 const HANGS: &str =
-    "its QEMU does not answer libvirt: look whether its storage does, and at its process";
+    "its QEMU does not answer libvirt; check its storage and its process [vm-obstacle]";
 
 /// What earlier lists told.
 #[derive(Default)]
@@ -281,7 +281,8 @@ impl Listed {
         if self.tables().complaints.insert((vm, problem.clone())) {
             tracing::warn!(
                 "the policy in the metadata of VM {name} ({vm}) is not valid: {problem}; \
-                 the default policy counts for it until that is corrected"
+                 the default applies until you correct it with `virsh edit` \
+                 [policy-invalid]"
             );
         }
     }

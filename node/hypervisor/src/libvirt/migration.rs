@@ -89,7 +89,7 @@ impl Call {
             | sys::VIR_MIGRATE_PERSIST_DEST
             | if order.post_copy { sys::VIR_MIGRATE_POSTCOPY } else { sys::VIR_MIGRATE_PAUSED };
         if order.post_copy && (order.direct.is_some() || order.copy_storage) {
-            return Err("post-copy needs the carrier, and storage that both sites see".into());
+            return Err("post-copy needs the carrier and shared storage".into());
         }
         if order.auto_converge {
             flags |= sys::VIR_MIGRATE_AUTO_CONVERGE;
@@ -109,7 +109,7 @@ impl Call {
             let channel = order.channels.iter().find(|channel| channel.name == name);
             channel
                 .map(|channel| channel.path.display().to_string())
-                .ok_or_else(|| format!("the order has no channel for {name}"))
+                .ok_or_else(|| format!("the request has no channel for {name}"))
         };
         let disks = if order.copy_storage { Some(unix(&path(DISKS)?)) } else { None };
         Ok(Self {
@@ -177,7 +177,7 @@ impl Call {
                 driver.bandwidth_refused.store(true, Relaxed);
                 offer.otherwise.prepare(&domain).map_err(text)?;
                 if !driver.moves.is_tentative(vm) {
-                    return Err("it was given up".into());
+                    return Err("the migration was aborted".into());
                 }
                 drop(driver);
                 self.migrate(&domain, offer.otherwise)

@@ -113,7 +113,7 @@ use crate::{
 
 const KIND: &str = "libvirt";
 const DEFINE: &str = "define a VM";
-const MAKE_READY: &str = "make ready for an arrival";
+const MAKE_READY: &str = "prepare an incoming migration";
 const DISCARD: &str = "discard a VM's copy";
 /// What changes what a host has of a VM that comes, or may still come.
 const ORDERS: [&str; 3] = [DEFINE, MAKE_READY, DISCARD];
@@ -307,7 +307,7 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn capacity(&self) -> Result<HostCapacity, HypervisorError> {
-        let answer = self.0.call("tell the host's capacity", QUICK, |connection| {
+        let answer = self.0.call("report the host's capacity", QUICK, |connection| {
             let node = connection.node_info()?;
             Ok(HostCapacity { memory_total: node.memory * 1024, processors: node.cpus })
         });
@@ -320,7 +320,7 @@ impl Hypervisor for LibvirtHypervisor {
 
     async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {
         if ORDERS.iter().any(|order| self.0.open_questions().contains(&(vm, *order))) {
-            return Err(refused("tell a VM's state", "an earlier order may still change it"));
+            return Err(refused("report a VM's state", "an earlier request may still change it"));
         }
         self.0.look(vm).await
     }
@@ -391,7 +391,7 @@ impl Hypervisor for LibvirtHypervisor {
 
     async fn set_max_downtime(&self, vm: VmId, milliseconds: u64) -> Result<(), HypervisorError> {
         self.0.moves.allows(vm, milliseconds);
-        let set = self.0.ask_qemu(vm, "allow a longer pause", QUICK, move |domain| {
+        let set = self.0.ask_qemu(vm, "raise the downtime limit", QUICK, move |domain| {
             Ok(switchover::set_limit(domain, milliseconds)?)
         });
         set.await
@@ -485,11 +485,11 @@ impl Hypervisor for LibvirtHypervisor {
             }
             Ok(())
         };
-        self.0.call_about(vm, "forget a VM", SLOW, forget).await.map(drop)
+        self.0.call_about(vm, "undefine a VM", SLOW, forget).await.map(drop)
     }
 
     async fn restore(&self, vm: VmId) -> Result<(), HypervisorError> {
-        self.0.call_about(vm, "end what is left of a VM", SLOW, end_half).await?;
+        self.0.call_about(vm, "destroy a leftover instance", SLOW, end_half).await?;
         autostart::give_back_shut_off(&self.0, vm).await
     }
 

@@ -51,8 +51,8 @@ impl Known {
         let mut answers = self.answer.subscribe();
         let answer = time::timeout(QUICK, answers.wait_for(Option::is_some)).await;
         let answer = answer.ok().and_then(|answer| answer.ok()?.clone());
-        let not_yet = "libvirt has not told yet which user QEMU runs as; after an update it looks at all \
-                       emulators first";
+        let not_yet = "libvirt has not yet reported which user QEMU runs as; after an update it \
+             probes all emulators first";
         answer.unwrap_or(Err(not_yet.to_owned())).map_err(|reason| refused(MAKE_READY, reason))
     }
 
@@ -79,7 +79,7 @@ pub(super) fn learn(inner: &Arc<Inner>) {
 
 /// Asks libvirt, until it has answered or the connection is lost.
 async fn ask(inner: Arc<Inner>) {
-    let what = "tell which user QEMU runs as";
+    let what = "report which user QEMU runs as";
     loop {
         let answer = inner.call(what, LOOKS_AT_EMULATORS, |connection| {
             owner(&connection.capabilities()?).map_err(Failure::Refused)

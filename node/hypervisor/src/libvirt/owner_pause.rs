@@ -34,8 +34,7 @@ const ASK_EVERY: Duration = Duration::from_millis(700);
 const SLACK: u64 = 4 << 20;
 
 /// Why the move ended.
-pub(super) const REASON: &str =
-    "it was paused by hand while it moved: it is paused here, and leaves so at the next attempt";
+pub(super) const REASON: &str = "it was paused manually during migration, and will migrate paused";
 
 /// The guest stands still, and not at lifeboat's own word: gives the move up if that is the owner's
 /// doing. Asks for as long as the guest stands still.
@@ -48,7 +47,7 @@ pub(super) async fn look_into(inner: Weak<Inner>, vm: VmId, attempt: Attempt) {
             return;
         }
         let longest_ms = inner.moves.longest_limit_ms(vm);
-        let asked = inner.ask_qemu(vm, "tell why a VM stands still", QUICK, move |domain| {
+        let asked = inner.ask_qemu(vm, "report why a VM is paused", QUICK, move |domain| {
             let (job, limit_ms) = (raw::job(domain)?, raw::max_downtime(domain)?);
             Ok(match switchover::bandwidth(domain)? {
                 // The limit follows the share, and may have fallen since QEMU decided.
@@ -69,8 +68,8 @@ pub(super) async fn look_into(inner: Weak<Inner>, vm: VmId, attempt: Attempt) {
 async fn give_up(inner: &Inner, vm: VmId) {
     tracing::warn!(%vm, "{REASON}");
     let abort = |domain: &Domain| Ok(raw::abort_job(domain)?);
-    if let Err(error) = inner.ask_qemu(vm, "give a migration up", SLOW, abort).await {
-        tracing::warn!(%vm, %error, "it runs on where its move ends, although it was paused");
+    if let Err(error) = inner.ask_qemu(vm, "abort a migration", SLOW, abort).await {
+        tracing::warn!(%vm, %error, "the VM was paused manually but will run after the migration");
     }
 }
 
@@ -78,7 +77,7 @@ async fn give_up(inner: &Inner, vm: VmId) {
 pub(super) async fn restore(inner: &Inner, vm: VmId) {
     let suspend = |domain: &Domain| Ok(domain.suspend().map(drop)?);
     if let Err(error) = inner.ask_qemu(vm, "pause a VM again", SLOW, suspend).await {
-        tracing::warn!(%vm, %error, "it runs, although it was paused by hand: pause it again");
+        tracing::warn!(%vm, %error, "the VM was paused manually but is running; run `virsh suspend`");
     }
 }
 

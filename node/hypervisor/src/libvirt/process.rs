@@ -47,7 +47,7 @@ impl Process {
 fn open(directory: &Path, name: &str, vm: VmId) -> io::Result<OwnedFd> {
     let text = fs::read_to_string(pid_file(directory, name))?;
     let number: i32 = text.trim().parse().map_err(io::Error::other)?;
-    let pid = Pid::from_raw(number).ok_or_else(|| io::Error::other("no process number"))?;
+    let pid = Pid::from_raw(number).ok_or_else(|| io::Error::other("no process id"))?;
     let handle = pidfd_open(pid, PidfdFlags::NONBLOCK)?;
     // Read after the handle was opened: if the number was taken over, this is the new process.
     // Of a process that has exited nothing can be read.

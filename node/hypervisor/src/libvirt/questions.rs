@@ -124,7 +124,7 @@ impl Inner {
     pub(super) async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {
         let (part, departing) = (self.moves.part(vm), self.departures.contains(vm));
         let copy =
-            self.call_about(vm, "tell a VM's state", QUICK, move |domain| {
+            self.call_about(vm, "report a VM's state", QUICK, move |domain| {
                 match copy_here(domain, part)? {
                     Copy::Paused if departing && failed_to_resume(domain)? => Ok(Copy::Switching),
                     copy => Ok(copy),
@@ -158,7 +158,7 @@ impl Inner {
     ) -> Result<OpenQuestion, HypervisorError> {
         match self.open_questions().insert((vm, what)) {
             true => Ok(OpenQuestion { inner: Arc::clone(self), vm, what }),
-            false => Err(refused(what, "it has not answered the same question yet")),
+            false => Err(refused(what, "the previous query is still pending")),
         }
     }
 
@@ -168,14 +168,14 @@ impl Inner {
 
     /// The end of a migration that a VM is on, if it has one under way.
     pub(super) async fn side(self: &Arc<Self>, vm: VmId) -> Result<Option<Side>, HypervisorError> {
-        let side = self.call_once_about(vm, "tell a VM's job", |domain| Ok(job_side(domain)?));
+        let side = self.call_once_about(vm, "report a VM's job", |domain| Ok(job_side(domain)?));
         Ok(side.await?.flatten())
     }
 
     /// Whether a VM is shut off because its QEMU ended without being told to.
     pub(super) async fn has_crashed(&self, vm: VmId) -> bool {
         let state =
-            self.call_about(vm, "tell a VM's state", QUICK, |domain| Ok(raw::state(domain)?));
+            self.call_about(vm, "report a VM's state", QUICK, |domain| Ok(raw::state(domain)?));
         let crashed = (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_CRASHED);
         state.await.is_ok_and(|state| state == Some(crashed))
     }

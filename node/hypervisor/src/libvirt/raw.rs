@@ -73,7 +73,7 @@ pub(super) fn start_event_loop() -> Result<(), Error> {
                 .spawn(|| {
                     loop {
                         if let Err(error) = virt::event::event_run_default_impl() {
-                            tracing::warn!(%error, "libvirt's event loop stumbled");
+                            tracing::warn!(%error, "libvirt's event loop returned an error");
                             thread::sleep(STUMBLE_PAUSE);
                         }
                     }

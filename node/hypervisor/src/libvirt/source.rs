@@ -33,7 +33,7 @@ use super::{
 use crate::{Copy, HypervisorError, HypervisorEvent, MigrationOrder, Progress, RunState, VmId};
 
 pub(super) const BEGIN: &str = "start a migration";
-const GO_AHEAD: &str = "have a guest run at its destination";
+const GO_AHEAD: &str = "switch to post-copy";
 /// How long `begin` waits for a refusal. A later one comes as an event.
 const ACCEPTANCE: Duration = Duration::from_secs(2);
 /// How often a job is asked for whose end no call of ours tells.
@@ -120,7 +120,8 @@ async fn launch(
     let storage = if compat::needs_no_transfer(order) {
         StoragePlan::default()
     } else {
-        let socket = sockets::files(&order.channels).ok_or("the order has no channel for files")?;
+        let socket =
+            sockets::files(&order.channels).ok_or("the request has no channel for files")?;
         send::run(inner, order, socket, transfer).await?.1
     };
     transfer.set_stage(Stage::Starting);
@@ -146,7 +147,7 @@ pub(super) async fn abort(inner: &Inner, vm: VmId) -> Result<(), HypervisorError
             return Ok(());
         }
     }
-    inner.ask_qemu(vm, "give a migration up", SLOW, |domain| Ok(raw::abort_job(domain)?)).await
+    inner.ask_qemu(vm, "abort a migration", SLOW, |domain| Ok(raw::abort_job(domain)?)).await
 }
 
 /// The progress of files, disks and memory together. Aborts a disk mirror that does not converge.
@@ -157,7 +158,7 @@ pub(super) async fn progress(
     if let Some(transfer) = inner.outgoing.before_job(vm) {
         return Ok(Some(transfer.progress(&raw::Job::default(), Progress::default())));
     }
-    let found = inner.call_once_about(vm, "tell a migration's progress", |domain| {
+    let found = inner.call_once_about(vm, "report migration progress", |domain| {
         Ok(match job_side(domain)? {
             Some(Side::Source) => Some((raw::job(domain)?, switchover::bandwidth(domain)?)),
             _ => None,
@@ -180,10 +181,10 @@ async fn prepare(inner: &Inner, vm: VmId, terms: Terms) -> Result<(String, bool)
     // First what needs its QEMU: nothing is changed of a VM that hangs.
     let limit = inner.ask_qemu(vm, BEGIN, QUICK, move |domain| {
         if !domain.is_active()? || porter::is_one(domain)? {
-            return Err(Failure::Refused("it is shut off by now".into()));
+            return Err(Failure::Refused("it has been shut off".into()));
         }
         if job_side(domain)?.is_some() {
-            return Err(Failure::Refused("a migration of it is under way already".into()));
+            return Err(Failure::Refused("a migration is already in progress".into()));
         }
         Ok(terms.prepare(domain)?)
     });
@@ -229,7 +230,7 @@ async fn over(inner: Arc<Inner>, vm: VmId, attempt: Attempt, mut result: Result<
             autostart::give_back(Arc::clone(&inner), vm).await;
             // At worst a later migration by hand has to be told its limit.
             let reset = |domain: &Domain| Ok(switchover::reset_limit(domain)?);
-            let _ = inner.ask_qemu(vm, "take a downtime limit back", QUICK, reset).await;
+            let _ = inner.ask_qemu(vm, "restore the downtime limit", QUICK, reset).await;
         }
         Ok(Copy::Switching) => porter::dismiss(Arc::clone(&inner), vm).await,
         Ok(Copy::ShutOff) if inner.has_crashed(vm).await => {
@@ -243,7 +244,7 @@ async fn over(inner: Arc<Inner>, vm: VmId, attempt: Attempt, mut result: Result<
 /// Has a guest go ahead of its memory.
 pub(super) async fn start_post_copy(inner: &Arc<Inner>, vm: VmId) -> Result<(), HypervisorError> {
     if !inner.moves.goes_ahead(vm) {
-        return Err(refused(GO_AHEAD, "it does not leave this host"));
+        return Err(refused(GO_AHEAD, "it has no outgoing migration"));
     }
     let go = inner.ask_qemu(vm, GO_AHEAD, QUICK, |domain| {
         let (state, reason) = raw::state(domain)?;
@@ -268,7 +269,7 @@ pub(super) async fn adopt(inner: Arc<Inner>) {
                 }
             }
         }
-        Err(error) => tracing::warn!(%error, "migrations under way could not be looked for"),
+        Err(error) => tracing::warn!(%error, "cannot list migrations in progress"),
     }
 }
 
@@ -291,8 +292,8 @@ async fn adopt_one(inner: &Arc<Inner>, vm: VmId, side: Option<Side>) {
         Some(Side::Destination) => inner.moves.arriving(vm),
         Some(Side::Source) => {
             let Some(attempt) = inner.moves.leave(vm) else { return };
-            tracing::info!(%vm, "adopted a migration that is under way");
-            let found = inner.call_about(vm, "tell a VM's name", QUICK, identify).await;
+            tracing::info!(%vm, "adopted a migration in progress");
+            let found = inner.call_about(vm, "report a VM's name", QUICK, identify).await;
             if let Ok(Some((name, paused))) = found {
                 if paused {
                     inner.moves.paused(vm, attempt);
@@ -312,7 +313,7 @@ async fn wait_for_job(inner: Weak<Inner>, vm: VmId, attempt: Attempt) {
             && let Ok(copy) = inner.look(vm).await
         {
             let result = match copy {
-                Copy::Running => Err("the guest runs here again".to_owned()),
+                Copy::Running => Err("the guest resumed at the source".to_owned()),
                 _ => Ok(()),
             };
             return over(inner, vm, attempt, result).await;
@@ -330,8 +331,8 @@ fn watch_process(inner: &Arc<Inner>, vm: VmId, attempt: Attempt, name: &str) {
             inner.runtime.spawn(wait_for_exit(Arc::downgrade(inner), vm, attempt, process));
         }
         Err(error) => tracing::warn!(
-            "the QEMU process of {name} cannot be watched ({error}): that it is gone will be known \
-             only when libvirt says so, a fraction of a second later"
+            "cannot watch the QEMU process of {name} ({error}); its exit is detected \
+             through libvirt, slightly later"
         ),
     }
 }

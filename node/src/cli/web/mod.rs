@@ -30,6 +30,7 @@ use super::{
     connect::Daemon,
     failure::Failure,
     output::{print_json_line, remark},
+    problems::with_codes,
     status::problems,
 };
 use crate::api::{Report, Request, Status, VmInfo};
@@ -101,11 +102,11 @@ async fn state(State(window): State<Window>) -> Response {
     if let Some((at, picture)) = &*last
         && at.elapsed() < SHOWN_FOR
     {
-        return Json(picture).into_response();
+        return Json(with_codes(picture)).into_response();
     }
     match picture(&window.daemon).await {
-        Ok(picture) => Json(&last.insert((Instant::now(), picture)).1).into_response(),
-        Err(failure) => (StatusCode::SERVICE_UNAVAILABLE, failure.to_string()).into_response(),
+        Ok(picture) => Json(with_codes(&last.insert((Instant::now(), picture)).1)).into_response(),
+        Err(failure) => (StatusCode::SERVICE_UNAVAILABLE, failure.message()).into_response(),
     }
 }
 
@@ -126,7 +127,7 @@ async fn refuse_names(request: HttpRequest, next: Next) -> Response {
     if host.is_some_and(is_address) {
         return next.run(request).await;
     }
-    let why = "ask for this page by an IP address or as localhost, not by another name\n";
+    let why = "open this page by IP address or as localhost\n";
     (StatusCode::FORBIDDEN, why).into_response()
 }
 

@@ -25,9 +25,9 @@ const SECOND: u64 = 1_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// Worlds a minute.
+    /// Simulations per minute.
     Seeds,
-    /// One large world, from beginning to end.
+    /// One large scenario, run to completion.
     World,
     /// What the protocol costs each node.
     Gossip,
@@ -38,7 +38,7 @@ pub(crate) struct Options {
     /// What to measure. Default: everything.
     #[arg(long, value_enum, value_delimiter = ',')]
     parts: Vec<Part>,
-    /// Worlds of ten hosts and forty VMs that are run.
+    /// Number of simulations of ten hosts and forty VMs.
     #[arg(long, default_value_t = 100)]
     seeds: u64,
     /// Sizes for which the protocol's cost is measured.
@@ -48,7 +48,7 @@ pub(crate) struct Options {
     /// Virtual seconds over which it is measured.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Hosts of the large world.
+    /// Hosts in the large scenario.
     #[arg(long, default_value_t = 1000)]
     world_hosts: usize,
     /// Its VMs.
@@ -57,10 +57,10 @@ pub(crate) struct Options {
     /// Memory of each VM.
     #[arg(long, default_value = "2GiB")]
     memory: ByteSize,
-    /// What the link carries.
+    /// Link capacity.
     #[arg(long, default_value = "200Gbit/s")]
     capacity: Rate,
-    /// What each host's interface carries.
+    /// Speed of each host's interface.
     #[arg(long, default_value = "10Gbit/s")]
     nic: Rate,
     /// Print JSON.
@@ -79,10 +79,10 @@ pub(crate) struct WorldOptions {
     /// Memory of each VM.
     #[arg(long, default_value = "2GiB")]
     memory: ByteSize,
-    /// What the link carries.
+    /// Link capacity.
     #[arg(long, default_value = "200Gbit/s")]
     capacity: Rate,
-    /// What each host's interface carries.
+    /// Speed of each host's interface.
     #[arg(long, default_value = "10Gbit/s")]
     nic: Rate,
 }
@@ -308,8 +308,8 @@ fn print(measured: &Measured) {
     }
     if let Some(seeds) = &measured.seeds {
         println!(
-            "{} worlds of 10 hosts and 40 VMs in {:.1} s on one thread, {:.1} s of processor time: \
-             {:.0} a minute of that, {:.0} events a second, {} failures",
+            "{} simulations of 10 hosts and 40 VMs in {:.1} s on one thread, {:.1} s of \
+             processor time: {:.0} a minute of that, {:.0} events a second, {} failures",
             seeds.worlds,
             seeds.seconds,
             seeds.processor_s,

@@ -14,25 +14,25 @@ use crate::document;
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
-    /// Which, or `all`.
+    /// The experiment, or `all`.
     #[arg(value_parser = PossibleValuesParser::new(
         ALL.iter().map(|one| one.name).chain(["all"])
     ))]
     name: String,
-    /// Worlds drawn of each kind, where worlds are drawn [default: each experiment's own].
+    /// Random scenarios of each kind [default: set by the experiment].
     #[arg(long)]
     seeds: Option<u64>,
-    /// Worlds that are run at the same time.
+    /// Simulations to run in parallel.
     #[arg(long, default_value = "1")]
     threads: NonZero<usize>,
-    /// Print the world of this seed as a scenario file, and run nothing.
+    /// Print this seed's scenario file and exit.
     #[arg(long, value_name = "SEED")]
     world: Option<u64>,
     /// Folder for NAME.md, NAME.csv and NAME.svg.
     #[arg(long, default_value = "target/experiments")]
     into: PathBuf,
     /// A Markdown document with a line `<!-- experiment NAME -->` and later `<!-- end -->`: the
-    /// tables replace what stands between them.
+    /// tables replace the text between them.
     #[arg(long, value_name = "FILE")]
     document: Option<PathBuf>,
 }
@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
 pub(crate) fn experiment(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     if let Some(seed) = arguments.world {
         let one = Experiment::named(&arguments.name).and_then(|one| one.world);
-        let draw = one.with_context(|| format!("{} draws no worlds by a seed", arguments.name))?;
+        let draw = one.with_context(|| format!("{} has no seeded scenarios", arguments.name))?;
         print!("{}", toml::to_string(&draw(seed))?);
         return Ok(ExitCode::SUCCESS);
     }

@@ -18,7 +18,7 @@ use clap::{Parser, Subcommand};
 #[global_allocator]
 static ALLOCATOR: warm::Warm = warm::Warm;
 
-/// Drives the real protocol through simulated worlds in virtual time.
+/// Simulates clusters that run the real protocol in virtual time.
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
@@ -28,28 +28,28 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run one scenario and print how it went, per VM and in total, beside what physics allows.
+    /// Run one scenario and print per-VM and total results beside their lower bounds.
     Run(run::Options),
     /// Compare the link model with published goodput, cell by cell.
     Calibrate(calibrate::Options),
-    /// Measure what size costs: worlds a minute, one large world, and what the protocol costs each
-    /// node of ever larger clusters.
+    /// Measure simulator throughput, one large scenario, and the protocol's cost per
+    /// node as clusters grow.
     Bench(bench::Options),
-    /// Print the scenario file of a large world.
+    /// Print a large scenario file.
     World(bench::WorldOptions),
-    /// Run many worlds, each drawn from its seed, and check every claim after every event.
+    /// Run many seeded simulations and check every invariant after every event.
     ///
-    /// Exit: 0 nothing found, 1 a safety check objected, 2 a liveness check, 101 a panic.
+    /// Exit: 0 no violation, 1 a safety violation, 2 a liveness violation, 101 a panic.
     Sweep(sweep::Options),
-    /// Run a saved or drawn world again, and show how it stood when a check objected.
+    /// Replay a saved scenario or a seed, and show the state at the first violation.
     Replay(sweep::ReplayOptions),
-    /// Leave out of a failing world whatever its failure does not need.
+    /// Reduce a failing scenario to a smaller one that still fails.
     Shrink(sweep::ShrinkOptions),
-    /// Plant bugs, one after the other, and see which check finds each.
+    /// Run mutation tests: enable each deliberate bug and report which check detects it.
     ///
-    /// Exit: 0 each is found and each check finds one, 1 otherwise.
+    /// Exit: 0 every mutation is detected and every check detects one, 1 otherwise.
     Planted(planted::Options),
-    /// Run an experiment under the protocol and its rivals, and write its table, data and drawing.
+    /// Compare the protocol with baseline policies, and write tables, data and plots.
     ///
     /// Exit: 0 every goal is met, 1 otherwise.
     Experiment(experiment::Arguments),

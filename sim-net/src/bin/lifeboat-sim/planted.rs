@@ -7,13 +7,13 @@ use clap::Args;
 #[derive(Debug, Args)]
 #[cfg_attr(not(feature = "planted"), allow(dead_code))]
 pub(crate) struct Options {
-    /// Most drawn worlds for each bug.
+    /// Maximum random scenarios per mutation.
     #[arg(long, default_value_t = 500)]
     seeds: u64,
-    /// Only this bug.
+    /// Only this mutation.
     #[arg(long)]
     only: Option<String>,
-    /// Drawn worlds alone: leave out the worlds that were made for a bug.
+    /// Use only random scenarios, not those written for a mutation.
     #[arg(long)]
     drawn: bool,
     /// Print JSON.
@@ -23,9 +23,7 @@ pub(crate) struct Options {
 
 #[cfg(not(feature = "planted"))]
 pub(crate) fn planted(_: &Options) -> anyhow::Result<std::process::ExitCode> {
-    anyhow::bail!(
-        "this lifeboat-sim was built without bugs to plant: build it with --features planted"
-    )
+    anyhow::bail!("this lifeboat-sim was built without mutations: build it with --features planted")
 }
 
 #[cfg(feature = "planted")]
@@ -91,16 +89,17 @@ mod with_the_feature {
 
     pub(crate) fn planted(options: &Options) -> anyhow::Result<ExitCode> {
         std::panic::set_hook(Box::new(|_| {}));
-        let bugs: Vec<Bug> = match &options.only {
-            None => Bug::ALL.to_vec(),
-            Some(name) => {
-                let known = Bug::ALL.map(Bug::name).join(", ");
-                let bug = Bug::ALL.into_iter().find(|bug| bug.name() == *name);
-                vec![
-                    bug.with_context(|| format!("no bug is called \"{name}\"; there are {known}"))?,
-                ]
-            }
-        };
+        let bugs: Vec<Bug> =
+            match &options.only {
+                None => Bug::ALL.to_vec(),
+                Some(name) => {
+                    let known = Bug::ALL.map(Bug::name).join(", ");
+                    let bug = Bug::ALL.into_iter().find(|bug| bug.name() == *name);
+                    vec![bug.with_context(|| {
+                        format!("unknown mutation \"{name}\"; choose from {known}")
+                    })?]
+                }
+            };
         let mut all = Vec::new();
         for bug in bugs {
             let found = find(bug, options)?;
@@ -118,7 +117,7 @@ mod with_the_feature {
         if options.json {
             println!("{}", serde_json::to_string_pretty(&all)?);
         } else {
-            println!("{} of {} bugs found", all.len() - missed, all.len());
+            println!("{} of {} mutations detected", all.len() - missed, all.len());
             if options.only.is_none() && !blind.is_empty() {
                 println!("checks that found nothing: {}", blind.join(", "));
             }
@@ -137,7 +136,7 @@ mod with_the_feature {
             world: String::new(),
             seeds: 0,
             seconds: 0.0,
-            what: format!("nothing objected in {} drawn worlds", options.seeds),
+            what: format!("no check failed in {} random simulations", options.seeds),
         };
         let made = made_for(bug).filter(|_| !options.drawn).map(scenario::parse).transpose()?;
         let made = made.into_iter().flat_map(|scenario| {
@@ -152,7 +151,7 @@ mod with_the_feature {
             let Some(failure) = failure(&scenario, Some(bug))? else { continue };
             anyhow::ensure!(
                 failure_is_the_bugs(&scenario)?,
-                "{}: its world ({name}) fails without it, too",
+                "{}: its scenario ({name}) also fails without the mutation",
                 bug.name()
             );
             found.check = Some(failure.name());

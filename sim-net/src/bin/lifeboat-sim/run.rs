@@ -22,18 +22,18 @@ pub(crate) struct Options {
     /// Print JSON.
     #[arg(long)]
     json: bool,
-    /// Print everything that daemons say, hear and want, from this time on (`30s`); with `--json` to the
+    /// Trace the daemons' inputs and outputs from this time on (`30s`); with `--json` to
     /// standard error.
     #[arg(long, value_name = "TIME")]
     trace_from: Option<Span>,
-    /// Who decides: lifeboat, at-once, per-host, sequential, fixed-NUMBER, kubevirt, central-ac or
-    /// central-ic. Default: whom the scenario names, or else lifeboat.
+    /// Scheduling policy: lifeboat, at-once, per-host, sequential, fixed-NUMBER, kubevirt, central-ac or
+    /// central-ic. Default: the scenario's, or else lifeboat.
     #[arg(long, value_parser = rule)]
     policy: Option<Rule>,
-    /// Streams of each migration of another policy than lifeboat, as far as the link allows [default: 1].
+    /// Streams per migration for a baseline policy, as far as the link allows [default: 1].
     #[arg(long)]
     streams: Option<u32>,
-    /// Order of another policy than lifeboat: as-listed, largest-first, smallest-first or random [default:
+    /// VM order for a baseline policy: as-listed, largest-first, smallest-first or random [default:
     /// as-listed].
     #[arg(long)]
     order: Option<Order>,
@@ -103,7 +103,7 @@ fn print(report: &Report) {
     match &report.violation {
         None => println!("ended             {ended} after {after:.1} virtual s"),
         Some(what) => {
-            println!("ended             the check \"{ended}\" objected after {after:.1} virtual s");
+            println!("ended             the check \"{ended}\" failed after {after:.1} virtual s");
             println!("                  {what}");
         }
     }
@@ -120,11 +120,11 @@ fn print(report: &Report) {
     let of_all = if report.arrived < report.vms.len() { ", of those that arrived" } else { "" };
     match report.arrived {
         0 => println!("score             -"),
-        _ => println!("score             {:.3} (1.0 is physics{of_all})", report.score),
+        _ => println!("score             {:.3} (1.0 is ideal{of_all})", report.score),
     }
     println!("longest downtime  {} ms", report.max_downtime_ms);
     let (sent, needed) = (bytes(report.bytes_sent), bytes(report.bytes_needed));
-    println!("sent              {sent} of {needed} needed, {} in vain", bytes(report.bytes_wasted));
+    println!("sent              {sent} of {needed} needed, {} wasted", bytes(report.bytes_wasted));
     println!("link use          {:.1} %", report.link_use * 100.0);
     println!("gossip            {} per second and node", bytes(report.gossip_bytes_per_s));
 }

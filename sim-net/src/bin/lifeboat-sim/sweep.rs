@@ -24,7 +24,7 @@ const TWICE_EVERY: u64 = 50;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// How many worlds.
+    /// Number of simulations.
     #[arg(long, default_value_t = 500)]
     seeds: u64,
     /// The first seed.
@@ -33,17 +33,16 @@ pub(crate) struct Options {
     /// Stop after this time, done or not.
     #[arg(long)]
     budget: Option<Span>,
-    /// Worlds at a time. Default: as many as there are processors.
+    /// Simulations to run in parallel. Default: the number of processors.
     #[arg(long)]
     threads: Option<usize>,
-    /// Go on after a failure.
+    /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
-    /// Most hosts of a cluster in which each tells all others everything; 0 runs every world as
-    /// large clusters are run.
+    /// Largest cluster that uses a full mesh; 0 runs every simulation in large-cluster mode.
     #[arg(long, value_parser = clap::value_parser!(u16).range(0..=256))]
     mesh: Option<u16>,
-    /// Where failing worlds are written.
+    /// Directory for failing scenarios.
     #[arg(long, default_value = "sweep-failures")]
     save: PathBuf,
     /// Print JSON.
@@ -53,13 +52,13 @@ pub(crate) struct Options {
 
 #[derive(Debug, Args)]
 pub(crate) struct ReplayOptions {
-    /// A saved world, or any scenario.
+    /// A scenario file.
     #[arg(required_unless_present = "seed")]
     file: Option<PathBuf>,
-    /// The world that the sweep draws for this seed.
+    /// Replay this seed of the sweep.
     #[arg(long, conflicts_with = "file")]
     seed: Option<u64>,
-    /// Print what every daemon says, hears and wants from this time of the world on.
+    /// Trace the daemons' inputs and outputs from this virtual time on.
     #[arg(long)]
     trace_from: Option<Span>,
     /// As in `sweep`.
@@ -69,12 +68,12 @@ pub(crate) struct ReplayOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct ShrinkOptions {
-    /// A failing world.
+    /// A failing scenario.
     file: PathBuf,
-    /// Where the smaller one is written.
+    /// Output file for the reduced scenario.
     #[arg(long)]
     into: PathBuf,
-    /// Most runs to spend.
+    /// Maximum number of runs.
     #[arg(long, default_value_t = 400)]
     runs: usize,
 }
@@ -118,8 +117,8 @@ impl Summary {
         let Self { seeds, events, virtual_hours, seconds, .. } = self;
         let per_minute = *seeds as f64 / seconds.max(0.001) * 60.0;
         println!(
-            "{seeds} worlds, {events} events, {virtual_hours:.1} virtual hours in {seconds:.0} s \
-             ({per_minute:.0} worlds a minute)"
+            "{seeds} simulations, {events} events, {virtual_hours:.1} virtual hours in \
+             {seconds:.0} s ({per_minute:.0} simulations a minute)"
         );
         for (title, counts) in [("faults", &self.faults), ("marks", &self.marks)] {
             println!("{title}:");
@@ -156,7 +155,7 @@ pub(crate) fn sweep(options: &Options) -> anyhow::Result<ExitCode> {
             let over = options.budget.is_some_and(|budget| began.elapsed() > budget.0);
             stop.fetch_or(over, Ordering::Relaxed);
             let seeds = summary.lock().expect("no worker panics while it holds this").seeds;
-            eprint!("\r{seeds} of {} worlds ", options.seeds);
+            eprint!("\r{seeds} of {} simulations ", options.seeds);
         }
         eprint!("\r");
     });
@@ -189,7 +188,7 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, summary: &Mutex<
         if seed.is_multiple_of(TWICE_EVERY) {
             let again = run();
             if again.hash != outcome.hash {
-                failure = Some(Failure::Panic("it is another world the second time".into()));
+                failure = Some(Failure::Panic("the same seed gave a different run".into()));
             }
         }
         if failure.is_some() && !options.keep_going {
@@ -250,11 +249,12 @@ pub(crate) fn shrink(options: &ShrinkOptions) -> anyhow::Result<ExitCode> {
     std::panic::set_hook(Box::new(|_| {}));
     let scenario = scenario::read(&options.file)?;
     let outcome = run(&scenario).map_err(anyhow::Error::msg)?;
-    let failure = outcome.failure.context("this world does not fail: there is nothing to keep")?;
+    let failure =
+        outcome.failure.context("this scenario does not fail: there is nothing to shrink")?;
     // Whether it can be written shows before the work is done.
     save(&options.into, &scenario)?;
     let mut smaller = make_smaller(&scenario, options.runs);
-    smaller.about = format!("Shrunk from a world in which {} objected.", failure.name());
+    smaller.about = format!("Shrunk from a scenario in which {} failed.", failure.name());
     save(&options.into, &smaller)?;
     println!(
         "{}: {} of {} faults, {} of {} VMs, {} of {} hosts; written to {}",

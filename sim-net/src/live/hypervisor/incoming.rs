@@ -135,7 +135,7 @@ async fn accept(host: Arc<Host>, vm: Uuid, arrival: Arc<Arrival>, listener: Unix
         std::thread::Builder::new().name("arrival".into()).spawn(work)
     });
     if let Err(reason) = prepared {
-        tracing::warn!(%vm, %reason, "an arrival could not be received");
+        tracing::warn!(%vm, %reason, "cannot accept an incoming migration");
         host.give_up(&vm, &arrival);
     }
 }
@@ -144,7 +144,7 @@ fn receive(host: &Host, vm: &Uuid, arrival: &Arc<Arrival>, mut stream: UnixStrea
     let reply = match take_in(host, vm, arrival, &stream) {
         Ok(()) => Reply::Arrived,
         Err(reason) => {
-            tracing::info!(%vm, %reason, "an arrival came to nothing");
+            tracing::info!(%vm, %reason, "an incoming migration failed");
             host.give_up(vm, arrival);
             Reply::Failed(match wire::is_broken(&reason) {
                 true => format!(

@@ -16,7 +16,7 @@ impl Checks {
             record.state == State::Active && named
         });
         if emptied {
-            let what = format!("{} takes {} in while it is being emptied", host.name, vm.name);
+            let what = format!("{} accepts {} while drained", host.name, vm.name);
             self.object(Check::Evacuated, now, what);
         }
     }

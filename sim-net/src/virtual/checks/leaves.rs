@@ -26,7 +26,7 @@ impl World {
             if let Some(host) = self.room_for(vm, home) {
                 let name = &self.vms[&vm].spec.name;
                 let (home, host) = (&self.hosts[home].name, &self.hosts[host].name);
-                let what = format!("{name} is still on {home} although {host} has room");
+                let what = format!("{name} is still on {home} although {host} has enough memory");
                 self.checks.object(Check::Leaves, self.now, what);
             }
         }

@@ -21,8 +21,8 @@ impl Checks {
         for (key, value) in node.moves_as_written() {
             let what = match journal.get(&key) {
                 Some(written) if written == value => continue,
-                Some(_) => "says something else of a move than its daemon went by",
-                None => "says nothing of a move that its daemon had begun",
+                Some(_) => "disagrees with the daemon about a migration",
+                None => "lacks a migration that the daemon started",
             };
             self.object(Check::Replay, now, format!("{name}: the journal {what}"));
         }
@@ -39,7 +39,7 @@ impl Checks {
     ) {
         let backwards: Vec<_> = journal.iter().rev().cloned().collect();
         if taken(node) != taken(&make(&backwards)) {
-            let what = format!("{name}: the journal read backwards is another one");
+            let what = format!("{name}: the journal restores differently in reverse order");
             self.object(Check::Replay, now, what);
         }
     }

@@ -146,8 +146,8 @@ fn run(options: &Options, shapes: &[Shape], title: &str, judged: usize) -> Resul
                 let line = |of: fn(&super::course::Sample) -> f64| {
                     course.samples.iter().map(|sample| (sample.at_s, of(sample) / 1e6)).collect()
                 };
-                figure.line("what the link carries", line(|sample| sample.capacity));
-                figure.line("allowed by rights", line(|sample| sample.allowed.min(4e8)));
+                figure.line("link capacity", line(|sample| sample.capacity));
+                figure.line("granted rate", line(|sample| sample.allowed.min(4e8)));
                 figure.line("carried", line(|sample| sample.carried));
                 if number == judged {
                     let name = |what: &str| format!("{}: {what}", shape.name);

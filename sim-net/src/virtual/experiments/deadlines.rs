@@ -134,10 +134,11 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
         ["weights", "deadline / bound", "seed", "policy", "weight in time / clairvoyant's"];
     let mut outcome = Outcome { runs: Table::new("", &heading), ..Outcome::default() };
     let heading = ["weights", "deadline / bound", "policy", "median", "worst seed"];
-    let title = format!("Weight in time over a clairvoyant's, {} link-bound worlds", options.seeds);
+    let title =
+        format!("Weight in time over a clairvoyant's, {} link-bound simulations", options.seeds);
     let mut table = Table::new(&title, &heading);
     let mut figure =
-        Figure::new(&title, "weight in time / clairvoyant's", "worlds at most there, %");
+        Figure::new(&title, "weight in time / clairvoyant's", "simulations at most there, %");
     let heading = [
         "weights",
         "deadline / bound",
@@ -148,7 +149,8 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
         "lifeboat is late by, s",
         "saved if the capacity is told",
     ];
-    let mut missed = Table::new("Every world in which lifeboat saves less than 90 %", &heading);
+    let mut missed =
+        Table::new("Every simulation in which lifeboat saves less than 90 %", &heading);
     let seeds: Vec<u64> = (1..=options.seeds).collect();
     for weights in [Weights::Equal, Weights::Classes] {
         let name = format!("{weights:?}").to_lowercase();

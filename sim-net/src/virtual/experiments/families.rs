@@ -245,7 +245,7 @@ fn of_policy(worlds: &[World], number: usize, figure: impl Fn(&Report) -> f64) -
 }
 
 fn table(worlds: &[World]) -> Table {
-    let title = format!("{} worlds, each under every policy: medians", worlds.len());
+    let title = format!("{} simulations, each under every policy: medians", worlds.len());
     let heading = [
         "policy",
         "total / bound",
@@ -320,7 +320,7 @@ fn room(worlds: &[World]) -> Table {
         let all: Vec<f64> = worlds.iter().map(figure).collect();
         table.row([name.to_owned(), shown(median(&all), 3), shown(largest(&all), 3)]);
     };
-    row("total / bound of the quickest rival in each world", |world| {
+    row("total / bound of the quickest rival in each simulation", |world| {
         world.runs[1..].iter().map(|(_, report)| total(report)).fold(f64::INFINITY, f64::min)
     });
     row("mean completion / bound that no schedule is below", |world| {
@@ -333,8 +333,8 @@ fn room(worlds: &[World]) -> Table {
 }
 
 fn figure(family: Family, worlds: &[World]) -> Figure {
-    let title = format!("{family:?}-bound worlds: how the scores are distributed");
-    let mut figure = Figure::new(&title, "score (1 is physics)", "worlds at most there, %");
+    let title = format!("{family:?}-bound simulations: how the scores are distributed");
+    let mut figure = Figure::new(&title, "score (1 is ideal)", "simulations at most there, %");
     figure.distribution("lifeboat", worlds.iter().map(|world| world.ours().score).collect());
     let best = worlds.iter().map(|world| best_fixed(&world.runs).1).collect();
     figure.distribution("best fixed number, chosen afterwards", best);

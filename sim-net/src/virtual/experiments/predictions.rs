@@ -94,7 +94,8 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
     let heading = ["capacity", "when", "seed", "VMs", "median error", "largest error"];
     let mut outcome = Outcome { runs: Table::new("", &heading), ..Outcome::default() };
     let title = format!(
-        "Error of finish times (told / real - 1, both counted from the start), {} link-bound worlds",
+        "Error of finish times (told / real - 1, both counted from the start), {} \
+         link-bound simulations",
         options.seeds
     );
     let heading = ["capacity at the start", "told", "median", "90th percentile", "largest"];

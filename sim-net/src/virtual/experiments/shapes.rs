@@ -89,7 +89,7 @@ fn outcome(title: &str, first: &'static str, cells: &[Cell]) -> Outcome {
         "arrived",
     ];
     let mut runs = Table::new("", &heading);
-    let mut figure = Figure::new(title, "number of the row's kind", "score (1 is physics)");
+    let mut figure = Figure::new(title, "number of the row's kind", "score (1 is ideal)");
     for cell in cells {
         let middle =
             |of: fn(&Report) -> f64| median(&cell.reports.iter().map(of).collect::<Vec<_>>());
@@ -171,7 +171,7 @@ pub(super) fn live_offline(options: &Options) -> Result<Outcome, String> {
             }),
         ),
     ];
-    let title = format!("Live against offline, {} link-bound worlds, medians", options.seeds);
+    let title = format!("Live against offline, {} link-bound simulations, medians", options.seeds);
     Ok(outcome(&title, "guests", &cells(options, &kinds, &policies())?))
 }
 

@@ -104,7 +104,7 @@ impl FromStr for Order {
     fn from_str(text: &str) -> Result<Self, String> {
         let found = Self::NAMES.iter().find(|(name, _)| *name == text);
         let names = Self::NAMES.map(|(name, _)| name).join(", ");
-        found.map(|(_, one)| *one).ok_or(format!("\"{text}\" is no order; there are {names}"))
+        found.map(|(_, one)| *one).ok_or(format!("unknown order \"{text}\"; choose from {names}"))
     }
 }
 
@@ -146,8 +146,8 @@ impl FromStr for Kind {
             "central-ac" => Ok(Self::Central(Feedback::Aggregate)),
             "central-ic" => Ok(Self::Central(Feedback::Individual)),
             _ => number.filter(|number| *number > 0).map(Self::AtATime).ok_or(format!(
-                "\"{text}\" is no policy; there are lifeboat, at-once, per-host, sequential, \
-                 fixed-NUMBER, kubevirt, central-ac, central-ic"
+                "unknown policy \"{text}\"; choose from lifeboat, at-once, per-host, \
+                 sequential, fixed-NUMBER, kubevirt, central-ac, central-ic"
             )),
         }
     }

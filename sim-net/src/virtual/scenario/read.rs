@@ -128,7 +128,7 @@ fn check_vms(scenario: &Scenario) -> Result<(), (usize, &'static str, String)> {
             return Err((index, "name", format!("the VM \"{}\" is listed twice", vm.name)));
         }
         if vm.memory.0 == 0 {
-            let what = format!("the VM \"{}\": memory must be more than nothing", vm.name);
+            let what = format!("the VM \"{}\": memory must be greater than zero", vm.name);
             return Err((index, "memory", what));
         }
         if vm.priority > 100 {
@@ -165,7 +165,7 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
         return refuse("network", 0, key, format!("{key} is 1000 at most"));
     }
     if hosts.is_empty() {
-        return Err(at(0, "there is no [[host]]: a world needs at least one".into()));
+        return Err(at(0, "there is no [[host]]: a scenario needs at least one".into()));
     }
     let of_key = |key: &str| {
         let line = text.lines().zip(1..).find(|(line, _)| line.trim().starts_with(key));
@@ -207,7 +207,7 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
             );
         }
         if host.nic.bytes_per_sec() == 0 {
-            return refuse("host", index, "nic", "nic must be more than nothing".into());
+            return refuse("host", index, "nic", "nic must be greater than zero".into());
         }
         if sites.contains(host.name.as_str()) {
             return refuse("host", index, "name", format!("\"{}\" is a site, too", host.name));
@@ -222,7 +222,7 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
         }
         let lease = host.lease.map(|lease| Config { lease: lease.0, ..Config::default() });
         if let Some(Err(why)) = lease.map(|config| config.check()) {
-            return refuse("host", index, "lease", format!("its lease cannot be: {why}"));
+            return refuse("host", index, "lease", format!("invalid lease: {why}"));
         }
     }
     for (index, link) in scenario.links.iter().enumerate() {
@@ -230,7 +230,7 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
         for (key, site) in to.chain([("from", &link.from)]) {
             if !sites.contains(site.as_str()) {
                 let known = listed(&sites);
-                let what = format!("no host stands in the site \"{site}\"; there are {known}");
+                let what = format!("no host is in the site \"{site}\"; there are {known}");
                 return refuse("link", index, key, what);
             }
         }
@@ -254,7 +254,7 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
             ("stream_ceiling", link.stream_ceiling.map(|rate| rate.bytes_per_sec())),
         ];
         if let Some((key, _)) = amounts.into_iter().find(|(_, amount)| *amount == Some(0)) {
-            return refuse("link", index, key, format!("{key} must be more than nothing"));
+            return refuse("link", index, key, format!("{key} must be greater than zero"));
         }
         if link.reserve_permille > 900 {
             let what = "reserve_permille is 900 at most";
@@ -290,7 +290,7 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
             return refuse("evacuation", index, key, what);
         }
         if evacuation.from.is_empty() || evacuation.to.is_empty() {
-            let what = "it needs something to empty in `from` and a site in `to`";
+            let what = "it needs a source in `from` and a site in `to`";
             return refuse("evacuation", index, "", what.into());
         }
         let emptied = scenario.hosts.iter().filter(|host| {
@@ -298,33 +298,32 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
         });
         let emptied: BTreeSet<&String> = emptied.map(|host| &host.site).collect();
         if let Some(site) = evacuation.to.iter().find(|site| emptied.contains(site)) {
-            let what = format!("it both empties and fills \"{site}\"");
+            let what = format!("\"{site}\" is both source and destination");
             return refuse("evacuation", index, "to", what);
         }
         let leads = |link: &super::Link| {
             emptied.contains(&link.from) && link.to.iter().any(|site| evacuation.to.contains(site))
         };
         if !scenario.links.iter().any(leads) {
-            let what = "no [[link]] leads from what it empties to a site that it fills";
+            let what = "no [[link]] leads from its sources to a destination";
             return refuse("evacuation", index, "to", what.into());
         }
         if evacuation.at >= scenario.limit {
-            let what =
-                format!("it is asked for when the time is over: limit is {}", scenario.limit);
+            let what = format!("it starts after the simulation ends: limit is {}", scenario.limit);
             return refuse("evacuation", index, "at", what);
         }
         if evacuation.deadline.is_some_and(|deadline| deadline.0.is_zero()) {
-            let what = "its deadline is past when it is asked for";
+            let what = "its deadline is before its start";
             return refuse("evacuation", index, "deadline", what.into());
         }
         if evacuation.cancel.is_some_and(|cancel| cancel < evacuation.at) {
-            let what = "it is cancelled before it is asked for";
+            let what = "it is cancelled before it starts";
             return refuse("evacuation", index, "cancel", what.into());
         }
     }
     for (index, fault) in scenario.faults.iter().enumerate() {
         if fault.at >= scenario.limit {
-            let what = format!("it comes when the time is over: limit is {}", scenario.limit);
+            let what = format!("it occurs after the simulation ends: limit is {}", scenario.limit);
             return refuse("fault", index, "at", what);
         }
         for name in fault.kind.names() {

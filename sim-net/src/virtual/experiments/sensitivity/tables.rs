@@ -55,8 +55,9 @@ fn what_matters(compared: &Compared) -> Table {
         .chain(FIGURES)
         .chain(of_kinds.iter().map(String::as_str))
         .collect();
-    let title = "What changes any of these by more than luck: median / worst of all worlds, and the mean \
-                 change of the score in each kind (bold: more than luck; fails: see below)";
+    let title = "What changes any of these by more than luck: median / worst of all simulations, \
+         and the mean change of the score in each kind (bold: more than luck; fails: see \
+         below)";
     let mut table = Table::new(title, &heading);
     for turned in compared.turned.iter().filter(|turned| compared.matters(turned)) {
         let Turned { name, times, spreads, changes, .. } = turned;
@@ -77,7 +78,8 @@ fn the_rest(compared: &Compared) -> Table {
         let names = Name::ALL.iter().filter(is_so).map(|name| format!("`{}`", name.path()));
         names.collect::<Vec<_>>().join(", ")
     };
-    table.row(["nothing else happens in these worlds".into(), both(&|turned| !turned.differs)]);
+    table
+        .row(["nothing else happens in these simulations".into(), both(&|turned| !turned.differs)]);
     let matters = |turned: &Turned| compared.matters(turned);
     let differs = |name: Name| compared.turned.iter().any(|one| one.name == name && one.differs);
     let no_more = both(&|turned| !matters(turned) && differs(turned.name));
