@@ -255,8 +255,8 @@ mod tests {
     fn it_is_said_that_another_one_goes_on() {
         let goes_on = vec!["5".to_owned()];
         let text = what_it_is_now(&Cancelled { goes_on, ..cancelled("cancelled", false) });
-        assert!(text.contains("is cancelled, but VMs go on to leave its hosts"), "{text}");
-        assert!(text.contains("active there is 5;") && !text.contains("no further"), "{text}");
+        assert!(text.contains("is cancelled, but its hosts are still drained"), "{text}");
+        assert!(text.contains("drained by 5;") && !text.contains("no new migration"), "{text}");
     }
 
     #[test]
@@ -286,8 +286,8 @@ mod tests {
     #[test]
     fn what_was_done_only_takes_arrivals_again() {
         let text = what_it_is_now(&Cancelled { was_done: true, ..cancelled("cancelled", false) });
-        let expect = "evacuation 7, which was done, is cancelled: the hosts that it emptied take \
-                      arrivals again, unless another evacuation empties them";
+        let expect = "evacuation 7, which was done, is cancelled: its hosts accept VMs again, \
+             unless another evacuation drains them";
         assert_eq!(text, expect);
     }
 
@@ -297,11 +297,11 @@ mod tests {
             let one = cancelled(state, was_so);
             let text = what_it_is_now(&one);
             assert!(text.starts_with(expect), "{text}");
-            assert_eq!(text.ends_with("arrive"), state == "cancelled", "{text}");
+            assert_eq!(text.ends_with("will finish"), state == "cancelled", "{text}");
         };
         check("cancelled", false, "evacuation 7 is cancelled: ");
         check("aborted", false, "evacuation 7 is aborted: ");
-        check("aborted", true, "evacuation 7 was aborted before, and stays so: ");
+        check("aborted", true, "evacuation 7 was already aborted: ");
     }
 
     #[test]
@@ -311,21 +311,21 @@ mod tests {
             let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
             let (waited, left): (Vec<String>, Vec<String>) = (owned(waited), owned(left));
             let text = what_came_of_it("a3", "b1", &waited, &left, &elsewhere);
-            assert_eq!(text, format!("b1 takes a3 for dead: {expect}"));
+            assert_eq!(text, format!("b1 declared a3 dead: {expect}"));
         };
         check(
             &[],
             &[],
-            "no VM waited here for its word; VMs of which it is not certain where they run are on: \
-             b2. The word has to be given there.",
+            "no VM here was awaiting its confirmation; VMs are in doubt on: b2. Run this \
+             command there.",
         );
         let text = what_came_of_it("a3", "b1", &[], &[], &[]);
-        assert_eq!(text, "b1 takes a3 for dead: no VM waited here for its word");
-        check(&["web"], &["web"], "no VM that waits here runs by that; still waiting here: web");
+        assert_eq!(text, "b1 declared a3 dead: no VM here was awaiting its confirmation");
+        check(&["web"], &["web"], "no waiting VM was resumed; still waiting here: web");
         check(
             &["web", "db"],
             &["db"],
-            "it is certain now of web; see `lifeboat vms --host b1`; still waiting here: db",
+            "resolved web; see `lifeboat vms --host b1`; still waiting here: db",
         );
         let vms = [vm("web", "b1", "unknown"), vm("db", "b2", "unknown"), vm("x", "b1", "moving")];
         assert_eq!(waiting_on("b1", &vms), ["web"]);
@@ -334,12 +334,9 @@ mod tests {
     #[test]
     fn what_left_for_a_dead_host_can_be_started_cold() {
         let text = what_is_not_given("b1", "a1", &["web".to_owned()]).expect("one");
-        assert!(
-            text.contains("left for it: web. It may run there as long as b1 has power"),
-            "{text}"
-        );
+        assert!(text.contains("handover of: web. They may run there while b1 has power"), "{text}");
         let text = what_is_free("b1", "a1", &["web".to_owned()]).expect("one");
-        assert!(text.ends_with("holds nothing back here any more: web"), "{text}");
+        assert!(text.ends_with("no longer blocked by an instance there: web"), "{text}");
         assert_eq!(
             (what_is_not_given("b1", "a1", &[]), what_is_free("b1", "a1", &[])),
             (None, None)
@@ -352,8 +349,11 @@ mod tests {
             let text = what_waits("b1", vms);
             assert!(text.contains(expect), "{text}");
         };
-        check(&[vm("web", "b1", "moving")], "No VM waits for the word");
+        check(&[vm("web", "b1", "moving")], "No VM is awaiting handover");
         check(&[vm("web", "b1", "unknown"), vm("db", "b2", "unknown")], "elsewhere: web.");
-        check(&[vm("web", "b2", "unknown"), vm("db", "b2", "unknown")], "are on: b2. The word");
+        check(
+            &[vm("web", "b2", "unknown"), vm("db", "b2", "unknown")],
+            "in doubt on: b2. Run this",
+        );
     }
 }

@@ -97,7 +97,7 @@ mod tests {
         started.merged_into = Some("7".to_owned());
         let plan = PlanInfo { silent: vec!["a1".to_owned()], ..PlanInfo::default() };
         let said = remarks(&plan, &started);
-        assert!(said[0].ends_with("only when they are: a1"), "{said:?}");
-        assert!(said[1].starts_with("Evacuation 7 of the same hosts"), "{said:?}");
+        assert!(said[0].ends_with("when they reconnect: a1"), "{said:?}");
+        assert!(said[1].starts_with("Merged into evacuation 7,"), "{said:?}");
     }
 }

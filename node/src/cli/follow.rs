@@ -243,7 +243,10 @@ mod tests {
     fn who_stops_reading_hears_that_it_goes_on() {
         let broken = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
         let text = unread("7", Failure::Output(broken)).to_string();
-        assert!(text.contains("but the evacuation goes on") && text.contains("cancel 7"), "{text}");
+        assert!(
+            text.contains("but the evacuation continues") && text.contains("cancel 7"),
+            "{text}"
+        );
     }
 
     #[test]
@@ -264,20 +267,19 @@ mod tests {
     fn what_has_left_and_does_not_run_is_no_success() {
         let ended = vec![samples::moved("db"), samples::moved("web")];
         let done = EvacuationInfo { ended, ..of("done") };
-        let db = "db ran, ended at a1";
-        let all = format!("nothing is left to move, but not all are known to run:\n  {db}");
+        let db = "db stopped on a1";
+        let all = format!("no VMs remain, but some are not confirmed running:\n  {db}");
         check(&done, Verdict::Done, &all);
-        check(&done, Verdict::DoneWithout(Vec::new()), "start it there\n  web ran,");
-        let left = format!(
-            "not all VMs have left\nOf those that have left, not all are known to run:\n  {db}"
-        );
+        check(&done, Verdict::DoneWithout(Vec::new()), "[arrived-shut-off]\n  web ");
+        let left = format!("before all VMs had moved\nMoved, but not confirmed running:\n  {db}");
         check(&done, Verdict::Ended("aborted".to_owned()), &left);
-        check(&done, Verdict::NotAll(Vec::new()), &format!("not all are known to run:\n  {db}"));
+        check(&done, Verdict::NotAll(Vec::new()), &format!("not confirmed running:\n  {db}"));
         let fallen = ["db", "web"].map(|name| samples::fallen(name, "unheard")).to_vec();
         let gone = vec![samples::gone("db", "with_host"), samples::gone("web", "ended")];
-        let text = "not all are known to run:\n  lost at a2, since it, its hypervisor or its daemon was down before they had left: db.";
+        let text = "not confirmed running:\n  lost on a2 when it, its hypervisor or its daemon \
+             went down: db;";
         check(&EvacuationInfo { gone, ..of("done") }, Verdict::Done, text);
-        let text = "whether what has arrived there still runs: db, web.";
+        let text = "not confirmed running: db, web;";
         check(&EvacuationInfo { fallen, ..of("done") }, Verdict::Done, text);
     }
 }

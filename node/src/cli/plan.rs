@@ -220,7 +220,7 @@ mod tests {
             let checked = CheckedPlan::new(plan.clone(), [(vm.id.clone(), answers)].into());
             let text = super::render(&checked, None);
             assert!(text.contains(expect), "{text}");
-            assert_eq!(text.contains("1 VM can go: "), passed, "{text}");
+            assert_eq!(text.contains("1 VM can migrate: "), passed, "{text}");
             assert_eq!(VmHealth::of(&vm, &[], &checked).ready, passed);
             let json = serde_json::to_value(&checked).unwrap();
             assert_eq!(
@@ -251,14 +251,16 @@ mod tests {
             bytes: 2 << 30,
         };
         let text = render(&plan, Some(Duration::from_secs(60)));
+        let text = crate::cli::samples::gists(&text);
         for expect in [
-            "CANNOT GO NOW\nweb on a1, 1 GiB:\n  - it has a PCI device\n  - b1: no room\n",
-            "not known what they run: a3\n",
-            "not known what they run now: a4\n",
-            "NOT TOLD HERE what they run: a5, a6\n",
-            "NOT TOLD YET what they run: a7\nThey have been heard for some seconds only: ask again.",
-            "2 of 3 VMs can go, if the hypervisors there agree: 2 GiB in about 3m 20s. \
-             Nobody has measured a>b yet: 100 Mbit/s are assumed, and times may be quite different. 1 VM would miss the deadline of 1m.",
+            "BLOCKED\nweb on a1, 1 GiB:\n  - it has a PCI device\n  - b1: no room\n",
+            "a3 [host-unreachable]\n",
+            "a4 [hypervisor-down]\n",
+            "a5 a6 32 [vms-unknown]\n",
+            "a7 [vms-unknown]",
+            "2 of 3 VMs can migrate, if the destinations accept them: 2 GiB in about 3m 20s. \
+             Link a>b is not measured yet: times assume 100 Mbit/s and may be far off. 1 \
+             VM would miss the deadline of 1m.",
         ] {
             assert!(text.contains(expect), "{text}\n{expect}");
         }
@@ -275,7 +277,7 @@ mod tests {
             ..PlanInfo::default()
         };
         let text = render(&plan, None);
-        assert!(text.ends_with("VM can go, if the hypervisors there agree: 1 GiB in about 5.0s."));
+        assert!(text.ends_with("VM can go, if the destinations accept them: 1 GiB in about 5.0s."));
         assert_eq!(text.lines().count(), 4, "{text}");
     }
 
@@ -294,7 +296,7 @@ mod tests {
             PlanInfo { not_told_yet: hosts(), ..PlanInfo::default() },
         ] {
             let text = render(&plan, None);
-            assert!(text.contains("a1") && text.contains("not known whether"), "{text}");
+            assert!(text.contains("a1") && text.contains("inventory is incomplete"), "{text}");
         }
     }
 }

@@ -383,15 +383,16 @@ mod tests {
         for expect in [
             "evacuation 68f3a2c100000007 of a to b: active, started on a1 10s ago",
             "10m left until its deadline",
-            "not heard from: a3, where 1 VM had still to leave when last heard",
+            "1 VM remaining at the last report: a3;",
             "db a1 b1 1.0s 26s 25s 80ms 1.1 GiB 1 GiB 109% 1",
             "web a2 queued running 50 1 GiB 1 GiB b1: no room",
-            "1 of 3 VMs arrived, 1 cannot leave for now",
+            "1 of 3 VMs arrived, 1 blocked",
             "total time 26s physics allows 22s at best",
-            "mean individual time 25s physics allows 22s at best",
+            "mean time per VM 25s physics allows 22s at best",
             "bytes sent 1.1 GiB 109% of the 1 GiB needed",
             "link use 91% of 400 Mbit/s (47.7 MiB/s), as estimated now",
-            "score 1.19 sqrt(total / its bound x mean individual / its bound); 1.00 is physics",
+            "score 1.19 sqrt(total / its ideal x mean per VM / its ideal); 1.00 is every \
+             byte sent once at link capacity",
         ] {
             assert!(squeezed.iter().any(|line| line == expect), "{text}\n{expect}");
         }
@@ -419,7 +420,7 @@ mod tests {
         let text = render(&report);
         let summary = "\n1 of 2 VMs arrived, 2 of them run twice";
         assert!(text.contains(summary), "{text}");
-        assert!(text.contains("db runs twice: a1 and b1 say that they run it"), "{text}");
+        assert!(samples::gists(&text).contains("db a1 b1 [vm-duplicate]"), "{text}");
     }
 
     #[test]
@@ -432,9 +433,10 @@ mod tests {
         };
         let arrived = vec![samples::arrived("db"), samples::arrived("web")];
         let text = render(&Report { evacuation, arrived, ..samples::report() });
+        let text = samples::gists(&text);
         for expect in [
-            "\n\ndb ran, ended at a1 before it had left, and is at b1, shut off: start it there\n\n",
-            "\n2 of 2 VMs arrived, 1 of them shut off, having ended on the way;",
+            "\n\ndb a1 b1 [arrived-shut-off]\n\n",
+            "\n2 of 2 VMs arrived, 1 of them stopped and arrived shut off;",
         ] {
             assert!(text.contains(expect), "{text}");
         }
@@ -451,10 +453,8 @@ mod tests {
         let arrived = vec![samples::arrived("db")];
         let report = Report { evacuation, arrived, ..samples::report() };
         let text = render(&report);
-        for expect in [
-            "\n\nlost at a2, since it, its hypervisor or its daemon was down before they had left: web. ",
-            "\n1 of 2 VMs arrived, 1 nowhere any more;",
-        ] {
+        let text = samples::gists(&text);
+        for expect in ["\n\na2 web [vm-lost]", "\n1 of 2 VMs arrived, 1 missing;"] {
             assert!(text.contains(expect), "{text}");
         }
     }
@@ -484,7 +484,7 @@ mod tests {
         let evacuation = EvacuationInfo { vms_unknown: 1, ..samples::evacuation() };
         let report = Report { evacuation, uncertain: vec![copy], ..samples::report() };
         let text = render(&report);
-        assert!(text.contains("\nNOT CERTAIN WHERE THEY RUN\n"), "{text}");
+        assert!(text.contains("\nIN DOUBT\n"), "{text}");
         assert!(text.contains("it is complete here and paused"), "{text}");
     }
 
@@ -504,8 +504,8 @@ mod tests {
         };
         let text = render(&report);
         assert!(text.contains("\n1 of 3 VMs arrived, 2 stayed\n"), "{text}");
-        assert!(text.contains("\nSTILL THERE\n"), "{text}");
-        assert!(!text.contains("deadline") && !text.contains("STILL TO LEAVE"), "{text}");
+        assert!(text.contains("\nNOT MOVED\n"), "{text}");
+        assert!(!text.contains("deadline") && !text.contains("REMAINING"), "{text}");
     }
 
     #[test]
@@ -520,9 +520,9 @@ mod tests {
         let waiting = vec![samples::vm("web", "a2", "moving"), samples::vm("x", "a1", "resting")];
         let text = render(&Report { evacuation, waiting, ..samples::report() });
         for expect in [
-            "\n1 of 3 VMs arrived, 1 stayed, what became of 1 is known once their hosts are heard",
-            "\nSTILL THERE WHEN LAST HEARD\n",
-            "\nit could not stand beside evacuation 5, which was asked for first and empties b",
+            "\n1 of 3 VMs arrived, 1 stayed, 1 on unreachable hosts",
+            "\nNOT MOVED, AS LAST REPORTED\n",
+            "\nit conflicts with the earlier evacuation 5, which drains b",
         ] {
             assert!(text.contains(expect), "{text}");
         }
@@ -541,9 +541,9 @@ mod tests {
             ..samples::report()
         };
         let text = render(&report);
-        let expect = "\n1 VM has arrived, 2 have still to leave: evacuation 5 goes on to move them";
+        let expect = "\n1 VM has arrived, 2 have yet to move: evacuation 5 continues with them";
         assert!(text.contains(expect), "{text}");
-        assert!(text.contains("\nSTILL TO LEAVE\n") && !text.contains("stayed"), "{text}");
+        assert!(text.contains("\nREMAINING\n") && !text.contains("stayed"), "{text}");
     }
 
     #[test]
@@ -578,7 +578,7 @@ mod tests {
     fn what_another_evacuation_moved_is_said() {
         let moved_by = vec![MovedBy { id: "5".to_owned(), vms: 2 }];
         let text = summary(&Report { moved_by, ..samples::report() });
-        assert!(text.starts_with("0 of 0 VMs arrived, 2 VMs have left by evacuation 5"), "{text}");
+        assert!(text.starts_with("0 of 0 VMs arrived, 2 VMs have moved in evacuation 5"), "{text}");
     }
 
     #[test]

@@ -213,3 +213,18 @@ pub(super) fn report() -> Report {
         measures: None,
     }
 }
+
+/// A problem without its prose: the sample VMs, hosts and numbers it names, then its code. Other text is kept.
+pub(super) fn gist(message: &str) -> String {
+    let Some((text, code)) = lifeboat_protocol::codes::split(message) else {
+        return message.to_owned();
+    };
+    let is_fact = |word: &&str| ["db", "web"].contains(word) || word.contains(char::is_numeric);
+    let facts: Vec<&str> = text.split(|c: char| !c.is_alphanumeric()).filter(is_fact).collect();
+    format!("{} [{code}]", facts.join(" "))
+}
+
+/// The [`gist`] of each line.
+pub(super) fn gists(text: &str) -> String {
+    text.split('\n').map(gist).collect::<Vec<_>>().join("\n")
+}

@@ -414,7 +414,7 @@ mod tests {
     #[test]
     fn where_all_is_well_there_are_no_problems() {
         let text = render(&status(), false);
-        assert!(text.starts_with("HOSTS, as a1 in a sees them\nHOST"), "{text}");
+        assert!(text.starts_with("HOSTS, seen from a1 (site a)\nHOST"), "{text}");
         assert!(text.contains("No evacuation has been started."), "{text}");
     }
 
@@ -451,15 +451,29 @@ mod tests {
             "hypervisor of a1 does not answer: connection refused",
             "no space left",
             "carrier of a1",
-            "b1 is dead",
-            "db runs twice: a1 and b1 say that they run it",
-            "web on b1: it is not certain where it runs: a2 does not say",
+            "b1 is unreachable",
+            "db runs twice, on a1 and b1",
+            "web on b1 is in doubt: a2 does not say",
             "hot may never leave a2: it does not converge",
-            "1 VM cannot leave",
-            "not heard from: a2, where 2 VMs had still to leave when last heard",
+            "1 VM blocked",
+            "2 VMs remaining at the last report: a2",
             "ends 30s after its deadline",
         ];
         assert_eq!(found.len(), expect.len(), "{text}");
+        let codes: Vec<Code> = found.iter().filter_map(|line| Code::of(line)).collect();
+        assert_eq!(
+            codes,
+            [
+                Code::HypervisorDown,
+                Code::JournalFailed,
+                Code::CarrierFailed,
+                Code::HostUnreachable,
+                Code::VmDuplicate,
+                Code::VmsBlocked,
+                Code::HostUnreachable,
+                Code::DeadlineAtRisk
+            ]
+        );
         for (found, expect) in found.iter().zip(expect) {
             assert!(found.contains(expect), "{found}: {expect}");
         }
@@ -468,8 +482,8 @@ mod tests {
         assert_eq!(left, Some("5"), "what is at a silent host has not left: {text}");
         status.carrier_failed = Some("the port 7420 is taken".to_owned());
         let text = render(&status, false);
-        assert!(text.contains("cannot be started, so nothing can move"), "{text}");
-        assert!(text.contains("this host: the port 7420 is taken\n"), "{text}");
+        assert!(text.contains("[carrier-failed]"), "{text}");
+        assert!(text.contains("this host: the port 7420 is taken;"), "{text}");
     }
 
     #[test]
@@ -484,9 +498,8 @@ mod tests {
         let merged = EvacuationInfo { merged_into: Some(done.id.clone()), ..done.clone() };
         status.evacuations = vec![done, merged];
         let text = render(&status, false);
-        let expect = "PROBLEMS\n! db ran, ended at a1 before it had left, and is at b1, shut off: \
-                      start it there\n\n";
-        assert!(text.starts_with(expect), "{text}");
+        let expect = "PROBLEMS\ndb a1 b1 [arrived-shut-off]\n\n";
+        assert!(samples::gists(&text).starts_with(expect), "{text}");
         status.evacuations[0].state = "cancelled".to_owned();
         assert!(!render(&status, true).contains("PROBLEMS"));
     }
@@ -497,7 +510,7 @@ mod tests {
         status.hosts[1].lacks = Some("journal".to_owned());
         status.hosts[1].takes_arrivals = false;
         let text = render(&status, false);
-        assert!(text.contains("! the journal of b1 does not work, so it starts no move"), "{text}");
+        assert!(text.contains("on b1 [journal-failed]"), "{text}");
         assert!(text.contains("b1    b     alive, no journal"), "{text}");
         status.hosts[1].state = "dead".to_owned();
         assert!(!render(&status, false).contains("journal"), "what it said last is old");
@@ -518,11 +531,9 @@ mod tests {
         let ids: Vec<&str> = text.lines().filter_map(|line| line.split("  ").next()).collect();
         assert_eq!(ids[..4], ["", "EVACUATIONS", "ID", "2"], "{text}");
         assert!(text.contains("\n3 ") && !text.contains("\n1 "), "{text}");
-        assert!(
-            text.ends_with(
-                "One that ended is older than an hour: `lifeboat status --all` shows it."
-            )
-        );
+        assert!(text.ends_with(
+            "1 ended evacuation is older than an hour: `lifeboat status --all` shows it."
+        ));
         assert!(!text.contains("77"), "the figures of another one: {text}");
         assert!(evacuations(&many, true).contains("\n1 "));
         assert!(evacuations(&many[..1], false).contains("No evacuation is active."));
@@ -536,7 +547,7 @@ mod tests {
         let made = sheet_of_hosts(&[gone, host("b1", "b")]);
         let text = text_within(made, Some(80));
         assert!(text.lines().all(|line| line.starts_with('(') || line.len() <= 80), "{text}");
-        assert!(text.contains("alive, no arrivals") && text.contains("20m"), "{text}");
+        assert!(text.contains("alive, cordoned") && text.contains("20m"), "{text}");
         let one = EvacuationInfo { deadline_left_ms: Some(600_000), ..evacuation() };
         let text = text_within(sheet_of_evacuations(&[&one]), Some(80));
         assert!(text.lines().all(|line| line.starts_with('(') || line.len() <= 80), "{text}");
@@ -564,7 +575,7 @@ mod tests {
             ..link("a>b")
         }]);
         assert!(text.contains("400 Mbit/s (47.7 MiB/s)"), "{text}");
-        assert!(text.contains("a1 600: 200 Mbit/s, held back by its tokens"), "{text}");
+        assert!(text.contains("a1 600: 200 Mbit/s, limited by its share"), "{text}");
         assert!(!text.contains("a2"), "{text}");
         assert!(text.contains("b1 1000"), "{text}");
     }
@@ -586,7 +597,7 @@ mod tests {
         assert!(!text.contains("PROBLEMS"), "{text}");
         assert!(text.contains("b1    b     distant"), "{text}");
         assert!(text.contains("has 4 hosts, more than 32"), "{text}");
-        assert!(text.contains("by its stewards:\n  a: a2\n  b: b2\n"), "{text}");
+        assert!(text.contains("all its hosts:\n  a: a2\n  b: b2\n"), "{text}");
     }
 
     #[test]

@@ -151,7 +151,7 @@ fn why(vm: &VmInfo) -> String {
 mod tests {
     use super::*;
     use crate::cli::args::ClientArgs;
-    use crate::cli::samples::{host, status, vm};
+    use crate::cli::samples::{gists, host, status, vm};
 
     #[test]
     fn groups_are_shown_where_there_are_any() {
@@ -178,12 +178,12 @@ mod tests {
     fn what_a_silent_host_said_last_is_called_that() {
         let blind = VmInfo { run_state: "unknown".to_owned(), ..vm("web", "a1", "moving") };
         let text = render(std::slice::from_ref(&blind));
-        assert!(text.contains("the hypervisor of a1 does not answer: this is what"), "{text}");
+        assert!(text.contains("last known state (the hypervisor of a1 does not answer)"), "{text}");
         let unheard = VmInfo { heard: false, ..blind };
         let text = render(std::slice::from_ref(&unheard));
-        assert!(text.contains("a1 is not heard: this is what it said last"), "{text}");
+        assert!(text.contains("last known state (a1 is unreachable)"), "{text}");
         let uncertain = VmInfo { state: "unknown".to_owned(), ..unheard };
-        assert!(!render(&[uncertain]).contains("not heard"), "its host may well be heard");
+        assert!(!render(&[uncertain]).contains("unreachable"), "its host may well be heard");
     }
 
     #[test]
@@ -205,7 +205,7 @@ mod tests {
         let silent = ["Not heard: b1".to_owned()];
         let refused = refuse_untold(&asked(&["web", "wbe", "db"]), &vms, &silent);
         let Err(Failure::Usage(why)) = refused else { panic!("{refused:?}") };
-        assert!(why.contains("no host has told of a VM \"wbe\" or \"db\";"), "{why}");
+        assert!(why.contains("no host has reported a VM \"wbe\" or \"db\";"), "{why}");
         assert!(why.ends_with("\nNot heard: b1"), "{why}");
     }
 
@@ -219,16 +219,15 @@ mod tests {
         status.hosts[1].vms_told = false;
         let said = not_known(&status, &[]);
         assert_eq!(said.len(), 2, "{said:?}");
-        assert!(said[0].starts_with("No hypervisor answers") && said[0].ends_with("a1"));
-        assert!(said[1].starts_with("Not told here what they run: b1. They have been heard"));
+        assert_eq!(gists(&said.join("\n")), "a1 [hypervisor-down]\nb1 [vms-unknown]");
         let hosts = status.hosts.clone();
         status.hosts.extend((0..31).map(|n| host(&format!("c{n}"), "c")));
         let said = not_known(&status, &[]);
-        assert!(said[1].contains("In a cluster of more than 32 hosts"), "{said:?}");
+        assert!(said[1].contains("more than 32 hosts"), "{said:?}");
         status.hosts = hosts;
         status.hosts[1].state = "dead".to_owned();
         let said = not_known(&status, &["b1".to_owned()]);
-        assert_eq!(said, ["Not heard, so that it is not known what they run now: b1"]);
+        assert_eq!(gists(&said.join("\n")), "b1 [host-unreachable]");
     }
 
     #[test]

@@ -582,12 +582,12 @@ mod tests {
         );
         refused("[timing]\nheartbeet = \"1s\"", 3, &["in [timing]", "\"heartbeat\"?"]);
         refused("[timng]\nlease = \"1s\"", 2, &["\"timng\"", "\"timing\"?"]);
-        refused("[log]\ncolour = \"blue\"", 3, &["known here are level, target"]);
+        refused("[log]\ncolour = \"blue\"", 3, &["valid keys are level, target"]);
     }
 
     #[test]
     fn wrong_values_say_what_is_accepted() {
-        refused("listen = \"node1:7420\"", 2, &["listen", "IP address", "name servers"]);
+        refused("listen = \"node1:7420\"", 2, &["listen", "IP address", "DNS"]);
         refused("listen = 7420", 2, &["listen = 7420", "IP address"]);
         refused("state_dir = \"state\"", 2, &["absolute"]);
         refused(&format!("run_dir = \"/{}\"", "x".repeat(59)), 2, &["60 bytes", "59 bytes"]);
@@ -595,7 +595,7 @@ mod tests {
         let socket =
             format!("[hypervisor]\nkind = \"embedded\"\nsocket = \"/{}\"", "x".repeat(107));
         refused(&socket, 4, &["108 bytes", "may have 107"]);
-        refused("control_group = true", 2, &["text in quotes"]);
+        refused("control_group = true", 2, &["quoted string"]);
         refused("[log]\nlevel = \"loud\"", 3, &["\"loud\"", "info"]);
         refused("[hypervisor]\nkind = \"xen\"", 3, &["libvirt, embedded"]);
         refused("[hypervisor]\nsocket = \"/x\"", 3, &["kind = \"embedded\""]);
@@ -636,8 +636,8 @@ mod tests {
         twice("peer = \"me\"", "peer", "not a peer id");
         twice("address = \"10.2.0.1\"", "address", "with a port");
         twice("address = \"10.2.0.1:0\"", "address", "must not be 0");
-        twice("address = \"0.0.0.0:7420\"", "address", "no host is reached at 0.0.0.0");
-        twice("address = \"[::]:7420\"", "address", "no host is reached at ::");
+        twice("address = \"0.0.0.0:7420\"", "address", "0.0.0.0 is not a host address");
+        twice("address = \"[::]:7420\"", "address", ":: is not a host address");
         twice("name = \"c/1\"", "name", "letters, digits");
         twice("name = \"b\"", "name", "\"b\" is also the name of a site");
         twice("site = \"a1\"", "site", "\"a1\" is also the name of a site");
@@ -664,7 +664,7 @@ mod tests {
         refused(
             &link("from = \"a\"\nto = \"b\"\nceiling = \"0Mbit/s\""),
             5,
-            &["more than nothing"],
+            &["greater than zero"],
         );
         refused(
             &link("from = \"a\"\nto = \"b\"\nceiling = \"1Mbit/s\"\ninitial = \"2Mbit/s\""),

@@ -256,7 +256,9 @@ mod tests {
         );
         assert!(!refused.contains("lifeboat.toml"), "there is no such file yet: {refused}");
         let nowhere = InitOptions { address: "0.0.0.0:7420".parse().unwrap(), ..options() };
-        assert!(init(&dir, "a1", &nowhere).unwrap_err().to_string().contains("no host is reached"));
+        assert!(
+            init(&dir, "a1", &nowhere).unwrap_err().to_string().contains("is not a host address")
+        );
         let same = InitOptions { site: "a1".to_owned(), ..options() };
         assert!(init(&dir, "a1", &same).unwrap_err().to_string().contains("name of a site"));
         assert_eq!(fs::read_dir(around.path()).unwrap().count(), 0);

@@ -385,7 +385,7 @@ mod tests {
         let mut theirs = BufReader::new(theirs);
         let Ok(Line::Text(said)) = read_line(&mut theirs).await else { panic!("nothing was said") };
         let said = String::from_utf8_lossy(&said);
-        assert!(said.contains("connect again to ask more"), "{said}");
+        assert!(said.contains("reconnect to send more"), "{said}");
         assert!(matches!(read_line(&mut theirs).await, Ok(Line::End)));
     }
 

@@ -500,6 +500,6 @@ mod tests {
     fn what_is_done_is_named_where_nothing_is_active() {
         assert_eq!(nothing_is_active(&[]), "no evacuation is active");
         let said = nothing_is_active(&["7".to_owned(), "8".to_owned()]);
-        assert!(said.contains("7, 8; `lifeboat cancel 7`"), "{said}");
+        assert!(said.contains("7, 8; to reopen the hosts, run `lifeboat cancel 7`"), "{said}");
     }
 }

@@ -325,7 +325,7 @@ mod tests {
     fn only_of_a_carrier_that_may_speak_again_moves_are_said_to_go_on() {
         for loss in [Loss::Died, Loss::Ended, Loss::Silent] {
             let (_, text) = loss.words();
-            assert_eq!(text.contains("go on"), loss == Loss::Silent, "{text}");
+            assert_eq!(text.contains("until it recovers"), loss == Loss::Silent, "{text}");
         }
     }
 }

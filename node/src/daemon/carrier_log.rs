@@ -101,7 +101,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("carrier.log");
         let first = CarrierLog::begin(&path).unwrap();
-        assert!(first.said().contains("stands in") && first.said().contains("carrier.log"));
+        assert!(first.said().contains("for its error") && first.said().contains("carrier.log"));
         say(&first, "former words");
         let second = CarrierLog::begin(&path).unwrap();
         say(&second, "the port\nis taken");

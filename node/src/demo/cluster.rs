@@ -640,8 +640,8 @@ mod tests {
         status.hosts.push(host("b4", "distant", false));
         let expect = [
             "the carrier of a1 does not answer",
-            "a1 does not hear a2, b3",
-            "a1 hears that no hypervisor answers on b2",
+            "a1 cannot reach a2, b3",
+            "a1 reports the hypervisor down on b2",
         ];
         assert_eq!(amiss(&status, &["a1", "a2", "b1", "b2", "b3", "b4"]), expect);
     }

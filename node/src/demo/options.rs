@@ -198,7 +198,7 @@ mod tests {
         check("--wan 1000Gbit/s", "not between");
         check("--rtt 40", "no unit");
         check("--rtt 1h", "more than 1s");
-        check("--rtt 1001ms", "do not take each other for dead");
+        check("--rtt 1001ms", "consider each other unreachable");
         check("--kill a1", "such as b2@10s");
         check("--kill @10s", "such as b2@10s");
         check("--kill a1@10", "no unit");

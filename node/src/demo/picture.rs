@@ -412,7 +412,7 @@ mod tests {
     fn a_vm_is_followed_on_its_way() {
         let mut play = Play::new();
         let happened = play.see(Some((State::Running, true)), Some(State::Incoming));
-        assert!(happened[0].starts_with("web-1 begins to leave a1"), "{happened:?}");
+        assert!(happened[0].starts_with("web-1 starts migrating from a1"), "{happened:?}");
         assert_eq!(play.picture.under_way("a1"), ["web-1"]);
         assert_eq!(play.picture.under_way("b1"), ["web-1"]);
         assert!(play.picture.under_way("b2").is_empty());
@@ -444,7 +444,7 @@ mod tests {
         let mut play = Play::new();
         play.see(Some((State::Running, true)), None);
         let happened = play.see(Some((State::Running, false)), None);
-        assert_eq!(happened, ["web-1 did not get away and runs on at a1"]);
+        assert_eq!(happened, ["web-1 failed to migrate and still runs on a1"]);
         play.see(Some((State::Running, true)), None);
         assert_eq!(play.picture.vms[0].attempts.len(), 2);
     }
@@ -467,7 +467,7 @@ mod tests {
         let mut play = Play::new();
         play.daemon(0, Some(report("a1", 0)));
         let said: Vec<String> = (0..30).flat_map(|_| play.daemon(0, None)).collect();
-        assert_eq!(said, ["a1's daemon gives no answer"]);
+        assert_eq!(said, ["a1's daemon is unreachable"]);
         assert_eq!(play.daemon(0, Some(report("a1", 0))), ["a1's daemon answers again"]);
     }
 

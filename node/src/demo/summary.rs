@@ -230,7 +230,7 @@ mod tests {
         let text = text(&record);
         assert!(text.contains("NOT ALL ARRIVED INTACT: 2 of 3 VMs"), "{text}");
         assert!(text.contains("<vm>-1 is LOST"), "{text}");
-        assert!(text.contains("1 VM did not arrive: not in the figures"), "{text}");
+        assert!(text.contains("1 VM did not arrive: excluded from the figures"), "{text}");
     }
 
     #[test]
@@ -238,7 +238,10 @@ mod tests {
         let mut record = record();
         record.kill = None;
         record.setting.kill = "b2@1m".to_owned();
-        assert!(text(&record).ends_with("Nobody was killed (`--kill b2@1m`): it was over first."));
+        assert!(
+            text(&record)
+                .ends_with("No daemon was killed (`--kill b2@1m`): the evacuation finished first.")
+        );
         record.setting.kill = "none".to_owned();
         assert!(!text(&record).contains("killed"));
     }
@@ -265,7 +268,7 @@ mod tests {
         let measures = record.measures.as_ref().unwrap();
         let text = text(&record);
         for expect in [
-            format!("physics allows {}", seconds(measures.bound_total_ms)),
+            format!("uncompressed ideal {}", seconds(measures.bound_total_ms)),
             format!(
                 "{}ms on average, {}ms at most",
                 measures.mean_downtime_ms.unwrap(),
@@ -300,16 +303,16 @@ mod tests {
         let mut record = record();
         // Begun after the kill: nothing was on its way at that moment.
         record.kill.as_mut().unwrap().under_way.clear();
-        assert!(!text(&record).contains("stood still"), "{}", text(&record));
+        assert!(!text(&record).contains("its switchover waited"), "{}", text(&record));
         let vm = &mut record.vms[2];
         (vm.from, vm.paused_at_ms) = ("a1".to_owned(), Some(3000));
         (vm.arrived_at_ms, vm.downtime_ms) = (Some(5200), Some(2200.0));
         let text = text(&record);
         assert!(
-            text.contains("<vm>-2 stood still for 2.2s: its switchover waited for a1's"),
+            text.contains("<vm>-2 was paused for 2.2s: its switchover waited for a1's"),
             "{text}"
         );
-        assert!(text.contains("No VM was on its way to or from it at that moment."), "{text}");
+        assert!(text.contains("No VM was migrating to or from it at that moment."), "{text}");
     }
 
     #[test]

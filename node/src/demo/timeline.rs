@@ -408,11 +408,11 @@ mod tests {
     #[test]
     fn shares_above_the_capacity_are_explained() {
         let mut record = record();
-        assert!(!svg(&record).contains("until they have learnt it"));
+        assert!(!svg(&record).contains("Shares exceed the capacity"));
         record.shares[0].hosts[0].bytes_per_sec = 90_000_000;
         let text = svg(&record);
         check_well_formed(&text);
-        assert!(text.contains("until they have learnt it"));
+        assert!(text.contains("Shares exceed the capacity"));
     }
 
     #[test]

@@ -30,7 +30,7 @@ fn emptied_there() -> (World, EvacuationId) {
 
 fn check(reasons: &[String], id: EvacuationId) {
     assert_eq!(reasons.len(), 1, "one reason for hosts that are alike: {reasons:?}");
-    assert!(reasons[0].starts_with("each of b1, b2: it takes no arrivals"), "{reasons:?}");
+    assert!(reasons[0].starts_with("each of b1, b2: drained"), "{reasons:?}");
     assert!(reasons[0].contains(&format!("`lifeboat cancel {id}`")), "{reasons:?}");
 }
 

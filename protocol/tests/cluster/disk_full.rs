@@ -18,7 +18,7 @@ const A2: usize = 1;
 const B1: usize = 2;
 const B2: usize = 3;
 
-const HANGS: &str = "it has not taken what was written for 5 s";
+const HANGS: &str = "a write has been pending for 5 s";
 
 /// Two VMs on the first of two hosts that are to be emptied and one on the second, some seconds old.
 fn three_vms() -> World {
@@ -74,8 +74,8 @@ fn at_a_source_its_vms_wait_and_the_link_is_the_others() {
         assert!(!come.contains(&world.hosts[A1].id), "no room is kept for what does not come");
     }
     let said: Vec<&str> = world.hosts[A1].notices.iter().map(|one| one.text.as_str()).collect();
-    assert!(!said.iter().any(|text| text.contains("starts to move")), "{said:#?}");
-    assert!(!said.iter().any(|text| text.contains("did not say that it started")), "{said:#?}");
+    assert!(!said.iter().any(|text| text.contains("started migrating")), "{said:#?}");
+    assert!(!said.iter().any(|text| text.contains("did not confirm the start")), "{said:#?}");
     let terms = Terms {
         from_sites: vec![SiteId::of("here")],
         to: vec![SiteId::of("there")],
@@ -172,7 +172,7 @@ fn an_order_that_waits_for_the_journal_is_taken_back() {
     let starts = |world: &World| world.node(A1).departures().all().any(|one| one.begun());
     world.run_until(LIMIT, "the order waits", starts);
     let said: Vec<&str> = world.hosts[A1].notices.iter().map(|one| one.text.as_str()).collect();
-    assert!(!said.iter().any(|text| text.contains("starts to move")), "{said:#?}");
+    assert!(!said.iter().any(|text| text.contains("started migrating")), "{said:#?}");
     world.run(Duration::from_secs(2));
     assert_eq!(world.node(A1).departures().all().count(), 0);
     for host in [B1, B2] {
@@ -182,7 +182,7 @@ fn an_order_that_waits_for_the_journal_is_taken_back() {
     world.empty_disk(A1);
     finish(&mut world);
     let failed = world.notices(NoticeKind::Failed);
-    assert!(failed.iter().all(|one| one.text.contains("cannot go now")), "{failed:#?}");
+    assert!(failed.iter().all(|one| one.text.contains("is blocked")), "{failed:#?}");
 }
 
 #[test]
@@ -225,8 +225,8 @@ fn a_source_whose_disk_hangs_says_so_and_gives_back_what_waits() {
     assert!(tokens > 900, "{tokens}");
     world.run(Duration::from_secs(30));
     let said: Vec<&str> = world.hosts[A1].notices.iter().map(|one| one.text.as_str()).collect();
-    assert!(!said.iter().any(|text| text.contains("starts to move")), "{said:#?}");
-    assert!(!said.iter().any(|text| text.contains("did not say that it started")), "{said:#?}");
+    assert!(!said.iter().any(|text| text.contains("started migrating")), "{said:#?}");
+    assert!(!said.iter().any(|text| text.contains("did not confirm the start")), "{said:#?}");
     assert!(said.iter().any(|text| text.contains(HANGS)), "{said:#?}");
     world.empty_disk(A1);
     world.run_until(LIMIT, "all are safe", World::all_safe);

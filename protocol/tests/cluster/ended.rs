@@ -29,12 +29,11 @@ fn check_named(world: &mut World) {
     }
     let place = world.places(world.vms[0])[0].1;
     assert_eq!(place, Place::ShutOff);
-    let expect = format!(
-        "vm1 ran, ended at a1 before it had left, and is at {}, shut off: start it there",
-        arrived.to
-    );
+    let is_it = |text: &str| {
+        ["vm1", "a1", &arrived.to, "[arrived-shut-off]"].iter().all(|part| text.contains(part))
+    };
     let failed = world.notices(NoticeKind::Failed);
-    assert_eq!(failed.iter().filter(|one| one.text == expect).count(), 1, "{failed:#?}");
+    assert_eq!(failed.iter().filter(|one| is_it(&one.text)).count(), 1, "{failed:#?}");
 }
 
 #[test]

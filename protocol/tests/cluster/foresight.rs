@@ -11,8 +11,8 @@ use lifeboat_protocol::{
 };
 use std::time::Duration;
 
-const NAMED: &str = "not expected to leave in time: ";
-const AFTER_ALL: &str = "expected to leave in time after all: ";
+const NAMED: &str = "expected to be late: ";
+const AFTER_ALL: &str = ": now expected to leave in time";
 
 /// Two hosts with five VMs each; all of them take the link, which is known, 86 s.
 fn ten_vms() -> World {
@@ -37,9 +37,11 @@ fn evacuate_within(world: &mut World, seconds: u64) -> EvacuationId {
 }
 
 /// Of the notices that begin so, the names in them.
-fn names(world: &World, start: &str) -> Vec<String> {
+fn names(world: &World, marker: &str) -> Vec<String> {
     let notices = world.notices(NoticeKind::Evacuation);
-    let said = notices.into_iter().filter_map(|Notice { text, .. }| text.strip_prefix(start));
+    let said = notices.into_iter().filter_map(|Notice { text, .. }| {
+        text.strip_prefix(marker).or(text.strip_suffix(marker))?.split(';').next()
+    });
     let of_one = |said: &str| {
         said.split(", ")
             .filter_map(|one| one.split(' ').next())
@@ -106,7 +108,7 @@ fn the_end_of_a_hosts_power_is_a_limit_too() {
     let notices = world.notices(NoticeKind::Evacuation);
     let said: Vec<&str> = notices.iter().map(|one| one.text.as_str()).collect();
     assert!(
-        said.iter().any(|text| text.starts_with(NAMED) && text.contains("its host's power")),
+        said.iter().any(|text| text.starts_with(NAMED) && text.contains("its host loses power")),
         "{said:?}"
     );
 }

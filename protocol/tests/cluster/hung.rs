@@ -38,13 +38,13 @@ fn a_source_that_hangs_holds_up_no_other_and_is_named() {
     assert!(took < Duration::from_secs(60), "{took:?}");
     world.run(Duration::from_secs(10));
     let named = world.notices(NoticeKind::Failed);
-    assert!(named.iter().any(|one| one.text.contains("stands still")), "{named:?}");
+    assert!(named.iter().any(|one| one.text.contains("[migration-stalled]")), "{named:?}");
     let reasons: Vec<String> = listed(&world, 3)
         .into_iter()
         .filter(|one| one.1.vm.id == vm)
         .flat_map(|one| one.1.reasons)
         .collect();
-    assert!(reasons.iter().any(|one| one.contains("nothing of it flows")), "{reasons:?}");
+    assert!(reasons.iter().any(|one| one.contains("[migration-stalled]")), "{reasons:?}");
     world.hang(vm, None);
     finish(&mut world);
 }
@@ -77,7 +77,7 @@ fn a_destination_that_hangs_inside_the_switchover_does_not_freeze_the_guest() {
         if !abort {
             world.run(Duration::from_secs(2));
             let named = world.notices(NoticeKind::Failed);
-            assert!(named.iter().any(|one| one.text.contains("stood still")), "{named:?}");
+            assert!(named.iter().any(|one| one.text.contains("[downtime-exceeded]")), "{named:?}");
             finish(&mut world);
         }
     }

@@ -26,7 +26,7 @@ fn it_is_slowed_down_only_once_it_has_outrun_its_move() {
     world.evacuate(0);
     world.run_until(LIMIT, "it is safe", World::all_safe);
     let named = world.notices(NoticeKind::Failed);
-    assert!(named.iter().any(|one| one.text.contains("is slowed down in the next")), "{named:?}");
+    assert!(named.iter().any(|one| one.text.contains("next attempt throttles")), "{named:?}");
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn it_leaves_the_link_to_the_others_and_is_named() {
         let all = listed(&world, host);
         let (_, one) = all.iter().find(|(at, one)| at == "a1" && one.vm.id == endless).unwrap();
         let why = one.reasons.join(" ");
-        assert!(one.state == VmState::Moving && why.contains("does not converge"), "{one:?}");
+        assert!(one.state == VmState::Moving && why.contains("[not-converging]"), "{one:?}");
         assert_eq!(seen(&world, host).remaining, None, "nobody knows when it ends");
     }
     // Once it writes less it leaves as well.

@@ -80,11 +80,14 @@ fn a_vm_started_cold_after_the_word_never_runs_where_it_had_left_for() {
     let other = 5 - to;
     assert!(declare_dead(&mut world, 0, to, false));
     world.run(Duration::from_secs(1));
-    assert!(reasons(&world, 1).contains("start it cold"), "{}", reasons(&world, 1));
+    assert!(reasons(&world, 1).contains("[declared-dead]"), "{}", reasons(&world, 1));
     for host in [0, 1, other] {
         let (go, stay) = planned(&world, host);
         assert_eq!((go, stay.len()), (0, 1), "{host}: {stay:?}");
-        assert!(stay[0].iter().all(|reason| reason.contains("start it cold")), "{host}: {stay:?}");
+        assert!(
+            stay[0].iter().all(|reason| reason.contains("[declared-dead]")),
+            "{host}: {stay:?}"
+        );
     }
     // The word outlives the daemon that took it.
     world.crash(0);
@@ -98,9 +101,9 @@ fn a_vm_started_cold_after_the_word_never_runs_where_it_had_left_for() {
     for host in 0..4 {
         assert!(!seen(&world, host).done, "{host}: {:?}", seen(&world, host));
         let why = reasons(&world, host);
-        assert!(why.contains("end the copy here by hand"), "{host}: {why}");
+        assert!(why.contains("`virsh destroy` the copy here"), "{host}: {why}");
         // Whoever resumes it makes it run twice.
-        let runs = format!("{} says that it runs it", world.hosts[other].name);
+        let runs = format!("{} reports running", world.hosts[other].name);
         assert!(why.contains(&runs) && !why.contains("resume"), "{host}: {why}");
     }
     end(&mut world, to);
@@ -131,7 +134,7 @@ fn a_copy_is_not_resumed_while_a_living_host_runs_the_vm() {
     assert_eq!(world.hosts[to].hypervisor.place(world.vms[0]), Some(Place::Arrived));
     assert!(!seen(&world, 1).done);
     let why = reasons(&world, 1);
-    let expect = format!("{} says that it runs it", world.hosts[other].name);
+    let expect = format!("{} reports running", world.hosts[other].name);
     assert!(why.contains(&expect), "{why}");
     end(&mut world, to);
     world.run(Duration::from_secs(5));
@@ -282,7 +285,7 @@ fn a_cut_link_is_not_taken_for_a_dead_host() {
     assert!(!declare_dead(&mut world, to, 0, false), "all of its site is silent");
     let refusals = world.notices(NoticeKind::Rejected);
     let said = refusals.last().expect("it is refused").text.clone();
-    assert!(said.contains("most likely the link") && said.contains("--whole-site"), "{said}");
+    assert!(said.contains("[site-unreachable]") && said.contains("--whole-site"), "{said}");
     world.heal();
     finish(&mut world);
 }
@@ -319,7 +322,7 @@ fn two_copies_that_run_are_an_alarm_and_do_not_move() {
         assert_eq!((go, stay.len()), (0, 1), "{host}: {stay:?}");
         let why = stay[0].join("; ");
         let to = &world.hosts[to].name;
-        assert!(why.matches(&format!("it runs at {to}, too")).count() == 1, "{host}: {why}");
+        assert!(why.matches(&format!("also runs on {to}")).count() == 1, "{host}: {why}");
     }
     world.crash(to);
     world.run(Duration::from_secs(20));
@@ -352,7 +355,7 @@ fn what_was_left_of_a_vm_that_runs_elsewhere_does_not_move() {
     let all = listed(&world, 2);
     let (_, left) = all.iter().find(|(at, _)| *at == world.hosts[1].name).expect("it is listed");
     assert_eq!(left.state, VmState::Resting);
-    assert!(left.reasons.join("").contains("what is here is left over"), "{:?}", left.reasons);
+    assert!(left.reasons.join("").contains("[stale-definition]"), "{:?}", left.reasons);
 }
 
 #[test]
@@ -367,7 +370,7 @@ fn a_vm_that_two_hosts_of_one_site_run_is_planned_once_and_stays() {
         let (go, stay) = planned(&world, host);
         assert_eq!((go, stay.len()), (0, 1), "{host}: {stay:?}");
         let why = stay[0].join("; ");
-        assert_eq!(why.matches("until one of them is ended by hand").count(), 1, "{host}: {why}");
+        assert_eq!(why.matches("[vm-duplicate]").count(), 1, "{host}: {why}");
     }
 }
 
@@ -380,20 +383,25 @@ fn what_a_destination_has_left_over_is_named_as_the_reason() {
         world.hosts[host].hypervisor.put(&left, Place::ShutOff);
     }
     world.run(Duration::from_secs(8));
-    let already = "each of b1, b2: a VM with this id is already there".to_owned();
+
     for host in 0..3 {
         let (go, stay) = planned(&world, host);
-        assert_eq!((go, stay), (0, vec![vec![already.clone()]]), "{host}");
+        assert_eq!((go, stay.len(), stay[0].len()), (0, 1, 1), "{host}: {stay:?}");
+        let why = &stay[0][0];
+        assert!(
+            why.starts_with("each of b1, b2: ") && why.ends_with("[uuid-taken]"),
+            "{host}: {why}"
+        );
     }
     world.evacuate(0);
     world.run(Duration::from_secs(20));
     assert_eq!(world.hosts[0].hypervisor.place(vm), Some(Place::Running));
     // Between two attempts it is just being tried.
     world.run_until(Duration::from_secs(20), "its reasons are told", |world| {
-        reasons(world, 1).contains("each of b1, b2: it did not work")
+        reasons(world, 1).contains("each of b1, b2: the last attempt failed")
     });
     let said = reasons(&world, 1);
-    assert!(said.contains("moment ago: the destination refused: a VM with"), "{said}");
+    assert!(said.contains("last attempt failed: the destination refused: a VM with"), "{said}");
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn told(world: &World, text: &str) -> bool {
 #[test]
 fn it_is_the_last_that_is_done_for_a_guest_that_outruns_its_moves() {
     let mut world = ahead();
-    assert!(told(&world, "runs at its destination from the start of the next attempt"));
+    assert!(told(&world, "next attempt uses post-copy"));
     world.run(Duration::from_secs(2));
     let listed = listed(&world, 1).into_iter().map(|(at, one)| (at, one.state)).collect::<Vec<_>>();
     let half = |at: &str, state| (at.to_owned(), state);
@@ -76,7 +76,7 @@ fn nobody_gives_it_up_once_its_guest_has_gone_ahead() {
     let id = seen(&world, 0).id;
     world.command(0, Command::Cancel { id, abort: true });
     world.run(Duration::from_secs(1));
-    assert!(told(&world, "is not given up"));
+    assert!(told(&world, "[abort-refused]"));
     finish(&mut world);
 }
 
@@ -97,7 +97,7 @@ fn one_whose_destination_is_dead_ends_on_a_persons_word() {
     world.kill_host(to);
     world.run(Duration::from_secs(100));
     let text = doubts(&world, 1);
-    assert!(text.contains("--declare-dead") && text.contains("it runs at"), "{text}");
+    assert!(text.contains("--declare-dead") && text.contains("[post-copy-interrupted]"), "{text}");
     assert!(declare_dead(&mut world, 0, to, false));
     world.run_until(LIMIT, "all is closed", World::settled);
     assert!(is_shut_off_somewhere(&world), "{}", world.describe());
@@ -110,7 +110,7 @@ fn what_came_of_one_whose_source_is_dead_ends_on_a_persons_word() {
     world.kill_host(0);
     world.run(Duration::from_secs(100));
     assert_eq!(world.hosts[to].hypervisor.place(world.vms[0]), Some(Place::Incoming));
-    assert!(doubts(&world, to).contains("stands still where it misses"), "{}", doubts(&world, to));
+    assert!(doubts(&world, to).contains("[post-copy-interrupted]"), "{}", doubts(&world, to));
     assert!(declare_dead(&mut world, to, 0, false));
     world.run(Duration::from_secs(5));
     assert_eq!(world.hosts[to].hypervisor.place(world.vms[0]), None);
@@ -134,7 +134,7 @@ fn where_its_way_is_closed_it_ends_on_both_hosts_before_it_is_said_to_have_ended
         }
         world.run_until(LIMIT, "all is closed", World::settled);
         assert!(is_shut_off_somewhere(&world), "{}", world.describe());
-        assert!(told(&world, "the way to what was still missing of it was closed"));
+        assert!(told(&world, "the post-copy connection was closed"));
     }
 }
 

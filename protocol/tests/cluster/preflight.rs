@@ -131,7 +131,10 @@ fn a_permanent_failure_waits_for_a_change_or_a_new_evacuation() {
             tell(&mut world, vm, 1, Verdict::default());
         }
         let reason = &listed(&world, 1)[0].1.reasons[0];
-        assert!(reason.starts_with("b1: not retried") && reason.ends_with(error), "{reason}");
+        assert!(reason.starts_with("b1: ") && reason.contains(error), "{reason}");
+        assert!(reason.ends_with("[migration-held]"), "{reason}");
+        let failed = world.notices(lifeboat_protocol::output::NoticeKind::Failed);
+        assert!(!failed.iter().any(|one| one.text.contains("; it will be retried")), "{failed:#?}");
         if edited {
             let mut verdict = Verdict::default();
             verdict.fingerprint = 1;

@@ -222,10 +222,7 @@ fn a_copy_that_waits_for_a_silent_site_is_not_called_the_last_one() {
     world.crash(1);
     world.run(Duration::from_secs(12));
     let why = why_it_waits(&world);
-    assert!(
-        why.contains("no host of site here is heard here: if only the link to it is cut"),
-        "{why}"
-    );
+    assert!(why.contains("all of site here is unreachable"), "{why}");
 }
 
 #[test]
@@ -239,7 +236,7 @@ fn a_copy_that_waits_for_a_silent_hypervisor_says_so() {
     world.input(0, Input::HypervisorDown("no answer".into()));
     world.run(Duration::from_secs(12));
     let why = why_it_waits(&world);
-    assert!(why.contains("since the hypervisor there does not answer"), "{why}");
+    assert!(why.contains("because its hypervisor does not answer"), "{why}");
 }
 
 #[test]
@@ -258,7 +255,10 @@ fn a_copy_that_waits_for_a_silent_source_is_counted_and_named() {
         assert_eq!(waits.state, VmState::Unknown, "{host}");
         let why = waits.reasons.join(" ");
         let name = &world.hosts[to].name;
-        assert!(why.contains("a1 does not say") && why.contains("not heard"), "{why}");
+        assert!(
+            why.contains("[awaiting-commit]") && why.contains("a1") && why.contains("unreachable"),
+            "{why}"
+        );
         assert!(why.contains("cancel --declare-dead a1") && why.contains(name.as_str()), "{why}");
     }
     world.start(0);
@@ -283,7 +283,7 @@ fn a_vm_that_is_given_to_a_silent_destination_is_counted_and_named() {
         assert_eq!(all.len(), 1, "{host}: {all:?}");
         assert_eq!((all[0].0.as_str(), all[0].1.state), ("a1", VmState::Unknown), "{host}");
         let why = all[0].1.reasons.join(" ");
-        assert!(why.contains(&name) && why.contains("not heard"), "{why}");
+        assert!(why.contains(&name) && why.contains("unreachable"), "{why}");
     }
     world.start(to);
     finish(&mut world);
@@ -298,7 +298,10 @@ fn a_move_that_waits_for_a_silent_destination_says_so() {
         let here = all.iter().find(|(host, _)| host == "a1");
         here.is_some_and(|(_, vm)| {
             vm.state == VmState::Moving
-                && vm.reasons.iter().any(|why| why.starts_with("it runs on here and waits: b"))
+                && vm
+                    .reasons
+                    .iter()
+                    .any(|why| why.starts_with("it stays on this host while its destination b"))
         })
     });
 }
@@ -356,7 +359,7 @@ fn how_a_vm_settled_is_said_as_it_is() {
     for expect in ["vm1 has arrived at b1", "vm2 is at b1, paused", "vm3 is at b1, shut off"] {
         assert!(said.contains(&expect), "{said:#?}");
     }
-    for expect in ["vm1 starts to move", "vm2 starts to move", "vm3 starts to move"] {
+    for expect in ["vm1 started migrating", "vm2 started migrating", "vm3 started migrating"] {
         assert_eq!(said.iter().filter(|text| **text == expect).count(), 1, "{said:#?}");
     }
 }
@@ -416,7 +419,7 @@ fn an_outage_in_the_switchover_is_named_as_the_reason() {
     finish(&mut world);
     let failed = world.notices(NoticeKind::Failed);
     let said: Vec<&str> = failed.iter().map(|one| one.text.as_str()).collect();
-    assert!(said.iter().any(|text| text.contains("was not heard")), "{said:?}");
+    assert!(said.iter().any(|text| text.contains("briefly unreachable")), "{said:?}");
     assert!(!said.iter().any(|text| text.contains("aborted")), "nobody asked: {said:?}");
 }
 
@@ -450,7 +453,11 @@ fn what_is_given_up_is_not_said_to_be_tried_again() {
     world.run(Duration::from_secs(5));
     let failed = world.notices(NoticeKind::Failed);
     let said: Vec<&str> = failed.iter().map(|one| one.text.as_str()).collect();
-    assert!(said.len() == 1 && said[0].ends_with("; it stays here"), "{said:?}");
+    assert!(
+        said.len() == 1
+            && said[0].ends_with("; it stays on this host, see `lifeboat vms` [migration-failed]"),
+        "{said:?}"
+    );
 }
 
 #[test]
@@ -461,7 +468,10 @@ fn a_destination_that_is_lost_is_named_as_the_reason() {
     finish(&mut world);
     let failed = world.notices(NoticeKind::Failed);
     let said: Vec<&str> = failed.iter().map(|one| one.text.as_str()).collect();
-    let expect = format!("{} is not heard any more; it is tried again", world.hosts[dead].name);
+    let expect = format!(
+        "{} is unreachable; it will be retried, see `lifeboat vms` [host-unreachable]",
+        world.hosts[dead].name
+    );
     assert!(said.iter().any(|text| text.contains(&expect)), "{said:?}");
 }
 
@@ -487,7 +497,7 @@ fn what_stops_coming_says_why() {
     let (_, one) =
         listed(&world, to).into_iter().find(|(at, _)| *at == world.hosts[to].name).unwrap();
     assert_eq!(one.state, VmState::Arriving);
-    assert_eq!(one.reasons, ["not all of it has come, and a1, which it leaves, is not heard"]);
+    assert_eq!(one.reasons, ["the transfer is incomplete and its source a1 is unreachable"]);
     world.heal();
     finish(&mut world);
 }
@@ -504,8 +514,11 @@ fn a_vm_that_was_ended_by_hand_on_its_way_is_told_once_and_not_tried_again() {
     let failed = world.notices(NoticeKind::Failed);
     let said: Vec<&str> = failed.iter().map(|one| one.text.as_str()).collect();
     assert_eq!(said.len(), 1, "{said:?}");
-    assert!(said[0].contains("it ended here while it moved (the VM was destroyed)"), "{said:?}");
-    assert!(!said[0].contains("tried again"), "{said:?}");
+    assert!(
+        said[0].contains("(the VM was destroyed)") && said[0].ends_with("[vm-vanished]"),
+        "{said:?}"
+    );
+    assert!(!said[0].contains("retried"), "{said:?}");
 }
 
 #[test]
@@ -523,7 +536,7 @@ fn a_copy_that_its_host_lost_is_not_said_to_arrive() {
     let there = listed(&world, 1).into_iter().find(|(at, _)| *at == world.hosts[to].name);
     let (_, one) = there.expect("it is looked for there");
     assert_eq!(one.state, VmState::Unknown);
-    assert!(one.reasons.join(" ").contains("is not here: start it cold"), "{:?}", one.reasons);
+    assert!(one.reasons.join(" ").contains("[copy-lost]"), "{:?}", one.reasons);
 }
 
 #[test]

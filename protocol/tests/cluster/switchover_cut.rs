@@ -168,11 +168,11 @@ fn a_copy_that_dies_and_leaves_its_definition_is_lost() {
     world.run(Duration::from_secs(5));
     let alarms = world.notices(NoticeKind::Alarm);
     let said = |text: &str| alarms.iter().any(|one| one.text.contains(text));
-    assert!(said("is not here: start it cold"), "{alarms:?}");
-    assert!(said("is not there any more"), "{alarms:?}");
+    assert!(said("is missing here"), "{alarms:?}");
+    assert!(said("lost its complete copy"), "{alarms:?}");
     let shown = listed(&world, 1 + to % 2);
     let reasons: Vec<&String> = shown.iter().flat_map(|one| &one.1.reasons).collect();
-    assert!(reasons.iter().any(|one| one.contains("start it cold")), "{reasons:?}");
+    assert!(reasons.iter().any(|one| one.contains("[copy-lost]")), "{reasons:?}");
     assert!(world.hosts[to].hypervisor.turn(vm, Place::ShutOff, Place::Running));
     world.changed(to);
     world.run_until(LIMIT, "it is known to run", |world| {

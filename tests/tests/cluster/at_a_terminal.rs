@@ -17,8 +17,8 @@ fn nothing_starts_without_a_yes_and_the_plan_comes_true() {
         for (words, code, said) in [
             (&["evacuate", "--from", "a", "--to", "y", "--yes"][..], 2, "no site \"y\""),
             (&["plan", "--from", "x", "--to", "b"], 2, "no site or host \"x\""),
-            (&EVACUATE, 2, "give --yes"),
-            (&["vms", "vm-1", "nobody"], 2, "no host has told of a VM \"nobody\""),
+            (&EVACUATE, 2, "add --yes"),
+            (&["vms", "vm-1", "nobody"], 2, "no host has reported a VM \"nobody\""),
         ] {
             let ended = world.lifeboat("a1", words)?;
             ensure!(ended.code == Some(code) && ended.text.contains(said), "{words:?}: {ended:?}");

@@ -18,8 +18,8 @@ fn each_refusal_says_what_is_wrong() {
             (terms(&["a"], &["y"], None), &["no site \"y\"", "known: a, b"]),
             (terms(&["x"], &["y"], None), &["\"x\"", "\"y\""]),
             (terms(&["a"], &["b1"], None), &["b1 is a host: name a site"]),
-            (terms(&["a"], &["a"], None), &["destination a is itself to be evacuated"]),
-            (terms(&["a1"], &["a"], None), &["a1 stands in the destination site a"]),
+            (terms(&["a"], &["a"], None), &["destination a is also a source"]),
+            (terms(&["a1"], &["a"], None), &["a1 is in the destination site a"]),
             (terms(&["a"], &["b"], Some(0)), &["the deadline is already past"]),
         ];
         for (terms, words) in table {
@@ -33,7 +33,7 @@ fn each_refusal_says_what_is_wrong() {
         refused(world, "b1", &report, &["no evacuation 77"]).await?;
         let dead = |host: &str| Request::DeclareDead { host: host.to_owned(), whole_site: false };
         refused(world, "b1", &dead("nobody"), &["no host \"nobody\""]).await?;
-        refused(world, "b1", &dead("a1"), &["a1 is heard, so it is not dead"]).await?;
+        refused(world, "b1", &dead("a1"), &["[host-alive]"]).await?;
         let status = world.status("a2").await?;
         ensure!(status.evacuations.is_empty(), "{:?}", status.evacuations);
         world.all_intact().await

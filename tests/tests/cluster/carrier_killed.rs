@@ -16,7 +16,7 @@ fn the_one_at_the_source() {
         let id = world.evacuate("b1").await?;
         let flow = world.flowing(4 << 20).await?;
         world.cluster_mut().kill_carrier(&flow.from)?;
-        world.told(&flow.from, "failed", &["the carrier here died"]).await?;
+        world.told(&flow.from, "failed", &["the local carrier died"]).await?;
         arrives_at_another_attempt(world, &id, &flow.vm).await
     });
 }
@@ -27,7 +27,7 @@ fn the_one_at_the_destination() {
         let id = world.evacuate("b1").await?;
         let flow = world.flowing(4 << 20).await?;
         world.cluster_mut().kill_carrier(&flow.to)?;
-        world.told(&flow.to, "failed", &["the carrier here died"]).await?;
+        world.told(&flow.to, "failed", &["the local carrier died"]).await?;
         arrives_at_another_attempt(world, &id, &flow.vm).await
     });
 }
@@ -38,9 +38,7 @@ fn one_that_hangs_is_ended_by_its_daemon() {
         let id = world.evacuate("b1").await?;
         let flow = world.flowing(4 << 20).await?;
         world.cluster_mut().hang_carrier(&flow.from)?;
-        world
-            .told(&flow.from, "failed", &["the carrier here did not answer and was ended"])
-            .await?;
+        world.told(&flow.from, "failed", &["hung and was killed", "[carrier-failed]"]).await?;
         arrives_at_another_attempt(world, &id, &flow.vm).await
     });
 }
@@ -60,7 +58,7 @@ fn one_that_hangs_in_a_switchover_does_not_keep_the_guest_paused() {
         world.cluster_mut().hang_carrier("a1")?;
         let since = Instant::now();
         ensure!(is_switching(world).await?, "it was over before the carrier hung");
-        world.told("a1", "failed", &["the carrier here did not answer and was ended"]).await?;
+        world.told("a1", "failed", &["hung and was killed", "[carrier-failed]"]).await?;
         tell(&format!("a carrier that hung in a switchover was ended after {:?}", since.elapsed()));
         let vm = world.report("a1", &id).await?.waiting.first().map(|one| one.id.clone());
         arrives_at_another_attempt(world, &id, &vm.context("it has not stayed")?).await

@@ -19,7 +19,7 @@ fn who_misses_the_deadline_is_named_before_and_leaves_after_it() {
         let ended = world.lifeboat("a1", &words)?;
         let all = ["6 of 6 VMs arrived", "after the deadline of 10s"];
         ensure!(all.iter().all(|words| ended.text.contains(words)), "{ended:?}");
-        let named = ended.text.find("not expected to leave in time");
+        let named = ended.text.find("[deadline-at-risk]");
         ensure!(named.is_some_and(|at| Some(at) < ended.text.find(all[1])), "{ended:?}");
         world.all_arrive_intact(Duration::from_secs(1)).await
     });

@@ -16,7 +16,7 @@ fn doctor_exits_0_only_if_everything_is_ready() {
         world.cluster_mut().kill_node("b2")?;
         world.told("a1", "member", &["b2", "dead"]).await?;
         for (host, words, code, says) in [
-            ("a1", &["doctor"][..], 1, "b2 is not heard [host-unchecked]"),
+            ("a1", &["doctor"][..], 1, "b2 is unreachable [host-unchecked]"),
             ("b2", &["doctor", "--json"], 1, r#""code": "daemon-down""#),
             ("a1", &["doctor", "--to", "nowhere"], 2, "there is no site"),
         ] {

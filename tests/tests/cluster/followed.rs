@@ -35,7 +35,7 @@ fn to_the_end_and_after_letting_go() {
         ensure!(vms.as_array().is_some_and(|all| all.len() == 2), "{vms}");
 
         let words = ["evacuate", "--from", "a", "--to", "b", "--yes"];
-        let told = ["vm-1", "vm-2", "lists every VM", "until `lifeboat cancel"];
+        let told = ["vm-1", "vm-2", "lists every VM", "To reopen: `lifeboat cancel"];
         ended(&world.lifeboat("a1", &words)?, 0, &told)?;
         world.all_arrive_intact(Duration::from_secs(1)).await?;
         let report = json(world, &["report"])?;
@@ -61,7 +61,7 @@ fn to_the_end_and_after_letting_go() {
             until("it lets go", Duration::from_secs(10), async || Ok(follower.try_wait()?));
         ensure!(status.await?.code() == Some(0));
         let said = fs::read_to_string(log)?;
-        ensure!(said.contains("No longer following: the evacuation goes on."), "{said}");
+        ensure!(said.contains("No longer following: the evacuation continues."), "{said}");
         // From the other host, too.
         ended(&world.lifeboat("a1", &["report", "--follow"])?, 0, &["lists every VM"])?;
         ensure!(world.settled_at("a").await?.len() == 2, "{:?}", world.find_vms().await?);

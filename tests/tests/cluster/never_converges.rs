@@ -29,8 +29,8 @@ fn it_is_paused_and_the_rest_copied_if_its_policy_allows_that() {
         let id = world.evacuate("a1").await?;
         world.all_arrive_intact(Duration::from_secs(90)).await?;
         let does_not = "does not converge after";
-        world.told("a1", "vm", &[does_not, "a pause of up to 400 ms is allowed"]).await?;
-        world.told("a1", "vm", &[does_not, "it is paused and the rest copied"]).await?;
+        world.told("a1", "vm", &[does_not, "allowing up to 400 ms of downtime"]).await?;
+        world.told("a1", "vm", &[does_not, "pausing it to copy the rest"]).await?;
         let report = world.done("b1", &id, Duration::from_secs(10)).await?;
         let pause = report.arrived.first().and_then(|one| one.downtime_ms);
         tell(&format!("never converges: it stood still for {pause:?} ms"));

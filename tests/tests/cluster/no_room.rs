@@ -12,7 +12,7 @@ fn the_plan_tells_all_reasons_and_the_rest_goes() {
         Sketch { destinations: 3, vms: vec![96, 16, 16], memory: 128, ..Sketch::default() };
     run(sketch, async |world| {
         world.cluster_mut().kill_node("b3")?;
-        world.told("a1", "member", &["b3", "dead"]).await?;
+        world.told("a1", "member", &["b3", "[host-unreachable]"]).await?;
         let terms = |from: &[&str]| Terms {
             from: from.iter().map(|name| (*name).to_owned()).collect(),
             to: vec!["b".to_owned()],
@@ -32,7 +32,7 @@ fn the_plan_tells_all_reasons_and_the_rest_goes() {
             .await?;
         let large = plan.vms.iter().find(|vm| vm.name == "vm-1").context("vm-1 is missing")?;
         let all = large.reasons.join("\n");
-        for words in ["b1", "b2", "MiB would be free", "b3: it is not heard"] {
+        for words in ["b1", "b2", "[no-memory]", "b3: unreachable"] {
             ensure!(all.contains(words), "{words:?} is not among:\n{all}");
         }
         ensure!(large.to.is_none() && plan.vms.iter().filter(|vm| vm.to.is_some()).count() == 2);
@@ -49,9 +49,21 @@ fn the_plan_tells_all_reasons_and_the_rest_goes() {
         .await?;
         ensure!(info.state == "active", "{info:?}");
         let followed = world.lifeboat("a1", &["report", "--follow"])?;
-        let told = ["not all have left", "vm-1 cannot leave a1", "stays active"];
+        let told = ["[evacuation-incomplete]", "vm-1 cannot leave a1", "stays active"];
         let all = told.iter().all(|words| followed.text.contains(words));
         ensure!(followed.code == Some(1) && all, "{followed:?}");
+        for (command, code) in [
+            (&["vms"][..], "no-memory"),
+            (&["plan", "--from", "a", "--to", "b"], "no-memory"),
+            (&["report"], "no-memory"),
+            (&["status"], "vms-blocked"),
+            (&["events"], "host-unreachable"),
+            (&["vms", "nobody"], "usage"),
+            (&["cancel", "--declare-dead", "b1", "--yes"], "host-alive"),
+        ] {
+            let json = world.lifeboat("a1", &[command, &["--json"]].concat())?.text;
+            ensure!(json.contains(&format!("\"{code}\"")), "{command:?} lacks {code}: {json}");
+        }
         world.all_intact().await
     });
 }

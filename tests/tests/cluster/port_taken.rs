@@ -17,7 +17,7 @@ fn it_is_said_and_over_once_the_port_is_free() {
         })
         .await?;
         world.cluster_mut().start_node("b1")?;
-        world.told("b1", "failed", &["the carrier here cannot be started"]).await?;
+        world.told("b1", "failed", &["cannot be started", "[carrier-failed]"]).await?;
         until("the log says what to do", Duration::from_secs(10), async || {
             let log = std::fs::read_to_string(world.cluster().host("b1")?.log())?;
             let port = listen.port().to_string();

@@ -80,7 +80,7 @@ fn all_unknown_keys_with_line_and_nearest_key() {
     lone.refuses(
         2,
         &[
-            "lifeboat.toml:15: unknown key \"colour\" in [[node]]; known here are name, site",
+            "lifeboat.toml:15: unknown key \"colour\" in [[node]]; valid keys are name, site",
             "lifeboat.toml:18: unknown key \"heartbeet\" in [timing]; did you mean \"heartbeat\"?",
             "Correct these 2 lines",
         ],
@@ -129,7 +129,7 @@ fn a_journal_with_something_unknown_in_it_says_how_to_go_on() {
     let mut journal = Journal::open(&lone.path("state/journal.redb")).expect("a new journal");
     journal.put(&[1, 250], &[1]).expect("written");
     drop(journal);
-    lone.refuses(1, &["does not know", "mv ", "start again"]);
+    lone.refuses(1, &["unknown to this version", "mv ", "start again"]);
 }
 
 #[test]

@@ -133,7 +133,7 @@ fn a_carrier_that_is_ended_with_its_daemon_stays_so() {
     let carrier = lone.carrier_pid();
     terminate(&[carrier, lone.daemon_pid()]);
     lone.until_the_daemon_ends();
-    until("the carrier has ended", || is_gone(carrier));
+    until("the carrier exited", || is_gone(carrier));
     assert_eq!(lone.carriers(), 0);
 }
 
@@ -143,7 +143,7 @@ fn a_carrier_outlives_its_daemon_until_it_is_told_to_end() {
     lone.start();
     let (code, text) = lone.lifeboat(&["carrier", "--stop"]);
     assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("stop it first"), "{text}");
+    assert!(text.contains("`systemctl stop lifeboat` first"), "{text}");
     terminate(&[lone.daemon_pid()]);
     lone.until_the_daemon_ends();
     assert_eq!(lone.carriers(), 1);
@@ -173,7 +173,7 @@ fn a_carrier_with_another_configuration_is_named_and_replaced() {
     until("another listens there", || std::net::TcpStream::connect(address).is_ok());
     assert_eq!(lone.carriers(), 1);
     let (_, text) = lone.lifeboat(&["events"]);
-    assert!(text.contains("runs with another configuration than its daemon: listen is"), "{text}");
+    assert!(text.contains("replaced once idle: listen is"), "{text}");
     assert!(!text.contains("died"), "{text}");
 }
 

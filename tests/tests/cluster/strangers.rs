@@ -42,7 +42,7 @@ fn a_stranger_is_refused_by_the_daemon() {
         )
         .await?;
         let name = stranger.peer_id().to_string();
-        world.told("b1", "rejected", &["a stranger was refused", &name, "not listed"]).await?;
+        world.told("b1", "rejected", &["[unknown-peer]", &name, "[[node]]"]).await?;
         arrive(world).await
     });
 }
@@ -84,7 +84,7 @@ fn a_stranger_is_refused_by_the_carrier() {
             })
             .await?;
         let name = stranger.peer_id().to_string();
-        world.told("b1", "rejected", &["a stranger was refused by the carrier", &name]).await?;
+        world.told("b1", "rejected", &["the carrier rejected", "[unknown-peer]", &name]).await?;
         carrier.abort();
         arrive(world).await
     });
@@ -113,7 +113,7 @@ fn a_listed_node_that_talks_nonsense_is_refused() {
         tokio::time::timeout(WITHIN, up).await.context("b1 is not reached")??;
         transport.broadcast(vec![0xff; 64]);
         transport.send("b1", vec![0; 3]);
-        world.told("b1", "rejected", &["a message from a2 was refused"]).await?;
+        world.told("b1", "rejected", &["message from a2", "[message-rejected]"]).await?;
         transport.send("b1", vec![1; 500_000]);
         world.told("b1", "rejected", &["a2", "more than 65536 bytes"]).await?;
         drop(transport);

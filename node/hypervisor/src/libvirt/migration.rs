@@ -284,7 +284,7 @@ pub(super) mod tests {
     #[test]
     fn an_order_without_its_channels_is_refused() {
         let order = MigrationOrder { channels: Vec::new(), ..order(false) };
-        assert_eq!(Call::new(&order), Err("the order has no channel for libvirt".into()));
+        assert_eq!(Call::new(&order), Err("the request has no channel for libvirt".into()));
     }
 
     #[test]

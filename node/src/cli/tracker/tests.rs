@@ -1,7 +1,7 @@
 //! What is told of an evacuation while it is followed, and how that ends.
 
 use super::*;
-use crate::cli::samples::{arrived, evacuation, fallen, gone, late, moved, report, vm};
+use crate::cli::samples::{arrived, evacuation, fallen, gist, gone, late, moved, report, vm};
 
 /// Reports that come a second apart.
 struct Play {
@@ -16,8 +16,11 @@ impl Play {
 
     fn take(&mut self, report: &Report) -> (Vec<String>, Verdict) {
         self.now += Duration::from_secs(1);
-        let (changes, verdict) = self.tracker.take(self.now, report);
-        (changes.into_iter().map(|change| change.text).collect(), verdict)
+        let (changes, mut verdict) = self.tracker.take(self.now, report);
+        if let Verdict::NotAll(problems) | Verdict::DoneWithout(problems) = &mut verdict {
+            problems.iter_mut().for_each(|text| *text = gist(text));
+        }
+        (changes.iter().map(|change| gist(&change.text)).collect(), verdict)
     }
 
     /// The verdict once the same was heard for longer than anybody has patience.
@@ -71,7 +74,7 @@ fn what_ended_on_its_way_is_not_counted_with_what_arrived_well() {
     report.evacuation.ended = vec![moved("web")];
     let (said, verdict) = play.take(&report);
     let expect = [
-        "web ran, ended at a1 before it had left, and is at b1, shut off: start it there; 0 of 2 VMs done",
+        "0 2 web a1 b1 [arrived-shut-off]",
         "db arrived on b1 after 25s, paused for 80ms, 1.1 GiB sent; 1 of 2 VMs done",
     ];
     assert_eq!((said, verdict), (expect.map(str::to_owned).to_vec(), Verdict::Done));
@@ -86,7 +89,7 @@ fn a_destination_that_falls_silent_is_waited_for() {
     let (said, verdict) = play.take(&report);
     assert_eq!(
         (said[0].as_str(), verdict),
-        ("b1, or the hypervisor there, does not answer", Verdict::GoesOn)
+        ("b1 or its hypervisor does not answer", Verdict::GoesOn)
     );
     play.now += PATIENCE;
     assert_eq!(play.take(&report).1, Verdict::Done);
@@ -109,10 +112,7 @@ fn a_vm_that_somebody_ended_is_named_and_keeps_nothing() {
     report.evacuation.gone = vec![gone("db", "ended")];
     let check = |verdict: Verdict| {
         let Verdict::DoneWithout(named) = verdict else { panic!("{verdict:?}") };
-        assert!(
-            named.len() == 1 && named[0].ends_with("at a2 before they had left: db"),
-            "{named:?}"
-        );
+        assert!(named.len() == 1 && named[0] == "a2 db [vm-vanished]", "{named:?}");
     };
     let mut play = Play::new();
     play.take(&active(vec![vm("web", "a1", "moving"), vm("db", "a2", "queued")]));
@@ -127,7 +127,7 @@ fn a_vm_that_somebody_ended_is_named_and_keeps_nothing() {
     let mut play = Play::new();
     play.take(&active(vec![vm("web", "a1", "moving"), vm("db", "a2", "queued")]));
     let Verdict::NotAll(missing) = play.insist(&report) else { panic!("it may be on a2") };
-    assert!(missing[0].starts_with("db was on a2, is not there any more"), "{missing:?}");
+    assert!(missing[0].starts_with("db a2 [vm-missing]"), "{missing:?}");
 }
 
 #[test]
@@ -140,10 +140,7 @@ fn what_is_looked_for_is_waited_for_and_named_to_who_comes_late() {
     report.evacuation.gone = vec![gone("db", "unheard")];
     report.evacuation.silent = vec!["a2".to_owned()];
     let Verdict::NotAll(missing) = play.insist(&report) else { panic!("it may be on a2") };
-    assert!(
-        missing.contains(&"still at a2 when that was heard last: db".to_owned()),
-        "{missing:?}"
-    );
+    assert!(missing.contains(&"a2 db [host-unreachable]".to_owned()), "{missing:?}");
 }
 
 #[test]
@@ -153,11 +150,11 @@ fn a_missed_deadline_is_told_once() {
     report.evacuation.deadline_left_ms = Some(1);
     assert_eq!(play.take(&report).0, ["web leaves a1, 1 GiB"]);
     report.evacuation.deadline_left_ms = Some(0);
-    assert_eq!(play.take(&report).0, ["the deadline is past, and 1 VM had still to leave"]);
+    assert_eq!(play.take(&report).0, ["1 [deadline-missed]"]);
     assert!(play.take(&report).0.is_empty());
     report.evacuation.vms_not_heard = 1;
     let told = Play::new().take(&report).0;
-    assert!(told.iter().any(|one| one.ends_with("and 2 VMs had still to leave")), "{told:?}");
+    assert!(told.iter().any(|one| one == "2 [deadline-missed]"), "{told:?}");
 }
 
 fn left_over(name: &str, host: &str) -> VmInfo {
@@ -189,7 +186,7 @@ fn a_copy_that_waits_at_a_destination_is_named_at_once_and_ends_it_after_a_while
     let mut report = active(Vec::new());
     report.evacuation.vms_unknown = 1;
     report.uncertain = vec![copy("b1")];
-    let expect = "web on b1: it is not certain where it runs: end the copy here by hand";
+    let expect = "web on b1 is in doubt: end the copy here by hand";
     assert_eq!(play.take(&report).0, [expect]);
     assert!(play.take(&report).0.is_empty());
     assert_eq!(play.insist_on(&report, 8), Verdict::NotAll(vec![expect.to_owned()]));
@@ -209,9 +206,9 @@ fn a_copy_that_waits_for_a_silent_source_is_named_where_it_is() {
     report.evacuation.sources = vec!["a1".to_owned()];
     report.evacuation.vms_unknown = 1;
     report.uncertain = vec![copy];
-    let expect = "web on b1: it is not certain where it runs: a1 is not heard";
+    let expect = "web on b1 is in doubt: a1 is not heard";
     // What the silent host said last of it is not told as news.
-    assert_eq!(play.take(&report).0, ["a1 is not heard", expect]);
+    assert_eq!(play.take(&report).0, ["a1 [host-unreachable]", expect]);
     assert_eq!(play.insist_on(&report, 9), Verdict::NotAll(vec![expect.to_owned()]));
 }
 
@@ -232,7 +229,7 @@ fn no_reason_is_empty() {
     let mut report = active(Vec::new());
     report.arrived = vec![arrived("web")];
     report.evacuation.vms_stuck = 1;
-    let told = Verdict::NotAll(vec!["still to leave: 1 VM; see `lifeboat vms`".to_owned()]);
+    let told = Verdict::NotAll(vec!["1 [vms-blocked]".to_owned()]);
     assert_eq!(play.insist(&report), told);
 
     let mut play = Play::new();
@@ -272,14 +269,14 @@ fn silence_is_not_success() {
     let mut report = done(Vec::new());
     report.waiting = vec![vm("web", "a1", "moving")];
     report.evacuation.silent = vec!["a1".to_owned()];
-    let lost = Verdict::NotAll(vec!["web is on a1, which is not heard".to_owned()]);
+    let lost = Verdict::NotAll(vec!["web a1 [host-unreachable]".to_owned()]);
     assert_eq!(play.insist(&report), lost);
 
     let mut play = Play::new();
     let mut report = done(Vec::new());
     report.evacuation.silent = vec!["a1".to_owned()];
     let Verdict::NotAll(missing) = play.insist(&report) else { panic!("it is not done") };
-    assert_eq!(missing, ["a1 is not heard: it is not known what it runs"]);
+    assert_eq!(missing, ["a1 [host-unreachable]"]);
 }
 
 #[test]
@@ -299,19 +296,13 @@ fn hosts_that_are_all_silent_end_it_with_the_reason() {
     }
     let all = silent(&["a1", "a2"], Vec::new());
     let Verdict::NotAll(missing) = play.insist(&all) else { panic!("it is not done") };
-    let expect = [
-        "a1 is not heard: it is not known what it runs",
-        "a2 is not heard any more: it is not known what is left there",
-    ];
+    let expect = ["a1 [host-unreachable]", "a2 [host-unreachable]"];
     assert_eq!(missing, expect);
 
     let mut play = Play::new();
     play.take(&active(vec![vm("web", "a1", "moving")]));
     let all = silent(&["a1", "a2"], vec![vm("web", "a1", "moving")]);
-    let lost = vec![
-        "web is on a1, which is not heard".to_owned(),
-        "a2 is not heard any more: it is not known what is left there".to_owned(),
-    ];
+    let lost = vec!["web a1 [host-unreachable]".to_owned(), "a2 [host-unreachable]".to_owned()];
     assert_eq!(play.insist(&all), Verdict::NotAll(lost));
     // It is heard again after all, and goes on.
     assert_eq!(play.take(&active(vec![vm("web", "a1", "moving")])).1, Verdict::GoesOn);
@@ -339,7 +330,7 @@ fn what_only_others_know_is_not_called_done() {
     let mut report = done(vec![arrived("web")]);
     report.evacuation.distant = vec!["a2".to_owned()];
     let Verdict::NotAll(missing) = play.insist(&report) else { panic!("it is not done") };
-    assert!(missing.len() == 1 && missing[0].contains("not known here what is left on a2"));
+    assert!(missing.len() == 1 && missing[0].contains("a2 [vms-unknown]"));
     report.evacuation.distant.clear();
     assert_eq!(play.take(&report).1, Verdict::Done);
 }
@@ -349,7 +340,7 @@ fn a_hypervisor_that_does_not_answer_keeps_it_from_being_done() {
     let mut report = active(Vec::new());
     report.evacuation.hypervisor_down = vec!["a1".to_owned()];
     let Verdict::NotAll(missing) = Play::new().insist(&report) else { panic!("not done") };
-    let expect = "the hypervisor of a1 does not answer: it is not known what it runs";
+    let expect = "a1 [hypervisor-down]";
     assert_eq!(missing, [expect]);
 }
 
@@ -368,9 +359,9 @@ fn hosts_that_fall_silent_and_return_are_named() {
     let mut report = active(vec![vm("web", "a1", "moving")]);
     play.take(&report);
     report.evacuation.silent = vec!["a2".to_owned()];
-    assert_eq!(play.take(&report).0, ["a2 is not heard"]);
+    assert_eq!(play.take(&report).0, ["a2 [host-unreachable]"]);
     report.evacuation.silent.clear();
-    assert_eq!(play.take(&report).0, ["a2 is heard again"]);
+    assert_eq!(play.take(&report).0, ["a2 is reachable again"]);
 }
 
 /// A second of failing and one of trying again, so many times.
@@ -403,7 +394,7 @@ fn what_fails_every_time_ends_it_with_its_reason() {
     let why = "web cannot leave a1: attempt 8 failed: no storage pool";
     assert_eq!(verdict, Verdict::NotAll(vec![why.to_owned()]));
     assert_eq!(said.iter().filter(|text| *text == "web leaves a1, 1 GiB").count(), 3, "{said:?}");
-    assert!(said.last().unwrap().ends_with("; further attempts are not listed"), "{said:?}");
+    assert!(said.last().unwrap().ends_with(" (further attempts are not listed)"), "{said:?}");
 }
 
 #[test]
@@ -452,7 +443,7 @@ fn a_silent_host_that_was_not_empty_ends_it_once_the_others_are() {
     report.evacuation.vms_not_heard = 1;
     report.evacuation.silent = vec!["a2".to_owned()];
     report.arrived = vec![arrived("web")];
-    let lost = Verdict::NotAll(vec!["db is on a2, which is not heard".to_owned()]);
+    let lost = Verdict::NotAll(vec!["db a2 [host-unreachable]".to_owned()]);
     assert_eq!(play.insist(&report), lost);
 }
 
@@ -477,9 +468,9 @@ fn what_would_be_late_is_named_once_it_is_sure() {
     }
     report.late.push(late("web", 3_000, "power"));
     let said = play.take(&report).0;
-    assert_eq!(said, ["not expected to leave in time: db (41s after the deadline)"]);
+    assert_eq!(said, ["db 41s [deadline-at-risk]"]);
     let said: Vec<String> = (0..9).flat_map(|_| play.take(&report).0).collect();
-    let web = "not expected to leave in time: web (3s after the end of its host's power)";
+    let web = "web 3s [deadline-at-risk]";
     assert_eq!(said, [web]);
 }
 
@@ -490,7 +481,7 @@ fn what_is_under_way_is_waited_for_when_it_is_cancelled() {
     let mut cancelled = active(vec![vm("web", "a1", "switching"), vm("db", "a1", "resting")]);
     cancelled.evacuation.state = "cancelled".to_owned();
     let (said, verdict) = play.take(&cancelled);
-    assert_eq!(said, ["it was cancelled; still on their way: 1 VM"]);
+    assert_eq!(said, ["the evacuation was cancelled; still migrating: 1 VM"]);
     assert_eq!((verdict, play.take(&cancelled).1), (Verdict::GoesOn, Verdict::GoesOn));
     // Another evacuation moves the other one on: that is not waited for.
     cancelled.waiting = vec![vm("db", "a1", "moving")];

@@ -751,7 +751,15 @@ impl World {
                     prepared.remove(&id.vm);
                 }
             }
-            Output::Notice(notice) => self.hosts[host].notices.push(notice),
+            Output::Notice(notice) => {
+                use NoticeKind::{Alarm, Failed, Rejected, Unknown};
+                // A blocked VM's code is its last reason's, and tests make up reasons without one.
+                let is_problem = matches!(notice.kind, Alarm | Failed | Rejected | Unknown)
+                    && !notice.text.contains(" is blocked: ");
+                let code = lifeboat_protocol::codes::Code::of(&notice.text);
+                assert!(!is_problem || code.is_some(), "no code: {notice:?}");
+                self.hosts[host].notices.push(notice);
+            }
         }
     }
 }

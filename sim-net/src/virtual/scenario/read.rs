@@ -415,9 +415,14 @@ to = ["b1"]
         check("capacity =", "capasity =", 14, "capasity");
         check("host = \"a1\"", "host = \"a7\"", 19, "hosts are a1, b1");
         check("to = [\"b1\"]", "to = [\"b7\"]", 31, "no host \"b7\"");
-        check("name = \"a1\"", "name = \"a1\"\nlease = \"7s\"", 4, "its lease cannot be");
+        check("name = \"a1\"", "name = \"a1\"\nlease = \"7s\"", 4, "invalid lease");
         check("name = \"a1\"", "name = \"a1\"\nmemory = \"1GiB\"", 4, "1024 MiB, and its VMs need");
-        check("to = [\"there\"]\ninitiator", "to = [\"here\"]\ninitiator", 24, "empties and fills");
+        check(
+            "to = [\"there\"]\ninitiator",
+            "to = [\"here\"]\ninitiator",
+            24,
+            "both source and destination",
+        );
         check("kind = \"cut\"", "kind = \"heal\"\nhots = \"a1\"", 27, "unknown field");
         check("\n[[host]]", "limit = \"25h\"\n[[host]]", 1, "a day at most");
         check("name = \"b1\"", "name = \"a1\"", 7, "listed twice");
@@ -426,7 +431,7 @@ to = ["b1"]
         check("at = \"10s\"", "at = \"3d\"", 15, "at of a change is a day at most");
         check("capacity = \"40Mbit/s\"", "loss_ppm = 1000001", 15, "1000000 at most");
         check("\n[[host]]", "calm = \"6s\"\n[[host]]", 1, "before the last fault");
-        check("\n[[host]]", "policy = \"at-twice\"\n[[host]]", 1, "there are lifeboat, at-once");
+        check("\n[[host]]", "policy = \"at-twice\"\n[[host]]", 1, "choose from lifeboat, at-once");
         check("\n[[host]]", "mesh = 300\n[[host]]", 1, "256 hosts at most");
         check("\n[[host]]", "[network]\nloss_permille = 1001\n[[host]]", 2, "1000 at most");
         check(
@@ -438,7 +443,12 @@ to = ["b1"]
         let back = "from = \"there\"\nto = [\"here\"]\ncapacity";
         check("from = \"here\"\nto = [\"there\"]\ncapacity", back, 24, "no [[link]] leads");
         let emptied = "from = [\"b1\"]\nto = [\"there\"]\ninitiator";
-        check("from = [\"here\"]\nto = [\"there\"]\ninitiator", emptied, 24, "empties and fills");
+        check(
+            "from = [\"here\"]\nto = [\"there\"]\ninitiator",
+            emptied,
+            24,
+            "both source and destination",
+        );
         check("site = \"there\"", "site = \"elsewhere\"", 13, "\"there\"");
     }
 }

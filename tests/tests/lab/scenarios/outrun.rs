@@ -9,9 +9,9 @@ use crate::{cluster::Cluster, wait::until};
 const WITHIN: Duration = Duration::from_secs(240);
 /// Name, what its policy allows, at which host it is, and what is said of it then.
 const GUESTS: [(&str, &str, usize, &str); 3] = [
-    ("slowed", "--auto-converge", 0, "is slowed down"),
-    ("ahead", "--post-copy", 1, "runs at its destination from now on, and its memory follows"),
-    ("stopped", "--stop-and-copy", 0, "it is paused and the rest copied"),
+    ("slowed", "--auto-converge", 0, "throttle"),
+    ("ahead", "--post-copy", 1, "entered post-copy"),
+    ("stopped", "--stop-and-copy", 0, "pausing it to copy the rest"),
 ];
 /// Longer than a grant is good for: nothing flows of a guest any more that misses memory.
 const AWAY: Duration = Duration::from_secs(6);

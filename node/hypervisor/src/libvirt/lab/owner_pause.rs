@@ -18,7 +18,7 @@ async fn a_guest_that_its_owner_pauses_stays_paused_and_arrives_paused() {
     under_way(&lab.source, vm).await;
     virsh(&["suspend", &vm.to_string()]);
     let end = ended(&mut lab.source_events, vm).await;
-    assert!(end.as_ref().is_err_and(|why| why.contains("paused by hand")), "{end:?}");
+    assert!(end.as_ref().is_err_and(|why| why.contains("paused manually")), "{end:?}");
     drop(relay);
     let asked = Instant::now();
     while lab.source.look(vm).await.unwrap() != Copy::Paused {
@@ -54,6 +54,6 @@ async fn a_switchover_that_an_outage_interrupts_is_no_pause_by_hand() {
     relay.cut();
     drop(outage);
     let end = ended(&mut lab.source_events, vm).await;
-    assert!(end.as_ref().is_err_and(|why| !why.contains("by hand")), "{end:?}");
+    assert!(end.as_ref().is_err_and(|why| !why.contains("manually")), "{end:?}");
     assert_eq!(lab.source.look(vm).await.unwrap(), Copy::Running);
 }
