@@ -479,8 +479,8 @@ impl Arrival {
                         NoticeKind::Unknown,
                         problem!(
                             AwaitingCommit,
-                            "{} is held here until {source} confirms the handover; if {source} may be down, run `lifeboat \
-                             status` here",
+                            "{} is held here until {source} confirms the handover; if {source} may \
+                             be down, run `lifeboat status` here",
                             self.vm.name
                         ),
                     );

@@ -208,7 +208,7 @@ impl Node {
                     deadline_ms,
                 );
                 if let Some(reason) = refusals.first() {
-                    return fx.notice(NoticeKind::Rejected, reason.clone());
+                    return fx.notice(NoticeKind::Rejected, problem!(Usage, "{reason}"));
                 }
                 let record = Record {
                     id,
@@ -225,7 +225,10 @@ impl Node {
             }
             Command::Cancel { id, abort } => {
                 let Some(known) = self.evacuations.get(id) else {
-                    return fx.notice(NoticeKind::Rejected, format!("there is no evacuation {id}"));
+                    return fx.notice(
+                        NoticeKind::Rejected,
+                        problem!(Usage, "there is no evacuation {id}; see `lifeboat status --all`"),
+                    );
                 };
                 let state = if abort { State::Aborted } else { State::Cancelled };
                 let record = Record { state, ..known.record.clone() };

@@ -14,7 +14,7 @@ fn doctor_exits_0_only_if_everything_is_ready() {
         })
         .await?;
         world.cluster_mut().kill_node("b2")?;
-        world.told("a1", "member", &["b2", "dead"]).await?;
+        world.told("a1", "member", &["b2", "[host-unreachable]"]).await?;
         for (host, words, code, says) in [
             ("a1", &["doctor"][..], 1, "b2 is unreachable [host-unchecked]"),
             ("b2", &["doctor", "--json"], 1, r#""code": "daemon-down""#),

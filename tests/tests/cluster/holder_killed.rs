@@ -18,7 +18,7 @@ fn its_tokens_go_to_the_others_and_it_comes_back() {
         let holder = link.senders.iter().max_by_key(|sender| sender.tokens).context("no sender")?;
         let holder = holder.host.clone();
         world.cluster_mut().kill_node(&holder)?;
-        world.told("b1", "member", &[&holder, "dead"]).await?;
+        world.told("b1", "member", &[&holder, "[host-unreachable]"]).await?;
         world.cluster_mut().start_node(&holder)?;
         world.all_arrive_intact(Duration::from_secs(90)).await?;
         world.done("b1", &id, Duration::from_secs(10)).await?;

@@ -18,7 +18,7 @@ fn its_slices_go_to_the_others_and_it_comes_back() {
         let issuer = link.issuers.iter().max_by_key(|issuer| issuer.tokens).context("no issuer")?;
         let issuer = issuer.host.clone();
         world.cluster_mut().kill_node(&issuer)?;
-        world.told("a1", "member", &[&issuer, "dead"]).await?;
+        world.told("a1", "member", &[&issuer, "[host-unreachable]"]).await?;
         world.cluster_mut().start_node(&issuer)?;
         world.all_arrive_intact(Duration::from_secs(90)).await?;
         world.done("a1", &id, Duration::from_secs(10)).await?;

@@ -97,7 +97,7 @@ impl Link {
                     self.state.send_replace(LinkState::Up(connection.clone()));
                     changed(LinkChange::Up);
                     self.watch(&connection);
-                    let reason = "libvirtd closed the connection or fell silent".to_owned();
+                    let reason = "libvirtd closed the connection or timed out".to_owned();
                     self.state.send_replace(LinkState::Down(reason.clone()));
                     changed(LinkChange::Down(reason));
                 }

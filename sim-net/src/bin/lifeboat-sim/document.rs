@@ -11,7 +11,7 @@ pub(crate) fn with(document: &str, name: &str, found: &str) -> anyhow::Result<St
     let begin = format!("<!-- experiment {name} -->\n");
     let end = "<!-- end -->";
     let Some((before, rest)) = document.split_once(&begin) else {
-        bail!("it has no line \"{}\": put one where the table shall stand", begin.trim());
+        bail!("it has no line \"{}\": put one where the table belongs", begin.trim());
     };
     let (_, after) = rest.split_once(end).with_context(|| {
         format!("there is no line \"{end}\" after \"{}\": put one there", begin.trim())

@@ -326,7 +326,7 @@ fn room(worlds: &[World]) -> Table {
     row("mean completion / bound that no schedule is below", |world| {
         (world.least_completion_s / world.ours().bound_completion_s).max(1.0)
     });
-    row("lifeboat's score / best fixed number's, capacity told, no guest slowed down", |world| {
+    row("lifeboat's score / best fixed number's, capacity known, no guest throttled", |world| {
         world.on_equal_terms
     });
     table

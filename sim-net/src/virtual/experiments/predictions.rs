@@ -94,7 +94,7 @@ pub(super) fn run(options: &Options) -> Result<Outcome, String> {
     let heading = ["capacity", "when", "seed", "VMs", "median error", "largest error"];
     let mut outcome = Outcome { runs: Table::new("", &heading), ..Outcome::default() };
     let title = format!(
-        "Error of finish times (told / real - 1, both counted from the start), {} \
+        "Error of finish times (predicted / actual - 1, both counted from the start), {} \
          link-bound simulations",
         options.seeds
     );
