@@ -226,7 +226,7 @@ mod tests {
         };
         assert_eq!(
             overall(&report),
-            "1 of 2 VMs, 1 cannot go, a>b 320 Mbit/s (80%), time left 1m 5s, deadline in 10m"
+            "1 of 2 VMs, 1 blocked, a>b 320 Mbit/s (80%), time left 1m 5s, deadline in 10m"
         );
         assert_eq!(about(&report.waiting[0]), "db on a1: moving, 1 GiB to send");
     }

@@ -277,7 +277,9 @@ mod tests {
             ..PlanInfo::default()
         };
         let text = render(&plan, None);
-        assert!(text.ends_with("VM can go, if the destinations accept them: 1 GiB in about 5.0s."));
+        assert!(
+            text.ends_with("VM can migrate, if the destinations accept them: 1 GiB in about 5.0s.")
+        );
         assert_eq!(text.lines().count(), 4, "{text}");
     }
 

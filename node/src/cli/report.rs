@@ -387,8 +387,8 @@ mod tests {
             "db a1 b1 1.0s 26s 25s 80ms 1.1 GiB 1 GiB 109% 1",
             "web a2 queued running 50 1 GiB 1 GiB b1: no room",
             "1 of 3 VMs arrived, 1 blocked",
-            "total time 26s physics allows 22s at best",
-            "mean time per VM 25s physics allows 22s at best",
+            "total time 26s 22s if every byte were sent",
+            "mean time per VM 25s 22s if every byte were sent",
             "bytes sent 1.1 GiB 109% of the 1 GiB needed",
             "link use 91% of 400 Mbit/s (47.7 MiB/s), as estimated now",
             "score 1.19 sqrt(total / its ideal x mean per VM / its ideal); 1.00 is every \
@@ -571,7 +571,10 @@ mod tests {
     #[test]
     fn a_score_below_physics_is_explained() {
         let text = table_of_measures(&Measures { score: 0.8, ..samples::measures() });
-        assert!(text.contains("0.80") && text.contains("compression"), "{text}");
+        assert!(text.contains("0.80") && text.contains("because compression"), "{text}");
+        let beaten = Measures { total_ms: 1_000, bytes_saved: 1 << 29, ..samples::measures() };
+        let text = table_of_measures(&beaten);
+        assert!(text.contains("were sent; compression or zero pages"), "{text}");
     }
 
     #[test]

@@ -575,9 +575,9 @@ mod tests {
             ..link("a>b")
         }]);
         assert!(text.contains("400 Mbit/s (47.7 MiB/s)"), "{text}");
-        assert!(text.contains("a1 600: 200 Mbit/s, limited by its share"), "{text}");
+        assert!(text.contains("a1 60%: 200 Mbit/s, limited by its share"), "{text}");
         assert!(!text.contains("a2"), "{text}");
-        assert!(text.contains("b1 1000"), "{text}");
+        assert!(text.contains("b1 100%"), "{text}");
     }
 
     #[test]

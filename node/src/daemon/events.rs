@@ -139,6 +139,6 @@ mod tests {
         assert_eq!(log.past().len(), REFUSALS as usize + 1);
         log.refusals.since -= REFUSALS_EVERY;
         log.add(refused("nonsense"));
-        assert_eq!(log.past().last().unwrap().text, "nonsense(490 earlier rejections not shown) ");
+        assert_eq!(log.past().last().unwrap().text, "(490 earlier rejections not shown) nonsense");
     }
 }

@@ -45,6 +45,12 @@ fn knows(world: &World, host: usize, of: usize) -> bool {
     })
 }
 
+#[track_caller]
+fn assert_journal_failed(reasons: &[String], cause: &str) {
+    let [why] = reasons else { panic!("{reasons:?}") };
+    assert!(why.starts_with(cause) && why.ends_with("[journal-failed]"), "{why}");
+}
+
 #[test]
 fn at_a_source_its_vms_wait_and_the_link_is_the_others() {
     let mut world = three_vms();
@@ -57,7 +63,10 @@ fn at_a_source_its_vms_wait_and_the_link_is_the_others() {
         assert_eq!(waiting.len(), 2, "{waiting:?}");
         for one in waiting {
             assert_eq!(one.state, VmState::Queued, "{host}");
-            assert_eq!(one.reasons, [format!("the journal of a1 cannot be written: {DISK_FULL}")]);
+            assert_journal_failed(
+                &one.reasons,
+                &format!("the journal of a1 cannot be written: {DISK_FULL}"),
+            );
         }
     }
     let tokens =
@@ -218,7 +227,7 @@ fn a_source_whose_disk_hangs_says_so_and_gives_back_what_waits() {
         assert!(knows(&world, host, A1), "{host}");
         for one in listed(&world, host, A1) {
             let expect = format!("the journal of a1 cannot be written: {HANGS}");
-            assert_eq!(one.reasons, [expect], "{host}");
+            assert_journal_failed(&one.reasons, &expect);
         }
     }
     let tokens = world.node(A2).usable_tokens(world.local(A2), world.link);

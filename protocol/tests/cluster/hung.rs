@@ -38,7 +38,7 @@ fn a_source_that_hangs_holds_up_no_other_and_is_named() {
     assert!(took < Duration::from_secs(60), "{took:?}");
     world.run(Duration::from_secs(10));
     let named = world.notices(NoticeKind::Failed);
-    assert!(named.iter().any(|one| one.text.contains("[migration-stalled]")), "{named:?}");
+    assert!(named.iter().any(|one| one.text.contains("has stalled") && one.text.contains("[migration-stalled]")), "{named:?}");
     let reasons: Vec<String> = listed(&world, 3)
         .into_iter()
         .filter(|one| one.1.vm.id == vm)

@@ -40,14 +40,19 @@ fn planned_to_stay(world: &World, host: usize) -> Vec<String> {
 #[test]
 fn at_a_source_its_vm_waits_and_the_others_leave() {
     let mut world = without_carrier(&[A1]);
-    assert_eq!(planned_to_stay(&world, B1), ["the carrier of a1 cannot be started"]);
+    let check = |stay: Vec<String>, cause: &str| {
+        let [why] = &stay[..] else { panic!("{stay:?}") };
+        assert!(why.starts_with(cause) && why.ends_with("[carrier-failed]"), "{why}");
+        assert_eq!(why.matches('[').count(), 1, "only one reason: {why}");
+    };
+    check(planned_to_stay(&world, B1), "the carrier of a1");
     world.evacuate(B1);
     world.run_until(LIMIT, "the other one has left", |world| {
         world.home(world.vms[1]).is_some_and(|host| host >= B1)
     });
     assert_eq!(world.home(world.vms[0]), Some(A1));
     let why = "the carrier of a1 cannot be started: the port is taken";
-    assert_eq!(planned_to_stay(&world, A1), [why]);
+    check(planned_to_stay(&world, A1), why);
     world.input(A1, Input::Carrier(Ok(())));
     finish(&mut world);
 }
@@ -65,7 +70,7 @@ fn another_destination_takes_its_part() {
 fn where_no_destination_has_one_nothing_is_tried() {
     let mut world = without_carrier(&[B1, B2]);
     let why = planned_to_stay(&world, A1);
-    assert!(why.len() == 2 && why[0].contains("its carrier cannot be started"), "{why:?}");
+    assert!(why.len() == 2 && why[0].contains("[carrier-failed]"), "{why:?}");
     world.evacuate(A1);
     world.run(Duration::from_secs(8));
     assert_eq!(world.node(A1).departures().all().count(), 0);

@@ -497,7 +497,8 @@ fn what_stops_coming_says_why() {
     let (_, one) =
         listed(&world, to).into_iter().find(|(at, _)| *at == world.hosts[to].name).unwrap();
     assert_eq!(one.state, VmState::Arriving);
-    assert_eq!(one.reasons, ["the transfer is incomplete and its source a1 is unreachable"]);
+    let [why] = &one.reasons[..] else { panic!("{:?}", one.reasons) };
+    assert!(why.contains("source a1") && why.ends_with("[host-unreachable]"), "{why}");
     world.heal();
     finish(&mut world);
 }

@@ -57,7 +57,7 @@ fn hosts_that_come_back_one_after_the_other_lose_no_move() {
         finish(&mut world);
         let failed = world.notices(NoticeKind::Failed);
         // No move was given up: room was asked for in vain, a VM had not begun, or stood still for as long as that lasted.
-        let others = ["does not answer", "is blocked", "[migration-stalled]"];
+        let others = ["does not answer", "is blocked", "has stalled"];
         let is_move = |notice: &&&Notice| !others.iter().any(|other| notice.text.contains(other));
         let given_up: Vec<_> = failed.iter().filter(is_move).collect();
         assert!(given_up.is_empty(), "{given_up:#?}");

@@ -62,7 +62,7 @@ impl Lone {
 fn a_configuration_that_is_not_there() {
     let lone = Lone::new();
     fs::remove_file(lone.path("lifeboat.toml")).expect("removed");
-    lone.refuses(2, &["cannot read the configuration", "lifeboat init"]);
+    lone.refuses(2, &["[config-invalid]", "lifeboat init"]);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_key_that_others_can_read() {
     let lone = Lone::new();
     let key = lone.path("node.key");
     fs::set_permissions(&key, Permissions::from_mode(0o644)).expect("set");
-    lone.refuses(1, &["has mode 0644", "chmod 600"]);
+    lone.refuses(1, &["has mode 0644", "chmod 600", "[key-invalid]"]);
 }
 
 #[test]
@@ -117,7 +117,10 @@ fn a_journal_that_cannot_be_read_is_left_as_it_is() {
     let journal = lone.path("state/journal.redb");
     let damaged: Vec<u8> = (0..=255).cycle().take(9000).collect();
     fs::write(&journal, &damaged).expect("written");
-    lone.refuses(1, &["the journal", "cannot be read in full", "mv ", "start again"]);
+    lone.refuses(
+        1,
+        &["the journal", "cannot be read in full", "[journal-failed]", "mv ", "start again"],
+    );
     assert!(fs::read(&journal).expect("it is there") == damaged, "the journal was changed");
 }
 

@@ -23,8 +23,8 @@ fn all_arrive_once_and_intact() {
         let pause = measures.max_downtime_ms.context("the sources told of their pauses")?;
         let link = world.capacity();
         tell(&format!(
-            "undisturbed: {} MiB crossed link at {:.0} % of its capacity; it: estimated \
-             capacity {} Mbit/s and carries {} Mbit/s",
+            "undisturbed: {} MiB crossed the link at {:.0} % of its capacity; it is taken to carry \
+             {} Mbit/s and carries {} Mbit/s",
             traffic.bytes() >> 20,
             100.0 * traffic.share_used(Duration::from_millis(measures.total_ms)),
             measures.capacity_bytes_per_sec / 125_000,

@@ -87,10 +87,7 @@ fn a_destination_that_falls_silent_is_waited_for() {
     let mut report = done(vec![arrived("web")]);
     report.evacuation.fallen = vec![fallen("web", "unheard")];
     let (said, verdict) = play.take(&report);
-    assert_eq!(
-        (said[0].as_str(), verdict),
-        ("b1 or its hypervisor does not answer", Verdict::GoesOn)
-    );
+    assert_eq!((said[0].as_str(), verdict), ("b1 [not-confirmed-running]", Verdict::GoesOn));
     play.now += PATIENCE;
     assert_eq!(play.take(&report).1, Verdict::Done);
 }
@@ -238,7 +235,7 @@ fn no_reason_is_empty() {
         hosts: vec!["a1".to_owned(), "b1".to_owned()],
     }];
     let Verdict::NotAll(missing) = play.insist(&report) else { panic!("it is not done") };
-    assert!(missing.len() == 1 && missing[0].starts_with("web runs twice"), "{missing:?}");
+    assert!(missing.len() == 1 && missing[0] == "web a1 b1 [vm-duplicate]", "{missing:?}");
 }
 
 #[test]
@@ -394,7 +391,7 @@ fn what_fails_every_time_ends_it_with_its_reason() {
     let why = "web cannot leave a1: attempt 8 failed: no storage pool";
     assert_eq!(verdict, Verdict::NotAll(vec![why.to_owned()]));
     assert_eq!(said.iter().filter(|text| *text == "web leaves a1, 1 GiB").count(), 3, "{said:?}");
-    assert!(said.last().unwrap().ends_with(" (further attempts are not listed)"), "{said:?}");
+    assert!(said.last().unwrap().contains(" (further attempts are not listed)"), "{said:?}");
 }
 
 #[test]
