@@ -383,7 +383,8 @@ mod tests {
         for expect in [
             "evacuation 68f3a2c100000007 of a to b: active, started on a1 10s ago",
             "10m left until its deadline",
-            "1 VM remaining at the last report: a3;",
+            "unreachable, with 1 VM remaining at the last report: a3; run `lifeboat doctor` there \
+             [host-unreachable]",
             "db a1 b1 1.0s 26s 25s 80ms 1.1 GiB 1 GiB 109% 1",
             "web a2 queued running 50 1 GiB 1 GiB b1: no room",
             "1 of 3 VMs arrived, 1 blocked",

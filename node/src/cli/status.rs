@@ -530,12 +530,12 @@ mod tests {
         let text = evacuations(&many, false);
         let ids: Vec<&str> = text.lines().filter_map(|line| line.split("  ").next()).collect();
         assert_eq!(ids[..4], ["", "EVACUATIONS", "ID", "2"], "{text}");
-        assert!(text.contains("\n3 ") && !text.contains("\n1 "), "{text}");
+        assert!(text.contains("\n3 ") && !ids.contains(&"1"), "{text}");
         assert!(text.ends_with(
             "1 ended evacuation is older than an hour: `lifeboat status --all` shows it."
         ));
         assert!(!text.contains("77"), "the figures of another one: {text}");
-        assert!(evacuations(&many, true).contains("\n1 "));
+        assert!(evacuations(&many, true).contains("\n1   a"));
         assert!(evacuations(&many[..1], false).contains("No evacuation is active."));
     }
 
