@@ -35,6 +35,7 @@ use crate::{
 };
 
 const DEADLINE: Duration = Duration::from_secs(60);
+const PROBES_WITHIN: Duration = Duration::from_secs(180);
 const FAST: usize = 200_000_000;
 /// A guest of 128 MiB then takes seconds.
 const SLOW: usize = 12_000_000;
@@ -78,7 +79,12 @@ impl Lab {
             destination_directory: root.join("run/lifeboat"),
         };
         lab.source.capacity().await.unwrap();
-        lab.destination.capacity().await.unwrap();
+        // A new host's libvirt probes its emulators first, and arrivals are refused until then.
+        let since = Instant::now();
+        while let Err(error) = lab.destination.0.owner.get().await {
+            assert!(since.elapsed() < PROBES_WITHIN, "{error}");
+            sleep(Duration::from_millis(100)).await;
+        }
         lab
     }
 
