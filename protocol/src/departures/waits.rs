@@ -36,6 +36,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 /// How long a move of which nothing is heard is given tokens: a hypervisor that hangs for longer must not
 /// keep them from others for ever.
 pub(super) const MAY_FLOW_FOR: Duration = Duration::from_secs(60);
+/// How long an undecided migration without tokens keeps its streams. Most outcomes are known by then.
+const STARVED_FOR: Duration = Duration::from_secs(2);
 /// How long a destination that does not answer is told that the VM stays here. After that it will
 /// ask by itself, and is answered from what the hypervisor shows.
 const TELL_KEPT_FOR: Duration = Duration::from_secs(5);
@@ -122,6 +124,7 @@ impl Departure {
             }
             _ => {}
         }
+        self.close_starved_streams(now, fx);
         self.give_up_on_lost(now, destination_lost, fx);
         self.give_up_on_long_pause(now, fx);
         let renews = matches!(
@@ -140,6 +143,17 @@ impl Departure {
     pub(crate) fn give_up_on_silent(&mut self, fx: &mut Effects) {
         if self.phase == Phase::Switching && self.giving_up.is_none() {
             self.abort(GivingUp::Silence, fx);
+        }
+    }
+
+    /// QEMU cannot cancel a disk mirror while its writes wait in the carrier, and libvirt reports nothing until it has.
+    /// Without tokens those writes would wait for ever; closing the streams fails them.
+    fn close_starved_streams(&mut self, now: Instant, fx: &mut Effects) {
+        let Phase::Deciding { since, .. } = self.phase else { return };
+        let is_starved = self.stage().is_none() && now.since(since) >= STARVED_FOR;
+        if is_starved && !self.offline() && !self.is_post_copy() && !self.closed {
+            self.closed = true;
+            self.close_way(fx);
         }
     }
 

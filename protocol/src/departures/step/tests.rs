@@ -49,6 +49,26 @@ fn what_may_still_flow_does_not_keep_its_tokens_for_ever() {
 }
 
 #[test]
+fn streams_without_tokens_are_closed_once_unless_the_guest_may_need_them() {
+    for (failed, post_copy, expect) in [(true, false, 1), (true, true, 0), (false, false, 0)] {
+        let (mut departure, mut fx) = (restored_move(), Effects::default());
+        if post_copy {
+            (departure.remedy, departure.vm.policy.post_copy) = (Remedy::PostCopy, true);
+        }
+        if failed {
+            let lost = DepartureEvent::JobEnded(Err("libvirtd closed the connection".into()));
+            departure.happened(Instant(1), Tuning::default(), lost, &mut fx);
+        }
+        for second in 1..10 {
+            let now = Instant(0) + Duration::from_secs(second);
+            departure.tick(now, &Config::default(), true, false, Duration::ZERO, &mut fx);
+        }
+        let closes = fx.now.iter().filter(|output| matches!(output, Output::CloseMove { .. }));
+        assert_eq!(closes.count(), expect, "failed: {failed}, post-copy: {post_copy}");
+    }
+}
+
+#[test]
 fn the_last_bytes_are_counted_when_the_source_is_gone_and_change_nothing_else() {
     let mut departure = restored_move();
     let progress = Progress { sent: 900, wire: 800, ..Progress::default() };
