@@ -148,10 +148,9 @@ pub struct HostInfo {
     pub name: String,
     /// Its site.
     pub site: String,
-    /// `alive`, `suspected`, `dead`, `left`, `unseen`, or `distant`: in a large cluster, it has no
-    /// reason to speak to the host that answers, so that its silence says nothing.
+    /// `alive`, `suspected`, `dead`, `left` or `unseen`.
     pub state: String,
-    /// Whether it is a steward of its site in a large cluster: it hears all hosts there.
+    /// Whether it is a steward of its site in a large cluster: it issues tokens.
     pub steward: bool,
     /// Whether the host that answers knows which VMs it has.
     pub vms_told: bool,
@@ -283,8 +282,7 @@ pub struct EvacuationInfo {
     pub bytes_left: u64,
     /// Source hosts that are not heard, ought to be, and were not heard to be empty before.
     pub silent: Vec<String>,
-    /// Source hosts that have no reason to speak to the host that answers: it does not know what is
-    /// left there.
+    /// Source hosts that are reachable, but whose inventory has not reached the host that answers.
     pub distant: Vec<String>,
     /// Source hosts that are heard and whose hypervisor does not answer.
     pub hypervisor_down: Vec<String>,
@@ -383,7 +381,7 @@ pub struct PlanInfo {
     pub silent: Vec<String>,
     /// Hosts to be emptied whose hypervisor does not answer: what they run is not known, or old.
     pub hypervisor_down: Vec<String>,
-    /// Hosts to be emptied that have not told the host that answers of their VMs.
+    /// Always empty: see `not_told_yet`. Kept for compatibility.
     pub untold: Vec<String>,
     /// Hosts to be emptied that have not told the host that answers of their VMs yet, and will within
     /// seconds.

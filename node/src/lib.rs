@@ -18,6 +18,7 @@ mod legible;
 pub mod lifeline;
 pub mod logging;
 mod memory_of_others;
+mod peer_data;
 mod preflight;
 pub mod transport;
 pub use lifeboat_units as units;

@@ -148,6 +148,8 @@ catalogue! {
     UnknownPeer = "unknown-peer",
     /// A peer's message was invalid or stale.
     MessageRejected = "message-rejected",
+    /// A peer uses a wire version that this host cannot read.
+    VersionIncompatible = "version-incompatible",
     /// An argument is invalid.
     Usage = "usage",
     /// The configuration is missing or invalid.

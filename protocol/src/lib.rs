@@ -27,6 +27,7 @@ pub mod allocation;
 pub mod arrivals;
 pub(crate) mod audience;
 pub mod capacity;
+mod cluster;
 pub mod codes;
 pub mod command;
 pub mod config;

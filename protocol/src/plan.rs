@@ -11,7 +11,6 @@ use crate::{
     arrivals::{memory_needed, too_little},
     groups::Grouped,
     ids::{EvacuationId, GroupId, LinkId, NodeId, SiteId, VmId},
-    membership::Liveness,
     message::{HeadVm, HostReport, InventoryVm, Stage, VmState},
     node::{Node, barred::Refusals, elsewhere::runs_too},
     order::{Contender, common_order},
@@ -78,8 +77,7 @@ pub struct Plan {
     pub vms: Vec<PlannedVm>,
     /// Hosts to be emptied that are not heard and ought to be, so that their VMs are not known.
     pub silent: Vec<String>,
-    /// Hosts to be emptied that have not told this node of their VMs: in a large cluster none tells
-    /// another.
+    /// Always empty: see `not_told_yet`. Kept for compatibility.
     pub untold: Vec<String>,
     /// Hosts to be emptied that have not told this node of their VMs yet, and will within seconds.
     pub not_told_yet: Vec<String>,
@@ -233,23 +231,18 @@ impl Node {
             if !covers(source, entry.site) {
                 continue;
             }
-            let standing = self.standing(now, source);
-            if !matches!(standing, Liveness::Alive | Liveness::Suspected) {
-                let distant = standing == Liveness::Unseen && !self.expects(source);
-                let unknown = if distant { &mut plan.untold } else { &mut plan.silent };
-                unknown.push(entry.name.clone());
+            if !self.is_heard(now, source) {
+                plan.silent.push(entry.name.clone());
                 continue;
             }
-            let host = match self.membership.peer(source) {
+            let host = match self.observed().peer(source) {
                 Some(peer) if source != self.me => peer.heartbeat.host,
                 _ => self.host_report(),
             };
             if !host.hypervisor_up {
                 plan.hypervisor_down.push(entry.name.clone());
             } else if !self.knows_vms_of(source) {
-                let untold =
-                    if self.is_large() { &mut plan.untold } else { &mut plan.not_told_yet };
-                untold.push(entry.name.clone());
+                plan.not_told_yet.push(entry.name.clone());
             }
             let asked = self.asked_the_same(terms, source, entry.site);
             for one in self.inventory_of(now, source) {
@@ -351,7 +344,7 @@ impl Node {
         if node == self.me {
             return self.vms.contains_key(&vm) && self.arrivals.get(vm).is_none();
         }
-        let known = self.inventories.get(&node).filter(|_| self.membership.is_up(now, node));
+        let known = self.inventories.get(&node).filter(|_| self.observed().is_up(now, node));
         let is_it = |one: &InventoryVm| one.vm.id == vm && one.state == VmState::Resting;
         known.is_some_and(|known| known.vms().any(is_it))
     }
@@ -367,7 +360,7 @@ impl Node {
         let host = if node == self.me {
             Some(self.host_report())
         } else {
-            self.membership.up_peer(now, node).map(|peer| peer.heartbeat.host)
+            self.observed().up_peer(now, node).map(|peer| peer.heartbeat.host)
         };
         match host {
             None => Err(problem!(HostUnreachable, "unreachable; run `lifeboat doctor` there")),
@@ -418,7 +411,7 @@ impl Node {
             let departure = self.departures.get(vm).filter(|one| has_room(one.stage()));
             return departure.map(|one| one.to);
         }
-        let heads = &self.membership.peer(source)?.heartbeat.queue.head;
+        let heads = &self.observed().peer(source)?.heartbeat.queue.head;
         heads.iter().find(|one| one.vm == vm && one.stage != Stage::Queued)?.to
     }
 

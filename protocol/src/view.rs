@@ -39,11 +39,11 @@ pub struct NodeView {
     pub site: String,
     /// How it stands.
     pub liveness: Liveness,
-    /// Whether it has no reason to speak to this node, so that its silence says nothing.
+    /// Always `false`: every node sees every other. Kept for compatibility.
     pub distant: bool,
     /// Whether it is a steward of its site in a large cluster: one that hears all hosts there.
     pub steward: bool,
-    /// Whether this node knows which VMs it has: in a large cluster it does of itself alone.
+    /// Whether this node knows which VMs it has.
     pub vms_told: bool,
     /// Its host, once heard.
     pub host: Option<HostReport>,
@@ -225,25 +225,25 @@ impl Node {
         self.directory
             .nodes()
             .map(|(id, entry)| {
-                let peer = self.membership.peer(id);
+                let peer = self.observed().peer(id);
                 let (host, queue) = if id == self.me {
                     (Some(self.host_report()), self.queue_report(now))
                 } else {
                     peer.map(|peer| (Some(peer.heartbeat.host), peer.heartbeat.queue.clone()))
                         .unwrap_or_default()
                 };
-                let liveness = self.standing(now, id);
+                let first_hand = self.membership.up_peer(now, id).filter(|_| self.is_large());
                 NodeView {
                     id,
                     name: entry.name.clone(),
                     site: self.directory.site_name(entry.site),
-                    liveness,
-                    distant: liveness == Liveness::Unseen && !self.expects(id),
+                    liveness: self.observed().liveness(now, id),
+                    distant: false,
                     steward: self.sees_its_site(id),
                     vms_told: self.knows_vms_of(id),
                     host,
                     queue,
-                    round_trip: peer.and_then(|peer| peer.round_trip),
+                    round_trip: first_hand.or(peer).and_then(|peer| peer.round_trip),
                 }
             })
             .collect()
@@ -270,7 +270,7 @@ impl Node {
                 let receivers = self.directory.receivers(id);
                 let own = self.own_link_reports(now);
                 let reports = self
-                    .membership
+                    .observed()
                     .up(now)
                     .flat_map(|(node, peer)| {
                         peer.heartbeat.links.iter().map(move |report| (node, *report))
@@ -288,7 +288,7 @@ impl Node {
                 if let Some(issuer) = self.issuers.get(&id) {
                     view.issuers.push((self.directory.name(self.me), issuer.tokens()));
                 }
-                for (node, peer) in self.membership.up(now) {
+                for (node, peer) in self.observed().up(now) {
                     for table in peer.heartbeat.tables.iter().filter(|table| table.link == id) {
                         let tokens = crate::tokens::slices::tokens_in(table.slices);
                         view.issuers.push((self.directory.name(node), tokens));
@@ -300,7 +300,7 @@ impl Node {
     }
 
     pub(crate) fn is_heard(&self, now: Instant, node: NodeId) -> bool {
-        node == self.me || self.membership.is_up(now, node)
+        node == self.me || self.observed().is_up(now, node)
     }
 
     pub(crate) fn knows(&self, node: NodeId, evacuation: EvacuationId) -> bool {
@@ -321,7 +321,7 @@ impl Node {
         let mut all: Vec<(bool, VmView)> = Vec::new();
         // Those under way: without anybody to take them none of those that wait are among them.
         let own = self.heads(now, &[]);
-        let heads = self.membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
+        let heads = self.observed().up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
         let endless = heads.chain(&own).filter(|head| is_endless(head)).map(|head| head.vm);
         let endless: Set<VmId> = endless.collect();
         for (node, entry) in self.directory.nodes() {
@@ -330,7 +330,7 @@ impl Node {
             let answers = match node == self.me {
                 true => self.hypervisor_down.is_none(),
                 false => {
-                    let peer = self.membership.peer(node);
+                    let peer = self.observed().peer(node);
                     peer.is_some_and(|peer| peer.heartbeat.host.hypervisor_up)
                 }
             };
@@ -357,7 +357,7 @@ impl Node {
     /// Whether a node that was started anew has not told of its VMs since.
     pub(crate) fn tells_of_former_life(&self, node: NodeId) -> bool {
         let told = self.inventories.get(&node).map(|known| known.incarnation);
-        let speaks = self.membership.peer(node).map(|peer| peer.heartbeat.incarnation);
+        let speaks = self.observed().peer(node).map(|peer| peer.heartbeat.incarnation);
         told < speaks
     }
 }

@@ -107,9 +107,8 @@ Examples:
   watch -n 2 lifeboat status
   lifeboat status --json | jq '.hosts[] | select(.state != \"alive\")'
 
-Problems come first. This is the local host's view; other hosts may differ. With more than 32 hosts, \
-those that do not report to this one are `distant`, and each site's stewards, which track all its hosts, \
-are listed. A `cordoned` host accepts no VMs. Narrow terminals omit some columns. --json has everything; \
+Problems come first. This is the local host's view; other hosts may differ. AGE is the age of each host's data. \
+A `cordoned` host accepts no VMs. Narrow terminals omit some columns. --json has everything; \
 there `unreachable` is `dead` and `stopped` is `left`.
 
 Exit status:
@@ -124,8 +123,7 @@ Examples:
   lifeboat vms --host a1,a2 --state failed,unknown
   lifeboat vms --json | jq -r '.[] | select(.reasons != []) | .name'
 
-Hosts whose VMs are unknown are listed below the table. With more than 32 hosts, each daemon knows only \
-its own VMs.
+Hosts whose VMs are unknown are listed below the table.
 
 Exit status:
   0  success

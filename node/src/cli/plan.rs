@@ -89,8 +89,7 @@ fn unseen_hosts(plan: &PlanInfo) -> Vec<String> {
     let all = [
         about(&plan.silent, words::hosts_unreachable),
         about(&plan.hypervisor_down, words::hypervisors_down),
-        about(&plan.untold, words::no_inventory),
-        about(&plan.not_told_yet, words::inventory_pending),
+        about(&[&plan.untold[..], &plan.not_told_yet].concat(), words::inventory_pending),
     ];
     all.into_iter().flatten().collect()
 }
@@ -256,8 +255,7 @@ mod tests {
             "BLOCKED\nweb on a1, 1 GiB:\n  - it has a PCI device\n  - b1: no room\n",
             "a3 [host-unreachable]\n",
             "a4 [hypervisor-down]\n",
-            "a5 a6 32 [vms-unknown]\n",
-            "a7 [vms-unknown]",
+            "a5 a6 a7 [vms-unknown]",
             "2 of 3 VMs can migrate, if the destinations accept them: 2 GiB in about 3m 20s. \
              Link a>b is not measured yet: times assume 100 Mbit/s and may be far off. 1 \
              VM would miss the deadline of 1m.",

@@ -1,10 +1,10 @@
 //! `lifeboat status`: what is wrong, hosts, links, evacuations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use comfy_table::Cell;
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::{codes::Code, problem, wire};
 
 use super::args::StatusArgs;
 use super::connect::Daemon;
@@ -17,6 +17,7 @@ use super::words::{
     state_label, time, time_left, uncertain, unseen_sources, vms,
 };
 use crate::api::{EvacuationInfo, HostInfo, LinkInfo, Request, Status};
+use crate::peer_data::{FullStatus, PeerData};
 
 /// Evacuations that ended are shown for so long after they were started: an hour.
 const SHOWN_FOR_MS: u64 = 3_600_000;
@@ -27,17 +28,18 @@ const UNCERTAIN_SHOWN: usize = 8;
 
 /// Asks and prints.
 pub(super) async fn run(daemon: &Daemon, args: &StatusArgs) -> Result<(), Failure> {
-    let status: Status = daemon.ask(&Request::Status).await?;
+    let full: FullStatus = daemon.ask(&Request::Status).await?;
+    let FullStatus { status, peers } = &full;
     match args.client.json {
-        true => print_json(&with_problems(&status, &problems(&status))),
-        false => print(&render(&status, args.all)),
+        true => print_json(&with_problems(&full, &problems(status, peers))),
+        false => print(&render(status, peers, args.all)),
     }
 }
 
 /// All of it; of the evacuations that ended long ago only if `all`.
-fn render(status: &Status, all: bool) -> String {
+fn render(status: &Status, peers: &PeerData, all: bool) -> String {
     let mut out = String::new();
-    let problems = problems(status);
+    let problems = problems(status, peers);
     if !problems.is_empty() {
         out.push_str("PROBLEMS\n");
         for problem in problems {
@@ -46,9 +48,8 @@ fn render(status: &Status, all: bool) -> String {
         out.push('\n');
     }
     let _ = write!(out, "HOSTS, seen from {} (site {})\n{}\n", status.node, status.site, {
-        hosts(&status.hosts)
+        hosts(&status.hosts, peers)
     });
-    out.push_str(&who_sees_more(status));
     if !status.links.is_empty() {
         let _ = write!(out, "\nLINKS\n{}\n", links(&status.links));
     }
@@ -77,27 +78,6 @@ fn evacuations(evacuations: &[EvacuationInfo], all: bool) -> String {
     }
 }
 
-/// In a large cluster: that this host does not see all, and whom to ask.
-fn who_sees_more(status: &Status) -> String {
-    if !status.hosts.iter().any(|host| host.state == "distant") {
-        return String::new();
-    }
-    let mut stewards: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for host in status.hosts.iter().filter(|host| host.steward) {
-        stewards.entry(&host.site).or_default().push(&host.name);
-    }
-    let mut text = format!(
-        "\nThis cluster has {} hosts, more than 32: distant hosts do not report to \
-         {}.\nEach site's stewards track all its hosts:\n",
-        status.hosts.len(),
-        status.node
-    );
-    for (site, stewards) in stewards {
-        let _ = writeln!(text, "  {site}: {}", stewards.join(", "));
-    }
-    text
-}
-
 /// Whether it was not ended; one that is done takes what comes back, and still bars arrivals.
 fn is_active(one: &EvacuationInfo) -> bool {
     matches!(one.state.as_str(), "active" | "done")
@@ -109,7 +89,7 @@ fn is_of_now(one: &EvacuationInfo) -> bool {
 }
 
 /// Everything that a person should look at, the worst first.
-pub(super) fn problems(status: &Status) -> Vec<String> {
+pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
     let own = &status.node;
     let mut problems = Vec::new();
     if let Some(why) = &status.hypervisor_down {
@@ -150,7 +130,17 @@ pub(super) fn problems(status: &Status) -> Vec<String> {
     }
     for host in status.hosts.iter().filter(|host| host.name != *own) {
         match host.state.as_str() {
-            "alive" | "left" | "distant" => {}
+            "alive" => {}
+            _ if let Some(version) = peers.incompatible_wire_versions.get(&host.name) => {
+                problems.push(problem!(
+                    VersionIncompatible,
+                    "{} uses wire version {version} and {own} version {}, so they cannot \
+                     communicate; install the same lifeboat version on both",
+                    host.name,
+                    wire::VERSION
+                ));
+            }
+            "left" => {}
             "unseen" => problems.push(problem!(
                 HostUnreachable,
                 "{} has not been seen yet; run `lifeboat doctor` there",
@@ -245,11 +235,11 @@ fn is_heard(host: &HostInfo) -> bool {
     matches!(host.state.as_str(), "alive" | "suspected")
 }
 
-fn hosts(hosts: &[HostInfo]) -> String {
-    text(sheet_of_hosts(hosts))
+fn hosts(hosts: &[HostInfo], peers: &PeerData) -> String {
+    text(sheet_of_hosts(hosts, peers))
 }
 
-fn sheet_of_hosts(hosts: &[HostInfo]) -> Sheet {
+fn sheet_of_hosts(hosts: &[HostInfo], peers: &PeerData) -> Sheet {
     let mut made = table(&[
         "host",
         "site",
@@ -263,9 +253,13 @@ fn sheet_of_hosts(hosts: &[HostInfo]) -> Sheet {
         ">remaining",
         ">blocked",
         "?>rtt",
+        ">age",
     ]);
     for host in hosts {
-        let (state, mood) = state_of(host);
+        let (state, mood) = match peers.incompatible_wire_versions.contains_key(&host.name) {
+            true if !is_heard(host) => ("incompatible".to_owned(), Mood::Bad),
+            _ => state_of(host),
+        };
         let known = |text: String| if is_heard(host) { text } else { "-".to_owned() };
         let idle = percent(u64::from(host.cpu_free_permille), 1000);
         let stuck = if host.vms_stuck == 0 { Mood::Plain } else { Mood::Warning };
@@ -282,6 +276,7 @@ fn sheet_of_hosts(hosts: &[HostInfo]) -> Sheet {
             Cell::new(known(host.vms_left.to_string())),
             cell(known(host.vms_stuck.to_string()), stuck),
             Cell::new(host.round_trip_us.map_or_else(|| "-".to_owned(), round_trip)),
+            Cell::new(maybe_time(peers.data_age_ms.get(&host.name).copied())),
         ]);
     }
     made
@@ -289,7 +284,7 @@ fn sheet_of_hosts(hosts: &[HostInfo]) -> Sheet {
 
 fn state_of(host: &HostInfo) -> (String, Mood) {
     let mood = match host.state.as_str() {
-        "alive" | "distant" => Mood::Plain,
+        "alive" => Mood::Plain,
         "suspected" | "unseen" | "left" => Mood::Warning,
         _ => Mood::Bad,
     };
@@ -413,7 +408,7 @@ mod tests {
 
     #[test]
     fn where_all_is_well_there_are_no_problems() {
-        let text = render(&status(), false);
+        let text = render(&status(), &PeerData::default(), false);
         assert!(text.starts_with("HOSTS, seen from a1 (site a)\nHOST"), "{text}");
         assert!(text.contains("No evacuation has been started."), "{text}");
     }
@@ -445,7 +440,7 @@ mod tests {
             reasons: vec!["it does not converge".to_owned()],
             ..vm("hot", "a2", "moving")
         }];
-        let text = render(&status, false);
+        let text = render(&status, &PeerData::default(), false);
         let found: Vec<&str> = text.lines().filter(|line| line.starts_with('!')).collect();
         let expect = [
             "hypervisor of a1 does not answer: connection refused",
@@ -481,7 +476,7 @@ mod tests {
         let left = text.lines().last().unwrap().split_whitespace().nth(7);
         assert_eq!(left, Some("5"), "what is at a silent host has not left: {text}");
         status.carrier_failed = Some("the port 7420 is taken".to_owned());
-        let text = render(&status, false);
+        let text = render(&status, &PeerData::default(), false);
         assert!(text.contains("[carrier-failed]"), "{text}");
         assert!(text.contains("this host: the port 7420 is taken;"), "{text}");
     }
@@ -497,11 +492,11 @@ mod tests {
         };
         let merged = EvacuationInfo { merged_into: Some(done.id.clone()), ..done.clone() };
         status.evacuations = vec![done, merged];
-        let text = render(&status, false);
+        let text = render(&status, &PeerData::default(), false);
         let expect = "PROBLEMS\ndb a1 b1 [arrived-shut-off]\n\n";
         assert!(samples::gists(&text).starts_with(expect), "{text}");
         status.evacuations[0].state = "cancelled".to_owned();
-        assert!(!render(&status, true).contains("PROBLEMS"));
+        assert!(!render(&status, &PeerData::default(), true).contains("PROBLEMS"));
     }
 
     #[test]
@@ -509,11 +504,14 @@ mod tests {
         let mut status = status();
         status.hosts[1].lacks = Some("journal".to_owned());
         status.hosts[1].takes_arrivals = false;
-        let text = render(&status, false);
+        let text = render(&status, &PeerData::default(), false);
         assert!(text.contains("on b1 [journal-failed]"), "{text}");
         assert!(text.contains("b1    b     alive, no journal"), "{text}");
         status.hosts[1].state = "dead".to_owned();
-        assert!(!render(&status, false).contains("journal"), "what it said last is old");
+        assert!(
+            !render(&status, &PeerData::default(), false).contains("journal"),
+            "what it said last is old"
+        );
     }
 
     #[test]
@@ -544,7 +542,7 @@ mod tests {
         let mut gone = host("a1", "a");
         gone.takes_arrivals = false;
         gone.runtime_left_ms = Some(1_200_000);
-        let made = sheet_of_hosts(&[gone, host("b1", "b")]);
+        let made = sheet_of_hosts(&[gone, host("b1", "b")], &PeerData::default());
         let text = text_within(made, Some(80));
         assert!(text.lines().all(|line| line.starts_with('(') || line.len() <= 80), "{text}");
         assert!(text.contains("alive, cordoned") && text.contains("20m"), "{text}");
@@ -587,17 +585,20 @@ mod tests {
     }
 
     #[test]
-    fn a_distant_host_is_no_problem_and_it_is_said_whom_to_ask() {
+    fn a_peer_with_another_wire_version_is_not_called_unreachable() {
         let mut status = status();
-        status.hosts.push(HostInfo { steward: true, ..host("a2", "a") });
-        status.hosts.push(HostInfo { steward: true, ..host("b2", "b") });
-        status.hosts[1].state = "distant".to_owned();
-        status.hosts[1].hypervisor_up = false;
-        let text = render(&status, false);
-        assert!(!text.contains("PROBLEMS"), "{text}");
-        assert!(text.contains("b1    b     distant"), "{text}");
-        assert!(text.contains("has 4 hosts, more than 32"), "{text}");
-        assert!(text.contains("all its hosts:\n  a: a2\n  b: b2\n"), "{text}");
+        status.hosts[1].state = "dead".to_owned();
+        let peers = PeerData {
+            data_age_ms: [("b1".to_owned(), 120_000)].into(),
+            incompatible_wire_versions: [("b1".to_owned(), 13)].into(),
+        };
+        let [problem] = &problems(&status, &peers)[..] else { panic!("one problem is expected") };
+        assert!(
+            problem.starts_with("b1 ") && problem.ends_with("[version-incompatible]"),
+            "{problem}"
+        );
+        let text = hosts(&status.hosts, &peers);
+        assert!(text.contains("incompatible") && text.trim_end().ends_with("2m"), "{text}");
     }
 
     #[test]
@@ -605,7 +606,7 @@ mod tests {
         let mut silent = host("b1", "b");
         silent.state = "unseen".to_owned();
         silent.hypervisor_up = false;
-        let text = hosts(&[silent]);
+        let text = hosts(&[silent], &PeerData::default());
         assert!(text.contains("unseen") && !text.contains("hypervisor"), "{text}");
         assert!(!text.contains("GiB"), "{text}");
     }

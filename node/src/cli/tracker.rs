@@ -408,14 +408,7 @@ impl Tracker {
                  `lifeboat doctor` there"
             )
         }));
-        if !report.evacuation.distant.is_empty() {
-            missing.push(problem!(
-                VmsUnknown,
-                "no VM inventory here from {}; run `lifeboat report --follow` on a steward \
-                 of their site (see `lifeboat status`)",
-                report.evacuation.distant.join(", ")
-            ));
-        }
+        missing.extend(words::about(&report.evacuation.distant, words::inventory_pending));
         if !self.was_done {
             let is_named = |host: &String| {
                 self.never_heard.contains(host)

@@ -8,7 +8,7 @@ use super::failure::Failure;
 use super::output::{print, print_json, remark};
 use super::problems::with_codes;
 use super::table::{Mood, cell, table, text};
-use super::words::{self, about, is_large, short, size};
+use super::words::{self, about, short, size};
 use crate::api::{HostInfo, Request, Status, VmInfo};
 
 /// Asks and prints.
@@ -45,14 +45,12 @@ fn not_known(status: &Status, asked: &[String]) -> Vec<String> {
     let heard = |host: &HostInfo| matches!(host.state.as_str(), "alive" | "suspected");
     let down = hosts(&|host| heard(host) && !host.hypervisor_up);
     let told = |host: &HostInfo| host.vms_told || down.contains(&host.name.as_str());
-    let untold = hosts(&|host| !told(host) && (heard(host) || host.state == "distant"));
-    let silent = hosts(&|host| !heard(host) && host.state != "distant");
-    let why =
-        if is_large(status.hosts.len()) { words::no_inventory } else { words::inventory_pending };
+    let untold = hosts(&|host| !told(host) && heard(host));
+    let silent = hosts(&|host| !heard(host));
     let all = [
         about(&silent, words::hosts_unreachable),
         about(&down, words::hypervisors_down),
-        about(&untold, why),
+        about(&untold, words::inventory_pending),
     ];
     all.into_iter().flatten().collect()
 }
@@ -151,7 +149,7 @@ fn why(vm: &VmInfo) -> String {
 mod tests {
     use super::*;
     use crate::cli::args::ClientArgs;
-    use crate::cli::samples::{gists, host, status, vm};
+    use crate::cli::samples::{gists, status, vm};
 
     #[test]
     fn groups_are_shown_where_there_are_any() {
@@ -215,16 +213,10 @@ mod tests {
         assert!(not_known(&status, &[]).is_empty());
         status.hosts[0].hypervisor_up = false;
         status.hosts[0].vms_told = false;
-        status.hosts[1].state = "distant".to_owned();
         status.hosts[1].vms_told = false;
         let said = not_known(&status, &[]);
         assert_eq!(said.len(), 2, "{said:?}");
         assert_eq!(gists(&said.join("\n")), "a1 [hypervisor-down]\nb1 [vms-unknown]");
-        let hosts = status.hosts.clone();
-        status.hosts.extend((0..31).map(|n| host(&format!("c{n}"), "c")));
-        let said = not_known(&status, &[]);
-        assert!(said[1].contains("more than 32 hosts"), "{said:?}");
-        status.hosts = hosts;
         status.hosts[1].state = "dead".to_owned();
         let said = not_known(&status, &["b1".to_owned()]);
         assert_eq!(gists(&said.join("\n")), "b1 [host-unreachable]");

@@ -230,11 +230,6 @@ pub(super) fn percent(part: u64, whole: u64) -> String {
     }
 }
 
-/// Whether a cluster of so many hosts is one in which not all speak to each other.
-pub(super) fn is_large(hosts: usize) -> bool {
-    hosts > lifeboat_protocol::Config::default().mesh
-}
-
 /// "1 VM", "2 VMs".
 pub(super) fn vms(count: usize) -> String {
     match count {
@@ -270,13 +265,6 @@ pub(super) fn hypervisors_down(hosts: &str) -> String {
     problem!(HypervisorDown, "hypervisor down, VMs unknown: {hosts}; run `lifeboat doctor` there")
 }
 
-pub(super) fn no_inventory(hosts: &str) -> String {
-    problem!(
-        VmsUnknown,
-        "no VM inventory from: {hosts}; with more than 32 hosts, run this command on each"
-    )
-}
-
 pub(super) fn inventory_pending(hosts: &str) -> String {
     problem!(VmsUnknown, "waiting for VM inventory from: {hosts}; try again in a few seconds")
 }
@@ -284,7 +272,8 @@ pub(super) fn inventory_pending(hosts: &str) -> String {
 /// One problem for each kind of source host whose VMs an evacuation cannot see.
 pub(super) fn unseen_sources(one: &EvacuationInfo) -> Vec<String> {
     let silent = (!one.silent.is_empty()).then(|| not_heard_from(one));
-    let others = [about(&one.distant, no_inventory), about(&one.hypervisor_down, hypervisors_down)];
+    let others =
+        [about(&one.distant, inventory_pending), about(&one.hypervisor_down, hypervisors_down)];
     silent.into_iter().chain(others.into_iter().flatten()).collect()
 }
 

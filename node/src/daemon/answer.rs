@@ -27,6 +27,7 @@ use crate::{
         Started, Status, Terms,
     },
     control::{self, Responder},
+    peer_data::{FullStatus, PeerData},
     preflight::report::CheckRequest,
 };
 
@@ -51,7 +52,9 @@ impl Daemon {
             Err(why) => return refuse(responder, format!("invalid request: {why}")),
         };
         match request {
-            Request::Status => finish(responder, &self.status()),
+            Request::Status => {
+                finish(responder, &FullStatus { status: self.status(), peers: self.peer_data() });
+            }
             Request::Vms => {
                 let vms = self.node.vms_view(clock::now());
                 finish(responder, &vms.into_iter().map(vm_info).collect::<Vec<_>>());
@@ -168,6 +171,17 @@ impl Daemon {
                 .into_iter()
                 .map(|view| self.evacuation_info(view))
                 .collect(),
+        }
+    }
+
+    fn peer_data(&self) -> PeerData {
+        let now = clock::now();
+        let ages = self.node.directory().nodes().filter_map(|(id, entry)| {
+            Some((entry.name.clone(), milliseconds(self.node.data_age(now, id)?)))
+        });
+        PeerData {
+            data_age_ms: ages.collect(),
+            incompatible_wire_versions: self.versions.incompatible(std::time::Instant::now()),
         }
     }
 

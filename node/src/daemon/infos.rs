@@ -28,7 +28,6 @@ pub(super) fn microseconds(duration: Duration) -> u64 {
 
 pub(super) fn host_info(view: NodeView) -> HostInfo {
     let state = match view.liveness {
-        _ if view.distant => "distant",
         Liveness::Alive => "alive",
         Liveness::Suspected => "suspected",
         Liveness::Dead => "dead",

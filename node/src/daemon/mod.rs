@@ -24,6 +24,7 @@ mod report;
 mod start;
 mod stopping;
 mod survey;
+mod versions;
 mod watch;
 mod watchdog;
 
@@ -67,6 +68,7 @@ use power::Power;
 use progress::{Asked, Pause};
 use queues::Queues;
 use stopping::Stopping;
+use versions::Versions;
 use watchdog::Watchdog;
 
 pub use start::run;
@@ -87,6 +89,7 @@ struct Daemon {
     actor: Queues<Task>,
     cleanups: Cleanups,
     checks: Checks,
+    versions: Versions,
     carrier: CarrierLink,
     supervisor: tokio::task::JoinHandle<()>,
     carrier_up: bool,
@@ -339,6 +342,7 @@ impl Daemon {
                 }
             }
             TransportEvent::Received { from, bytes, .. } => {
+                self.versions.note(std::time::Instant::now(), &from, &bytes);
                 self.handle(Input::Received { from: NodeId::of(&from), bytes });
             }
             TransportEvent::PeerUp(node) => info!(node, "connected"),

@@ -140,6 +140,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         hypervisor,
         actor,
         cleanups: Cleanups::default(),
+        versions: super::Versions::default(),
         carrier,
         supervisor,
         carrier_up: false,

@@ -80,7 +80,7 @@ impl Survey {
 
     pub(super) async fn run(&mut self, checker: &Checker, deadline: Instant) {
         let mut hosts = Vec::new();
-        for one in self.hosts.iter_mut().filter(|one| one.view.distant || is_heard(&one.view)) {
+        for one in self.hosts.iter_mut().filter(|one| is_heard(&one.view)) {
             hosts.push(async move {
                 one.findings = checker.host(&one.view.name, one.peers.clone(), deadline).await
             });

@@ -396,8 +396,7 @@ impl Cluster {
         START_WITHIN + MORE_FOR_EACH * u32::try_from(self.hosts.len()).unwrap_or(u32::MAX)
     }
 
-    /// Waits until every daemon that runs hears every other one that runs and has a reason to speak to
-    /// it, and its hypervisor answers. In a cluster of more than 32 hosts not all have.
+    /// Waits until every daemon that runs hears every other one that runs, and its hypervisor answers.
     ///
     /// # Errors
     /// If that does not happen within [`Cluster::patience`].
@@ -444,8 +443,7 @@ fn amiss(status: &Status, hosts: &[&str]) -> Vec<String> {
         let others = hosts.iter().copied().filter(|name| name != own);
         others.filter(|name| wanted(seen(name))).collect()
     };
-    let heard_as_it_ought = |host: &HostInfo| matches!(host.state.as_str(), "alive" | "distant");
-    let silent = others(&|host| !host.is_some_and(heard_as_it_ought));
+    let silent = others(&|host| host.is_none_or(|host| host.state != "alive"));
     if !silent.is_empty() {
         amiss.push(format!("{own} cannot reach {}", silent.join(", ")));
     }
@@ -636,13 +634,11 @@ mod tests {
         status.carrier_up = false;
         status.hosts.push(host("a2", "suspected", true));
         status.hosts.push(host("b2", "alive", false));
-        // In a large cluster it has no reason to speak to a1, which cannot know its hypervisor.
-        status.hosts.push(host("b4", "distant", false));
         let expect = [
             "the carrier of a1 does not answer",
             "a1 cannot reach a2, b3",
             "a1 reports the hypervisor down on b2",
         ];
-        assert_eq!(amiss(&status, &["a1", "a2", "b1", "b2", "b3", "b4"]), expect);
+        assert_eq!(amiss(&status, &["a1", "a2", "b1", "b2", "b3"]), expect);
     }
 }

@@ -6,6 +6,7 @@ use core::time::Duration;
 use super::{NOT_ANSWERED_YET, Node, news::are_news, stranded::Stranding};
 use crate::{
     arrivals::memory_needed,
+    cluster,
     command::Command,
     effects::Effects,
     evacuation::{Evacuations, Record, State},
@@ -180,6 +181,9 @@ impl Node {
     fn received(&mut self, now: Instant, from: NodeId, bytes: &[u8], fx: &mut Effects) {
         if !self.is_other(from) {
             return self.reject_stranger(from, fx);
+        }
+        if cluster::is_batch(bytes) {
+            return self.received_batch(now, from, bytes, fx);
         }
         match wire::decode::<Message>(bytes) {
             Err(error) => self.reject(from, &format!("{error}"), fx),

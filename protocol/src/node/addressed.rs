@@ -76,21 +76,12 @@ impl Node {
     }
 
     /// Whether the silence of a node says anything: whether it ought to speak to this one.
-    pub(crate) fn expects(&self, node: NodeId) -> bool {
+    pub(super) fn expects(&self, node: NodeId) -> bool {
         if !self.is_large() || self.audience.wishes(node) {
             return true;
         }
         let near = self.directory.site_of(node) == Some(self.site);
         near && (self.stewards(self.site).contains(&self.me) || self.is_steward(node))
-    }
-
-    /// How a node stands, as far as this one can know: nodes that had a reason to speak to it once
-    /// and have none now are not known to be dead.
-    pub(crate) fn standing(&self, now: Instant, node: NodeId) -> Liveness {
-        match self.membership.liveness(now, node) {
-            Liveness::Dead | Liveness::Suspected if !self.expects(node) => Liveness::Unseen,
-            liveness => liveness,
-        }
     }
 
     /// Since when a node has been silent that ought to speak to this one.

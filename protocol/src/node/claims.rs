@@ -84,13 +84,14 @@ impl Node {
     /// Ends the claims of hosts that have had nothing of the VM for long enough.
     pub(super) fn end_claims(&mut self, now: Instant, fx: &mut Effects) {
         let mut ended = Vec::new();
-        for (vm, claims) in self.claims.iter_mut() {
+        let mut all = core::mem::take(&mut self.claims);
+        for (vm, claims) in all.iter_mut() {
             let before = claims.len();
             claims.retain(|node, gone_since| {
                 let known = self.inventories.get(node);
                 let untold = known.is_none_or(KnownInventory::is_untold);
                 let has = untold || known.is_some_and(|known| known.live.contains(vm));
-                if has || !self.membership.is_up(now, *node) {
+                if has || !self.observed().is_up(now, *node) {
                     *gone_since = None;
                     return true;
                 }
@@ -100,6 +101,7 @@ impl Node {
                 ended.push(*vm);
             }
         }
+        self.claims = all;
         for vm in ended {
             self.keep_claims(vm, fx);
         }

@@ -46,9 +46,8 @@ impl Node {
     fn has_heard_all(&self, now: Instant) -> bool {
         let since = now.since(self.started_at);
         let told = |node| self.inventories.get(&node).is_some_and(|one| !one.is_untold());
-        self.is_large()
-            || since >= TOLD_WITHIN
-            || since >= HEARD_WITHIN && self.membership.up(now).all(|(node, _)| told(node))
+        since >= TOLD_WITHIN
+            || since >= HEARD_WITHIN && self.observed().up(now).all(|(node, _)| told(node))
     }
 
     /// Whether nobody can have taken this node for dead since a commit was said that names the

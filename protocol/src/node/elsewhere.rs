@@ -9,8 +9,6 @@
 //!   that host is silent, until it says otherwise or a person declares it dead. What is under way already is
 //!   held by [`super::claims`];
 //! - two living hosts that go on to say so of the same VM are an alarm, and no evacuation of it is done.
-//!
-//! In a cluster so large that inventories are not told to all this sees nothing.
 
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
@@ -57,15 +55,17 @@ pub(crate) fn is_certain(state: VmState) -> bool {
 
 impl KnownInventory {
     /// Takes all parts that were heard for the whole.
-    pub(super) fn complete(&mut self, now: Instant) {
+    pub(super) fn complete(&mut self, as_of: Instant) {
         self.complete = self.parts.values().cloned().collect();
         self.complete_in = self.incarnation;
         let runs = |one: &&InventoryVm| one.vm.state == RunState::Running && is_certain(one.state);
-        self.running = self.vms().filter(runs).map(|one| one.vm.id).collect();
+        self.departed.retain(|_, at| *at > as_of);
+        let running = self.vms().filter(runs).map(|one| one.vm.id);
+        self.running = running.filter(|vm| !self.departed.contains_key(vm)).collect();
         let is_live = |one: &&InventoryVm| one.vm.state != RunState::ShutOff;
         self.live = self.vms().filter(is_live).map(|one| one.vm.id).collect();
         self.largest = self.vms().map(|one| memory_needed(&one.vm)).max().unwrap_or(0);
-        self.told_at = now;
+        self.told_at = as_of;
     }
 
     /// The name that it tells of a VM.
@@ -97,9 +97,10 @@ const COMPARED_EVERY: Duration = Duration::from_millis(100);
 
 impl Node {
     /// A VM has arrived: what its source said of it before is out of date.
-    pub(super) fn left_its_source(&mut self, id: MoveId) {
+    pub(super) fn left_its_source(&mut self, now: Instant, id: MoveId) {
         if let Some(known) = self.inventories.get_mut(&id.source) {
             known.running.remove(&id.vm);
+            known.departed.insert(id.vm, now);
             self.inventories_changed = true;
         }
     }
@@ -124,7 +125,7 @@ impl Node {
         self.inventories
             .iter()
             .filter_map(runs)
-            .filter(move |node| self.membership.is_up(now, *node))
+            .filter(move |node| self.observed().is_up(now, *node))
     }
 
     /// Whether this host runs a VM that is on its way neither in nor out.
@@ -213,7 +214,7 @@ impl Node {
         let all = self.inventories.values().map(|known| known.running.len()).sum();
         let mut said: Vec<(VmId, NodeId)> = Vec::with_capacity(all);
         for (node, known) in &self.inventories {
-            let up = self.membership.is_up(now, *node);
+            let up = self.observed().is_up(now, *node);
             let running = known.running.iter().filter(|vm| up || was_one(vm, node));
             said.extend(running.map(|vm| (*vm, *node)));
         }

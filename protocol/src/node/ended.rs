@@ -111,7 +111,7 @@ impl Node {
     pub(super) fn is_on_its_way(&self, now: Instant, vm: VmId) -> bool {
         let is_open = |one: &InventoryVm| one.vm.id == vm && !is_certain(one.state);
         let mut heard =
-            self.inventories.iter().filter(|(node, _)| self.membership.is_up(now, **node));
+            self.inventories.iter().filter(|(node, _)| self.observed().is_up(now, **node));
         self.departures.get(vm).is_some()
             || self.arrivals.get(vm).is_some()
             || heard.any(|(_, known)| known.vms().any(&is_open))

@@ -39,7 +39,7 @@ pub enum Fall {
 
 impl Node {
     /// Those that an evacuation moved as the last one that found them running, and that no host that is heard is
-    /// known to run. In a large cluster only those whose hosts are silent.
+    /// known to run.
     pub(crate) fn fallen(&self, now: Instant, mover: EvacuationId) -> Vec<Fallen> {
         if now.since(self.started_at) < LISTED_AFTER {
             return Vec::new();
@@ -90,7 +90,7 @@ impl Node {
     }
 
     /// The silent hosts of which any may run a VM that these, all of them silent, had last: evacuations later than
-    /// `by` may have moved it on unheard. In a large cluster nobody is told where to: then nothing is said.
+    /// `by` may have moved it on unheard.
     fn may_run(
         &self,
         now: Instant,
@@ -105,9 +105,6 @@ impl Node {
             let later = self.evacuations.all().map(|known| &known.record);
             let later = later.filter(|record| started(record.id) > started(by));
             for record in later.filter(|record| record.covers(node, site)) {
-                if self.is_large() {
-                    return None;
-                }
                 let there =
                     self.directory.nodes().filter(|(_, entry)| record.to.contains(&entry.site));
                 let silent = there.map(|(node, _)| node).filter(|node| self.is_missed(now, *node));
@@ -118,16 +115,15 @@ impl Node {
         Some((hosts, Fall::Unheard))
     }
 
-    /// Whether a node that ought to speak to this one is silent, or its hypervisor is.
+    /// Whether a node is silent, or its hypervisor is.
     pub(super) fn is_missed(&self, now: Instant, node: NodeId) -> bool {
-        match self.standing(now, node) {
-            Liveness::Dead | Liveness::Left => true,
-            Liveness::Unseen => self.expects(node),
+        match self.observed().liveness(now, node) {
+            Liveness::Dead | Liveness::Left | Liveness::Unseen => true,
             Liveness::Alive | Liveness::Suspected if node == self.me => {
                 self.hypervisor_down.is_some()
             }
             Liveness::Alive | Liveness::Suspected => {
-                let peer = self.membership.peer(node);
+                let peer = self.observed().peer(node);
                 peer.is_some_and(|peer| !peer.heartbeat.host.hypervisor_up)
             }
         }

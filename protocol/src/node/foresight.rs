@@ -98,7 +98,7 @@ impl Node {
         let active = |known: &&Known| known.record.state == State::Active;
         let Some(known) = self.evacuations.get(id).filter(active) else { return Vec::new() };
         let deadline = known.time_left(now).filter(|left| !left.is_zero());
-        let peers = self.membership.up(now).map(|(_, peer)| peer.heartbeat.host.runtime_left_ms);
+        let peers = self.observed().up(now).map(|(_, peer)| peer.heartbeat.host.runtime_left_ms);
         let mut powers = peers.chain([self.host.runtime_left_ms]);
         if deadline.is_none() && !powers.any(|left| left.is_some()) {
             return Vec::new();
@@ -125,7 +125,7 @@ impl Node {
             self.foresight = Foresight::default();
             return;
         };
-        if self.is_large() || now.since(self.foresight.looked_at) < EVERY {
+        if now.since(self.foresight.looked_at) < EVERY {
             return;
         }
         let me = self.directory.name(self.me);

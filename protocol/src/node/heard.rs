@@ -74,24 +74,11 @@ impl Node {
         }
         self.heard_of_groups(&heartbeat);
         if !same_life {
-            self.heard_of.remove(&from);
             // It knows of nothing that runs here.
             self.inventory_at = Instant::default();
         }
-        if heartbeat.host.hypervisor_up {
-            if !same_life || before.is_none_or(|before| !before.host.hypervisor_up) {
-                self.listed_in.insert(from, heartbeat.incarnation);
-            }
-        } else {
-            self.manifests.went_blind(from, fx);
-            if let Some(known) = self.inventories.get_mut(&from) {
-                known.is_overtaken = true;
-            }
-        }
-        if !heartbeat.evacuations.is_empty() {
-            let told = heartbeat.evacuations.iter().map(|record| record.id);
-            let remembered = told.filter(|id| self.evacuations.get(*id).is_some());
-            self.heard_of.get_or_insert_with(from, Set::new).extend(remembered);
+        if !self.is_large() {
+            self.observe(from, before.as_deref(), &heartbeat, fx);
         }
         for gossip in &heartbeat.capacities {
             if let Some(capacity) = self.capacities.get_mut(&gossip.link) {
@@ -127,6 +114,34 @@ impl Node {
             }
         }
         true
+    }
+
+    /// Notes what a host's newest entry in [`Self::observed`] implies: whether its hypervisor has listed its VMs, and
+    /// which evacuations its queue accounts for.
+    pub(super) fn observe(
+        &mut self,
+        from: NodeId,
+        before: Option<&Heartbeat>,
+        heartbeat: &Heartbeat,
+        fx: &mut Effects,
+    ) {
+        let before = before.filter(|before| before.incarnation == heartbeat.incarnation);
+        if before.is_none() {
+            self.heard_of.remove(&from);
+        }
+        if !heartbeat.host.hypervisor_up {
+            self.manifests.went_blind(from, fx);
+            if let Some(known) = self.inventories.get_mut(&from) {
+                known.is_overtaken = true;
+            }
+        } else if before.is_none_or(|before| !before.host.hypervisor_up) {
+            self.listed_in.insert(from, heartbeat.incarnation);
+        }
+        if !heartbeat.evacuations.is_empty() {
+            let told = heartbeat.evacuations.iter().map(|record| record.id);
+            let remembered = told.filter(|id| self.evacuations.get(*id).is_some());
+            self.heard_of.get_or_insert_with(from, Set::new).extend(remembered);
+        }
     }
 
     pub(super) fn learn_evacuation(&mut self, now: Instant, record: &Record, fx: &mut Effects) {
@@ -180,9 +195,10 @@ impl Node {
         self.learn_evacuation(now, &record, fx);
     }
 
+    /// Takes in one part of a host's inventory, which was true at `as_of`.
     pub(super) fn inventoried(
         &mut self,
-        now: Instant,
+        as_of: Instant,
         from: NodeId,
         inventory: Arc<Inventory>,
         fx: &mut Effects,
@@ -190,6 +206,9 @@ impl Node {
         if inventory.vms.len() > INVENTORY_PART || inventory.part >= inventory.parts {
             return self.reject(from, "its inventory has inconsistent part numbers", fx);
         }
+        // It may tell what its hypervisor said before it fell silent.
+        let is_blind =
+            self.observed().peer(from).is_some_and(|peer| !peer.heartbeat.host.hypervisor_up);
         let known = self.inventories.entry(from).or_default();
         let newer = (inventory.incarnation, inventory.version);
         if newer < (known.incarnation, known.version) {
@@ -205,10 +224,8 @@ impl Node {
         }
         known.parts.insert(inventory.part, Arc::clone(&inventory));
         if known.parts.len() == usize::from(inventory.parts) {
-            known.complete(now);
-            // It may tell what its hypervisor said before it fell silent.
-            let peer = self.membership.peer(from);
-            known.is_overtaken = peer.is_some_and(|peer| !peer.heartbeat.host.hypervisor_up);
+            known.complete(as_of);
+            known.is_overtaken = is_blind;
             self.inventories_changed = true;
         }
         for (evacuation, outcome) in &inventory.outcomes {
@@ -258,21 +275,25 @@ impl Node {
 
     /// Sees whose standing has changed.
     pub(super) fn watch_members(&mut self, now: Instant, fx: &mut Effects) {
-        for Change { node, before, now: liveness } in self.membership.changed(now) {
-            self.inventories_changed = true;
+        let changes = self.membership.changed(now);
+        for Change { node, now: liveness, .. } in changes.iter().copied() {
             if matches!(liveness, Liveness::Dead | Liveness::Left) {
                 self.forget_stray(node);
             }
             // The silence of those who have no reason to speak to this node is no news.
-            if !self.expects(node) {
-                continue;
-            }
-            if liveness == Liveness::Dead {
+            if liveness == Liveness::Dead && self.expects(node) {
                 // It may have been the only one that took what had stood still elsewhere.
                 for vm in self.setbacks.keys().copied().collect::<Vec<_>>() {
                     self.blame_no_destination(now, vm);
                 }
             }
+        }
+        let observed = match &mut self.replication {
+            Some(replication) => replication.changed_members(now),
+            None => changes,
+        };
+        for Change { node, before, now: liveness } in observed {
+            self.inventories_changed = true;
             let name = self.directory.name(node);
             let text = match liveness {
                 Liveness::Alive if before == Some(Liveness::Suspected) => continue,

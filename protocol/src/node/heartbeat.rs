@@ -5,6 +5,7 @@ use core::time::Duration;
 
 use super::{KnownInventory, Node, heard::INVENTORY_PART};
 use crate::{
+    cluster::Replication,
     departures::Departure,
     effects::Effects,
     ids::{EvacuationId, LinkId, NodeId},
@@ -63,6 +64,7 @@ impl Node {
         self.leaving = true;
         self.heartbeat_at = Instant::default();
         self.audience.forget_spacing();
+        self.replication.iter_mut().for_each(Replication::hurry);
         fx.urgent();
     }
 
@@ -75,7 +77,8 @@ impl Node {
     /// Sends a heartbeat and the inventory if they are due.
     pub(super) fn speak(&mut self, now: Instant, fx: &mut Effects) {
         if self.is_large() {
-            return self.speak_to_each(now, fx);
+            self.speak_to_each(now, fx);
+            return self.replicate(now, fx);
         }
         if self.heartbeat_number == 0 || now >= self.next_heartbeat() {
             self.heartbeat_number += 1;
@@ -135,7 +138,7 @@ impl Node {
         }
     }
 
-    fn tables(&self) -> Vec<Table> {
+    pub(super) fn tables(&self) -> Vec<Table> {
         let made = |table: &&Table| table.version > 0;
         self.issuers.values().map(|issuer| issuer.table()).filter(made).cloned().collect()
     }
@@ -172,6 +175,20 @@ impl Node {
                 return;
             }
         }
+        for inventory in self.next_inventory(now) {
+            fx.out(Output::Broadcast(wire::encode(&Message::Inventory(inventory))));
+        }
+    }
+
+    /// The parts of a new version of the inventory, or nothing if the last one still holds.
+    pub(super) fn changed_inventory(&mut self, now: Instant) -> Vec<Inventory> {
+        let is_current = self.inventory_version > 0
+            && !self.inventory_changed(now)
+            && self.outcomes_told(now) == self.outcomes_sent;
+        if is_current { Vec::new() } else { self.next_inventory(now) }
+    }
+
+    fn next_inventory(&mut self, now: Instant) -> Vec<Inventory> {
         let mut vms = self.inventory(now);
         if self.config.planted(Bug::EndlessInventory) {
             vms.extend(self.inventory_sent.iter().cloned());
@@ -179,6 +196,7 @@ impl Node {
         self.inventory_version += 1;
         self.inventory_at = now;
         let mut outcomes = self.outcomes_told(now);
+        self.outcomes_sent.clone_from(&outcomes);
         let mut parts = match self.config.planted(Bug::EndlessInventory) {
             true => alloc::vec![vms.clone()],
             false => parts_of(&vms),
@@ -186,19 +204,19 @@ impl Node {
         let more = outcomes.len().div_ceil(OUTCOMES_PER_PART).saturating_sub(parts.len());
         parts.extend((0..more).map(|_| Vec::new()));
         let count = u16::try_from(parts.len()).unwrap_or(u16::MAX);
-        for (part, vms) in (0..count).zip(parts) {
+        self.inventory_sent = vms;
+        let part = |(part, vms)| {
             let rest = outcomes.split_off(outcomes.len().min(OUTCOMES_PER_PART));
-            let inventory = Inventory {
+            Inventory {
                 incarnation: self.incarnation,
                 version: self.inventory_version,
                 part,
                 parts: count,
                 vms,
                 outcomes: core::mem::replace(&mut outcomes, rest),
-            };
-            fx.out(Output::Broadcast(wire::encode(&Message::Inventory(inventory))));
-        }
-        self.inventory_sent = vms;
+            }
+        };
+        (0..count).zip(parts).map(part).collect()
     }
 
     /// How the moves from here ended; and how those to here did whose source is silent, or has begun a new life since and
@@ -206,7 +224,7 @@ impl Node {
     fn outcomes_told(&self, now: Instant) -> Vec<(EvacuationId, Outcome)> {
         let own = self.directory.name(self.me);
         let tells_it = |name: &str, ended_at: Instant| {
-            let peer = self.membership.up_peer(now, NodeId::of(name));
+            let peer = self.observed().up_peer(now, NodeId::of(name));
             peer.is_some_and(|peer| peer.life_heard_at <= ended_at)
         };
         let told = self.outcomes.iter().filter(|((evacuation, _), one)| {
@@ -311,7 +329,7 @@ impl Node {
             let mut all: Vec<InventoryVm> =
                 known.into_iter().flat_map(KnownInventory::vms).cloned().collect();
             // Heartbeats are newer than inventories.
-            let heads = self.membership.peer(node).map(|peer| &peer.heartbeat.queue.head);
+            let heads = self.observed().peer(node).map(|peer| &peer.heartbeat.queue.head);
             for head in heads.into_iter().flatten() {
                 if let Some(one) = all.iter_mut().find(|one| one.vm.id == head.vm) {
                     one.remaining = head.bytes;

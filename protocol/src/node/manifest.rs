@@ -10,8 +10,7 @@
 //! - *closed at the end*: once the evacuation was ended, nothing is added but what a host has that was not heard
 //!   before.
 //!
-//! [`super::stock`] keeps it up to date. In a cluster so large that inventories are not told to all a node knows
-//! the VMs of its own host alone.
+//! [`super::stock`] keeps it up to date.
 
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;

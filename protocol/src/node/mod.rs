@@ -33,6 +33,7 @@ pub(crate) mod manifest;
 mod news;
 mod places;
 pub(crate) mod queue;
+mod replicated;
 pub(crate) mod samples;
 pub(crate) mod schedule;
 mod shared_interfaces;
@@ -68,6 +69,7 @@ use crate::{
     arrivals::{Arrival, Arrivals},
     audience::Audience,
     capacity::Capacity,
+    cluster::Replication,
     config::Config,
     departures::{Departure, Departures, Remedy, step},
     directory::Directory,
@@ -119,6 +121,8 @@ pub struct KnownInventory {
     pub(crate) live: Set<VmId>,
     /// Memory that the largest of them needs elsewhere, bytes.
     pub(crate) largest: u64,
+    /// VMs that have arrived here from that host, and when. An inventory written earlier may still be on its way.
+    departed: Map<VmId, Instant>,
 }
 
 impl KnownInventory {
@@ -158,6 +162,8 @@ pub struct Node {
     pub(crate) config: Config,
     pub(crate) directory: Directory,
     pub(crate) membership: Membership,
+    /// `None` in a cluster whose heartbeats and inventories are broadcast.
+    replication: Option<Replication>,
     pub(crate) evacuations: Evacuations,
     pub(crate) holders: Map<LinkId, Holder>,
     pub(crate) issuers: Map<LinkId, Issuer>,
@@ -259,6 +265,7 @@ pub struct Node {
     /// When this node last looked whether its inventory has changed.
     inventory_looked_at: Instant,
     inventory_sent: Vec<InventoryVm>,
+    outcomes_sent: Vec<(EvacuationId, Outcome)>,
     ticked_at: Instant,
     /// When the next step is due at the latest.
     wakes_at: Instant,
@@ -293,6 +300,8 @@ impl Node {
             site,
             incarnation,
             membership: Membership::new(me, incarnation, &config),
+            replication: (directory.len() > config.mesh)
+                .then(|| Replication::new((me, site), incarnation, &config, &directory)),
             evacuations: Evacuations::default(),
             holders: Map::new(),
             issuers: Map::new(),
@@ -358,6 +367,7 @@ impl Node {
             inventory_at: Instant::default(),
             inventory_looked_at: Instant::default(),
             inventory_sent: Vec::new(),
+            outcomes_sent: Vec::new(),
             ticked_at: now,
             wakes_at: now,
             evacuations_kept_at: now,
@@ -489,7 +499,7 @@ impl Node {
         self.compare_inventories(now, fx);
         self.resume_ready(now, fx);
         for id in self.arrivals.put_away(now, fx) {
-            self.left_its_source(id);
+            self.left_its_source(now, id);
         }
         self.expire_checks(now);
         self.tick_moves(now, fx);
@@ -503,6 +513,7 @@ impl Node {
             let orders = if concludes.division { self.estimate(now, fx) } else { Map::new() };
             if concludes.moves {
                 self.follow_advice(now, fx);
+                self.tell_late(now, fx);
             }
             match concludes.division {
                 true => self.issue(now, orders, fx),
@@ -596,7 +607,8 @@ impl Node {
     fn next_answer(&self) -> Instant {
         let divides = self.is_large() && self.divided.1 && !self.issuers.is_empty();
         let division = divides.then(|| self.divided.0 + self.config.division_spacing);
-        division.into_iter().fold(self.next_heartbeat(), Instant::min)
+        let replication = self.replication.as_ref().map(Replication::next_deadline);
+        division.into_iter().chain(replication).fold(self.next_heartbeat(), Instant::min)
     }
 
     fn next_step(&mut self) -> Instant {

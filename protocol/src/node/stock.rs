@@ -194,7 +194,6 @@ impl Node {
     ) {
         let evacuation = known.record.id;
         let is_active = known.record.state == State::Active;
-        // Of a cluster of thousands few tell this node what they have.
         let heard = self.inventories.keys().copied().chain([self.me]);
         let covered = heard.filter(|node| {
             let site = self.directory.site_of(*node);
@@ -310,18 +309,13 @@ impl Node {
 
     /// Nobody has said since then that there is more of a VM than a definition.
     fn note_loss(&self, now: Instant, since: Instant, vm: VmId, due: &mut Due) {
-        // In a large cluster a host knows of its own VMs alone what it has given away.
-        let has_heard = match self.is_large() {
-            true => due.host == self.me,
-            false => self.have_all_told(now, since),
-        };
-        if self.stranded.is_open(vm) || !has_heard {
+        if self.stranded.is_open(vm) || !self.have_all_told(now, since) {
             return;
         }
         let same_life = self.tells_of_its_vms(now, due.host) == Some(due.life);
         due.way = Some(if same_life { Way::Ended } else { Way::WithHost });
         let nodes = self.directory.nodes().map(|(node, _)| node);
-        let missed = nodes.filter(|node| !self.is_large() && self.is_missed(now, *node));
+        let missed = nodes.filter(|node| self.is_missed(now, *node));
         due.unheard = missed.collect();
     }
 
@@ -339,7 +333,7 @@ impl Node {
         if node == self.me {
             return self.hypervisor_down.is_none().then_some(self.incarnation);
         }
-        let peer = self.membership.peer(node).filter(|_| self.membership.is_up(now, node))?;
+        let peer = self.observed().up_peer(now, node)?;
         let known = self.inventories.get(&node)?;
         let speaks = &peer.heartbeat;
         let is_of_now = speaks.host.hypervisor_up && !known.is_overtaken;

@@ -18,6 +18,7 @@ use crate::{
     effects::Effects,
     ids::{MoveId, NodeId, VmId},
     journal::{DepartureRecord, Key, StrandedRecord, Value},
+    membership::Liveness,
     message::Direct,
     output::{NoticeKind, Output},
     problem,
@@ -102,7 +103,7 @@ impl Node {
         }
         let name = self.directory.name(node);
         let silence = now.since(self.silent_since(node));
-        if self.membership.is_up(now, node) {
+        if self.membership.is_up(now, node) || self.observed().is_up(now, node) {
             return Some(problem!(
                 HostAlive,
                 "cannot declare {name} dead: it is still sending heartbeats; see `lifeboat \
@@ -128,8 +129,10 @@ impl Node {
     /// The name of a node's site if no host of that is heard: most likely only the link to it is cut.
     pub(super) fn silent_site(&self, now: Instant, node: NodeId) -> Option<String> {
         let site = self.directory.site_of(node)?;
-        let heard =
-            self.membership.up(now).any(|(other, _)| self.directory.site_of(other) == Some(site));
+        // After a cut the site's hosts time out one by one, so a suspected one proves nothing.
+        let heard = self.observed().peers().any(|(other, peer)| {
+            self.directory.site_of(other) == Some(site) && peer.liveness(now) == Liveness::Alive
+        });
         (!heard && site != self.site).then(|| self.directory.site_name(site))
     }
 
@@ -269,6 +272,8 @@ impl Node {
             let at = self.others_running(now, id.vm).next();
             let here = self.vms.get(&id.vm).is_some_and(|vm| vm.state == RunState::Running);
             let at = at.or_else(|| here.then_some(self.me));
+            let to = self.stranded.all.get(&id).map(|one| one.departure.to);
+            let is_back = to.is_some_and(|to| self.observed().is_up(now, to));
             let Some(one) = self.stranded.all.get_mut(&id) else { continue };
             if let (false, Some(at)) = (one.found, at) {
                 one.found = true;
@@ -281,7 +286,7 @@ impl Node {
                 if !self.vms.contains_key(&id.vm) {
                     self.leave_remains(id, fx);
                 }
-            } else if !one.gone_there && self.membership.is_up(now, one.departure.to) {
+            } else if !one.gone_there && is_back {
                 fx.send(one.departure.to, Direct::Withheld { id });
             }
         }
@@ -298,7 +303,7 @@ impl Node {
                     "handed over to {to}, which has no copy of it; boot it from its disks \
                      with `virsh start`"
                 ),
-                false if self.membership.is_up(now, one.departure.to) => problem!(
+                false if self.observed().is_up(now, one.departure.to) => problem!(
                     CommitWithheld,
                     "handed over to {to}, which was declared dead and is back, so a copy \
                      there is not started automatically; check `virsh list --all` there, \

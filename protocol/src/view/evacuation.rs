@@ -70,7 +70,7 @@ pub struct EvacuationView {
     pub silent: Vec<String>,
     /// VMs that had still to leave these when they were last heard.
     pub not_heard: u32,
-    /// Source hosts that have no reason to speak to this node: what is left there is not known here.
+    /// Source hosts that are reachable, but whose inventory has not arrived here yet.
     pub distant: Vec<String>,
     /// Source hosts whose hypervisor does not answer, so that their VMs are not known.
     pub hypervisor_down: Vec<String>,
@@ -161,7 +161,7 @@ impl Node {
                     was_emptied = is_empty && self.tells_what_is_left(&node, mover);
                     (vms, bytes) = (left.vms, bytes.saturating_sub(left.arrived_bytes));
                 } else {
-                    let is_unheard = node.host.is_none() && !node.distant;
+                    let is_unheard = node.host.is_none();
                     was_emptied = is_unheard && self.remembers_emptied(now, record.id, node.id);
                     (vms, bytes) = self.remembered_at(record.id, node.id);
                 }
@@ -178,12 +178,13 @@ impl Node {
                 if node.id != self.me && !self.knows(node.id, mover) {
                     view.vms_left = view.vms_left.saturating_add(1);
                 }
+                if !self.has_inventory_of(node.id) {
+                    view.distant.push(node.name);
+                }
                 view.vms_left = view.vms_left.saturating_add(node.queue.vms);
                 view.stuck = view.stuck.saturating_add(node.queue.stuck);
                 goes = goes.saturating_add(node.queue.bytes);
                 endless |= node.queue.head.iter().any(is_endless);
-            } else if node.distant {
-                view.distant.push(node.name);
             } else {
                 view.silent.push(node.name);
             }
@@ -262,16 +263,22 @@ impl Node {
     }
 
     /// Whether a host that is not heard any more, or whose hypervisor does not answer any more, had told what it
-    /// had to move for an evacuation. In a large cluster it tells that to some alone.
+    /// had to move for an evacuation.
     fn tells_what_is_left(&self, node: &NodeView, evacuation: EvacuationId) -> bool {
-        let is_told = node.id == self.me || !self.is_large() && self.knows(node.id, evacuation);
+        let is_told = node.id == self.me || self.knows(node.id, evacuation);
         is_told && self.has_listed(node.id)
+    }
+
+    /// Whether a complete inventory from the running daemon of a host is known here.
+    fn has_inventory_of(&self, node: NodeId) -> bool {
+        let running = self.observed().peer(node).map(|peer| peer.heartbeat.incarnation);
+        node == self.me || self.inventories.get(&node).map(|known| known.complete_in) >= running
     }
 
     /// Whether the hypervisor of a host has answered in the present life of the daemon there, as far as that was
     /// heard.
     fn has_listed(&self, node: NodeId) -> bool {
-        let speaks = self.membership.peer(node).map(|peer| peer.heartbeat.incarnation);
+        let speaks = self.observed().peer(node).map(|peer| peer.heartbeat.incarnation);
         let life = if node == self.me { Some(self.incarnation) } else { speaks };
         life.is_some_and(|life| self.listed_in.get(&node) == Some(&life))
     }
@@ -287,7 +294,7 @@ impl Node {
                 continue;
             }
             if !self.knows_vms_of(node) {
-                let queue = self.membership.peer(node).map(|peer| peer.heartbeat.queue.unknown);
+                let queue = self.observed().peer(node).map(|peer| peer.heartbeat.queue.unknown);
                 untold = untold.saturating_add(queue.unwrap_or(0));
                 continue;
             }

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use lifeboat_protocol::{SiteId, command::Command, membership::Liveness, plan::Terms};
+use lifeboat_protocol::{SiteId, command::Command, membership::Liveness, output::NoticeKind};
 
 use crate::{
     LIMIT,
-    world::{MIB, Setup, World},
+    persons_word::{declare_dead, planned},
+    shown::{seen, until},
+    world::{MIB, Setup, World, hypervisor::Place},
 };
 
 /// 34 hosts, two more than tell each other everything, that have found each other.
@@ -19,48 +21,155 @@ fn world() -> World {
     world
 }
 
+/// The hosts of a site, in the order in which they become its root.
+fn ranked(world: &World, site: &str) -> Vec<usize> {
+    let ranked = world.node(0).directory().stewards(SiteId::of(site), usize::MAX);
+    ranked.iter().map(|id| world.hosts.iter().position(|host| host.id == *id).unwrap()).collect()
+}
+
+/// The hosts that are in this state, as `at` sees them.
+fn seen_as(world: &World, at: usize, liveness: Liveness) -> Vec<usize> {
+    let views = world.node(at).nodes_view(world.local(at));
+    let is_so = |host: &usize| {
+        views.iter().any(|view| view.id == world.hosts[*host].id && view.liveness == liveness)
+    };
+    (0..world.hosts.len()).filter(is_so).collect()
+}
+
 #[test]
-fn a_host_that_has_no_reason_to_speak_is_distant_and_not_missing() {
+fn every_host_sees_the_whole_cluster() {
     let world = world();
     for host in 0..34 {
-        let seen = world.node(host).nodes_view(world.local(host));
-        let steward = seen.iter().any(|one| one.id == world.hosts[host].id && one.steward);
-        let near: Vec<_> = seen.iter().filter(|one| (one.site == "here") == (host < 17)).collect();
-        assert_eq!(near.iter().filter(|one| one.steward).count(), 8);
-        for one in &seen {
-            assert_eq!(one.distant, one.liveness == Liveness::Unseen, "{host}: {one:?}");
-        }
-        let all_near_are_heard = near.iter().all(|one| one.liveness == Liveness::Alive);
-        assert_eq!(all_near_are_heard, steward, "{host}");
-        let stewards_near = near.iter().filter(|one| one.steward);
-        assert!(stewards_near.clone().all(|one| one.liveness == Liveness::Alive), "{host}");
+        let (node, now) = (world.node(host), world.local(host));
+        assert_eq!(seen_as(&world, host, Liveness::Alive).len(), 34, "{host}");
+        assert_eq!(node.vms_view(now).len(), 17, "{host}");
+        assert_eq!(planned(&world, host), (17, Vec::new()), "{host}");
+        let oldest = world.hosts.iter().map(|other| node.data_age(now, other.id).unwrap()).max();
+        assert!(oldest < Some(Duration::from_millis(3500)), "{host}: {oldest:?}");
     }
 }
 
 #[test]
-fn a_steward_that_falls_silent_is_missed() {
+fn no_host_reports_success_before_every_source_is_empty() {
     let mut world = world();
-    let seen = world.node(0).nodes_view(world.local(0));
-    let other = |id| (1..17).find(|host| world.hosts[*host].id == id);
-    let victim = seen.iter().filter(|one| one.steward).find_map(|one| other(one.id)).unwrap();
-    world.kill_host(victim);
-    world.run(Duration::from_secs(30));
-    let seen = world.node(0).nodes_view(world.local(0));
-    let one = seen.iter().find(|one| one.id == world.hosts[victim].id).unwrap();
-    assert_eq!((one.liveness, one.distant), (Liveness::Dead, false));
+    world.evacuate(0);
+    world.run(Duration::from_secs(3));
+    while world.vms.iter().any(|vm| world.home(*vm).is_some_and(|at| at < 17)) {
+        (0..34).for_each(|host| assert!(!seen(&world, host).done, "{:?}", seen(&world, host)));
+        world.run(Duration::from_millis(500));
+    }
+    world.run(Duration::from_secs(6));
+    for host in 0..34 {
+        let view = seen(&world, host);
+        assert!(view.done && view.arrived == 17 && view.fallen.is_empty(), "{host}: {view:?}");
+    }
 }
 
 #[test]
-fn a_plan_names_the_hosts_whose_vms_it_does_not_know() {
-    let world = world();
-    for host in [0, 1, 20] {
-        let sources = vec![SiteId::of("here")];
-        let terms =
-            Terms { from_sites: sources, to: vec![SiteId::of("there")], ..Terms::default() };
-        let plan = world.node(host).plan(world.local(host), &terms);
-        assert_eq!(plan.silent, Vec::<String>::new(), "{host}");
-        let own = usize::from(host < 17);
-        assert_eq!((plan.vms.len(), plan.untold.len()), (own, 17 - own), "{host}");
+fn a_source_that_died_before_it_was_empty_keeps_the_evacuation_open() {
+    let mut world = world();
+    let last = *ranked(&world, "here").last().unwrap();
+    world.crash(last);
+    world.evacuate(20);
+    world.run(Duration::from_secs(60));
+    for host in (0..34).filter(|host| *host != last) {
+        let view = seen(&world, host);
+        assert_eq!((view.done, view.arrived, view.not_heard), (false, 16, 1), "{host}: {view:?}");
+        assert_eq!(view.silent, [world.hosts[last].name.clone()], "{host}");
+    }
+}
+
+#[test]
+fn losing_both_roots_makes_no_other_host_unreachable() {
+    let mut world = world();
+    let roots = [ranked(&world, "here")[0], ranked(&world, "there")[0]];
+    roots.iter().for_each(|root| world.crash(*root));
+    let others = || (0..34).filter(|host| !roots.contains(host));
+    for _ in 0..40 {
+        world.run(Duration::from_millis(500));
+        for host in others() {
+            let dead = seen_as(&world, host, Liveness::Dead);
+            assert!(dead.iter().all(|dead| roots.contains(dead)), "{host}: {dead:?}");
+        }
+    }
+    others().for_each(|host| assert_eq!(seen_as(&world, host, Liveness::Dead), roots, "{host}"));
+}
+
+#[test]
+fn the_last_host_of_each_site_keeps_the_view() {
+    let mut world = world();
+    let last = ["here", "there"].map(|site| *ranked(&world, site).last().unwrap());
+    (0..34).filter(|host| !last.contains(host)).for_each(|host| world.crash(host));
+    world.run(Duration::from_secs(20));
+    for host in last {
+        assert_eq!(seen_as(&world, host, Liveness::Alive), last);
+        assert_eq!(world.node(host).vms_view(world.local(host)).len(), 17);
+    }
+}
+
+#[test]
+fn a_restarted_host_learns_of_a_lost_site_from_its_own() {
+    let mut world = world();
+    (0..17).for_each(|host| world.kill_host(host));
+    world.run(Duration::from_secs(20));
+    world.crash(20);
+    world.start(20);
+    world.run(Duration::from_secs(3));
+    assert_eq!(seen_as(&world, 20, Liveness::Dead), Vec::from_iter(0..17));
+    assert_eq!(world.node(20).vms_view(world.local(20)).len(), 17);
+}
+
+#[test]
+fn a_daemon_that_stops_is_not_reported_unreachable() {
+    for rank in [0, 16] {
+        let mut world = world();
+        let host = ranked(&world, "there")[rank];
+        world.command(host, Command::Leave);
+        world.crash(host);
+        world.run(Duration::from_secs(20));
+        assert_eq!(seen_as(&world, 0, Liveness::Left), [host], "rank {rank}");
+    }
+}
+
+#[test]
+fn a_live_host_cannot_be_declared_dead_by_one_that_never_contacts_it() {
+    let mut world = world();
+    let [at, other] = ["here", "there"].map(|site| *ranked(&world, site).last().unwrap());
+    assert!(!declare_dead(&mut world, at, other, true));
+    world.kill_host(other);
+    world.run(Duration::from_secs(15));
+    assert!(declare_dead(&mut world, at, other, false));
+}
+
+#[test]
+fn a_copy_is_not_resumed_while_a_third_host_runs_the_vm() {
+    let mut world = World::new(&Setup::new(17, 17));
+    let vm = world.add_vm(0, 300 * MIB, 8_000_000);
+    let running = world.hosts[0].hypervisor.guests[&vm].vm.clone();
+    world.run(Duration::from_secs(15));
+    world.evacuate(0);
+    until(&mut world, Place::Switching);
+    let to = world.node(0).departures().get(vm).unwrap().to;
+    let to = world.hosts.iter().position(|host| host.id == to).unwrap();
+    world.crash(to);
+    world.run(Duration::from_secs(12));
+    let third = (17..34).find(|host| *host != to).unwrap();
+    world.hosts[third].hypervisor.put(&running, Place::Running);
+    world.run(Duration::from_secs(6));
+    world.start(to);
+    world.run(Duration::from_secs(40));
+    assert_eq!(world.hosts[to].hypervisor.place(vm), Some(Place::Arrived));
+    assert!(!seen(&world, 1).done);
+}
+
+#[test]
+fn an_undisturbed_evacuation_raises_no_alarm() {
+    let mut world = world();
+    world.evacuate(0);
+    world.run_until(LIMIT, "all are safe", World::all_safe);
+    world.run(Duration::from_secs(30));
+    for kind in [NoticeKind::Alarm, NoticeKind::Rejected, NoticeKind::Unknown] {
+        assert!(world.notices(kind).is_empty(), "{:?}", world.notices(kind));
     }
 }
 
@@ -80,7 +189,7 @@ fn a_large_vm_finds_the_only_host_that_takes_it() {
     world.run_until(LIMIT, "all are safe", World::all_safe);
 }
 
-/// Nobody is told where it went on to, and to start it from its disk would be to run it twice.
+/// To start it from its disk would be to run it twice.
 #[test]
 fn of_a_vm_that_may_have_moved_on_it_is_not_said_that_it_fell() {
     let mut world = world();

@@ -169,6 +169,9 @@ pub(crate) fn said(bytes: &[u8]) -> String {
         Ok(Message::Addressed(one)) => format!("{one:?}"),
         Ok(Message::Inventory(one)) => format!("inventory {}", one.version),
         Ok(Message::Direct(direct)) => format!("{direct:?}"),
+        Err(wire::DecodeError::Version(Some(tag))) => {
+            format!("frame {tag:#x}, {} bytes", bytes.len())
+        }
         Err(error) => format!("nonsense: {error}"),
     }
 }

@@ -158,6 +158,11 @@ impl Network {
 /// transport authenticates every byte, so that only a peer that writes nonsense gets through.
 fn damaged(bytes: &[u8], random: &mut SplitMix) -> Rc<Vec<u8>> {
     let mut bytes = bytes.to_vec();
+    if bytes.first() != Some(&wire::VERSION) {
+        // A replication batch. Its format is private, but no decoder accepts trailing bytes.
+        bytes.push(0);
+        return bytes.into();
+    }
     for _ in 0..random.between(1, 4) {
         let at = random.below(bytes.len() as u64) as usize;
         if let Some(byte) = bytes.get_mut(at) {

@@ -33,7 +33,10 @@ use super::{
     problems::with_codes,
     status::problems,
 };
-use crate::api::{Report, Request, Status, VmInfo};
+use crate::{
+    api::{Report, Request, VmInfo},
+    peer_data::FullStatus,
+};
 
 const PAGE: &str = include_str!("page.html");
 /// Nothing from elsewhere, and nobody else's frame around it.
@@ -56,7 +59,7 @@ struct Window {
 struct Picture {
     /// What is wrong, as `lifeboat status` says it.
     problems: Vec<String>,
-    status: Status,
+    status: FullStatus,
     vms: Vec<VmInfo>,
     /// As `lifeboat report` shows it, if there was any evacuation.
     report: Option<Report>,
@@ -111,13 +114,13 @@ async fn state(State(window): State<Window>) -> Response {
 }
 
 async fn picture(daemon: &Daemon) -> Result<Picture, Failure> {
-    let status: Status = daemon.ask(&Request::Status).await?;
+    let full: FullStatus = daemon.ask(&Request::Status).await?;
     let vms = daemon.ask(&Request::Vms).await?;
-    let report = match status.evacuations.is_empty() {
+    let report = match full.status.evacuations.is_empty() {
         true => None,
         false => Some(daemon.ask(&Request::Report { id: None }).await?),
     };
-    Ok(Picture { problems: problems(&status), status, vms, report })
+    Ok(Picture { problems: problems(&full.status, &full.peers), status: full, vms, report })
 }
 
 /// Lets in only who asks for an address or `localhost`: a page from elsewhere, whose name was made to mean this

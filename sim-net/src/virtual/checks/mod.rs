@@ -1,7 +1,7 @@
 //! What must hold, one file each, checked after every event.
 //!
 //! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`intact`], [`reservation`],
-//! [`evacuated`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
+//! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
 //! [`leaves`], [`idle`], [`tokens_again`], [`starves`], [`oversubscribed`].
 //!
 //! A check only looks: it changes nothing of the world, and draws nothing.
@@ -17,6 +17,7 @@ mod leaves;
 mod lost;
 mod oversubscribed;
 mod replay;
+mod reported_done;
 mod reservation;
 mod runs_twice;
 mod starves;
@@ -43,7 +44,8 @@ pub enum Check {
     Intact,
     /// What is reserved and used never exceeds a host's memory.
     Reservation,
-    /// Nothing is taken in by a host that knows that it is being evacuated.
+    /// Nothing is taken in by a host that knows that it is being evacuated, and no host reports success while a VM
+    /// has yet to leave.
     Evacuated,
     /// A cancelled evacuation starts nothing, and stays cancelled.
     Cancelled,
@@ -173,6 +175,7 @@ impl World {
     pub(crate) fn watch_liveness(&mut self) {
         self.check_bounded_state();
         self.check_stays_cancelled();
+        self.check_reported_done();
         self.check_idle();
         self.check_tokens_again();
         self.check_starves();

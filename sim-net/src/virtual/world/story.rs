@@ -9,6 +9,9 @@ use crate::r#virtual::{
     hypervisor::Place,
 };
 
+/// In a larger cluster only each site's root keeps the cluster-wide view: a copy per host costs quadratic memory.
+const MOST_FULL_VIEWS: usize = 64;
+
 impl World {
     pub(super) fn go_on(&mut self, story: Story) {
         match story {
@@ -111,8 +114,11 @@ impl World {
             Node::new(one.local(now), one.id, life, config, directory, journal)
                 .expect("the journal is readable")
         };
-        let node = make(&journal);
+        let mut node = make(&journal);
         self.checks.replayed(now, &one.name, &node, &journal, make);
+        if self.scenario.hosts.len() > MOST_FULL_VIEWS {
+            node.skip_cluster_view();
+        }
         // What the carrier was told to expect and the journal does not know is not expected any more.
         one.hypervisor.prepared.retain(|vm, id| {
             node.arrivals().get(*vm).is_some_and(|arrival| arrival.id == *id)

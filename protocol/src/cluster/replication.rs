@@ -1,0 +1,289 @@
+//! The exchange of records with partners.
+//!
+//! Once per round a host sends each partner a request, and gets a reply. Both carry the position up to which their
+//! sender has read the other's feed, and the next page of its own. A lost batch is simply repeated, since the
+//! position has not moved.
+
+use alloc::{string::String, string::ToString, sync::Arc, vec::Vec};
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{
+    feed::{Feed, Page, Record, Slot},
+    routes::Routes,
+};
+use crate::{
+    config::Config,
+    directory::Directory,
+    ids::{Incarnation, NodeId, SiteId},
+    membership::{Change, Membership},
+    message::{Heartbeat, Inventory},
+    output::Output,
+    sorted::Map,
+    time::{Instant, nanoseconds},
+    wire,
+};
+
+/// First byte of a batch. It differs from every wire version, and changes with the batch's format.
+const FORMAT: u8 = 0xf2;
+/// A round lasts two heartbeats for every so many hosts, which bounds the statuses sent per second.
+const HOSTS_PER_ROUND: usize = 128;
+/// Rounds that a status may need to reach every host, including the replacement of a root on its way.
+const ROUNDS_TO_SPREAD: u32 = 4;
+/// Pause before the next page of a backlog is requested. With the page size it limits the rate to 1.3 Mbit/s.
+const NEXT_PAGE_AFTER: Duration = Duration::from_millis(100);
+
+/// What a record says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Report {
+    /// A heartbeat without the fields that concern single peers, and the version of the host's inventory then.
+    Status(Heartbeat, u64),
+    Inventory(Inventory),
+}
+
+/// A new record of another host.
+#[derive(Debug)]
+pub(crate) struct Update {
+    pub(crate) host: NodeId,
+    /// When it was written, by this host's clock.
+    pub(crate) written_at: Instant,
+    pub(crate) report: Report,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Batch {
+    incarnation: Incarnation,
+    kind: Kind,
+    /// How far the sender has read the feed of this incarnation of the recipient.
+    read: (Incarnation, u64),
+    page: Option<Page>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Kind {
+    /// Asks for a reply without a page.
+    Probe,
+    /// Asks for a reply with a page.
+    Request,
+    Reply,
+}
+
+/// Feed positions of this host and one peer.
+#[derive(Debug, Clone, Default, Hash)]
+struct Session {
+    incarnation: Incarnation,
+    /// How far this host has read the peer's feed.
+    read: u64,
+    /// How far the peer has read this host's.
+    acknowledged: u64,
+    /// Whether the last page for the peer left some records out.
+    has_backlog: bool,
+}
+
+/// Call [`Self::publish`] and [`Self::start_round`] when a round is due, then [`Self::exchange`] at every step.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Replication {
+    me: NodeId,
+    incarnation: Incarnation,
+    round: Duration,
+    feed: Feed,
+    routes: Routes,
+    sessions: Map<NodeId, Session>,
+    /// All hosts, by their replicated statuses.
+    members: Membership,
+    rounds: u64,
+    round_at: Instant,
+    exchange_at: Option<Instant>,
+    /// Whether this host reads its own site's feed.
+    subscribes: bool,
+}
+
+/// Whether a message is for [`Replication::receive`].
+pub(crate) fn is_batch(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&FORMAT)
+}
+
+impl Replication {
+    pub(crate) fn new(
+        (me, site): (NodeId, SiteId),
+        incarnation: Incarnation,
+        config: &Config,
+        directory: &Directory,
+    ) -> Self {
+        let scale = u32::try_from(directory.len().div_ceil(HOSTS_PER_ROUND)).unwrap_or(u32::MAX);
+        let round = config.heartbeat * 2 * scale;
+        Self {
+            me,
+            incarnation,
+            round,
+            feed: Feed::default(),
+            routes: Routes::new(me, site, directory.clone(), round * 5 / 2),
+            sessions: Map::new(),
+            members: Membership::new(me, incarnation, config),
+            rounds: 0,
+            round_at: Instant::default(),
+            exchange_at: None,
+            subscribes: true,
+        }
+    }
+
+    pub(crate) fn members(&self) -> &Membership {
+        &self.members
+    }
+
+    /// The hosts whose liveness has changed since the last call.
+    pub(crate) fn changed_members(&mut self, now: Instant) -> Vec<Change> {
+        self.members.changed(now)
+    }
+
+    /// Notes a status from an [`Update`].
+    pub(crate) fn note_status(
+        &mut self,
+        host: NodeId,
+        written_at: Instant,
+        status: Arc<Heartbeat>,
+    ) {
+        // The feed has dropped outdated versions already.
+        let _ = self.members.heard_every(written_at, host, status, self.round * ROUNDS_TO_SPREAD);
+    }
+
+    pub(crate) fn unsubscribe(&mut self) {
+        self.subscribes = false;
+    }
+
+    /// The number of the round that is due, if one is.
+    pub(crate) fn due_round(&self, now: Instant) -> Option<u64> {
+        (now >= self.round_at).then_some(self.rounds + 1)
+    }
+
+    /// Makes the next round due at once.
+    pub(crate) fn hurry(&mut self) {
+        self.round_at = Instant::default();
+    }
+
+    pub(crate) fn next_deadline(&self) -> Instant {
+        self.exchange_at.into_iter().fold(self.round_at, Instant::min)
+    }
+
+    /// Writes a record of this host.
+    pub(crate) fn publish(&mut self, now: Instant, report: &Report) {
+        let (slot, version) = report.key();
+        let record = Record { host: self.me, slot, version, age_ms: 0, body: wire::encode(report) };
+        self.feed.insert(now, (self.me, self.incarnation), record);
+    }
+
+    pub(crate) fn start_round(&mut self, now: Instant, outputs: &mut Vec<Output>) {
+        (self.rounds, self.round_at, self.exchange_at) =
+            (self.rounds + 1, now + self.round, Some(now));
+        for to in self.routes.probes(now) {
+            outputs.push(self.batch(now, to, Kind::Probe, false));
+        }
+    }
+
+    /// Sends the requests that are due.
+    pub(crate) fn exchange(&mut self, now: Instant, outputs: &mut Vec<Output>) {
+        if self.exchange_at.take_if(|at| *at <= now).is_none() {
+            return;
+        }
+        for to in self.routes.partners() {
+            let reads = self.subscribes || !self.routes.is_local(to);
+            outputs.push(self.batch(
+                now,
+                to,
+                if reads { Kind::Request } else { Kind::Probe },
+                true,
+            ));
+        }
+    }
+
+    /// Sends the newest records to the hosts that follow this one, which would otherwise ask too late for the last
+    /// status of a daemon that stops.
+    pub(crate) fn flush(&mut self, now: Instant, outputs: &mut Vec<Output>) {
+        let readers = self.sessions.iter().filter(|(_, session)| session.acknowledged > 0);
+        for to in readers.map(|(node, _)| *node).collect::<Vec<_>>() {
+            outputs.push(self.batch(now, to, Kind::Reply, true));
+        }
+    }
+
+    /// Takes in a batch from a listed peer, replies if it asks for that, and returns what was new.
+    ///
+    /// # Errors
+    /// Why it is malformed. Nothing has changed then.
+    pub(crate) fn receive(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        bytes: &[u8],
+        outputs: &mut Vec<Output>,
+    ) -> Result<Vec<Update>, String> {
+        let mut batch: Batch = wire::decode_as(FORMAT, bytes).map_err(|error| error.to_string())?;
+        let records = batch.page.iter_mut().flat_map(|page| core::mem::take(&mut page.records));
+        // Lists of hosts differ while a new host is being added.
+        let is_new = |one: &Record| {
+            one.host != self.me && self.routes.is_listed(one.host) && self.feed.accepts(one)
+        };
+        let read = records.filter(is_new).map(|one| Ok((Report::read(&one)?, one)));
+        let read: Vec<(Report, Record)> = read.collect::<Result<_, String>>()?;
+
+        let session = self.sessions.entry(from).or_default();
+        if batch.incarnation < session.incarnation {
+            return Ok(Vec::new());
+        }
+        if batch.incarnation > session.incarnation {
+            *session = Session { incarnation: batch.incarnation, ..Session::default() };
+        }
+        if batch.read.0 == self.incarnation {
+            session.acknowledged = session.acknowledged.max(batch.read.1);
+        }
+        // A page for an earlier incarnation of this host may begin beyond what this one has read.
+        if let Some(page) = batch.page.as_ref().filter(|page| page.after <= session.read) {
+            session.read = session.read.max(page.through);
+        }
+        let has_backlog = session.has_backlog || batch.page.is_some_and(|page| page.more);
+
+        let mut updates = Vec::with_capacity(read.len());
+        for (report, record) in read {
+            let age = nanoseconds(Duration::from_millis(record.age_ms));
+            // The default instant means "never".
+            let written_at = Instant(now.0.saturating_sub(age).max(1));
+            updates.push(Update { host: record.host, written_at, report });
+            self.feed.insert(now, (from, batch.incarnation), record);
+        }
+        if batch.kind != Kind::Reply {
+            outputs.push(self.batch(now, from, Kind::Reply, batch.kind == Kind::Request));
+        } else if self.routes.answered(now, from) || has_backlog {
+            self.exchange_at.get_or_insert(now + NEXT_PAGE_AFTER);
+        }
+        Ok(updates)
+    }
+
+    fn batch(&mut self, now: Instant, to: NodeId, kind: Kind, with_page: bool) -> Output {
+        let session = self.sessions.entry(to).or_default();
+        // Only a site's own records leave it; the other sites send theirs themselves.
+        let wants = |host| self.routes.is_local(to) || self.routes.is_local(host);
+        let page = with_page
+            .then(|| self.feed.page(now, (to, session.incarnation), session.acknowledged, wants));
+        session.has_backlog = page.as_ref().is_some_and(|page| page.more);
+        let read = (session.incarnation, session.read);
+        let batch = Batch { incarnation: self.incarnation, kind, read, page };
+        Output::Send { to, bytes: wire::encode_as(FORMAT, &batch) }
+    }
+}
+
+impl Report {
+    fn key(&self) -> (Slot, (Incarnation, u64)) {
+        match self {
+            Self::Status(status, _) => (Slot::Status, (status.incarnation, status.number)),
+            Self::Inventory(one) => (Slot::Inventory(one.part), (one.incarnation, one.version)),
+        }
+    }
+
+    fn read(record: &Record) -> Result<Self, String> {
+        let report: Self = wire::decode(&record.body).map_err(|error| error.to_string())?;
+        if report.key() != (record.slot, record.version) {
+            return Err("a replicated record does not match its header".into());
+        }
+        Ok(report)
+    }
+}
