@@ -345,7 +345,7 @@ impl Node {
                     inbound: 0,
                     flows: !self.stands_still(now, link),
                     is_hoped: self.is_hoped(now, link, before),
-                    taken_in: if several { self.taken_in(link, fastest) } else { fastest },
+                    taken_in: if several { self.taken_in(now, link, fastest) } else { fastest },
                 }
             });
             let inbound = inbound.get(&target.node).copied().unwrap_or(0);

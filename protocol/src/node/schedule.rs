@@ -96,7 +96,7 @@ impl Node {
     /// Everyone who wants a link, in the common order.
     pub(crate) fn order(&self, now: Instant, link: LinkId) -> Vec<Contender> {
         let proven = self.capacities.get(&link).map_or(BytesPerSec(1), Capacity::proven);
-        let capacity = self.taken_in(link, proven);
+        let capacity = self.taken_in(now, link, proven);
         // Who has fallen silent gets nothing new: the next in order does not wait for its death.
         let alive = |peer: &Peer| peer.liveness(now) == Liveness::Alive;
         let heads = |peer: &Peer| !peer.heartbeat.queue.head.is_empty();
@@ -146,9 +146,17 @@ impl Node {
     }
 
     /// So much of a link as the interfaces of all hosts that take arrivals from it carry together.
-    pub(super) fn taken_in(&self, link: LinkId, capacity: BytesPerSec) -> BytesPerSec {
+    pub(super) fn taken_in(
+        &self,
+        now: Instant,
+        link: LinkId,
+        capacity: BytesPerSec,
+    ) -> BytesPerSec {
         let own = self.directory.is_receiver(link, self.me).then(|| self.host_report());
+        // A restarted daemon has never seen the dead hosts. If the others counted them, the hosts would compute
+        // different orders, and each could wait for another.
         let told = self.directory.receivers(link).iter();
+        let told = told.filter(|node| self.observed().liveness(now, **node) != Liveness::Dead);
         let told = told.filter_map(|node| Some(self.membership.peer(*node)?.heartbeat.host));
         let mut sum = BytesPerSec(0);
         for host in own.into_iter().chain(told).filter(|host| host.takes_arrivals) {
