@@ -14,6 +14,9 @@
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod live;
+#[cfg(feature = "simulator")]
 pub mod model;
+#[cfg_attr(not(feature = "simulator"), allow(dead_code))]
 mod random;
+#[cfg(feature = "simulator")]
 pub mod r#virtual;
