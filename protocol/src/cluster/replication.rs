@@ -1,8 +1,7 @@
 //! The exchange of records with partners.
 //!
-//! Once per round a host sends each partner a request, and gets a reply. Both carry the position up to which their
-//! sender has read the other's feed, and the next page of its own. A lost batch is simply repeated, since the
-//! position has not moved.
+//! Once per round a host sends each partner the next page of its feed. The reply says how far the partner has read,
+//! and within a site it brings the partner's next page. A lost page is sent again, since its position has not moved.
 
 use alloc::{string::String, string::ToString, sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -62,10 +61,10 @@ struct Batch {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Kind {
-    /// Asks for a reply without a page.
-    Probe,
+    /// Asks for a reply without a page. A probe is a push without one.
+    Push,
     /// Asks for a reply with a page.
-    Request,
+    Exchange,
     Reply,
 }
 
@@ -177,7 +176,7 @@ impl Replication {
         (self.rounds, self.round_at, self.exchange_at) =
             (self.rounds + 1, now + self.round, Some(now));
         for to in self.routes.probes(now) {
-            outputs.push(self.batch(now, to, Kind::Probe, false));
+            outputs.push(self.batch(now, to, Kind::Push, false));
         }
     }
 
@@ -187,11 +186,12 @@ impl Replication {
             return;
         }
         for to in self.routes.partners() {
-            let reads = self.subscribes || !self.routes.is_local(to);
+            // Another site's root pushes its records by itself. Asking for them too would carry them twice.
+            let reads = self.subscribes && self.routes.is_local(to);
             outputs.push(self.batch(
                 now,
                 to,
-                if reads { Kind::Request } else { Kind::Probe },
+                if reads { Kind::Exchange } else { Kind::Push },
                 true,
             ));
         }
@@ -251,7 +251,7 @@ impl Replication {
             self.feed.insert(now, (from, batch.incarnation), record);
         }
         if batch.kind != Kind::Reply {
-            outputs.push(self.batch(now, from, Kind::Reply, batch.kind == Kind::Request));
+            outputs.push(self.batch(now, from, Kind::Reply, batch.kind == Kind::Exchange));
         } else if self.routes.answered(now, from) || has_backlog {
             self.exchange_at.get_or_insert(now + NEXT_PAGE_AFTER);
         }

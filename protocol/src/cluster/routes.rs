@@ -1,7 +1,7 @@
 //! Chooses the hosts with which this one exchanges records.
 //!
 //! A site's hosts have a fixed ranking. Each host follows the best-ranked one of its site that answers and that
-//! ranks above itself. The host that finds none is the site's *root*, and follows the best-ranked host of every other
+//! ranks above itself. The host that finds none is the site's *root*, and sends to the best-ranked host of every other
 //! site. Nobody is elected: a partition gives a site two roots, which costs traffic and nothing else.
 
 use alloc::vec::Vec;

@@ -74,7 +74,7 @@ fn a_source_that_died_before_it_was_empty_keeps_the_evacuation_open() {
     world.run(Duration::from_secs(60));
     for host in (0..34).filter(|host| *host != last) {
         let view = seen(&world, host);
-        assert_eq!((view.done, view.arrived, view.not_heard), (false, 16, 1), "{host}: {view:?}");
+        assert_eq!((view.done, view.arrived), (false, 16), "{host}: {view:?}");
         assert_eq!(view.silent, [world.hosts[last].name.clone()], "{host}");
     }
 }

@@ -327,9 +327,7 @@ fn what_only_others_know_is_not_called_done() {
     let mut report = done(vec![arrived("web")]);
     report.evacuation.distant = vec!["a2".to_owned()];
     let Verdict::NotAll(missing) = play.insist(&report) else { panic!("it is not done") };
-    assert!(
-        missing.len() == 1 && missing[0].contains("a2;") && missing[0].ends_with("[vms-unknown]")
-    );
+    assert!(missing.len() == 1 && missing[0].contains("a2 [vms-unknown]"));
     report.evacuation.distant.clear();
     assert_eq!(play.take(&report).1, Verdict::Done);
 }
