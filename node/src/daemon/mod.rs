@@ -346,7 +346,7 @@ impl Daemon {
                 self.handle(Input::Received { from: NodeId::of(&from), bytes });
             }
             TransportEvent::PeerUp(node) => info!(node, "connected"),
-            TransportEvent::PeerDown(node) => info!(node, "connection lost; reconnecting"),
+            TransportEvent::PeerDown(node) => info!(node, "disconnected"),
             TransportEvent::StrangerRefused { peer, address } => self.notice(
                 NoticeKind::Rejected,
                 problem!(

@@ -87,8 +87,13 @@ pub(super) fn build_swarm(
         .map_err(|reason| setup(&reason))?
         .with_behaviour(|_| behaviour)
         .map_err(|reason| setup(&reason))?
-        // The peer table decides when a connection ends; being idle is no reason.
-        .with_swarm_config(|config| config.with_idle_connection_timeout(Duration::MAX))
+        .with_swarm_config(|config| {
+            config
+                // The driver decides when a connection ends.
+                .with_idle_connection_timeout(Duration::MAX)
+                // Each direct message has a stream of its own, and must not wait a round trip to open it.
+                .with_substream_upgrade_protocol_override(upgrade::Version::V1Lazy)
+        })
         .build();
     Ok(swarm)
 }

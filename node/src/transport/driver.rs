@@ -18,7 +18,8 @@ use tokio::time::MissedTickBehavior;
 use tracing::{debug, warn};
 
 use super::behaviour::{Behaviour, BehaviourEvent, relay_topic, topic};
-use super::forwarding::Forwarding;
+use super::demand::Demand;
+use super::forwarding::{Forwarding, floods};
 use super::peers::{Changes, PeerTable};
 use super::queue::{BoundedQueue, Keep};
 use super::relayed::Relayed;
@@ -28,6 +29,9 @@ use super::{
 
 /// How often dialling and silence are looked at.
 const TICK: Duration = Duration::from_millis(100);
+/// An unused connection of a large cluster is closed after so many times [`Limits::silence`]: by default after three
+/// of the longest intervals between heartbeats.
+const IDLE_SILENCES: u32 = 10;
 /// How often the same kind of trouble is told.
 const TELL_EVERY: Duration = Duration::from_secs(1);
 
@@ -87,6 +91,8 @@ pub(super) struct Driver {
     swarm: Swarm<Behaviour>,
     peers: PeerTable,
     forwarding: Forwarding,
+    /// `None` in a small cluster, which connects all pairs.
+    demand: Option<Demand>,
     shared: Arc<Shared>,
     events: mpsc::Sender<TransportEvent>,
     inbox: BoundedQueue<TransportEvent>,
@@ -112,6 +118,8 @@ impl Driver {
         Self {
             swarm,
             forwarding: Forwarding::new(peers.ids()),
+            demand: (!floods(peers.ids().count() + 1))
+                .then(|| Demand::new(limits.silence * IDLE_SILENCES, limits.outgoing_age)),
             peers,
             shared,
             events,
@@ -179,7 +187,17 @@ impl Driver {
         let heartbeat = self.shared.heartbeat.get().copied().unwrap_or(self.silence / 5);
         let gossip = &mut self.swarm.behaviour_mut().gossip;
         self.forwarding.withdraw_overdue(gossip, heartbeat.saturating_mul(2), now);
-        for (peer, addresses) in self.peers.due(now) {
+        for idle in self.demand.as_mut().map(|demand| demand.take_idle(now)).unwrap_or_default() {
+            let changes = self.peers.disconnect(&idle);
+            self.apply(changes);
+        }
+        self.dial(now);
+    }
+
+    fn dial(&mut self, now: Instant) {
+        let is_needed =
+            |peer: &PeerId| self.demand.as_ref().is_none_or(|demand| demand.needs(peer));
+        for (peer, addresses) in self.peers.due(now, is_needed) {
             let dial = DialOpts::peer_id(peer)
                 .addresses(addresses)
                 .condition(PeerCondition::Always)
@@ -238,8 +256,18 @@ impl Driver {
     }
 
     fn send_direct(&mut self, to: &str, bytes: Vec<u8>) {
-        let peer = self.peers.reachable(to);
-        if peer.is_none() && self.peers.heard_through_others(to, Instant::now()) {
+        let (peer, now) = (self.peers.reachable(to), Instant::now());
+        if let Some((demand, id)) = self.demand.as_mut().zip(self.peers.id(to)) {
+            if demand.used(id, now) {
+                self.peers.hurry(&id, now);
+            }
+            if peer.is_none() {
+                let dropped = demand.hold(&id, bytes, now);
+                self.count(|counts| &counts.direct_lost, dropped.into());
+                return self.dial(now);
+            }
+        }
+        if peer.is_none() && self.peers.heard_through_others(to, now) {
             debug!(node = to, "not reachable directly; relaying through other hosts");
             return self.gossip(relay_topic(), Relayed { to, bytes: &bytes }.encoded());
         }
@@ -250,6 +278,15 @@ impl Driver {
         };
         *self.in_flight.entry(peer).or_default() += 1;
         self.swarm.behaviour_mut().direct.send_request(&peer, bytes);
+    }
+
+    fn send_waiting(&mut self, peer: PeerId, now: Instant) {
+        let Some(demand) = &mut self.demand else { return };
+        demand.used(peer, now);
+        let Some(name) = self.peers.name(&peer).map(str::to_owned) else { return };
+        if self.peers.is_live(&peer) {
+            demand.release(&peer, now).into_iter().for_each(|bytes| self.send_direct(&name, bytes));
+        }
     }
 
     fn waiting_on(&self, peer: &PeerId) -> usize {
@@ -282,6 +319,7 @@ impl Driver {
                 let outgoing = endpoint.is_dialer();
                 let changes = self.peers.connected(&peer_id, connection_id, outgoing, now);
                 self.apply(changes);
+                self.send_waiting(peer_id, now);
             }
             SwarmEvent::ConnectionClosed { peer_id, connection_id, cause, .. } => {
                 if let Some(cause) = cause {
@@ -427,6 +465,9 @@ impl Driver {
     fn take_direct(&mut self, peer: &PeerId, connection: ConnectionId, bytes: Vec<u8>) {
         if !self.peers.is_live_connection(peer, connection) {
             return;
+        }
+        if let Some(demand) = &mut self.demand {
+            demand.used(*peer, Instant::now());
         }
         if let Some(from) = self.peers.name(peer).map(str::to_owned) {
             let event = TransportEvent::Received { from, bytes, broadcast: false };

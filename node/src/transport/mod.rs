@@ -8,13 +8,15 @@
 //!
 //! - *only listed peers*: others are refused after they have shown their key, and reported;
 //! - *nothing old*: what waited for longer than seconds, in a queue here or in a socket of a node
-//!   that was paused, is dropped; nothing is kept for a peer that cannot be reached;
+//!   that was paused, is dropped;
+//! - *only needed connections*: a large cluster, which has no broadcasts, connects on demand;
 //! - *bounded*: every queue has a limit; the oldest broadcasts give way first and are counted.
 //!
 //! This module never looks into a message and never answers one.
 
 mod behaviour;
 mod codec;
+mod demand;
 mod driver;
 mod forwarding;
 mod peers;
@@ -247,7 +249,7 @@ impl Shared {
     }
 }
 
-/// Starts to listen and to dial all peers but `me`. Returns the handle, the events, and the
+/// Starts to listen and, in a small cluster, to dial all peers but `me`. Returns the handle, the events, and the
 /// address that is listened on (its port chosen by the system if 0 was asked for).
 ///
 /// Must be called within a tokio runtime. Dropping the receiver stops the transport.

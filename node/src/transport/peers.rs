@@ -1,6 +1,6 @@
 //! Who is listed, who is connected, and whom to dial when. Decides; touches no socket.
 //!
-//! - Every listed peer is dialled until it is connected, with growing pauses, for ever. Of two
+//! - Every needed peer is dialled until it is connected, with growing pauses, for ever. Of two
 //!   nodes the one with the lesser name begins; the other joins in after a moment, so that contact
 //!   returns even where only one direction can be dialled.
 //! - A connection that has been silent for too long is given up, and so is everything that still
@@ -122,6 +122,10 @@ impl PeerTable {
         self.peers.get(id).map(|peer| peer.name.as_str())
     }
 
+    pub(super) fn id(&self, name: &str) -> Option<PeerId> {
+        self.ids.get(name).copied()
+    }
+
     /// The peer of this name, if there is a connection to send on.
     pub(super) fn reachable(&self, name: &str) -> Option<PeerId> {
         let id = self.ids.get(name)?;
@@ -142,10 +146,14 @@ impl PeerTable {
     }
 
     /// Whom to dial now, and where. Each is taken to be dialled from here on.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<(PeerId, Vec<Multiaddr>)> {
+    pub(super) fn due(
+        &mut self,
+        now: Instant,
+        is_needed: impl Fn(&PeerId) -> bool,
+    ) -> Vec<(PeerId, Vec<Multiaddr>)> {
         let max = self.pace.redial_max;
-        let due = self.peers.iter_mut().filter(|(_, peer)| {
-            peer.connections.is_empty() && !peer.dialling && peer.next_dial <= now
+        let due = self.peers.iter_mut().filter(|(id, peer)| {
+            peer.connections.is_empty() && !peer.dialling && peer.next_dial <= now && is_needed(id)
         });
         due.map(|(id, peer)| {
             peer.dialling = true;
@@ -154,6 +162,22 @@ impl PeerTable {
             (*id, peer.addresses.clone())
         })
         .collect()
+    }
+
+    /// Makes a peer due at once. It does not know that it is needed, so it will not dial first.
+    pub(super) fn hurry(&mut self, id: &PeerId, now: Instant) {
+        if let Some(peer) = self.peers.get_mut(id) {
+            (peer.next_dial, peer.pause) = (now, self.pace.redial_min);
+        }
+    }
+
+    /// Closes the connections to a peer.
+    pub(super) fn disconnect(&mut self, id: &PeerId) -> Changes {
+        let mut changes = Changes::default();
+        if let Some(peer) = self.peers.get_mut(id) {
+            peer.give_up(&mut changes);
+        }
+        changes
     }
 
     pub(super) fn dial_failed(&mut self, id: &PeerId) {
@@ -302,9 +326,9 @@ mod tests {
         let now = Instant::now();
         let (mut lesser, _) = table("a", "b", now);
         let (mut greater, _) = table("b", "a", now);
-        assert_eq!(lesser.due(now).len(), 1);
-        assert_eq!(greater.due(now).len(), 0);
-        assert_eq!(greater.due(now + secs(1)).len(), 1);
+        assert_eq!(lesser.due(now, |_| true).len(), 1);
+        assert_eq!(greater.due(now, |_| true).len(), 0);
+        assert_eq!(greater.due(now + secs(1), |_| true).len(), 1);
     }
 
     #[test]
@@ -314,7 +338,7 @@ mod tests {
         let mut attempts = vec![];
         for step in 0..200 {
             let now = start + ms(50) * step;
-            if !table.due(now).is_empty() {
+            if !table.due(now, |_| true).is_empty() {
                 attempts.push((now - start).as_millis());
                 table.dial_failed(&id);
             }
@@ -326,7 +350,7 @@ mod tests {
     fn a_peer_is_up_once_it_listens_and_down_when_its_last_connection_goes() {
         let now = Instant::now();
         let (mut table, id) = table("a", "b", now);
-        table.due(now);
+        table.due(now, |_| true);
         assert_eq!(table.connected(&id, connection(1), true, now), Changes::default());
         assert_eq!(table.connected(&id, connection(2), false, now + secs(1)), Changes::default());
         assert_eq!(table.subscribed(&id), Some("b".to_owned()));
@@ -336,15 +360,15 @@ mod tests {
         let changes = table.closed(&id, connection(2), now);
         assert_eq!(changes.down, ["b"]);
         assert_eq!(table.reachable("b"), None);
-        assert_eq!(table.due(now).len(), 0);
-        assert_eq!(table.due(now + ms(200)).len(), 1);
+        assert_eq!(table.due(now, |_| true).len(), 0);
+        assert_eq!(table.due(now + ms(200), |_| true).len(), 1);
     }
 
     #[test]
     fn silence_ends_a_connection_at_once_and_it_is_dialled_again_when_it_is_gone() {
         let now = Instant::now();
         let (mut table, id) = table("a", "b", now);
-        table.due(now);
+        table.due(now, |_| true);
         table.connected(&id, connection(1), true, now);
         table.subscribed(&id);
         table.heard(&id, connection(1), now + secs(2));
@@ -353,9 +377,9 @@ mod tests {
         assert_eq!((changes.close, changes.down), (vec![connection(1)], vec!["b".to_owned()]));
         assert!(!table.is_live_connection(&id, connection(1)));
         assert_eq!(table.give_up_silent(now + secs(6)), Changes::default());
-        assert_eq!(table.due(now + secs(6)).len(), 0);
+        assert_eq!(table.due(now + secs(6), |_| true).len(), 0);
         table.closed(&id, connection(1), now + secs(6));
-        assert_eq!(table.due(now + ms(6_200)).len(), 1);
+        assert_eq!(table.due(now + ms(6_200), |_| true).len(), 1);
     }
 
     #[test]

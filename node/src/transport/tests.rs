@@ -1,3 +1,4 @@
+mod demand;
 mod forwarding;
 
 use std::time::Duration;
