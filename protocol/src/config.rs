@@ -45,7 +45,7 @@ pub struct Config {
     /// again. With less a link waits for room; each one more holds memory at a destination that others
     /// could have. A link by which nothing else leaves here may have one beyond that.
     pub departures_at_once: usize,
-    /// Most nodes of a cluster in which each tells all others everything. Default 32. In a larger
+    /// Most nodes of a cluster in which each tells all others everything. Default 12. In a larger
     /// one nodes speak only to those concerned, and the stewards of each site see the whole. Must be
     /// the same on all nodes: it says who may issue tokens.
     pub mesh: usize,
@@ -90,7 +90,7 @@ impl Default for Config {
             resend: Duration::from_millis(400),
             retry: Duration::from_secs(1),
             departures_at_once: 4,
-            mesh: 32,
+            mesh: 12,
             stewards: 8,
             waiting_heartbeat: Duration::from_secs(2),
             distant_heartbeat: Duration::from_secs(5),

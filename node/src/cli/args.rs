@@ -137,8 +137,7 @@ Examples:
 
 Nothing is started. A blocked VM is listed with all known reasons. With libvirt, each destination checks \
 each VM: CPU, firmware, networks, names, files and disk space. Checks not finished within 45 s are \
-listed, as are hosts whose VMs are unknown; --json has the decision about each file. With more than 32 \
-hosts, each daemon plans only its own VMs, towards the hosts that report to it.
+listed, as are hosts whose VMs are unknown; --json has the decision about each file.
 
 Exit status:
   0  a plan was printed, even if VMs are blocked
@@ -237,8 +236,6 @@ Needs no installation, configuration or root. Each host is a few local processes
 hypervisor whose guests write to real memory; the link is emulated. Guest memory is random, so \
 compression does not affect the results. By default it takes about a minute and at most 4 GiB of memory. \
 Progress lines lag by up to 250 ms; the final table has exact times.
-
-With more than 16 hosts per site, the cluster no longer uses a full mesh.
 
 Exit status:
   0  every VM arrived once, intact

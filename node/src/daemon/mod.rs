@@ -232,7 +232,8 @@ impl Daemon {
         match output {
             Output::Broadcast(bytes) => self.transport.broadcast(bytes),
             Output::Send { to, bytes } => {
-                self.transport.send(&self.node.directory().name(to), bytes);
+                let relay = self.node.may_relay_to(clock::now(), to);
+                self.transport.send_or_relay(&self.node.directory().name(to), bytes, relay);
             }
             Output::Persist { sequence, changes } => {
                 let changes = changes.into_iter().map(|change| match change.value {

@@ -28,7 +28,7 @@ use crate::preflight::{
     verdicts,
 };
 
-/// Most destinations that one source contacts. Only clusters of more than 32 hosts reach it.
+/// Most destinations that one source contacts.
 const MAX_DESTINATIONS: usize = 32;
 
 pub(super) struct Survey {

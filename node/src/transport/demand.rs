@@ -10,6 +10,8 @@ use libp2p::PeerId;
 
 /// Messages kept per peer. The oldest gives way, since newer ones repeat or replace it.
 const MAX_WAITING: usize = 8;
+/// Time allowed for making a connection before the direct path counts as cut.
+const CONNECT_TIME: Duration = Duration::from_secs(1);
 
 pub(super) struct Demand {
     idle_after: Duration,
@@ -18,6 +20,7 @@ pub(super) struct Demand {
 }
 
 struct Need {
+    since: Instant,
     used_at: Instant,
     waiting: VecDeque<(Instant, Vec<u8>)>,
 }
@@ -31,13 +34,18 @@ impl Demand {
     /// Notes a message or a new connection. Returns whether the peer was not needed before.
     pub(super) fn used(&mut self, peer: PeerId, now: Instant) -> bool {
         let is_new = !self.needs(&peer);
-        let new = || Need { used_at: now, waiting: VecDeque::new() };
+        let new = || Need { since: now, used_at: now, waiting: VecDeque::new() };
         self.peers.entry(peer).or_insert_with(new).used_at = now;
         is_new
     }
 
     pub(super) fn needs(&self, peer: &PeerId) -> bool {
         self.peers.contains_key(peer)
+    }
+
+    /// Whether the peer has been needed so briefly that its first connection may still be on its way.
+    pub(super) fn is_recent(&self, peer: &PeerId, now: Instant) -> bool {
+        self.peers.get(peer).is_some_and(|need| now - need.since < CONNECT_TIME)
     }
 
     /// Keeps a message for a needed peer until it is connected. Returns whether another was dropped for it.

@@ -234,7 +234,7 @@ impl Driver {
             self.count(|counts| &counts.outgoing_dropped, spoilt);
             match message {
                 Some(Outgoing::Broadcast(bytes)) => self.publish(bytes),
-                Some(Outgoing::Direct { to, bytes }) => self.send_direct(&to, bytes),
+                Some(Outgoing::Direct { to, bytes, relay }) => self.send_direct(&to, bytes, relay),
                 None => return,
             }
         }
@@ -255,19 +255,20 @@ impl Driver {
         }
     }
 
-    fn send_direct(&mut self, to: &str, bytes: Vec<u8>) {
+    fn send_direct(&mut self, to: &str, bytes: Vec<u8>, relay: bool) {
         let (peer, now) = (self.peers.reachable(to), Instant::now());
+        let relay = peer.is_none() && (relay || self.peers.heard_through_others(to, now));
         if let Some((demand, id)) = self.demand.as_mut().zip(self.peers.id(to)) {
             if demand.used(id, now) {
                 self.peers.hurry(&id, now);
             }
-            if peer.is_none() {
+            if peer.is_none() && (!relay || demand.is_recent(&id, now)) {
                 let dropped = demand.hold(&id, bytes, now);
                 self.count(|counts| &counts.direct_lost, dropped.into());
                 return self.dial(now);
             }
         }
-        if peer.is_none() && self.peers.heard_through_others(to, now) {
+        if relay {
             debug!(node = to, "not reachable directly; relaying through other hosts");
             return self.gossip(relay_topic(), Relayed { to, bytes: &bytes }.encoded());
         }
@@ -285,7 +286,9 @@ impl Driver {
         demand.used(peer, now);
         let Some(name) = self.peers.name(&peer).map(str::to_owned) else { return };
         if self.peers.is_live(&peer) {
-            demand.release(&peer, now).into_iter().for_each(|bytes| self.send_direct(&name, bytes));
+            for bytes in demand.release(&peer, now) {
+                self.send_direct(&name, bytes, false);
+            }
         }
     }
 

@@ -186,7 +186,7 @@ struct Shared {
 #[derive(Debug)]
 enum Outgoing {
     Broadcast(Vec<u8>),
-    Direct { to: String, bytes: Vec<u8> },
+    Direct { to: String, bytes: Vec<u8>, relay: bool },
 }
 
 #[derive(Debug, Default)]
@@ -207,7 +207,14 @@ impl Transport {
     /// Tells one node, by name. Returns at once; lost if the node cannot be reached now, neither directly
     /// nor, while its broadcasts come, through others.
     pub fn send(&self, to: &str, bytes: Vec<u8>) {
-        self.submit(Keep::Longer, bytes.len(), Outgoing::Direct { to: to.to_owned(), bytes });
+        self.send_or_relay(to, bytes, false);
+    }
+
+    /// Like [`Self::send`]. With `relay`, the caller knows that the node is alive, so in a large cluster, which has
+    /// no broadcasts to show that, the message goes through other nodes if no connection can be made.
+    pub(crate) fn send_or_relay(&self, to: &str, bytes: Vec<u8>, relay: bool) {
+        let size = bytes.len();
+        self.submit(Keep::Longer, size, Outgoing::Direct { to: to.to_owned(), bytes, relay });
     }
 
     /// States how often every node broadcasts; only the first call counts. After two intervals without

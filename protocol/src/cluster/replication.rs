@@ -3,7 +3,7 @@
 //! Once per round a host sends each partner the next page of its feed. The reply says how far the partner has read,
 //! and within a site it brings the partner's next page. A lost page is sent again, since its position has not moved.
 
-use alloc::{string::String, string::ToString, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, string::String, string::ToString, sync::Arc, vec::Vec};
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ const NEXT_PAGE_AFTER: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Report {
     /// A heartbeat without the fields that concern single peers, and the version of the host's inventory then.
-    Status(Heartbeat, u64),
+    Status(Box<Heartbeat>, u64),
     Inventory(Inventory),
 }
 

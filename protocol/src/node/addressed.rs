@@ -91,6 +91,12 @@ impl Node {
         heard_at.max(since.filter(|_| self.is_large()).unwrap_or_default())
     }
 
+    /// Whether a message to `node` is worth relaying through other hosts if there is no direct path. In a large
+    /// cluster every host carries a relayed message, so this holds only for the live other end of a migration.
+    pub fn may_relay_to(&self, now: Instant, node: NodeId) -> bool {
+        self.is_large() && self.partners.contains_key(&node) && self.observed().is_up(now, node)
+    }
+
     /// Takes in a heartbeat that was for this node alone.
     pub(super) fn heard_addressed(
         &mut self,

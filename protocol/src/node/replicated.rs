@@ -1,6 +1,6 @@
 //! Connects [`crate::cluster`] to the node: this host's records go out, and the others' come in.
 
-use alloc::{sync::Arc, vec::Vec};
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
 use core::time::Duration;
 
 use super::Node;
@@ -69,7 +69,7 @@ impl Node {
             capacities: Vec::new(),
             evacuations: self.evacuations.gossip(now, round),
         };
-        reports.push(Report::Status(status, self.inventory_version));
+        reports.push(Report::Status(Box::new(status), self.inventory_version));
         reports
     }
 
@@ -92,7 +92,7 @@ impl Node {
                 Report::Inventory(part) => self.inventoried(written_at, host, Arc::new(part), fx),
                 Report::Status(status, inventory) => {
                     let current = (status.incarnation, inventory);
-                    self.take_status(now, written_at, host, Arc::new(status), fx);
+                    self.take_status(now, written_at, host, Arc::from(status), fx);
                     // An unchanged inventory is not sent again: the status confirms it.
                     let known = self.inventories.get(&host);
                     let known = known.filter(|known| (known.incarnation, known.version) == current);

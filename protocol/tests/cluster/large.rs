@@ -11,7 +11,7 @@ use crate::{
     world::{MIB, Setup, World, hypervisor::Place},
 };
 
-/// 34 hosts, two more than tell each other everything, that have found each other.
+/// 34 hosts, too many for broadcasts, that have found each other.
 fn world() -> World {
     let mut world = World::new(&Setup::new(17, 17));
     for host in 0..17 {

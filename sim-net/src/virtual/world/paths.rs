@@ -29,7 +29,10 @@ impl World {
         if !self.network.is_cut(from, to) {
             return Some(self.one_way(from, to));
         }
-        if !self.network.relays() || self.hosts.len() > self.config.mesh {
+        let is_large = self.hosts.len() > self.config.mesh;
+        if !self.network.relays()
+            || (is_large && !self.may_relay(from, to) && !self.may_relay(to, from))
+        {
             return None;
         }
         let third = (0..self.hosts.len()).filter(|third| {
@@ -39,6 +42,12 @@ impl World {
                 && legs.iter().all(|(a, b)| a != b && !self.network.is_cut(*a, *b))
         });
         third.map(|third| self.one_way(from, third) + self.one_way(third, to)).min()
+    }
+
+    /// Whether a host of a large cluster relays its messages to another, which then answers the same way.
+    fn may_relay(&self, from: usize, to: usize) -> bool {
+        let (host, to) = (&self.hosts[from], self.hosts[to].id);
+        host.awake(self.now).is_some_and(|node| node.may_relay_to(host.local(self.now), to))
     }
 
     /// Whether two carriers can talk.
