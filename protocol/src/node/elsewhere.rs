@@ -31,6 +31,8 @@ const SAID_FOR: Duration = Duration::from_secs(12);
 /// How long after the first time each of them must have said it once more: what a host said before it
 /// gave the VM away may be all that was heard of it for a while.
 const SAID_AGAIN_AFTER: Duration = Duration::from_secs(5);
+/// Time from that repetition to the last one required. A delayed inventory looks new when it arrives.
+const CONFIRMED_AFTER: Duration = Duration::from_secs(3);
 
 /// A VM that two living hosts say to run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -38,6 +40,8 @@ pub(crate) struct Double {
     pub(crate) name: String,
     pub(crate) hosts: Vec<NodeId>,
     since: Instant,
+    /// When all hosts had reported it again.
+    repeated_at: Option<Instant>,
     told: bool,
 }
 
@@ -230,23 +234,35 @@ impl Node {
             let known = self.doubles.get(&vm).filter(|known| known.hosts == hosts);
             let new = || {
                 let name = self.inventories.get(&first).map_or("", |known| known.name_of(vm));
-                Double { name: name.into(), hosts: hosts.clone(), since: now, told: false }
+                let (name, hosts) = (name.into(), hosts.clone());
+                Double { name, hosts, since: now, repeated_at: None, told: false }
             };
-            (vm, known.cloned().unwrap_or_else(new))
+            let mut double = known.cloned().unwrap_or_else(new);
+            if self.all_report_since(vm, &hosts, double.since + SAID_AGAIN_AFTER) {
+                double.repeated_at.get_or_insert(now);
+            }
+            (vm, double)
         };
         doubles.map(double).collect()
     }
 
+    /// Whether each of these hosts lists the VM as running in an inventory of `at` or later. `doubles` lags behind
+    /// the inventories, so the newest one may no longer list it.
+    fn all_report_since(&self, vm: VmId, hosts: &[NodeId], at: Instant) -> bool {
+        let lists = |known: &KnownInventory| known.told_at >= at && known.running.contains(&vm);
+        hosts.iter().all(|node| *node == self.me || self.inventories.get(node).is_some_and(lists))
+    }
+
     /// VMs that have been said to run on two hosts for so long that it is certain.
     pub(crate) fn sure_doubles(&self, now: Instant) -> impl Iterator<Item = (VmId, &Double)> {
-        let says_again = move |node: &NodeId, since: Instant| {
-            let told_at = self.inventories.get(node).map(|known| known.told_at);
-            *node == self.me || told_at.is_some_and(|at| at >= since + SAID_AGAIN_AFTER)
-        };
-        let sure = move |double: &Double| {
-            let often = double.hosts.iter().all(|node| says_again(node, double.since));
+        let sure = move |vm: VmId, double: &Double| {
+            let confirmed = |at| self.all_report_since(vm, &double.hosts, at + CONFIRMED_AFTER);
+            let often = double.repeated_at.is_some_and(confirmed);
             double.hosts.len() > 1 && often && now.since(double.since) >= SAID_FOR
         };
-        self.doubles.iter().filter(move |(_, double)| sure(double)).map(|(vm, one)| (*vm, one))
+        self.doubles
+            .iter()
+            .filter(move |(vm, double)| sure(**vm, double))
+            .map(|(vm, one)| (*vm, one))
     }
 }

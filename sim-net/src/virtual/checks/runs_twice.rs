@@ -1,6 +1,10 @@
-//! No VM runs in two places.
+//! No VM runs in two places, and no host says that one does.
 
-use lifeboat_protocol::VmId;
+use lifeboat_protocol::{
+    VmId,
+    codes::Code,
+    output::{Notice, NoticeKind},
+};
 
 use super::{Check, World};
 use crate::r#virtual::Place;
@@ -11,6 +15,14 @@ impl World {
         let running = places.iter().filter(|(_, place)| *place == Place::Running).count();
         if running > 1 {
             let what = format!("{} is at {places:?}", self.vms[&vm].spec.name);
+            self.checks.object(Check::RunsTwice, self.now, what);
+        }
+    }
+
+    /// A real duplicate has ended the run already, so this alarm is false. It tells the operator to destroy a guest.
+    pub(crate) fn check_duplicate_alarm(&mut self, host: usize, notice: &Notice) {
+        if notice.kind == NoticeKind::Alarm && Code::of(&notice.text) == Some(Code::VmDuplicate) {
+            let what = format!("false alarm on {}: {}", self.hosts[host].name, notice.text);
             self.checks.object(Check::RunsTwice, self.now, what);
         }
     }
