@@ -31,6 +31,18 @@ fn nothing_starts_without_a_yes_and_the_plan_comes_true() {
 
         let plan = world.lifeboat("a1", &["plan", "--from", "a", "--to", "b", "--json"])?;
         let plan: PlanInfo = serde_json::from_str(&plan.text)?;
+        let done = world.lifeboat_at_terminal("a1", &EVACUATE, "y\n")?;
+        ensure!(done.code == Some(0), "{done:?}");
+        world.all_arrive_intact(Duration::from_secs(1)).await?;
+        comes_true(world, &plan).await
+    });
+}
+
+#[test]
+fn a_detached_evacuation_prints_its_plan_and_id_and_can_be_aborted_and_started_again() {
+    let sketch = Sketch { vms: vec![24, 24], capacity: 100, ..Sketch::default() };
+    run(sketch, async |world| {
+        world.tokens_can_be_granted().await?;
         let unseen =
             world.lifeboat("a1", &[&EVACUATE[..], &["--yes", "--detach", "--json"]].concat())?;
         let told: Vec<Value> =
@@ -40,10 +52,10 @@ fn nothing_starts_without_a_yes_and_the_plan_comes_true() {
         ensure!(is_all && unseen.code == Some(0) && !id.is_empty(), "{unseen:?}");
         ensure!(world.lifeboat("a1", &["cancel", id, "--abort"])?.code == Some(0));
 
-        let done = world.lifeboat_at_terminal("a1", &EVACUATE, "y\n")?;
+        let done = world.lifeboat("a1", &[&EVACUATE[..], &["--yes"]].concat())?;
         ensure!(done.code == Some(0), "{done:?}");
         world.all_arrive_intact(Duration::from_secs(1)).await?;
-        comes_true(world, &plan).await
+        Ok(())
     });
 }
 
