@@ -66,6 +66,13 @@ pub(crate) fn story(cluster: &Cluster, name: &str) -> anyhow::Result<Story> {
     serde_json::from_str(&printed).with_context(|| printed)
 }
 
+/// The guest's first reports of corruption, which name the page or block. Its console is deleted with the lab.
+fn first_faults(cluster: &Cluster, name: &str) -> String {
+    let console = cluster.lab.run(&["console", name]).unwrap_or_default();
+    let faults = console.lines().filter(|line| line.contains("CORRUPT"));
+    faults.take(10).collect::<Vec<_>>().join("\n")
+}
+
 /// Every guest never ran twice, never rebooted, lost nothing, and goes on checking its memory and
 /// disk on the host that it is expected on.
 pub(crate) fn are_well(cluster: &Cluster, runs_on: &[(String, String)]) -> anyhow::Result<()> {
@@ -80,7 +87,8 @@ pub(crate) fn are_well(cluster: &Cluster, runs_on: &[(String, String)]) -> anyho
         })?;
         ensure!(
             now.boots == 1 && now.corrupt == 0 && now.panics == 0 && now.both == 0,
-            "{name}: {now:?}"
+            "{name}: {now:?}\n{}",
+            first_faults(cluster, name)
         );
         ensure!(
             before.disk_writes == 0 || now.disk_writes > before.disk_writes,
