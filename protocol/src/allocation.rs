@@ -206,13 +206,6 @@ fn divide(
     shares
 }
 
-/// Whether the first of those that wait needs more of the link than those under way leave over, though they leave some:
-/// others go before it then.
-pub(crate) fn lacks_tokens(capacity: BytesPerSec, first: &Contender, under_way: u16) -> bool {
-    let left = LINK_TOKENS.saturating_sub(under_way);
-    left > 0 && tokens_for(capacity, first.vm.floor) > left
-}
-
 /// How long it takes until so many tokens more are free, as those with shares end.
 fn free_after(
     capacity: BytesPerSec,

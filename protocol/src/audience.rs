@@ -117,6 +117,10 @@ impl Audience {
         often.map(|(node, _)| *node).collect()
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.listeners.len()
+    }
+
     /// All who are spoken to.
     pub(crate) fn all(&self) -> Vec<NodeId> {
         self.listeners.keys().copied().collect()

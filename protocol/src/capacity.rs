@@ -32,6 +32,9 @@ use crate::{
 /// First guess of the capacity of a link of which nothing is configured: 100 Mbit/s.
 const DEFAULT_INITIAL: BytesPerSec = BytesPerSec::from_bits(100_000_000);
 
+/// The usable estimate is never raised above this multiple of the best delivered rate: one full probe step.
+const MOST_OF_DELIVERED: u64 = 2;
+
 /// What one sender said of its sending on a link.
 #[derive(Debug, Clone, Copy)]
 pub struct SenderReport {
@@ -542,8 +545,15 @@ impl Capacity {
         self.yielding.judge(now, self.tuning, arrives, proven, needed)
     }
 
+    /// No increase goes beyond this. While few tokens are in use, step after step would otherwise seem to succeed.
+    fn highest_plausible(&self) -> BytesPerSec {
+        let delivered = self.seen.0.max(self.round.arrived.min(self.round.sent));
+        let usable_permille = 1000 - u64::from(self.reserve_permille);
+        BytesPerSec(scaled(delivered, MOST_OF_DELIVERED * 1000, usable_permille)).max(self.first)
+    }
+
     fn set(&mut self, value: BytesPerSec) -> bool {
-        let value = self.bounded(value);
+        let value = self.bounded(value.min(self.highest_plausible().max(self.value)));
         if value == self.value {
             return false;
         }

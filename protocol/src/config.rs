@@ -45,22 +45,19 @@ pub struct Config {
     /// again. With less a link waits for room; each one more holds memory at a destination that others
     /// could have. A link by which nothing else leaves here may have one beyond that.
     pub departures_at_once: usize,
-    /// Most nodes of a cluster in which each tells all others everything. Default 12. In a larger
-    /// one nodes speak only to those concerned, and the stewards of each site see the whole. Must be
-    /// the same on all nodes: it says who may issue tokens.
+    /// Has no effect: clusters of every size use stewards.
     pub mesh: usize,
-    /// Stewards of each site of a larger cluster: the nodes that issue the tokens of the links that
-    /// lead there. Default 8. More survive the loss of more hosts, and cost gossip. Must be the same
-    /// on all nodes.
+    /// Stewards of each site: the nodes that issue the tokens of the links that lead there. Default 3. With more,
+    /// losing one suspends fewer tokens, and control traffic grows. Must be the same on all nodes.
     pub stewards: usize,
-    /// In a larger cluster, time between heartbeats of a node that waits for its turn, to the
+    /// Time between heartbeats of a node that waits for its turn, to the
     /// stewards that give it. Default 2 s.
     pub waiting_heartbeat: Duration,
-    /// In a larger cluster, time between heartbeats of a node that takes no part in anything, to the
+    /// Time between heartbeats of a node that takes no part in anything, to the
     /// stewards of its own site that advise, or would next; to the others it is twice as long. Default 5 s.
     pub distant_heartbeat: Duration,
     /// Shortest time between two divisions of a link, unless somebody wants, has or issues something else than
-    /// before. Mere figures wait for the next wake-up in a cluster in which everyone hears everyone.
+    /// before.
     /// Default 100 ms. Shorter reacts sooner and costs processor time.
     pub division_spacing: Duration,
     /// Which bug is planted, for the checkers to find.
@@ -71,8 +68,7 @@ pub struct Config {
     pub tuning: Tuning,
 }
 
-/// Most nodes that [`Config::mesh`] may name: a heartbeat for all grows by up to 150 bytes for each of
-/// them (echo, entry of a table, confirmation), and has to fit a message.
+/// Largest accepted value of [`Config::mesh`].
 pub const LARGEST_MESH: usize = 256;
 
 impl Default for Config {
@@ -91,7 +87,7 @@ impl Default for Config {
             retry: Duration::from_secs(1),
             departures_at_once: 4,
             mesh: 12,
-            stewards: 8,
+            stewards: 3,
             waiting_heartbeat: Duration::from_secs(2),
             distant_heartbeat: Duration::from_secs(5),
             division_spacing: Duration::from_millis(100),
@@ -150,7 +146,7 @@ impl Config {
             );
         }
         if self.mesh > LARGEST_MESH {
-            return Err("mesh must be at most 256 nodes, or heartbeats would not fit a message");
+            return Err("mesh must be at most 256 nodes");
         }
         if self.stewards == 0 || self.stewards > 64 {
             return Err("stewards must be 1 to 64: at least one must issue tokens");

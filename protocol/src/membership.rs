@@ -244,12 +244,7 @@ impl Membership {
         }
         let revived = known.is_some_and(|peer| peer.heartbeat.incarnation == heartbeat.incarnation);
         let continues = known.is_some_and(|peer| revived && now <= peer.dead_at);
-        let rarely = |intervals: u32| match every {
-            Duration::ZERO => Duration::ZERO,
-            every => every * intervals + LATE,
-        };
-        let suspected_at = now + self.suspect_after.max(rarely(SUSPECTED_AFTER));
-        let dead_at = now + self.dead_after.max(rarely(DEAD_AFTER));
+        let [suspected_at, dead_at] = self.timeouts(every).map(|timeout| now + timeout);
         let leaving = heartbeat.leaving;
         let life_heard_at = known.filter(|_| revived).map_or(now, |peer| peer.life_heard_at);
         let noted = known.and_then(|peer| peer.noted);
@@ -294,6 +289,37 @@ impl Membership {
         }
         self.next.not_before = self.next.not_before.min(suspected_at);
         Ok(echoed.map(|(_, sample)| sample))
+    }
+
+    /// The silence after which a peer that sends at this interval is suspected, and counts as dead.
+    fn timeouts(&self, every: Duration) -> [Duration; 2] {
+        let missed = |intervals: u32| match every {
+            Duration::ZERO => Duration::ZERO,
+            every => every * intervals + LATE,
+        };
+        [self.suspect_after.max(missed(SUSPECTED_AFTER)), self.dead_after.max(missed(DEAD_AFTER))]
+    }
+
+    /// Notes that a peer is asked now to send at this interval. Its longer interval no longer excuses its silence.
+    pub(crate) fn expect(&mut self, now: Instant, node: NodeId, every: Duration) {
+        let [suspected_at, dead_at] = self.timeouts(every).map(|timeout| now + timeout);
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        if suspected_at < peer.suspected_at {
+            peer.suspected_at = suspected_at;
+            self.next.not_before = self.next.not_before.min(suspected_at);
+        }
+        peer.dead_at = peer.dead_at.min(dead_at);
+    }
+
+    /// Moves the timeouts that had not expired at `from` back by `lag`.
+    pub(crate) fn postpone(&mut self, from: Instant, lag: Duration) {
+        for (_, peer) in self.peers.iter_mut() {
+            for at in [&mut peer.suspected_at, &mut peer.dead_at] {
+                if *at >= from {
+                    *at = *at + lag;
+                }
+            }
+        }
     }
 
     /// How a peer stands now. This node itself is always alive.

@@ -74,7 +74,7 @@ pub struct Advice {
     pub first_waiting: Option<VmId>,
     /// Hosts that are likely to have room.
     pub rooms: Vec<Room>,
-    /// Bytes that all hosts which want the link have still to send, by whichever link; zero if no other one leads away.
+    /// Unused, and always zero.
     pub left: u64,
 }
 

@@ -24,11 +24,11 @@ pub(crate) struct Constant<T> {
 }
 
 macro_rules! constants {
-    ($($name:ident = $constant:path,)*) => {
+    ($($name:ident = $constant:path,)* ; $($retired:ident,)*) => {
         /// A constant by its name. [`Self::path`] says where it stands.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[allow(missing_docs)] // Each constant's own doc is what there is to say.
-        pub enum Name { $($name,)* }
+        pub enum Name { $($name,)* $(#[doc = "Has no effect, and is not in [`Self::ALL`]."] $retired,)* }
 
         impl Name {
             /// All of them.
@@ -36,25 +36,25 @@ macro_rules! constants {
 
             /// The module where it stands, and its name there.
             pub fn path(self) -> &'static str {
-                match self { $(Self::$name => stringify!($constant),)* }
+                match self { $(Self::$name => stringify!($constant),)* $(Self::$retired => "",)* }
             }
 
             /// Its value if it is so many times what it is, with its unit where that is a time.
             #[cfg(feature = "tuning")]
             pub fn shown(self, times: Times) -> alloc::string::String {
                 use crate::{
-                    allocation, capacity, departures, late, membership, node, order, pause, vm, width,
+                    allocation, capacity, departures, late, membership, node, order, pause, scheduler, vm, width,
                 };
-                match self { $(Self::$name => $constant.shown(times),)* }
+                match self { $(Self::$name => $constant.shown(times),)* $(Self::$retired => Default::default(),)* }
             }
 
             /// The name that the constant of this name goes by.
             #[cfg(all(test, feature = "tuning"))]
             fn borne(self) -> Self {
                 use crate::{
-                    allocation, capacity, departures, late, membership, node, order, pause, vm, width,
+                    allocation, capacity, departures, late, membership, node, order, pause, scheduler, vm, width,
                 };
-                match self { $(Self::$name => $constant.name,)* }
+                match self { $(Self::$name => $constant.name,)* $(Self::$retired => self,)* }
             }
         }
     };
@@ -136,12 +136,13 @@ constants! {
     FirstSetup = node::schedule::FIRST_SETUP,
     FirstSetupRoundTrips = node::schedule::FIRST_SETUP_ROUND_TRIPS,
     Lightest = node::schedule::LIGHTEST,
-    PassedOverFor = node::schedule::PASSED_OVER_FOR,
-    WorthHandingOn = node::handing_on::WORTH_HANDING_ON,
-    SlowFor = node::slow_link::SLOW_FOR,
-    WorthSaving = node::behind_links::WORTH_SAVING,
+    SlowFor = scheduler::placement::MARGIN,
+    WorthSaving = scheduler::placement::WORTH_SAVING,
     StreamWindow = node::streams::STREAM_WINDOW,
     RoundTripsInMean = membership::ROUND_TRIPS_IN_MEAN,
+    ;
+    PassedOverFor,
+    WorthHandingOn,
 }
 
 impl Name {

@@ -4,7 +4,6 @@ use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use crate::{
-    allocation::{Share, lacks_tokens},
     arrivals::{Arrival, Phase},
     capacity::Capacity,
     departures::Departure,
@@ -193,26 +192,11 @@ impl Node {
     /// A VM of this host that is the first in the common order of a link of those that do not move
     /// yet, and that link; none that waits for more of the link than is left over, since others go before that.
     pub fn first_waiting(&self, now: Instant) -> Option<(LinkId, crate::VmId)> {
-        self.holders.keys().find_map(|link| {
-            if self.is_large() {
-                return self.advised_first(now, *link).map(|vm| (*link, vm));
-            }
-            let order = self.order(now, *link);
-            let first = order.iter().find(|one| one.waits()).filter(|one| one.source == self.me)?;
-            let moves =
-                |share: &&Share| order.iter().any(|one| one.vm.vm == share.vm && !one.waits());
-            let shares = self.shares(now, *link, &order);
-            let under_way = shares.iter().filter(moves).map(|share| share.soon).sum();
-            let usable = self.usable(*link);
-            (!lacks_tokens(usable, first, under_way)).then_some((*link, first.vm.vm))
-        })
+        self.holders.keys().find_map(|link| Some((*link, self.advised_first(now, *link)?)))
     }
 
-    /// Whether a node is a steward of its site, which in a large cluster hears all hosts there.
-    fn sees_its_site(&self, node: NodeId) -> bool {
-        let site = self.directory.site_of(node);
-        let stewards = site.map(|site| self.directory.stewards(site, self.config.stewards));
-        self.is_large() && stewards.is_some_and(|stewards| stewards.contains(&node))
+    fn is_steward(&self, node: NodeId) -> bool {
+        self.directory.site_of(node).is_some_and(|site| self.stewards.of(site).contains(&node))
     }
 
     /// Whether this node knows which VMs a node has: it is that node, or was told.
@@ -232,14 +216,14 @@ impl Node {
                     peer.map(|peer| (Some(peer.heartbeat.host), peer.heartbeat.queue.clone()))
                         .unwrap_or_default()
                 };
-                let first_hand = self.membership.up_peer(now, id).filter(|_| self.is_large());
+                let first_hand = self.membership.up_peer(now, id);
                 NodeView {
                     id,
                     name: entry.name.clone(),
                     site: self.directory.site_name(entry.site),
                     liveness: self.observed().liveness(now, id),
                     distant: false,
-                    steward: self.sees_its_site(id),
+                    steward: self.is_steward(id),
                     vms_told: self.knows_vms_of(id),
                     host,
                     queue,

@@ -7,7 +7,7 @@ use alloc::{string::String, string::ToString, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// First byte of every message. Journal records have their own: [`crate::journal::VERSION`].
-pub const VERSION: u8 = 12;
+pub const VERSION: u8 = 13;
 /// Most bytes of one encoded thing.
 pub const LIMIT: usize = 64 * 1024;
 /// Bytes that are set aside for an encoded thing: most heartbeats are no longer.

@@ -26,15 +26,19 @@ fn worlds(folder: &str) -> Vec<(PathBuf, Scenario)> {
 /// No claim was broken in these, but VMs died that could have left, or all took far longer than they had to.
 #[test]
 fn all_leave_in_time_where_they_once_did_not() {
+    let mut late = Vec::new();
     for (path, scenario) in worlds("saved") {
         let mut world = World::new(&scenario).unwrap();
         let ended = world.run();
         let report = world.report(&ended);
-        let (path, about) = (path.display(), &scenario.about);
-        assert_eq!(report.arrived, scenario.vms.len(), "{path}: {about}");
+        let (arrived, all) = (report.arrived, scenario.vms.len());
         let (total, bound) = (report.total_s, report.bound_total_s);
-        assert!(total < 2.0 * bound, "{path}: {total} s, and {bound} s are possible: {about}");
+        if arrived != all || total >= 2.0 * bound {
+            let path = path.display();
+            late.push(format!("{path}: {arrived} of {all} in {total} s; {bound} s are possible"));
+        }
     }
+    assert!(late.is_empty(), "{late:#?}");
 }
 
 #[test]

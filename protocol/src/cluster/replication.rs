@@ -26,8 +26,8 @@ use crate::{
 
 /// First byte of a batch. It differs from every wire version, and changes with the batch's format.
 const FORMAT: u8 = 0xf2;
-/// A round lasts two heartbeats for every so many hosts, which bounds the statuses sent per second.
-const HOSTS_PER_ROUND: usize = 128;
+/// A round lasts one heartbeat for every so many hosts, which bounds the statuses sent per second.
+const HOSTS_PER_ROUND: usize = 64;
 /// Rounds that a status may need to reach every host, including the replacement of a root on its way.
 const ROUNDS_TO_SPREAD: u32 = 4;
 /// Pause before the next page of a backlog is requested. With the page size it limits the rate to 1.3 Mbit/s.
@@ -111,7 +111,7 @@ impl Replication {
         directory: &Directory,
     ) -> Self {
         let scale = u32::try_from(directory.len().div_ceil(HOSTS_PER_ROUND)).unwrap_or(u32::MAX);
-        let round = config.heartbeat * 2 * scale;
+        let round = config.heartbeat * scale;
         Self {
             me,
             incarnation,
@@ -145,6 +145,17 @@ impl Replication {
     ) {
         // The feed has dropped outdated versions already.
         let _ = self.members.heard_every(written_at, host, status, self.round * ROUNDS_TO_SPREAD);
+    }
+
+    /// Whether no better-ranked host of this site answers.
+    pub(crate) fn is_root(&self) -> bool {
+        self.routes.is_root()
+    }
+
+    /// Moves the timeouts that had not expired at `from` back by `lag`.
+    pub(crate) fn postpone(&mut self, from: Instant, lag: Duration) {
+        self.members.postpone(from, lag);
+        self.routes.postpone(lag);
     }
 
     pub(crate) fn unsubscribe(&mut self) {

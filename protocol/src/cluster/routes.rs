@@ -46,8 +46,7 @@ impl Routes {
         self.by_site
             .retain(|_, route| route.partner.is_none_or(|(_, at)| now.since(at) <= timeout));
         let own = self.by_site.entry(self.site).or_default().clone();
-        let is_root = own.partner.is_none() && own.probed >= self.candidates(self.site).len();
-        if is_root {
+        if self.is_root() {
             for (site, _) in self.directory.sites() {
                 self.by_site.entry(site).or_default();
             }
@@ -67,6 +66,18 @@ impl Routes {
             }
         }
         probes
+    }
+
+    pub(super) fn is_root(&self) -> bool {
+        let all = self.candidates(self.site).len();
+        self.by_site.get(&self.site).is_some_and(|own| own.partner.is_none() && own.probed >= all)
+    }
+
+    /// Gives all partners `lag` more time to answer.
+    pub(super) fn postpone(&mut self, lag: Duration) {
+        for (_, at) in self.by_site.values_mut().filter_map(|route| route.partner.as_mut()) {
+            *at = *at + lag;
+        }
     }
 
     /// Notes a reply. Returns whether its sender has just become a partner.

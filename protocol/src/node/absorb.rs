@@ -5,7 +5,6 @@ use core::time::Duration;
 
 use super::{NOT_ANSWERED_YET, Node, news::are_news, stranded::Stranding};
 use crate::{
-    arrivals::memory_needed,
     cluster,
     command::Command,
     effects::Effects,
@@ -138,7 +137,6 @@ impl Node {
         }
         self.vms = here.into_iter().collect();
         self.news |= self.vms != before;
-        self.largest = self.vms.values().map(memory_needed).max().unwrap_or(0);
         for vm in turned {
             self.give_room_back(now, vm, fx);
         }

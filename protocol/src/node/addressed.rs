@@ -1,21 +1,16 @@
-//! What this node says to whom in a large cluster.
+//! Chooses whom this node sends heartbeats to, how often, and what they contain.
 //!
-//! In a cluster of more than [`crate::Config::mesh`] nodes, heartbeats that everyone hears would grow
-//! with its square. There each site has *stewards*, the same few nodes in everybody's eyes. They issue
-//! the tokens of the links that lead to their site, and know its hosts. A node speaks to
-//! - the stewards of its own site: rarely, and more often while anything flows to it those that advise, or would next, who
-//!   comes by a link;
-//! - the issuers of the links that lead away, while it has something to move: often to the one that
-//!   estimates the link while it has tokens or a share, more rarely to the others, which renew its
-//!   leases, and rarely while it waits;
-//! - the other ends of its moves;
-//! - as a steward, to the other issuers of its links as often as nodes of a small cluster do.
+//! A node sends to
+//! - the [stewards](crate::cluster) of its own site: rarely, and more often while it receives VMs;
+//! - the issuers of the links that lead away, while it has VMs to move: often to the link's coordinator, less often to
+//!   the others, which renew its leases, and rarely while it waits;
+//! - the other ends of its migrations;
+//! - as an issuer, the other issuers of its links; as a successor, all hosts that could be one.
 //!
-//! Whoever is spoken to answers. Evacuations are told to all stewards by the node at which they are
-//! asked for, and by each steward to all that it knows, at once.
+//! A recipient answers at the same rate. The node at which an evacuation is requested sends it to all stewards, and
+//! every node passes it on at once.
 //!
-//! Invariants: what a lease, a confirmation and an echo rest on is the same as in a small cluster.
-//! Numbers of heartbeats are of the speaker, not of a pair, and each number was sent at one moment.
+//! Invariant: heartbeat numbers belong to the sender, not to a pair, and each number was sent at one moment.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -49,52 +44,26 @@ struct News {
 }
 
 impl Node {
-    /// Whether the cluster is too large for everyone to tell everyone everything.
-    pub(crate) fn is_large(&self) -> bool {
-        self.directory.len() > self.config.mesh
-    }
-
-    pub(super) fn stewards(&self, site: SiteId) -> &[NodeId] {
-        self.directory.stewards(site, self.config.stewards)
-    }
-
-    pub(super) fn is_steward(&self, node: NodeId) -> bool {
-        let site = self.directory.site_of(node);
-        site.is_some_and(|site| self.stewards(site).contains(&node))
-    }
-
-    /// The nodes that may issue a link's tokens: all at its receiving end, or its stewards.
-    pub(super) fn candidates(&self, link: LinkId) -> Vec<NodeId> {
-        if !self.is_large() {
-            return self.directory.receivers(link).to_vec();
-        }
-        let sites = self.directory.link(link).map_or(&[][..], |entry| &entry.to);
-        let mut all: Vec<NodeId> =
-            sites.iter().flat_map(|site| self.stewards(*site)).copied().collect();
-        all.sort_unstable();
-        all
-    }
-
     /// Whether the silence of a node says anything: whether it ought to speak to this one.
     pub(super) fn expects(&self, node: NodeId) -> bool {
-        if !self.is_large() || self.audience.wishes(node) {
+        if self.audience.wishes(node) {
             return true;
         }
         let near = self.directory.site_of(node) == Some(self.site);
-        near && (self.stewards(self.site).contains(&self.me) || self.is_steward(node))
+        near && [self.me, node].iter().any(|one| self.stewards.of(self.site).contains(one))
     }
 
     /// Since when a node has been silent that ought to speak to this one.
     pub(super) fn silent_since(&self, node: NodeId) -> Instant {
         let heard_at = self.membership.peer(node).map_or(self.started_at, |peer| peer.heard_at);
         let since = self.partners.get(&node).copied();
-        heard_at.max(since.filter(|_| self.is_large()).unwrap_or_default())
+        heard_at.max(since.unwrap_or_default())
     }
 
-    /// Whether a message to `node` is worth relaying through other hosts if there is no direct path. In a large
-    /// cluster every host carries a relayed message, so this holds only for the live other end of a migration.
+    /// Whether a message to `node` is worth relaying through other hosts if there is no direct path. Every
+    /// connected host carries a relayed message, so this holds only for the live other end of a migration.
     pub fn may_relay_to(&self, now: Instant, node: NodeId) -> bool {
-        self.is_large() && self.partners.contains_key(&node) && self.observed().is_up(now, node)
+        self.partners.contains_key(&node) && self.observed().is_up(now, node)
     }
 
     /// Takes in a heartbeat that was for this node alone.
@@ -108,12 +77,17 @@ impl Node {
         let every = Duration::from_millis(said.every_ms.into()).min(LONGEST_INTERVAL);
         // Most of what a steward hears changes nothing of whom it speaks to.
         self.wishes_stale = !said.advice.is_empty() || !said.heartbeat.tables.is_empty();
+        let known = self.membership.up_peer(now, from).map(|peer| peer.heartbeat.incarnation);
+        let is_back = known != Some(said.heartbeat.incarnation);
         if !self.heard_every(now, from, said.heartbeat, every, fx) {
             return;
         }
         let wanted = Duration::from_millis(said.wanted_ms.into()).min(LONGEST_INTERVAL);
         let wanted = Some(wanted.max(self.config.busy_heartbeat)).filter(|_| said.wanted_ms > 0);
         self.audience.heard(now, from, wanted);
+        if is_back {
+            self.audience.hurry(now, from);
+        }
         self.note_leads(now, from, &said.leads);
         for advice in said.advice {
             if self.issues(from, advice.link) && self.holders.contains_key(&advice.link) {
@@ -150,12 +124,12 @@ impl Node {
             let sample = self.samples.get(now, link);
             sample.is_some_and(|sample| sample.sent.0 > 0 || sample.arrived.0 > 0)
         };
-        let steward = self.stewards(self.site).contains(&self.me);
+        let steward = self.stewards.of(self.site).contains(&self.me);
         let moves_here = self.arrivals.all().next().is_some();
         let here =
-            self.candidates.keys().filter(|link| self.directory.is_receiver(**link, self.me));
-        let advisers: Vec<NodeId> = here.flat_map(|link| self.advisers(now, *link)).collect();
-        for node in self.stewards(self.site) {
+            || self.stewards.links().filter(|link| self.directory.is_receiver(*link, self.me));
+        let advisers: Vec<NodeId> = here().flat_map(|link| self.advisers(now, link)).collect();
+        for node in self.stewards.of(self.site) {
             let every = match advisers.contains(node) {
                 true if moves_here => self.config.waiting_heartbeat,
                 true => rarely,
@@ -165,20 +139,25 @@ impl Node {
         }
         if steward {
             for (site, _) in self.directory.sites().filter(|(site, _)| *site != self.site) {
-                self.stewards(site).iter().for_each(|node| wish(*node, rarely));
+                self.stewards.of(site).iter().for_each(|node| wish(*node, rarely));
             }
         }
         for link in self.issuers.keys() {
-            let nodes = self.candidates.get(link).into_iter().flatten();
-            nodes.for_each(|node| wish(*node, self.pace()));
+            self.stewards.issuers(*link).iter().for_each(|node| wish(*node, self.pace()));
+            if self.stewards.is_successor() {
+                self.directory
+                    .receivers(*link)
+                    .iter()
+                    .for_each(|node| wish(*node, self.config.heartbeat));
+            }
         }
         // What arrives is reported to whoever estimates the link.
-        for (link, candidates) in &self.candidates {
-            if flows(*link) && self.directory.is_receiver(*link, self.me) {
-                if let Some(lead) = self.lead(now, *link) {
-                    wish(lead, often);
-                }
-                candidates.iter().for_each(|node| wish(*node, self.config.waiting_heartbeat));
+        for link in here().filter(|link| flows(*link)) {
+            if let Some(lead) = self.lead(now, link) {
+                wish(lead, often);
+            }
+            for node in self.stewards.issuers(link) {
+                wish(*node, self.config.waiting_heartbeat);
             }
         }
         let leaves = self.destinations();
@@ -199,7 +178,7 @@ impl Node {
                 true => (often, self.renewal()),
                 false => (self.config.waiting_heartbeat, self.config.waiting_heartbeat * 3),
             };
-            for node in self.candidates.get(link).into_iter().flatten() {
+            for node in self.stewards.issuers(*link) {
                 wish(*node, to_all);
             }
             if let Some(lead) = self.lead(now, *link) {
@@ -211,7 +190,7 @@ impl Node {
         }
         if now < self.tells_all_until {
             for (site, _) in self.directory.sites() {
-                self.stewards(site).iter().for_each(|node| wish(*node, self.renewal()));
+                self.stewards.of(site).iter().for_each(|node| wish(*node, self.renewal()));
             }
         }
         wishes
@@ -238,7 +217,7 @@ impl Node {
             Liveness::Unseen => listens,
             Liveness::Dead | Liveness::Left => false,
         };
-        let nodes = || self.candidates.get(&link).into_iter().flatten().copied().filter(may_lead);
+        let nodes = || self.stewards.issuers(link).iter().copied().filter(may_lead);
         let first = slices::issuer_of(link, 0, nodes());
         let next = slices::issuer_of(link, 0, nodes().filter(|node| first != Some(*node)));
         first.into_iter().chain(next)
@@ -279,7 +258,6 @@ impl Node {
             return;
         }
         self.heartbeat_number += 1;
-        self.heartbeat_at = now;
         self.membership.sent(now, self.heartbeat_number);
         let news = News {
             queue: self.queue_report(now),
@@ -288,6 +266,9 @@ impl Node {
             leads: self.other_leads(now),
         };
         for turn in turns {
+            if let Some(wanted) = turn.wanted {
+                self.membership.expect(now, turn.to, wanted);
+            }
             let said = self.compose_for(now, &turn, &news);
             fx.out(Output::Send { to: turn.to, bytes: wire::encode(&Message::Addressed(said)) });
         }
@@ -336,7 +317,7 @@ impl Node {
 
     /// Whether a node may issue a link's tokens.
     pub(super) fn issues(&self, node: NodeId, link: LinkId) -> bool {
-        self.candidates.get(&link).is_some_and(|nodes| nodes.contains(&node))
+        self.stewards.issuers(link).contains(&node)
     }
 
     /// This node's tables as far as they concern one sender.
@@ -344,7 +325,9 @@ impl Node {
         let mut tables = Vec::new();
         for (link, issuer) in &self.issuers {
             let table = issuer.table();
-            if table.version == 0 || self.directory.link(*link).is_none_or(|one| one.from != site) {
+            let sends = self.directory.link(*link).is_some_and(|one| one.from == site);
+            // A successor's table is its announcement.
+            if !(sends && table.version > 0 || self.stewards.is_successor()) {
                 continue;
             }
             let own = |entry: &&Entry| entry.sender == to;

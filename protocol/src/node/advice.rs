@@ -1,6 +1,6 @@
-//! What the estimator of a link advises its senders in a large cluster, and how they follow it.
+//! What the estimator of a link advises its senders, and how they follow it.
 //!
-//! A sender of a large cluster does not hear the other senders, so it cannot know the common order.
+//! A sender does not hear the other senders, so it cannot know the common order.
 //! The issuers do: all who wait tell them. The one that estimates the link's capacity, its *lead*,
 //! tells each sender which of its VMs have a share, which come next, and where room is likely.
 //! Advice is about what to begin; the right to send is in the tables of all issuers alone.
@@ -34,8 +34,6 @@ const ROOMS: usize = 4;
 pub(crate) struct Advised {
     heard_at: Instant,
     advice: Advice,
-    /// Since when nobody has been said to want the link, but for a VM of this host that is about to take it.
-    unwanted_since: Option<Instant>,
 }
 
 /// What a lead has to say to one sender, but for the rooms.
@@ -57,21 +55,13 @@ impl Node {
             }
             None => *node == self.me,
         };
-        slices::issuer_of(link, 0, self.candidates.get(&link)?.iter().copied().filter(leads))
+        slices::issuer_of(link, 0, self.stewards.issuers(link).iter().copied().filter(leads))
     }
 
     pub(super) fn take_advice(&mut self, now: Instant, advice: Advice) {
         let link = advice.link;
-        // What is left is a mere figure.
-        let same = |before: &Advice| *before == Advice { left: before.left, ..advice.clone() };
-        self.news |= self.advised.get(&link).is_none_or(|before| !same(&before.advice));
-        let before = self.unwanted_since(now, link);
-        let is_taken = self.departures.all().any(|one| one.link == link);
-        let unwanted_since = match advice.left {
-            0 => before.or(Some(now)),
-            _ => before.filter(|_| !advice.shares.is_empty() && !is_taken),
-        };
-        self.advised.insert(link, Advised { heard_at: now, advice, unwanted_since });
+        self.news |= self.advised.get(&link).is_none_or(|before| before.advice != advice);
+        self.advised.insert(link, Advised { heard_at: now, advice });
     }
 
     fn advice(&self, now: Instant, link: LinkId) -> Option<&Advice> {
@@ -90,30 +80,14 @@ impl Node {
         self.advice(now, link)?.first_waiting
     }
 
-    /// Bytes that all hosts which want a link have still to send, as its lead says.
-    pub(super) fn advised_left(&self, now: Instant, link: LinkId) -> Option<u64> {
-        Some(self.advice(now, link)?.left)
-    }
-
-    /// See [`Advised::unwanted_since`].
-    pub(super) fn unwanted_since(&self, now: Instant, link: LinkId) -> Option<Instant> {
-        self.advice(now, link).and(self.advised.get(&link)?.unwanted_since)
-    }
-
-    /// VMs of this host that have a share of a link.
-    pub(super) fn advised_shares(&self, now: Instant, link: LinkId) -> impl Iterator<Item = VmId> {
-        self.advice(now, link).into_iter().flat_map(|advice| &advice.shares).map(|(vm, ..)| *vm)
-    }
-
     /// Hosts of a link that are likely to have room, with their free memory.
     pub(super) fn advised_rooms(&self, now: Instant, link: LinkId) -> &[Room] {
         self.advice(now, link).map_or(&[], |advice| &advice.rooms)
     }
 
-    /// Own moves in a large cluster: asks for room and starts as advised.
+    /// Own moves: asks for room and starts as advised.
     pub(super) fn follow_advice(&mut self, now: Instant, fx: &mut Effects) {
         self.tell_stuck(now, fx);
-        self.leave_for_idle_link(now, fx);
         let links: Vec<LinkId> = self.holders.keys().copied().collect();
         for link in links {
             let Some(advice) = self.advice(now, link) else { continue };
@@ -133,7 +107,6 @@ impl Node {
             let known = |vm: &VmId| order.iter().any(|one| one.vm.vm == *vm);
             let next = advice.shares.iter().map(|(vm, ..)| *vm).chain(advice.ahead);
             let needed: Vec<VmId> = next.filter(known).collect();
-            self.give_up_on_slow_link(now, link, fx);
             self.reserve_all(now, link, &order, &needed, advice.first_waiting, fx);
             for contender in &order {
                 let share = advice.shares.iter().find(|(vm, ..)| *vm == contender.vm.vm);
@@ -178,7 +151,6 @@ impl Node {
             turns.entry(first.source).or_default().first_waiting = Some(first.vm.vm);
         }
         turns.retain(|sender, _| self.is_led(now, link, *sender));
-        self.left.insert(link, self.left_by(now, link));
         let before = self.turns.insert(link, turns).unwrap_or_default();
         let now_said = &self.turns[&link];
         let other = |node: &&NodeId| before.get(*node) != now_said.get(*node);
@@ -187,18 +159,6 @@ impl Node {
         for node in concerned {
             self.audience.hurry(now, node);
         }
-    }
-
-    /// What is left to send at all hosts that want a link, if they could go by another one.
-    fn left_by(&self, now: Instant, link: LinkId) -> u64 {
-        let from = |link| self.directory.link(link).map(|entry| entry.from);
-        let mut others = self.directory.links().filter(|(other, _)| *other != link);
-        if !others.any(|(other, _)| from(other) == from(link)) {
-            return 0;
-        }
-        let queues = self.membership.up(now).map(|(_, peer)| &peer.heartbeat.queue);
-        let wants = queues.filter(|queue| queue.head.iter().any(|head| head.link == link));
-        wants.fold(0, |sum, queue| sum.saturating_add(queue.bytes))
     }
 
     /// Senders whose entry in a table has become another hear of it at once.
@@ -235,7 +195,7 @@ impl Node {
                 ahead: turns.ahead,
                 first_waiting: turns.first_waiting,
                 rooms: self.rooms_for(now, to, *link),
-                left: self.left.get(link).copied().unwrap_or_default(),
+                left: 0,
             });
         }
         all

@@ -19,7 +19,8 @@ use crate::{
 impl Node {
     pub(super) fn direct(&mut self, now: Instant, from: NodeId, direct: Direct, fx: &mut Effects) {
         match direct {
-            Direct::HandOn(hand_on) => self.receive_hand_on(now, from, &hand_on, fx),
+            // Leases are not transferred; the issuers grant them to the next sender.
+            Direct::HandOn(_) => {}
             Direct::Ask { id, offline } if id.source == self.me => {
                 self.asked_as_source(now, id, offline, from, fx);
             }

@@ -2,13 +2,14 @@
 
 use alloc::{format, vec::Vec};
 
-use super::{Node, places::rank};
+use super::Node;
 use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
     membership::Liveness,
     output::NoticeKind,
     preflight::Verdict,
+    scheduler::placement::rank,
     time::Instant,
     vm::Vm,
 };

@@ -78,7 +78,6 @@ impl Node {
                     fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
                 }
                 self.outcomes.insert((departure.evacuation, vm), outcome);
-                self.inventory_at = Instant::default();
                 fx.urgent();
             }
             Ended::Failed(reason) => self.departure_failed(now, vm, reason, fx),
@@ -102,7 +101,6 @@ impl Node {
         fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
         self.vms.remove(&vm);
         self.setbacks.remove(&vm);
-        self.inventory_at = Instant::default();
         fx.urgent();
     }
 

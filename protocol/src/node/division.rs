@@ -1,4 +1,4 @@
-//! In a large cluster one issuer of a link divides it, its *lead*, and the others grant as that one says.
+//! One issuer of a link divides it, its *lead*, and the others grant as that one says.
 //!
 //! So only the lead has to hear often who waits, and only the lead puts thousands of VMs in order. What an issuer
 //! grants is its own slices' tokens, whoever divides: the right to that rests on nothing here.
@@ -12,7 +12,6 @@ use core::mem;
 use super::Node;
 use crate::{
     allocation::Share,
-    effects::Effects,
     ids::{LinkId, NodeId},
     membership::Liveness,
     message::{Division, HeadVm, Stage},
@@ -113,7 +112,7 @@ impl Node {
     }
 
     /// Grants at once by divisions that are others than before: that is little work, and senders wait for it.
-    pub(super) fn issue_as_told(&mut self, now: Instant, fx: &mut Effects) {
+    pub(super) fn issue_as_told(&mut self, now: Instant) {
         if self.has_left() {
             return;
         }
@@ -121,7 +120,7 @@ impl Node {
         let new = all.filter_map(|(link, told)| mem::take(&mut told.is_new).then_some(*link));
         for link in new.collect::<Vec<_>>() {
             if let Some(targets) = self.told_division(now, link).map(<[Target]>::to_vec) {
-                self.grant_by(now, link, &targets, fx);
+                self.grant_by(now, link, &targets);
             }
         }
     }
@@ -135,7 +134,7 @@ impl Node {
         }
         let before = self.own_divisions.insert(link, targets.to_vec());
         if before.is_none_or(|before| is_another(&before, targets)) {
-            for issuer in self.candidates.get(&link).into_iter().flatten() {
+            for issuer in self.stewards.issuers(link) {
                 self.audience.hurry(now, *issuer);
             }
         }
@@ -146,8 +145,15 @@ impl Node {
         self.own_divisions.remove(&link);
         if !self.has_strays(now, link) {
             self.turns.remove(&link);
-            self.left.remove(&link);
         }
+    }
+
+    /// This node no longer issues a link's tokens.
+    pub(super) fn forget_link(&mut self, link: LinkId) {
+        self.own_divisions.remove(&link);
+        self.told_divisions.remove(&link);
+        self.strays.remove(&link);
+        self.turns.remove(&link);
     }
 
     /// What this node as the lead of links tells another issuer of them.

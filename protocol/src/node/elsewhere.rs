@@ -69,6 +69,7 @@ impl KnownInventory {
         let is_live = |one: &&InventoryVm| one.vm.state != RunState::ShutOff;
         self.live = self.vms().filter(is_live).map(|one| one.vm.id).collect();
         self.largest = self.vms().map(|one| memory_needed(&one.vm)).max().unwrap_or(0);
+        self.memory = self.vms().map(|one| one.vm.memory).fold(0, u64::saturating_add);
         self.told_at = as_of;
     }
 

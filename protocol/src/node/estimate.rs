@@ -73,7 +73,7 @@ impl Node {
         let mut orders = Orders::new();
         let links: Vec<LinkId> = self.issuers.keys().copied().collect();
         for link in links {
-            let Some(receivers) = self.candidates.get(&link) else { continue };
+            let receivers = self.stewards.issuers(link);
             let up = receivers.iter().copied().filter(|node| self.membership.is_up(now, *node));
             if slices::issuer_of(link, 0, up) != Some(self.me) {
                 continue;

@@ -40,11 +40,9 @@ impl Node {
         let known = self.membership.peer(from);
         let before = known.map(|peer| Arc::clone(&peer.heartbeat));
         let was_alive = known.is_some_and(|peer| peer.liveness(now) == Liveness::Alive);
-        let same_life =
-            before.as_ref().is_some_and(|before| before.incarnation == heartbeat.incarnation);
         let is_news =
             !was_alive || before.as_ref().is_none_or(|before| is_news(before, &heartbeat));
-        self.news |= is_news && !self.only_issues();
+        self.news |= is_news;
         match self.membership.heard_every(now, from, Arc::clone(&heartbeat), every) {
             // Over seconds two clocks drift apart by as much as a queue delays.
             Ok(Some(round_trip)) if every <= self.config.heartbeat => {
@@ -73,17 +71,10 @@ impl Node {
             self.learn_evacuation(now, record, fx);
         }
         self.heard_of_groups(&heartbeat);
-        if !same_life {
-            // It knows of nothing that runs here.
-            self.inventory_at = Instant::default();
-        }
-        if !self.is_large() {
-            self.observe(from, before.as_deref(), &heartbeat, fx);
-        }
+        self.wishes_stale |= self.stewards.announced(from, &heartbeat.tables);
         for gossip in &heartbeat.capacities {
             if let Some(capacity) = self.capacities.get_mut(&gossip.link) {
-                let is_other = capacity.adopt(gossip);
-                self.news |= is_other && !self.only_issues();
+                self.news |= capacity.adopt(gossip);
             }
         }
         let me = (self.me, self.incarnation);
@@ -275,8 +266,7 @@ impl Node {
 
     /// Sees whose standing has changed.
     pub(super) fn watch_members(&mut self, now: Instant, fx: &mut Effects) {
-        let changes = self.membership.changed(now);
-        for Change { node, now: liveness, .. } in changes.iter().copied() {
+        for Change { node, now: liveness, .. } in self.membership.changed(now) {
             if matches!(liveness, Liveness::Dead | Liveness::Left) {
                 self.forget_stray(node);
             }
@@ -288,11 +278,10 @@ impl Node {
                 }
             }
         }
-        let observed = match &mut self.replication {
-            Some(replication) => replication.changed_members(now),
-            None => changes,
-        };
-        for Change { node, before, now: liveness } in observed {
+        for Change { node, before, now: liveness } in self.replication.changed_members(now) {
+            if liveness == Liveness::Dead && !self.membership.is_up(now, node) {
+                self.stewards.announced(node, &[]);
+            }
             self.inventories_changed = true;
             let name = self.directory.name(node);
             let text = match liveness {
@@ -306,9 +295,6 @@ impl Node {
                 Liveness::Unseen => continue,
             };
             fx.notice(NoticeKind::Member, text);
-            if !self.is_large() {
-                fx.urgent();
-            }
         }
     }
 }

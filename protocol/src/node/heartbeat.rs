@@ -5,12 +5,10 @@ use core::time::Duration;
 
 use super::{KnownInventory, Node, heard::INVENTORY_PART};
 use crate::{
-    cluster::Replication,
     departures::Departure,
     effects::Effects,
     ids::{EvacuationId, LinkId, NodeId},
-    message::{Heartbeat, HostReport, Inventory, InventoryVm, LinkReport, Message, VmState},
-    output::Output,
+    message::{HostReport, Inventory, InventoryVm, LinkReport, VmState},
     planted::Bug,
     time::Instant,
     tokens::Table,
@@ -18,12 +16,6 @@ use crate::{
     wire,
 };
 
-/// Time after which an unchanged inventory is told again, for those who missed it.
-const INVENTORY_EVERY: Duration = Duration::from_secs(5);
-/// Shortest time between two inventories.
-const INVENTORY_SPACING: Duration = Duration::from_millis(500);
-/// Shortest time between two looks whether it has changed, which cost as much as the inventory.
-const INVENTORY_LOOKS: Duration = Duration::from_millis(100);
 /// Most outcomes in one message: with the longest names they take half of it.
 const OUTCOMES_PER_PART: usize = 40;
 /// Most reasons told of one VM: there is one for each host that cannot take it.
@@ -38,33 +30,11 @@ struct Listed<'a> {
 }
 
 impl Node {
-    /// Whether something is going on that others must follow closely.
-    pub(super) fn busy(&self) -> bool {
-        !self.departures.is_empty()
-            || self.arrivals.all().next().is_some()
-            || self.issuers.values().any(|issuer| !issuer.table().entries.is_empty())
-    }
-
-    pub(super) fn next_heartbeat(&self) -> Instant {
-        if self.is_large() {
-            return self.audience.next().unwrap_or(Instant(u64::MAX));
-        }
-        let pause = if self.heartbeat_urgent {
-            self.config.urgent_spacing
-        } else if self.busy() {
-            self.config.busy_heartbeat
-        } else {
-            self.config.heartbeat
-        };
-        self.heartbeat_at + pause
-    }
-
     /// Says that this daemon stops. It may not wake again, so no spacing holds that back.
     pub(super) fn say_goodbye(&mut self, fx: &mut Effects) {
         self.leaving = true;
-        self.heartbeat_at = Instant::default();
         self.audience.forget_spacing();
-        self.replication.iter_mut().for_each(Replication::hurry);
+        self.replication.hurry();
         fx.urgent();
     }
 
@@ -72,47 +42,6 @@ impl Node {
     /// since nobody grants tokens to a node that has left.
     pub(super) fn has_left(&self) -> bool {
         self.leaving && !self.departures.all().any(Departure::switches_over)
-    }
-
-    /// Sends a heartbeat and the inventory if they are due.
-    pub(super) fn speak(&mut self, now: Instant, fx: &mut Effects) {
-        if self.is_large() {
-            self.speak_to_each(now, fx);
-            return self.replicate(now, fx);
-        }
-        if self.heartbeat_number == 0 || now >= self.next_heartbeat() {
-            self.heartbeat_number += 1;
-            self.heartbeat_at = now;
-            self.heartbeat_urgent = false;
-            let heartbeat = self.compose(now);
-            self.membership.sent(now, self.heartbeat_number);
-            fx.out(Output::Broadcast(wire::encode(&Message::Heartbeat(heartbeat))));
-        }
-        self.tell_inventory(now, fx);
-    }
-
-    fn compose(&mut self, now: Instant) -> Heartbeat {
-        let host = self.host_report();
-        let accepted = self.acceptances(now);
-        Heartbeat {
-            incarnation: self.incarnation,
-            number: self.heartbeat_number,
-            leaving: self.has_left(),
-            echoes: self.membership.echoes(now),
-            host,
-            arriving: self.arrivals.vms(),
-            links: self.own_link_reports(now),
-            queue: self.queue_report(now),
-            tables: self.tables(),
-            accepted,
-            capacities: self
-                .capacities
-                .iter()
-                .map(|(link, capacity)| capacity.gossip(*link))
-                .filter(|gossip| gossip.epoch > 0)
-                .collect(),
-            evacuations: self.evacuations.gossip(now, self.heartbeat_number),
-        }
     }
 
     /// This host, as it reports itself.
@@ -139,8 +68,7 @@ impl Node {
     }
 
     pub(super) fn tables(&self) -> Vec<Table> {
-        let made = |table: &&Table| table.version > 0;
-        self.issuers.values().map(|issuer| issuer.table()).filter(made).cloned().collect()
+        self.issuers.values().map(|issuer| issuer.table()).cloned().collect()
     }
 
     pub(crate) fn own_link_reports(&self, now: Instant) -> Vec<LinkReport> {
@@ -161,25 +89,6 @@ impl Node {
         self.holders.get(&link).map_or(0, |holder| holder.usable(now))
     }
 
-    fn tell_inventory(&mut self, now: Instant, fx: &mut Effects) {
-        if now.since(self.inventory_at) < INVENTORY_SPACING && self.inventory_version > 0 {
-            return;
-        }
-        let due = self.inventory_version == 0 || now.since(self.inventory_at) >= INVENTORY_EVERY;
-        if !due {
-            if now.since(self.inventory_looked_at) < INVENTORY_LOOKS {
-                return;
-            }
-            self.inventory_looked_at = now;
-            if !self.inventory_changed(now) {
-                return;
-            }
-        }
-        for inventory in self.next_inventory(now) {
-            fx.out(Output::Broadcast(wire::encode(&Message::Inventory(inventory))));
-        }
-    }
-
     /// The parts of a new version of the inventory, or nothing if the last one still holds.
     pub(super) fn changed_inventory(&mut self, now: Instant) -> Vec<Inventory> {
         let is_current = self.inventory_version > 0
@@ -194,7 +103,6 @@ impl Node {
             vms.extend(self.inventory_sent.iter().cloned());
         }
         self.inventory_version += 1;
-        self.inventory_at = now;
         let mut outcomes = self.outcomes_told(now);
         self.outcomes_sent.clone_from(&outcomes);
         let mut parts = match self.config.planted(Bug::EndlessInventory) {

@@ -10,10 +10,7 @@ pub(crate) mod absorb;
 mod addressed;
 mod advice;
 pub(crate) mod barred;
-mod begun_groups;
-pub(crate) mod behind_links;
 mod both_ends;
-mod busy_destination;
 mod checks;
 mod claims;
 mod commit;
@@ -25,20 +22,16 @@ pub(crate) mod ended;
 pub(crate) mod estimate;
 pub(crate) mod fallen;
 pub mod foresight;
-pub(crate) mod handing_on;
 mod heard;
 mod heartbeat;
-mod idle_links;
 pub(crate) mod manifest;
 mod news;
-mod places;
+mod placing;
 pub(crate) mod queue;
 mod replicated;
 pub(crate) mod samples;
 pub(crate) mod schedule;
-mod shared_interfaces;
 pub(crate) mod shown;
-pub(crate) mod slow_link;
 mod standing;
 mod stock;
 mod stranded;
@@ -53,14 +46,12 @@ use core::time::Duration;
 
 use self::{
     advice::{Advised, Turns},
-    begun_groups::BegunGroups,
     claims::Claims,
     division::Told,
     elsewhere::Double,
     foresight::Foresight,
     manifest::Manifests,
     news::is_looked_at,
-    places::Places,
     samples::Samples,
     stranded::AllStranded,
     strays::Strays,
@@ -69,7 +60,7 @@ use crate::{
     arrivals::{Arrival, Arrivals},
     audience::Audience,
     capacity::Capacity,
-    cluster::Replication,
+    cluster::{Replication, Stewards},
     config::Config,
     departures::{Departure, Departures, Remedy, step},
     directory::Directory,
@@ -83,6 +74,7 @@ use crate::{
     output::Output,
     planted::Bug,
     preflight::Eligibility,
+    scheduler::{groups::StartedGroups, placement::Placement},
     sorted::{ByNode, Map, Set},
     time::{Instant, milliseconds},
     tokens::{
@@ -95,7 +87,7 @@ use crate::{
 
 /// Longest time between two wake-ups.
 const LONGEST_SLEEP: Duration = Duration::from_millis(500);
-/// The same of a node of a large cluster that issues nothing and moves nothing.
+/// The same of a node that issues nothing and moves nothing.
 const LONGEST_IDLE_SLEEP: Duration = Duration::from_secs(2);
 /// Why the hypervisor counts as down from the start until it has answered once.
 const NOT_ANSWERED_YET: &str = "it has not answered yet";
@@ -121,6 +113,8 @@ pub struct KnownInventory {
     pub(crate) live: Set<VmId>,
     /// Memory that the largest of them needs elsewhere, bytes.
     pub(crate) largest: u64,
+    /// Memory of all of them, bytes.
+    pub(crate) memory: u64,
     /// VMs that have arrived here from that host, and when. An inventory written earlier may still be on its way.
     departed: Map<VmId, Instant>,
 }
@@ -162,11 +156,13 @@ pub struct Node {
     pub(crate) config: Config,
     pub(crate) directory: Directory,
     pub(crate) membership: Membership,
-    /// `None` in a cluster whose heartbeats and inventories are broadcast.
-    replication: Option<Replication>,
+    replication: Replication,
+    pub(crate) stewards: Stewards,
     pub(crate) evacuations: Evacuations,
     pub(crate) holders: Map<LinkId, Holder>,
     pub(crate) issuers: Map<LinkId, Issuer>,
+    /// The highest table version of this node's earlier terms as a successor.
+    last_table_version: u64,
     pub(crate) capacities: Map<LinkId, Capacity>,
     pub(crate) samples: Samples,
     pub(crate) granted: Map<LinkId, (BytesPerSec, Instant)>,
@@ -181,8 +177,6 @@ pub struct Node {
     /// Since when what was written, while that is not durable, has been waiting without any progress.
     writes_since: Instant,
     pub(crate) vms: Map<VmId, Vm>,
-    /// Memory that the largest of them needs elsewhere, bytes.
-    largest: u64,
     pub(crate) setbacks: Map<VmId, Setback>,
     pub(crate) eligibility: Eligibility,
     /// VMs that ended here before they had left, and whether the hypervisor has been told in this life that
@@ -190,9 +184,8 @@ pub struct Node {
     ended: Map<VmId, bool>,
     /// VMs that run here and wait to leave, and whether they were seen to run in this life.
     waiting: Map<VmId, bool>,
-    begun_groups: BegunGroups,
-    /// Where VMs had best go that wait, if the room behind the fastest of several links is scarce.
-    behind_links: Places,
+    started_groups: StartedGroups,
+    placement: Placement,
     foresight: Foresight,
     /// Since when VMs of which nobody has been told yet cannot go.
     stuck_since: Map<VmId, Instant>,
@@ -216,33 +209,29 @@ pub struct Node {
     /// The hosts that were heard, by site, each with its free memory if it takes arrivals: who hears
     /// thousands cannot go through all of them for a few.
     rooms: Map<SiteId, Map<NodeId, Option<u64>>>,
-    /// The nodes that may issue each link's tokens, by id; in a large cluster only of links that
-    /// touch this site.
-    pub(crate) candidates: Map<LinkId, Vec<NodeId>>,
-    /// In a large cluster: whom this node speaks to.
+    /// Whom this node speaks to.
     audience: Audience,
-    /// In a large cluster: when this node last saw to whom it wants to speak, and whether something
+    /// When this node last saw to whom it wants to speak, and whether something
     /// may have changed that since.
     wished_at: Instant,
     wishes_stale: bool,
-    /// In a large cluster: the other ends of this node's moves, and since when they are that.
+    /// The other ends of this node's moves, and since when they are that.
     partners: Map<NodeId, Instant>,
-    /// In a large cluster: until when an evacuation that was asked for here is told to all stewards.
+    /// Until when an evacuation that was asked for here is told to all stewards.
     tells_all_until: Instant,
-    /// In a large cluster: what the lead of each link advised this node.
+    /// What the lead of each link advised this node.
     advised: Map<LinkId, Advised>,
-    /// In a large cluster: what this node as a lead has to say to each sender of a link.
+    /// What this node as a lead has to say to each sender of a link.
     turns: Map<LinkId, Map<NodeId, Turns>>,
-    /// In a large cluster: see [`Advice::left`](crate::message::Advice::left).
-    left: Map<LinkId, u64>,
-    /// In a large cluster: how this node as a lead divides its links.
+    /// How this node as a lead divides its links.
     own_divisions: Map<LinkId, Vec<Target>>,
-    /// In a large cluster: how the leads of the links whose tokens this node issues divide them.
+    /// How the leads of the links whose tokens this node issues divide them.
     told_divisions: Map<LinkId, Told>,
-    /// In a large cluster: who does not hear the leads of the links whose tokens this node issues.
+    /// Who does not hear the leads of the links whose tokens this node issues.
     strays: Strays,
-    /// When this node last divided its links, or saw what to begin by them, and whether something has happened since.
-    divided: (Instant, bool),
+    /// When this node last recomputed its schedule, and whether anything has happened since.
+    divided_at: Instant,
+    division_is_stale: bool,
     /// Whether something has happened that the division of the links must not wait for.
     news: bool,
     /// Until when this node confirms the tables that it goes by.
@@ -258,12 +247,8 @@ pub struct Node {
     pub(crate) started_at: Instant,
     attempt: u64,
     pub(crate) heartbeat_number: u64,
-    heartbeat_at: Instant,
     heartbeat_urgent: bool,
     inventory_version: u64,
-    inventory_at: Instant,
-    /// When this node last looked whether its inventory has changed.
-    inventory_looked_at: Instant,
     inventory_sent: Vec<InventoryVm>,
     outcomes_sent: Vec<(EvacuationId, Outcome)>,
     ticked_at: Instant,
@@ -300,11 +285,12 @@ impl Node {
             site,
             incarnation,
             membership: Membership::new(me, incarnation, &config),
-            replication: (directory.len() > config.mesh)
-                .then(|| Replication::new((me, site), incarnation, &config, &directory)),
+            replication: Replication::new((me, site), incarnation, &config, &directory),
+            stewards: Stewards::new((me, site), &config, &directory),
             evacuations: Evacuations::default(),
             holders: Map::new(),
             issuers: Map::new(),
+            last_table_version: 0,
             capacities: Map::new(),
             samples: Samples::new(config.tuning()),
             granted: Map::new(),
@@ -315,7 +301,6 @@ impl Node {
             journal_hangs: false,
             writes_since: now,
             vms: Map::new(),
-            largest: 0,
             setbacks: Map::new(),
             eligibility: Eligibility::default(),
             ended: Map::new(),
@@ -336,7 +321,6 @@ impl Node {
             claims: Map::new(),
             stranded: AllStranded::default(),
             rooms: Map::new(),
-            candidates: Map::new(),
             audience: Audience::new(config.urgent_spacing),
             partners: Map::new(),
             wished_at: Instant::default(),
@@ -344,28 +328,25 @@ impl Node {
             tells_all_until: Instant::default(),
             advised: Map::new(),
             turns: Map::new(),
-            left: Map::new(),
             own_divisions: Map::new(),
             told_divisions: Map::new(),
             strays: Strays::new(),
-            divided: (Instant::default(), false),
+            divided_at: Instant::default(),
+            division_is_stale: false,
             news: true,
             confirms_until: Instant::default(),
             heard_of: ByNode::default(),
             listed_in: Map::new(),
             given_here: Map::new(),
             leaving: false,
-            begun_groups: BegunGroups::new(),
-            behind_links: Places::new(),
+            started_groups: StartedGroups::default(),
+            placement: Placement::default(),
             foresight: Foresight::default(),
             started_at: now,
             attempt: 0,
             heartbeat_number: 0,
-            heartbeat_at: Instant::default(),
             heartbeat_urgent: true,
             inventory_version: 0,
-            inventory_at: Instant::default(),
-            inventory_looked_at: Instant::default(),
             inventory_sent: Vec::new(),
             outcomes_sent: Vec::new(),
             ticked_at: now,
@@ -381,10 +362,6 @@ impl Node {
         };
         let directory = node.directory.clone();
         for (link, entry) in directory.links() {
-            let touches = entry.from == site || entry.to.contains(&site);
-            if touches || !node.is_large() {
-                node.candidates.insert(link, node.candidates(link));
-            }
             let tuning = node.config.tuning();
             let capacity =
                 Capacity::new(entry.initial, entry.ceiling, entry.reserve_permille, tuning);
@@ -392,11 +369,8 @@ impl Node {
             if entry.from == site {
                 node.holders.insert(link, Holder::new(now, link, &node.config));
             }
-            if node.candidates.get(&link).is_some_and(|nodes| nodes.contains(&me)) {
-                let issuer = Issuer::new(link, node.config.lease_with_drift());
-                node.issuers.insert(link, issuer.with(node.config.all_planted()));
-            }
         }
+        node.take_roles(now);
         node.restore(now, journal)?;
         node.wakes_at = node.next_step();
         Ok(node)
@@ -472,19 +446,17 @@ impl Node {
     pub fn handle(&mut self, now: Instant, input: Input) {
         let mut fx = Effects::default();
         let is_due = now >= self.wakes_at;
+        self.allow_for_lag(now);
         let changes_wishes = !matches!(input, Input::Wake);
         let wishes_were_stale = core::mem::replace(&mut self.wishes_stale, changes_wishes);
         let is_looked_at = is_looked_at(&input);
         self.news |= !is_looked_at && !matches!(input, Input::Wake);
         self.absorb(now, input, &mut fx);
         self.wishes_stale |= wishes_were_stale;
-        let waits = is_looked_at && !self.news && fx.is_empty() && !is_due;
-        self.divided.1 |= waits && self.is_large();
-        let next = match self.is_large() {
-            // What was said may call for an answer before that, or at once.
-            true => waits.then(|| self.next_answer().min(self.wakes_at)).filter(|next| *next > now),
-            false => waits.then_some(self.wakes_at),
-        };
+        let waits = is_looked_at && fx.is_empty() && !is_due;
+        self.division_is_stale = true;
+        // What was said may call for an answer before that, or at once.
+        let next = waits.then(|| self.next_answer().min(self.wakes_at)).filter(|next| *next > now);
         if next.is_none() {
             self.follow(now, &mut fx);
         }
@@ -507,30 +479,59 @@ impl Node {
         self.clear_remains(now, fx);
         self.keep_evacuations(now, fx);
         self.vouch_for_arrivals(now, fx);
+        self.take_roles(now);
         self.update_claims(now, fx);
-        let concludes = self.concludes(now, fx.urgent);
-        if self.is_large() {
-            let orders = if concludes.division { self.estimate(now, fx) } else { Map::new() };
-            if concludes.moves {
-                self.follow_advice(now, fx);
-                self.tell_late(now, fx);
-            }
-            match concludes.division {
-                true => self.issue(now, orders, fx),
-                false => self.issue_as_told(now, fx),
-            }
-        } else if concludes.division {
-            self.choose_behind_links(now);
+        self.news |= fx.urgent;
+        if now >= self.next_division() {
+            (self.divided_at, self.division_is_stale, self.news) = (now, false, false);
             let orders = self.estimate(now, fx);
-            self.start_moves(now, fx);
+            self.place(now, fx);
+            self.follow_advice(now, fx);
             self.tell_late(now, fx);
-            self.issue(now, orders, fx);
-            self.hand_on(now, fx);
+            self.issue(now, orders);
+        } else {
+            self.issue_as_told(now);
         }
         self.grant(now, fx);
         self.ticked_at = now;
         self.heartbeat_urgent |= core::mem::take(&mut fx.urgent);
-        self.speak(now, fx);
+        self.speak_to_each(now, fx);
+        self.replicate(now, fx);
+    }
+
+    /// Time for which this daemon did not run is not counted as silence of the others: their messages are still
+    /// in its queues. This is the local health awareness of Lifeguard (Dadgar et al., 2018).
+    fn allow_for_lag(&mut self, now: Instant) {
+        let lag = now.since(self.wakes_at);
+        if lag > self.config.busy_heartbeat {
+            self.membership.postpone(self.wakes_at, lag);
+            self.replication.postpone(self.wakes_at, lag);
+        }
+    }
+
+    /// Starts or stops issuing when this node becomes a successor or stands down.
+    fn take_roles(&mut self, now: Instant) {
+        let is_root = self.replication.is_root();
+        self.wishes_stale |= self.stewards.update(now, is_root);
+        for link in self.stewards.links().collect::<Vec<_>>() {
+            match (self.issues(self.me, link), self.issuers.contains_key(&link)) {
+                (true, false) => {
+                    let mut issuer = Issuer::new(link, self.config.lease_with_drift());
+                    if self.stewards.has_successors(link) {
+                        issuer = issuer.among_successors();
+                    }
+                    // Senders ignore a table that is older than one of an earlier term.
+                    let issuer = issuer.after_version(self.last_table_version);
+                    self.issuers.insert(link, issuer.with(self.config.all_planted()));
+                }
+                (false, true) => {
+                    let version = self.issuers.remove(&link).map(|issuer| issuer.table().version);
+                    self.last_table_version = self.last_table_version.max(version.unwrap_or(0));
+                    self.forget_link(link);
+                }
+                _ => {}
+            }
+        }
     }
 
     /// What the journal has to say of each move here, encoded: of those that leave, once they have begun.
@@ -605,14 +606,15 @@ impl Node {
 
     /// When this node speaks next, or has to divide a link anew since something was said.
     fn next_answer(&self) -> Instant {
-        let divides = self.is_large() && self.divided.1 && !self.issuers.is_empty();
-        let division = divides.then(|| self.divided.0 + self.config.division_spacing);
-        let replication = self.replication.as_ref().map(Replication::next_deadline);
-        division.into_iter().chain(replication).fold(self.next_heartbeat(), Instant::min)
+        let divides = self.news || self.division_is_stale && !self.issuers.is_empty();
+        let division =
+            divides.then(|| self.next_division().max(self.ticked_at + Duration::from_nanos(1)));
+        let heartbeat = self.audience.next();
+        division.into_iter().chain(heartbeat).fold(self.replication.next_deadline(), Instant::min)
     }
 
     fn next_step(&mut self) -> Instant {
-        let idle = self.is_large() && self.issuers.is_empty() && self.partners.is_empty();
+        let idle = self.issuers.is_empty() && self.partners.is_empty();
         let next = self.ticked_at + if idle { LONGEST_IDLE_SLEEP } else { LONGEST_SLEEP };
         let next = next.min(self.next_answer());
         let issuers = self.issuers.values().filter_map(Issuer::next_change);

@@ -1,9 +1,7 @@
-//! When a node draws its conclusions: at once after what changes who wants, has or issues something.
-//! Mere figures wait for the next step.
-//!
-//! Busy nodes speak four times a second, mostly to say how many bytes fewer are left. What follows from
-//! such figures hardly changes, and computing it is the dearest thing that a node does. The next step
-//! comes with the next wake-up, when this node speaks itself.
+//! Decides when a node recomputes its schedule: soon after a change in who wants, holds or issues something, and
+//! otherwise at intervals. Most heartbeats only report progress, and the schedule is a node's most expensive work.
+
+use core::time::Duration;
 
 use super::Node;
 use crate::{
@@ -43,31 +41,19 @@ pub(super) fn is_news(before: &Heartbeat, now: &Heartbeat) -> bool {
         || !before.queue.head.iter().map(head).eq(now.queue.head.iter().map(head))
 }
 
-/// What a node concludes in one step.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Concludes {
-    /// How its links are divided.
-    pub(super) division: bool,
-    /// In a large cluster: what to begin, as it was advised.
-    pub(super) moves: bool,
-}
+/// Peers from which on a change waits for the whole [`crate::Config::division_spacing`].
+const MANY_PEERS: u32 = 64;
 
 impl Node {
-    /// Whether this node only divides links among others, and does that at intervals, whatever it hears: an issuer of a large
-    /// cluster hears hundreds, and each would make it see everything anew.
-    pub(super) fn only_issues(&self) -> bool {
-        self.is_large() && !self.issuers.is_empty() && self.departures.is_empty()
-    }
-
-    /// What this node concludes in this step.
-    pub(super) fn concludes(&mut self, now: Instant, urgent: bool) -> Concludes {
-        let is_due = now >= self.divided.0 + self.config.division_spacing;
-        let moves = core::mem::take(&mut self.news) || urgent || is_due;
-        // An issuer of a large cluster hears hundreds: what each says is no reason to divide the link anew.
-        let is_busy = self.is_large() && !self.issuers.is_empty();
-        let is_done = if is_busy { is_due } else { moves };
-        // Only a large cluster's links have to be remembered: in a small one the next step is never far.
-        self.divided = if is_done { (now, false) } else { (self.divided.0, self.is_large()) };
-        Concludes { division: is_done && (is_busy || !self.is_large()), moves }
+    /// When the schedule is recomputed next. A change shortens the wait, the less the more peers can cause one.
+    pub(super) fn next_division(&self) -> Instant {
+        let spacing = self.config.division_spacing;
+        let peers = u32::try_from(self.audience.len()).map_or(MANY_PEERS, |it| it.min(MANY_PEERS));
+        let wait = match self.news {
+            true if self.issuers.is_empty() || !self.departures.is_empty() => Duration::ZERO,
+            true => spacing * peers / MANY_PEERS,
+            false => spacing,
+        };
+        self.divided_at + wait
     }
 }

@@ -3,14 +3,11 @@
 use alloc::{format, string::String, vec::Vec};
 use core::time::Duration;
 
-use super::{
-    KnownInventory, Node, barred::Refusals, begun_groups::Way, departed::REFUSED_FOR, places::rank,
-};
+use super::{Node, barred::Refusals, placing::Target};
 use crate::{
     arrivals::{memory_needed, too_little},
     departures::{Departure, Phase},
-    ids::{EvacuationId, LinkId, NodeId, SiteId, VmId, mixed},
-    membership::Liveness,
+    ids::{EvacuationId, LinkId, NodeId, SiteId, VmId},
     message::{HeadVm, QueueReport, Stage},
     output::NoticeKind,
     planted::Bug,
@@ -22,60 +19,18 @@ use crate::{
     vm::{Vm, converging_rate},
 };
 
-/// Waiting VMs told in detail in each heartbeat, besides those under way: as many as may have room at a time,
-/// see [`crate::Config::departures_at_once`]. With less the others do not know what comes next; each one
-/// more costs its forty bytes in every heartbeat.
+/// Waiting VMs that each heartbeat lists, besides those under way. With fewer the coordinator does not know what
+/// comes next; each one more costs forty bytes per heartbeat.
 pub(crate) const HEAD: Constant<usize> = Name::Head.of(4);
 /// Round-trip time of a link over which nobody has been heard: between two towns. It counts until the first
 /// echo. With less a first start is expected too soon, with more too late.
 pub(crate) const FIRST_ROUND_TRIP: Constant<Duration> =
     Name::FirstRoundTrip.of(Duration::from_millis(50));
 
-/// Failures after which a VM whose place is scarce does not wait for that any longer.
-const PATIENT_FOR: u32 = 3;
 /// How long a VM must have found no way before people are told.
 const STUCK_FOR: Duration = Duration::from_secs(2);
 /// Time between two looks whether one finds none.
 const STUCK_LOOKS: Duration = Duration::from_millis(500);
-
-/// A host that takes VMs, as this one sees it.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Target {
-    pub(super) node: NodeId,
-    pub(super) link: LinkId,
-    /// Memory that is free there and not yet planned for by this host, bytes.
-    pub(super) free: u64,
-    /// Memory that it has set aside for VMs which have not begun to move, bytes; zero where all VMs of this host
-    /// find room without that.
-    pub(super) reserved: u64,
-}
-
-/// A target among those of which a VM chooses one.
-struct Choice {
-    target: Target,
-    /// Bytes of the VMs that have chosen the link already.
-    before: u64,
-    /// Bytes on their way to the host, as far as they are known.
-    inbound: u64,
-    /// Whether the link is not one by which this host's moves stand still.
-    flows: bool,
-    /// See [`Node::is_hoped`].
-    is_hoped: bool,
-    /// What the interfaces behind the link take in together, or what the fastest link carries if that is less.
-    taken_in: BytesPerSec,
-}
-
-/// Where a waiting VM stands among all: those behind it do not tell for its choice of a link, so that
-/// the choices of all hosts settle.
-pub(super) type Rank = (core::cmp::Reverse<u8>, u64, crate::ids::VmId);
-
-/// Notes that so many bytes more are before whatever else takes a link.
-fn burden(choices: &mut [Choice], link: LinkId, bytes: u64) {
-    for choice in choices.iter_mut().filter(|choice| choice.target.link == link) {
-        choice.before = choice.before.saturating_add(bytes);
-        choice.is_hoped = false;
-    }
-}
 
 impl Node {
     /// The VMs of this host that wait for their turn, in this host's order.
@@ -96,21 +51,16 @@ impl Node {
         if self.config.planted(Bug::LeftBehind) {
             waiting.retain(|vm| self.vms.keys().next_back() != Some(&vm.id));
         }
-        self.take_turns(&mut waiting);
+        self.started_groups.sort(&mut waiting);
         // The longest one is always among those that the others are told of: it may be what the end
         // would wait for.
-        let head = self.told_ahead();
+        let head = self.config.tuning().of(HEAD);
         if waiting.len() > head {
             let longest = waiting.iter().enumerate().max_by_key(|(_, vm)| vm.bytes());
             let longest = waiting.remove(longest.map_or(0, |(index, _)| index));
             waiting.insert(head - 1, longest);
         }
         waiting
-    }
-
-    /// Waiting VMs that are told in detail: in a large cluster one less, where they are most of what is said.
-    fn told_ahead(&self) -> usize {
-        self.config.tuning().of(HEAD) - usize::from(self.is_large())
     }
 
     /// Why a VM of this host does not move although it should: all reasons. Empty if it can.
@@ -142,7 +92,7 @@ impl Node {
         }
         let targets = self.targets(now, &sites);
         let finds_room = targets.iter().any(|target| self.takes(now, target, vm));
-        if !finds_room && !self.gets_room(now, &targets, vm) {
+        if !finds_room && self.placement.of(vm.id).is_none() {
             reasons.extend(self.refusals(now, &sites, vm));
         }
         reasons
@@ -158,7 +108,7 @@ impl Node {
                 || self.hindrance().is_none()
                     && self.failed_lately(now, vm.id).is_none()
                     && (targets.iter().any(|target| self.takes(now, target, vm))
-                        || self.gets_room(now, targets, vm)))
+                        || self.placement.of(vm.id).is_some()))
     }
 
     /// What made the last attempt to move a VM fail, while it waits for the next one.
@@ -194,82 +144,18 @@ impl Node {
     /// The next waiting VMs with the destination and the link of `targets` that each would take, as many as are
     /// told.
     pub(super) fn choices(&self, now: Instant, targets: &[Target]) -> Vec<(&Vm, NodeId, LinkId)> {
-        let mut chosen = Vec::new();
-        let waiting = self.waiting(now);
-        if waiting.is_empty() || targets.is_empty() {
-            return chosen;
-        }
-        let several = targets.windows(2).any(|two| two[0].link != two[1].link);
-        let queued = if several { self.queued_elsewhere(now) } else { Vec::new() };
-        let mut choices = self.weighed(now, targets, several);
-        let grouped = waiting.iter().any(|vm| vm.policy.group().is_some());
-        let mut ways = if grouped { self.ways_of_groups(now) } else { Map::new() };
-        let mut counted = queued.iter().peekable();
-        let places = self.places(now, targets, &waiting);
-        let idle = self.idle_links(now, targets);
-        for vm in waiting {
-            let place = places.as_ref().map(|places| places.get(&vm.id).copied());
-            let waits = place.is_some_and(|place| {
-                // What room there is goes to those that come before it.
-                place.is_none_or(|place| self.waits_for(now, targets, vm, place))
-            });
-            if waits {
-                continue;
-            }
-            let rank = rank(vm);
-            while let Some((_, link, bytes)) = counted.next_if(|(other, ..)| *other < rank) {
-                burden(&mut choices, *link, *bytes);
-            }
-            let group = vm.policy.group();
-            let way = group.and_then(|group| ways.get(&group).copied());
-            // A group goes together where there is room for all.
-            let behind_link = || self.behind_links.get(&vm.id).copied().filter(|_| group.is_none());
-            let place = place.unwrap_or_else(behind_link);
-            let drawn = idle.as_ref().filter(|_| group.is_none()).and_then(|idle| idle.draw(vm));
-            let best = self.best(&choices, now, vm, way, (place, drawn));
-            let Some((to, link)) = best else { continue };
-            if let Some((group, site)) = group.zip(self.directory.site_of(to)) {
-                ways.entry(group).or_insert(Way::Site(site));
-            }
-            burden(&mut choices, link, vm.bytes());
-            let is_full = chosen.len() >= self.told_ahead();
-            if !is_full || chosen.iter().all(|(_, _, other)| *other != link) {
+        let mut chosen: Vec<(&Vm, NodeId, LinkId)> = Vec::new();
+        for vm in self.waiting(now) {
+            let Some((to, link)) = self.placement.of(vm.id) else { continue };
+            // Beyond the first few, the first VM of each other link is listed, or that link would be idle.
+            let is_listed = chosen.len() < self.config.tuning().of(HEAD)
+                || chosen.iter().all(|(_, _, other)| *other != link);
+            // Its memory may still be reserved for a VM that has to yield it.
+            if is_listed && targets.iter().any(|one| one.node == to && self.takes(now, one, vm)) {
                 chosen.push((vm, to, link));
-            }
-            // The first of those that go by another link is told of, too: else that would be idle.
-            let is_chosen = |one: &Choice| chosen.iter().any(|(_, _, by)| *by == one.target.link);
-            if chosen.len() >= self.told_ahead() && choices.iter().all(is_chosen) {
-                break;
             }
         }
         chosen
-    }
-
-    /// Whether a VM waits for its place, since another host would have to take it from somebody: until those that
-    /// have that room yield it, or a short refusal is over. Who is refused again and again, or for long, goes wherever
-    /// there is room.
-    fn waits_for(&self, now: Instant, targets: &[Target], vm: &Vm, place: NodeId) -> bool {
-        let there = targets.iter().find(|target| target.node == place);
-        let setback = self.setbacks.get(&vm.id);
-        let failures = setback.map_or(0, |setback| setback.failures);
-        let refused = setback.and_then(|setback| setback.refused.get(&place));
-        let for_long = refused.is_some_and(|(until, _)| *until > now + REFUSED_FOR);
-        let takes = || there.is_some_and(|there| self.takes(now, there, vm));
-        failures < PATIENT_FOR && !for_long && !self.eligibility.blocks(vm.id, place) && !takes()
-    }
-
-    /// What waits at other hosts, with the link that it would take and its bytes, in order.
-    fn queued_elsewhere(&self, now: Instant) -> Vec<(Rank, LinkId, u64)> {
-        let heads = self.membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
-        let waiting = heads.filter(|head| head.stage == Stage::Queued);
-        let mut queued: Vec<(Rank, LinkId, u64)> = waiting
-            .map(|head| {
-                let rank = (core::cmp::Reverse(head.priority), head.bytes, head.vm);
-                (rank, head.link, head.bytes)
-            })
-            .collect();
-        queued.sort_unstable();
-        queued
     }
 
     /// Whether this host is being emptied.
@@ -302,115 +188,6 @@ impl Node {
         self.evacuations.mover(self.me, self.site, self.directory.site_of(node)?)
     }
 
-    /// The hosts of some sites that take VMs now.
-    fn targets(&self, now: Instant, sites: &[SiteId]) -> Vec<Target> {
-        if self.is_large() {
-            return self.advised_targets(now, sites);
-        }
-        let mut targets = Vec::with_capacity(self.directory.len());
-        for (node, entry) in self.directory.nodes() {
-            if !sites.contains(&entry.site) || node == self.me {
-                continue;
-            }
-            let Some(link) = self.directory.link_between(self.site, entry.site) else { continue };
-            let Some(peer) = self.membership.peer(node) else { continue };
-            let alive = peer.liveness(now) == Liveness::Alive;
-            if !alive || !peer.heartbeat.host.takes_arrivals {
-                continue;
-            }
-            let free = peer.heartbeat.host.memory_free.saturating_sub(self.planned_at(node));
-            targets.push(Target { node, link, free, reserved: 0 });
-        }
-        if targets.iter().any(|target| target.free < self.largest) {
-            self.note_reserved(now, &mut targets);
-        }
-        targets
-    }
-
-    /// Targets with what is on its way to each and, if there are `several` links to choose from, what has
-    /// chosen its own.
-    fn weighed(&self, now: Instant, targets: &[Target], several: bool) -> Vec<Choice> {
-        // In a large cluster nobody hears what the others send where.
-        let inbound = if self.is_large() { Map::new() } else { self.inbound(now) };
-        let usable = targets.iter().map(|target| self.usable(target.link));
-        let fastest = usable.max().unwrap_or_default();
-        let mut links: Map<LinkId, Choice> = Map::new();
-        let mut weigh = |target: &Target| {
-            let link = target.link;
-            let of_link = links.entry(link).or_insert_with(|| {
-                let before = if several { self.bytes_chosen(now, link) } else { 0 };
-                Choice {
-                    target: *target,
-                    before,
-                    inbound: 0,
-                    flows: !self.stands_still(now, link),
-                    is_hoped: self.is_hoped(now, link, before),
-                    taken_in: if several { self.taken_in(now, link, fastest) } else { fastest },
-                }
-            });
-            let inbound = inbound.get(&target.node).copied().unwrap_or(0);
-            Choice { target: *target, inbound, ..*of_link }
-        };
-        targets.iter().map(&mut weigh).collect()
-    }
-
-    /// What is on its way to each host from others, so that their interfaces are used evenly. What leaves here counts
-    /// only where the interface there is the slower one: else it goes one after the other, and where the last one went
-    /// the next one can.
-    pub(super) fn inbound(&self, now: Instant) -> Map<NodeId, u64> {
-        let heads = self.membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
-        let others = heads.filter_map(|head| Some((head.to?, head.bytes)));
-        let side_by_side = |one: &&Departure| {
-            let there = self.nic_of(one.to);
-            there.0 > 0 && there < self.host.nic_speed && one.stage().is_some()
-        };
-        let own = self.departures.all().filter(side_by_side);
-        let mut to: Map<NodeId, u64> = Map::new();
-        for (node, bytes) in others.chain(own.map(|one| (one.to, one.remaining()))) {
-            let inbound = to.entry(node).or_default();
-            *inbound = inbound.saturating_add(bytes);
-        }
-        to
-    }
-
-    /// The same in a large cluster: of the rooms that this node was told of those that have not shown
-    /// to be silent or full since.
-    fn advised_targets(&self, now: Instant, sites: &[SiteId]) -> Vec<Target> {
-        let mut targets = Vec::new();
-        for link in self.holders.keys().copied() {
-            for room in self.advised_rooms(now, link) {
-                let site = self.directory.site_of(room.node);
-                let named = site.is_some_and(|site| sites.contains(&site));
-                let alive = self.membership.liveness(now, room.node) == Liveness::Alive;
-                let host = self.membership.peer(room.node).filter(|_| alive);
-                let host = host.map(|peer| peer.heartbeat.host);
-                let silent = now.since(self.silent_since(room.node)) > self.config.suspect_after;
-                let deaf = self.partners.contains_key(&room.node) && !alive && silent;
-                let open = host.is_none_or(|host| host.takes_arrivals);
-                if room.node == self.me || !named || deaf || !open {
-                    continue;
-                }
-                let free = host.map_or(room.memory_free, |host| host.memory_free);
-                let free = free.saturating_sub(self.planned_at(room.node));
-                targets.push(Target { node: room.node, link, free, reserved: 0 });
-            }
-        }
-        targets
-    }
-
-    /// Memory that this host's departures which have not begun want at `node`, bytes, and that the free memory
-    /// which it tells does not lack yet.
-    fn planned_at(&self, node: NodeId) -> u64 {
-        if self.departures.is_empty() {
-            return 0;
-        }
-        let peer = self.membership.peer(node);
-        let told =
-            |one: &Departure| peer.is_some_and(|peer| peer.heartbeat.arriving.contains(&one.id.vm));
-        let planned = self.departures.all().filter(|one| one.to == node && !one.begun());
-        planned.filter(|one| !told(one)).map(|one| memory_needed(&one.vm)).sum()
-    }
-
     /// Why a VM did not get to `node` a moment ago, if it did not.
     fn refusal(&self, now: Instant, vm: &Vm, node: NodeId) -> Option<&str> {
         let refused = self.setbacks.get(&vm.id).and_then(|one| one.refused.get(&node));
@@ -425,128 +202,16 @@ impl Node {
         memory_needed(vm) <= target.free && !self.has_refused(now, vm, target.node)
     }
 
-    /// Hosts that an evacuation empties, too, and that do not know it yet, with what they have.
-    pub(super) fn unaware(
-        &self,
-        now: Instant,
-        evacuation: EvacuationId,
-    ) -> impl Iterator<Item = (NodeId, &KnownInventory)> {
-        let record = self.evacuations.get(evacuation).map(|known| &known.record);
-        let unaware = self.inventories.iter().filter(move |(node, _)| {
-            let site = self.directory.site_of(**node);
-            let covered =
-                record.zip(site).is_some_and(|(record, site)| record.covers(**node, site));
-            covered && self.membership.is_up(now, **node) && !self.knows(**node, evacuation)
-        });
-        unaware.map(|(node, known)| (*node, known))
-    }
-
-    /// Of the hosts that take a VM the best, and the link there. Where several links lead away, one on
-    /// which something flows is taken; then the `place` that leaves the others room, where that is scarce; then
-    /// one that has passed its check; then
-    /// one that is the way of the VM's group, then an idle link that it has `drawn`, else the one on which it would be over first; of a
-    /// group in which all choose at once, the same site; then the host whose interface would have taken in
-    /// all that is on its way first, this VM included, then one with about the most memory.
-    fn best(
-        &self,
-        choices: &[Choice],
-        now: Instant,
-        vm: &Vm,
-        way: Option<Way>,
-        (place, drawn): (Option<NodeId>, Option<LinkId>),
-    ) -> Option<(NodeId, LinkId)> {
-        use core::cmp::Reverse;
-        type Merit = (
-            bool,
-            (bool, bool),
-            (bool, bool),
-            (Reverse<Duration>, bool),
-            u64,
-            Reverse<u128>,
-            u32,
-            u64,
-        );
-        let mut best: Option<(Merit, NodeId, LinkId)> = None;
-        let usable = |choice: &Choice| self.usable(choice.target.link);
-        let most = choices.iter().map(usable).max().unwrap_or_default();
-        // The link may be found to carry more while it moves.
-        let rate = |choice: &Choice| match self.nic_of(choice.target.node) {
-            BytesPerSec(0) => usable(choice),
-            interface => interface,
-        };
-        let fastest = choices.iter().map(rate).max().unwrap_or_default();
-        let half = fastest.time_for(vm.bytes() / 2).as_nanos().max(1);
-        for choice in choices.iter().filter(|choice| self.takes(now, &choice.target, vm)) {
-            let target = &choice.target;
-            let capacity = if choice.is_hoped { most } else { usable(choice) };
-            let capacity = capacity.min(choice.taken_in);
-            let over = capacity.time_for(choice.before.saturating_add(vm.bytes()));
-            // Hosts that choose in the same moment choose different ones among those alike.
-            let arrived = rate(choice).time_for(choice.inbound.saturating_add(vm.bytes()));
-            let arrived = arrived.as_nanos().div_ceil(half);
-            let alike = target.free.checked_ilog2().unwrap_or(0);
-            let spread = mixed(vm.id.spread(), target.node.0);
-            let site = self.directory.site_of(target.node);
-            let together = way.is_none_or(|way| way.leads(site, target.link));
-            let as_group = vm.policy.group().zip(site);
-            let as_group = as_group.map_or(0, |(group, site)| mixed(group.0, site.0));
-            let leaves_room = place == Some(target.node);
-            let merit = (
-                choice.flows,
-                (leaves_room, self.eligibility.passes(vm.id, target.node)),
-                (together, drawn == Some(target.link)),
-                (Reverse(over), !choice.is_hoped),
-                as_group,
-                Reverse(arrived),
-                alike,
-                spread,
-            );
-            if best.is_none_or(|(most, _, _)| merit > most) {
-                best = Some((merit, target.node, target.link));
-            }
-        }
-        best.map(|(_, node, link)| (node, link))
-    }
-
-    /// Whether a link counts as the fastest, since nobody knows how fast it is, and nobody is about to try it: else nobody ever
-    /// would. `chosen`: bytes of VMs that have chosen it.
-    pub(super) fn is_hoped(&self, now: Instant, link: LinkId, chosen: u64) -> bool {
-        let Some(capacity) = self.capacities.get(&link) else { return false };
-        let waits = |other: LinkId, stage: Stage| other == link && stage == Stage::Reserved;
-        let is_awaited = || {
-            let mut others =
-                self.membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
-            let mut own = self.departures.all().filter_map(|one| Some((one.link, one.stage()?)));
-            others.any(|vm| waits(vm.link, vm.stage)) || own.any(|(link, stage)| waits(link, stage))
-        };
-        chosen == 0 && capacity.is_unknown() || capacity.is_open() && !is_awaited()
-    }
-
     /// Why no host takes a VM: a reason for each host, or for those that have the same.
     fn refusals(&self, now: Instant, sites: &[SiteId], vm: &Vm) -> Vec<String> {
         let mut reasons = Refusals::default();
-        if self.is_large() {
-            for target in self.targets(now, sites) {
-                reasons.add_all(
-                    &self.directory.name(target.node),
-                    self.eligibility.blockers(vm.id, target.node),
-                );
-            }
-            let mut reasons = reasons.into_reasons();
-            reasons.push(problem!(
-                NoMemory,
-                "no known destination has enough free memory; free some, or add a site to \
-                 --to"
-            ));
-            return reasons;
-        }
         let failed = self.failed_lately(now, vm.id).map(|setback| setback.reason.as_str());
         for (node, entry) in self.directory.nodes() {
             if !sites.contains(&entry.site) || node == self.me {
                 continue;
             }
-            let alive = self.membership.liveness(now, node) == Liveness::Alive;
-            let host = self.membership.peer(node).filter(|_| alive).map(|one| one.heartbeat.host);
+            let report = self.newest_report(node).filter(|_| self.is_reachable(now, node));
+            let host = report.map(|report| report.host);
             let why = match host {
                 _ if self.directory.link_between(self.site, entry.site).is_none() => {
                     problem!(SameSite, "in the same site as the VM; name another site with --to")
@@ -592,15 +257,6 @@ impl Node {
             ));
         }
         reasons
-    }
-
-    /// Bytes of the VMs that have chosen a link.
-    pub(super) fn bytes_chosen(&self, now: Instant, link: LinkId) -> u64 {
-        let chosen = |vm: &HeadVm| vm.link == link && vm.stage != Stage::Queued;
-        let others = self.membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
-        let others = others.filter(|vm| chosen(vm)).map(|vm| vm.bytes);
-        let own = self.departures.all().filter(|one| one.link == link && one.stage().is_some());
-        others.chain(own.map(|one| one.remaining())).fold(0, u64::saturating_add)
     }
 
     /// The rate below which a VM must not start: what its dirtying asks for. Never more than the link,
@@ -672,7 +328,7 @@ impl Node {
                 rate: BytesPerSec(departure.on_the_wire(departure.rate.0)),
                 setup_ms,
                 yields: departure.yields,
-                group: self.grouped(&departure.vm),
+                group: self.started_groups.report(&departure.vm),
             };
             Some(head.later(told))
         });
@@ -700,7 +356,7 @@ impl Node {
                 rate: BytesPerSec(0),
                 setup_ms,
                 yields: false,
-                group: self.grouped(vm),
+                group: self.started_groups.report(vm),
             });
         }
         heads
@@ -757,10 +413,7 @@ impl Node {
         let Some(evacuation) = self.evacuations.covering(self.me, self.site).next() else { return };
         let Some(sites) = self.destinations() else { return };
         // Nobody can be known to be missing before they had the time to be heard.
-        let heard_for = match self.is_large() {
-            true => now.since(self.started_at.max(evacuation.changed_at)),
-            false => now.since(self.started_at),
-        };
+        let heard_for = now.since(self.started_at.max(evacuation.changed_at));
         if heard_for < self.config.dead_after {
             return;
         }

@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
-    cluster::{Replication, Report, Update},
+    cluster::{Report, Update},
     effects::Effects,
     ids::NodeId,
     membership::Membership,
@@ -14,10 +14,9 @@ use crate::{
 };
 
 impl Node {
-    /// All hosts as views and guards see them: by their heartbeats where those are broadcast, else by their
-    /// replicated statuses.
+    /// All hosts as views and guards see them: by their replicated statuses.
     pub(crate) fn observed(&self) -> &Membership {
-        self.replication.as_ref().map_or(&self.membership, Replication::members)
+        self.replication.members()
     }
 
     /// How old the newest data about a host is; `None` if there is none.
@@ -31,22 +30,20 @@ impl Node {
     /// Stops copying the cluster's state from this host's own site. For simulations that cannot hold a copy for
     /// each of thousands of hosts; such a node has no cluster-wide view and no duplicate-VM guard.
     pub fn skip_cluster_view(&mut self) {
-        self.replication.iter_mut().for_each(Replication::unsubscribe);
+        self.replication.unsubscribe();
     }
 
     pub(super) fn replicate(&mut self, now: Instant, fx: &mut Effects) {
-        let round = self.replication.as_ref().and_then(|replication| replication.due_round(now));
-        let reports = round.map(|round| self.own_reports(now, round));
-        let has_left = self.has_left();
-        let Some(replication) = &mut self.replication else { return };
-        if let Some(reports) = reports {
-            reports.iter().for_each(|report| replication.publish(now, report));
-            replication.start_round(now, &mut fx.now);
-            if has_left {
-                replication.flush(now, &mut fx.now);
+        if let Some(round) = self.replication.due_round(now) {
+            for report in self.own_reports(now, round) {
+                self.replication.publish(now, &report);
+            }
+            self.replication.start_round(now, &mut fx.now);
+            if self.has_left() {
+                self.replication.flush(now, &mut fx.now);
             }
         }
-        replication.exchange(now, &mut fx.now);
+        self.replication.exchange(now, &mut fx.now);
     }
 
     /// The inventory, if it has changed, comes first: a status that says "empty" must not overtake the outcomes.
@@ -61,7 +58,7 @@ impl Node {
             leaving: self.has_left(),
             echoes: Vec::new(),
             host: self.host_report(),
-            arriving: Vec::new(),
+            arriving: self.arrivals.vms(),
             links: self.own_link_reports(now),
             queue: self.queue_report(now),
             tables,
@@ -80,10 +77,7 @@ impl Node {
         bytes: &[u8],
         fx: &mut Effects,
     ) {
-        let Some(replication) = &mut self.replication else {
-            return self.reject(from, "its configuration lists more hosts than this one's", fx);
-        };
-        let updates = match replication.receive(now, from, bytes, &mut fx.now) {
+        let updates = match self.replication.receive(now, from, bytes, &mut fx.now) {
             Ok(updates) => updates,
             Err(why) => return self.reject(from, &why, fx),
         };
@@ -119,9 +113,11 @@ impl Node {
             self.learn_evacuation(now, &record, fx);
         }
         let before = self.observed().peer(host).map(|peer| Arc::clone(&peer.heartbeat));
+        self.heard_of_groups(&status);
         self.observe(host, before.as_deref(), &status, fx);
-        if let Some(replication) = &mut self.replication {
-            replication.note_status(host, written_at, status);
+        if !self.membership.is_up(now, host) {
+            self.stewards.announced(host, &status.tables);
         }
+        self.replication.note_status(host, written_at, status);
     }
 }

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use super::{Node, division::targets_of, shared_interfaces::TakenByOthers, stranded::Stranding};
+use super::{Node, division::targets_of, stranded::Stranding};
 use crate::{
     allocation::{Share, allocate},
     capacity::Capacity,
@@ -21,7 +21,7 @@ use crate::{
     time::{Instant, milliseconds},
     tokens::issuer::Target,
     tuning::{Constant, Name, Tuning},
-    units::{BytesPerSec, LINK_TOKENS},
+    units::BytesPerSec,
     vm::{RunState, Vm},
 };
 
@@ -45,14 +45,7 @@ const HELD: u16 = 1;
 /// The least weight of one that goes on: with less it might not get enough to stay alive beside one that
 /// switches over, which weighs a hundred times as much; with more it takes from that.
 pub(crate) const LIGHTEST: Constant<u16> = Name::Lightest.of(10);
-/// How long a VM with a reservation is passed over before it may choose another destination: as long as a link may
-/// be idle while VMs wait.
-pub(crate) const PASSED_OVER_FOR: Constant<Duration> =
-    Name::PassedOverFor.of(Duration::from_secs(10));
-/// How long a daemon that has started waits for those that it has not heard before it chooses, in heartbeats: with fewer one
-/// that was lost decides, with more a link is idle for a site that is dead.
-const LISTENS_FOR: u32 = 3;
-/// VMs that wait and are put in order at most in a large cluster: no link is divided among more, and to sort
+/// VMs that wait and are put in order at most: no link is divided among more, and to sort
 /// thousands many times a second would be most of what a steward does.
 const ORDERED: usize = 500;
 /// Time between two orders to forget what is left of VMs that run elsewhere.
@@ -104,28 +97,11 @@ impl Node {
         let mut heard: Vec<(NodeId, &Peer)> = Vec::with_capacity(peers.size_hint().0);
         heard.extend(peers.filter(|(_, peer)| alive(peer) && heads(peer)));
         let wants = |vm: &HeadVm| vm.link == link;
-        let leaves_here = self.holders.contains_key(&link);
-        let is_wanted = |(_, peer): &(_, &Peer)| peer.heartbeat.queue.head.iter().any(wants);
-        if !leaves_here && !heard.iter().any(is_wanted) {
+        if !heard.iter().any(|(_, peer)| peer.heartbeat.queue.head.iter().any(wants)) {
             return Vec::new();
         }
-        let targets = self.own_targets(now);
-        let own = self.bytes_left(now, targets.as_deref());
-        let mut remaining = own;
-        let told: usize = heard.iter().map(|(_, peer)| peer.heartbeat.queue.head.len()).sum();
-        let own_heads = self.heads(now, targets.as_deref().unwrap_or_default());
-        let mut all: Vec<Contender> = Vec::with_capacity(told + own_heads.len());
-        if leaves_here {
-            let runtime = self.host.runtime_left_ms.map(Duration::from_millis);
-            let heads = own_heads.iter().copied().filter(wants);
-            let source = self.source(now, self.me, own, runtime);
-            all.extend(heads.map(|vm| self.contender(&source, vm)));
-        }
-        let told_heads = heard.iter().flat_map(|(source, peer)| {
-            peer.heartbeat.queue.head.iter().map(move |vm| (*source, vm))
-        });
-        let own_heads = own_heads.iter().map(|vm| (self.me, vm));
-        let taken = TakenByOthers::of(link, told_heads.chain(own_heads));
+        let mut remaining = 0_u64;
+        let mut all: Vec<Contender> = Vec::new();
         for (source, peer) in heard {
             let bytes = peer.heartbeat.queue.bytes;
             remaining = remaining.saturating_add(bytes);
@@ -139,10 +115,7 @@ impl Node {
         }
         let tuning = self.config.tuning();
         fill_in_setups(tuning, self.link_round_trip(now, link), &mut all);
-        let most = if self.is_large() { ORDERED } else { usize::MAX };
-        let mut order = common_order(tuning, capacity, remaining, all, most);
-        taken.share(&mut order);
-        order
+        common_order(tuning, capacity, remaining, all, ORDERED)
     }
 
     /// So much of a link as the interfaces of all hosts that take arrivals from it carry together.
@@ -157,7 +130,7 @@ impl Node {
         // different orders, and each could wait for another.
         let told = self.directory.receivers(link).iter();
         let told = told.filter(|node| self.observed().liveness(now, **node) != Liveness::Dead);
-        let told = told.filter_map(|node| Some(self.membership.peer(*node)?.heartbeat.host));
+        let told = told.filter_map(|node| Some(self.newest_report(*node)?.host));
         let mut sum = BytesPerSec(0);
         for host in own.into_iter().chain(told).filter(|host| host.takes_arrivals) {
             let speed = if host.nic_speed.0 > 0 { host.nic_speed } else { capacity };
@@ -207,8 +180,7 @@ impl Node {
         if node == self.me {
             return self.host.nic_speed;
         }
-        let peer = self.membership.peer(node);
-        peer.map_or(BytesPerSec(0), |peer| peer.heartbeat.host.nic_speed)
+        self.newest_report(node).map_or(BytesPerSec(0), |report| report.host.nic_speed)
     }
 
     pub(crate) fn shares(&self, now: Instant, link: LinkId, order: &[Contender]) -> Vec<Share> {
@@ -246,70 +218,6 @@ impl Node {
         let let_in: Vec<Contender> =
             order.iter().filter(|one| !one.waits() || is_let_in(one.vm.vm)).copied().collect();
         allocate(tuning, capacity, width, round_trip, &let_in)
-    }
-
-    /// Own moves: ends what is over, asks for room, starts what has its share.
-    pub(super) fn start_moves(&mut self, now: Instant, fx: &mut Effects) {
-        if !self.is_emptied() && self.departures.is_empty() {
-            return;
-        }
-        self.tell_stuck(now, fx);
-        self.yield_room(now, fx);
-        let links: Vec<LinkId> = self.holders.keys().copied().collect();
-        for link in links {
-            if !self.may_want(link) {
-                continue;
-            }
-            let order = self.order(now, link);
-            let shares = self.shares(now, link, &order);
-            let share_of: Map<VmId, (u16, u16)> =
-                shares.iter().map(|share| (share.vm, (share.tokens, share.soon))).collect();
-            let me = self.me;
-            let needed =
-                to_reserve(self.config.tuning(), &order, &shares).filter(|one| one.source == me);
-            let needed: Vec<VmId> = needed.map(|one| one.vm.vm).collect();
-            let first = order.iter().find(|one| one.waits()).map(|one| one.vm.vm);
-            // Where the link is full, it merely waits for its turn.
-            let divided: u16 = shares.iter().map(|share| share.tokens).sum();
-            let begins = |one: &Contender| one.waits() && share_of.contains_key(&one.vm.vm);
-            if let Some(vm) = first.filter(|vm| !share_of.contains_key(vm))
-                && (divided < LINK_TOKENS || order.iter().any(begins))
-            {
-                self.choose_again(now, vm, fx);
-            }
-            self.leave_busy_destination(now, link, &order, &shares, fx);
-            self.leave_slow_link(now, link, fx);
-            self.give_up_on_slow_link(now, link, fx);
-            self.reserve_all(now, link, &order, &needed, first, fx);
-            for (place, contender) in order.iter().enumerate().filter(|(_, one)| one.source == me) {
-                let (tokens, soon) = share_of.get(&contender.vm.vm).copied().unwrap_or_default();
-                self.start(now, contender, tokens, soon, fx);
-                self.weigh(contender, tokens, place == 0, fx);
-            }
-        }
-    }
-
-    /// Whether a VM of this host takes a link, or could choose it.
-    fn may_want(&self, link: LinkId) -> bool {
-        let mut sites =
-            self.evacuations.covering(self.me, self.site).flat_map(|known| &known.record.to);
-        let leads_there =
-            |site: &SiteId| self.directory.link_between(self.site, *site) == Some(link);
-        self.departures.all().any(|one| one.link == link)
-            || !self.vms.is_empty() && sites.any(leads_there)
-    }
-
-    /// The first of all that wait is passed over, since its source or its destination is busy with others. It is not
-    /// held to that destination where another one has room.
-    fn choose_again(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
-        let waits = |one: &Departure| {
-            one.phase == Phase::Reserved
-                && now.since(one.began_at) >= self.config.tuning().of(PASSED_OVER_FOR)
-        };
-        let waiting = self.departures.get(vm).filter(|one| waits(one));
-        if waiting.is_some_and(|one| self.another_takes(now, one, false)) {
-            self.give_room_back(now, vm, fx);
-        }
     }
 
     /// Has room set aside for all that need it now. For the `first` of all that wait any of them gives up
@@ -400,9 +308,6 @@ impl Node {
         let chosen = choices.find(|(one, _, by)| one.id == vm && *by == link);
         let Some((mut vm, to)) = chosen.map(|(vm, to, _)| (vm.clone(), to)) else { return };
         let Some(evacuation) = self.mover_to(to) else { return };
-        if self.leader_is_unheard(now, evacuation, &vm) {
-            return;
-        }
         self.attempt += 1;
         let id = MoveId {
             vm: vm.id,
@@ -488,10 +393,9 @@ impl Node {
     fn listens_still(&self, now: Instant) -> bool {
         let heard = |site: &SiteId| {
             let up = |node| self.directory.site_of(node) == Some(*site);
-            self.membership.up(now).any(|(node, _)| up(node))
+            self.observed().up(now).any(|(node, _)| up(node))
         };
-        now.since(self.started_at) < self.config.heartbeat * LISTENS_FOR
-            && !self.is_large()
+        now.since(self.started_at) < self.config.dead_after
             && !self.destinations().unwrap_or_default().iter().all(heard)
     }
 
@@ -650,7 +554,6 @@ impl Node {
             }
         }
         self.arrivals.settled.tick(now, fx);
-        self.forget_groups();
     }
 
     /// Has what is left here of VMs that run elsewhere forgotten, again and again: a hypervisor may
@@ -668,7 +571,7 @@ impl Node {
 
     /// Whether a node that ought to speak to this one has not done so for a while. A daemon that has just started has heard
     /// nobody yet.
-    fn has_fallen_silent(&self, now: Instant, node: NodeId) -> bool {
+    pub(super) fn has_fallen_silent(&self, now: Instant, node: NodeId) -> bool {
         self.membership.liveness(now, node) != Liveness::Alive
             && now.since(self.silent_since(node)) > self.config.suspect_after
     }
@@ -701,7 +604,7 @@ impl Node {
         let has_left = self.has_left();
         for (link, issuer) in self.issuers.iter_mut() {
             let before = issuer.tokens();
-            let Some(receivers) = self.candidates.get(link) else { continue };
+            let receivers = self.stewards.issuers(*link);
             if !has_left {
                 issuer.update_claims(now, self.me, receivers, &self.membership);
             }
@@ -711,9 +614,9 @@ impl Node {
         }
     }
 
-    /// As an issuer: grants down the common order, in a large cluster as the lead of the link says. `orders`: those that are
+    /// As an issuer: grants down the common order, as the lead of the link says. `orders`: those that are
     /// known already.
-    pub(super) fn issue(&mut self, now: Instant, mut orders: Orders, fx: &mut Effects) {
+    pub(super) fn issue(&mut self, now: Instant, mut orders: Orders) {
         if self.has_left() {
             return;
         }
@@ -724,33 +627,21 @@ impl Node {
                 None => {
                     let order = orders.remove(&link).unwrap_or_else(|| self.order(now, link));
                     let shares = self.shares(now, link, &order);
-                    if self.is_large() {
-                        self.note_division(now, link, &order, &shares);
-                    }
+                    self.note_division(now, link, &order, &shares);
                     targets_of(&shares)
                 }
             };
-            self.grant_by(now, link, &targets, fx);
+            self.grant_by(now, link, &targets);
         }
     }
 
     /// As an issuer: grants each sender its part of this node's tokens of a link.
-    pub(super) fn grant_by(
-        &mut self,
-        now: Instant,
-        link: LinkId,
-        targets: &[Target],
-        fx: &mut Effects,
-    ) {
-        let Some(receivers) = self.candidates.get(&link) else { return };
+    pub(super) fn grant_by(&mut self, now: Instant, link: LinkId, targets: &[Target]) {
+        let receivers = self.stewards.issuers(link);
         let Some(issuer) = self.issuers.get_mut(&link) else { return };
         let before = issuer.table().entries.clone();
-        let moved = issuer.issue(now, self.me, receivers, &self.membership, targets);
-        if self.is_large() {
-            self.hurry_granted(now, &before, link);
-        } else if moved {
-            fx.urgent();
-        }
+        issuer.issue(now, self.me, receivers, &self.membership, targets);
+        self.hurry_granted(now, &before, link);
     }
 
     /// Tells the carrier what it may send, whenever that changes.

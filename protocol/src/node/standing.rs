@@ -3,7 +3,7 @@
 use alloc::{format, vec::Vec};
 use core::time::Duration;
 
-use super::{Node, queue::Target};
+use super::{Node, placing::Target};
 use crate::{
     departures::{Departure, Phase},
     effects::Effects,

@@ -1,4 +1,4 @@
-//! *Strays*: senders of a large cluster that do not hear the lead of a link, although the issuers do.
+//! *Strays*: senders that do not hear the lead of a link, although the issuers do.
 //!
 //! The lead does not know of their VMs, and what it advises does not reach them. So they go by the advice of the next issuer that
 //! they hear, and say so to all. While one does, the issuers divide the link by what each of them knows itself.
@@ -25,12 +25,12 @@ impl Node {
         if self.emptied_for(now).is_none_or(|time| time < self.config.dead_after) {
             return Vec::new();
         }
-        let other = |(link, nodes): (&LinkId, &Vec<NodeId>)| {
-            let lead = self.lead(now, *link).filter(|_| self.holders.contains_key(link))?;
-            let first = slices::issuer_of(*link, 0, nodes.iter().copied());
+        let other = |link: &LinkId| {
+            let lead = self.lead(now, *link)?;
+            let first = slices::issuer_of(*link, 0, self.stewards.issuers(*link).iter().copied());
             (first != Some(lead)).then_some((*link, lead))
         };
-        self.candidates.iter().filter_map(other).collect()
+        self.holders.keys().filter_map(other).collect()
     }
 
     /// As an issuer: takes in whom a sender goes by.

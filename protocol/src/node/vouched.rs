@@ -34,7 +34,6 @@ impl Node {
         let told = untold.filter_map(|one| Some((one.evacuation, self.as_seen_here(now, one)?)));
         for (evacuation, outcome) in told.collect::<Vec<_>>() {
             self.learn_outcome(evacuation, outcome, fx);
-            self.inventory_at = Instant::default();
         }
     }
 

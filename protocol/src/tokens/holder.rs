@@ -321,13 +321,6 @@ impl Holder {
         hand_ons
     }
 
-    /// Tokens that `to` has from this node, and of which it may not have told yet.
-    pub(crate) fn handed_to(&self, now: Instant, to: NodeId) -> u16 {
-        let handed = self.given.values().flatten();
-        let to_it = handed.filter(|given| given.to == to && given.expires > now);
-        to_it.fold(0, |sum, given| sum.saturating_add(given.tokens))
-    }
-
     /// Takes what another sender handed on. Returns whether it was good for anything.
     pub fn receive(
         &mut self,

@@ -69,6 +69,8 @@ pub struct Issuer {
     looked: (Instant, Option<Instant>),
     /// Until when a receiving node that knows nothing of this life may issue on what our former one echoed.
     others_until: Option<Instant>,
+    /// Whether hosts outside the list of receivers may have issued.
+    among_successors: bool,
     ledger: Ledger,
     table: Table,
     planted: Planted,
@@ -82,8 +84,32 @@ impl Issuer {
         let (claims, ledger) = ([None; slices::SLICES as usize], Ledger::default());
         let (fallen, planted) = ((Vec::new(), 0), Planted::default());
         let looked = (Instant::default(), None);
-        let others_until = None;
-        Self { link, wait, claims, issued: 0, fallen, looked, others_until, ledger, table, planted }
+        Self {
+            link,
+            wait,
+            claims,
+            issued: 0,
+            fallen,
+            looked,
+            others_until: None,
+            among_successors: false,
+            ledger,
+            table,
+            planted,
+        }
+    }
+
+    /// For a link on which a host that this one does not list yet may have taken over. The issuer then listens for
+    /// `dead_after` when it starts, and waits anew after it was frozen for that long, whoever has echoed it.
+    #[must_use]
+    pub fn among_successors(self) -> Self {
+        Self { among_successors: true, ..self }
+    }
+
+    /// Numbers its tables above `version`.
+    pub(crate) fn after_version(mut self, version: u64) -> Self {
+        self.table.version = version;
+        self
     }
 
     /// The same with what is planted in its node.
@@ -149,18 +175,19 @@ impl Issuer {
         self.looked = (now, vouched);
         let stood_still =
             now.since(looked_at) > STOOD_STILL && before.is_some_and(|until| now >= until);
-        let lapsed = stood_still || may_have_taken_over;
+        let was_absent = self.among_successors && now.since(looked_at) > membership.dead_after();
+        let lapsed = stood_still || may_have_taken_over || was_absent;
         if lapsed && !self.planted.is(Bug::TakenOverAtOnce) {
             self.claims.iter_mut().flatten().for_each(|claim| *claim = Claim::Waiting(now));
         }
         let starts = self.fallen.0.is_empty();
-        if starts {
+        if starts || was_absent {
             self.others_until = Some(now + membership.dead_after());
         }
         let knows_us = |node: &NodeId| {
             *node == me || membership.peer(*node).is_some_and(|peer| peer.echoed_since.is_some())
         };
-        let all_know_us = receivers.iter().all(knows_us);
+        let all_know_us = !self.among_successors && receivers.iter().all(knows_us);
         self.others_until =
             self.others_until.filter(|until| !all_know_us && now < *until + self.wait);
         let at_once = self.planted.is(Bug::TakenOverAtOnce) && !starts

@@ -159,7 +159,8 @@ impl Node {
                     let left = self.left_behind(now, &node, record.id, &movers);
                     let is_empty = (left.vms, left.unknown) == (0, 0);
                     was_emptied = is_empty && self.tells_what_is_left(&node, mover);
-                    (vms, bytes) = (left.vms, bytes.saturating_sub(left.arrived_bytes));
+                    vms = left.vms;
+                    bytes = if vms == 0 { 0 } else { bytes.saturating_sub(left.arrived_bytes) };
                 } else {
                     let is_unheard = node.host.is_none();
                     was_emptied = is_unheard && self.remembers_emptied(now, record.id, node.id);

@@ -129,7 +129,7 @@ fn a_destination_refuses_with_the_reason_and_another_one_takes_its_part() {
     let mut world = three_vms();
     world.fill_disk(B1);
     world.evacuate(B2);
-    world.run(Duration::from_secs(1));
+    world.run(Duration::from_secs(2));
     assert!(knows(&world, A1, B1));
     finish(&mut world);
     let homes: Vec<Option<usize>> = world.vms.iter().map(|vm| world.home(*vm)).collect();
@@ -181,7 +181,16 @@ fn fill_once_it_knows(world: &mut World, host: usize) {
 #[test]
 fn an_order_that_waits_for_the_journal_is_taken_back() {
     let mut world = three_vms();
-    fill_once_it_knows(&mut world, A1);
+    // Its other records are written before anything can start.
+    world.cut(&[A1], &[B1, B2]);
+    world.evacuate(A1);
+    world.run(Duration::from_secs(1));
+    world.heal();
+    let from_a1 = |world: &World, host: usize| {
+        world.node(host).arrivals().all().any(|one| one.id.source == world.hosts[A1].id)
+    };
+    world.run_until(LIMIT, "it asks for room", |world| from_a1(world, B1) || from_a1(world, B2));
+    world.fill_disk(A1);
     let starts = |world: &World| world.node(A1).departures().all().any(|one| one.begun());
     world.run_until(LIMIT, "the order waits", starts);
     let said: Vec<&str> = world.hosts[A1].notices.iter().map(|one| one.text.as_str()).collect();

@@ -212,6 +212,61 @@ fn of_a_vm_that_may_have_moved_on_it_is_not_said_that_it_fell() {
     }
 }
 
+/// Kills the best-ranked destinations during an evacuation, and returns the world once data flows again.
+fn after_losing(lost: usize) -> (World, Vec<usize>) {
+    let mut world = World::new(&Setup::new(17, 17));
+    for host in 0..17 {
+        world.add_vm(host, 512 * MIB, 0);
+    }
+    world.run(Duration::from_secs(15));
+    world.evacuate(0);
+    world.run(Duration::from_secs(1));
+    let lost = ranked(&world, "there")[..lost].to_vec();
+    lost.iter().for_each(|host| world.crash(*host));
+    world.run(Duration::from_secs(5));
+    assert_eq!(tokens_in_use(&world), 0, "all leases have expired");
+    let all_in_use = |world: &World| tokens_in_use(world) > 900;
+    world.run_until(Duration::from_secs(15), "a successor grants the link", all_in_use);
+    (world, lost)
+}
+
+fn tokens_in_use(world: &World) -> u16 {
+    (0..17).map(|host| world.node(host).usable_tokens(world.local(host), world.link)).sum()
+}
+
+#[test]
+fn a_site_that_loses_all_its_stewards_still_takes_vms() {
+    for lost in [3, 16] {
+        let (mut world, lost) = after_losing(lost);
+        let alive = |world: &World| {
+            let is_there = |at: usize| at >= 17 && !lost.contains(&at);
+            world.vms.iter().filter(|vm| world.home(**vm).is_some_and(is_there)).count()
+        };
+        world.run_until(LIMIT, "VMs arrive", |world| alive(world) >= 10);
+    }
+}
+
+/// The world checks token conservation after every event.
+#[test]
+fn a_successor_stands_down_when_stewards_return() {
+    for returning in [1, 3] {
+        let (mut world, lost) = after_losing(3);
+        let successor = ranked(&world, "there")[3];
+        assert_eq!(world.node(successor).issued(world.link), 1000);
+        lost[..returning].iter().for_each(|host| world.start(*host));
+        world.run(Duration::from_secs(10));
+        assert_eq!(world.node(successor).issued(world.link), 0);
+        let issued = lost[..returning].iter().map(|host| world.node(*host).issued(world.link));
+        assert_eq!(issued.sum::<u16>(), 1000);
+        // Its second term's tables must not be taken for old ones.
+        lost[..returning].iter().for_each(|host| world.crash(*host));
+        world.run(Duration::from_secs(5));
+        world.run_until(Duration::from_secs(15), "it takes over again", |world| {
+            tokens_in_use(world) > 900
+        });
+    }
+}
+
 /// One of them divides the link for all, and the others go by what it said.
 #[test]
 fn whichever_steward_dies_the_others_go_on() {
@@ -221,7 +276,7 @@ fn whichever_steward_dies_the_others_go_on() {
     let warm = world();
     let issuers = (17..34).filter(|host| warm.node(*host).issued(warm.link) > 0);
     let issuers: Vec<usize> = issuers.collect();
-    assert_eq!(issuers.len(), 8);
+    assert_eq!(issuers.len(), 3);
     for victim in issuers {
         let mut world = world();
         world.evacuate(0);

@@ -314,8 +314,9 @@ fn a_site_that_is_dark_was_emptied_for_a_restarted_daemon_too() {
     world.kill_host(0);
     world.kill_host(1);
     world.run(Duration::from_secs(10));
-    world.crash(2);
-    world.start(2);
+    // One that stayed up would tell the other how long those hosts have been silent.
+    (2..4).for_each(|host| world.crash(host));
+    (2..4).for_each(|host| world.start(host));
     world.run(Duration::from_secs(1));
     assert!(!seen(&world, 2).done, "those hosts may speak any moment, and have VMs again");
     world.run(Duration::from_secs(10));
@@ -398,7 +399,7 @@ fn a_source_that_never_heard_of_an_arrival_does_not_take_it_back() {
     });
     world.cut_one_way(&[1, 2, 3], &[0]);
     world.run(Duration::from_secs(8));
-    let told = listed(&world, 1).into_iter().filter(|(host, _)| host == "a1");
+    let told = listed(&world, 0).into_iter().filter(|(host, _)| host == "a1");
     let states: Vec<VmState> = told.map(|(_, one)| one.state).collect();
     assert_eq!(states, [VmState::Unknown], "nobody has told it");
     world.kill_host(0);

@@ -22,7 +22,7 @@ fn without_carrier(hosts: &[usize]) -> World {
     for host in hosts {
         world.input(*host, Input::Carrier(Err("the port is taken".into())));
     }
-    world.run(Duration::from_secs(1));
+    world.run(Duration::from_secs(2));
     world
 }
 

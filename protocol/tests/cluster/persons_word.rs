@@ -401,7 +401,7 @@ fn what_a_destination_has_left_over_is_named_as_the_reason() {
         reasons(world, 1).contains("each of b1, b2: the last attempt failed")
     });
     let said = reasons(&world, 1);
-    assert!(said.contains("last attempt failed: the destination refused: a VM with"), "{said}");
+    assert!(said.contains("the destination refused: a VM with this UUID"), "{said}");
 }
 
 #[test]

@@ -6,16 +6,15 @@ use crate::{
     world::{MIB, MILLISECOND, SECOND, Setup, World, hypervisor::Place},
 };
 use lifeboat_protocol::{
-    EvacuationId, Incarnation, Input,
+    EvacuationId, Input,
     command::Command,
     input::{DepartureEvent, LinkSample},
     membership::Liveness,
-    message::{Heartbeat, HeldBack, HostReport, InventoryVm, Message, QueueReport, VmState},
+    message::{HeldBack, InventoryVm, VmState},
     output::NoticeKind,
     units::BytesPerSec,
     view::{EvacuationView, Fall},
     vm::RunState,
-    wire,
 };
 use std::time::Duration;
 
@@ -320,30 +319,16 @@ fn what_a_silent_host_said_of_a_vm_that_runs_elsewhere_is_not_listed() {
         assert_eq!((&all[0].0, all[0].1.state), (&world.hosts[other].name, VmState::Resting));
     };
     only_there(&world);
-    // It is back, and has not said yet what it runs now.
-    let from = world.hosts[dead].id;
-    let bytes = wire::encode(&Message::Heartbeat(first_of_another_life()));
-    world.input(1, Input::Received { from, bytes });
-    let nodes = world.node(1).nodes_view(world.local(1));
-    assert!(nodes.iter().any(|one| one.id == from && one.liveness == Liveness::Alive));
-    only_there(&world);
-}
-
-fn first_of_another_life() -> Heartbeat {
-    Heartbeat {
-        incarnation: Incarnation(2),
-        number: 1,
-        leaving: false,
-        echoes: Vec::new(),
-        host: HostReport::default(),
-        arriving: Vec::new(),
-        links: Vec::new(),
-        queue: QueueReport::default(),
-        tables: Vec::new(),
-        accepted: Vec::new(),
-        capacities: Vec::new(),
-        evacuations: Vec::new(),
+    world.hosts[dead].powered = true;
+    world.start(dead);
+    for _ in 0..100 {
+        world.run(Duration::from_millis(20));
+        only_there(&world);
     }
+    let nodes = world.node(1).nodes_view(world.local(1));
+    assert!(
+        nodes.iter().any(|one| one.id == world.hosts[dead].id && one.liveness == Liveness::Alive)
+    );
 }
 
 #[test]
@@ -429,7 +414,7 @@ fn an_end_is_estimated_only_while_vms_flow() {
     world.add_vm(0, 300 * MIB, 0);
     world.run(Duration::from_secs(10));
     world.evacuate(1);
-    world.run(Duration::from_millis(60));
+    world.run(Duration::from_secs(2));
     for (arrived, known) in [(0, false), (400, false), (10_000_000, true)] {
         let sample = LinkSample {
             link: world.link,

@@ -638,14 +638,12 @@ impl World {
 
     fn execute(&mut self, host: usize, output: Output) {
         match output {
-            Output::Broadcast(bytes) => {
-                // A heartbeat is the first kind of message.
-                self.hosts[host].heartbeats += u64::from(bytes.get(1) == Some(&0));
-                for to in (0..self.hosts.len()).filter(|to| *to != host) {
-                    self.send(host, to, &bytes);
-                }
+            Output::Broadcast(_) => panic!("nothing is broadcast"),
+            Output::Send { to, bytes } => {
+                let node = self.hosts[host].daemon.as_ref();
+                self.hosts[host].heartbeats = node.map_or(0, |node| node.newest_heartbeat().number);
+                self.send(host, self.index(to), &bytes);
             }
-            Output::Send { to, bytes } => self.send(host, self.index(to), &bytes),
             Output::Persist { sequence, changes } => {
                 if let Some((last, waiting)) = &mut self.hosts[host].unwritten {
                     *last = sequence;

@@ -29,10 +29,7 @@ impl World {
         if !self.network.is_cut(from, to) {
             return Some(self.one_way(from, to));
         }
-        let is_large = self.hosts.len() > self.config.mesh;
-        if !self.network.relays()
-            || (is_large && !self.may_relay(from, to) && !self.may_relay(to, from))
-        {
+        if !self.network.relays() || (!self.may_relay(from, to) && !self.may_relay(to, from)) {
             return None;
         }
         let third = (0..self.hosts.len()).filter(|third| {

@@ -1,0 +1,284 @@
+//! The placement rule: filter hosts by constraints, then take the earliest predicted finish.
+//!
+//! VMs are placed one by one in the order in which they leave, and each adds to the load that the next one sees
+//! (list scheduling). Every source places the VMs of all sources, and acts on its own.
+//!
+//! There is one hysteresis: a VM keeps its current choice unless another saves [`MARGIN`].
+
+use alloc::vec::Vec;
+use core::{cmp::Reverse, time::Duration};
+
+use super::packing;
+use crate::{
+    arrivals::memory_needed,
+    ids::{GroupId, LinkId, NodeId, SiteId, VmId, mixed},
+    sorted::Map,
+    tuning::{Constant, Name},
+    units::BytesPerSec,
+    vm::Vm,
+};
+
+/// Time that a change of destination must save. A new reservation takes some of it, and estimates vary.
+pub(crate) const MARGIN: Constant<Duration> = Name::SlowFor.of(Duration::from_secs(5));
+/// The largest VMs choose first if that shortens the whole by one part in so many. Small VMs finish later for it.
+pub(crate) const WORTH_SAVING: Constant<u32> = Name::WorthSaving.of(10);
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Link {
+    pub(crate) rate: BytesPerSec,
+    /// What an unmeasured link is assumed to carry for its next VM. Otherwise it would never be tried.
+    pub(crate) hoped_rate: Option<BytesPerSec>,
+    /// Bytes that go first.
+    pub(crate) backlog: u64,
+    /// Whether data can flow at present.
+    pub(crate) works: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Host {
+    pub(crate) node: NodeId,
+    pub(crate) site: SiteId,
+    pub(crate) link: LinkId,
+    /// Free memory, bytes.
+    pub(crate) free: u64,
+    /// Zero if unknown.
+    pub(crate) interface: BytesPerSec,
+    /// Bytes that go first.
+    pub(crate) backlog: u64,
+}
+
+/// What a VM has chosen so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Current {
+    Nothing,
+    Link(LinkId),
+    /// Its memory is not part of that host's [`Host::free`].
+    Reservation(NodeId),
+}
+
+/// A VM that has not started to migrate.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Job<'a> {
+    pub(crate) vm: &'a Vm,
+    pub(crate) current: Current,
+}
+
+/// What is known about one VM at one host, worst first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fit {
+    /// It fails the host's check.
+    Blocked,
+    /// The host has refused it recently.
+    Refused,
+    Unchecked,
+    Passed,
+}
+
+/// The destinations and their load.
+#[derive(Debug, Clone)]
+pub(crate) struct Destinations {
+    pub(crate) links: Map<LinkId, Link>,
+    pub(crate) hosts: Vec<Host>,
+    pub(crate) group_sites: Map<GroupId, SiteId>,
+}
+
+/// Where each VM should go.
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct Placement {
+    hosts: Map<VmId, (NodeId, LinkId)>,
+    /// Bytes per link when all are placed.
+    backlogs: Map<LinkId, u64>,
+    is_scarce: bool,
+    end: Duration,
+}
+
+/// The order in which VMs are placed: by priority, then smallest first.
+pub(crate) fn rank(vm: &Vm) -> (Reverse<u8>, u64, VmId) {
+    (Reverse(vm.policy.priority), vm.bytes(), vm.id)
+}
+
+impl Placement {
+    pub(crate) fn new(
+        mut destinations: Destinations,
+        mut jobs: Vec<Job>,
+        fit: impl Fn(VmId, NodeId) -> Fit,
+        (margin, worth_saving): (Duration, u32),
+    ) -> Self {
+        jobs.sort_unstable_by_key(|job| rank(job.vm));
+        jobs.dedup_by_key(|job| job.vm.id);
+        let packed = destinations.pack(&jobs, &fit);
+        let rule = Rule { fit, margin, packed };
+        let in_order = rule.place_all(destinations.clone(), &jobs);
+        if rule.packed.is_some() || destinations.fastest_link_holds(&jobs) {
+            return in_order;
+        }
+        // Small VMs may fill the hosts behind the fastest link, and leave a slow link to a large one.
+        jobs.sort_by_key(|job| (Reverse(job.vm.policy.priority), Reverse(job.vm.bytes())));
+        let largest_first = rule.place_all(destinations, &jobs);
+        let saves = largest_first.end + in_order.end / worth_saving <= in_order.end;
+        if saves { largest_first } else { in_order }
+    }
+
+    /// `None` if no host takes the VM, or if those that go before it need the memory.
+    pub(crate) fn of(&self, vm: VmId) -> Option<(NodeId, LinkId)> {
+        self.hosts.get(&vm).copied()
+    }
+
+    pub(crate) fn backlog(&self, link: LinkId) -> u64 {
+        self.backlogs.get(&link).copied().unwrap_or(0)
+    }
+
+    /// Whether the VMs fit only if each goes to the host chosen for it.
+    pub(crate) fn is_scarce(&self) -> bool {
+        self.is_scarce
+    }
+}
+
+impl Destinations {
+    /// Assigns hosts by memory alone if that is scarce. Reservations then count as free, so that a VM never loses
+    /// its place to one that goes later.
+    fn pack(
+        &mut self,
+        jobs: &[Job],
+        fit: &impl Fn(VmId, NodeId) -> Fit,
+    ) -> Option<Map<VmId, NodeId>> {
+        let mut hosts = self.hosts.clone();
+        for job in jobs {
+            for host in
+                hosts.iter_mut().filter(|host| job.current == Current::Reservation(host.node))
+            {
+                host.free = host.free.saturating_add(memory_needed(job.vm));
+            }
+        }
+        let has_a_host = |job: &&Job| {
+            let fits = |host: &Host| host.free >= memory_needed(job.vm);
+            hosts.iter().any(|host| fits(host) && fit(job.vm.id, host.node) != Fit::Blocked)
+        };
+        let needs = jobs.iter().filter(has_a_host).map(|job| (job.vm.id, memory_needed(job.vm)));
+        let rooms: Vec<(NodeId, u64)> = hosts.iter().map(|host| (host.node, host.free)).collect();
+        let packed = packing::places(&needs.collect::<Vec<_>>(), &rooms)?;
+        self.hosts = hosts;
+        Some(packed)
+    }
+
+    fn fastest_link_holds(&self, jobs: &[Job]) -> bool {
+        let fastest = self.links.iter().max_by_key(|(_, link)| link.rate).map(|(id, _)| *id);
+        let hosts = self.hosts.iter().filter(|host| Some(host.link) == fastest);
+        let needs = || jobs.iter().map(|job| memory_needed(job.vm));
+        let (total, largest) = (needs().fold(0, u64::saturating_add), needs().max().unwrap_or(0));
+        self.links.len() < 2 || packing::is_plenty(total, largest, hosts.map(|host| host.free))
+    }
+
+    /// When the link, and when the host's interface, would have carried their backlog and this VM.
+    fn finish(&self, vm: &Vm, host: &Host) -> [Duration; 2] {
+        let link = &self.links[&host.link];
+        let rate = link.hoped_rate.unwrap_or(link.rate);
+        let interface = if host.interface.0 == 0 { rate } else { host.interface };
+        [(rate, link.backlog), (interface, host.backlog)]
+            .map(|(rate, backlog)| rate.time_for(backlog.saturating_add(vm.bytes())))
+    }
+}
+
+struct Rule<F> {
+    fit: F,
+    margin: Duration,
+    packed: Option<Map<VmId, NodeId>>,
+}
+
+impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
+    fn place_all(&self, mut all: Destinations, jobs: &[Job]) -> Placement {
+        let mut placement = Placement { is_scarce: self.packed.is_some(), ..Placement::default() };
+        for job in jobs {
+            let Some((index, finish)) = self.best(&all, job) else { continue };
+            let (host, bytes) = (&mut all.hosts[index], job.vm.bytes());
+            host.free -= self.needs(job, host);
+            host.backlog = host.backlog.saturating_add(bytes);
+            if let Some(link) = all.links.get_mut(&host.link) {
+                (link.backlog, link.hoped_rate) = (link.backlog.saturating_add(bytes), None);
+            }
+            if let Some(group) = job.vm.policy.group() {
+                all.group_sites.entry(group).or_insert(host.site);
+            }
+            placement.hosts.insert(job.vm.id, (host.node, host.link));
+            placement.end = placement.end.max(finish);
+        }
+        placement.backlogs = all.links.iter().map(|(id, link)| (*id, link.backlog)).collect();
+        placement
+    }
+
+    /// What a VM takes from a host's free memory.
+    fn needs(&self, job: &Job, host: &Host) -> u64 {
+        let has_it = self.packed.is_none() && job.current == Current::Reservation(host.node);
+        if has_it { 0 } else { memory_needed(job.vm) }
+    }
+
+    /// The index of the best host for a VM, and its predicted finish there.
+    fn best(&self, all: &Destinations, job: &Job) -> Option<(usize, Duration)> {
+        let vm = job.vm;
+        let packed = match &self.packed {
+            Some(packed) => Some(*packed.get(&vm.id)?),
+            None => None,
+        };
+        let group_site = vm.policy.group().and_then(|group| all.group_sites.get(&group));
+        let scored = all.hosts.iter().enumerate().filter_map(|(index, host)| {
+            let fit = (self.fit)(vm.id, host.node);
+            if fit < Fit::Unchecked || self.needs(job, host) > host.free {
+                return None;
+            }
+            let link = &all.links[&host.link];
+            let is_reserved = job.current == Current::Reservation(host.node);
+            let preferences = (
+                link.works,
+                packed == Some(host.node),
+                fit == Fit::Passed || is_reserved,
+                group_site == Some(&host.site),
+            );
+            let [by_link, by_host] = all.finish(vm, host);
+            let finish = by_link.max(by_host);
+            let is_current = is_reserved || job.current == Current::Link(host.link);
+            let score =
+                finish.saturating_add(if is_current { Duration::ZERO } else { self.margin });
+            // Sources that choose at the same moment spread over equal hosts.
+            let tie_break = (
+                link.hoped_rate.is_none(),
+                host.backlog == 0,
+                host.free.checked_ilog2(),
+                mixed(vm.id.spread(), host.node.0),
+            );
+            Some(((preferences, Reverse(score), tie_break), index, finish))
+        });
+        scored.max().map(|(_, index, finish)| (index, finish))
+    }
+}
+
+/// A running migration, compared with starting again on another link.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Restart {
+    /// Predicted finish if it goes on.
+    pub(crate) stay: Duration,
+    /// Time that the VM alone needs on the other link.
+    pub(crate) alone: Duration,
+    /// Predicted finish there, behind all other VMs.
+    pub(crate) switch: Duration,
+    pub(crate) time_left: Option<Duration>,
+    pub(crate) failures: u32,
+}
+
+impl Restart {
+    /// How long the other link must stay better before the migration is aborted; `None` if it is not better.
+    ///
+    /// What was sent is lost, so the switch must halve the time or save a deadline. The slow link gets half the time
+    /// of a restart to recover, and twice as long after each failure.
+    pub(crate) fn delay(&self, margin: Duration) -> Option<Duration> {
+        let delay = (self.alone / 2).max(margin).saturating_mul(1 << self.failures.min(20));
+        let latest = self.switch.saturating_mul(5) / 4;
+        let missed = self.time_left.filter(|left| self.stay > *left);
+        match missed.map(|left| left.saturating_sub(latest)).filter(|slack| *slack > margin) {
+            Some(slack) => Some(delay.min(slack)),
+            None => {
+                let halves = self.switch.saturating_mul(2).saturating_add(margin) < self.stay;
+                (halves && self.time_left.is_none_or(|left| latest < left)).then_some(delay)
+            }
+        }
+    }
+}
