@@ -13,17 +13,18 @@
 //! - a reservation never exceeds the host's free memory, ends if nobody renews it, and is refused
 //!   while the host is itself being evacuated.
 
+pub mod settled;
 mod step;
 
 use alloc::{format, string::String};
 
 use crate::{
+    arrivals::settled::{AllSettled, Settled},
     effects::Effects,
     ids::{EvacuationId, MoveId, VmId},
     journal::ArrivalRecord,
     message::Direct,
     output::Output,
-    settled::{AllSettled, Settled},
     sorted::Map,
     time::Instant,
     units::scaled,
@@ -50,7 +51,7 @@ pub enum Phase {
         /// When the hypervisor was last asked to.
         asked_at: Instant,
     },
-    /// It runs here, or rests here as it should: from the next step on it is [`crate::settled`].
+    /// It runs here, or rests here as it should: from the next step on it is [`crate::arrivals::settled`].
     Settled,
     /// It stays at the source; what is here is being destroyed.
     Discarding {

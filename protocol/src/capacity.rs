@@ -10,23 +10,26 @@
 //! A *wide* probe is one that the VMs under way cannot follow, since their interfaces carry no more: it
 //! takes a further one. If it fails, that VM is under way for nothing, so failed wide probes are
 //! repeated ever more seldom, and a wide step is large enough to be worth a start. A link that is full
-//! for several VMs is tried with one more by the same rule: [`crate::width`].
+//! for several VMs is tried with one more by the same rule: [`crate::capacity::width`].
 
 mod constants;
 mod steps;
+pub(crate) mod width;
 pub(crate) mod yielding;
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 pub(crate) use self::constants::*;
-use self::yielding::Yielding;
+use self::{
+    width::{Verdict, Width},
+    yielding::Yielding,
+};
 use crate::{
     message::{CapacityGossip, HeldBack},
     time::Instant,
     tuning::Tuning,
     units::{BytesPerSec, LINK_TOKENS, scaled},
-    width::{Verdict, Width},
 };
 
 /// First guess of the capacity of a link of which nothing is configured: 100 Mbit/s.

@@ -1,12 +1,13 @@
 //! What one step of the node wants done, collected while it runs.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{collections::VecDeque, string::String, vec::Vec};
 
 use crate::{
     ids::{EvacuationId, MoveId, NodeId, VmId},
     journal::{Change, Key, Value, change},
     message::{Direct, Message},
     output::{Notice, NoticeKind, Output},
+    vm::Outcome,
     wire,
 };
 
@@ -19,6 +20,28 @@ pub(crate) struct Effects {
     pub(crate) urgent: bool,
     pub(crate) dropped: Vec<MoveId>,
     pub(crate) commits: Vec<Commit>,
+    events: VecDeque<Event>,
+}
+
+/// What one component tells the others. The node delivers it before it calls the next component.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// Something affects who wants, holds or issues tokens.
+    Reschedule,
+    /// This host is waiting for the next heartbeat.
+    Hurry(NodeId),
+    EvacuationChanged {
+        is_active: bool,
+    },
+    EvacuationForgotten(EvacuationId),
+    /// A VM is no longer on this host.
+    Left(VmId),
+    /// A migration to this host is complete.
+    Arrived(MoveId),
+    /// A migration from this host is complete.
+    Completed(EvacuationId, Outcome),
+    /// A start that waits for the journal must not happen.
+    Withdraw(MoveId),
 }
 
 /// A source's word that nothing of a VM can run there any more, before it is said.
@@ -33,9 +56,23 @@ pub(crate) struct Commit {
 impl Effects {
     /// Whether nothing is wanted.
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { changes, now, after_durable, urgent, dropped, commits } = self;
+        let Self { changes, now, after_durable, urgent, dropped, commits, events } = self;
         let empty = changes.is_empty() && now.is_empty() && after_durable.is_empty();
-        empty && !urgent && dropped.is_empty() && commits.is_empty()
+        empty && !urgent && dropped.is_empty() && commits.is_empty() && events.is_empty()
+    }
+
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.events.push_back(event);
+    }
+
+    pub(crate) fn reschedule_if(&mut self, is_news: bool) {
+        if is_news {
+            self.emit(Event::Reschedule);
+        }
+    }
+
+    pub(crate) fn next_event(&mut self) -> Option<Event> {
+        self.events.pop_front()
     }
 
     pub(crate) fn out(&mut self, output: Output) {

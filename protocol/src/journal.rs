@@ -6,9 +6,9 @@ use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    due::Due,
     evacuation::Record,
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
-    node::manifest::Due,
     time::Instant,
     vm::{Outcome, Vm},
     wire,

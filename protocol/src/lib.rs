@@ -14,9 +14,8 @@
 //! Architecture invariant: there is no clock, socket, thread, float or source of randomness here.
 //! `no_std` keeps it so. The node daemon and the simulator run this very code.
 //!
-//! Where to read on: [`node`] composes everything; [`tokens`] is who may send how much;
-//! [`departures`] and [`arrivals`] are the two ends of one VM's way and hold the rule that a VM
-//! never runs twice; [`order`] and [`allocation`] are the schedule.
+//! [`Node`] wires the components together. [`tokens`] is who may send how much. [`departures`] and [`arrivals`] are the
+//! two ends of one migration, and ensure that a VM never runs twice. [`order`] and [`allocation`] are the schedule.
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(clippy::float_arithmetic)]
@@ -25,43 +24,67 @@ extern crate alloc;
 
 pub mod allocation;
 pub mod arrivals;
-pub(crate) mod audience;
+mod bandwidth;
 pub mod capacity;
 mod cluster;
 pub mod codes;
 pub mod command;
+mod compat;
 pub mod config;
+mod constants;
 pub mod departures;
 pub mod directory;
+mod due;
 pub(crate) mod effects;
 pub mod evacuation;
-pub mod groups;
+mod host;
 pub mod ids;
 pub mod input;
+mod inventory;
 pub mod journal;
-mod late;
+mod local;
+mod manifest;
 pub mod membership;
 pub mod message;
+mod migration;
 pub mod node;
 pub mod order;
+mod outbox;
 pub mod output;
 pub mod pause;
-pub mod plan;
 pub mod planted;
 pub mod preflight;
+mod report;
+mod requests;
 mod scheduler;
-pub mod settled;
 pub mod sorted;
 pub mod time;
 pub mod tokens;
-mod told;
 pub mod tuning;
 pub mod units;
-pub mod view;
 pub mod vm;
-pub(crate) mod width;
 pub mod wire;
 
+/// What an evacuation would do: the order of all VMs, and when each would start and end.
+pub mod plan {
+    pub use crate::report::plan::{Limit, Plan, PlannedVm, Terms};
+}
+
+/// What a node knows, for operators, metrics and checkers.
+pub mod view {
+    pub use crate::{
+        due::Way,
+        inventory::duplicates::runs_twice,
+        migration::local_vms::ended_on_its_way,
+        report::{
+            missing::{Fall, Fallen, Gone},
+            progress::EvacuationView,
+            views::{LinkView, NodeView, VmView},
+        },
+    };
+}
+
+pub use compat::{groups, settled};
 pub use config::Config;
 pub use directory::Directory;
 pub use ids::{EvacuationId, Incarnation, LinkId, MoveId, NodeId, SiteId, VmId};

@@ -4,18 +4,22 @@
 //! lost, repeated, late or out of order: each is either a newer version of something with one
 //! writer, or asks for something that is safe to ask twice.
 
+pub(crate) mod grants;
+mod told;
+
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use self::{
+    grants::{Acceptance, HandOn, Table},
+    told::Told,
+};
 use crate::{
     evacuation::Record,
-    groups::Grouped,
-    ids::{EvacuationId, Incarnation, LinkId, MoveId, NodeId, VmId},
+    ids::{EvacuationId, GroupId, Incarnation, LinkId, MoveId, NodeId, VmId},
     problem,
-    tokens::{Acceptance, HandOn, Table},
-    told::Told,
     units::BytesPerSec,
     vm::{Copy, LEAST_LEFT, Outcome, RunState, Vm, precopy_time},
 };
@@ -247,6 +251,16 @@ pub enum Stage {
     Reserved,
     /// It waits.
     Queued,
+}
+
+/// What is said of the group of a VM.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Grouped {
+    /// The group.
+    pub id: GroupId,
+    /// The highest class of those of the group that have begun to leave, as far as the speaker knows; `None`
+    /// if none has.
+    pub begun: Option<u8>,
 }
 
 /// One VM at the head of a queue.

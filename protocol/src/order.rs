@@ -17,14 +17,17 @@
 //! VMs of a group go as one: with the highest class among them, the first of their deadlines, critical if one of them is, with
 //! the mean of their times, and before all others of their class once one of them has begun.
 
+pub(crate) mod groups;
+pub(crate) mod late;
+
 use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
 use crate::{
-    groups::{Unit, Units},
     ids::{NodeId, VmId},
-    late::{PRESSING, give_way, has_ample_time, let_first},
     message::{HeadVm, Stage},
+    order::groups::{Unit, Units},
+    order::late::{PRESSING, give_way, has_ample_time, let_first},
     pause::FIRST_PAUSE_MS,
     sorted::{Map, Set},
     time::nanoseconds,

@@ -7,7 +7,7 @@
 //! `lifeboat-sim experiment sensitivity`, which tries all.
 //!
 //! Not here: the timers of liveness, leases and repeats; what limits messages; timers that only run when
-//! something has failed; what only clusters with stewards have; the knobs in [`crate::Config`] and the
+//! something has failed; the knobs in [`crate::Config`] and the
 //! cluster file, which can be set as they are; the most streams of a move; the weight in the mean
 //! of the jitter, which is RFC 3550's; what is only for a real QEMU, here and in the daemon; and how little of its rate a guest leaves at worst
 //! ([`crate::vm::precopy_time`]), which is part of a formula that the daemon uses, too.
@@ -17,132 +17,97 @@
 pub(crate) struct Constant<T> {
     pub(crate) value: T,
     #[cfg(feature = "tuning")]
-    name: Name,
+    pub(crate) name: Name,
     /// The whole, if this is a part near it: then what lies between the two is halved and doubled.
     #[cfg(feature = "tuning")]
     whole: Option<T>,
 }
 
-macro_rules! constants {
-    ($($name:ident = $constant:path,)* ; $($retired:ident,)*) => {
-        /// A constant by its name. [`Self::path`] says where it stands.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        #[allow(missing_docs)] // Each constant's own doc is what there is to say.
-        pub enum Name { $($name,)* $(#[doc = "Has no effect, and is not in [`Self::ALL`]."] $retired,)* }
-
-        impl Name {
-            /// All of them.
-            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
-
-            /// The module where it stands, and its name there.
-            pub fn path(self) -> &'static str {
-                match self { $(Self::$name => stringify!($constant),)* $(Self::$retired => "",)* }
-            }
-
-            /// Its value if it is so many times what it is, with its unit where that is a time.
-            #[cfg(feature = "tuning")]
-            pub fn shown(self, times: Times) -> alloc::string::String {
-                use crate::{
-                    allocation, capacity, departures, late, membership, node, order, pause, scheduler, vm, width,
-                };
-                match self { $(Self::$name => $constant.shown(times),)* $(Self::$retired => Default::default(),)* }
-            }
-
-            /// The name that the constant of this name goes by.
-            #[cfg(all(test, feature = "tuning"))]
-            fn borne(self) -> Self {
-                use crate::{
-                    allocation, capacity, departures, late, membership, node, order, pause, scheduler, vm, width,
-                };
-                match self { $(Self::$name => $constant.name,)* $(Self::$retired => self,)* }
-            }
-        }
-    };
-}
-
-constants! {
-    Least = capacity::LEAST,
-    FirstStep = capacity::FIRST_STEP_PERMILLE,
-    LargestStep = capacity::LARGEST_STEP_PERMILLE,
-    ProbePause = capacity::PROBE_PAUSE,
-    WideStep = capacity::WIDE_STEP_PERMILLE,
-    Brought = capacity::BROUGHT_PERMILLE,
-    Same = capacity::SAME_PERMILLE,
-    Arrived = capacity::ARRIVED_PERMILLE,
-    ShortestRound = capacity::SHORTEST_ROUND,
-    RoundTripsOfARound = capacity::ROUND_TRIPS_OF_A_ROUND,
-    UnsettledPart = capacity::UNSETTLED_PART,
-    Followed = capacity::FOLLOWED_PERMILLE,
-    Mostly = capacity::MOSTLY_PERMILLE,
-    Hardly = capacity::HARDLY_PERMILLE,
-    Full = capacity::FULL_PERMILLE,
-    Whole = capacity::WHOLE_PERMILLE,
-    ChangingHands = capacity::CHANGING_HANDS_PERMILLE,
-    ManySenders = capacity::MANY_SENDERS,
-    NearlyAll = capacity::NEARLY_ALL_PERMILLE,
-    RoundsToCut = capacity::ROUNDS_TO_CUT,
-    RememberedRounds = capacity::REMEMBERED_ROUNDS,
-    LeastCut = capacity::LEAST_CUT_PERMILLE,
-    Sunken = capacity::SUNKEN_PERMILLE,
-    DoubtedAfter = capacity::DOUBTED_AFTER,
-    DoubtedTo = capacity::DOUBTED_TO_PERMILLE,
-    KnownFull = capacity::KNOWN_FULL_ROUNDS,
-    Queue = capacity::yielding::QUEUE,
-    Jitters = capacity::yielding::JITTERS,
-    YieldStep = capacity::yielding::STEP_PERMILLE,
-    YieldKept = capacity::yielding::KEPT_PERMILLE,
-    YieldPause = capacity::yielding::PAUSE,
-    TrialPause = width::PAUSE,
-    TrialPauseMost = width::PAUSE_MOST,
-    Trial = width::TRIAL,
-    TrialRoundTrips = width::TRIAL_ROUND_TRIPS,
-    Critical = order::CRITICAL_PERMILLE,
-    EndsWithinTrials = order::ENDS_WITHIN_TRIALS,
-    Slow = order::SLOW_PERMILLE,
-    Several = order::SEVERAL_PERMILLE,
-    Pressing = late::PRESSING,
-    NearlyOver = late::NEARLY_OVER,
-    TriedFirst = late::TRIED_FIRST,
-    Ample = late::AMPLE_PERMILLE,
-    Starter = allocation::STARTER,
-    WorthStarting = allocation::WORTH_STARTING,
-    Switching = allocation::SWITCHING,
-    Handover = allocation::HANDOVER,
-    HandoverHalfRoundTrips = allocation::HANDOVER_HALF_ROUND_TRIPS,
-    SlowStartRoundTrips = allocation::SLOW_START_ROUND_TRIPS,
-    GainingSpeedRoundTrips = allocation::GAINING_SPEED_ROUND_TRIPS,
-    WorthOfBest = allocation::WORTH_OF_BEST_PERMILLE,
-    PauseRoundTrips = pause::ROUND_TRIPS,
-    PauseLocal = pause::LOCAL,
-    ConvergesEasily = pause::CONVERGES_EASILY_PERMILLE,
-    LeastPart = pause::LEAST_PART,
-    Converging = vm::CONVERGING_PERMILLE,
-    LocalStart = departures::LOCAL_START,
-    RampRoundTrips = departures::RAMP_ROUND_TRIPS,
-    EscalateEvery = departures::patience::ESCALATE_EVERY,
-    PatientPasses = departures::patience::PATIENT_PASSES,
-    Shorter = departures::patience::SHORTER_PERMILLE,
-    OutrunPasses = departures::patience::OUTRUN_PASSES,
-    SlowedPasses = departures::patience::SLOWED_PASSES,
-    SetupsInMean = node::absorb::SETUPS_IN_MEAN,
-    Head = node::queue::HEAD,
-    FirstRoundTrip = node::queue::FIRST_ROUND_TRIP,
-    BelievedFor = node::samples::BELIEVED_FOR,
-    ReservedAhead = node::schedule::RESERVED_AHEAD,
-    KeptFor = node::schedule::KEPT_FOR,
-    Exhausted = node::estimate::EXHAUSTED_PERMILLE,
-    Imagined = node::estimate::IMAGINED_PERMILLE,
-    Enough = node::schedule::ENOUGH_PERMILLE,
-    FirstSetup = node::schedule::FIRST_SETUP,
-    FirstSetupRoundTrips = node::schedule::FIRST_SETUP_ROUND_TRIPS,
-    Lightest = node::schedule::LIGHTEST,
-    SlowFor = scheduler::placement::MARGIN,
-    WorthSaving = scheduler::placement::WORTH_SAVING,
-    StreamWindow = node::streams::STREAM_WINDOW,
-    RoundTripsInMean = membership::ROUND_TRIPS_IN_MEAN,
-    ;
+/// A constant by its name. [`Self::path`] says where it stands. A name that is not in [`Self::ALL`] has no effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[allow(missing_docs)] // Each constant's own doc is what there is to say.
+pub enum Name {
+    Least,
+    FirstStep,
+    LargestStep,
+    ProbePause,
+    WideStep,
+    Brought,
+    Same,
+    Arrived,
+    ShortestRound,
+    RoundTripsOfARound,
+    UnsettledPart,
+    Followed,
+    Mostly,
+    Hardly,
+    Full,
+    Whole,
+    ChangingHands,
+    ManySenders,
+    NearlyAll,
+    RoundsToCut,
+    RememberedRounds,
+    LeastCut,
+    Sunken,
+    DoubtedAfter,
+    DoubtedTo,
+    KnownFull,
+    Queue,
+    Jitters,
+    YieldStep,
+    YieldKept,
+    YieldPause,
+    TrialPause,
+    TrialPauseMost,
+    Trial,
+    TrialRoundTrips,
+    Critical,
+    EndsWithinTrials,
+    Slow,
+    Several,
+    Pressing,
+    NearlyOver,
+    TriedFirst,
+    Ample,
+    Starter,
+    WorthStarting,
+    Switching,
+    Handover,
+    HandoverHalfRoundTrips,
+    SlowStartRoundTrips,
+    GainingSpeedRoundTrips,
+    WorthOfBest,
+    PauseRoundTrips,
+    PauseLocal,
+    ConvergesEasily,
+    LeastPart,
+    Converging,
+    LocalStart,
+    RampRoundTrips,
+    EscalateEvery,
+    PatientPasses,
+    Shorter,
+    OutrunPasses,
+    SlowedPasses,
+    SetupsInMean,
+    Head,
+    FirstRoundTrip,
+    BelievedFor,
+    ReservedAhead,
+    KeptFor,
+    Exhausted,
+    Imagined,
+    Enough,
+    FirstSetup,
+    FirstSetupRoundTrips,
+    Lightest,
     PassedOverFor,
     WorthHandingOn,
+    SlowFor,
+    WorthSaving,
+    StreamWindow,
+    RoundTripsInMean,
 }
 
 impl Name {
@@ -256,7 +221,7 @@ mod with_the_feature {
         }
 
         /// The same for people.
-        pub(super) fn shown(self, times: Times) -> String {
+        pub(crate) fn shown(self, times: Times) -> String {
             self.times(times).shown()
         }
     }

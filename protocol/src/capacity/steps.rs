@@ -2,12 +2,11 @@
 
 use core::time::Duration;
 
-use super::{Capacity, Outlook, Probe, constants::*};
+use super::{Capacity, Outlook, Probe, constants::*, width::trial};
 use crate::{
     directory::DEFAULT_RESERVE_PERMILLE,
     time::Instant,
     units::{BytesPerSec, scaled},
-    width::trial,
 };
 
 impl Capacity {

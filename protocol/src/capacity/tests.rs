@@ -1,7 +1,7 @@
 //! How an estimate follows links, and what it is not misled by.
 
 use super::*;
-use crate::width::trial;
+use crate::capacity::width::trial;
 
 /// One that is told to carry so many bytes per second.
 fn believed(rate: u64) -> Capacity {

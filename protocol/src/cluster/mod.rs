@@ -1,18 +1,196 @@
-//! Gives every host the state of every other host, without all hosts contacting each other.
+//! The other hosts: liveness, roles, and the replication of their state.
 //!
-//! Each host writes its own records: a status and an inventory. [`Replication`] copies them along a tree, so that
-//! they cross the WAN once per pair of sites. [`routes`] chooses the tree, and [`feed`] stores the records in the
-//! order in which they changed. [`Stewards`] knows which hosts issue a link's tokens.
+//! Each host writes its own records: a status and an inventory. [`replication`] copies them along a tree, so that they
+//! cross the WAN once per pair of sites. [`routes`] chooses the tree, and [`feed`] stores the records.
+//! [`heartbeats`] go only to the hosts that need them, and [`stewards`] knows who issues a link's tokens.
 //!
-//! Invariant: replicated state feeds views and the duplicate-VM guards. It never extends a lease or validates a
-//! commit; those rest on first-hand heartbeats alone.
+//! Invariant: replicated state feeds views, placement and the duplicate-VM guards. It never extends a lease or validates
+//! a commit; those rest on first-hand heartbeats alone.
 
-mod feed;
-mod replication;
-mod routes;
-mod stewards;
+pub(crate) mod audience;
+pub(crate) mod feed;
+pub(crate) mod heartbeats;
+pub(crate) mod liveness;
+pub(crate) mod replication;
+pub(crate) mod routes;
+pub(crate) mod stewards;
+
+use alloc::{format, string::String, sync::Arc, vec::Vec};
+
+use self::{
+    audience::Audience,
+    replication::{Replicated, Replication, Update},
+    stewards::Stewards,
+};
+use crate::{
+    effects::Effects,
+    ids::{NodeId, SiteId},
+    local::Local,
+    membership::{Change, Liveness, Membership},
+    message::Heartbeat,
+    output::NoticeKind,
+    problem,
+    sorted::Map,
+    time::Instant,
+};
+
 #[cfg(test)]
 mod tests;
 
-pub(crate) use replication::{Replication, Report, Update, is_batch};
-pub(crate) use stewards::Stewards;
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Cluster {
+    local: Local,
+    /// The hosts that send heartbeats to this one.
+    membership: Membership,
+    replication: Replication,
+    stewards: Stewards,
+    audience: Audience,
+    /// The other ends of this host's migrations, and since when.
+    partners: Map<NodeId, Instant>,
+    /// The free memory of the hosts in `membership` by site; `None` if a host accepts no VMs.
+    rooms: Map<SiteId, Map<NodeId, Option<u64>>>,
+    heartbeat_number: u64,
+    is_urgent: bool,
+    peers_are_stale: bool,
+    reviewed_at: Instant,
+    tells_all_until: Instant,
+}
+
+impl Cluster {
+    pub(crate) fn new(local: &Local) -> Self {
+        let Local { me, site, incarnation, config, directory, .. } = local;
+        Self {
+            local: local.clone(),
+            membership: Membership::new(*me, *incarnation, config),
+            replication: Replication::new((*me, *site), *incarnation, config, directory),
+            stewards: Stewards::new((*me, *site), config, directory),
+            audience: Audience::new(config.urgent_spacing),
+            partners: Map::new(),
+            rooms: Map::new(),
+            heartbeat_number: 0,
+            is_urgent: true,
+            peers_are_stale: true,
+            reviewed_at: Instant::default(),
+            tells_all_until: Instant::default(),
+        }
+    }
+
+    pub(crate) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    pub(crate) fn stewards(&self) -> &Stewards {
+        &self.stewards
+    }
+
+    pub(crate) fn partners(&self) -> &Map<NodeId, Instant> {
+        &self.partners
+    }
+
+    pub(crate) fn rooms(&self) -> &Map<SiteId, Map<NodeId, Option<u64>>> {
+        &self.rooms
+    }
+}
+
+impl Cluster {
+    /// The number of the replication round that is due, if one is.
+    pub(crate) fn due_round(&self, now: Instant) -> Option<u64> {
+        self.replication.due_round(now)
+    }
+
+    /// Starts a round with this host's new records.
+    pub(crate) fn publish(
+        &mut self,
+        now: Instant,
+        records: &[Replicated],
+        has_left: bool,
+        fx: &mut Effects,
+    ) {
+        records.iter().for_each(|record| self.replication.publish(now, record));
+        self.replication.start_round(now, &mut fx.now);
+        if has_left {
+            self.replication.flush(now, &mut fx.now);
+        }
+    }
+
+    pub(crate) fn exchange(&mut self, now: Instant, fx: &mut Effects) {
+        self.replication.exchange(now, &mut fx.now);
+    }
+
+    pub(crate) fn receive_batch(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        bytes: &[u8],
+        fx: &mut Effects,
+    ) -> Result<Vec<Update>, String> {
+        self.replication.receive(now, from, bytes, &mut fx.now)
+    }
+
+    pub(crate) fn note_status(
+        &mut self,
+        now: Instant,
+        written_at: Instant,
+        host: NodeId,
+        status: Arc<Heartbeat>,
+    ) {
+        if !self.membership.is_up(now, host) {
+            self.stewards.announced(host, &status.tables);
+        }
+        self.replication.note_status(host, written_at, status);
+    }
+
+    pub(crate) fn unsubscribe(&mut self) {
+        self.replication.unsubscribe();
+    }
+
+    /// The hosts whose first-hand liveness has changed since the last call.
+    pub(crate) fn changed_peers(&mut self, now: Instant) -> Vec<Change> {
+        self.membership.changed(now)
+    }
+
+    /// Reports the hosts whose replicated liveness has changed. Returns whether there were any.
+    pub(crate) fn report_members(&mut self, now: Instant, fx: &mut Effects) -> bool {
+        let changes = self.replication.changed_members(now);
+        for Change { node, before, now: liveness } in changes.iter().copied() {
+            if liveness == Liveness::Dead && !self.membership.is_up(now, node) {
+                self.stewards.announced(node, &[]);
+            }
+            let name = self.local.directory.name(node);
+            let text = match liveness {
+                Liveness::Alive if before == Some(Liveness::Suspected) => continue,
+                Liveness::Alive => format!("{name} is alive"),
+                Liveness::Suspected | Liveness::Unseen => continue,
+                Liveness::Dead => {
+                    problem!(HostUnreachable, "{name} is unreachable; run `lifeboat doctor` there")
+                }
+                Liveness::Left => format!("the daemon on {name} has stopped"),
+            };
+            fx.notice(NoticeKind::Member, text);
+        }
+        !changes.is_empty()
+    }
+
+    pub(crate) fn update_role(&mut self, now: Instant) {
+        self.peers_are_stale |= self.stewards.update(now, self.replication.is_root());
+    }
+
+    /// Time for which this daemon did not run is not counted as silence of the others, whose messages are still in
+    /// its queues. This is the local health awareness of Lifeguard (Dadgar et al., 2018).
+    pub(crate) fn allow_for_lag(&mut self, now: Instant, due_at: Instant) {
+        let lag = now.since(due_at);
+        if lag > self.local.config.busy_heartbeat {
+            self.membership.postpone(due_at, lag);
+            self.replication.postpone(due_at, lag);
+        }
+    }
+
+    pub(crate) fn next_send(&self) -> Instant {
+        self.audience.next().into_iter().fold(self.replication.next_deadline(), Instant::min)
+    }
+
+    /// When a peer may next time out. `other` is the earliest deadline known so far.
+    pub(crate) fn next_timeout(&mut self, now: Instant, other: Instant) -> Instant {
+        self.membership.next_change(now, other)
+    }
+}

@@ -35,7 +35,7 @@ const NEXT_PAGE_AFTER: Duration = Duration::from_millis(100);
 
 /// What a record says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Report {
+pub(crate) enum Replicated {
     /// A heartbeat without the fields that concern single peers, and the version of the host's inventory then.
     Status(Box<Heartbeat>, u64),
     Inventory(Inventory),
@@ -47,7 +47,7 @@ pub(crate) struct Update {
     pub(crate) host: NodeId,
     /// When it was written, by this host's clock.
     pub(crate) written_at: Instant,
-    pub(crate) report: Report,
+    pub(crate) report: Replicated,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -177,7 +177,7 @@ impl Replication {
     }
 
     /// Writes a record of this host.
-    pub(crate) fn publish(&mut self, now: Instant, report: &Report) {
+    pub(crate) fn publish(&mut self, now: Instant, report: &Replicated) {
         let (slot, version) = report.key();
         let record = Record { host: self.me, slot, version, age_ms: 0, body: wire::encode(report) };
         self.feed.insert(now, (self.me, self.incarnation), record);
@@ -234,8 +234,8 @@ impl Replication {
         let is_new = |one: &Record| {
             one.host != self.me && self.routes.is_listed(one.host) && self.feed.accepts(one)
         };
-        let read = records.filter(is_new).map(|one| Ok((Report::read(&one)?, one)));
-        let read: Vec<(Report, Record)> = read.collect::<Result<_, String>>()?;
+        let read = records.filter(is_new).map(|one| Ok((Replicated::read(&one)?, one)));
+        let read: Vec<(Replicated, Record)> = read.collect::<Result<_, String>>()?;
 
         let session = self.sessions.entry(from).or_default();
         if batch.incarnation < session.incarnation {
@@ -282,7 +282,7 @@ impl Replication {
     }
 }
 
-impl Report {
+impl Replicated {
     fn key(&self) -> (Slot, (Incarnation, u64)) {
         match self {
             Self::Status(status, _) => (Slot::Status, (status.incarnation, status.number)),

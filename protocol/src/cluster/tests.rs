@@ -1,7 +1,7 @@
 use alloc::{collections::VecDeque, format, vec, vec::Vec};
 use core::time::Duration;
 
-use super::{Replication, Report};
+use super::{Replicated, Replication};
 use crate::{
     Config, Directory, Incarnation, Instant, NodeId, Output, SiteId,
     message::{Inventory, InventoryVm, VmState},
@@ -69,7 +69,7 @@ impl Net {
             let (incarnation, vms, outcomes) = (Incarnation(1), vec![vm.clone(); 100], Vec::new());
             let part = Inventory { incarnation, version, part, parts: PARTS, vms, outcomes };
             bytes += wire::encode(&part).len();
-            self.hosts[host].publish(self.now, &Report::Inventory(part));
+            self.hosts[host].publish(self.now, &Replicated::Inventory(part));
         }
         bytes
     }
@@ -101,7 +101,7 @@ impl Net {
             let mut outputs = Vec::new();
             let updates = self.hosts[to].receive(self.now, self.ids[from], &bytes, &mut outputs);
             for update in updates.unwrap() {
-                let Report::Inventory(part) = update.report else { unreachable!() };
+                let Replicated::Inventory(part) = update.report else { unreachable!() };
                 self.learnt[to].push((update.host, part.part, part.version));
             }
             queue.extend(outputs.into_iter().map(|output| (to, output)));

@@ -6,8 +6,9 @@ use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
 use crate::{
-    groups::{Grouped, Unit},
     ids::{GroupId, SiteId},
+    message::Grouped,
+    order::groups::Unit,
     sorted::Map,
     vm::Vm,
 };

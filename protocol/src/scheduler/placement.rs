@@ -15,7 +15,7 @@ use crate::{
     sorted::Map,
     tuning::{Constant, Name},
     units::BytesPerSec,
-    vm::Vm,
+    vm::{Vm, rank},
 };
 
 /// Time that a change of destination must save. A new reservation takes some of it, and estimates vary.
@@ -90,11 +90,6 @@ pub(crate) struct Placement {
     backlogs: Map<LinkId, u64>,
     is_scarce: bool,
     end: Duration,
-}
-
-/// The order in which VMs are placed: by priority, then smallest first.
-pub(crate) fn rank(vm: &Vm) -> (Reverse<u8>, u64, VmId) {
-    (Reverse(vm.policy.priority), vm.bytes(), vm.id)
 }
 
 impl Placement {

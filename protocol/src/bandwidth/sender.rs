@@ -1,0 +1,104 @@
+//! This host as a sender: the tokens that it holds, and the coordinators' assignments.
+//!
+//! A sender does not see the other senders' queues in time. A link's coordinator does, and tells it which VMs to
+//! reserve for and start. Assignments confer no right to send; only the issuers' tables do.
+
+use alloc::vec::Vec;
+use core::{ops::Deref, time::Duration};
+
+use super::{Bandwidth, State};
+use crate::{
+    effects::Effects,
+    ids::{LinkId, NodeId, VmId},
+    message::{Advice, Room},
+    output::Output,
+    time::Instant,
+    tokens::Acceptance,
+    units::BytesPerSec,
+};
+
+/// How long advice is followed. Longer than an issuer's death goes unnoticed, and than the interval
+/// of those who wait.
+const FOLLOWED_FOR: Duration = Duration::from_secs(6);
+
+/// Advice as it was heard.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Assignment {
+    heard_at: Instant,
+    advice: Advice,
+}
+
+impl<S: Deref<Target = State>> Bandwidth<'_, S> {
+    /// Tokens of a link that this host may use now.
+    pub(crate) fn usable_tokens(&self, now: Instant, link: LinkId) -> u16 {
+        self.state.holders.get(&link).map_or(0, |holder| holder.usable(now))
+    }
+
+    pub(crate) fn assignment(&self, now: Instant, link: LinkId) -> Option<&Advice> {
+        let heard = self.state.assignments.get(&link)?;
+        (now.since(heard.heard_at) <= FOLLOWED_FOR).then_some(&heard.advice)
+    }
+
+    /// Whether a VM of this host has a share of a link, or comes next.
+    pub(crate) fn is_assigned(&self, now: Instant, link: LinkId) -> bool {
+        self.assignment(now, link)
+            .is_some_and(|advice| !advice.shares.is_empty() || !advice.ahead.is_empty())
+    }
+
+    /// The first waiting VM in a link's order, if it is on this host.
+    pub(crate) fn first_waiting(&self, now: Instant, link: LinkId) -> Option<VmId> {
+        self.assignment(now, link)?.first_waiting
+    }
+
+    /// The hosts behind a link that its coordinator expects to have free memory.
+    pub(crate) fn suggested_hosts(&self, now: Instant, link: LinkId) -> &[Room] {
+        self.assignment(now, link).map_or(&[], |advice| &advice.rooms)
+    }
+}
+
+impl Bandwidth<'_, &mut State> {
+    /// Tells the carrier what it may send, whenever that changes.
+    pub(crate) fn grant(&mut self, now: Instant, fx: &mut Effects) {
+        for (link, holder) in &self.state.holders {
+            let tokens = holder.usable(now);
+            let until = holder.usable_until(now).unwrap_or(now);
+            let capacity = self.usable(*link);
+            let rate = if tokens == 0 { BytesPerSec(0) } else { capacity.share(tokens) };
+            let before = self.state.granted.insert(*link, (rate, until));
+            let silent = rate.0 == 0 && before.is_none_or(|(rate, _)| rate.0 == 0);
+            if before != Some((rate, until)) && !silent {
+                fx.out(Output::Grant { link: *link, rate, until });
+            }
+        }
+    }
+
+    /// The tables to confirm. Issuers need that only from senders that may hold tokens, so it stops two leases after
+    /// the last work.
+    pub(crate) fn acceptances(&mut self, now: Instant, has_work: bool) -> Vec<Acceptance> {
+        let takes_part = has_work || self.state.holders.values().any(|holder| holder.holds(now));
+        if takes_part {
+            self.state.confirms_until = now + self.local.config.longest_lease * 2;
+        }
+        if now > self.state.confirms_until {
+            return Vec::new();
+        }
+        self.state.holders.values_mut().flat_map(|holder| holder.acceptances(now)).collect()
+    }
+
+    pub(crate) fn take_assignment(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        advice: Advice,
+        fx: &mut Effects,
+    ) {
+        let link = advice.link;
+        if !self.cluster.issues(from, link) || !self.state.holders.contains_key(&link) {
+            return;
+        }
+        fx.reschedule_if(
+            self.state.assignments.get(&link).is_none_or(|before| before.advice != advice),
+        );
+        self.state.assignments.insert(link, Assignment { heard_at: now, advice });
+    }
+}

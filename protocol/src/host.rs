@@ -1,0 +1,148 @@
+//! This host: its figures, its VMs as the hypervisor lists them, and its faults.
+
+use alloc::{format, string::String};
+use core::mem;
+
+use crate::{
+    effects::Effects,
+    ids::VmId,
+    input::HostSample,
+    local::Local,
+    message::{Hindrance, HostReport},
+    output::NoticeKind,
+    planted::Bug,
+    problem,
+    sorted::Map,
+    vm::Vm,
+};
+
+/// Why the hypervisor counts as down from the start until it has answered once.
+const NOT_ANSWERED_YET: &str = "it has not answered yet";
+
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Host {
+    local: Local,
+    sample: HostSample,
+    vms: Map<VmId, Vm>,
+    hypervisor_down: Option<String>,
+    journal_failed: Option<String>,
+    carrier_failed: Option<String>,
+    is_stopping: bool,
+}
+
+impl Host {
+    pub(crate) fn new(local: &Local) -> Self {
+        Self {
+            local: local.clone(),
+            sample: HostSample::default(),
+            vms: Map::new(),
+            hypervisor_down: Some(NOT_ANSWERED_YET.into()),
+            journal_failed: None,
+            carrier_failed: None,
+            is_stopping: false,
+        }
+    }
+
+    pub(crate) fn sample(&self) -> &HostSample {
+        &self.sample
+    }
+
+    pub(crate) fn vms(&self) -> &Map<VmId, Vm> {
+        &self.vms
+    }
+
+    /// Why the hypervisor does not answer, if so.
+    pub(crate) fn hypervisor_down(&self) -> Option<&str> {
+        self.hypervisor_down.as_deref()
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping
+    }
+}
+
+impl Host {
+    /// Returns whether the change affects the schedule.
+    pub(crate) fn set_sample(&mut self, sample: HostSample) -> bool {
+        let part =
+            |one: &HostSample| (one.memory_total, one.nic_speed, one.runtime_left_ms.is_some());
+        let before = mem::replace(&mut self.sample, sample);
+        part(&before) != part(&self.sample)
+    }
+
+    /// Stores the hypervisor's list. Returns whether anything has changed.
+    pub(crate) fn set_vms(&mut self, vms: Map<VmId, Vm>) -> bool {
+        let was_down = self.hypervisor_down.take().is_some();
+        mem::replace(&mut self.vms, vms) != self.vms || was_down
+    }
+
+    /// Removes a VM that has left, ahead of the hypervisor's next list.
+    pub(crate) fn remove_vm(&mut self, vm: VmId) {
+        self.vms.remove(&vm);
+    }
+
+    pub(crate) fn hypervisor_failed(&mut self, reason: String, fx: &mut Effects) {
+        if self.hypervisor_down.as_deref().is_none_or(|before| before == NOT_ANSWERED_YET) {
+            let text = problem!(
+                HypervisorDown,
+                "the local hypervisor does not answer ({reason}); run `lifeboat doctor`"
+            );
+            fx.notice(NoticeKind::Failed, text);
+        }
+        self.hypervisor_down = Some(reason);
+    }
+
+    pub(crate) fn set_carrier_fault(&mut self, fault: Option<String>) {
+        self.carrier_failed = fault;
+    }
+
+    pub(crate) fn set_journal_fault(&mut self, fault: Option<String>) {
+        self.journal_failed = fault;
+    }
+
+    /// The daemon has been asked to stop.
+    pub(crate) fn stop(&mut self) {
+        self.is_stopping = true;
+    }
+
+    /// What keeps migrations from starting here, apart from the hypervisor, and why.
+    pub(crate) fn fault(&self) -> Option<(Hindrance, &str)> {
+        let journal = self.journal_failed.as_deref().map(|why| (Hindrance::Journal, why));
+        journal.or_else(|| Some((Hindrance::Carrier, self.carrier_failed.as_deref()?)))
+    }
+
+    /// The same as a sentence.
+    pub(crate) fn fault_text(&self) -> Option<String> {
+        let (it, why) = self.fault()?;
+        let me = self.local.directory.name(self.local.me);
+        Some(format!("the {} of {me} {}: {why}", it.what(), it.wrong()))
+    }
+
+    /// The same, if the journal is the cause.
+    pub(crate) fn journal_fault_text(&self) -> Option<String> {
+        self.journal_failed.as_ref().and_then(|_| self.fault_text())
+    }
+
+    /// This host as heartbeats report it. `reserved` is the memory set aside for incoming VMs.
+    pub(crate) fn report(&self, is_drained: bool, reserved: u64) -> HostReport {
+        let covered = is_drained && !self.local.config.planted(Bug::ArrivesWhileEvacuated);
+        let hindrance = self.fault().map(|(hindrance, _)| hindrance);
+        let able = self.hypervisor_down.is_none() && hindrance.is_none();
+        HostReport {
+            memory_total: self.sample.memory_total,
+            memory_free: match self.local.config.planted(Bug::BeyondFreeMemory) {
+                true => self.sample.memory_total,
+                false => self.sample.memory_free.saturating_sub(reserved),
+            },
+            processors: self.sample.processors,
+            cpu_free_permille: self.sample.cpu_free_permille,
+            runtime_left_ms: self.sample.runtime_left_ms,
+            nic_sent: self.sample.nic_sent,
+            nic_received: self.sample.nic_received,
+            nic_speed: self.sample.nic_speed,
+            hypervisor_up: self.hypervisor_down.is_none(),
+            takes_arrivals: !covered && !self.is_stopping && able,
+            hindrance,
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! One host's inventory, as last received.
+
+use alloc::{sync::Arc, vec::Vec};
+
+use crate::{
+    arrivals::memory_needed,
+    ids::{Incarnation, VmId},
+    message::{Inventory, InventoryVm, VmState},
+    sorted::{Map, Set},
+    time::Instant,
+    vm::RunState,
+};
+
+/// What another node last said of its VMs.
+#[derive(Debug, Clone, Default, Hash)]
+pub struct KnownInventory {
+    pub(crate) incarnation: Incarnation,
+    pub(crate) version: u64,
+    /// The parts of that version that were heard, by number.
+    pub(crate) parts: Map<u16, Arc<Inventory>>,
+    /// All parts of the last version that was heard whole.
+    pub(crate) complete: Vec<Arc<Inventory>>,
+    /// The life of the daemon that told it.
+    pub(crate) complete_in: Incarnation,
+    /// When the newest of it was complete here.
+    pub(crate) told_at: Instant,
+    /// Whether its hypervisor has been down since.
+    pub(crate) is_overtaken: bool,
+    /// Those of them that run there for certain.
+    pub(crate) running: Set<VmId>,
+    /// Those of which it has more than a definition.
+    pub(crate) live: Set<VmId>,
+    /// Memory that the largest of them needs elsewhere, bytes.
+    pub(crate) largest: u64,
+    /// Memory of all of them, bytes.
+    pub(crate) memory: u64,
+    /// VMs that have arrived here from that host, and when. An inventory written earlier may still be on its way.
+    pub(super) departed: Map<VmId, Instant>,
+}
+
+impl KnownInventory {
+    /// All its VMs, as it told them last.
+    pub(crate) fn vms(&self) -> impl Iterator<Item = &InventoryVm> {
+        self.complete.iter().flat_map(|part| &part.vms)
+    }
+
+    /// Whether none has been complete here yet.
+    pub(crate) fn is_untold(&self) -> bool {
+        self.told_at == Instant::default()
+    }
+}
+
+impl KnownInventory {
+    /// Takes all parts that were heard for the whole.
+    pub(super) fn complete(&mut self, as_of: Instant) {
+        self.complete = self.parts.values().cloned().collect();
+        self.complete_in = self.incarnation;
+        let runs = |one: &&InventoryVm| one.vm.state == RunState::Running && is_certain(one.state);
+        self.departed.retain(|_, at| *at > as_of);
+        let running = self.vms().filter(runs).map(|one| one.vm.id);
+        self.running = running.filter(|vm| !self.departed.contains_key(vm)).collect();
+        let is_live = |one: &&InventoryVm| one.vm.state != RunState::ShutOff;
+        self.live = self.vms().filter(is_live).map(|one| one.vm.id).collect();
+        self.largest = self.vms().map(|one| memory_needed(&one.vm)).max().unwrap_or(0);
+        self.memory = self.vms().map(|one| one.vm.memory).fold(0, u64::saturating_add);
+        self.told_at = as_of;
+    }
+
+    /// The name that it tells of a VM.
+    pub(super) fn name_of(&self, vm: VmId) -> &str {
+        self.vms().find(|one| one.vm.id == vm).map_or("", |one| one.vm.name.as_str())
+    }
+}
+
+/// Whether a host that lists a VM so has it running for certain, and not as one end of a handover.
+pub(crate) fn is_certain(state: VmState) -> bool {
+    match state {
+        VmState::Resting
+        | VmState::Queued
+        | VmState::Reserved
+        | VmState::Moving
+        | VmState::Failed => true,
+        VmState::Switching | VmState::Committing | VmState::Unknown | VmState::Arriving => false,
+    }
+}

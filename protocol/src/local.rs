@@ -1,0 +1,33 @@
+//! What never changes while a daemon runs.
+
+use crate::{
+    config::Config,
+    directory::Directory,
+    effects::Effects,
+    ids::{Incarnation, NodeId, SiteId},
+    output::NoticeKind,
+    problem,
+    time::Instant,
+};
+
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Local {
+    pub(crate) me: NodeId,
+    pub(crate) site: SiteId,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) config: Config,
+    pub(crate) directory: Directory,
+    pub(crate) started_at: Instant,
+}
+
+impl Local {
+    /// Reports a message that was not accepted.
+    pub(crate) fn reject(&self, from: NodeId, why: &str, fx: &mut Effects) {
+        let name = self.directory.name(from);
+        let text = problem!(
+            MessageRejected,
+            "rejected a message from {name}: {why}; if this repeats, run `lifeboat doctor` there"
+        );
+        fx.notice(NoticeKind::Rejected, text);
+    }
+}

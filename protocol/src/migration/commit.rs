@@ -1,0 +1,88 @@
+//! Sends and applies commits, after the checks that a single migration cannot make.
+//!
+//! Invariants:
+//! - a commit names the newest destination heartbeat that the source had received, and is valid only while the source
+//!   cannot have declared the destination dead since. A commit in flight during a declaration is therefore void;
+//! - a VM that a third host claims ([`super::claims`]) is neither committed nor resumed.
+
+use alloc::{format, string::String};
+use core::{ops::Deref, time::Duration};
+
+use super::{Migrations, State};
+use crate::{
+    arrivals::Arrival,
+    effects::Effects,
+    message::{Direct, Echo},
+    time::Instant,
+};
+
+/// Time in which a restarted daemon hears all that are up: connections have to be made first.
+const HEARD_WITHIN: Duration = Duration::from_millis(1500);
+
+/// Time in which those have told what they run, as a rule: it waits for them no longer.
+const TOLD_WITHIN: Duration = Duration::from_secs(5);
+
+impl<S: Deref<Target = State>> Migrations<'_, S> {
+    /// Sends this step's commits to the destinations that are reachable.
+    pub(crate) fn send_commits(&self, now: Instant, fx: &mut Effects) {
+        for commit in core::mem::take(&mut fx.commits) {
+            let Some(heard) = self.cluster.membership().echo_for(now, commit.to) else { continue };
+            if commit.id.incarnation != self.local.incarnation && !self.has_all_inventories(now) {
+                continue;
+            }
+            if self.claimant(commit.id.vm, commit.to).is_some() {
+                continue;
+            }
+            let (id, paused_ms, resumes) = (commit.id, commit.paused_ms, commit.resumes);
+            fx.send(commit.to, Direct::SourceGone { id, paused_ms, resumes, heard });
+        }
+    }
+
+    /// Whether this incarnation knows what the others run. An operator may have started a VM that an earlier one
+    /// committed.
+    fn has_all_inventories(&self, now: Instant) -> bool {
+        let since = now.since(self.local.started_at);
+        let told = |node| self.inventory.hosts().get(&node).is_some_and(|one| !one.is_untold());
+        since >= TOLD_WITHIN
+            || since >= HEARD_WITHIN && self.cluster.observed().up(now).all(|(node, _)| told(node))
+    }
+
+    /// Whether this host cannot have been declared dead since a commit that names this heartbeat.
+    pub(super) fn is_commit_valid(&self, now: Instant, heard: &Echo) -> bool {
+        (heard.node, heard.incarnation) == (self.local.me, self.local.incarnation)
+            && self.cluster.membership().is_vouched(now, heard.number)
+    }
+
+    /// What blocks a complete, committed copy.
+    pub(super) fn why_not_resumed(&self, now: Instant, arrival: &Arrival) -> Option<String> {
+        let source = arrival.id.source;
+        if let Some(node) = self.claimant(arrival.id.vm, source) {
+            let node = self.local.directory.name(node);
+            return Some(format!("{node} also runs it, so `virsh destroy` one instance"));
+        }
+        let up = self.cluster.membership().is_up(now, source);
+        arrival.wants_confirmation(now, up).then(|| {
+            format!(
+                "this daemon restarted and is waiting for {} to repeat its commit",
+                self.local.directory.name(source)
+            )
+        })
+    }
+}
+
+impl Migrations<'_, &mut State> {
+    /// Resumes the complete, committed copies that nothing blocks.
+    pub(crate) fn resume_ready(&mut self, now: Instant, fx: &mut Effects) {
+        for vm in self.state.arrivals.vms() {
+            let Some(arrival) = self.state.arrivals.get(vm).filter(|one| one.is_ready()) else {
+                continue;
+            };
+            if self.why_not_resumed(now, arrival).is_some() {
+                continue;
+            }
+            if let Some(arrival) = self.state.arrivals.get_mut(vm) {
+                arrival.run(now, fx);
+            }
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! VMs that were committed to a host which has been declared dead, or which has lost them.
+//!
+//! The commit is revoked, so that an operator can boot the VM elsewhere without the first copy resuming later.
+//!
+//! Invariants:
+//! - [`Direct::SourceGone`] is never sent again for a revoked attempt, not after a restart either;
+//! - such a VM is in doubt until a live host reports it as running.
+
+use alloc::{format, string::String, vec::Vec};
+use core::{ops::Deref, time::Duration};
+
+use super::{Migrations, State};
+use crate::{
+    departures::{Phase, step},
+    effects::Effects,
+    ids::{MoveId, NodeId, VmId},
+    journal::{DepartureRecord, Key, StrandedRecord, Value},
+    message::Direct,
+    output::{NoticeKind, Output},
+    problem,
+    sorted::Map,
+    time::Instant,
+    vm::{Copy, RunState, Vm},
+};
+
+/// Time between two words to a host that was declared dead and is heard again.
+const TELL_EVERY: Duration = Duration::from_secs(2);
+
+/// Why a commit is kept back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RevokeReason {
+    /// A person has declared the destination dead.
+    DeclaredDead,
+    /// The destination has lost the copy, and the VM runs on a third host.
+    LostThere,
+    /// The VM was started on this very host.
+    StartedHere,
+}
+
+/// One of them.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Revoked {
+    departure: DepartureRecord,
+    /// Whether the host that was declared dead has said since that it has nothing of it.
+    gone_there: bool,
+    /// Whether a living host has said that it runs it.
+    found: bool,
+}
+
+/// All of them.
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct InDoubt {
+    all: Map<MoveId, Revoked>,
+    told_at: Instant,
+}
+
+impl InDoubt {
+    pub(crate) fn has(&self, id: MoveId) -> bool {
+        self.all.contains_key(&id)
+    }
+
+    /// Whether a VM is stranded and nobody has said that it runs.
+    pub(crate) fn is_open(&self, vm: VmId) -> bool {
+        self.all.iter().any(|(id, one)| id.vm == vm && !one.found)
+    }
+
+    /// How many VMs nobody says to run.
+    pub(crate) fn open(&self) -> usize {
+        self.all.values().filter(|one| !one.found).count()
+    }
+
+    /// Those that nobody says to run and that had left for a node, by name.
+    pub(crate) fn names_of(&self, node: NodeId) -> impl Iterator<Item = String> + '_ {
+        let open = self.all.values().filter(move |one| one.departure.to == node && !one.found);
+        open.map(|one| one.departure.vm.name.clone())
+    }
+
+    pub(crate) fn restore(&mut self, id: MoveId, record: StrandedRecord) {
+        let StrandedRecord { departure, gone_there } = record;
+        self.all.insert(id, Revoked { departure, gone_there, found: false });
+    }
+}
+
+impl<S: Deref<Target = State>> Migrations<'_, S> {
+    /// See [`crate::Node::declaration_refused`].
+    pub(crate) fn declaration_refused(
+        &self,
+        now: Instant,
+        node: NodeId,
+        whole_site: bool,
+    ) -> Option<String> {
+        if let Some(reason) = self.host.journal_fault_text() {
+            return Some(problem!(
+                JournalFailed,
+                "{reason}, so the declaration would not survive a restart; free space in \
+                 state_dir first"
+            ));
+        }
+        let name = self.local.directory.name(node);
+        let silence = now.since(self.cluster.silent_since(node));
+        if self.cluster.membership().is_up(now, node) || self.cluster.observed().is_up(now, node) {
+            return Some(problem!(
+                HostAlive,
+                "cannot declare {name} dead: it is still sending heartbeats; see `lifeboat \
+                 status`"
+            ));
+        }
+        if silence <= self.local.config.dead_after {
+            return Some(problem!(
+                HostAlive,
+                "cannot declare {name} dead: it was reachable a moment ago; try again in a \
+                 few seconds"
+            ));
+        }
+        let site = self.cluster.unreachable_site(now, node).filter(|_| !whole_site)?;
+        Some(problem!(
+            SiteUnreachable,
+            "all of site {site} is unreachable: if only the link is down, {name} still \
+             runs its VMs and some would run twice; if you know that {name} is powered \
+             off, add --whole-site"
+        ))
+    }
+
+    /// The VMs in doubt, each with its reason.
+    pub(crate) fn listed_in_doubt(&self, now: Instant) -> impl Iterator<Item = (&Vm, String)> {
+        let open = self.state.in_doubt.all.values().filter(|one| !one.found);
+        open.map(move |one| {
+            let to = self.local.directory.name(one.departure.to);
+            let reason = match one.gone_there {
+                true => problem!(
+                    CopyLost,
+                    "handed over to {to}, which has no copy of it; boot it from its disks \
+                     with `virsh start`"
+                ),
+                false if self.cluster.observed().is_up(now, one.departure.to) => problem!(
+                    CommitWithheld,
+                    "handed over to {to}, which was declared dead and is back, so a copy \
+                     there is not started automatically; check `virsh list --all` there, \
+                     then either use that copy, or destroy it and boot the VM from its \
+                     disks"
+                ),
+                false => problem!(
+                    DeclaredDead,
+                    "handed over to {to}, which was declared dead; once {to} is certainly \
+                     powered off, boot it from its disks on another host with `virsh start`"
+                ),
+            };
+            (&one.departure.vm, reason)
+        })
+    }
+}
+
+impl Migrations<'_, &mut State> {
+    /// An operator has declared a host dead.
+    pub(crate) fn declared_dead(&mut self, now: Instant, node: NodeId, fx: &mut Effects) {
+        self.void_claims(node, fx);
+        for vm in self.state.arrivals.vms() {
+            let claimed = self.claimant(vm, node).map(|node| self.local.directory.name(node));
+            let Some(arrival) = self.state.arrivals.get_mut(vm).filter(|one| one.id.source == node)
+            else {
+                continue;
+            };
+            match claimed {
+                None => arrival.source_declared_dead(now, fx),
+                Some(third) => fx.notice(
+                    NoticeKind::Rejected,
+                    problem!(
+                        CommitWithheld,
+                        "{} is not resumed because {third} reports running it; `virsh \
+                         destroy` one of the two copies",
+                        arrival.vm.name
+                    ),
+                ),
+            }
+        }
+        for vm in self.state.departures.vms() {
+            let Some(departure) = self.state.departures.get_mut(vm).filter(|one| one.to == node)
+            else {
+                continue;
+            };
+            match departure.phase {
+                Phase::Gone { .. } => self.revoke(vm, RevokeReason::DeclaredDead, fx),
+                _ if departure.ahead => departure.ends_with_destination(now, fx),
+                // What it has of the VM will never run: its own copy goes on, and is kept for good.
+                Phase::Deciding { .. } => departure.destination_has(now, Copy::Absent, false, fx),
+                _ => {}
+            }
+        }
+    }
+
+    /// Revokes a commit for good.
+    pub(super) fn revoke(&mut self, vm: VmId, why: RevokeReason, fx: &mut Effects) {
+        let Some(departure) = self.state.departures.remove(vm) else { return };
+        let (id, record) = (departure.id, departure.record());
+        fx.erase(&Key::Departure(id));
+        let one = Revoked { departure: record, gone_there: false, found: false };
+        self.save_revoked(id, one, fx);
+        fx.out(Output::CloseMove { id });
+        let (name, to) = (&departure.vm.name, self.local.directory.name(departure.to));
+        let said = match why {
+            RevokeReason::LostThere => None,
+            RevokeReason::DeclaredDead => Some((
+                NoticeKind::Unknown,
+                problem!(
+                    DeclaredDead,
+                    "withdrew the handover of {name} to {to}, which was declared dead; \
+                     boot it from its disks on another host with `virsh start`"
+                ),
+            )),
+            RevokeReason::StartedHere => Some((
+                NoticeKind::Alarm,
+                problem!(
+                    CommitWithheld,
+                    "{name} was started here after its handover to {to}, so a copy waiting \
+                     there will not be resumed; `virsh destroy` that copy"
+                ),
+            )),
+        };
+        if let Some((kind, text)) = said {
+            fx.vm_notice(kind, vm, departure.evacuation, text);
+        }
+        fx.urgent();
+    }
+
+    fn save_revoked(&mut self, id: MoveId, one: Revoked, fx: &mut Effects) {
+        let record =
+            StrandedRecord { departure: one.departure.clone(), gone_there: one.gone_there };
+        fx.persist(&Key::Stranded(id), &Value::Stranded(record));
+        self.state.in_doubt.all.insert(id, one);
+    }
+
+    /// Handles a destination's message about a revoked attempt. Returns whether it is one.
+    pub(super) fn receive_about_revoked(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        id: MoveId,
+        direct: &Direct,
+        fx: &mut Effects,
+    ) -> bool {
+        let Some(one) = self.state.in_doubt.all.get(&id).filter(|one| one.departure.to == from)
+        else {
+            return false;
+        };
+        let mut one = one.clone();
+        match direct {
+            Direct::Settled { downtime_ms, ago_ms, .. } => {
+                self.state.in_doubt.all.remove(&id);
+                fx.erase(&Key::Stranded(id));
+                if self.state.departures.get(id.vm).is_some() || self.runs_idle(id.vm) {
+                    fx.send_after_durable(from, Direct::Closed { id });
+                    return true;
+                }
+                // It ran there before the word, or was resumed there by hand.
+                let record = one.departure;
+                let mut departure = step::restored(now, id, record, fx);
+                let ended = departure.settled(*downtime_ms, *ago_ms, fx);
+                self.state.departures.insert(departure);
+                self.departure_ended(now, id.vm, ended, fx);
+            }
+            Direct::Discarded { .. } | Direct::DestinationHas { copy: Copy::Absent, .. }
+                if !one.gone_there =>
+            {
+                one.gone_there = true;
+                self.save_revoked(id, one, fx);
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Informs hosts that were declared dead and are back, and looks for the VMs elsewhere.
+    pub(crate) fn tick_revoked(&mut self, now: Instant, fx: &mut Effects) {
+        let tells = now.since(self.state.in_doubt.told_at) >= TELL_EVERY;
+        if self.state.in_doubt.all.is_empty() || !tells {
+            return;
+        }
+        self.state.in_doubt.told_at = now;
+        let ids: Vec<MoveId> = self.state.in_doubt.all.keys().copied().collect();
+        for id in ids {
+            let at = self.inventory.others_running(now, id.vm).next();
+            let here = self.host.vms().get(&id.vm).is_some_and(|vm| vm.state == RunState::Running);
+            let at = at.or_else(|| here.then_some(self.local.me));
+            let to = self.state.in_doubt.all.get(&id).map(|one| one.departure.to);
+            let is_back = to.is_some_and(|to| self.cluster.observed().is_up(now, to));
+            let Some(one) = self.state.in_doubt.all.get_mut(&id) else { continue };
+            if let (false, Some(at)) = (one.found, at) {
+                one.found = true;
+                let text =
+                    format!("{} runs at {}", one.departure.vm.name, self.local.directory.name(at));
+                fx.vm_notice(NoticeKind::Vm, id.vm, one.departure.evacuation, text);
+            }
+            if one.found && one.gone_there {
+                self.state.in_doubt.all.remove(&id);
+                fx.erase(&Key::Stranded(id));
+                if !self.host.vms().contains_key(&id.vm) {
+                    self.note_stale_definition(id, fx);
+                }
+            } else if !one.gone_there && is_back {
+                fx.send(one.departure.to, Direct::Withheld { id });
+            }
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Reconciles the hypervisor's list of VMs with the migrations.
+//!
+//! Invariants:
+//! - a VM that stopped during its migration, or while nobody watched a drained host, is never taken for one that its
+//!   operator shut off. That is remembered until it runs again or leaves, and its outcome says so;
+//! - the hypervisor undoes a migration's changes to a definition only after the rollback is durable.
+
+use alloc::{string::String, vec::Vec};
+use core::time::Duration;
+
+use super::{Migrations, State, in_doubt::RevokeReason};
+use crate::{
+    departures::Departure,
+    effects::Effects,
+    ids::{MoveId, VmId},
+    journal::{Key, Value},
+    output::Output,
+    problem,
+    sorted::Map,
+    time::Instant,
+    vm::{RunState, Vm},
+};
+
+/// How often in a row the hypervisor must list a VM as running that is gone: one list may be older than that.
+const LISTED_AGAIN: u8 = 2;
+
+/// Time between two orders to forget what is left of VMs that run elsewhere.
+const CLEAR_EVERY: Duration = Duration::from_secs(5);
+
+/// That a VM arrived shut off although it ran, and what to do.
+pub fn ended_on_its_way(name: &str, from: &str, to: &str) -> String {
+    problem!(
+        ArrivedShutOff,
+        "{name} stopped on {from} before it could migrate and is shut off on {to}; run \
+         `virsh start` there"
+    )
+}
+
+impl Migrations<'_, &mut State> {
+    /// Takes the hypervisor's list, and returns the VMs of this host.
+    pub(crate) fn reconcile(
+        &mut self,
+        now: Instant,
+        vms: Vec<Vm>,
+        fx: &mut Effects,
+    ) -> Map<VmId, Vm> {
+        self.watch_queued(&vms, fx);
+        self.watch_stopped(&vms, fx);
+
+        let mut again_here = alloc::vec::Vec::new();
+        let mut here = Vec::with_capacity(vms.len());
+        let mut turned = alloc::vec::Vec::new();
+        for mut vm in vms {
+            if vm.state != RunState::ShutOff {
+                self.forget_stale_definition(vm.id, fx);
+            } else if self.state.stale_definitions.contains_key(&vm.id) {
+                // Remains of a VM that runs elsewhere are not a VM of this host.
+                continue;
+            }
+            if let Some(departure) = self.state.departures.get_mut(vm.id) {
+                let again = departure.is_gone() && vm.state == RunState::Running;
+                departure.listed_again = if again { departure.listed_again + 1 } else { 0 };
+                if departure.listed_again >= LISTED_AGAIN {
+                    again_here.push(vm.id);
+                }
+                let live = |state| state != RunState::ShutOff;
+                if departure.begun() || !live(vm.state) || !live(departure.vm.state) {
+                    // A guest that is paused for its switchover is still one that runs.
+                    vm.state = departure.vm.state;
+                } else if vm.state != departure.vm.state {
+                    // Its destination was told how it is to be there.
+                    turned.push(vm.id);
+                }
+            }
+            here.push((vm.id, vm));
+        }
+        let here: Map<VmId, Vm> = here.into_iter().collect();
+        for vm in turned {
+            self.release(now, vm, fx);
+        }
+        for vm in again_here {
+            self.revoke(vm, RevokeReason::StartedHere, fx);
+        }
+        // One that has left and is not settled yet is listed here no more.
+        let departures = &self.state.departures;
+        self.state.retries.retain(|vm, _| here.contains_key(vm) || departures.get(*vm).is_some());
+        here
+    }
+
+    pub(crate) fn hypervisor_stopped(&mut self) {
+        self.state.ran_while_queued.values_mut().for_each(|seen| *seen = false);
+    }
+
+    /// Journals which VMs run on a drained host, and notices those that stopped unobserved.
+    fn watch_queued(&mut self, listed: &[Vm], fx: &mut Effects) {
+        let emptied = self.requests.evacuations().empties(self.local.me, self.local.site);
+        if !emptied && self.state.ran_while_queued.is_empty() {
+            return;
+        }
+        let states: Map<VmId, RunState> = listed.iter().map(|vm| (vm.id, vm.state)).collect();
+        let runs = |vm: &VmId| emptied && states.get(vm).is_some_and(|state| state.resumes());
+        for vm in states.keys().copied().filter(runs) {
+            if self.state.ran_while_queued.insert(vm, true).is_none() {
+                fx.persist(&Key::Waits(vm), &Value::Waits);
+            }
+        }
+        let known = self.state.ran_while_queued.iter().map(|(vm, seen)| (*vm, *seen));
+        let over = known.filter(|(vm, _)| !runs(vm) && self.state.departures.get(*vm).is_none());
+        for (vm, seen) in over.collect::<Vec<(VmId, bool)>>() {
+            self.state.ran_while_queued.remove(&vm);
+            fx.erase(&Key::Waits(vm));
+            let shut_off = states.get(&vm) == Some(&RunState::ShutOff);
+            if emptied && shut_off && !seen && !self.state.stale_definitions.contains_key(&vm) {
+                self.note_stopped(vm, fx);
+            }
+        }
+    }
+
+    /// Restores or forgets stopped VMs. While an attempt is open, the list may be older than the stop.
+    fn watch_stopped(&mut self, listed: &[Vm], fx: &mut Effects) {
+        let stay = self
+            .state
+            .stopped
+            .keys()
+            .copied()
+            .filter(|vm| self.state.departures.get(*vm).is_none());
+        for vm in stay.collect::<Vec<VmId>>() {
+            match listed.iter().find(|one| one.id == vm).map(|one| one.state) {
+                Some(RunState::ShutOff) => {
+                    if self.state.stopped.insert(vm, true) == Some(false) {
+                        fx.out_after_durable(Output::Restore { vm });
+                    }
+                }
+                Some(RunState::Running | RunState::Paused) | None => {
+                    self.forget_stopped(vm, fx);
+                }
+            }
+        }
+    }
+
+    /// A guest has stopped during its migration.
+    pub(super) fn departure_shut_down(&mut self, vm: VmId, fx: &mut Effects) {
+        if self.state.departures.get(vm).is_some_and(|departure| departure.vm.state.resumes()) {
+            self.note_stopped(vm, fx);
+        }
+    }
+
+    /// Remembers that a VM stopped here before it had left, or may have.
+    pub(super) fn note_stopped(&mut self, vm: VmId, fx: &mut Effects) {
+        self.state.stopped.insert(vm, false);
+        fx.persist(&Key::Ended(vm), &Value::Ended);
+    }
+
+    /// Whether an arrived VM had stopped here before. Forgets that.
+    pub(super) fn had_stopped(&mut self, departure: &Departure, fx: &mut Effects) -> bool {
+        self.forget_stopped(departure.id.vm, fx) && departure.vm.state == RunState::ShutOff
+    }
+
+    fn forget_stopped(&mut self, vm: VmId, fx: &mut Effects) -> bool {
+        let known = self.state.stopped.remove(&vm).is_some();
+        if known {
+            fx.erase(&Key::Ended(vm));
+        }
+        known
+    }
+
+    /// The definition of a VM that runs elsewhere must be removed here.
+    pub(super) fn note_stale_definition(&mut self, id: MoveId, fx: &mut Effects) {
+        self.state.stale_definitions.insert(id.vm, id);
+        fx.persist(&Key::Remains(id), &Value::Remains);
+        fx.out(Output::Look { vm: id.vm });
+    }
+
+    /// The definition is gone, or the VM is back.
+    pub(super) fn forget_stale_definition(&mut self, vm: VmId, fx: &mut Effects) {
+        if let Some(id) = self.state.stale_definitions.remove(&vm) {
+            fx.erase(&Key::Remains(id));
+        }
+    }
+
+    /// Repeats the removal. The hypervisor may not have answered, and somebody could start the definition.
+    pub(crate) fn clear_stale_definitions(&mut self, now: Instant, fx: &mut Effects) {
+        if now.since(self.state.stale_cleared_at) < CLEAR_EVERY {
+            return;
+        }
+        self.state.stale_cleared_at = now;
+        for (vm, id) in &self.state.stale_definitions {
+            fx.out(Output::Forget { id: *id });
+            fx.out(Output::Look { vm: *vm });
+        }
+    }
+}

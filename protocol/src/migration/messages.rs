@@ -1,0 +1,364 @@
+//! Handles the messages between the two ends of a migration, and the hypervisor's answers about a VM.
+
+use alloc::format;
+use core::ops::Deref;
+
+use super::{Migrations, State};
+use crate::{
+    arrivals::{Arrival, Room},
+    departures::{Answer, Asked, Departure, answer_without_record, step::Ended},
+    effects::Effects,
+    ids::{MoveId, NodeId, VmId},
+    journal::{Decided, Key},
+    message::Direct,
+    output::Output,
+    planted::Bug,
+    time::{Instant, milliseconds},
+    vm::Copy,
+};
+
+impl<S: Deref<Target = State>> Migrations<'_, S> {
+    /// Whether a VM has arrived on a host other than `asking`. Then the copy there is from a failed attempt.
+    fn has_settled_elsewhere(&self, vm: VmId, asking: NodeId) -> bool {
+        let name = self.local.directory.name(asking);
+        let own = self.local.directory.name(self.local.me);
+        self.requests
+            .outcomes()
+            .iter()
+            .filter(|((_, moved), outcome)| *moved == vm && outcome.from == own)
+            .max_by_key(|((evacuation, _), _)| {
+                self.requests.evacuations().get(*evacuation).map(|known| known.started_at)
+            })
+            .is_some_and(|(_, outcome)| outcome.to != name)
+    }
+
+    fn admission(&self, now: Instant, vm: VmId, source: NodeId) -> Room {
+        let elsewhere = self.inventory.others_running(now, vm).find(|node| *node != source);
+        let refusal = if let Some(reason) = self.host.hypervisor_down() {
+            Some(format!("its hypervisor does not answer: {reason}"))
+        } else if let Some(node) = elsewhere {
+            Some(format!("the VM is reported running on {}", self.local.directory.name(node)))
+        } else if let Some(reason) = self.host.fault_text() {
+            Some(reason)
+        } else if self.requests.is_drained()
+            && !self.local.config.planted(Bug::ArrivesWhileEvacuated)
+        {
+            let by = self.requests.evacuations().covering(self.local.me, self.local.site).next();
+            let by = by.map(|known| format!(" by evacuation {}", known.record.id));
+            Some(format!("it is drained{}", by.unwrap_or_default()))
+        } else if self.host.is_stopping() {
+            Some("its daemon is stopping".into())
+        } else {
+            None
+        };
+        Room {
+            memory_free: match self.local.config.planted(Bug::BeyondFreeMemory) {
+                true => u64::MAX,
+                false => self.host.sample().memory_free,
+            },
+            refusal,
+            present: self.host.vms().contains_key(&vm) && self.state.arrivals.get(vm).is_none()
+                || self.state.arrivals.settled.is_new(vm),
+        }
+    }
+}
+
+impl Migrations<'_, &mut State> {
+    pub(crate) fn receive(&mut self, now: Instant, from: NodeId, direct: Direct, fx: &mut Effects) {
+        match direct {
+            // Leases are not transferred; the issuers grant them to the next sender.
+            Direct::HandOn(_) => {}
+            Direct::Ask { id, offline } if id.source == self.local.me => {
+                self.asked_as_source(now, id, offline, from, fx);
+            }
+            // From the source to us, the destination: only the source itself may speak.
+            Direct::Reserve { id, .. }
+            | Direct::Renew { id }
+            | Direct::SourceGone { id, .. }
+            | Direct::Withheld { id }
+            | Direct::SourceKept { id }
+            | Direct::Closed { id }
+            | Direct::Ask { id, .. }
+                if id.source == from =>
+            {
+                self.receive_from_source(now, from, id, direct, fx);
+            }
+            // From the destination to us, the source.
+            Direct::Reserved { id, .. }
+            | Direct::Preparing { id }
+            | Direct::Settled { id, .. }
+            | Direct::Discarded { id }
+            | Direct::DestinationHas { id, .. }
+                if id.source == self.local.me =>
+            {
+                self.receive_from_destination(now, from, id, direct, fx);
+            }
+            _ => self.local.reject(from, "it refers to another host's migration", fx),
+        }
+    }
+
+    fn receive_from_source(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        id: MoveId,
+        direct: Direct,
+        fx: &mut Effects,
+    ) {
+        if let Direct::Reserve { evacuation, vm, definition, .. } = direct {
+            if vm.id != id.vm {
+                return self.local.reject(from, "its reservation names two different VMs", fx);
+            }
+            let mut room = self.admission(now, vm.id, from);
+            if vm.is_only_disks() && self.state.stale_definitions.contains_key(&vm.id) {
+                // A definition would pass for the sign that its disks have come.
+                room.refusal.get_or_insert("an earlier attempt is still being cleaned up".into());
+            }
+            let asked = Arrival::asked_for(now, id, evacuation, vm, definition);
+            self.state.arrivals.asked(now, asked, &room, fx);
+            if self.state.arrivals.by_id(id).is_some() {
+                // What comes back takes the place of what was left.
+                self.forget_stale_definition(id.vm, fx);
+            }
+            return;
+        }
+        let id = match self.state.arrivals.get(id.vm) {
+            Some(arrival) if self.local.config.planted(Bug::FormerAttemptBelieved) => arrival.id,
+            _ => id,
+        };
+        if self.state.arrivals.settled.said_by_source(now, id, &direct, fx) {
+            return;
+        }
+        if let Direct::SourceGone { heard, .. } = &direct
+            && !self.is_commit_valid(now, heard)
+        {
+            // A person may have declared this host dead since it was said.
+            return fx.send(from, Direct::Ask { id, offline: false });
+        }
+        let round_trip = self.cluster.membership().peer(from).and_then(|peer| peer.round_trip);
+        let on_its_way_ms = milliseconds(round_trip.unwrap_or_default() / 2);
+        let Some(arrival) = self.state.arrivals.by_id(id) else {
+            match direct {
+                // What is asked for is done already, in this life or a former one.
+                Direct::SourceKept { .. } => fx.send(from, Direct::Discarded { id }),
+                Direct::SourceGone { resumes, .. } => {
+                    // What is here is of this attempt. A disk that had not written what it said may know of an earlier one only,
+                    // and the copy must not go with that.
+                    let nth = |id: MoveId| (id.source, id.incarnation, id.attempt);
+                    let known = self.state.arrivals.get(id.vm).map(|one| one.id);
+                    let is_earlier = |one: &MoveId| one.source == from && nth(*one) < nth(id);
+                    if let Some(earlier) = known.filter(is_earlier) {
+                        fx.erase(&Key::Arrival(earlier));
+                        self.state.arrivals.remove(id.vm);
+                    }
+                    self.state.unknown_commits.insert(id.vm, (id, resumes));
+                    self.state.departures.asked.insert(id.vm, Asked { id, from, offline: false });
+                    fx.out(Output::Look { vm: id.vm });
+                }
+                Direct::Ask { .. } | Direct::Withheld { .. } => {
+                    self.state.departures.asked.insert(id.vm, Asked { id, from, offline: false });
+                    fx.out(Output::Look { vm: id.vm });
+                }
+                Direct::Renew { .. } => {
+                    let answer = Err("the reservation no longer exists".into());
+                    fx.send(from, Direct::Reserved { id, answer });
+                }
+                _ => {}
+            }
+            return;
+        };
+        match direct {
+            Direct::Renew { .. } => arrival.renewed(now),
+            Direct::SourceGone { paused_ms, .. } => {
+                let paused_ms = paused_ms.map(|before| before.saturating_add(on_its_way_ms));
+                arrival.source_gone(now, paused_ms, fx);
+            }
+            Direct::SourceKept { .. } => arrival.source_kept(now, fx),
+            Direct::Withheld { .. } => arrival.source_withholds(fx),
+            Direct::Ask { .. } => {
+                self.state.departures.asked.insert(id.vm, Asked { id, from, offline: false });
+                fx.out(Output::Look { vm: id.vm });
+            }
+            _ => {}
+        }
+    }
+
+    fn receive_from_destination(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        id: MoveId,
+        direct: Direct,
+        fx: &mut Effects,
+    ) {
+        if self.receive_about_revoked(now, from, id, &direct, fx) {
+            return;
+        }
+        let claimed = self.claimant(id.vm, from).is_some();
+        let Some(departure) =
+            self.state.departures.by_id(id).filter(|departure| departure.to == from)
+        else {
+            if matches!(direct, Direct::Discarded { .. })
+                && self.state.departures.kept.remove(&id).is_some()
+            {
+                fx.erase(&Key::Kept(id));
+            }
+            if let Direct::Settled { .. } = direct {
+                fx.send(from, Direct::Closed { id });
+            }
+            if let Direct::Reserved { answer: Ok(()), .. } = direct {
+                // It may be a late one of an attempt that succeeded, or a former life may have begun
+                // it and have forgotten: the hypervisor knows.
+                self.state.departures.asked.insert(id.vm, Asked { id, from, offline: false });
+                fx.out(Output::Look { vm: id.vm });
+            }
+            return;
+        };
+        let ended = match direct {
+            Direct::Reserved { answer, .. } => departure.answered(now, answer, fx),
+            Direct::Preparing { .. } => {
+                departure.prepares();
+                Ended::No
+            }
+            Direct::Settled { downtime_ms, ago_ms, .. } => {
+                departure.settled(downtime_ms, ago_ms, fx)
+            }
+            Direct::DestinationHas { copy, .. } => {
+                departure.destination_has(now, copy, claimed, fx);
+                Ended::No
+            }
+            Direct::Discarded { .. } => {
+                // What is left here has to end, too.
+                departure.ahead = false;
+                let is_kept = matches!(departure.phase, crate::departures::Phase::Kept { .. });
+                if is_kept && !departure.has_half {
+                    fx.erase(&Key::Departure(id));
+                    self.review_failure(now, id.vm, fx);
+                    self.state.departures.remove(id.vm);
+                }
+                Ended::No
+            }
+            _ => Ended::No,
+        };
+        self.departure_ended(now, id.vm, ended, fx);
+    }
+
+    /// A destination asks what became of the source's copy.
+    fn asked_as_source(
+        &mut self,
+        now: Instant,
+        id: MoveId,
+        offline: bool,
+        from: NodeId,
+        fx: &mut Effects,
+    ) {
+        let departure = self.state.departures.by_id(id).map(|departure| &*departure);
+        match departure.map(|departure| departure.decided) {
+            Some(_) if self.local.config.planted(Bug::CommitToldOnce) => {}
+            Some(Decided::Gone) => {
+                let resumes = departure.is_some_and(|departure| departure.vm.state.resumes());
+                let paused_ms = departure.and_then(|departure| departure.paused_ms(now));
+                fx.commit(from, id, paused_ms, resumes);
+            }
+            Some(Decided::Kept) => fx.send(from, Direct::SourceKept { id }),
+            // It is under way: the outcome will be told.
+            Some(_) => {}
+            None if self.state.in_doubt.has(id) => {
+                fx.send_after_durable(from, Direct::Withheld { id })
+            }
+            None if self.state.departures.kept.contains_key(&id) => {
+                fx.send(from, Direct::SourceKept { id })
+            }
+            None => {
+                self.state.departures.asked.insert(id.vm, Asked { id, from, offline });
+                fx.out(Output::Look { vm: id.vm });
+            }
+        }
+    }
+
+    pub(crate) fn inspected(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        copy: Copy,
+        outgoing: bool,
+        fx: &mut Effects,
+    ) {
+        if let Some(Asked { id, from, offline }) = self.state.departures.asked.remove(&vm) {
+            let concerned = self.state.departures.by_id(id).is_some();
+            let answer = if id.source == self.local.me {
+                // A later attempt under way makes the hypervisor's answer say nothing of this one. An earlier one is all that a
+                // disk kept which had not written what it said.
+                let nth = |id: MoveId| (id.incarnation, id.attempt);
+                let is_later = |one: &Departure| one.begun() && nth(one.id) > nth(id);
+                let busy = self.state.departures.get(vm).is_some_and(is_later);
+                if outgoing && self.state.departures.get(vm).is_none() {
+                    // A former life began it and has forgotten it: nobody asks for a share for it.
+                    fx.out(Output::AbortMove { id });
+                }
+                let elsewhere = self.has_settled_elsewhere(vm, from);
+                match elsewhere && !copy.is_live() {
+                    _ if busy => None,
+                    true => Some(Answer::Kept),
+                    false => answer_without_record(offline, copy, outgoing),
+                }
+            } else if let Some(arrival) = self.state.arrivals.by_id(id) {
+                let nothing = arrival.has_no_guest(copy);
+                Some(Answer::Has(if nothing { Copy::Absent } else { copy }))
+            } else if copy == Copy::Absent {
+                Some(Answer::Has(copy))
+            } else if copy == Copy::Running {
+                Some(Answer::Settled)
+            } else {
+                self.take_without_record(id, copy, fx)
+            };
+            self.state.unknown_commits.remove(&vm);
+            let is_idle =
+                self.state.departures.get(vm).is_none() && self.state.arrivals.get(vm).is_none();
+            if offline && is_idle && answer == Some(Answer::Gone) {
+                // No attempt is left that would have its definition forgotten.
+                fx.out(Output::Forget { id });
+                self.note_stale_definition(id, fx);
+            }
+            match answer.filter(|_| !concerned) {
+                // Whether it ran is forgotten here; only a destination that forgot it, too, goes by this.
+                Some(Answer::Gone) => fx.commit(from, id, None, true),
+                Some(Answer::Kept) => fx.send(from, Direct::SourceKept { id }),
+                Some(Answer::Has(copy)) => fx.send(from, Direct::DestinationHas { id, copy }),
+                Some(Answer::Settled) => {
+                    fx.send(from, Direct::Settled { id, downtime_ms: None, ago_ms: 0 });
+                }
+                None => {}
+            }
+        }
+        if copy == Copy::Absent {
+            self.forget_stale_definition(vm, fx);
+        }
+        if let Some(departure) = self.state.departures.get_mut(vm) {
+            let ended = departure.looked(now, copy, outgoing, fx);
+            self.departure_ended(now, vm, ended, fx);
+        }
+        if let Some(arrival) = self.state.arrivals.get_mut(vm)
+            && arrival.looked(now, copy, &self.local.config, fx)
+        {
+            self.state.arrivals.remove(vm);
+        }
+    }
+
+    /// Takes a committed copy although the journal here was lost. The source repeats the commit until the VM runs.
+    fn take_without_record(&mut self, id: MoveId, copy: Copy, fx: &mut Effects) -> Option<Answer> {
+        let (given, resumes) = *self.state.unknown_commits.get(&id.vm)?;
+        // The definition of a shut-off VM comes after its disks.
+        let has_disks =
+            !resumes && self.host.vms().get(&id.vm).is_some_and(|vm| vm.is_only_disks());
+        let is_whole = copy == Copy::Paused || copy == Copy::ShutOff && has_disks;
+        if given != id || !is_whole || self.state.departures.get(id.vm).is_some() {
+            return None;
+        }
+        if resumes {
+            fx.out(Output::Resume { id });
+            return None;
+        }
+        Some(Answer::Settled)
+    }
+}

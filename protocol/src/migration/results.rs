@@ -1,0 +1,311 @@
+//! Acts on the end of an outgoing migration: records its outcome, or schedules a retry.
+
+use alloc::{format, string::String, vec::Vec};
+use core::{ops::Deref, time::Duration};
+
+use super::{Migrations, State, local_vms::ended_on_its_way};
+use crate::{
+    arrivals::settled::Settled,
+    codes::Code,
+    departures::{GivingUp, Remedy, step::Ended},
+    effects::{Effects, Event},
+    ids::{EvacuationId, NodeId, VmId},
+    journal::{Decided, Key, Value},
+    output::NoticeKind,
+    problem,
+    sorted::Map,
+    time::{Instant, milliseconds, nanoseconds},
+    vm::{Outcome, RunState},
+};
+
+/// Longest pause before a failed move is tried again: with nothing else to move, the link is idle for as
+/// long.
+const LONGEST_PAUSE: Duration = Duration::from_secs(8);
+
+/// How long a destination is passed over at which a move has failed.
+pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(5);
+
+/// The same where nothing flowed to it and another one takes the VM: whatever hangs there, or is cut, takes
+/// longer to mend.
+const STOOD_STILL_FOR: Duration = Duration::from_secs(60);
+
+/// How often a VM's move has failed, and when to try again.
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct Retry {
+    pub(crate) failures: u32,
+    pub(crate) not_before: Instant,
+    pub(crate) reason: String,
+    /// What the next attempt does for its guest, since that has outrun one.
+    pub(crate) remedy: Remedy,
+    /// How many attempts by post-copy have failed: there is no third one.
+    pub(crate) failed_post_copies: u8,
+    /// Bytes that its attempts put on the wire in vain.
+    pub(crate) sent: u64,
+    /// Destinations that refused it, until when they are passed over, and why.
+    pub(crate) refused: Map<NodeId, (Instant, String)>,
+}
+
+/// How long the word of the source is waited for.
+const WAITED_FOR: Duration = Duration::from_secs(3);
+
+impl<S: Deref<Target = State>> Migrations<'_, S> {
+    /// The outcomes of arrivals whose source is unreachable and has reported none.
+    pub(crate) fn unreported_outcomes(&self, now: Instant) -> Vec<(EvacuationId, Outcome)> {
+        let is_untold = |one: &&Settled| {
+            // Of one that arrived shut off only its source knows whether it had run.
+            one.vm.state != RunState::ShutOff
+                && now.since(one.since) >= WAITED_FOR
+                && !self.requests.outcomes().contains_key(&(one.evacuation, one.id.vm))
+                && !self.cluster.membership().is_up(now, one.id.source)
+        };
+        let untold = self.state.arrivals.settled.iter().filter(is_untold);
+        let told =
+            untold.filter_map(|one| Some((one.evacuation, self.outcome_of_arrival(now, one)?)));
+        told.collect()
+    }
+
+    fn outcome_of_arrival(&self, now: Instant, one: &Settled) -> Option<Outcome> {
+        let age = self.requests.evacuations().get(one.evacuation)?.age(now);
+        let after_start = |at: Instant| milliseconds(age.saturating_sub(now.since(at)));
+        Some(Outcome {
+            vm: one.id.vm,
+            name: one.vm.name.clone(),
+            from: self.local.directory.name(one.id.source),
+            to: self.local.directory.name(self.local.me),
+            start_ms: after_start(one.came_at),
+            end_ms: after_start(one.since),
+            ran: one.vm.state.resumes(),
+            ended: false,
+            downtime_ms: one.downtime_ms,
+            bytes_needed: one.vm.bytes(),
+            bytes_sent: 0,
+            bytes_saved: 0,
+            attempts: 1,
+            dirty_rate: 0,
+        })
+    }
+}
+
+impl Migrations<'_, &mut State> {
+    pub(super) fn departure_ended(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        ended: Ended,
+        fx: &mut Effects,
+    ) {
+        match ended {
+            Ended::No => {}
+            Ended::Settled { downtime_ms, ago_ms } => {
+                let Some(departure) = self.state.departures.remove(vm) else { return };
+                fx.emit(Event::Left(vm));
+                self.note_stale_definition(departure.id, fx);
+                let in_vain = self.state.retries.remove(&vm).map_or(0, |retry| retry.sent);
+                let at = Instant(now.0.saturating_sub(nanoseconds(Duration::from_millis(ago_ms))));
+                let known = self.requests.evacuations().get(departure.evacuation);
+                let age = known.map(|known| known.age(at));
+                let late = known.and_then(|known| known.late_by(at));
+                let outcome = Outcome {
+                    vm,
+                    name: departure.vm.name.clone(),
+                    from: self.local.directory.name(self.local.me),
+                    to: self.local.directory.name(departure.to),
+                    start_ms: departure.start_ms,
+                    end_ms: age.map_or(0, milliseconds).max(departure.start_ms),
+                    ran: departure.vm.state.resumes(),
+                    ended: self.had_stopped(&departure, fx),
+                    downtime_ms,
+                    bytes_needed: departure.vm.bytes(),
+                    bytes_sent: departure.bytes_sent().saturating_add(in_vain),
+                    bytes_saved: departure.bytes_saved,
+                    attempts: departure.attempts,
+                    dirty_rate: departure.progress.dirty_rate,
+                };
+                let key = Key::Outcome(departure.evacuation, vm);
+                fx.persist(&key, &Value::Outcome(outcome.clone()));
+                let (name, to) = (&outcome.name, &outcome.to);
+                let text = match departure.vm.state {
+                    RunState::Running => format!("{name} has arrived at {to}"),
+                    RunState::Paused => format!("{name} is at {to}, paused"),
+                    RunState::ShutOff => format!("{name} is at {to}, shut off"),
+                };
+                let text = match late {
+                    Some(late) => format!("{text}, {}s after the deadline", late.as_secs()),
+                    None => text,
+                };
+                fx.vm_notice(NoticeKind::Vm, vm, departure.evacuation, text);
+                if outcome.ended {
+                    let text = ended_on_its_way(name, &outcome.from, to);
+                    fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
+                }
+                fx.emit(Event::Completed(departure.evacuation, outcome));
+                fx.urgent();
+            }
+            Ended::Failed(reason) => self.departure_failed(now, vm, reason, fx),
+            Ended::ShutDown(reason) => {
+                self.departure_shut_down(vm, fx);
+                self.departure_failed(now, vm, reason, fx);
+            }
+            Ended::Vanished(reason) => self.departure_vanished(vm, &reason, fx),
+        }
+    }
+
+    /// A VM has stopped during its migration, and nothing of it is left here.
+    fn departure_vanished(&mut self, vm: VmId, reason: &str, fx: &mut Effects) {
+        let Some(departure) = self.state.departures.get(vm) else { return };
+        let (name, to) = (&departure.vm.name, self.local.directory.name(departure.to));
+        let text = problem!(
+            VmVanished,
+            "{name} disappeared from this host while migrating to {to} ({reason}); check \
+             `lifeboat vms` and its libvirt log"
+        );
+        fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
+        fx.emit(Event::Left(vm));
+        self.state.retries.remove(&vm);
+        fx.urgent();
+    }
+
+    fn departure_failed(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        reason: alloc::string::String,
+        fx: &mut Effects,
+    ) {
+        let Some(departure) = self.state.departures.get(vm) else { return };
+        let (to, evacuation, name) =
+            (departure.to, departure.evacuation, departure.vm.name.clone());
+        let (begun, giving_up, sent) =
+            (departure.begun(), departure.giving_up, departure.bytes_sent());
+        let by_post_copy = departure.is_post_copy() && departure.has_begun();
+        let elsewhere = self.another_takes(now, departure, false);
+        let telling = matches!(departure.phase, crate::departures::Phase::Kept { .. });
+        let not_begun = departure.phase == crate::departures::Phase::Reading;
+        if telling && reason.is_empty() && departure.decided == Decided::Kept {
+            let id = departure.id;
+            fx.persist(&Key::Kept(id), &Value::Kept(evacuation));
+            self.state.departures.kept.insert(id, evacuation);
+        }
+        if !telling || reason.is_empty() {
+            self.review_failure(now, vm, fx);
+            self.state.departures.remove(vm);
+        }
+        if reason.is_empty() {
+            if not_begun {
+                // The hypervisor has no such VM, although it listed it: its next list may tell.
+                self.state.retries.entry(vm).or_default().not_before =
+                    now + self.local.config.retry;
+            }
+            return;
+        }
+        let wanted = self.requests.is_drained();
+        // Given up for its destination's sake, whatever the hypervisor calls it.
+        let (up, there) = (self.cluster.membership().is_up(now, to), self.local.directory.name(to));
+        let reason = match giving_up {
+            Some(GivingUp::Silence) if up => format!("{there} was briefly unreachable"),
+            Some(GivingUp::Silence) => format!("{there} is unreachable"),
+            Some(GivingUp::StandsStill) => format!("no data reached {there}"),
+            Some(GivingUp::SlowLink) => {
+                format!("the link to {there} has become slow, and another one is faster")
+            }
+            Some(GivingUp::PausedTooLong) => format!(
+                "the downtime limit was exceeded: throughput to {there} was lower than \
+                 expected"
+            ),
+            Some(GivingUp::Outruns(Remedy::PostCopy)) => {
+                "the guest dirties memory faster than it is sent, so the next attempt uses \
+                 post-copy"
+                    .into()
+            }
+            Some(GivingUp::Outruns(_)) => {
+                "the guest dirties memory faster than it is sent, so the next attempt \
+                 throttles it"
+                    .into()
+            }
+            Some(GivingUp::Asked) | None => reason,
+        };
+        let stood_still = giving_up == Some(GivingUp::StandsStill);
+        let next_remedy = match giving_up {
+            Some(GivingUp::Outruns(remedy)) => Some(remedy),
+            _ => None,
+        };
+        let outruns = next_remedy.is_some();
+        let over_it = if stood_still { self.behind_the_same_link(now, to) } else { Vec::new() };
+        let retry = self.state.retries.entry(vm).or_default();
+        retry.failures += 1;
+        retry.sent = retry.sent.saturating_add(sent);
+        // What never began has cost nothing: it is tried again soon, somewhere else if it can be.
+        let doublings = if begun && !outruns { (retry.failures - 1).min(5) } else { 0 };
+        let pause = self.local.config.retry * (1 << doublings);
+        retry.not_before = now + pause.min(LONGEST_PAUSE);
+        let for_long = stood_still && elsewhere;
+        let passed_over = now + if for_long { STOOD_STILL_FOR } else { REFUSED_FOR };
+        if let Some(remedy) = next_remedy {
+            retry.remedy = remedy;
+        } else if by_post_copy {
+            retry.failed_post_copies += 1;
+        }
+        let again = retry.refused.get(&to).is_some_and(|(_, before)| *before == reason);
+        // What is refused over and over is told ever more seldom.
+        let tells = begun || !again || retry.failures.is_power_of_two();
+        // Its destination has nothing to do with how fast a guest writes.
+        for node in over_it.into_iter().chain([to]).filter(|_| !outruns) {
+            retry.refused.insert(node, (passed_over, reason.clone()));
+        }
+        self.pardon_destinations(now, vm);
+        let Some(retry) = self.state.retries.get_mut(&vm) else { return };
+        let next = match (wanted, self.state.eligibility.is_in_use()) {
+            (false, _) => "it stays on this host, see `lifeboat vms`",
+            // Whether the failure is held is decided later, when the destination has rolled back.
+            (true, true) => "`lifeboat vms` shows whether it will be retried",
+            (true, false) => "it will be retried, see `lifeboat vms`",
+        };
+        let code = match giving_up {
+            Some(GivingUp::Silence) => Code::HostUnreachable,
+            Some(GivingUp::StandsStill) => Code::MigrationStalled,
+            Some(GivingUp::SlowLink) => Code::LinkSlow,
+            Some(GivingUp::PausedTooLong) => Code::DowntimeExceeded,
+            Some(GivingUp::Outruns(_)) => Code::NotConverging,
+            Some(GivingUp::Asked) | None => Code::MigrationFailed,
+        };
+        let text = code.tag(format!("migration of {name} to {there} failed: {reason}; {next}"));
+        // Why a move was given up names its destination already.
+        let is_named = !matches!(giving_up, None | Some(GivingUp::Asked));
+        retry.reason = if is_named { reason } else { format!("{there}: {reason}") };
+        if tells {
+            fx.vm_notice(NoticeKind::Failed, vm, evacuation, text);
+        }
+        fx.urgent();
+    }
+
+    /// If a VM has stalled towards every host that could take it, none of them is the cause. They are avoided only
+    /// briefly.
+    fn pardon_destinations(&mut self, now: Instant, vm: VmId) {
+        let targets = self.own_targets(now).unwrap_or_default();
+        let one_takes = self
+            .host
+            .vms()
+            .get(&vm)
+            .is_some_and(|vm| targets.iter().any(|one| self.takes(now, one, vm)));
+        if let Some(retry) = self.state.retries.get_mut(&vm).filter(|_| !one_takes) {
+            for (until, _) in retry.refused.values_mut() {
+                *until = (*until).min(now + REFUSED_FOR);
+            }
+        }
+    }
+
+    /// The dead host may have been the only one that a stalled VM did not avoid.
+    pub(crate) fn peer_died(&mut self, now: Instant) {
+        for vm in self.state.retries.keys().copied().collect::<Vec<_>>() {
+            self.pardon_destinations(now, vm);
+        }
+    }
+
+    pub(crate) fn note_blocked(&mut self, vm: VmId, reason: String) {
+        self.state.retries.entry(vm).or_default().reason = reason;
+    }
+
+    pub(crate) fn forget_retries(&mut self) {
+        self.state.retries.clear();
+    }
+}

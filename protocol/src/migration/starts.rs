@@ -1,0 +1,275 @@
+//! Opens attempts, starts them, and releases those that have not started.
+
+use alloc::vec::Vec;
+use core::{ops::Deref, time::Duration};
+
+use super::{Migrations, State};
+use crate::{
+    departures::{Departure, GivingUp, Phase, Remedy},
+    effects::{Effects, Event},
+    ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
+    journal::Key,
+    message::{Direct, Stage},
+    order::Contender,
+    output::Output,
+    pause::Pause,
+    time::Instant,
+    tuning::{Constant, Name},
+    units::BytesPerSec,
+    vm::{RunState, Vm},
+};
+
+/// Part of its floor that a VM must have to begin, thousandths: a share is rounded to tokens and may change
+/// by a slice. Less begins guests that outrun their share; more lets them wait for the last token.
+pub(crate) const ENOUGH_PERMILLE: Constant<u64> = Name::Enough.of(900).near(1000);
+
+/// The least weight of one that goes on: with less it might not get enough to stay alive beside one that
+/// switches over, which weighs a hundred times as much; with more it takes from that.
+pub(crate) const LIGHTEST: Constant<u16> = Name::Lightest.of(10);
+
+impl<S: Deref<Target = State>> Migrations<'_, S> {
+    /// Whether a guest's measured dirty rate exceeds what it could ever be sent at.
+    fn cannot_converge(&self, now: Instant, vm: &Vm, to: NodeId, link: LinkId) -> bool {
+        let measured = self.bandwidth.capacities().get(&link).filter(|one| !one.is_guess());
+        let most = measured.map_or(BytesPerSec(u64::MAX), |one| one.usable());
+        let most = self.bandwidth.migration_rate(now, most, link, to);
+        vm.state == RunState::Running && vm.dirty_rate >= most.0
+    }
+
+    /// Takes back a start that still waits for the journal. Returns whether there was one.
+    pub(super) fn withdraw(&self, id: MoveId, fx: &mut Effects) -> bool {
+        let is_held = self.outbox.holds_start(id);
+        if is_held {
+            fx.emit(Event::Withdraw(id));
+        }
+        is_held
+    }
+}
+
+impl Migrations<'_, &mut State> {
+    /// Opens an attempt, which asks the destination for a reservation.
+    pub(crate) fn open_attempt(
+        &mut self,
+        now: Instant,
+        mut vm: Vm,
+        (to, link): (NodeId, LinkId),
+        evacuation: EvacuationId,
+        fx: &mut Effects,
+    ) {
+        self.state.attempt += 1;
+        let id = MoveId {
+            vm: vm.id,
+            source: self.local.me,
+            incarnation: self.local.incarnation,
+            attempt: self.state.attempt,
+        };
+        let offline = vm.is_only_definition();
+        let retry = self.state.retries.get(&vm.id);
+        let attempts = retry.map_or(0, |retry| retry.failures) + 1;
+        let remedy = retry.map_or(Remedy::None, |retry| retry.remedy);
+        // To find out by sending it again and again what is known already would take minutes.
+        let slows = remedy == Remedy::None
+            && vm.policy.auto_converge
+            && self.cannot_converge(now, &vm, to, link);
+        let remedy = if slows { Remedy::SlowDown } else { remedy };
+        // A hypervisor that cannot do it says so at once; any other reason may pass.
+        vm.policy.post_copy &= retry.is_none_or(|retry| retry.failed_post_copies < 2);
+        let departure = Departure {
+            id,
+            to,
+            link,
+            evacuation,
+            vm,
+            phase: Phase::Reading,
+            progress: Default::default(),
+            start_ms: 0,
+            attempts,
+            definition: None,
+            decided: crate::journal::Decided::Open,
+            paused_at: None,
+            guest: None,
+            let_go_at: None,
+            pause_seen: false,
+            ran_on: false,
+            giving_up: None,
+            error: None,
+            renewed_at: now,
+            heard_at: now,
+            bytes_saved: 0,
+            weight: 0,
+            escalated: 0,
+            patience: Default::default(),
+            on_leftovers: false,
+            began_at: now,
+            pass_began: now,
+            rewritten: 0,
+            rate: BytesPerSec(0),
+            progressed_at: now,
+            left_at: now,
+            flows_since: None,
+            slow: None,
+            was_passed_over: false,
+            flowed_at: now,
+            limit: None,
+            told_still: false,
+            told_foreign: false,
+            orphaned: false,
+            yields: false,
+            remedy,
+            ahead: false,
+            closed: false,
+            has_half: false,
+            held: false,
+            may_flow: false,
+            told_waits: false,
+            exited: false,
+            complete_there: false,
+            lost_there: false,
+            pause: Pause::default(),
+            claimed_by: Vec::new(),
+            listed_again: 0,
+        };
+        if offline {
+            fx.out(Output::ReadDefinition { id });
+        } else {
+            // A former life may have begun to move it, and have forgotten.
+            fx.out(Output::Look { vm: id.vm });
+        }
+        self.state.departures.insert(departure);
+    }
+
+    /// Starts a reserved migration if its share of `tokens`, or of `soon`, is enough. Returns whether it did.
+    pub(crate) fn start(
+        &mut self,
+        now: Instant,
+        contender: &Contender,
+        tokens: u16,
+        soon: u16,
+        fx: &mut Effects,
+    ) -> bool {
+        let Some(departure) = self.state.departures.get(contender.vm.vm) else { return false };
+        if departure.phase != Phase::Reserved || self.host.is_stopping() {
+            return false;
+        }
+        if self.cluster.is_overdue(now, departure.to) {
+            return false;
+        }
+        let (link, evacuation) = (departure.link, departure.evacuation);
+        let tuning = self.local.config.tuning();
+        let usable = self.bandwidth.usable_tokens(now, link);
+        let expected = usable.saturating_add(soon.saturating_sub(tokens));
+        let rate = self.bandwidth.usable(link);
+        let enough = departure.offline()
+            || (tokens > 0
+                && usable > 0
+                && rate.share(expected) >= contender.vm.floor.permille(tuning.of(ENOUGH_PERMILLE)));
+        let Some(known) = self.requests.evacuations().get(evacuation).filter(|_| enough) else {
+            return false;
+        };
+        let start_ms = crate::time::milliseconds(known.age(now));
+        let round_trip = self.bandwidth.round_trip(now, link);
+        if let Some(departure) = self.state.departures.get_mut(contender.vm.vm) {
+            let pause = Pause::of(tuning, &departure.vm, rate.share(expected), round_trip);
+            departure.begin(now, start_ms, pause, fx);
+        }
+        true
+    }
+
+    /// Sets a migration's weight at the carrier: nearly everything for a switchover, otherwise by its tokens.
+    pub(crate) fn weigh(&mut self, contender: &Contender, tokens: u16, fx: &mut Effects) {
+        let tuning = self.local.config.tuning();
+        let lightest = tuning.of(LIGHTEST);
+        let Some(departure) = self.state.departures.get(contender.vm.vm) else { return };
+        let link = departure.link;
+        // One that hangs or is given up leaves its tokens to the others, and must not keep them from escalating.
+        let pauses = |one: &Departure| {
+            one.sends_last_pages() && one.limit.is_none() && one.giving_up.is_none()
+        };
+        let one_pauses = self.state.departures.all().any(|one| one.link == link && pauses(one));
+        let usable = self.bandwidth.usable(link);
+        let Some(departure) = self.state.departures.get_mut(contender.vm.vm) else { return };
+        let needed = contender.vm.floor.permille(tuning.of(ENOUGH_PERMILLE));
+        departure.was_passed_over |=
+            tokens == 0 && departure.begun() && departure.flows_since.is_none();
+        departure.on_leftovers = one_pauses || usable.share(tokens) < needed;
+        let weight = match departure.stage() {
+            Some(Stage::Switching) if departure.giving_up.is_none() || departure.ahead => 1000,
+            Some(Stage::Switching) => lightest,
+            // Its guest runs, and another one stands still.
+            Some(Stage::Moving) if one_pauses => lightest,
+            Some(Stage::Moving) => tokens.clamp(lightest, 900),
+            _ => return,
+        };
+        if departure.weight != weight {
+            departure.weight = weight;
+            fx.out(Output::SetWeight { id: departure.id, weight });
+        }
+    }
+
+    /// Releases an attempt that has not started. It can be made again at once.
+    pub(crate) fn release(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        let Some(departure) = self.state.departures.get_mut(vm) else { return };
+        if departure.phase == Phase::Reserved {
+            departure.keep(now, fx);
+        } else {
+            fx.send(departure.to, Direct::SourceKept { id: departure.id });
+            self.state.departures.remove(vm);
+        }
+    }
+
+    /// Releases every attempt that has not started, including those whose start still waits for the journal.
+    pub(crate) fn release_all(&mut self, fx: &mut Effects) {
+        for vm in self.state.departures.vms() {
+            let Some(departure) = self.state.departures.get(vm) else { continue };
+            let (id, to, begun) = (departure.id, departure.to, departure.begun());
+            let is_open = begun || departure.phase == Phase::Reserved;
+            let ordered =
+                matches!(departure.phase, Phase::Beginning { .. }) && self.withdraw(id, fx);
+            if ordered {
+                fx.erase(&Key::Departure(id));
+            } else if begun {
+                continue;
+            }
+            if is_open {
+                fx.out(Output::CloseMove { id });
+            }
+            fx.send(to, Direct::SourceKept { id });
+            self.state.departures.remove(vm);
+        }
+    }
+
+    /// Refuses the arrivals whose preparation still waits for the journal.
+    pub(crate) fn refuse_arrivals(&mut self, reason: &str, fx: &mut Effects) {
+        for vm in self.state.arrivals.vms() {
+            let Some(id) = self.state.arrivals.get(vm).map(|arrival| arrival.id) else { continue };
+            if self.outbox.holds_preparation(id) {
+                fx.drop_preparation(id);
+                fx.erase(&Key::Arrival(id));
+                fx.send(id.source, Direct::Reserved { id, answer: Err(reason.into()) });
+                self.state.arrivals.remove(vm);
+            }
+        }
+    }
+
+    /// Aborts a migration once another link has been better for `delay`. Returns whether it did.
+    pub(crate) fn restart_after(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        delay: Option<Duration>,
+        margin: Duration,
+        fx: &mut Effects,
+    ) -> bool {
+        let Some(departure) = self.state.departures.get_mut(vm) else { return false };
+        // A probe makes a slow link look fast for a moment.
+        departure.slow = departure.slow.filter(|(_, last)| now.since(*last) <= margin);
+        let Some(delay) = delay else { return false };
+        let since = departure.slow.map_or(now, |(since, _)| since);
+        departure.slow = Some((since, now));
+        let is_due = now.since(since) >= delay;
+        if is_due {
+            departure.abort(GivingUp::SlowLink, fx);
+        }
+        is_due
+    }
+}

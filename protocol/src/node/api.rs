@@ -1,0 +1,273 @@
+//! The node's queries and checks. Each is answered by one component.
+
+use alloc::{string::String, vec::Vec};
+use core::time::Duration;
+
+use super::Node;
+use crate::{
+    arrivals::{Arrival, Phase},
+    capacity::Capacity,
+    departures::Departure,
+    effects::Effects,
+    ids::{EvacuationId, LinkId, NodeId, SiteId, VmId},
+    journal,
+    message::Echo,
+    plan::Terms,
+    preflight::{Verdict, Verdicts},
+    report::{
+        deadlines::Late,
+        plan::Plan,
+        progress::EvacuationView,
+        views::{LinkView, NodeView, VmView},
+    },
+    sorted::Set,
+    time::Instant,
+    units::BytesPerSec,
+    vm::Outcome,
+};
+
+impl Node {
+    /// Plans an evacuation with these terms, without starting it.
+    pub fn plan(&self, now: Instant, terms: &Terms) -> Plan {
+        self.report().plan(now, terms)
+    }
+
+    /// As [`Self::plan`], with verdicts about the VMs of any host in place of this node's own.
+    pub fn plan_with(&self, now: Instant, terms: &Terms, verdicts: &Verdicts) -> Plan {
+        self.report().plan_with(now, terms, verdicts)
+    }
+
+    /// VMs of an active evacuation that are not expected to leave before its deadline, or before the power
+    /// of their hosts ends, in the order in which they would leave.
+    pub fn late_view(&self, now: Instant, id: EvacuationId) -> Vec<Late> {
+        self.report().late_view(now, id)
+    }
+
+    /// All listed nodes.
+    pub fn nodes_view(&self, now: Instant) -> Vec<NodeView> {
+        self.report().nodes_view(now)
+    }
+
+    /// All links.
+    pub fn links_view(&self, now: Instant) -> Vec<LinkView> {
+        self.report().links_view(now)
+    }
+
+    /// VMs that run twice, by name, each with the hosts that say so.
+    pub fn doubles_view(&self, now: Instant) -> Vec<(String, Vec<String>)> {
+        self.report().doubles_view(now)
+    }
+
+    /// All VMs of all hosts, as last heard, without what a host that is silent, or was until a moment
+    /// ago, said of a VM that others have told more of since.
+    pub fn vms_view(&self, now: Instant) -> Vec<VmView> {
+        self.report().vms_view(now)
+    }
+
+    /// All evacuations, newest last.
+    pub fn evacuations_view(&self, now: Instant) -> Vec<EvacuationView> {
+        self.report().evacuations_view(now)
+    }
+
+    /// Completed moves of an evacuation, and of those that moved VMs for it, by end.
+    pub fn outcomes_view(&self, evacuation: EvacuationId) -> Vec<Outcome> {
+        self.report().outcomes_view(evacuation)
+    }
+
+    /// Tokens of a link that this node may use now.
+    pub fn usable_tokens(&self, now: Instant, link: LinkId) -> u16 {
+        self.bandwidth().usable_tokens(now, link)
+    }
+
+    /// Streams for a move that may get the whole link: what the pipe holds, over what one stream is
+    /// counted on for. From 2 to 16.
+    pub fn streams(&self, now: Instant, link: LinkId) -> u16 {
+        self.bandwidth().streams(now, link)
+    }
+
+    /// For how long this host has been emptied, if it is.
+    pub fn emptied_for(&self, now: Instant) -> Option<Duration> {
+        self.requests.drained_for(now)
+    }
+
+    /// How old the newest data about a host is; `None` if there is none.
+    pub fn data_age(&self, now: Instant, node: NodeId) -> Option<Duration> {
+        self.cluster.data_age(now, node)
+    }
+
+    /// The newest heartbeat of this node, as one that hears it names it.
+    pub fn newest_heartbeat(&self) -> Echo {
+        self.cluster.newest_heartbeat()
+    }
+
+    /// Announces that the caller runs [`Self::checks_due`]. From then on, permanent failures are not retried.
+    pub fn expect_checks(&mut self) {
+        self.migration_mut().expect_checks()
+    }
+
+    /// Makes a new check of a VM due, because it has changed.
+    pub fn check_again(&mut self, vm: VmId) {
+        self.migration_mut().check_again(vm)
+    }
+
+    /// The VMs to check now, most urgent first, each with the destinations to ask. Empty unless this host is
+    /// being evacuated.
+    pub fn checks_due(&self, now: Instant) -> Vec<(VmId, Vec<NodeId>)> {
+        self.migration().checks_due(now)
+    }
+
+    /// VMs of this host that are held back because a node has said that it runs them, by name.
+    pub fn held_by(&self, node: NodeId) -> Vec<String> {
+        self.migration().held_by(node)
+    }
+
+    /// Why a person's word that a node is dead is not taken; `None` if it is. `whole_site`: he knows
+    /// that no host of that site is heard, and that it is not merely cut off.
+    pub fn declaration_refused(
+        &self,
+        now: Instant,
+        node: NodeId,
+        whole_site: bool,
+    ) -> Option<String> {
+        self.migration().declaration_refused(now, node, whole_site)
+    }
+
+    /// The VMs that an evacuation found to leave and has not moved; `None` if this node has not seen it active.
+    pub fn not_moved(&self, evacuation: EvacuationId) -> Option<Set<VmId>> {
+        self.manifest().not_moved(evacuation)
+    }
+
+    /// Whether a message to `node` is worth relaying through other hosts if there is no direct path. Every
+    /// connected host carries a relayed message, so this holds only for the live other end of a migration.
+    pub fn may_relay_to(&self, now: Instant, node: NodeId) -> bool {
+        self.cluster.may_relay_to(now, node)
+    }
+
+    /// Stops copying the cluster's state from this host's own site. For simulations that cannot hold a copy for
+    /// each of thousands of hosts; such a node has no cluster-wide view and no duplicate-VM guard.
+    pub fn skip_cluster_view(&mut self) {
+        self.cluster.unsubscribe();
+    }
+
+    /// How many times this node has asked for something to be made durable: the number of the last.
+    pub fn written(&self) -> u64 {
+        self.outbox.written()
+    }
+
+    /// Why the hypervisor here does not answer, if it does not.
+    pub fn hypervisor_down(&self) -> Option<&str> {
+        self.host.hypervisor_down()
+    }
+
+    /// Takes in what destinations said about a VM of this host. Poll for outputs afterwards.
+    pub fn checked(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        verdicts: impl IntoIterator<Item = (NodeId, Verdict)>,
+    ) {
+        let mut fx = Effects::default();
+        if self.migration_mut().record_checks(now, vm, verdicts, &mut fx) {
+            self.flush(now, fx);
+            self.pace.wake_at_once(now);
+        }
+    }
+
+    /// What a link is taken to carry here.
+    pub fn estimate_of(&self, link: LinkId) -> BytesPerSec {
+        self.bandwidth().capacities().get(&link).map_or(BytesPerSec(0), Capacity::value)
+    }
+
+    /// This node's id.
+    pub fn id(&self) -> NodeId {
+        self.local.me
+    }
+
+    /// Who is who.
+    pub fn directory(&self) -> &crate::Directory {
+        &self.local.directory
+    }
+
+    /// Whether a guest is paused, or may be any moment, for a switchover that this node has to see through:
+    /// without it that guest would stand still until it is back.
+    pub fn sees_switchover_through(&self) -> bool {
+        self.migration.departures().all().any(Departure::switches_over)
+            || self.migration.arrivals().all().any(Arrival::waits_complete)
+    }
+
+    /// Whether a guest runs ahead of its memory, out of here or into here: it would end without the rest.
+    pub fn has_guest_ahead(&self) -> bool {
+        let comes = |one: &Arrival| one.vm.policy.post_copy && one.phase == Phase::Expected;
+        self.migration.departures().all().any(|one| one.ahead)
+            || self.migration.arrivals().all().any(comes)
+    }
+
+    /// Moves out of here.
+    pub fn departures(&self) -> &crate::departures::Departures {
+        self.migration.departures()
+    }
+
+    /// Moves into here.
+    pub fn arrivals(&self) -> &crate::arrivals::Arrivals {
+        self.migration.arrivals()
+    }
+
+    /// What an issuer of this node's says to be out to a sender; zero if it issues nothing there.
+    pub fn issued(&self, link: LinkId) -> u16 {
+        self.bandwidth().issuers().get(&link).map_or(0, |issuer| issuer.tokens())
+    }
+
+    /// Whether this node has tokens of a link, or may have without hearing anything more.
+    pub fn may_hold(&self, now: Instant, link: LinkId) -> bool {
+        self.bandwidth().holders().get(&link).is_some_and(|holder| holder.holds(now))
+    }
+
+    /// When its tokens of a link may next become others without an input.
+    pub fn tokens_change_at(&self, now: Instant, link: LinkId) -> Option<Instant> {
+        self.bandwidth().holders().get(&link)?.next_end(now)
+    }
+
+    /// The records of all evacuations that this node knows.
+    pub fn evacuation_records(&self) -> impl Iterator<Item = &crate::evacuation::Record> {
+        self.requests.evacuations().all().map(|known| &known.record)
+    }
+
+    /// See [`crate::evacuation::Evacuations::emptying`].
+    pub fn evacuation_emptying(&self, sites: &[SiteId]) -> Option<EvacuationId> {
+        self.requests.evacuations().emptying(sites)
+    }
+
+    /// VMs that left here for a node and are not given to it any more, by name.
+    pub fn not_given_to(&self, node: NodeId) -> Vec<String> {
+        self.migration().in_doubt().names_of(node).collect()
+    }
+
+    /// Whether this node knows an evacuation.
+    pub fn knows_of(&self, evacuation: EvacuationId) -> bool {
+        self.requests.evacuations().get(evacuation).is_some()
+    }
+
+    /// Whether this node knows an evacuation that nobody has cancelled.
+    pub fn goes_on(&self, evacuation: EvacuationId) -> bool {
+        let known = self.requests.evacuations().get(evacuation);
+        known.is_some_and(|known| known.record.state == crate::evacuation::State::Active)
+    }
+
+    /// A VM of this host that is the first in the common order of a link of those that do not move
+    /// yet, and that link; none that waits for more of the link than is left over, since others go before that.
+    pub fn first_waiting(&self, now: Instant) -> Option<(LinkId, crate::VmId)> {
+        self.bandwidth()
+            .holders()
+            .keys()
+            .find_map(|link| Some((*link, self.bandwidth().first_waiting(now, *link)?)))
+    }
+
+    /// What the journal has to say of each move here, encoded: of those that leave, once they have begun.
+    pub fn moves_as_written(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let begun = self.migration.departures().all().filter(|one| one.has_begun());
+        let departures = begun.map(Departure::entry);
+        let arrivals = self.migration.arrivals().all().map(Arrival::entry);
+        let all = departures.chain(arrivals);
+        all.map(|(key, value)| (journal::encode(&key), journal::encode(&value))).collect()
+    }
+}

@@ -1,0 +1,158 @@
+//! Routes the driver's inputs to the components.
+
+use alloc::string::String;
+use core::time::Duration;
+
+use super::Node;
+use crate::{
+    command::Command,
+    effects::Effects,
+    evacuation::{Evacuations, Record, State},
+    input::Input,
+    output::NoticeKind,
+    problem,
+    time::Instant,
+};
+
+/// Whether an input mostly repeats what is known, or brings mere figures.
+pub(super) fn is_routine(input: &Input) -> bool {
+    let is_message =
+        matches!(input, Input::Received { .. } | Input::Heard { .. } | Input::Inventoried { .. });
+    is_message
+        || matches!(input, Input::Host(_) | Input::Vms(_) | Input::Link(_) | Input::Durable(_))
+}
+
+impl Node {
+    /// Returns whether the input may change whom this host sends heartbeats to.
+    pub(super) fn absorb(&mut self, now: Instant, input: Input, fx: &mut Effects) -> bool {
+        let mut changes_peers = !matches!(input, Input::Wake);
+        match input {
+            Input::Wake => {}
+            Input::Received { from, .. }
+            | Input::Heard { from, .. }
+            | Input::Inventoried { from, .. }
+                if from == self.local.me || self.local.directory.node(from).is_none() =>
+            {
+                self.local.reject(from, "the sender is not another listed node", fx);
+            }
+            Input::Received { from, bytes } => changes_peers = self.received(now, from, &bytes, fx),
+            Input::Heard { from, heartbeat } => {
+                self.heartbeat(now, from, &heartbeat, Duration::ZERO, fx);
+            }
+            Input::Inventoried { from, inventory } => {
+                self.inventory_part(now, from, &inventory, fx)
+            }
+            Input::Durable(sequence) => {
+                if self.outbox.durable(now, sequence) {
+                    fx.notice(NoticeKind::Member, "the journal is writable again".into());
+                    self.journal_state(now, None, fx);
+                }
+            }
+            Input::Journal(taken) => {
+                self.outbox.journal_answered(now, taken.is_err());
+                self.journal_state(now, taken.err(), fx);
+            }
+            Input::Carrier(started) => {
+                let has_failed = started.is_err();
+                self.host.set_carrier_fault(started.err());
+                fx.urgent();
+                if has_failed {
+                    self.migration_mut().release_all(fx);
+                }
+            }
+            Input::Command(command) => self.command(now, command, fx),
+            Input::Host(sample) => {
+                fx.reschedule_if(self.host.set_sample(sample));
+                self.migration_mut().count_memory(now);
+            }
+            Input::Vms(vms) => {
+                let (me, incarnation) = (self.local.me, self.local.incarnation);
+                self.inventory_mut().hypervisor_is_up(me, incarnation);
+                self.inventory_mut().mark_changed();
+                let vms = self.migration_mut().reconcile(now, vms, fx);
+                fx.reschedule_if(self.host.set_vms(vms));
+            }
+            Input::HypervisorDown(reason) => {
+                self.host.hypervisor_failed(reason, fx);
+                self.migration_mut().hypervisor_stopped();
+                self.manifest.hypervisor_is_down(self.local.me, fx);
+                self.migration_mut().release_all(fx);
+            }
+            Input::Link(sample) => self.bandwidth_mut().take_sample(now, sample),
+            Input::Looked { vm, copy, outgoing } => {
+                self.migration_mut().inspected(now, vm, copy, outgoing, fx)
+            }
+            Input::Departure(id, event) => {
+                self.migration_mut().departure_happened(now, id, event, fx)
+            }
+            Input::Arrival(id, event) => self.migration_mut().arrival_happened(now, id, event, fx),
+        }
+        changes_peers
+    }
+
+    /// While the journal takes no writes, nothing can start here. What has not started is released at once.
+    pub(super) fn journal_state(&mut self, now: Instant, fault: Option<String>, fx: &mut Effects) {
+        self.host.set_journal_fault(fault);
+        fx.urgent();
+        if let Some(reason) = self.host.journal_fault_text() {
+            self.migration_mut().release_all(fx);
+            self.migration_mut().refuse_arrivals(&reason, fx);
+            self.apply(now, fx);
+        }
+    }
+
+    fn command(&mut self, now: Instant, command: Command, fx: &mut Effects) {
+        match command {
+            Command::Evacuate { id, from_sites, from_hosts, to, deadline_ms } => {
+                let refusals = Evacuations::refusals(
+                    &self.local.directory,
+                    &from_sites,
+                    &from_hosts,
+                    &to,
+                    deadline_ms,
+                );
+                if let Some(reason) = refusals.first() {
+                    return fx.notice(NoticeKind::Rejected, problem!(Usage, "{reason}"));
+                }
+                let record = Record {
+                    id,
+                    initiator: self.local.me,
+                    from_sites,
+                    from_hosts,
+                    to,
+                    age_ms: 0,
+                    deadline_ms,
+                    state: State::Active,
+                };
+                self.cluster.announce(now);
+                self.requests.merge(now, &record, fx);
+            }
+            Command::Cancel { id, abort } => {
+                let Some(known) = self.requests.evacuations().get(id) else {
+                    return fx.notice(
+                        NoticeKind::Rejected,
+                        problem!(Usage, "there is no evacuation {id}; see `lifeboat status --all`"),
+                    );
+                };
+                let state = if abort { State::Aborted } else { State::Cancelled };
+                let record = Record { state, ..known.record.clone() };
+                self.cluster.announce(now);
+                self.requests.merge(now, &record, fx);
+            }
+            Command::DeclareDead { node, whole_site } => {
+                match self.migration().declaration_refused(now, node, whole_site) {
+                    Some(reason) => fx.notice(NoticeKind::Rejected, reason),
+                    None => {
+                        self.inventory_mut().forget_dead(node);
+                        self.migration_mut().declared_dead(now, node, fx);
+                    }
+                }
+            }
+            Command::Leave => {
+                self.host.stop();
+                self.cluster.hurry_last();
+                fx.urgent();
+            }
+        }
+    }
+}

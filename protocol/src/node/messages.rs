@@ -1,0 +1,168 @@
+//! Routes the parts of other hosts' messages to the components.
+
+use alloc::{format, sync::Arc};
+use core::time::Duration;
+
+use super::Node;
+use crate::{
+    cluster::replication::{Replicated, Update, is_batch},
+    effects::Effects,
+    ids::NodeId,
+    membership::Stale,
+    message::{Addressed, Heartbeat, Inventory, Message},
+    time::{Instant, milliseconds},
+    wire,
+};
+
+/// Longest interval between heartbeats that is believed.
+const LONGEST_INTERVAL: Duration = Duration::from_secs(30);
+
+impl Node {
+    /// Returns whether the message may change whom this host sends heartbeats to. Most that a steward gets do not.
+    pub(super) fn received(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        bytes: &[u8],
+        fx: &mut Effects,
+    ) -> bool {
+        if is_batch(bytes) {
+            self.batch(now, from, bytes, fx);
+            return true;
+        }
+        match wire::decode::<Message>(bytes) {
+            Err(error) => self.local.reject(from, &format!("{error}"), fx),
+            Ok(Message::Heartbeat(heartbeat)) => {
+                self.heartbeat(now, from, &Arc::new(heartbeat), Duration::ZERO, fx);
+            }
+            Ok(Message::Inventory(part)) => self.inventory_part(now, from, &Arc::new(part), fx),
+            Ok(Message::Direct(direct)) => {
+                fx.reschedule_if(true);
+                self.migration_mut().receive(now, from, direct, fx);
+            }
+            Ok(Message::Addressed(message)) => {
+                let changes_peers =
+                    !message.advice.is_empty() || !message.heartbeat.tables.is_empty();
+                self.addressed(now, from, message, fx);
+                return changes_peers;
+            }
+        }
+        true
+    }
+
+    fn addressed(&mut self, now: Instant, from: NodeId, message: Addressed, fx: &mut Effects) {
+        let interval = |ms: u32| Duration::from_millis(ms.into()).min(LONGEST_INTERVAL);
+        let known =
+            self.cluster.membership().up_peer(now, from).map(|peer| peer.heartbeat.incarnation);
+        let is_back = known != Some(message.heartbeat.incarnation);
+        if !self.heartbeat(now, from, &Arc::new(message.heartbeat), interval(message.every_ms), fx)
+        {
+            return;
+        }
+        let wanted = interval(message.wanted_ms).max(self.local.config.busy_heartbeat);
+        self.cluster.subscribed(now, from, Some(wanted).filter(|_| message.wanted_ms > 0), is_back);
+        let mut bandwidth = self.bandwidth_mut();
+        bandwidth.note_substitutes(now, from, &message.leads);
+        for advice in message.advice {
+            bandwidth.take_assignment(now, from, advice, fx);
+        }
+        for division in message.divisions {
+            bandwidth.take_allocation(now, from, division, fx);
+        }
+    }
+
+    /// Returns whether the heartbeat is new.
+    pub(super) fn heartbeat(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        heartbeat: &Arc<Heartbeat>,
+        every: Duration,
+        fx: &mut Effects,
+    ) -> bool {
+        let received = match self.cluster.receive_heartbeat(now, from, heartbeat, every) {
+            Ok(received) => received,
+            Err(Stale::OldNumber) => return false,
+            Err(Stale::FormerLife) => {
+                let why = "it is from an earlier incarnation of that node (if its clock is behind, set it and restart its daemon)";
+                self.local.reject(from, why, fx);
+                return false;
+            }
+        };
+        fx.reschedule_if(received.is_news);
+        if let Some(round_trip) = received.round_trip {
+            self.bandwidth_mut().note_round_trip(now, from, round_trip);
+        }
+        for record in &heartbeat.evacuations {
+            self.requests.merge(now, record, fx);
+        }
+        self.scheduler_mut().note_started_groups(heartbeat);
+        self.bandwidth_mut().take_heartbeat(now, from, heartbeat, fx);
+        self.apply(now, fx);
+        true
+    }
+
+    fn batch(&mut self, now: Instant, from: NodeId, bytes: &[u8], fx: &mut Effects) {
+        let updates = match self.cluster.receive_batch(now, from, bytes, fx) {
+            Ok(updates) => updates,
+            Err(why) => return self.local.reject(from, &why, fx),
+        };
+        for Update { host, written_at, report } in updates {
+            match report {
+                Replicated::Inventory(part) => {
+                    self.inventory_part(written_at, host, &Arc::new(part), fx)
+                }
+                Replicated::Status(status, version) => {
+                    let version = (status.incarnation, version);
+                    self.status(now, written_at, host, Arc::from(status), fx);
+                    // An unchanged inventory is not sent again: the status confirms it.
+                    for part in self.inventory().parts_of_version(host, version) {
+                        self.inventory_part(written_at, host, &part, fx);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(crate) fn status(
+        &mut self,
+        now: Instant,
+        written_at: Instant,
+        host: NodeId,
+        status: Arc<Heartbeat>,
+        fx: &mut Effects,
+    ) {
+        // A cancelled evacuation empties the queue too, so both must be learnt together.
+        for mut record in status.evacuations.iter().cloned() {
+            record.age_ms = record.age_ms.saturating_add(milliseconds(now.since(written_at)));
+            self.requests.merge(now, &record, fx);
+        }
+        self.scheduler_mut().note_started_groups(&status);
+        let before = self.cluster.observed().peer(host).map(|peer| &peer.heartbeat);
+        let was_up = before
+            .filter(|it| it.incarnation == status.incarnation)
+            .map(|it| it.host.hypervisor_up);
+        self.requests.note_known(host, &status, was_up.is_none());
+        if !status.host.hypervisor_up {
+            self.manifest.hypervisor_is_down(host, fx);
+            self.inventory_mut().hypervisor_is_down(host);
+        } else if was_up != Some(true) {
+            self.inventory_mut().hypervisor_is_up(host, status.incarnation);
+        }
+        self.cluster.note_status(now, written_at, host, status);
+    }
+
+    pub(super) fn inventory_part(
+        &mut self,
+        as_of: Instant,
+        from: NodeId,
+        part: &Arc<Inventory>,
+        fx: &mut Effects,
+    ) {
+        if self.inventory_mut().store_part(as_of, from, part, fx) {
+            for (evacuation, outcome) in &part.outcomes {
+                self.requests.merge_outcome(from, *evacuation, outcome, fx);
+            }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! Lends each component the others that it may read.
+
+use super::Node;
+use crate::{
+    bandwidth::{self, Bandwidth},
+    departures::Departure,
+    inventory::{self, Inventories},
+    manifest::{self, Manifests},
+    migration::{self, Migrations},
+    report::Report,
+    scheduler::{self, Scheduler},
+};
+
+/// Builds a component from its state and `$node`'s other fields. Functions could not borrow those separately.
+macro_rules! wire {
+    (inventory, $node:ident, $state:expr) => {
+        Inventories {
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            cluster: &$node.cluster,
+        }
+    };
+    (bandwidth, $node:ident, $state:expr) => {
+        Bandwidth {
+            // Nobody grants tokens to a host that has left, so it first completes its switchovers.
+            has_left: $node.host.is_stopping()
+                && !$node.migration.departures().all().any(Departure::switches_over),
+            reserved: $node.migration.arrivals().reserved(),
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            cluster: &$node.cluster,
+            requests: &$node.requests,
+        }
+    };
+    (migration, $node:ident, $state:expr) => {
+        Migrations {
+            bandwidth: wire!(bandwidth, $node, &$node.bandwidth),
+            inventory: wire!(inventory, $node, &$node.inventory),
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            outbox: &$node.outbox,
+            cluster: &$node.cluster,
+            requests: &$node.requests,
+        }
+    };
+    (manifest, $node:ident, $state:expr) => {
+        Manifests {
+            migration: wire!(migration, $node, &$node.migration),
+            inventory: wire!(inventory, $node, &$node.inventory),
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            requests: &$node.requests,
+        }
+    };
+    (scheduler, $node:ident, $state:expr, $migration:expr) => {
+        Scheduler {
+            bandwidth: wire!(bandwidth, $node, &$node.bandwidth),
+            inventory: wire!(inventory, $node, &$node.inventory),
+            migration: wire!(migration, $node, $migration),
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            cluster: &$node.cluster,
+            requests: &$node.requests,
+        }
+    };
+}
+
+impl Node {
+    pub(super) fn inventory(&self) -> Inventories<'_> {
+        wire!(inventory, self, &self.inventory)
+    }
+
+    pub(super) fn inventory_mut(&mut self) -> Inventories<'_, &mut inventory::State> {
+        wire!(inventory, self, &mut self.inventory)
+    }
+
+    pub(super) fn bandwidth(&self) -> Bandwidth<'_> {
+        wire!(bandwidth, self, &self.bandwidth)
+    }
+
+    pub(super) fn bandwidth_mut(&mut self) -> Bandwidth<'_, &mut bandwidth::State> {
+        wire!(bandwidth, self, &mut self.bandwidth)
+    }
+
+    pub(super) fn migration(&self) -> Migrations<'_> {
+        wire!(migration, self, &self.migration)
+    }
+
+    pub(super) fn migration_mut(&mut self) -> Migrations<'_, &mut migration::State> {
+        wire!(migration, self, &mut self.migration)
+    }
+
+    pub(super) fn manifest(&self) -> Manifests<'_> {
+        wire!(manifest, self, &self.manifest)
+    }
+
+    pub(super) fn manifest_mut(&mut self) -> Manifests<'_, &mut manifest::State> {
+        wire!(manifest, self, &mut self.manifest)
+    }
+
+    pub(super) fn scheduler_mut(
+        &mut self,
+    ) -> Scheduler<'_, &mut scheduler::State, &mut migration::State> {
+        wire!(scheduler, self, &mut self.scheduler, &mut self.migration)
+    }
+
+    pub(super) fn report(&self) -> Report<'_> {
+        Report {
+            local: &self.local,
+            host: &self.host,
+            cluster: &self.cluster,
+            requests: &self.requests,
+            inventory: self.inventory(),
+            bandwidth: self.bandwidth(),
+            migration: self.migration(),
+            manifest: self.manifest(),
+            scheduler: wire!(scheduler, self, &self.scheduler, &self.migration),
+        }
+    }
+}

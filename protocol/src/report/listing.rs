@@ -1,0 +1,156 @@
+//! Lists the VMs of a host with their states.
+
+use alloc::{string::String, vec::Vec};
+use core::time::Duration;
+
+use super::Report;
+use crate::{
+    ids::{EvacuationId, NodeId},
+    inventory::known::KnownInventory,
+    message::{InventoryVm, VmState},
+    time::Instant,
+    vm::{Outcome, Vm},
+};
+
+/// One VM of this host, as the inventory lists it.
+struct Listed<'a> {
+    vm: &'a Vm,
+    state: VmState,
+    remaining: u64,
+    reasons: Vec<String>,
+}
+
+impl Report<'_> {
+    pub(crate) fn own_inventory(&self, now: Instant) -> Vec<InventoryVm> {
+        let mut all = Vec::new();
+        self.each_listed(now, |one| {
+            all.push(InventoryVm {
+                vm: one.vm.clone(),
+                state: one.state,
+                remaining: one.remaining,
+                reasons: one.reasons,
+            });
+            true
+        });
+        all
+    }
+
+    /// Visits the VMs of this host until `take` returns `false`. Returns whether it visited all.
+    fn each_listed<'a>(&'a self, now: Instant, mut take: impl FnMut(Listed<'a>) -> bool) -> bool {
+        let targets = self.migration.own_targets(now);
+        let leaves = targets.is_some();
+        for vm in
+            self.host.vms().values().filter(|vm| self.migration.arrivals().get(vm.id).is_none())
+        {
+            let (state, remaining) = match self.migration.departures().get(vm.id) {
+                Some(departure) => {
+                    (self.migration.outgoing_state(now, departure), departure.remaining())
+                }
+                None if self.migration.is_stale_definition(vm) => (VmState::Resting, 0),
+                None if leaves
+                    && self
+                        .migration
+                        .retries()
+                        .get(&vm.id)
+                        .is_some_and(|one| one.not_before > now) =>
+                {
+                    (VmState::Failed, vm.bytes())
+                }
+                None if leaves => (VmState::Queued, vm.bytes()),
+                None => (VmState::Resting, 0),
+            };
+            let mut reasons = self.scheduler.reasons_if_blocked(now, targets.as_deref(), vm);
+            if targets.is_none() {
+                reasons.extend(self.migration.duplicate_reason(vm.id));
+            }
+            if let Some(departure) = self.migration.departures().get(vm.id) {
+                reasons.extend(self.migration.outgoing_problems(now, departure));
+            }
+            if !take(Listed { vm, state, remaining, reasons }) {
+                return false;
+            }
+        }
+        for departure in self
+            .migration
+            .departures()
+            .all()
+            .filter(|one| !self.host.vms().contains_key(&one.id.vm))
+        {
+            let (vm, state) = (&departure.vm, self.migration.outgoing_state(now, departure));
+            let remaining = departure.remaining();
+            let reasons = self.migration.outgoing_problems(now, departure);
+            if !take(Listed { vm, state, remaining, reasons }) {
+                return false;
+            }
+        }
+        for arrival in
+            self.migration.arrivals().all().filter(|one| self.migration.lists_arrival(now, one))
+        {
+            let (vm, state) = (&arrival.vm, self.migration.incoming_state(now, arrival));
+            let reasons = self.migration.incoming_problems(now, arrival);
+            if !take(Listed { vm, state, remaining: 0, reasons }) {
+                return false;
+            }
+        }
+        for (vm, reason) in self.migration.listed_in_doubt(now) {
+            let (state, reasons) = (VmState::Unknown, alloc::vec![reason]);
+            if !take(Listed { vm, state, remaining: 0, reasons }) {
+                return false;
+            }
+        }
+        let new = self.migration.arrivals().settled.iter().filter(|settled| settled.is_new());
+        for settled in new.filter(|settled| !self.host.vms().contains_key(&settled.id.vm)) {
+            let (vm, state) = (&settled.vm, VmState::Resting);
+            if !take(Listed { vm, state, remaining: 0, reasons: Vec::new() }) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Whether anything but progress has changed since `sent`.
+    pub(crate) fn differs_from(&self, now: Instant, sent: &[InventoryVm]) -> bool {
+        let mut told = sent.iter();
+        let same = self.each_listed(now, |one| {
+            told.next().is_some_and(|told| {
+                (one.vm, one.state, &one.reasons) == (&told.vm, told.state, &told.reasons)
+            })
+        });
+        !same || told.next().is_some()
+    }
+
+    /// The newest inventory of any host.
+    pub(super) fn inventory_of(&self, now: Instant, node: NodeId) -> Vec<InventoryVm> {
+        if node == self.local.me {
+            self.own_inventory(now)
+        } else {
+            let known = self.inventory.hosts().get(&node);
+            let mut all: Vec<InventoryVm> =
+                known.into_iter().flat_map(KnownInventory::vms).cloned().collect();
+            // Heartbeats are newer than inventories.
+            let heads = self.cluster.observed().peer(node).map(|peer| &peer.heartbeat.queue.head);
+            for head in heads.into_iter().flatten() {
+                if let Some(one) = all.iter_mut().find(|one| one.vm.id == head.vm) {
+                    one.remaining = head.bytes;
+                }
+            }
+            all
+        }
+    }
+
+    /// The outcomes of migrations from this host, and of those to it whose source is unreachable or has restarted.
+    pub(crate) fn outcomes_to_publish(&self, now: Instant) -> Vec<(EvacuationId, Outcome)> {
+        let own = self.local.directory.name(self.local.me);
+        let tells_it = |name: &str, ended_at: Instant| {
+            let peer = self.cluster.observed().up_peer(now, NodeId::of(name));
+            peer.is_some_and(|peer| peer.life_heard_at <= ended_at)
+        };
+        let told = self.requests.outcomes().iter().filter(|((evacuation, _), one)| {
+            self.requests.evacuations().get(*evacuation).is_some_and(|known| {
+                let ended_at = known.started_at + Duration::from_millis(one.end_ms);
+                one.from == own || one.to == own && !tells_it(&one.from, ended_at)
+            })
+        });
+        told.map(|((evacuation, _), one)| (*evacuation, one.clone())).collect()
+    }
+}

@@ -1,0 +1,615 @@
+//! What would happen: the order of all VMs, and when each would start and end.
+//!
+//! The same order and the same destinations as the real schedule would choose from what this node
+//! has heard, walked through one VM at a time at the estimated capacity. Every VM that cannot go
+//! is there with all its reasons.
+
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use core::time::Duration;
+
+use super::Report;
+use crate::{
+    arrivals::{memory_needed, too_little},
+    ids::{EvacuationId, GroupId, LinkId, NodeId, SiteId, VmId},
+    inventory::duplicates::runs_too,
+    message::{Grouped, HeadVm, HostReport, InventoryVm, Stage, VmState},
+    order::{Contender, common_order},
+    pause::Pause,
+    preflight::{Bookings, Verdict, Verdicts},
+    problem,
+    scheduler::{blockers::Refusals, packing::places},
+    sorted::Map,
+    time::{Instant, milliseconds},
+    units::BytesPerSec,
+    vm::{RunState, precopy_time},
+};
+
+/// Part of the time to a predicted finish, one of so many, by which nine in ten forecasts err less: measured, see
+/// `docs/benchmarks.md`. With more VMs are late that were said to be in time.
+const ERRS_BY: u64 = 6;
+
+/// One VM of a plan.
+#[derive(Debug, Clone)]
+pub struct PlannedVm {
+    /// The VM.
+    pub vm: crate::vm::Vm,
+    /// The host that it leaves.
+    pub from: String,
+    /// The host that it would go to.
+    pub to: Option<String>,
+    /// Predicted start, milliseconds after the start of the evacuation.
+    pub start_ms: u64,
+    /// Predicted finish.
+    pub finish_ms: u64,
+    /// By how much start and finish may be off: nine in ten forecasts err by less. `None` where nobody has measured the link.
+    pub errs_ms: Option<u64>,
+    /// Predicted pause of the guest.
+    pub downtime_ms: u64,
+    /// The longest that its policy allows, and what a handover takes.
+    pub longest_downtime_ms: u64,
+    /// By when it must have left: the deadline, or the end of its host's power if that is first.
+    pub limit: Option<Limit>,
+    /// Why it cannot go; empty if it can.
+    pub reasons: Vec<String>,
+}
+
+impl PlannedVm {
+    /// By how many milliseconds it would be too late, if at all.
+    pub fn late_by_ms(&self) -> Option<u64> {
+        let limit = self.limit.filter(|_| self.reasons.is_empty())?;
+        self.finish_ms.checked_sub(limit.at_ms).filter(|late| *late > 0)
+    }
+}
+
+/// By when a VM must have left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Limit {
+    /// Milliseconds after the start of the evacuation.
+    pub at_ms: u64,
+    /// Whether it is the end of its host's power, not the evacuation's deadline.
+    pub is_power: bool,
+}
+
+/// A whole plan.
+#[derive(Debug, Clone, Default)]
+pub struct Plan {
+    /// VMs that can go, in order, then those that cannot.
+    pub vms: Vec<PlannedVm>,
+    /// Hosts to be emptied that are not heard and ought to be, so that their VMs are not known.
+    pub silent: Vec<String>,
+    /// Always empty: see `not_told_yet`. Kept for compatibility.
+    pub untold: Vec<String>,
+    /// Hosts to be emptied that have not told this node of their VMs yet, and will within seconds.
+    pub not_told_yet: Vec<String>,
+    /// Hosts to be emptied whose hypervisor does not answer: what is planned of them may be old.
+    pub hypervisor_down: Vec<String>,
+    /// Links over which VMs would leave and of which nobody has measured or configured what they carry,
+    /// with what is assumed.
+    pub guessed: Vec<(String, BytesPerSec)>,
+    /// Milliseconds until the last one has left.
+    pub total_ms: u64,
+    /// Bytes that must cross.
+    pub bytes: u64,
+}
+
+/// What is to be planned: the terms of an evacuation.
+#[derive(Debug, Clone, Default)]
+pub struct Terms {
+    /// Sites to be emptied.
+    pub from_sites: Vec<SiteId>,
+    /// Hosts to be emptied.
+    pub from_hosts: Vec<NodeId>,
+    /// Where the VMs go.
+    pub to: Vec<SiteId>,
+    /// Deadline, in milliseconds.
+    pub deadline_ms: Option<u64>,
+}
+
+/// What the VMs that were assigned so far have taken.
+#[derive(Debug, Default)]
+struct Assigned {
+    /// Where there is room for each VM that has none set aside, if room is scarce.
+    places: Option<Map<VmId, NodeId>>,
+    /// Memory that is left at each host that takes VMs, bytes.
+    free: Map<NodeId, u64>,
+    /// Where the groups go.
+    sites: Map<GroupId, SiteId>,
+    /// Names, paths and disk space taken at each host.
+    bookings: Map<NodeId, Bookings>,
+}
+
+impl Assigned {
+    /// Why a host cannot take a VM that it has checked, alone or beside the others.
+    fn blockers(&self, node: NodeId, name: &str, verdict: &Verdict) -> Vec<String> {
+        match self.bookings.get(&node) {
+            Some(bookings) if verdict.blockers.is_empty() => bookings.conflicts(name, verdict),
+            _ => verdict.blockers.clone(),
+        }
+    }
+
+    /// Whether a VM finds room whatever the others take.
+    fn has_place(&self, vm: VmId) -> bool {
+        self.places.as_ref().is_none_or(|places| places.contains_key(&vm))
+    }
+}
+
+/// Until when a link and the interfaces at both ends are busy with the VMs that were planned so far.
+#[derive(Debug, Default)]
+struct Ends {
+    link: Duration,
+    interfaces: Map<NodeId, Duration>,
+}
+
+impl Ends {
+    /// Adds one that takes so long alone: when it starts, and when its copying ends. What leaves room on the link goes on
+    /// beside the next one, but for those that pass through the same interface.
+    fn add(
+        &mut self,
+        one: &Contender,
+        usable: BytesPerSec,
+        alone: Duration,
+    ) -> (Duration, Duration) {
+        let through = [(Some(one.source), one.source_nic), (one.vm.to, one.destination_nic)];
+        let through =
+            through.map(|(node, nic)| (node, if nic.0 > 0 { nic.min(usable) } else { usable }));
+        let busy = through.iter().filter_map(|(node, _)| self.interfaces.get(&(*node)?));
+        let start = busy.copied().fold(self.link, Duration::max);
+        self.link += one.vm.takes_at(usable);
+        for (node, rate) in through {
+            if let Some(node) = node {
+                self.interfaces.insert(node, start + one.vm.takes_at(rate));
+            }
+        }
+        (start, self.link.max(start + alone))
+    }
+}
+
+struct Candidate {
+    source: NodeId,
+    one: InventoryVm,
+    /// What is left of its host's power, milliseconds.
+    power_ms: Option<u64>,
+    to: Option<NodeId>,
+    link: Option<LinkId>,
+    /// Whether its reasons are complete, whatever the destinations say.
+    stays: bool,
+    reasons: Vec<String>,
+}
+
+impl Candidate {
+    fn new(source: NodeId, power_ms: Option<u64>, one: InventoryVm) -> Self {
+        let reasons = one.vm.obstacles.clone();
+        Self { source, one, power_ms, to: None, link: None, stays: false, reasons }
+    }
+
+    /// By when it must have left: the first of what is ahead. What is past binds nobody any more.
+    fn limit(&self, terms: &Terms) -> Option<Limit> {
+        let deadline = terms.deadline_ms.map(|at_ms| Limit { at_ms, is_power: false });
+        let power = self.power_ms.map(|at_ms| Limit { at_ms, is_power: true });
+        [deadline, power].into_iter().flatten().min_by_key(|limit| (limit.at_ms == 0, limit.at_ms))
+    }
+
+    /// Whether its host says that it cannot move for now.
+    fn is_kept(&self) -> bool {
+        let waits = matches!(self.one.state, VmState::Queued | VmState::Failed);
+        waits && !self.one.reasons.is_empty()
+    }
+
+    /// It stays where it is for now, for these reasons and those that are known already.
+    fn stays(&mut self, reasons: Vec<String>) {
+        self.stays = true;
+        for reason in reasons {
+            if !self.reasons.contains(&reason) {
+                self.reasons.push(reason);
+            }
+        }
+        if self.reasons.is_empty() {
+            self.reasons
+                .push(problem!(VmInDoubt, "its location is in doubt; run `lifeboat status`"));
+        }
+    }
+
+    fn is_under_way(&self) -> bool {
+        matches!(self.one.state, VmState::Moving | VmState::Switching)
+    }
+}
+
+impl Report<'_> {
+    /// Plans an evacuation with these terms, without starting it.
+    pub(crate) fn plan(&self, now: Instant, terms: &Terms) -> Plan {
+        self.plan_with(now, terms, &self.migration.eligibility().verdicts())
+    }
+
+    /// As `plan`, with verdicts about the VMs of any host in place of this node's own.
+    pub(crate) fn plan_with(&self, now: Instant, terms: &Terms, verdicts: &Verdicts) -> Plan {
+        let mut plan = Plan::default();
+        let covers = |node: NodeId, site: SiteId| {
+            terms.from_sites.contains(&site) || terms.from_hosts.contains(&node)
+        };
+        let mut listed: BTreeMap<VmId, Vec<Candidate>> = BTreeMap::new();
+        for (source, entry) in self.local.directory.nodes() {
+            if !covers(source, entry.site) {
+                continue;
+            }
+            if !self.cluster.is_up(now, source) {
+                plan.silent.push(entry.name.clone());
+                continue;
+            }
+            let host = match self.cluster.observed().peer(source) {
+                Some(peer) if source != self.local.me => peer.heartbeat.host,
+                _ => self.migration.host_report(),
+            };
+            if !host.hypervisor_up {
+                plan.hypervisor_down.push(entry.name.clone());
+            } else if !self.inventory.is_known(source) {
+                plan.not_told_yet.push(entry.name.clone());
+            }
+            let asked = self.asked_the_same(terms, source, entry.site);
+            for one in self.inventory_of(now, source) {
+                // One that is given away is on its way into a host that is not emptied.
+                if matches!(one.state, VmState::Arriving | VmState::Committing) {
+                    continue;
+                }
+                let mut candidate = Candidate::new(source, host.runtime_left_ms, one);
+                if let Some(it) = host.hindrance {
+                    let reason = format!("the {} of {} {}", it.what(), entry.name, it.wrong());
+                    // Its host says why, too, once it was asked to let it go.
+                    if !candidate.one.reasons.iter().any(|known| known.starts_with(&reason)) {
+                        candidate.reasons.push(it.problem(&reason));
+                    }
+                }
+                if candidate.one.state == VmState::Unknown || asked && candidate.is_kept() {
+                    candidate.stays(candidate.one.reasons.clone());
+                }
+                listed.entry(candidate.one.vm.id).or_default().push(candidate);
+            }
+        }
+        let mut candidates: Vec<Candidate> =
+            listed.into_values().filter_map(|all| self.only_one(now, all)).collect();
+        candidates.sort_by_key(|candidate| {
+            let vm = &candidate.one.vm;
+            (core::cmp::Reverse(vm.policy.priority), vm.bytes(), vm.id)
+        });
+        let mut assigned = self.places_for(now, terms, verdicts, &candidates, &covers);
+        // Who has no place is told what is left of the room once the others have theirs.
+        for has_place in [true, false] {
+            for candidate in candidates.iter_mut().filter(|one| !one.stays) {
+                if assigned.has_place(candidate.one.vm.id) == has_place {
+                    self.assign(now, terms, verdicts, candidate, &mut assigned, &covers);
+                }
+            }
+        }
+        let links: Vec<LinkId> = self.local.directory.links().map(|(link, _)| link).collect();
+        for link in links {
+            self.walk(now, link, terms, &candidates, &mut plan);
+        }
+        plan.vms.sort_by_key(|planned| (planned.start_ms, planned.finish_ms, planned.vm.id));
+        for candidate in candidates.iter().filter(|candidate| candidate.link.is_none()) {
+            plan.vms.push(PlannedVm {
+                vm: candidate.one.vm.clone(),
+                from: self.local.directory.name(candidate.source),
+                to: None,
+                start_ms: 0,
+                finish_ms: 0,
+                errs_ms: None,
+                downtime_ms: 0,
+                longest_downtime_ms: 0,
+                limit: None,
+                reasons: candidate.reasons.clone(),
+            });
+        }
+        plan
+    }
+
+    /// Whether what a host says of its VMs' ways out is about these terms, too.
+    fn asked_the_same(&self, terms: &Terms, source: NodeId, site: SiteId) -> bool {
+        let mut covering = self.requests.evacuations().covering(source, site);
+        covering.any(|known| terms.to.iter().all(|to| known.record.to.contains(to)))
+    }
+
+    /// Of what is listed of one VM what is to move, if anything is: one that runs elsewhere as well, or
+    /// of which there are several copies, does not, and what is left over of one is none.
+    fn only_one(&self, now: Instant, mut all: Vec<Candidate>) -> Option<Candidate> {
+        let beside =
+            |one: &Candidate| self.migration.running_beside(now, one.one.vm.id, one.source);
+        if all.len() > 1 || !beside(all.first()?).is_empty() {
+            let lives = |one: &Candidate| one.one.vm.state != RunState::ShutOff;
+            let any_lives = all.iter().any(lives);
+            all.retain(|one| lives(one) || beside(one).is_empty() && !any_lives);
+        }
+        let mut all = all.into_iter();
+        let mut first = all.next()?;
+        let others = beside(&first);
+        if first.one.state != VmState::Unknown && !others.is_empty() {
+            first.stays(alloc::vec![runs_too(&others.join(" and "))]);
+            return Some(first);
+        }
+        for other in all {
+            let host = self.local.directory.name(other.source);
+            let mut reasons: Vec<String> =
+                other.reasons.iter().map(|reason| format!("on {host}: {reason}")).collect();
+            if reasons.is_empty() {
+                reasons.push(problem!(VmInDoubt, "it is also on {host}; run `lifeboat vms`"));
+            }
+            first.stays(reasons);
+        }
+        Some(first)
+    }
+
+    /// Whether a destination has a VM already, other than to take it in.
+    fn has_already(&self, now: Instant, node: NodeId, candidate: &Candidate) -> bool {
+        let vm = candidate.one.vm.id;
+        if candidate.is_under_way() {
+            return false;
+        }
+        if node == self.local.me {
+            return self.host.vms().contains_key(&vm)
+                && self.migration.arrivals().get(vm).is_none();
+        }
+        let known =
+            self.inventory.hosts().get(&node).filter(|_| self.cluster.observed().is_up(now, node));
+        let is_it = |one: &InventoryVm| one.vm.id == vm && one.state == VmState::Resting;
+        known.is_some_and(|known| known.vms().any(is_it))
+    }
+
+    /// A destination's own figures, or why it takes no VM at all.
+    fn open_host(
+        &self,
+        now: Instant,
+        node: NodeId,
+        site: SiteId,
+        covers: &impl Fn(NodeId, SiteId) -> bool,
+    ) -> Result<HostReport, String> {
+        let host = if node == self.local.me {
+            Some(self.migration.host_report())
+        } else {
+            self.cluster.observed().up_peer(now, node).map(|peer| peer.heartbeat.host)
+        };
+        match host {
+            None => Err(problem!(HostUnreachable, "unreachable; run `lifeboat doctor` there")),
+            Some(HostReport { hindrance: Some(it), .. }) => {
+                Err(it.problem(&format!("its {} {}", it.what(), it.wrong())))
+            }
+            Some(_) if covers(node, site) => Err(problem!(
+                HostDrained,
+                "this evacuation would drain it too; change --from or --to"
+            )),
+            Some(host) if !host.takes_arrivals => {
+                Err(self.scheduler.why_not_accepting(node, &host))
+            }
+            Some(host) => Ok(host),
+        }
+    }
+
+    /// What the destinations have free, and who gets it where that is scarce.
+    fn places_for(
+        &self,
+        now: Instant,
+        terms: &Terms,
+        verdicts: &Verdicts,
+        candidates: &[Candidate],
+        covers: &impl Fn(NodeId, SiteId) -> bool,
+    ) -> Assigned {
+        let named =
+            self.local.directory.nodes().filter(|(_, entry)| terms.to.contains(&entry.site));
+        let open = named.filter_map(|(node, entry)| {
+            Some((node, self.open_host(now, node, entry.site, covers).ok()?.memory_free))
+        });
+        let free: Map<NodeId, u64> = open.collect();
+        let wait = candidates.iter().filter(|one| {
+            let allowed = |to: &NodeId| {
+                verdicts.get(&(one.one.vm.id, *to)).is_none_or(|it| it.blockers.is_empty())
+            };
+            let blocked = !free.is_empty() && !free.keys().any(allowed);
+            !one.stays && !blocked && one.reasons.is_empty() && self.destination_of(one).is_none()
+        });
+        let wait = wait.map(|one| (one.one.vm.id, memory_needed(&one.one.vm)));
+        let vms: Vec<(VmId, u64)> = wait.collect();
+        let rooms: Vec<(NodeId, u64)> = free.iter().map(|(node, free)| (*node, *free)).collect();
+        Assigned { places: places(&vms, &rooms), free, ..Assigned::default() }
+    }
+
+    /// Where a VM is on its way to, or has room set aside.
+    fn destination_of(&self, candidate: &Candidate) -> Option<NodeId> {
+        let (vm, source) = (candidate.one.vm.id, candidate.source);
+        if source == self.local.me {
+            let has_room = |stage| !matches!(stage, None | Some(Stage::Queued));
+            let departure = self.migration.departures().get(vm).filter(|one| has_room(one.stage()));
+            return departure.map(|one| one.to);
+        }
+        let heads = &self.cluster.observed().peer(source)?.heartbeat.queue.head;
+        heads.iter().find(|one| one.vm == vm && one.stage != Stage::Queued)?.to
+    }
+
+    fn assign(
+        &self,
+        now: Instant,
+        terms: &Terms,
+        verdicts: &Verdicts,
+        candidate: &mut Candidate,
+        assigned: &mut Assigned,
+        covers: &impl Fn(NodeId, SiteId) -> bool,
+    ) {
+        let needed = memory_needed(&candidate.one.vm);
+        let from = self.local.directory.site_of(candidate.source).unwrap_or(self.local.site);
+        let mut reasons = Refusals::default();
+        let group = candidate.one.vm.policy.group();
+        let with_group = group.and_then(|group| assigned.sites.get(&group).copied());
+        let settled = self.destination_of(candidate);
+        let mut open: Vec<(NodeId, SiteId, LinkId, u64)> = Vec::new();
+        let mut reserved = None;
+        let (vm, waits) = (candidate.one.vm.id, !candidate.is_under_way());
+        let verdict = |node| verdicts.get(&(vm, node)).filter(|_| waits);
+        for (node, entry) in self.local.directory.nodes() {
+            if !terms.to.contains(&entry.site) || node == candidate.source {
+                continue;
+            }
+            let mut refuse = |why: String| reasons.add(&entry.name, why);
+            let host = match self.open_host(now, node, entry.site, covers) {
+                Ok(host) => host,
+                Err(why) => {
+                    refuse(why);
+                    continue;
+                }
+            };
+            let Some(link) = self.local.directory.link_between(from, entry.site) else {
+                refuse(problem!(
+                    SameSite,
+                    "in the same site as the VM; name another site with --to"
+                ));
+                continue;
+            };
+            if self.has_already(now, node, candidate) {
+                refuse(problem!(
+                    UuidTaken,
+                    "a VM with this UUID already exists there; inspect it with `virsh list \
+                     --all`"
+                ));
+                continue;
+            }
+            let name = &candidate.one.vm.name;
+            let blockers = verdict(node).map_or(Vec::new(), |it| assigned.blockers(node, name, it));
+            let passes = blockers.is_empty();
+            blockers.into_iter().for_each(&mut refuse);
+            if passes && settled == Some(node) {
+                // Room is set aside for it there.
+                reserved = Some((node, link));
+                break;
+            }
+            let room = *assigned.free.entry(node).or_insert(host.memory_free);
+            if needed > room {
+                let (needed, free) = too_little(needed, room);
+                refuse(problem!(
+                    NoMemory,
+                    "{needed} MiB of memory are needed and {free} MiB would be free; free \
+                     memory there, or add a site to --to"
+                ));
+            } else if passes {
+                open.push((node, entry.site, link, room));
+            }
+        }
+        let place = assigned.places.as_ref().and_then(|places| places.get(&candidate.one.vm.id));
+        let best = open.into_iter().rev().max_by_key(|(node, site, _, room)| {
+            (place == Some(node), verdict(*node).is_some(), with_group == Some(*site), *room)
+        });
+        let best = reserved.or(best.map(|(node, _, link, _)| (node, link)));
+        let reasons = reasons.into_reasons();
+        match best {
+            Some((node, link)) if candidate.reasons.is_empty() => {
+                candidate.to = Some(node);
+                candidate.link = Some(link);
+                if let Some(verdict) = verdict(node) {
+                    let one = &mut candidate.one;
+                    one.vm.disk =
+                        assigned.bookings.entry(node).or_default().book(&one.vm.name, verdict);
+                    one.remaining = one.vm.bytes();
+                }
+                if let Some(room) = assigned.free.get_mut(&node).filter(|_| settled != Some(node)) {
+                    *room = room.saturating_sub(needed);
+                }
+                if let Some((group, site)) = group.zip(self.local.directory.site_of(node)) {
+                    assigned.sites.insert(group, site);
+                }
+            }
+            Some(_) => {}
+            None if reasons.is_empty() => {
+                candidate.reasons.push(problem!(
+                    NoDestination,
+                    "the destination sites have no hosts; name another site with --to"
+                ));
+            }
+            None => candidate.reasons.extend(reasons),
+        }
+    }
+
+    fn walk(
+        &self,
+        now: Instant,
+        link: LinkId,
+        terms: &Terms,
+        candidates: &[Candidate],
+        plan: &mut Plan,
+    ) {
+        let usable = self.bandwidth.usable(link);
+        let mut bytes_of: Map<NodeId, u64> = Map::new();
+        for candidate in candidates.iter().filter(|one| one.link == Some(link)) {
+            let bytes = bytes_of.entry(candidate.source).or_default();
+            *bytes = bytes.saturating_add(candidate.one.remaining);
+        }
+        let remaining = bytes_of.values().copied().fold(0, u64::saturating_add);
+        let guess =
+            self.bandwidth.capacities().get(&link).filter(|one| one.is_guess() && remaining > 0);
+        if let Some((capacity, entry)) = guess.zip(self.local.directory.link(link)) {
+            plan.guessed.push((entry.name.clone(), capacity.value()));
+        }
+        let heads = candidates.iter().filter(|one| one.link == Some(link)).map(|candidate| {
+            let vm = &candidate.one.vm;
+            let under_way = candidate.is_under_way();
+            let there = candidate.to.map_or(BytesPerSec(0), |to| self.bandwidth.interface_of(to));
+            let source_nic = self.bandwidth.interface_of(candidate.source);
+            let head = HeadVm {
+                vm: vm.id,
+                evacuation: EvacuationId(0),
+                link,
+                stage: if under_way { Stage::Moving } else { Stage::Queued },
+                priority: vm.policy.priority,
+                bytes: if under_way { candidate.one.remaining } else { vm.bytes() },
+                whole: vm.bytes(),
+                dirty_rate: vm.rewrites(),
+                floor: BytesPerSec(0),
+                most: candidate
+                    .to
+                    .map_or(source_nic, |to| self.bandwidth.most_between(candidate.source, to)),
+                reach: self.bandwidth.window_rate(now, link),
+                to: candidate.to,
+                towards: None,
+                rate: BytesPerSec(0),
+                setup_ms: 0,
+                yields: false,
+                group: vm.policy.group().map(|id| Grouped { id, begun: None }),
+            };
+            let source_bytes = bytes_of.get(&candidate.source).copied().unwrap_or(0);
+            let limit = candidate.limit(terms).filter(|limit| limit.at_ms > 0);
+            Contender {
+                source: candidate.source,
+                vm: head,
+                source_bytes,
+                source_nic,
+                destination_nic: there,
+                time_left: limit.map(|limit| Duration::from_millis(limit.at_ms)),
+            }
+        });
+        let round_trip = self.bandwidth.round_trip(now, link);
+        let tuning = self.local.config.tuning();
+        let is_guess = self.bandwidth.capacities().get(&link).is_none_or(|one| one.is_guess());
+        let mut ends = Ends::default();
+        for contender in common_order(tuning, usable, remaining, heads.collect(), usize::MAX) {
+            let Some(candidate) = candidates.iter().find(|one| one.one.vm.id == contender.vm.vm)
+            else {
+                continue;
+            };
+            let vm = &candidate.one.vm;
+            let head = &contender.vm;
+            let rate = contender.alone_at(usable);
+            let copy = precopy_time(head.bytes, rate.0, head.dirty_rate);
+            // Set-up overlaps with the one before; the switchover costs two round trips.
+            let pause = Pause::of(tuning, vm, rate, round_trip);
+            let (start, end) = ends.add(&contender, usable, copy);
+            let (start_ms, finish_ms) = (milliseconds(start), milliseconds(end + round_trip * 2));
+            plan.bytes = plan.bytes.saturating_add(head.bytes);
+            plan.total_ms = plan.total_ms.max(finish_ms);
+            plan.vms.push(PlannedVm {
+                vm: vm.clone(),
+                from: self.local.directory.name(candidate.source),
+                to: candidate.to.map(|node| self.local.directory.name(node)),
+                start_ms,
+                finish_ms,
+                errs_ms: (!is_guess).then_some(finish_ms / ERRS_BY),
+                downtime_ms: pause.expected_ms(vm, copy),
+                longest_downtime_ms: pause.longest_ms(vm),
+                limit: candidate.limit(terms),
+                reasons: Vec::new(),
+            });
+        }
+    }
+}

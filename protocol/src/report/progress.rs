@@ -1,0 +1,367 @@
+//! How far each evacuation is.
+
+use alloc::{string::String, vec::Vec};
+use core::time::Duration;
+
+use super::{
+    Report,
+    missing::{Fallen, Gone},
+    views::{NodeView, is_endless},
+};
+use crate::{
+    evacuation::{Known, Record, State},
+    ids::{EvacuationId, NodeId, SiteId, VmId},
+    inventory::known::is_certain,
+    membership::Liveness,
+    message::{InventoryVm, VmState},
+    sorted::{Map, Set},
+    time::{Instant, milliseconds},
+    units::BytesPerSec,
+    vm::{Outcome, RunState},
+};
+
+/// For how long after its arrival a VM may be listed by its source.
+const LISTED_STILL: Duration = Duration::from_secs(3);
+
+/// Part of a link below which what arrives is the carriers' own talk and no VM, thousandths.
+const FLOWS_PERMILLE: u64 = 10;
+
+/// An evacuation as seen from here.
+#[derive(Debug, Clone)]
+pub struct EvacuationView {
+    /// Its id.
+    pub id: EvacuationId,
+    /// Where it was started.
+    pub initiator: String,
+    /// Sites and hosts to be emptied.
+    pub from: Vec<String>,
+    /// Sites that the VMs go to.
+    pub to: Vec<String>,
+    /// How far it is.
+    pub state: State,
+    /// The one that moves its VMs, if it is merged into another.
+    pub merged_into: Option<EvacuationId>,
+    /// The earlier one beside which it could not stand, so that it was ended: each empties the sites that the
+    /// other fills.
+    pub barred_by: Option<EvacuationId>,
+    /// How long ago it started.
+    pub age: Duration,
+    /// By how much the first of those that moved VMs for it started earlier: times of arrivals count from there.
+    pub counted_from: Duration,
+    /// The deadline, after the start.
+    pub deadline: Option<Duration>,
+    /// What is left until the deadline.
+    pub time_left: Option<Duration>,
+    /// VMs still to leave.
+    pub vms_left: u32,
+    /// VMs that cannot leave for now.
+    pub stuck: u32,
+    /// VMs whose whereabouts are not certain, at sources and destinations.
+    pub unknown: u32,
+    /// Bytes still to leave, those of VMs that cannot for now and of hosts that are not heard included.
+    pub bytes_left: u64,
+    /// VMs that have arrived.
+    pub arrived: usize,
+    /// Those of them that arrived shut off since they had ended on their way, and that no host is known to
+    /// run since.
+    pub ended: Vec<Outcome>,
+    /// Those of them that ran when they arrived, and that no host is known to run since.
+    pub fallen: Vec<Fallen>,
+    /// VMs that it found to leave, did not move, and that are gone from there all the same.
+    pub gone: Vec<Gone>,
+    /// Source hosts that are not heard, ought to be, and were not heard to be empty before.
+    pub silent: Vec<String>,
+    /// VMs that had still to leave these when they were last heard.
+    pub not_heard: u32,
+    /// Source hosts that are reachable, but whose inventory has not arrived here yet.
+    pub distant: Vec<String>,
+    /// Source hosts whose hypervisor does not answer, so that their VMs are not known.
+    pub hypervisor_down: Vec<String>,
+    /// Whether every host that is to be emptied is, and every VM is known to be somewhere. A host that
+    /// was heard to be empty may go dark after that.
+    pub done: bool,
+    /// When it ends at the present rate, from now; `None` while a VM moves that does not converge, or has
+    /// still to leave a host that is silent.
+    pub remaining: Option<Duration>,
+}
+
+/// What was left at a host that does not speak any more.
+struct LeftBehind {
+    vms: u32,
+    unknown: u32,
+    /// What had still to be sent, when it spoke last, of VMs that have arrived.
+    arrived_bytes: u64,
+}
+
+impl Report<'_> {
+    /// All evacuations, newest last.
+    pub(crate) fn evacuations_view(&self, now: Instant) -> Vec<EvacuationView> {
+        let mut views: Vec<EvacuationView> = self
+            .requests
+            .evacuations()
+            .all()
+            .map(|known| self.evacuation_view(now, known))
+            .collect();
+        views.sort_by_key(|view| core::cmp::Reverse(view.age));
+        views
+    }
+
+    fn evacuation_view(&self, now: Instant, known: &Known) -> EvacuationView {
+        let record = &known.record;
+        let names = |sites: &[SiteId]| -> Vec<String> {
+            sites.iter().map(|site| self.local.directory.site_name(*site)).collect()
+        };
+        let mut from = names(&record.from_sites);
+        from.extend(record.from_hosts.iter().map(|node| self.local.directory.name(*node)));
+        let merged_into = self.requests.evacuations().merged_into(record.id);
+        let movers = self.manifest.merged_with(record.id);
+        let mover = merged_into.unwrap_or(record.id);
+        let mut view = EvacuationView {
+            id: record.id,
+            initiator: self.local.directory.name(record.initiator),
+            from,
+            to: names(&record.to),
+            state: record.state,
+            merged_into,
+            barred_by: self.requests.evacuations().barred_by(record),
+            age: known.age(now),
+            counted_from: self
+                .first_start(&movers)
+                .map_or(Duration::ZERO, |at| known.started_at.since(at)),
+            deadline: record.deadline_ms.map(Duration::from_millis),
+            time_left: known.time_left(now),
+            vms_left: 0,
+            stuck: 0,
+            unknown: 0,
+            bytes_left: 0,
+            arrived: self.outcomes_of(&movers).len(),
+            ended: movers.iter().flat_map(|mover| self.to_be_started(now, *mover)).collect(),
+            fallen: movers
+                .iter()
+                .flat_map(|mover| self.not_confirmed_running(now, *mover))
+                .collect(),
+            gone: self.gone(now, record.id),
+            silent: Vec::new(),
+            not_heard: 0,
+            distant: Vec::new(),
+            hypervisor_down: Vec::new(),
+            done: false,
+            remaining: None,
+        };
+        // Of hosts that are not listed any more it is known what they had, or nothing ever will be.
+        let none_listed =
+            !self.local.directory.nodes().any(|(node, entry)| record.covers(node, entry.site));
+        let mut heard = none_listed && self.manifest.not_moved(record.id).is_some();
+        let (mut goes, mut endless) = (0_u64, false);
+        for node in self.nodes_view(now) {
+            let site = self.local.directory.site_of(node.id).unwrap_or(self.local.site);
+            if !record.covers(node.id, site) {
+                continue;
+            }
+            let is_up = matches!(node.liveness, Liveness::Alive | Liveness::Suspected);
+            let answers = is_up && node.host.is_some_and(|host| host.hypervisor_up);
+            let mut bytes = self.bytes_at(now, &node);
+            let mut was_emptied = false;
+            if !answers {
+                // Nobody knows what it still runs, but what it had to move is known, and what of that arrived.
+                let vms;
+                if self.inventory.has_listed(node.id) {
+                    let left = self.left_behind(now, &node, record.id, &movers);
+                    let is_empty = (left.vms, left.unknown) == (0, 0);
+                    was_emptied = is_empty && self.tells_what_is_left(&node, mover);
+                    vms = left.vms;
+                    bytes = if vms == 0 { 0 } else { bytes.saturating_sub(left.arrived_bytes) };
+                } else {
+                    let is_unheard = node.host.is_none();
+                    was_emptied = is_unheard && self.manifest.was_empty(now, record.id, node.id);
+                    (vms, bytes) = self.manifest.left_at(record.id, node.id);
+                }
+                view.not_heard = view.not_heard.saturating_add(vms);
+            }
+            view.bytes_left = view.bytes_left.saturating_add(bytes);
+            if was_emptied {
+                heard = true;
+            } else if is_up && !answers {
+                view.hypervisor_down.push(node.name);
+            } else if is_up {
+                // A host that has not heard of the evacuation yet has nothing to say about it.
+                heard |= node.id == self.local.me || self.requests.is_known_by(node.id, mover);
+                if node.id != self.local.me && !self.requests.is_known_by(node.id, mover) {
+                    view.vms_left = view.vms_left.saturating_add(1);
+                }
+                if !self.inventory.is_complete(node.id) {
+                    view.distant.push(node.name);
+                }
+                view.vms_left = view.vms_left.saturating_add(node.queue.vms);
+                view.stuck = view.stuck.saturating_add(node.queue.stuck);
+                goes = goes.saturating_add(node.queue.bytes);
+                endless |= node.queue.head.iter().any(is_endless);
+            } else {
+                view.silent.push(node.name);
+            }
+        }
+        view.unknown = self.uncertain(now, record);
+        view.unknown = view.unknown.saturating_add(self.duplicates_of(now, record));
+        view.done = heard
+            && self.manifest.is_accounted_for(record.id)
+            && (view.vms_left, view.stuck, view.unknown) == (0, 0, 0)
+            && [&view.silent, &view.distant, &view.hypervisor_down].iter().all(|it| it.is_empty());
+        let links = self.links_view(now);
+        let flows =
+            links.iter().filter(|link| link.arrived >= link.usable.permille(FLOWS_PERMILLE));
+        let rate = flows.fold(0_u64, |sum, link| sum.saturating_add(link.arrived.0));
+        if rate > 0 && goes > 0 && !endless && view.not_heard == 0 {
+            view.remaining = Some(BytesPerSec(rate).time_for(goes));
+        }
+        view
+    }
+
+    /// Bytes that a host has, or had when it was last heard, of VMs that are to leave it.
+    fn bytes_at(&self, now: Instant, node: &NodeView) -> u64 {
+        // Its queue counts the bytes of what can go.
+        if node.queue.stuck == 0 {
+            return node.queue.bytes;
+        }
+        let listed = self.inventory_of(now, node.id);
+        let listed = listed.iter().filter(|one| one.state != VmState::Arriving);
+        listed.fold(0_u64, |sum, one| sum.saturating_add(one.remaining)).max(node.queue.bytes)
+    }
+
+    /// What a host had to move when it spoke last, without what is known to have arrived.
+    fn left_behind(
+        &self,
+        now: Instant,
+        node: &NodeView,
+        evacuation: EvacuationId,
+        movers: &Set<EvacuationId>,
+    ) -> LeftBehind {
+        let queue = &node.queue;
+        let told = queue.vms.saturating_add(queue.stuck);
+        let mut left = LeftBehind { vms: told, unknown: queue.unknown, arrived_bytes: 0 };
+        if (told, queue.unknown) == (0, 0) {
+            return left;
+        }
+        let elsewhere = self.manifest.went_elsewhere(evacuation);
+        let told_at = self.inventory.hosts().get(&node.id).map_or(now, |known| known.told_at);
+        let has_arrived = |one: &InventoryVm| {
+            let vm = one.vm.id;
+            let mut outcomes = movers.iter().filter_map(|mover| {
+                let started_at = self.requests.evacuations().get(*mover)?.started_at;
+                let outcome = self.requests.outcomes().get(&(*mover, vm))?;
+                Some((started_at + Duration::from_millis(outcome.end_ms), outcome))
+            });
+            // One that was listed there long after it had arrived elsewhere has come back.
+            let left = outcomes.any(|(at, outcome)| {
+                let is_back = is_certain(one.state) && at + LISTED_STILL < told_at;
+                outcome.from == node.name && !is_back
+            });
+            elsewhere.contains(&vm) || left
+        };
+        let is_rest =
+            |one: &InventoryVm| (one.vm.state, one.state) == (RunState::ShutOff, VmState::Resting);
+        let listed = self.inventory_of(now, node.id).into_iter();
+        let listed = listed.filter(|one| one.state != VmState::Arriving && !is_rest(one));
+        let (arrived, open): (Vec<_>, Vec<_>) = listed.partition(has_arrived);
+        let count = |vms: usize| u32::try_from(vms).unwrap_or(u32::MAX);
+        let unknown = |vms: &[InventoryVm]| {
+            count(vms.iter().filter(|one| one.state == VmState::Unknown).count())
+        };
+        // What a host says of its queue and of its VMs is not of the same moment.
+        left.vms = told.saturating_sub(count(arrived.len())).max(count(open.len()).min(told));
+        left.unknown = queue.unknown.saturating_sub(unknown(&arrived)).max(unknown(&open));
+        left.arrived_bytes = arrived.iter().fold(0, |sum, one| one.remaining.saturating_add(sum));
+        left
+    }
+
+    /// Whether a host that is not heard any more, or whose hypervisor does not answer any more, had told what it
+    /// had to move for an evacuation.
+    fn tells_what_is_left(&self, node: &NodeView, evacuation: EvacuationId) -> bool {
+        let is_told = node.id == self.local.me || self.requests.is_known_by(node.id, evacuation);
+        is_told && self.inventory.has_listed(node.id)
+    }
+
+    /// VMs of an evacuation of which it is not certain where they are: at the hosts that it empties,
+    /// and on their way into those that take them.
+    fn uncertain(&self, now: Instant, record: &Record) -> u32 {
+        let mut uncertain: Set<VmId> = Set::new();
+        let mut untold = 0_u32;
+        for (node, entry) in self.local.directory.nodes() {
+            let covered = record.covers(node, entry.site);
+            if !self.cluster.is_up(now, node) || !(covered || record.to.contains(&entry.site)) {
+                continue;
+            }
+            if !self.inventory.is_known(node) {
+                let queue =
+                    self.cluster.observed().peer(node).map(|peer| peer.heartbeat.queue.unknown);
+                untold = untold.saturating_add(queue.unwrap_or(0));
+                continue;
+            }
+            let unknown = self.inventory_of(now, node).into_iter();
+            let unknown = unknown.filter(|one| one.state == VmState::Unknown).map(|one| one.vm.id);
+            uncertain.extend(unknown.filter(|vm| covered || self.may_be_of(now, record, *vm)));
+        }
+        untold.saturating_add(uncertain.len().try_into().unwrap_or(u32::MAX))
+    }
+
+    /// VMs that run twice, on a host that an evacuation empties or that takes its VMs.
+    fn duplicates_of(&self, now: Instant, record: &Record) -> u32 {
+        let concerns = |node: &NodeId| {
+            let site = self.local.directory.site_of(*node);
+            site.is_some_and(|site| record.covers(*node, site) || record.to.contains(&site))
+        };
+        let all = self
+            .inventory
+            .confirmed_duplicates(now)
+            .filter(|(_, duplicate)| duplicate.hosts.iter().any(concerns));
+        all.count().try_into().unwrap_or(u32::MAX)
+    }
+
+    /// Whether a VM that comes to a destination may be one that an evacuation moves: a host that it
+    /// empties had it, or nobody here knows who did.
+    fn may_be_of(&self, now: Instant, record: &Record, vm: VmId) -> bool {
+        let mut known = false;
+        for (node, entry) in self.local.directory.nodes() {
+            let arrives = record.to.contains(&entry.site);
+            if arrives || !self.inventory_of(now, node).iter().any(|one| one.vm.id == vm) {
+                continue;
+            }
+            if record.covers(node, entry.site) {
+                return true;
+            }
+            known = true;
+        }
+        !known
+    }
+
+    fn first_start(&self, movers: &Set<EvacuationId>) -> Option<Instant> {
+        let known = movers.iter().filter_map(|mover| self.requests.evacuations().get(*mover));
+        known.map(|known| known.started_at).min()
+    }
+
+    /// How the last move of each VM ended that these moved, with times after the start of the first of them.
+    fn outcomes_of(&self, movers: &Set<EvacuationId>) -> Map<VmId, Outcome> {
+        let started = |id| self.requests.evacuations().get(id).map(|known| known.started_at);
+        let first = self.first_start(movers);
+        let mut last: Map<VmId, Outcome> = Map::new();
+        for ((by, vm), outcome) in
+            self.requests.outcomes().iter().filter(|((by, _), _)| movers.contains(by))
+        {
+            let later =
+                started(*by).zip(first).map_or(0, |(at, first)| milliseconds(at.since(first)));
+            let (start_ms, end_ms) =
+                (outcome.start_ms.saturating_add(later), outcome.end_ms.saturating_add(later));
+            if last.get(vm).is_none_or(|before| before.end_ms < end_ms) {
+                last.insert(*vm, Outcome { start_ms, end_ms, ..outcome.clone() });
+            }
+        }
+        last
+    }
+
+    /// Completed moves of an evacuation, and of those that moved VMs for it, by end.
+    pub(crate) fn outcomes_view(&self, evacuation: EvacuationId) -> Vec<Outcome> {
+        let mut outcomes: Vec<Outcome> =
+            self.outcomes_of(&self.manifest.merged_with(evacuation)).into_values().collect();
+        outcomes.sort_by_key(|outcome| (outcome.end_ms, outcome.vm));
+        outcomes
+    }
+}

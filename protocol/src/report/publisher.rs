@@ -1,0 +1,90 @@
+//! Versions this host's inventory for replication.
+
+use alloc::{boxed::Box, vec::Vec};
+
+use super::Report;
+use crate::{
+    cluster::replication::Replicated,
+    ids::EvacuationId,
+    inventory::INVENTORY_PART,
+    local::Local,
+    message::{Inventory, InventoryVm},
+    planted::Bug,
+    time::Instant,
+    vm::Outcome,
+    wire,
+};
+
+/// Most outcomes in one message: with the longest names they take half of it.
+const OUTCOMES_PER_PART: usize = 40;
+
+/// Most reasons told of one VM: there is one for each host that cannot take it.
+const REASONS_TOLD: usize = 8;
+
+/// The inventory in parts that each fit a message, at least one.
+fn parts_of(vms: &[InventoryVm]) -> Vec<Vec<InventoryVm>> {
+    let mut parts: Vec<Vec<InventoryVm>> = alloc::vec![Vec::new()];
+    let mut bytes = 0;
+    for vm in vms {
+        let mut vm = vm.clone();
+        if vm.reasons.len() > REASONS_TOLD {
+            let more = vm.reasons.len() - REASONS_TOLD;
+            vm.reasons.truncate(REASONS_TOLD);
+            vm.reasons.push(alloc::format!("and {more} more"));
+        }
+        let length = wire::encode(&vm).len();
+        bytes += length;
+        match parts.last_mut() {
+            Some(part) if part.len() < INVENTORY_PART && bytes <= wire::LIMIT / 2 => part.push(vm),
+            _ => {
+                bytes = length;
+                parts.push(alloc::vec![vm]);
+            }
+        }
+    }
+    parts
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct Publisher {
+    version: u64,
+    vms: Vec<InventoryVm>,
+    outcomes: Vec<(EvacuationId, Outcome)>,
+}
+
+impl Publisher {
+    /// This host's records for a round. The inventory comes first, if it has changed: a status that says "empty" must
+    /// not overtake the outcomes.
+    pub(crate) fn records(&mut self, now: Instant, round: u64, report: &Report) -> Vec<Replicated> {
+        let outcomes = report.outcomes_to_publish(now);
+        let mut records = Vec::new();
+        if self.version == 0 || report.differs_from(now, &self.vms) || outcomes != self.outcomes {
+            let mut vms = report.own_inventory(now);
+            if report.local.config.planted(Bug::EndlessInventory) {
+                vms.append(&mut self.vms);
+            }
+            (self.version, self.vms, self.outcomes) = (self.version + 1, vms, outcomes);
+            records.extend(self.parts(report.local).map(Replicated::Inventory));
+        }
+        records.push(Replicated::Status(Box::new(report.status(now, round)), self.version));
+        records
+    }
+
+    fn parts(&self, local: &Local) -> impl Iterator<Item = Inventory> {
+        let mut parts = match local.config.planted(Bug::EndlessInventory) {
+            true => alloc::vec![self.vms.clone()],
+            false => parts_of(&self.vms),
+        };
+        let mut outcomes = self.outcomes.chunks(OUTCOMES_PER_PART);
+        parts.resize(parts.len().max(outcomes.len()), Vec::new());
+        let count = u16::try_from(parts.len()).unwrap_or(u16::MAX);
+        (0..count).zip(parts).map(move |(part, vms)| Inventory {
+            incarnation: local.incarnation,
+            version: self.version,
+            part,
+            parts: count,
+            vms,
+            outcomes: outcomes.next().unwrap_or_default().to_vec(),
+        })
+    }
+}

@@ -1,0 +1,296 @@
+//! Explains why a VM of a drained host does not migrate.
+
+use alloc::{
+    format,
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::{ops::Deref, time::Duration};
+
+use super::{Scheduler, State};
+use crate::{
+    arrivals::{memory_needed, too_little},
+    departures::{Departure, Phase},
+    effects::Effects,
+    ids::{NodeId, SiteId, VmId},
+    message::HostReport,
+    migration::{self, results::Retry, targets::Target},
+    output::NoticeKind,
+    problem,
+    time::Instant,
+    vm::Vm,
+};
+
+/// How long a VM must have found no way before people are told.
+const STUCK_FOR: Duration = Duration::from_secs(2);
+
+/// Time between two looks whether one finds none.
+const STUCK_LOOKS: Duration = Duration::from_millis(500);
+
+/// Most hosts that are named where the same is said of several.
+const NAMED: usize = 4;
+
+/// What each host has against a VM.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals(Vec<(String, Vec<String>)>);
+
+impl Refusals {
+    pub(crate) fn add(&mut self, host: &str, why: String) {
+        match self.0.iter_mut().find(|(known, _)| *known == why) {
+            Some((_, hosts)) => hosts.push(host.into()),
+            None => self.0.push((why, alloc::vec![host.into()])),
+        }
+    }
+
+    pub(crate) fn add_all<'a>(&mut self, host: &str, all: impl IntoIterator<Item = &'a String>) {
+        all.into_iter().for_each(|why| self.add(host, why.clone()));
+    }
+
+    pub(crate) fn into_reasons(self) -> Vec<String> {
+        let reason = |(why, hosts): (String, Vec<String>)| match hosts.as_slice() {
+            [host] => format!("{host}: {why}"),
+            hosts if hosts.len() <= NAMED => format!("each of {}: {why}", hosts.join(", ")),
+            hosts => {
+                let more = hosts.len() - NAMED;
+                format!("each of {} and {more} more: {why}", hosts[..NAMED].join(", "))
+            }
+        };
+        self.0.into_iter().map(reason).collect()
+    }
+}
+
+impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_, S, M> {
+    /// Whether nothing blocks a VM.
+    pub(super) fn can_go(&self, now: Instant, targets: &[Target], vm: &Vm) -> bool {
+        vm.obstacles.is_empty()
+            && self.migration.may_leave(vm)
+            && self.host.hypervisor_down().is_none()
+            && (self.is_leaving(vm.id)
+                || self.host.fault().is_none()
+                    && self.pending_retry(now, vm.id).is_none()
+                    && (targets.iter().any(|target| self.migration.takes(now, target, vm))
+                        || self.state.placement.of(vm.id).is_some()))
+    }
+
+    /// Everything that blocks a VM.
+    fn reasons(&self, now: Instant, vm: &Vm) -> Vec<String> {
+        let Some(sites) = self.requests.destinations() else { return Vec::new() };
+        // What keeps a VM from leaving is no reason once it does, and no advice.
+        let begun = self.migration.departures().get(vm.id).is_some_and(Departure::begun);
+        let mut reasons = if begun { Vec::new() } else { vm.obstacles.clone() };
+        reasons.extend(self.migration.duplicate_reason(vm.id));
+        if self.host.hypervisor_down().is_some() {
+            let name = self.local.directory.name(self.local.me);
+            reasons.push(problem!(
+                HypervisorDown,
+                "the hypervisor of {name} does not answer; run `lifeboat doctor` there"
+            ));
+        }
+        if self.is_leaving(vm.id) {
+            return reasons;
+        }
+        reasons.extend(
+            self.host.fault().zip(self.host.fault_text()).map(|((it, _), what)| it.problem(&what)),
+        );
+        if let Some(retry) = self.pending_retry(now, vm.id) {
+            reasons.push(problem!(
+                MigrationFailed,
+                "attempt {} failed: {}; see `lifeboat events` on the source",
+                retry.failures,
+                retry.reason
+            ));
+        }
+        let targets = self.migration.targets(now, &sites);
+        let finds_room = targets.iter().any(|target| self.migration.takes(now, target, vm));
+        if !finds_room && self.state.placement.of(vm.id).is_none() {
+            reasons.extend(self.refusals(now, &sites, vm));
+        }
+        reasons
+    }
+
+    /// As `reasons`, but cheap for a VM that can go.
+    pub(crate) fn reasons_if_blocked(
+        &self,
+        now: Instant,
+        targets: Option<&[Target]>,
+        vm: &Vm,
+    ) -> Vec<String> {
+        match targets {
+            None => Vec::new(),
+            Some(targets) if self.can_go(now, targets, vm) => Vec::new(),
+            Some(_) => self.reasons(now, vm),
+        }
+    }
+
+    fn pending_retry(&self, now: Instant, vm: VmId) -> Option<&Retry> {
+        self.migration.retries().get(&vm).filter(|one| one.failures > 0 && one.not_before > now)
+    }
+
+    /// Whether a VM has an attempt that has not failed.
+    fn is_leaving(&self, vm: VmId) -> bool {
+        let kept = |one: &Departure| matches!(one.phase, Phase::Kept { .. });
+        self.migration.departures().get(vm).is_some_and(|one| !kept(one))
+    }
+
+    /// Why no host takes a VM, grouped by reason.
+    fn refusals(&self, now: Instant, sites: &[SiteId], vm: &Vm) -> Vec<String> {
+        let mut reasons = Refusals::default();
+        let failed = self.pending_retry(now, vm.id).map(|retry| retry.reason.as_str());
+        for (node, entry) in self.local.directory.nodes() {
+            if !sites.contains(&entry.site) || node == self.local.me {
+                continue;
+            }
+            let report =
+                self.cluster.newest_report(node).filter(|_| self.cluster.is_reachable(now, node));
+            let host = report.map(|report| report.host);
+            let why = match host {
+                _ if self.local.directory.link_between(self.local.site, entry.site).is_none() => {
+                    problem!(SameSite, "in the same site as the VM; name another site with --to")
+                }
+                None => problem!(HostUnreachable, "unreachable; run `lifeboat doctor` there"),
+                Some(host) if !host.takes_arrivals => self.why_not_accepting(node, &host),
+                Some(_) if self.migration.eligibility().blocks(vm.id, node) => {
+                    reasons
+                        .add_all(&entry.name, self.migration.eligibility().blockers(vm.id, node));
+                    continue;
+                }
+                Some(host) => match self.migration.refusal(now, vm, node) {
+                    // The reason stands beside the attempt that failed.
+                    Some(why) if failed.is_some_and(|failed| failed.ends_with(why)) => {
+                        problem!(
+                            RetryPending,
+                            "the last attempt failed; wait, or see `lifeboat events` on the \
+                         source"
+                        )
+                    }
+                    Some(why) => problem!(
+                        RetryPending,
+                        "the last attempt failed: {why}; wait, or see `lifeboat events` on \
+                         the source"
+                    ),
+                    None => {
+                        let free = host.memory_free.saturating_sub(self.migration.planned_at(node));
+                        let (needed, free) = too_little(memory_needed(vm), free);
+                        problem!(
+                            NoMemory,
+                            "{needed} MiB of memory are needed and {free} MiB are free; \
+                             free memory there, or add a site to --to"
+                        )
+                    }
+                },
+            };
+            reasons.add(&entry.name, why);
+        }
+        let mut reasons = reasons.into_reasons();
+        if reasons.is_empty() {
+            reasons.push(problem!(
+                NoDestination,
+                "the destination sites have no hosts; name another site with --to"
+            ));
+        }
+        reasons
+    }
+
+    /// Why a host accepts no VMs, and what ends that.
+    pub(crate) fn why_not_accepting(&self, node: NodeId, host: &HostReport) -> String {
+        match self.why_drained(node) {
+            Some(why) => problem!(HostDrained, "drained by {why}"),
+            None if !host.hypervisor_up => {
+                problem!(
+                    HypervisorDown,
+                    "its hypervisor does not answer; run `lifeboat doctor` there"
+                )
+            }
+            None => match host.hindrance {
+                Some(it) => it.problem(&format!("its {} {}", it.what(), it.wrong())),
+                None => problem!(NotAccepting, "not accepting VMs; run `lifeboat status` there"),
+            },
+        }
+    }
+
+    /// The evacuations that drain a host, and how to end them.
+    fn why_drained(&self, node: NodeId) -> Option<String> {
+        let site = self.local.directory.site_of(node)?;
+        let all = self
+            .requests
+            .evacuations()
+            .covering(node, site)
+            .map(|known| known.record.id.to_string());
+        let all: Vec<String> = all.collect();
+        Some(match all.as_slice() {
+            [] => return None,
+            [id] => {
+                format!("evacuation {id}; to reopen it, run `lifeboat cancel {id}`")
+            }
+            all => {
+                let cancels = all.iter().map(|id| format!("`lifeboat cancel {id}`"));
+                let cancels = cancels.collect::<Vec<_>>().join(" and ");
+                format!("{} evacuations; to reopen it, run {cancels}", all.len())
+            }
+        })
+    }
+}
+
+impl Scheduler<'_, &mut State, &mut migration::State> {
+    /// Reports once for each VM that stays blocked.
+    pub(super) fn report_blocked(&mut self, now: Instant, fx: &mut Effects) {
+        if now.since(self.state.blocked_checked_at) < STUCK_LOOKS {
+            return;
+        }
+        self.state.blocked_checked_at = now;
+        let Some(evacuation) =
+            self.requests.evacuations().covering(self.local.me, self.local.site).next()
+        else {
+            return;
+        };
+        let Some(sites) = self.requests.destinations() else { return };
+        // Nobody can be known to be missing before they had the time to be heard.
+        let heard_for = now.since(self.local.started_at.max(evacuation.changed_at));
+        if heard_for < self.local.config.dead_after {
+            return;
+        }
+        let id = evacuation.record.id;
+        let targets = self.migration.targets(now, &sites);
+        let stuck: Vec<(crate::ids::VmId, String, Vec<String>)> = self
+            .host
+            .vms()
+            .values()
+            .filter(|vm| {
+                self.migration.departures().get(vm.id).is_none()
+                    && !self.migration.retries().contains_key(&vm.id)
+                    && !self.migration.is_stale_definition(vm)
+            })
+            .filter(|vm| !self.can_go(now, &targets, vm))
+            .map(|vm| (vm.id, vm.name.clone(), self.reasons(now, vm)))
+            .filter(|(_, _, reasons)| !reasons.is_empty())
+            .collect();
+        let before = core::mem::take(&mut self.state.blocked_since);
+        for (vm, name, reasons) in stuck {
+            // Room that changes hands is told of a moment later.
+            let since = before.get(&vm).copied().unwrap_or(now);
+            if now.since(since) < STUCK_FOR {
+                self.state.blocked_since.insert(vm, since);
+                continue;
+            }
+            let text = format!("{name} is blocked: {}", reasons.join("; "));
+            self.migration.note_blocked(vm, reasons.join("; "));
+            fx.vm_notice(NoticeKind::Failed, vm, id, text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_many_hosts_have_against_a_vm_is_said_once() {
+        let mut all = Refusals::default();
+        all.add("b0", "it is full".into());
+        for number in 1..8 {
+            all.add(&format!("b{number}"), "it is not heard".into());
+        }
+        let expect = ["b0: it is full", "each of b1, b2, b3, b4 and 3 more: it is not heard"];
+        assert_eq!(all.into_reasons(), expect);
+    }
+}

@@ -1,0 +1,204 @@
+//! This host's queue: which VMs wait, in what order, and how heartbeats report them.
+
+use alloc::vec::Vec;
+use core::ops::Deref;
+
+use super::{Scheduler, State};
+use crate::{
+    departures::Departure,
+    ids::{LinkId, NodeId},
+    message::{HeadVm, QueueReport, Stage},
+    migration::{self, targets::Target},
+    planted::Bug,
+    sorted::Map,
+    time::{Instant, milliseconds},
+    tuning::{Constant, Name},
+    units::BytesPerSec,
+    vm::{Vm, converging_rate},
+};
+
+/// Waiting VMs that each heartbeat lists, besides those under way. With fewer the coordinator does not know what
+/// comes next; each one more costs forty bytes per heartbeat.
+pub(crate) const HEAD: Constant<usize> = Name::Head.of(4);
+
+impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_, S, M> {
+    /// The VMs that wait for their turn, in this host's order.
+    pub(super) fn waiting(&self, now: Instant) -> Vec<&Vm> {
+        let able = self.host.hypervisor_down().is_none() && self.host.fault().is_none();
+        if !self.requests.is_drained() || !able {
+            return Vec::new();
+        }
+        let may_go = self
+            .host
+            .vms()
+            .values()
+            .filter(|vm| self.migration.departures().get(vm.id).is_none())
+            .filter(|vm| self.migration.arrivals().get(vm.id).is_none())
+            .filter(|vm| vm.obstacles.is_empty() && self.migration.may_leave(vm))
+            .filter(|vm| {
+                self.migration.retries().get(&vm.id).is_none_or(|retry| retry.not_before <= now)
+            });
+        let mut waiting: Vec<&Vm> = Vec::with_capacity(self.host.vms().len());
+        waiting.extend(may_go);
+        if self.local.config.planted(Bug::LeftBehind) {
+            waiting.retain(|vm| self.host.vms().keys().next_back() != Some(&vm.id));
+        }
+        self.state.started_groups.sort(&mut waiting);
+        // The longest one is always among those that the others are told of: it may be what the end
+        // would wait for.
+        let head = self.local.config.tuning().of(HEAD);
+        if waiting.len() > head {
+            let longest = waiting.iter().enumerate().max_by_key(|(_, vm)| vm.bytes());
+            let longest = waiting.remove(longest.map_or(0, |(index, _)| index));
+            waiting.insert(head - 1, longest);
+        }
+        waiting
+    }
+
+    /// The next waiting VMs, each with its destination and link.
+    pub(super) fn choices(&self, now: Instant, targets: &[Target]) -> Vec<(&Vm, NodeId, LinkId)> {
+        let mut chosen: Vec<(&Vm, NodeId, LinkId)> = Vec::new();
+        for vm in self.waiting(now) {
+            let Some((to, link)) = self.state.placement.of(vm.id) else { continue };
+            // Beyond the first few, the first VM of each other link is listed, or that link would be idle.
+            let is_listed = chosen.len() < self.local.config.tuning().of(HEAD)
+                || chosen.iter().all(|(_, _, other)| *other != link);
+            // Its memory may still be reserved for a VM that has to yield it.
+            if is_listed
+                && targets.iter().any(|one| one.node == to && self.migration.takes(now, one, vm))
+            {
+                chosen.push((vm, to, link));
+            }
+        }
+        chosen
+    }
+
+    /// The rate below which a VM must not start: what its dirty rate needs, but at most what its path carries.
+    fn floor(
+        &self,
+        vm: &Vm,
+        capacity: BytesPerSec,
+        most: BytesPerSec,
+        reach: BytesPerSec,
+    ) -> BytesPerSec {
+        let converging = converging_rate(self.local.config.tuning(), vm.rewrites()).min(capacity);
+        converging.limited_by([reach, most])
+    }
+
+    /// The running migrations and the next VMs, as the coordinator needs them.
+    pub(crate) fn heads(&self, now: Instant, targets: &[Target]) -> Vec<HeadVm> {
+        let choices = self.choices(now, targets);
+        if choices.is_empty() && self.migration.departures().is_empty() {
+            return Vec::new();
+        }
+        let reach: Map<LinkId, BytesPerSec> = self
+            .bandwidth
+            .holders()
+            .keys()
+            .map(|link| (*link, self.bandwidth.window_rate(now, *link)))
+            .collect();
+        let reach = |link| reach.get(&link).copied().unwrap_or(BytesPerSec(0));
+        let setup_ms =
+            self.migration.setup().map_or(0, milliseconds).try_into().unwrap_or(u32::MAX);
+        let departing = self.migration.departures().all().filter_map(|departure| {
+            let capacity = self.bandwidth.capacities().get(&departure.link)?.usable();
+            let most = self.bandwidth.most_to(departure.to);
+            let most = match departure.limit {
+                Some(limit) if most.0 == 0 || limit < most => limit,
+                _ => most,
+            };
+            let reach = reach(departure.link);
+            let told = now.since(departure.left_at);
+            let head = HeadVm {
+                vm: departure.id.vm,
+                evacuation: departure.evacuation,
+                link: departure.link,
+                stage: departure.stage()?,
+                priority: departure.vm.policy.priority,
+                bytes: departure.on_the_wire(departure.foreseen()),
+                whole: departure.on_the_wire(departure.vm.bytes()),
+                dirty_rate: departure.progress.dirty_rate.max(departure.vm.rewrites()),
+                floor: self.floor(&departure.vm, capacity, most, reach),
+                most,
+                reach,
+                to: Some(departure.to),
+                towards: None,
+                rate: BytesPerSec(departure.on_the_wire(departure.rate.0)),
+                setup_ms,
+                yields: departure.yields,
+                group: self.state.started_groups.report(&departure.vm),
+            };
+            Some(head.later(told))
+        });
+        let mut heads =
+            Vec::with_capacity(self.migration.departures().all().count() + choices.len());
+        heads.extend(departing);
+        for (vm, to, link) in choices {
+            let Some(evacuation) = self.requests.evacuation_to(to) else { continue };
+            let Some(capacity) = self.bandwidth.capacities().get(&link) else { continue };
+            let reach = reach(link);
+            let most = self.bandwidth.most_to(to);
+            heads.push(HeadVm {
+                vm: vm.id,
+                evacuation,
+                link,
+                stage: Stage::Queued,
+                priority: vm.policy.priority,
+                bytes: vm.bytes(),
+                whole: vm.bytes(),
+                dirty_rate: vm.rewrites(),
+                floor: self.floor(vm, capacity.usable(), most, reach),
+                most,
+                reach,
+                to: None,
+                towards: Some(to).filter(|to| self.bandwidth.is_slower(*to, link)),
+                rate: BytesPerSec(0),
+                setup_ms,
+                yields: false,
+                group: self.state.started_groups.report(vm),
+            });
+        }
+        heads
+    }
+
+    /// The VMs of this host that are not migrating.
+    fn idle_vms(&self) -> impl Iterator<Item = &Vm> {
+        self.host.vms().values().filter(|vm| {
+            self.migration.departures().get(vm.id).is_none()
+                && self.migration.arrivals().get(vm.id).is_none()
+                && !self.migration.is_stale_definition(vm)
+        })
+    }
+
+    /// Bytes that this host still has to send, without blocked VMs.
+    pub(super) fn bytes_left(&self, now: Instant, targets: Option<&[Target]>) -> u64 {
+        let under_way = self.migration.departures().all().map(Departure::remaining);
+        let going = targets
+            .into_iter()
+            .flat_map(|targets| self.idle_vms().filter(move |vm| self.can_go(now, targets, vm)));
+        let waiting = going.map(Vm::bytes);
+        under_way.chain(waiting).fold(0, u64::saturating_add)
+    }
+
+    /// What this host still has to move.
+    pub(crate) fn queue_report(&self, now: Instant) -> QueueReport {
+        let targets = self.migration.own_targets(now);
+        let targets = targets.as_deref();
+        let mut report = QueueReport {
+            head: self.heads(now, targets.unwrap_or_default()),
+            vms: self.migration.departures().all().count().try_into().unwrap_or(u32::MAX),
+            bytes: self.bytes_left(now, targets),
+            unknown: self.migration.count_in_doubt(now).try_into().unwrap_or(u32::MAX),
+            stuck: 0,
+        };
+        if let Some(targets) = targets {
+            for vm in self.idle_vms() {
+                match self.can_go(now, targets, vm) {
+                    true => report.vms += 1,
+                    false => report.stuck += 1,
+                }
+            }
+        }
+        report
+    }
+}
