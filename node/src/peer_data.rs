@@ -21,6 +21,6 @@ pub(crate) struct FullStatus {
 pub(crate) struct PeerData {
     /// How old the newest data about each host is. A host that was never seen is absent.
     pub(crate) data_age_ms: BTreeMap<String, u64>,
-    /// The hosts that send a wire version which this one cannot read.
+    /// The hosts that share no wire version with this one, and the newest version of each.
     pub(crate) incompatible_wire_versions: BTreeMap<String, u8>,
 }

@@ -181,7 +181,7 @@ impl Daemon {
         });
         PeerData {
             data_age_ms: ages.collect(),
-            incompatible_wire_versions: self.versions.incompatible(std::time::Instant::now()),
+            incompatible_wire_versions: self.transport.incompatible_peers(),
         }
     }
 

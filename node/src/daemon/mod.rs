@@ -24,7 +24,6 @@ mod report;
 mod start;
 mod stopping;
 mod survey;
-mod versions;
 mod watch;
 mod watchdog;
 
@@ -68,7 +67,6 @@ use power::Power;
 use progress::{Asked, Pause};
 use queues::Queues;
 use stopping::Stopping;
-use versions::Versions;
 use watchdog::Watchdog;
 
 pub use start::run;
@@ -89,7 +87,6 @@ struct Daemon {
     actor: Queues<Task>,
     cleanups: Cleanups,
     checks: Checks,
-    versions: Versions,
     carrier: CarrierLink,
     supervisor: tokio::task::JoinHandle<()>,
     carrier_up: bool,
@@ -343,7 +340,6 @@ impl Daemon {
                 }
             }
             TransportEvent::Received { from, bytes, .. } => {
-                self.versions.note(std::time::Instant::now(), &from, &bytes);
                 self.handle(Input::Received { from: NodeId::of(&from), bytes });
             }
             TransportEvent::PeerUp(node) => info!(node, "connected"),

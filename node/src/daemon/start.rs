@@ -140,7 +140,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         hypervisor,
         actor,
         cleanups: Cleanups::default(),
-        versions: super::Versions::default(),
         carrier,
         supervisor,
         carrier_up: false,

@@ -14,6 +14,7 @@ use libp2p::{PeerId, Swarm, SwarmBuilder, Transport as _, noise, ping, tcp, yamu
 use super::codec::{BytesCodec, PROTOCOL};
 use super::forwarding::{floods, marker};
 use super::stall::StallLimit;
+use super::versions::HEADER_BYTES;
 use super::{Limits, TransportError};
 
 /// What every node listens to. The number changes when nodes can no longer understand each other.
@@ -61,7 +62,7 @@ pub(super) fn build_swarm(
         ),
         gossip: gossip(keypair, peers, limits).map_err(|reason| setup(&reason))?,
         direct: request_response::Behaviour::with_codec(
-            BytesCodec { max_bytes: limits.message_bytes },
+            BytesCodec { max_bytes: limits.message_bytes + HEADER_BYTES },
             [(PROTOCOL, ProtocolSupport::Full)],
             request_response::Config::default().with_request_timeout(limits.direct_timeout),
         ),

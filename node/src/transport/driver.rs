@@ -23,6 +23,7 @@ use super::forwarding::{Forwarding, floods};
 use super::peers::{Changes, PeerTable};
 use super::queue::{BoundedQueue, Keep};
 use super::relayed::Relayed;
+use super::versions::{Decoded, HEADER_BYTES};
 use super::{
     Limits, Outgoing, Shared, TransportError, TransportEvent, listen_error, multiaddr, socket_addr,
 };
@@ -234,7 +235,10 @@ impl Driver {
             self.count(|counts| &counts.outgoing_dropped, spoilt);
             match message {
                 Some(Outgoing::Broadcast(bytes)) => self.publish(bytes),
-                Some(Outgoing::Direct { to, bytes, relay }) => self.send_direct(&to, bytes, relay),
+                Some(Outgoing::Direct { to, bytes, relay }) => {
+                    let bytes = self.shared.versions().encode(&to, bytes);
+                    self.send_direct(&to, bytes, relay);
+                }
                 None => return,
             }
         }
@@ -416,7 +420,7 @@ impl Driver {
             to_others = false;
             &message.data
         };
-        if bytes.len() > self.max_bytes {
+        if bytes.len() > self.max_bytes + if relayed { HEADER_BYTES } else { 0 } {
             let size = bytes.len();
             self.reject(carried_by, format!("a broadcast of {size} bytes by {author}"));
             return MessageAcceptance::Reject;
@@ -424,10 +428,13 @@ impl Driver {
         if let Some(author) = message.source {
             self.peers.spoke(&author, Instant::now());
         }
-        if !to_others {
-            let (bytes, broadcast) = (bytes.to_vec(), !relayed);
-            let keep = if broadcast { Keep::WhileFresh } else { Keep::Longer };
-            self.tell(keep, TransportEvent::Received { from: author, bytes, broadcast });
+        if !relayed {
+            self.shared.versions().note_headerless(&author, bytes, Instant::now());
+            let event =
+                TransportEvent::Received { from: author, bytes: bytes.to_vec(), broadcast: true };
+            self.tell(Keep::WhileFresh, event);
+        } else if !to_others && let Some(author) = message.source {
+            self.deliver(&author, bytes);
         }
         MessageAcceptance::Accept
     }
@@ -439,14 +446,14 @@ impl Driver {
                 connection_id,
                 message: request_response::Message::Request { request, channel, .. },
             } => {
-                if request.len() > self.max_bytes {
+                if request.len() > self.max_bytes + HEADER_BYTES {
                     let max = self.max_bytes;
                     self.reject(&peer, format!("a direct message of more than {max} bytes"));
                     return;
                 }
                 // An answer that cannot be sent means that the other end has gone; it will know.
                 let _ = self.swarm.behaviour_mut().direct.send_response(channel, ());
-                self.take_direct(&peer, connection_id, request);
+                self.take_direct(&peer, connection_id, &request);
             }
             request_response::Event::Message {
                 peer,
@@ -465,16 +472,30 @@ impl Driver {
         }
     }
 
-    fn take_direct(&mut self, peer: &PeerId, connection: ConnectionId, bytes: Vec<u8>) {
+    fn take_direct(&mut self, peer: &PeerId, connection: ConnectionId, bytes: &[u8]) {
         if !self.peers.is_live_connection(peer, connection) {
             return;
         }
         if let Some(demand) = &mut self.demand {
             demand.used(*peer, Instant::now());
         }
-        if let Some(from) = self.peers.name(peer).map(str::to_owned) {
-            let event = TransportEvent::Received { from, bytes, broadcast: false };
-            self.tell(Keep::Longer, event);
+        self.deliver(peer, bytes);
+    }
+
+    /// Passes a direct or relayed message to the daemon, in the daemon's wire version.
+    fn deliver(&mut self, author: &PeerId, bytes: &[u8]) {
+        let Some(from) = self.peers.name(author).map(str::to_owned) else { return };
+        let Decoded { message, reply } =
+            self.shared.versions().decode(&from, bytes, Instant::now());
+        if let Some(reply) = reply {
+            self.send_direct(&from, reply, false);
+        }
+        match message {
+            Ok(Some(bytes)) => {
+                self.tell(Keep::Longer, TransportEvent::Received { from, bytes, broadcast: false });
+            }
+            Ok(None) => {}
+            Err(reason) => self.reject(author, reason),
         }
     }
 

@@ -12,7 +12,7 @@
 //! - *only needed connections*: a large cluster, which has no broadcasts, connects on demand;
 //! - *bounded*: every queue has a limit; the oldest broadcasts give way first and are counted.
 //!
-//! This module never looks into a message and never answers one.
+//! Apart from agreeing on a wire version with each peer, this module never looks into a message and never answers one.
 
 mod behaviour;
 mod codec;
@@ -25,7 +25,9 @@ mod relayed;
 mod stall;
 #[cfg(test)]
 mod tests;
+mod versions;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -43,6 +45,7 @@ use behaviour::build_swarm;
 use driver::Driver;
 use peers::{Pace, PeerTable};
 use queue::{BoundedQueue, Keep};
+use versions::{Negotiation, Supported};
 
 /// A node that may speak to this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,6 +184,7 @@ struct Shared {
     max_bytes: usize,
     counts: Counts,
     heartbeat: OnceLock<Duration>,
+    versions: Mutex<Negotiation>,
 }
 
 #[derive(Debug)]
@@ -224,6 +228,11 @@ impl Transport {
         self.shared.heartbeat.get_or_init(|| interval);
     }
 
+    /// The recently seen peers that share no wire version with this node, and the newest version of each.
+    pub(crate) fn incompatible_peers(&self) -> BTreeMap<String, u8> {
+        self.shared.versions().incompatible(Instant::now())
+    }
+
     /// What was dropped or refused so far.
     pub fn counters(&self) -> TransportCounters {
         let counts = &self.shared.counts;
@@ -254,6 +263,10 @@ impl Shared {
         // The queue is whole between any two of its calls, whoever panicked meanwhile.
         self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn versions(&self) -> std::sync::MutexGuard<'_, Negotiation> {
+        self.versions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Starts to listen and, in a small cluster, to dial all peers but `me`. Returns the handle, the events, and the
@@ -266,6 +279,17 @@ pub async fn start(
     peers: Vec<Peer>,
     listen: SocketAddr,
     limits: Limits,
+) -> Result<(Transport, mpsc::Receiver<TransportEvent>, SocketAddr), TransportError> {
+    start_supporting(keypair, me, peers, listen, limits, Supported::CURRENT).await
+}
+
+async fn start_supporting(
+    keypair: &Keypair,
+    me: &str,
+    peers: Vec<Peer>,
+    listen: SocketAddr,
+    limits: Limits,
+    versions: Supported,
 ) -> Result<(Transport, mpsc::Receiver<TransportEvent>, SocketAddr), TransportError> {
     let own_id = keypair.public().to_peer_id();
     let others = peers.into_iter().filter(|peer| peer.peer_id != own_id && peer.name != me);
@@ -290,6 +314,7 @@ pub async fn start(
         max_bytes: limits.message_bytes,
         counts: Counts::default(),
         heartbeat: OnceLock::new(),
+        versions: Mutex::new(Negotiation::new(versions)),
     });
     let (events, receiver) = mpsc::channel(16);
     tokio::spawn(Driver::new(swarm, table, Arc::clone(&shared), events, limits).run());

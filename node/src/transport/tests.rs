@@ -1,5 +1,6 @@
 mod demand;
 mod forwarding;
+mod versions;
 
 use std::time::Duration;
 

@@ -19,6 +19,7 @@ mod issuer_killed;
 mod late_joiner;
 mod never_converges;
 mod no_room;
+mod other_version;
 mod paused_and_shut_off;
 mod port_taken;
 mod refuses_to_start;
