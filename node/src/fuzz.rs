@@ -66,5 +66,5 @@ pub fn config(text: &str) {
 
 /// A VM of a hypervisor in the protocol's words.
 pub fn vm(one: lifeboat_hypervisor::Vm) -> Vm {
-    daemon::convert_vm(one, true, true)
+    crate::drivers::hypervisor::convert::vm(one, true, true)
 }

@@ -11,8 +11,9 @@ use super::args::CancelArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{ask, can_ask, print, print_json, remark};
-use super::{vms, words};
+use super::vms;
 use crate::api::{Cancelled, Declared, EvacuationInfo, Request, Status, VmInfo};
+use crate::render::words;
 
 /// How long VMs may take to run once their source is declared dead.
 const RUNS_WITHIN: Duration = Duration::from_secs(5);
@@ -244,7 +245,7 @@ fn what_waits(here: &str, vms: &[VmInfo]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::samples::vm;
+    use crate::render::samples::vm;
 
     fn cancelled(state: &str, was_so: bool) -> Cancelled {
         let (was_done, goes_on) = (false, Vec::new());
@@ -273,12 +274,12 @@ mod tests {
 
     #[test]
     fn it_is_said_who_does_not_know_yet() {
-        let one = crate::cli::samples::evacuation();
+        let one = crate::render::samples::evacuation();
         let ended = [Cancelled { id: one.id.clone(), ..cancelled("cancelled", false) }];
         let of = |silent: &[&str]| {
             let silent = silent.iter().map(|host| (*host).to_owned()).collect();
             let evacuations = vec![EvacuationInfo { silent, ..one.clone() }];
-            unheard(&ended, &Status { evacuations, ..crate::cli::samples::status() })
+            unheard(&ended, &Status { evacuations, ..crate::render::samples::status() })
         };
         assert_eq!((of(&[]), of(&["a2"])), (Vec::new(), vec!["a2".to_owned()]));
     }

@@ -10,9 +10,9 @@ use tokio::time::timeout;
 use super::args::ClientArgs;
 use super::failure::Failure;
 use crate::api::Request;
+use crate::api::checks::CheckRequest;
 use crate::config::{Config, DEFAULT_PATH};
 use crate::control::{ClientError, ControlClient, Reply};
-use crate::preflight::report::CheckRequest;
 
 /// Where a daemon listens whose configuration says nothing else.
 const DEFAULT_SOCKET: &str = "/run/lifeboat/lifeboat.sock";

@@ -12,11 +12,11 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
 use crate::api::Terms;
+use crate::api::diagnosis::{Diagnosis, HostHealth};
 use crate::config::{Config, DEFAULT_PATH, HypervisorKind};
 use crate::control::ClientError;
 use crate::identity::NodeIdentity;
-use crate::preflight::diagnosis::{Diagnosis, HostHealth};
-use crate::preflight::{ports, report::CheckRequest};
+use crate::{api::checks::CheckRequest, drivers::preflight::ports};
 
 /// Where `qemu:///system` is served, by the modular and the monolithic daemon.
 const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/virtqemud-sock", "/run/libvirt/libvirt-sock"];

@@ -8,9 +8,10 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::follow::{self, Interrupt};
 use super::output::{ask, can_ask, print, print_json_line, remark};
-use super::{plan, words};
+use super::plan;
+use crate::api::checks::CheckedPlan;
 use crate::api::{PlanInfo, Request, Started};
-use crate::preflight::report::CheckedPlan;
+use crate::render::words;
 
 /// Shows the plan, asks, starts, follows.
 pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Failure> {

@@ -8,9 +8,9 @@ use super::args::EventsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json_line};
-use super::problems::with_code;
-use super::words::moment;
 use crate::api::{EventInfo, Request, Status};
+use crate::render::problems::with_code;
+use crate::render::words::moment;
 
 /// Asks and prints, line by line.
 pub(super) async fn run(daemon: &Daemon, args: &EventsArgs) -> Result<(), Failure> {

@@ -9,12 +9,12 @@ use lifeboat_protocol::codes::Code;
 use thiserror::Error;
 
 use super::output::remark;
-use super::problems::entry;
 use crate::config::{ConfigError, InitError};
 use crate::control::ClientError;
+use crate::drivers::journal::JournalError;
 use crate::identity::IdentityError;
-use crate::journal::JournalError;
 use crate::logging::LoggingError;
+use crate::render::problems::entry;
 
 /// Why a command did not do what was asked. What it prints says what to do next.
 #[derive(Debug, Error)]

@@ -16,9 +16,9 @@ use super::failure::Failure;
 use super::output::{print, print_json_line, remark};
 use super::report::summary;
 use super::tracker::{Tracker, Verdict};
-use super::words;
 use crate::api::{EvacuationInfo, Report, Request};
 use crate::control::ClientError;
+use crate::render::words;
 
 /// How often is looked.
 const EVERY: Duration = Duration::from_millis(500);
@@ -226,7 +226,7 @@ fn what_happened(error: &Failure) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::samples;
+    use crate::render::samples;
 
     fn of(state: &str) -> EvacuationInfo {
         EvacuationInfo { id: "7".to_owned(), state: state.to_owned(), ..samples::evacuation() }

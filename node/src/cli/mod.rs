@@ -18,17 +18,12 @@ mod init;
 mod man;
 mod output;
 mod plan;
-mod problems;
 mod processes;
 mod report;
-#[cfg(test)]
-mod samples;
 mod status;
-mod table;
 mod tracker;
 mod vms;
 mod web;
-mod words;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

@@ -10,12 +10,12 @@ use super::args::PlanArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
-use super::problems::with_problems;
-use super::table::{Mood, cell, table, text};
-use super::words::{self, about, rate, short, size, time, vms};
+use crate::api::checks::{CheckRequest, CheckedPlan};
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
 use crate::control::ClientError;
-use crate::preflight::report::{CheckRequest, CheckedPlan};
+use crate::render::problems::with_problems;
+use crate::render::table::{Mood, cell, table, text};
+use crate::render::words::{self, about, rate, short, size, time, vms};
 use crate::units::format_duration;
 
 /// Asks and prints.
@@ -195,8 +195,8 @@ fn totals(plan: &PlanInfo, go: usize, confirmed: bool, deadline: Option<Duration
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cli::samples::planned;
-    use crate::preflight::diagnosis::VmHealth;
+    use crate::api::diagnosis::VmHealth;
+    use crate::render::samples::planned;
     use lifeboat_hypervisor::preflight::{Assessment, Finding};
 
     fn render(plan: &PlanInfo, deadline: Option<Duration>) -> String {
@@ -250,7 +250,7 @@ mod tests {
             bytes: 2 << 30,
         };
         let text = render(&plan, Some(Duration::from_secs(60)));
-        let text = crate::cli::samples::gists(&text);
+        let text = crate::render::samples::gists(&text);
         for expect in [
             "BLOCKED\nweb on a1, 1 GiB:\n  - it has a PCI device\n  - b1: no room\n",
             "a3 [host-unreachable]\n",

@@ -14,10 +14,10 @@ use tracing::{Level, error};
 
 use super::{failure::Failure, output::print};
 use crate::{
-    carrier_process::{self, End},
     config::Config,
     daemon,
     demo::{self, DemoOptions},
+    drivers::carrier::process::{self as carrier_process, End},
     lifeline,
     logging::{self, LogLevel, LogTarget},
 };

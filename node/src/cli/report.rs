@@ -7,13 +7,13 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::follow;
 use super::output::{print, print_json};
-use super::problems::with_problems;
-use super::table::{row, table, text};
 use super::vms;
-use super::words::{self, known, maybe_time, percent, rate_in_both, short, size, time};
 use crate::api::{
     Arrived, DoubleInfo, EvacuationInfo, GoneInfo, Measures, Report, Request, VmInfo,
 };
+use crate::render::problems::with_problems;
+use crate::render::table::{row, table, text};
+use crate::render::words::{self, known, maybe_time, percent, rate_in_both, short, size, time};
 
 /// Asks and prints, or follows.
 pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failure> {
@@ -353,7 +353,7 @@ fn against_needed(measures: &Measures) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{api::MovedBy, cli::samples};
+    use crate::{api::MovedBy, render::samples};
 
     #[test]
     fn a_report_is_complete() {

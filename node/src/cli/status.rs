@@ -10,14 +10,14 @@ use super::args::StatusArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
-use super::problems::with_problems;
-use super::table::{Mood, Sheet, cell, row, table, text};
-use super::words::{
+use crate::api::peer_data::{FullStatus, PeerData};
+use crate::api::{EvacuationInfo, HostInfo, LinkInfo, Request, Status};
+use crate::render::problems::with_problems;
+use crate::render::table::{Mood, Sheet, cell, row, table, text};
+use crate::render::words::{
     ended, endless, fallen, lost, maybe_time, percent, rate, rate_in_both, runs_twice, size,
     state_label, time, time_left, uncertain, unseen_sources, vms,
 };
-use crate::api::{EvacuationInfo, HostInfo, LinkInfo, Request, Status};
-use crate::peer_data::{FullStatus, PeerData};
 
 /// Evacuations that ended are shown for so long after they were started: an hour.
 const SHOWN_FOR_MS: u64 = 3_600_000;
@@ -403,8 +403,8 @@ fn sheet_of_evacuations(evacuations: &[&EvacuationInfo]) -> Sheet {
 mod tests {
     use super::*;
     use crate::api::{DoubleInfo, IssuerInfo, SenderInfo, VmInfo};
-    use crate::cli::samples::{self, evacuation, host, link, status, vm};
-    use crate::cli::table::text_within;
+    use crate::render::samples::{self, evacuation, host, link, status, vm};
+    use crate::render::table::text_within;
 
     #[test]
     fn where_all_is_well_there_are_no_problems() {

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use lifeboat_protocol::{codes::Code, problem};
 use serde::Serialize;
 
-use super::words::{self, runs_twice, size, time, uncertain, uncertain_elsewhere, vms};
 use crate::api::{Arrived, EvacuationInfo, GoneInfo, MovedInfo, Report, VmInfo};
+use crate::render::words::{self, runs_twice, size, time, uncertain, uncertain_elsewhere, vms};
 
 /// For how long nothing may be left but what cannot go, or nobody may be heard who knows, before
 /// that counts as the end. A host that is not heard has been silent for `dead_after` already.

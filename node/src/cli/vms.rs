@@ -6,10 +6,10 @@ use super::args::VmsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json, remark};
-use super::problems::with_codes;
-use super::table::{Mood, cell, table, text};
-use super::words::{self, about, short, size};
 use crate::api::{HostInfo, Request, Status, VmInfo};
+use crate::render::problems::with_codes;
+use crate::render::table::{Mood, cell, table, text};
+use crate::render::words::{self, about, short, size};
 
 /// Asks and prints.
 pub(super) async fn run(daemon: &Daemon, args: &VmsArgs) -> Result<(), Failure> {
@@ -149,7 +149,7 @@ fn why(vm: &VmInfo) -> String {
 mod tests {
     use super::*;
     use crate::cli::args::ClientArgs;
-    use crate::cli::samples::{gists, status, vm};
+    use crate::render::samples::{gists, status, vm};
 
     #[test]
     fn groups_are_shown_where_there_are_any() {

@@ -3,38 +3,53 @@
 use std::time::Duration;
 
 use lifeboat_protocol::{
-    EvacuationId, NodeId, SiteId,
+    EvacuationId, Input, Node, NodeId, SiteId,
     command::Command,
     evacuation::{Evacuations, State},
     message::{Stage, VmState},
     plan, problem,
     view::{EvacuationView, VmView},
 };
+use tracing::trace;
 
 use super::{
-    Daemon,
-    checks::Purpose,
-    clock,
-    infos::{
-        fallen_info, gone_info, host_info, link_info, milliseconds, moved_info, state_name, vm_info,
-    },
-    report::no_such_evacuation,
+    checks::{Checks, Purpose},
+    events::EventLog,
+    infos::{host_info, link_info, milliseconds, state_name, vm_info},
+    report::{Reporter, no_such_evacuation},
     survey::Survey,
 };
 use crate::{
     api::{
-        Cancelled, Declared, DoubleInfo, EvacuationInfo, HostInfo, LONGEST_DEADLINE, Request,
-        Started, Status, Terms,
+        Cancelled, Declared, DoubleInfo, HostInfo, LONGEST_DEADLINE, Request, Started, Status,
+        Terms,
+        checks::CheckRequest,
+        peer_data::{FullStatus, PeerData},
     },
+    config::Config,
     control::{self, Responder},
-    peer_data::{FullStatus, PeerData},
-    preflight::report::CheckRequest,
+    drivers::{
+        carrier::Carrier, clock, hypervisor::HypervisorDriver, journal::JournalWriter,
+        transport::Transport,
+    },
 };
 
 /// How long the journal may take to make a person's word durable.
 const DURABLE_WITHIN: Duration = Duration::from_secs(10);
 
-impl Daemon {
+/// What one request may use. It can give the protocol a command and start checks; the drivers are read-only.
+pub(super) struct Handler<'a> {
+    pub(super) node: &'a mut Node,
+    pub(super) checks: &'a mut Checks,
+    pub(super) config: &'a Config,
+    pub(super) events: &'a EventLog,
+    pub(super) transport: &'a Transport,
+    pub(super) journal: &'a JournalWriter,
+    pub(super) hypervisor: &'a HypervisorDriver,
+    pub(super) carrier: &'a Carrier,
+}
+
+impl Handler<'_> {
     /// Answers one request, or says why not.
     pub(super) fn answer(&mut self, request: control::Request) {
         let control::Request { value, responder } = request;
@@ -63,13 +78,13 @@ impl Daemon {
             Request::Evacuate(terms) => match self.terms_to_begin(&terms) {
                 Ok(terms) => {
                     let id = self.new_id();
-                    self.handle(lifeboat_protocol::Input::Command(Command::Evacuate {
+                    self.command(Command::Evacuate {
                         id,
                         from_sites: terms.from_sites,
                         from_hosts: terms.from_hosts,
                         to: terms.to,
                         deadline_ms: terms.deadline_ms,
-                    }));
+                    });
                     let views = self.node.evacuations_view(clock::now());
                     let merged_into = views
                         .into_iter()
@@ -91,7 +106,7 @@ impl Daemon {
                 Err(reason) => wrong(responder, reason),
             },
             Request::Events { follow } => self.tell_events(responder, follow),
-            Request::Report { id } => match self.report(id.as_deref()) {
+            Request::Report { id } => match self.reporter().report(id.as_deref()) {
                 Ok(report) => finish(responder, &report),
                 Err(reason) if id.is_some() => wrong(responder, reason),
                 Err(reason) => refuse(responder, reason),
@@ -99,13 +114,23 @@ impl Daemon {
         }
     }
 
+    fn command(&mut self, command: Command) {
+        let input = Input::Command(command);
+        trace!(?input, "protocol input");
+        self.node.handle(clock::now(), input);
+    }
+
+    fn reporter(&self) -> Reporter<'_> {
+        Reporter::new(self.node, self.config)
+    }
+
     /// Answers once the hosts concerned have been asked.
     fn survey(&mut self, responder: Responder, terms: Terms, purpose: Purpose) {
         let doctor = purpose == Purpose::Doctor;
         match if doctor { self.doctor_terms(terms) } else { self.terms(&terms) } {
             Ok(terms) => {
-                let survey = Survey::new(&self.node, terms, self.hypervisor.preflight().is_some());
-                let survey = if doctor { survey.with_hosts(&self.node) } else { survey };
+                let survey = Survey::new(self.node, terms, self.hypervisor.has_preflight());
+                let survey = if doctor { survey.with_hosts(self.node) } else { survey };
                 self.checks.start_survey(survey, purpose, responder);
             }
             Err(reasons) => wrong(responder, reasons.join("\n")),
@@ -151,10 +176,10 @@ impl Daemon {
             node: self.config.name.clone(),
             site: self.config.own_node().site.clone(),
             hypervisor_down: self.node.hypervisor_down().map(str::to_owned),
-            journal_failed: self.journal_state.failed.clone(),
-            carrier_up: self.carrier_up,
-            carrier_differs: self.carrier_differs.clone(),
-            carrier_failed: self.carrier_failed.clone().filter(|_| !self.carrier_up),
+            journal_failed: self.journal.state().borrow().failed.clone(),
+            carrier_up: self.carrier.is_up(),
+            carrier_differs: self.carrier.differences().map(str::to_owned),
+            carrier_failed: self.carrier.failure().map(str::to_owned),
             uncertain: of_vms(&|one| one.vm.state == VmState::Unknown),
             endless: of_vms(&|one| one.endless),
             doubles: self
@@ -169,7 +194,7 @@ impl Daemon {
                 .node
                 .evacuations_view(now)
                 .into_iter()
-                .map(|view| self.evacuation_info(view))
+                .map(|view| self.reporter().evacuation_info(view))
                 .collect(),
         }
     }
@@ -281,7 +306,7 @@ impl Daemon {
             return refuse(responder, reason);
         }
         let freed = self.node.held_by(node);
-        self.handle(lifeboat_protocol::Input::Command(Command::DeclareDead { node, whole_site }));
+        self.command(Command::DeclareDead { node, whole_site });
         let not_given = self.node.not_given_to(node);
         let (written, mut journal) = (self.node.written(), self.journal.state());
         tokio::spawn(async move {
@@ -326,12 +351,12 @@ impl Daemon {
         }
         for view in &meant {
             let command = Command::Cancel { id: view.id, abort };
-            self.handle(lifeboat_protocol::Input::Command(command));
+            self.command(command);
         }
         let now = self.node.evacuations_view(clock::now());
         let ended: Vec<EvacuationId> = meant.iter().map(|view| view.id).collect();
         let after = |before: EvacuationView| {
-            let goes_on = self.goes_on(&now, &ended, &before);
+            let goes_on = self.reporter().goes_on(&now, &ended, &before);
             let state = now
                 .iter()
                 .find(|view| view.id == before.id)
@@ -347,35 +372,11 @@ impl Daemon {
         finish(responder, &meant.into_iter().map(after).collect::<Vec<_>>());
     }
 
-    /// Of `all` those that go on to move VMs from hosts which one that was ended empties, too.
-    pub(super) fn goes_on(
-        &self,
-        all: &[EvacuationView],
-        ended: &[EvacuationId],
-        of: &EvacuationView,
-    ) -> Vec<String> {
-        let sources = self.sources(of);
-        let others = all
-            .iter()
-            .filter(|other| other.state == State::Active && !other.done)
-            .filter(|other| !ended.contains(&other.id))
-            .filter(|other| self.sources(other).iter().any(|host| sources.contains(host)));
-        others.map(|other| other.id.to_string()).collect()
-    }
-
     /// Whether it still moves a VM.
     fn has_moves(&self, view: &EvacuationView) -> bool {
         let nodes = self.node.nodes_view(clock::now());
         let mut heads = nodes.iter().flat_map(|node| &node.queue.head);
         heads.any(|one| one.evacuation == view.id && one.stage != Stage::Queued)
-    }
-
-    /// The hosts that an evacuation empties.
-    pub(super) fn sources(&self, view: &EvacuationView) -> Vec<String> {
-        let nodes = self.config.nodes.iter();
-        let covered =
-            nodes.filter(|node| view.from.contains(&node.site) || view.from.contains(&node.name));
-        covered.map(|node| node.name.clone()).collect()
     }
 
     fn tell_events(&self, responder: Responder, follow: bool) {
@@ -405,39 +406,6 @@ impl Daemon {
             }
             let _ = responder.finish(&()).await;
         });
-    }
-
-    pub(super) fn evacuation_info(&self, view: EvacuationView) -> EvacuationInfo {
-        // What the hosts tell of their queues belongs to what empties them now.
-        let current = view.state == State::Active;
-        let of_now = |count: u32| if current { count } else { 0 };
-        EvacuationInfo {
-            id: view.id.to_string(),
-            sources: self.sources(&view),
-            initiator: view.initiator,
-            from: view.from,
-            to: view.to,
-            state: state_name(view.state, view.done).to_owned(),
-            merged_into: view.merged_into.map(|id| id.to_string()),
-            barred_by: view.barred_by.map(|id| id.to_string()),
-            age_ms: milliseconds(view.age),
-            counted_from_ms: milliseconds(view.counted_from),
-            deadline_ms: view.deadline.map(milliseconds),
-            deadline_left_ms: view.time_left.filter(|_| current).map(milliseconds),
-            vms_left: of_now(view.vms_left),
-            vms_stuck: of_now(view.stuck),
-            vms_unknown: of_now(view.unknown),
-            vms_not_heard: of_now(view.not_heard),
-            vms_arrived: view.arrived,
-            ended: view.ended.into_iter().map(moved_info).collect(),
-            fallen: view.fallen.into_iter().map(fallen_info).collect(),
-            gone: view.gone.into_iter().map(gone_info).collect(),
-            bytes_left: if current { view.bytes_left } else { 0 },
-            silent: view.silent,
-            distant: view.distant,
-            hypervisor_down: view.hypervisor_down,
-            remaining_ms: view.remaining.filter(|_| current).map(milliseconds),
-        }
     }
 }
 

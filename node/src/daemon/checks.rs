@@ -11,12 +11,17 @@ use tokio::{
 };
 use tracing::debug;
 
-use super::{answer::finish, clock, convert, survey::Survey};
+use super::{answer::finish, survey::Survey};
 use crate::{
+    api::checks::CheckRequest,
     config::Config,
     control::Responder,
-    preflight::{Answers, Checker, Schedule, report::CheckRequest, verdicts},
-    transport::Transport,
+    drivers::{
+        clock,
+        hypervisor::convert,
+        preflight::{Answers, Checker, Schedule, verdicts},
+        transport::Transport,
+    },
 };
 
 /// How long the plan before an unattended evacuation waits for checks.

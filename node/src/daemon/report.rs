@@ -4,26 +4,93 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_protocol::sorted::Set;
 use lifeboat_protocol::{
-    LinkId, VmId,
+    EvacuationId, LinkId, Node, VmId,
     evacuation::State,
     message::VmState,
     view::{EvacuationView, LinkView, NodeView, VmView},
     vm::{Outcome, RunState},
 };
 
-use super::{
-    Daemon, clock,
-    infos::{arrived, late_info, link_info, milliseconds, vm_info},
-    measure,
+use super::infos::{
+    arrived, fallen_info, gone_info, late_info, link_info, milliseconds, moved_info, state_name,
+    vm_info,
 };
-use crate::api::{Arrived, DoubleInfo, MovedBy, Report, VmInfo};
+use crate::api::{Arrived, DoubleInfo, EvacuationInfo, MovedBy, Report, VmInfo, measure};
+use crate::{config::Config, drivers::clock};
 
 /// What is said of an id that nobody knows.
 pub(super) fn no_such_evacuation(id: &str) -> String {
     format!("there is no evacuation {id}; `lifeboat status --all` lists them")
 }
 
-impl Daemon {
+/// Describes evacuations. Reads the protocol's state and never changes it.
+pub(super) struct Reporter<'a> {
+    node: &'a Node,
+    config: &'a Config,
+}
+
+impl<'a> Reporter<'a> {
+    pub(super) fn new(node: &'a Node, config: &'a Config) -> Self {
+        Self { node, config }
+    }
+
+    /// Of `all` those that go on to move VMs from hosts which one that was ended empties, too.
+    pub(super) fn goes_on(
+        &self,
+        all: &[EvacuationView],
+        ended: &[EvacuationId],
+        of: &EvacuationView,
+    ) -> Vec<String> {
+        let sources = self.sources(of);
+        let others = all
+            .iter()
+            .filter(|other| other.state == State::Active && !other.done)
+            .filter(|other| !ended.contains(&other.id))
+            .filter(|other| self.sources(other).iter().any(|host| sources.contains(host)));
+        others.map(|other| other.id.to_string()).collect()
+    }
+
+    /// The hosts that an evacuation empties.
+    fn sources(&self, view: &EvacuationView) -> Vec<String> {
+        let nodes = self.config.nodes.iter();
+        let covered =
+            nodes.filter(|node| view.from.contains(&node.site) || view.from.contains(&node.name));
+        covered.map(|node| node.name.clone()).collect()
+    }
+
+    pub(super) fn evacuation_info(&self, view: EvacuationView) -> EvacuationInfo {
+        // What the hosts tell of their queues belongs to what empties them now.
+        let current = view.state == State::Active;
+        let of_now = |count: u32| if current { count } else { 0 };
+        EvacuationInfo {
+            id: view.id.to_string(),
+            sources: self.sources(&view),
+            initiator: view.initiator,
+            from: view.from,
+            to: view.to,
+            state: state_name(view.state, view.done).to_owned(),
+            merged_into: view.merged_into.map(|id| id.to_string()),
+            barred_by: view.barred_by.map(|id| id.to_string()),
+            age_ms: milliseconds(view.age),
+            counted_from_ms: milliseconds(view.counted_from),
+            deadline_ms: view.deadline.map(milliseconds),
+            deadline_left_ms: view.time_left.filter(|_| current).map(milliseconds),
+            vms_left: of_now(view.vms_left),
+            vms_stuck: of_now(view.stuck),
+            vms_unknown: of_now(view.unknown),
+            vms_not_heard: of_now(view.not_heard),
+            vms_arrived: view.arrived,
+            ended: view.ended.into_iter().map(moved_info).collect(),
+            fallen: view.fallen.into_iter().map(fallen_info).collect(),
+            gone: view.gone.into_iter().map(gone_info).collect(),
+            bytes_left: if current { view.bytes_left } else { 0 },
+            silent: view.silent,
+            distant: view.distant,
+            hypervisor_down: view.hypervisor_down,
+            remaining_ms: view.remaining.filter(|_| current).map(milliseconds),
+        }
+    }
+
     pub(super) fn report(&self, id: Option<&str>) -> Result<Report, String> {
         let now = clock::now();
         let views = self.node.evacuations_view(now);

@@ -5,51 +5,37 @@ use std::{
     fs,
     net::{Ipv4Addr, SocketAddr},
     os::unix::fs::DirBuilderExt,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use anyhow::Context;
-use lifeboat_carrier::{Channel, SetShare};
-use lifeboat_hypervisor::{Hypervisor, preflight::Settings};
+use lifeboat_carrier::Channel;
 use lifeboat_protocol::{
-    Config as Timers, Directory, Incarnation, Node, NodeId,
+    Config as Timers, Directory, Node, NodeId,
     directory::{DEFAULT_WINDOW, LinkSpec},
     units::BytesPerSec,
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    sync::{mpsc, watch},
+    sync::mpsc,
 };
 use tracing::info;
 
-use super::{
-    Daemon, Sources,
-    act::{Endpoint, Means, actor},
-    carrier::{CarrierLink, Rates, Supervisor},
-    checks::Checks,
-    cleanup::Cleanups,
-    clock,
-    events::EventLog,
-    hung::Patience,
-    power::Power,
-    progress, watch as watching,
-    watchdog::Watchdog,
-};
+use super::{Daemon, Sources, checks::Checks, events::EventLog, watchdog::Watchdog};
 use crate::{
-    config::{Config, HypervisorKind, LinkConfig},
+    config::{Config, LinkConfig},
     control::ControlServer,
+    drivers::{
+        carrier::Carrier,
+        clock,
+        host::power::Power,
+        hypervisor::{self, Endpoint, HypervisorDriver},
+        journal::{JournalState, JournalWriter, open_in_time},
+        transport::{self, Limits, Peer},
+    },
     identity::NodeIdentity,
-    journal::{self, Journal, JournalError, JournalState, JournalWriter},
-    transport::{self, Limits, Peer},
 };
-
-/// The journal's record of the daemon's lives. Not a key of the protocol, whose keys begin with its
-/// version byte.
-const LIVES: &[u8] = b"\0lives";
-/// How long a disk may take until the journal is open.
-const OPENS_WITHIN: Duration = Duration::from_secs(30);
 
 /// Runs the daemon until it is told to stop.
 ///
@@ -79,7 +65,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             .await?;
     transport.expect_heartbeats(config.timing.heartbeat);
 
-    let hypervisor = hypervisor(&config)?;
+    let hypervisor = hypervisor::connect(&config)?;
     let me = NodeId::of(&config.name);
     let directory = directory(&config).map_err(anyhow::Error::msg)?;
     let node = Node::new(clock::now(), me, incarnation, timers(&config), directory, &records)
@@ -87,40 +73,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         .with_context(|| config.journal_file().display().to_string())?;
 
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
-    let (hypervisor_sender, hypervisor_events) = mpsc::unbounded_channel();
-    let (carrier_sender, carrier_news) = mpsc::unbounded_channel();
-    let (progress_wanted, asked) = mpsc::unbounded_channel();
-    let carrier = CarrierLink::default();
-    let patience = Patience::default();
-    let supervisor = Supervisor {
-        config_file: config.file.clone(),
-        socket: config.carrier_socket(),
-        log: config.carrier_log(),
-        upstream: bound,
-        link: carrier.clone(),
-        news: carrier_sender,
-        patience: patience.clone(),
-    };
-    let supervisor = tokio::spawn(supervisor.run());
-    let unlimited = (!config.hypervisor.direct).then_some(incarnation);
-    let answers =
-        progress::answer(Arc::clone(&hypervisor), asked, inputs_sender.clone(), unlimited);
-    tokio::spawn(answers);
-    tokio::spawn(watching::inventory(
-        Arc::clone(&hypervisor),
-        Arc::clone(&config),
-        inputs_sender.clone(),
-        hypervisor_sender,
-    ));
-
-    let actor = actor(Means {
-        hypervisor: Arc::clone(&hypervisor),
-        carrier: carrier.clone(),
-        moves_dir: config.moves_dir(),
-        copy_storage: config.hypervisor.copy_storage,
-        direct: config.hypervisor.direct,
-        inputs: inputs_sender.clone(),
-    });
+    let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound, inputs_sender.clone());
+    let checks = Checks::new(Arc::clone(&config), Arc::clone(&hypervisor), transport.clone());
+    let (hypervisor, hypervisor_events) =
+        HypervisorDriver::start(hypervisor, &config, incarnation, carrier.link(), inputs_sender);
     let journal = JournalWriter::start(journal).context("cannot start the journal's thread")?;
     let sources = Sources {
         inputs,
@@ -132,28 +88,15 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     };
     let daemon = Daemon {
         endpoints: endpoints(&config),
-        checks: Checks::new(Arc::clone(&config), Arc::clone(&hypervisor), transport.clone()),
         node,
         transport,
         journal,
         journal_state: JournalState::default(),
         hypervisor,
-        actor,
-        cleanups: Cleanups::default(),
         carrier,
-        supervisor,
-        carrier_up: false,
-        carrier_failed: None,
-        carrier_adopted: false,
+        checks,
         power: Power::default(),
-        carrier_differs: None,
-        carrier_replaced: false,
-        patience,
-        shares: BTreeMap::new(),
-        rates: Rates::default(),
         events: EventLog::new(),
-        progress_wanted,
-        inputs: inputs_sender,
         _control: control,
         config: Arc::clone(&config),
     };
@@ -170,75 +113,6 @@ fn make_private(directory: &Path) -> anyhow::Result<()> {
         .mode(0o751)
         .create(directory)
         .with_context(|| format!("cannot make the directory {}", directory.display()))
-}
-
-/// Opens the journal on a thread of its own, which ends with the program: a disk that hangs would keep the daemon from
-/// saying so.
-async fn open_in_time(
-    path: PathBuf,
-) -> anyhow::Result<(Journal, Incarnation, Vec<journal::Record>)> {
-    let (told, opened) = tokio::sync::oneshot::channel();
-    let name = path.display().to_string();
-    std::thread::Builder::new().name("journal-open".into()).spawn(move || {
-        // Nobody waits for it any more if it took too long.
-        let _ = told.send(open_journal(&path));
-    })?;
-    match tokio::time::timeout(OPENS_WITHIN, opened).await {
-        Ok(opened) => opened.context("the journal could not be opened")?,
-        Err(_) => anyhow::bail!(
-            "the journal {name} cannot be opened: its disk has not answered for {} s. Bring its storage back \
-             and start the daemon again",
-            OPENS_WITHIN.as_secs()
-        ),
-    }
-}
-
-fn open_journal(path: &Path) -> anyhow::Result<(Journal, Incarnation, Vec<journal::Record>)> {
-    let mut journal = Journal::open(path)?;
-    let mut records = journal.load()?;
-    let former = records
-        .iter()
-        .find(|(key, _)| key == LIVES)
-        .and_then(|(_, value)| Some(u64::from_be_bytes(value.as_slice().try_into().ok()?)));
-    records.retain(|(key, _)| key != LIVES);
-    for (key, value) in &records {
-        lifeboat_protocol::journal::read(key, value).map_err(|error| {
-            let reason = format!("it has a record unknown to this version: {error}");
-            JournalError::Damaged { path: path.to_owned(), reason }
-        })?;
-    }
-    // Seconds since 1970 keep lives apart even if a journal is lost; they decide nothing else.
-    let today = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let life = former.map_or(0, |former| former + 1).max(today);
-    journal.put(LIVES, &life.to_be_bytes())?;
-    Ok((journal, Incarnation(life), records))
-}
-
-fn hypervisor(config: &Config) -> anyhow::Result<Arc<dyn Hypervisor>> {
-    match &config.hypervisor.kind {
-        HypervisorKind::Embedded { socket } => {
-            Ok(lifeboat_hypervisor::embedded::EmbeddedHypervisor::connect(socket.clone()))
-        }
-        HypervisorKind::Libvirt { uri } => libvirt(config, uri, config.driver_settings()?),
-    }
-}
-
-#[cfg(feature = "libvirt")]
-fn libvirt(config: &Config, uri: &str, settings: Settings) -> anyhow::Result<Arc<dyn Hypervisor>> {
-    use lifeboat_hypervisor::libvirt::{LibvirtConfig, LibvirtHypervisor, Storage};
-    let storage = if config.hypervisor.copy_storage { Storage::Local } else { Storage::Shared };
-    let definitions = config.state_dir.join("definitions");
-    let config = LibvirtConfig { storage, definitions, ..LibvirtConfig::at(uri) };
-    Ok(LibvirtHypervisor::connect_with(config, settings))
-}
-
-#[cfg(not(feature = "libvirt"))]
-fn libvirt(config: &Config, _uri: &str, _: Settings) -> anyhow::Result<Arc<dyn Hypervisor>> {
-    anyhow::bail!(
-        "{} asks for the libvirt hypervisor, but this lifeboat was built without it: build it with \
-         `cargo build --release --features libvirt`, or set kind = \"embedded\" to try things out",
-        config.file.display()
-    )
 }
 
 pub(crate) fn timers(config: &Config) -> Timers {
@@ -283,24 +157,6 @@ fn endpoints(config: &Config) -> BTreeMap<NodeId, Endpoint> {
         addresses: node.addresses.clone(),
     };
     config.nodes.iter().map(|node| (NodeId::of(&node.name), endpoint(node))).collect()
-}
-
-/// Tells the carrier the newest share of a link whenever it changes. A share that could not be told
-/// is told again, as long as it is the newest.
-pub(super) fn shares(carrier: &CarrierLink) -> watch::Sender<Option<SetShare>> {
-    let (sender, mut shares) = watch::channel(None);
-    let carrier = carrier.clone();
-    tokio::spawn(async move {
-        while shares.changed().await.is_ok() {
-            let Some(share) = shares.borrow_and_update().clone() else { continue };
-            let told = async { carrier.client()?.set_share(share).await };
-            if told.await.is_err() {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-                shares.mark_changed();
-            }
-        }
-    });
-    sender
 }
 
 /// SIGTERM or SIGINT.

@@ -17,15 +17,17 @@ use lifeboat_protocol::{
 };
 use tokio::time::Instant;
 
-use super::{
-    clock, convert,
-    infos::{host_info, plan_info},
-};
-use crate::preflight::{
-    Answers, Checker,
-    diagnosis::{Diagnosis, HostHealth, VmHealth},
-    report::CheckedPlan,
-    verdicts,
+use super::infos::{host_info, plan_info};
+use crate::{
+    api::{
+        checks::CheckedPlan,
+        diagnosis::{Diagnosis, HostHealth, VmHealth},
+    },
+    drivers::{
+        clock,
+        hypervisor::convert,
+        preflight::{Answers, Checker, verdicts},
+    },
 };
 
 /// Most destinations that one source contacts.

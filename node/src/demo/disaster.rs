@@ -6,8 +6,8 @@ use super::{
     cluster::Cluster,
     options::Kill,
     picture::{Phase, Picture},
-    record::KillRecord,
 };
+use crate::api::demo::KillRecord;
 
 /// From the death of a daemon to its return.
 const DOWN_FOR: Duration = Duration::from_secs(8);
@@ -111,9 +111,9 @@ fn is_due(victim: &Victim, at_ms: u64, picture: &Picture) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::{
-        guests,
-        samples::{options, setting},
+    use crate::{
+        demo::{guests, options::options},
+        render::samples::demo::setting,
     };
 
     #[test]

@@ -12,7 +12,7 @@ use lifeboat_sim_net::live::hypervisor::{Uuid, protocol::Definition};
 use serde_json::json;
 
 use super::options::DemoOptions;
-use crate::{daemon::measure::alone_ms, units::ByteSize};
+use crate::{api::measure::alone_ms, units::ByteSize};
 
 const MIB: u64 = 1 << 20;
 const PAGE: u64 = 4096;
@@ -134,7 +134,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::demo::samples::options;
+    use crate::demo::options::options;
 
     #[test]
     fn the_default_is_a_gibibyte_and_a_half_on_all_hosts() {

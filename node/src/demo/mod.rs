@@ -12,15 +12,10 @@ mod options;
 mod outputs;
 mod picture;
 mod place;
-mod record;
-#[cfg(test)]
-mod samples;
 mod screen;
 mod summary;
-mod timeline;
 mod verdict;
 mod watch;
-mod words;
 
 use std::{
     io::{self, Write},
@@ -36,7 +31,11 @@ use tokio::{
 };
 
 use crate::{
-    api::{Request, Started, Status, Terms},
+    api::{
+        Request, Started, Status, Terms,
+        demo::{Happening, Record, Setting, Verdict, measured},
+    },
+    render::{timeline, words},
     units::{ByteSize, format_duration},
 };
 use cluster::{Cluster, Layout};
@@ -45,10 +44,8 @@ pub use options::{DemoOptions, Kill};
 use outputs::Outputs;
 use picture::Picture;
 use place::Place;
-use record::{Happening, Record, Setting};
 pub use screen::NobodyReads;
 use screen::Screen;
-use verdict::Verdict;
 use watch::Watch;
 
 /// Between two pictures.
@@ -329,7 +326,7 @@ impl Show {
         let Picture { setting, vms, link, shares, .. } = self.picture;
         let wan_sent_bytes = wan_after.0.saturating_sub(self.wan_before.0);
         Record {
-            measures: record::measured(&vms, setting.capacity_bytes_per_sec, wan_sent_bytes),
+            measures: measured(&vms, setting.capacity_bytes_per_sec, wan_sent_bytes),
             setting,
             vms,
             link,

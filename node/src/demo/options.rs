@@ -143,6 +143,22 @@ fn rtt(text: &str) -> Result<Duration, String> {
     Ok(rtt)
 }
 
+/// The defaults, for tests.
+#[cfg(test)]
+pub(super) fn options() -> DemoOptions {
+    DemoOptions {
+        hosts: 4,
+        vms: 16,
+        wan: Rate::from_bits_per_sec(400_000_000),
+        rtt: Duration::from_millis(40),
+        seed: 1,
+        kill: Kill::Initiator,
+        json: None,
+        svg: None,
+        keep: None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;

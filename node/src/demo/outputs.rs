@@ -107,7 +107,7 @@ impl Drop for Output {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::samples::options;
+    use crate::demo::options::options;
 
     fn named(json: Option<PathBuf>, svg: Option<PathBuf>) -> anyhow::Result<Outputs> {
         Outputs::open(&DemoOptions { json, svg, ..options() })

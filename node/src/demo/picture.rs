@@ -7,11 +7,8 @@ use std::collections::VecDeque;
 
 use lifeboat_sim_net::live::hypervisor::protocol::{Definition, Description, Event, State};
 
-use super::{
-    record::{Attempt, LinkSample, Setting, Share, ShareSample, VmRecord},
-    verdict::is_live,
-    watch::News,
-};
+use super::{verdict::is_live, watch::News};
+use crate::api::demo::{Attempt, LinkSample, Setting, Share, ShareSample, VmRecord};
 use crate::{
     api::{Report, VmInfo},
     units::ByteSize,
@@ -358,10 +355,8 @@ mod tests {
     use super::*;
     use crate::{
         api::Report,
-        demo::{
-            guests,
-            samples::{options, report, setting},
-        },
+        demo::{guests, options::options},
+        render::samples::demo::{report, setting},
     };
 
     struct Play {

@@ -6,12 +6,12 @@ use std::io::{self, IsTerminal, Write};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use thiserror::Error;
 
-use super::{
-    picture::{Now, Phase, Picture},
-    record::{Share, VmRecord},
-    words::{percent, rate, vms},
-};
+use super::picture::{Now, Phase, Picture};
 use crate::units::ByteSize;
+use crate::{
+    api::demo::{Share, VmRecord},
+    render::words::{rate, vms, whole_percent},
+};
 
 /// Most VMs with a line of their own.
 const LINES: usize = 16;
@@ -179,7 +179,7 @@ fn arrival(vm: &VmRecord) -> String {
 }
 
 fn bar(part: u64, whole: u64) -> String {
-    let full = usize::try_from(percent(part, whole)).unwrap_or(100).min(100) * BAR / 100;
+    let full = usize::try_from(whole_percent(part, whole)).unwrap_or(100).min(100) * BAR / 100;
     format!("[{}{}]", "=".repeat(full), " ".repeat(BAR - full))
 }
 
@@ -189,7 +189,7 @@ fn link(picture: &Picture) -> String {
         "{} of {} ({}%)",
         rate(picture.rate()),
         rate(capacity),
-        percent(picture.rate(), capacity)
+        whole_percent(picture.rate(), capacity)
     )
 }
 
@@ -220,11 +220,10 @@ fn time_left(picture: &Picture) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::{
-        DemoOptions, guests,
-        record::Setting,
-        samples::{options, report, setting},
-        watch::News,
+    use crate::{
+        api::demo::Setting,
+        demo::{DemoOptions, guests, options::options, watch::News},
+        render::samples::demo::{report, setting},
     };
 
     fn names(options: &DemoOptions) -> Vec<String> {

@@ -1,8 +1,8 @@
 //! What is said at the end, for people.
 
-use super::{
-    record::{KillRecord, Record, VmRecord},
-    words::{percent, rate, seconds, vms},
+use crate::{
+    api::demo::{KillRecord, Record, VmRecord},
+    render::words::{rate, seconds, vms, whole_percent},
 };
 use crate::{
     api::{Arrived, Measures},
@@ -56,7 +56,7 @@ fn row(vm: &VmRecord) -> String {
         known(&|seen| Some(seconds(seen.end_ms))),
         known(&|seen| Some(seconds(seen.end_ms.saturating_sub(seen.start_ms)))),
         known(&|seen| Some(format!("{}ms", seen.downtime_ms?))),
-        known(&|seen| Some(format!("{}%", percent(seen.bytes_sent?, seen.bytes_needed)))),
+        known(&|seen| Some(format!("{}%", whole_percent(seen.bytes_sent?, seen.bytes_needed)))),
         known(&|seen| Some(seen.attempts.to_string())),
     )
 }
@@ -123,7 +123,7 @@ fn figures(record: &Record, measures: &Measures) -> String {
             "Link use           {} of {} from the command to the last arrival",
             measures
                 .link_use_permille
-                .map_or_else(|| "?".to_owned(), |used| format!("{}%", percent(used, 1000))),
+                .map_or_else(|| "?".to_owned(), |used| format!("{}%", whole_percent(used, 1000))),
             rate(capacity)
         ),
         format!(
@@ -151,7 +151,7 @@ fn bytes_sent(measures: &Measures) -> String {
         "Bytes sent         {} for {} that had to be sent ({}%)",
         ByteSize(sent),
         ByteSize(needed),
-        percent(sent, needed)
+        whole_percent(sent, needed)
     );
     if measures.bytes_saved > 0 {
         text += &format!("; compression saved {}", ByteSize(measures.bytes_saved));
@@ -208,7 +208,10 @@ fn pause(milliseconds: Option<u64>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::demo::{record::measured, samples::record, verdict::Fate};
+    use crate::{
+        api::demo::{Fate, measured},
+        render::samples::demo::record,
+    };
 
     #[test]
     fn every_vm_is_accounted_for() {

@@ -1,14 +1,12 @@
 //! Whether every VM arrived once, intact. Believes no daemon: asks every hypervisor.
 
-use std::fmt;
-
 use lifeboat_sim_net::live::hypervisor::{
     Uuid,
     protocol::{Description, Inspection, Request, State},
 };
-use serde::Serialize;
 
 use super::cluster::Cluster;
+use crate::api::demo::{Fate, Verdict};
 
 /// One VM before the evacuation.
 #[derive(Debug, Clone)]
@@ -34,105 +32,16 @@ pub(super) struct Sighting {
     pub(super) inspection: Option<Inspection>,
 }
 
-/// What became of one VM.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(tag = "fate", rename_all = "snake_case")]
-pub(super) enum Fate {
-    /// It runs at the other site, once, and is what it was.
-    Intact {
-        /// Where.
-        host: String,
-    },
-    /// It is nowhere.
-    Missing,
-    /// It is live at several hosts.
-    Twice {
-        /// Where.
-        hosts: Vec<String>,
-    },
-    /// It has not left.
-    Behind {
-        /// Where.
-        host: String,
-    },
-    /// It is there and does not run.
-    NotRunning {
-        /// Where.
-        host: String,
-        /// What is there.
-        state: State,
-    },
-    /// Its guest was started anew.
-    Rebooted {
-        /// Where.
-        host: String,
-    },
-    /// Its guest has not executed since.
-    StoodStill {
-        /// Where.
-        host: String,
-    },
-    /// Its memory does not hold what its guest wrote.
-    Damaged {
-        /// Where.
-        host: String,
-        /// How many pages.
-        wrong_pages: u64,
-    },
-    /// Its guest could not be asked.
-    Unverified {
-        /// Where.
-        host: String,
-    },
+fn verdict_of(seen: &[(Before, Vec<Sighting>)], pages_verified: u64) -> Verdict {
+    let fates = seen
+        .iter()
+        .map(|(before, sightings)| (before.name.clone(), fate(&before.inspection, sightings)));
+    Verdict::new(fates.collect(), pages_verified)
 }
 
-impl fmt::Display for Fate {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Intact { host } => write!(out, "runs on {host}, intact"),
-            Self::Missing => write!(out, "is LOST: no host has it"),
-            Self::Twice { hosts } => write!(out, "is live TWICE: on {}", hosts.join(" and ")),
-            Self::Behind { host } => write!(out, "is still on {host}"),
-            Self::NotRunning { host, state } => {
-                write!(out, "does not run: {host} has it as {state:?}")
-            }
-            Self::Rebooted { host } => write!(out, "was REBOOTED on its way to {host}"),
-            Self::StoodStill { host } => write!(out, "has not executed since it is on {host}"),
-            Self::Damaged { host, wrong_pages } => {
-                write!(out, "is DAMAGED: {wrong_pages} wrong pages on {host}")
-            }
-            Self::Unverified { host } => write!(out, "could not be inspected on {host}"),
-        }
-    }
-}
-
-/// What became of all of them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Verdict {
-    /// Each VM by name.
-    pub(super) vms: Vec<(String, Fate)>,
-    /// Pages that were looked at.
-    pub(super) pages_verified: u64,
-    /// Whether every VM arrived once, intact.
-    pub(super) all_intact: bool,
-}
-
-impl Verdict {
-    /// From what was seen.
-    pub(super) fn new(seen: &[(Before, Vec<Sighting>)], pages_verified: u64) -> Self {
-        let vms: Vec<(String, Fate)> = seen
-            .iter()
-            .map(|(before, sightings)| (before.name.clone(), fate(&before.inspection, sightings)))
-            .collect();
-        let all_intact =
-            !vms.is_empty() && vms.iter().all(|(_, fate)| matches!(fate, Fate::Intact { .. }));
-        Self { vms, pages_verified, all_intact }
-    }
-
-    /// Those that did not arrive once and intact.
-    pub(super) fn failures(&self) -> impl Iterator<Item = &(String, Fate)> {
-        self.vms.iter().filter(|(_, fate)| !matches!(fate, Fate::Intact { .. }))
-    }
+fn not_running(sighting: &Sighting) -> Fate {
+    let state = serde_json::json!(sighting.state).as_str().unwrap_or_default().to_owned();
+    Fate::NotRunning { host: sighting.host.clone(), state }
 }
 
 /// Whether a guest with memory is there that could run on.
@@ -144,12 +53,7 @@ fn fate(before: &Inspection, sightings: &[Sighting]) -> Fate {
     let live: Vec<&Sighting> = sightings.iter().filter(|one| is_live(one.state)).collect();
     let there = match live.as_slice() {
         [one] => *one,
-        [] => {
-            return sightings.first().map_or(Fate::Missing, |one| Fate::NotRunning {
-                host: one.host.clone(),
-                state: one.state,
-            });
-        }
+        [] => return sightings.first().map_or(Fate::Missing, not_running),
         several => {
             return Fate::Twice { hosts: several.iter().map(|one| one.host.clone()).collect() };
         }
@@ -158,7 +62,7 @@ fn fate(before: &Inspection, sightings: &[Sighting]) -> Fate {
     let Some(after) = &there.inspection else { return Fate::Unverified { host } };
     match after.wrong_pages {
         _ if there.site != "b" => Fate::Behind { host },
-        _ if there.state != State::Running => Fate::NotRunning { host, state: there.state },
+        _ if there.state != State::Running => not_running(there),
         _ if after.boot_id != before.boot_id => Fate::Rebooted { host },
         _ if after.ticks <= before.ticks => Fate::StoodStill { host },
         None => Fate::Unverified { host },
@@ -215,7 +119,7 @@ pub(super) async fn judge(cluster: &Cluster, vms: Vec<Before>) -> anyhow::Result
             });
         }
     }
-    Ok(Verdict::new(&seen, pages))
+    Ok(verdict_of(&seen, pages))
 }
 
 #[cfg(test)]
@@ -250,7 +154,7 @@ mod tests {
             inspection: inspection(10),
         };
         let good = (before("good"), vec![sighting("b1", State::Running)]);
-        let verdict = Verdict::new(&[good, (before("planted"), sightings)], 2);
+        let verdict = verdict_of(&[good, (before("planted"), sightings)], 2);
         assert_eq!(verdict.failures().count(), usize::from(!verdict.all_intact));
         (verdict.vms[1].1.clone(), verdict.all_intact)
     }
@@ -288,11 +192,11 @@ mod tests {
         check(vec![sighting("a1", State::Running)], Fate::Behind { host: "a1".to_owned() });
         check(
             vec![sighting("b1", State::Paused)],
-            Fate::NotRunning { host: host(), state: State::Paused },
+            Fate::NotRunning { host: host(), state: "paused".to_owned() },
         );
         check(
             vec![sighting("a1", State::MovedAway)],
-            Fate::NotRunning { host: "a1".to_owned(), state: State::MovedAway },
+            Fate::NotRunning { host: "a1".to_owned(), state: "moved_away".to_owned() },
         );
         check(changed(|it| it.boot_id = "second".to_owned()), Fate::Rebooted { host: host() });
         check(changed(|it| it.ticks = 10), Fate::StoodStill { host: host() });
@@ -308,6 +212,6 @@ mod tests {
 
     #[test]
     fn nothing_is_not_everything() {
-        assert!(!Verdict::new(&[], 0).all_intact);
+        assert!(!verdict_of(&[], 0).all_intact);
     }
 }

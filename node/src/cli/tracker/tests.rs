@@ -1,7 +1,7 @@
 //! What is told of an evacuation while it is followed, and how that ends.
 
 use super::*;
-use crate::cli::samples::{arrived, evacuation, fallen, gist, gone, late, moved, report, vm};
+use crate::render::samples::{arrived, evacuation, fallen, gist, gone, late, moved, report, vm};
 
 /// Reports that come a second apart.
 struct Play {

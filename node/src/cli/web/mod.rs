@@ -30,13 +30,10 @@ use super::{
     connect::Daemon,
     failure::Failure,
     output::{print_json_line, remark},
-    problems::with_codes,
     status::problems,
 };
-use crate::{
-    api::{Report, Request, VmInfo},
-    peer_data::FullStatus,
-};
+use crate::api::{Report, Request, VmInfo, peer_data::FullStatus};
+use crate::render::problems::with_codes;
 
 const PAGE: &str = include_str!("page.html");
 /// Nothing from elsewhere, and nobody else's frame around it.

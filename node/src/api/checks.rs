@@ -1,0 +1,86 @@
+//! A plan together with the checks behind it, as sent over the control socket.
+
+use std::collections::BTreeMap;
+
+use lifeboat_hypervisor::preflight::{Assessment, FileDecision, Finding};
+use serde::{Deserialize, Serialize};
+
+use crate::api::{PlanInfo, PlannedVmInfo, Terms};
+
+/// By destination host: its assessment of one VM, or why there is none.
+type Answers = BTreeMap<String, Result<Assessment, String>>;
+
+/// Control requests that wait for checks. They extend [`crate::api::Request`], which is public and exhaustive.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+pub(crate) enum CheckRequest {
+    /// As `plan`, but waits for slow hosts. Answer: [`CheckedPlan`].
+    FullPlan(Terms),
+    /// Empty lists select this site and all others. Answer: [`super::diagnosis::Diagnosis`].
+    Doctor(Terms),
+}
+
+impl CheckRequest {
+    pub(crate) const OPS: [&str; 2] = ["full_plan", "doctor"];
+    /// How long the daemon waits for the checks.
+    pub(crate) const WITHIN: std::time::Duration = std::time::Duration::from_secs(45);
+}
+
+/// A [`PlanInfo`] with one more key.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CheckedPlan {
+    #[serde(flatten)]
+    pub(crate) plan: PlanInfo,
+    /// By VM id, then by destination host. Absent if the hypervisor has no checks; VMs under way are left out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) checks: Option<BTreeMap<String, BTreeMap<String, Check>>>,
+}
+
+/// One VM checked against one destination.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Check {
+    /// Why the check is missing or incomplete.
+    pub(crate) unchecked: Option<String>,
+    pub(crate) findings: Vec<Finding>,
+    /// Empty if the VM goes to another host.
+    pub(crate) files: Vec<FileDecision>,
+}
+
+impl CheckedPlan {
+    /// `answers`: by VM id.
+    pub(crate) fn new(plan: PlanInfo, mut answers: BTreeMap<String, Answers>) -> Self {
+        let of_vm = |vm: &PlannedVmInfo| Some((vm.id.clone(), checks(vm, answers.remove(&vm.id)?)));
+        Self { checks: Some(plan.vms.iter().filter_map(of_vm).collect()), plan }
+    }
+
+    /// The VM's checks, by destination.
+    pub(crate) fn of(&self, vm: &PlannedVmInfo) -> impl Iterator<Item = (&String, &Check)> {
+        self.checks.as_ref().and_then(|checks| checks.get(&vm.id)).into_iter().flatten()
+    }
+
+    /// The destination that the VM would go to, and its check.
+    pub(crate) fn chosen(&self, vm: &PlannedVmInfo) -> Option<(&String, &Check)> {
+        self.checks.as_ref()?.get(&vm.id)?.get_key_value(vm.to.as_ref()?)
+    }
+}
+
+fn checks(vm: &PlannedVmInfo, mut answers: Answers) -> BTreeMap<String, Check> {
+    if let Some(to) = &vm.to {
+        answers.entry(to.clone()).or_insert_with(|| Err(format!("{to} was not asked")));
+    }
+    let checks = answers.into_iter().map(|(host, answer)| {
+        let elsewhere = vm.to.as_ref().is_some_and(|to| *to != host);
+        let check = match answer {
+            Ok(found) => Check {
+                unchecked: found.is_provisional().then(|| {
+                    "checksums of files that both hosts have are still being computed".into()
+                }),
+                findings: found.findings,
+                files: if elsewhere { Vec::new() } else { found.files },
+            },
+            Err(why) => Check { unchecked: Some(why), ..Check::default() },
+        };
+        (host, check)
+    });
+    checks.collect()
+}

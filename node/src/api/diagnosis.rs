@@ -1,0 +1,137 @@
+//! The result of `lifeboat doctor`: each problem of a host or a VM, with its fix.
+
+use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::codes::Code;
+use serde::{Deserialize, Serialize};
+
+use super::checks::CheckedPlan;
+use crate::api::{HostInfo, PlanInfo, PlannedVmInfo};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Diagnosis {
+    /// Whether everything was checked and nothing blocks.
+    pub(crate) ready: bool,
+    pub(crate) hosts: Vec<HostHealth>,
+    pub(crate) vms: Vec<VmHealth>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HostHealth {
+    pub(crate) name: String,
+    pub(crate) ready: bool,
+    pub(crate) findings: Vec<Finding>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VmHealth {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) from: String,
+    pub(crate) to: Option<String>,
+    pub(crate) ready: bool,
+    pub(crate) findings: Vec<Finding>,
+}
+
+impl Diagnosis {
+    pub(crate) fn new(hosts: Vec<HostHealth>, vms: Vec<VmHealth>) -> Self {
+        Self {
+            ready: hosts.iter().all(|host| host.ready) && vms.iter().all(|vm| vm.ready),
+            hosts,
+            vms,
+        }
+    }
+}
+
+impl HostHealth {
+    pub(crate) fn new(name: String, findings: Vec<Finding>) -> Self {
+        Self { name, ready: passes(&findings), findings }
+    }
+
+    /// Combines a host's own findings with what its heartbeats say.
+    pub(crate) fn of(host: HostInfo, own: Result<Vec<Finding>, String>, plan: &PlanInfo) -> Self {
+        let name = host.name;
+        let answered = own.is_ok();
+        let mut findings = own.unwrap_or_else(|why| {
+            let fix = format!("run `systemctl status lifeboat` and `lifeboat doctor` on {name}");
+            vec![Finding::blocker(Code::HostUnchecked.name(), why, fix)]
+        });
+        let heard = matches!(host.state.as_str(), "alive" | "suspected");
+        if heard && !host.hypervisor_up {
+            let fix = format!("start it; `lifeboat status` on {name} shows the error");
+            findings.push(Finding::blocker(
+                Code::HypervisorDown.name(),
+                "the hypervisor does not answer",
+                fix,
+            ));
+        }
+        if let Some(part) = host.lacks.filter(|_| heard) {
+            findings.push(Finding::blocker(
+                &format!("{part}-failed"),
+                format!("the {part} does not work"),
+                format!("correct the error that `lifeboat status` shows on {name}"),
+            ));
+        }
+        let unknown = [&plan.silent, &plan.untold, &plan.not_told_yet];
+        if answered && unknown.iter().any(|hosts| hosts.contains(&name)) {
+            let fix = format!("run `lifeboat doctor --from {name}` on {name}");
+            findings.push(Finding::blocker(
+                Code::VmsUnknown.name(),
+                "its VMs are not known here",
+                fix,
+            ));
+        }
+        Self::new(name, findings)
+    }
+}
+
+impl VmHealth {
+    /// `obstacles`: those of the VM's reasons that no destination can remove.
+    pub(crate) fn of(vm: &PlannedVmInfo, obstacles: &[String], plan: &CheckedPlan) -> Self {
+        let mut by_finding: Vec<(&Finding, Vec<&str>)> = Vec::new();
+        for (host, check) in plan.of(vm) {
+            for finding in &check.findings {
+                match by_finding.iter_mut().find(|(known, _)| *known == finding) {
+                    Some((_, hosts)) => hosts.push(host),
+                    None => by_finding.push((finding, vec![host])),
+                }
+            }
+        }
+        let is_new = |reason: &&String| {
+            !by_finding.iter().any(|(known, _)| reason.ends_with(&known.to_string()))
+        };
+        let mut findings: Vec<Finding> =
+            vm.reasons.iter().filter(is_new).map(|reason| from_reason(reason, obstacles)).collect();
+        for (finding, hosts) in by_finding {
+            let mut finding = finding.clone();
+            finding.problem = format!("{}: {}", hosts.join(", "), finding.problem);
+            // A host that cannot take the VM is only a warning while another one can.
+            finding.blocks &= vm.to.is_none();
+            findings.push(finding);
+        }
+        if let Some(why) = plan.chosen(vm).and_then(|(_, check)| check.unchecked.as_ref()) {
+            let fix = "correct any problem of the hosts, then run `lifeboat doctor` again";
+            findings.push(Finding::blocker(Code::VmUnchecked.name(), why, fix));
+        }
+        let PlannedVmInfo { id, name, from, to, .. } = vm.clone();
+        Self { id, name, from, to, ready: passes(&findings), findings }
+    }
+}
+
+/// The protocol gives reasons as text. Some have the form of a printed finding, `problem; fix [code]`.
+fn from_reason(reason: &String, obstacles: &[String]) -> Finding {
+    if let Some((text, code)) = lifeboat_protocol::codes::split(reason)
+        && let Some((problem, fix)) = text.rsplit_once("; ")
+    {
+        return Finding::blocker(code, problem, fix);
+    }
+    let (code, fix) = if obstacles.contains(reason) {
+        (Code::VmObstacle.name(), "remove this obstacle from the VM, or move the VM by hand")
+    } else {
+        (Code::NotPlaced.name(), "correct this on the host named, or choose another site with --to")
+    };
+    Finding::blocker(code, reason, fix)
+}
+
+fn passes(findings: &[Finding]) -> bool {
+    !findings.iter().any(|finding| finding.blocks)
+}

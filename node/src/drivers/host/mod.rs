@@ -1,0 +1,5 @@
+//! The local host's memory, processors, network interfaces and battery.
+
+pub mod figures;
+pub(super) mod memory_of_others;
+pub(crate) mod power;

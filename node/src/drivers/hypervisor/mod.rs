@@ -1,0 +1,87 @@
+//! The daemon's side of the hypervisor: runs each VM's tasks in order, and reports VMs, events and progress.
+
+mod act;
+mod cleanup;
+mod connect;
+pub(crate) mod convert;
+mod last_pages;
+mod progress;
+mod queues;
+mod watch;
+
+use std::sync::Arc;
+
+use lifeboat_hypervisor::{Hypervisor, HypervisorEvent};
+use lifeboat_protocol::{Incarnation, Input, Node, VmId};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::carrier::CarrierLink;
+use crate::config::Config;
+pub(crate) use act::{Endpoint, Task};
+use act::{Means, actor};
+use cleanup::Cleanups;
+pub(crate) use connect::connect;
+pub(crate) use progress::{Asked, GRAIN, Pause};
+use queues::Queues;
+
+/// No method waits for the hypervisor. Results arrive as protocol inputs.
+pub(crate) struct HypervisorDriver {
+    hypervisor: Arc<dyn Hypervisor>,
+    queues: Queues<Task>,
+    cleanups: Cleanups,
+    progress_wanted: UnboundedSender<Asked>,
+}
+
+impl HypervisorDriver {
+    /// Starts to watch the hypervisor. Also returns its events.
+    pub(crate) fn start(
+        hypervisor: Arc<dyn Hypervisor>,
+        config: &Arc<Config>,
+        incarnation: Incarnation,
+        carrier: CarrierLink,
+        inputs: UnboundedSender<Input>,
+    ) -> (Self, UnboundedReceiver<HypervisorEvent>) {
+        let (progress_wanted, asked) = unbounded_channel();
+        let unlimited = (!config.hypervisor.direct).then_some(incarnation);
+        tokio::spawn(progress::answer(Arc::clone(&hypervisor), asked, inputs.clone(), unlimited));
+        let (sender, events) = unbounded_channel();
+        let watched = Arc::clone(&hypervisor);
+        tokio::spawn(watch::inventory(watched, Arc::clone(config), inputs.clone(), sender));
+        let queues = actor(Means {
+            hypervisor: Arc::clone(&hypervisor),
+            carrier,
+            moves_dir: config.moves_dir(),
+            copy_storage: config.hypervisor.copy_storage,
+            direct: config.hypervisor.direct,
+            inputs,
+        });
+        (Self { hypervisor, queues, cleanups: Cleanups::default(), progress_wanted }, events)
+    }
+
+    /// Whether the hypervisor can check VMs against destinations.
+    pub(crate) fn has_preflight(&self) -> bool {
+        self.hypervisor.preflight().is_some()
+    }
+
+    pub(crate) fn submit(&mut self, vm: VmId, task: Task) {
+        self.queues.submit(vm, task);
+    }
+
+    pub(crate) fn ask_progress(&self, asked: Asked) {
+        // The poller has ended only if the daemon has.
+        let _ = self.progress_wanted.send(asked);
+    }
+
+    /// Has the driver clean up after migrations that the protocol has finished with.
+    pub(crate) fn clean_up(&mut self, node: &Node) {
+        let Some(preflight) = self.hypervisor.preflight() else { return };
+        for vm in preflight.unconcluded().into_iter().map(convert::vm_id) {
+            if node.departures().get(vm).is_none()
+                && node.arrivals().get(vm).is_none()
+                && let Some(ticket) = self.cleanups.admit(vm)
+            {
+                self.queues.submit(vm, Task::Conclude(ticket));
+            }
+        }
+    }
+}

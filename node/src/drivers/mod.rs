@@ -1,0 +1,10 @@
+//! The daemon's I/O. Each driver owns its state and tasks, and reports to the daemon's loop through channels or
+//! return values. A driver may read the protocol's `Node`, but only the daemon changes it.
+
+pub(crate) mod carrier;
+pub(crate) mod clock;
+pub(crate) mod host;
+pub(crate) mod hypervisor;
+pub mod journal;
+pub(crate) mod preflight;
+pub mod transport;

@@ -1,0 +1,112 @@
+//! Enforces which module of `src/` may import which. Test code is exempt.
+
+use std::{fs, path::Path};
+
+/// Any module may import these.
+const SHARED: &str =
+    "units legible identity lifeline logging lifeboat_protocol::codes lifeboat_protocol::problem";
+
+/// A directory or file, and what it may import besides its own top-level module. Matching rows add up.
+const RULES: &[(&str, &str)] = &[
+    ("config/", "lifeboat_protocol::Config lifeboat_hypervisor::preflight"),
+    ("drivers/", "config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor"),
+    (
+        "daemon/",
+        "drivers control api config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor",
+    ),
+    ("render/", "api"),
+    ("cli/", "api control config render"),
+    ("demo/", "api control config render lifeboat_sim_net"),
+    // The launchers.
+    ("cli/processes.rs", "daemon demo drivers::carrier::process lifeboat_carrier lifeboat_sim_net"),
+    ("cli/args/", "demo::DemoOptions"),
+    // Findings are plain data, sent as the hypervisor reports them.
+    ("api/checks.rs", "lifeboat_hypervisor::preflight"),
+    ("api/diagnosis.rs", "lifeboat_hypervisor::preflight"),
+    // Formulas, wording and constants that must match the protocol's.
+    ("api/measure.rs", "lifeboat_protocol::vm::precopy_time"),
+    ("render/words.rs", "lifeboat_protocol::view lifeboat_protocol::node::foresight"),
+    ("cli/status.rs", "lifeboat_protocol::wire"),
+    // `doctor` also works without a daemon.
+    ("cli/doctor.rs", "drivers::preflight::ports lifeboat_hypervisor::preflight"),
+    // Chooses the problem code when the daemon cannot start.
+    ("cli/failure.rs", "drivers::journal::JournalError"),
+    ("daemon/mod.rs", "compat::daemon"),
+];
+
+/// Files that only re-export or call the others.
+const EXEMPT: [&str; 5] = ["lib.rs", "main.rs", "compat.rs", "fuzz.rs", "documents.rs"];
+
+/// Expands the path or `use` tree at the start of `text`. Returns the text after it.
+fn expand<'a>(prefix: &str, text: &'a str, paths: &mut Vec<String>) -> &'a str {
+    let text = text.trim_start();
+    let end = text.find(|c: char| !c.is_alphanumeric() && !"_:*".contains(c)).unwrap_or(text.len());
+    let (path, mut rest) = (format!("{prefix}{}", &text[..end]), &text[end..]);
+    if !(path.ends_with("::") && rest.starts_with('{')) {
+        paths.extend((end > 0).then_some(path));
+        return rest;
+    }
+    while !rest.starts_with('}') {
+        rest = expand(&path, &rest[1..], paths);
+        rest = &rest[rest.find([',', '}']).expect("the braces match")..];
+    }
+    &rest[1..]
+}
+
+/// The imports in `source` that `file` may not have.
+fn violations(file: &str, source: &str) -> Vec<String> {
+    let product = source.split("mod tests {").next().unwrap_or_default();
+    let code: Vec<&str> = product.lines().filter(|line| !line.trim().starts_with("//")).collect();
+    let (code, mut paths) = (code.join("\n"), Vec::new());
+    let module: Vec<&str> =
+        file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+    for root in ["crate::", "super::", "lifeboat_"] {
+        for (at, _) in code.match_indices(root).filter(|(at, _)| !code[..*at].ends_with(':')) {
+            expand("", &code[at..], &mut paths);
+        }
+    }
+    let rows = RULES.iter().filter(|(place, _)| file.starts_with(place)).map(|(_, row)| *row);
+    let allowed: Vec<&str> =
+        rows.chain([SHARED, module[0]]).flat_map(str::split_whitespace).collect();
+    paths.retain(|path| {
+        let stays_inside = (1..module.len()).contains(&path.matches("super::").count());
+        let path =
+            format!("{}::", path.trim_start_matches("crate::").trim_start_matches("super::"));
+        !stays_inside && !allowed.iter().any(|prefix| path.starts_with(&format!("{prefix}::")))
+    });
+    paths
+}
+
+#[test]
+fn modules_import_only_what_they_may() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let (mut pending, mut files, mut found) = (vec![root.clone()], Vec::new(), Vec::new());
+    while let Some(path) = pending.pop() {
+        let file = path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned();
+        let is_test = ["tests", "tests.rs", "samples"].iter().any(|name| path.ends_with(name));
+        if path.is_dir() && !is_test {
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if file.ends_with(".rs") && !is_test && !EXEMPT.contains(&file.as_str()) {
+            let wrong = violations(&file, &fs::read_to_string(&path).unwrap());
+            found.extend(wrong.into_iter().map(|path| format!("{file} imports {path}")));
+            files.push(file);
+        }
+    }
+    assert!(found.is_empty(), "{found:#?}");
+    for (place, _) in RULES {
+        assert!(files.iter().any(|file| file.starts_with(place)), "{place} does not exist");
+    }
+}
+
+#[test]
+fn forbidden_imports_are_found_in_every_form() {
+    let check = |source, expect: &[&str]| assert_eq!(violations("render/a.rs", source), expect);
+    check(
+        "use crate::{api::{A, B as C}, daemon::{self, x::Y},};",
+        &["crate::daemon::self", "crate::daemon::x::Y"],
+    );
+    check("fn f() { crate::cli::run(); }", &["crate::cli::run"]);
+    check("use super::{super::config, words};", &["super::super::config"]);
+    check("use lifeboat_protocol::{Node, problem};", &["lifeboat_protocol::Node"]);
+    check("/// See [`crate::daemon`].\nmod tests { use crate::cli; }", &[]);
+}
