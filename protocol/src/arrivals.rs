@@ -16,7 +16,7 @@
 pub mod settled;
 mod step;
 
-use alloc::{format, string::String};
+use alloc::string::String;
 
 use crate::{
     arrivals::settled::{AllSettled, Settled},
@@ -26,6 +26,7 @@ use crate::{
     message::Direct,
     output::Output,
     sorted::Map,
+    texts::Blocker,
     time::Instant,
     units::scaled,
     vm::{RunState, Vm},
@@ -251,7 +252,7 @@ impl Arrivals {
         let needed = memory_needed(vm);
         (needed > free).then(|| {
             let (needed, free) = too_little(needed, free);
-            format!("it needs {needed} MiB of memory and {free} MiB are free")
+            Blocker::NeedsMemory { needed, free }.text()
         })
     }
 }

@@ -1,6 +1,6 @@
 //! This host: its figures, its VMs as the hypervisor lists them, and its faults.
 
-use alloc::{format, string::String};
+use alloc::string::String;
 use core::mem;
 
 use crate::{
@@ -11,8 +11,8 @@ use crate::{
     message::{Hindrance, HostReport},
     output::NoticeKind,
     planted::Bug,
-    problem,
     sorted::Map,
+    texts::Status,
     vm::Vm,
 };
 
@@ -83,10 +83,7 @@ impl Host {
 
     pub(crate) fn hypervisor_failed(&mut self, reason: String, fx: &mut Effects) {
         if self.hypervisor_down.as_deref().is_none_or(|before| before == NOT_ANSWERED_YET) {
-            let text = problem!(
-                HypervisorDown,
-                "the local hypervisor does not answer ({reason}); run `lifeboat doctor`"
-            );
+            let text = Status::HypervisorDown { reason: &reason }.text();
             fx.notice(NoticeKind::Failed, text);
         }
         self.hypervisor_down = Some(reason);
@@ -115,7 +112,7 @@ impl Host {
     pub(crate) fn fault_text(&self) -> Option<String> {
         let (it, why) = self.fault()?;
         let me = self.local.directory.name(self.local.me);
-        Some(format!("the {} of {me} {}: {why}", it.what(), it.wrong()))
+        Some(Status::PartFailedBecause { part: it.what(), me: &me, wrong: it.wrong(), why }.text())
     }
 
     /// The same, if the journal is the cause.

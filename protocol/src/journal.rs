@@ -18,7 +18,7 @@ use crate::{
 ///
 /// The format is the order of the fields and variants of [`Key`], [`Value`] and all that they contain,
 /// including the types shared with messages ([`Vm`], [`Record`], [`Outcome`]). A change to any of them
-/// needs a new version and a step in `node/src/journal/format.rs`.
+/// needs a new version and a step in `node/src/drivers/journal/format.rs`.
 pub const VERSION: u8 = 12;
 
 /// One change of the store.

@@ -58,6 +58,7 @@ mod report;
 mod requests;
 mod scheduler;
 pub mod sorted;
+mod texts;
 pub mod time;
 pub mod tokens;
 pub mod tuning;

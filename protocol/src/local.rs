@@ -6,7 +6,7 @@ use crate::{
     effects::Effects,
     ids::{Incarnation, NodeId, SiteId},
     output::NoticeKind,
-    problem,
+    texts::Status,
     time::Instant,
 };
 
@@ -24,10 +24,7 @@ impl Local {
     /// Reports a message that was not accepted.
     pub(crate) fn reject(&self, from: NodeId, why: &str, fx: &mut Effects) {
         let name = self.directory.name(from);
-        let text = problem!(
-            MessageRejected,
-            "rejected a message from {name}: {why}; if this repeats, run `lifeboat doctor` there"
-        );
+        let text = Status::MessageRejected { name: &name, why }.text();
         fx.notice(NoticeKind::Rejected, text);
     }
 }

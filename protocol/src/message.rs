@@ -27,13 +27,13 @@ use crate::{
 /// Anything that travels between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// For all.
+    /// Accepted, but no longer sent.
     Heartbeat(Heartbeat),
-    /// For all.
+    /// Accepted, but no longer sent.
     Inventory(Inventory),
     /// For one.
     Direct(Direct),
-    /// For one, in place of the heartbeat for all, in a large cluster.
+    /// A heartbeat for one.
     Addressed(Addressed),
 }
 
@@ -64,7 +64,7 @@ pub struct Division {
     pub targets: Vec<(NodeId, u16)>,
 }
 
-/// What a sender of a large cluster is to do next on a link: it does not know the whole order, but
+/// What a sender is to do next on a link: it does not know the whole order, but
 /// the link's estimator does.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Advice {
@@ -492,7 +492,7 @@ pub enum Direct {
         /// What is there.
         copy: Copy,
     },
-    /// Sender to sender on one site: the rest of a lease.
+    /// Sender to sender on one site: the rest of a lease. Nodes neither send nor use it.
     HandOn(HandOn),
 }
 

@@ -1,6 +1,6 @@
 //! Queues the node's outputs, and holds back those that depend on a journal write until it is durable.
 
-use alloc::{collections::VecDeque, format, string::String};
+use alloc::{collections::VecDeque, string::String};
 use core::{mem, time::Duration};
 
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     journal,
     output::{NoticeKind, Output},
     planted::Bug,
-    problem,
+    texts::Status,
     time::Instant,
 };
 
@@ -114,11 +114,8 @@ impl Outbox {
             return None;
         }
         (self.pending_since, self.hangs) = (now, true);
-        let reason = format!("a write has been pending for {} s", HANGS_AFTER.as_secs());
-        let text = problem!(
-            JournalFailed,
-            "the journal cannot be written, still waiting: {reason}; check the disk of state_dir"
-        );
+        let reason = Status::WritePending { seconds: HANGS_AFTER.as_secs() }.text();
+        let text = Status::JournalHangs { reason: &reason }.text();
         fx.notice(NoticeKind::Alarm, text);
         Some(reason)
     }

@@ -223,13 +223,12 @@ pub fn precopy_time(bytes: u64, rate: u64, dirty_rate: u64) -> Duration {
     BytesPerSec(effective).time_for(bytes)
 }
 
-/// A running guest of 1 GiB that rewrites nothing, for tests.
-
 /// The order in which VMs are placed: by priority, then smallest first.
 pub(crate) fn rank(vm: &Vm) -> (core::cmp::Reverse<u8>, u64, VmId) {
     (core::cmp::Reverse(vm.policy.priority), vm.bytes(), vm.id)
 }
 
+/// A running guest of 1 GiB that rewrites nothing, for tests.
 #[cfg(test)]
 pub(crate) fn sample() -> Vm {
     Vm {

@@ -18,8 +18,8 @@ use crate::{
     journal::{ArrivalRecord, Key, Stood},
     message::Direct,
     output::NoticeKind,
-    problem,
     sorted::Map,
+    texts::Handover,
     time::{Instant, milliseconds},
     vm::Vm,
 };
@@ -161,12 +161,7 @@ impl AllSettled {
                 self.all.remove(&id.vm);
             }
             Direct::SourceKept { .. } => {
-                let text = problem!(
-                    HandoverConflict,
-                    "the source rolled back the migration of {} after committing it; run \
-                     `virsh list --all` on both hosts",
-                    settled.vm.name
-                );
+                let text = Handover::RolledBackAfterCommit { vm: &settled.vm.name }.text();
                 fx.vm_notice(NoticeKind::Alarm, id.vm, settled.evacuation, text);
             }
             _ => {}

@@ -1,7 +1,7 @@
 //! The transitions of an arrival: what happened, and what follows from it.
 
 use super::{Arrival, Phase};
-use alloc::{format, string::String};
+use alloc::string::String;
 use core::time::Duration;
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     message::Direct,
     output::{NoticeKind, Output},
     planted::Bug,
-    problem,
+    texts::{Handover, Transfer},
     time::{Instant, milliseconds},
     vm::{Copy, RunState, Vm},
 };
@@ -156,11 +156,7 @@ impl Arrival {
                 self.tell(
                     fx,
                     NoticeKind::Failed,
-                    problem!(
-                        ResumeFailed,
-                        "cannot resume {} here, retrying: {reason}; run `lifeboat doctor`",
-                        self.vm.name
-                    ),
+                    Handover::CannotResume { vm: &self.vm.name, reason: &reason }.text(),
                 );
             }
             _ => {}
@@ -201,12 +197,7 @@ impl Arrival {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                problem!(
-                    HandoverConflict,
-                    "the source of {} both rolled back and committed its migration; run \
-                     `virsh list --all` on both hosts",
-                    self.vm.name
-                ),
+                Handover::RolledBackAndCommitted { vm: &self.vm.name }.text(),
             );
             return;
         }
@@ -239,14 +230,7 @@ impl Arrival {
     /// Says once that only a person can resume it.
     fn tell_withheld(&mut self, fx: &mut Effects) {
         if !core::mem::replace(&mut self.told_withheld, true) {
-            let text = problem!(
-                CommitWithheld,
-                "{} is held here: its source withdrew the commit because this host \
-                 was declared dead or the VM was started elsewhere; if `lifeboat vms` \
-                 shows it running elsewhere, `virsh destroy` this copy, and if no host \
-                 runs it, `virsh resume` it",
-                self.vm.name
-            );
+            let text = Handover::HeldAfterRevocation { vm: &self.vm.name }.text();
             self.tell(fx, NoticeKind::Unknown, text);
         }
     }
@@ -302,7 +286,7 @@ impl Arrival {
         self.persist(fx);
         fx.out(Output::CloseMove { id });
         fx.send(id.source, Direct::Settled { id, downtime_ms: self.downtime_ms, ago_ms: 0 });
-        self.tell(fx, NoticeKind::Vm, format!("{} has arrived", self.vm.name));
+        self.tell(fx, NoticeKind::Vm, Transfer::ArrivedHere { vm: &self.vm.name }.text());
         fx.urgent();
     }
 
@@ -312,12 +296,7 @@ impl Arrival {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                problem!(
-                    HandoverConflict,
-                    "the source rolled back the migration of {} after committing it; run \
-                     `virsh list --all` on both hosts",
-                    self.vm.name
-                ),
+                Handover::RolledBackAfterCommit { vm: &self.vm.name }.text(),
             );
             return;
         }
@@ -382,12 +361,7 @@ impl Arrival {
                     self.tell(
                         fx,
                         NoticeKind::Alarm,
-                        problem!(
-                            HandoverConflict,
-                            "{} was resumed manually here before its source committed; run \
-                             `virsh list --all` on both hosts",
-                            self.vm.name
-                        ),
+                        Handover::ResumedByHand { vm: &self.vm.name }.text(),
                     );
                 }
                 self.settle(now, fx);
@@ -432,12 +406,7 @@ impl Arrival {
                 self.tell(
                     fx,
                     NoticeKind::Alarm,
-                    problem!(
-                        CopyLost,
-                        "{} was handed over by its source but is missing here; boot it \
-                         from its disks with `virsh start`",
-                        self.vm.name
-                    ),
+                    Handover::MissingAfterCommit { vm: &self.vm.name }.text(),
                 );
                 fx.send(id.source, Direct::DestinationHas { id, copy: Copy::Absent });
             }
@@ -477,12 +446,7 @@ impl Arrival {
                     self.tell(
                         fx,
                         NoticeKind::Unknown,
-                        problem!(
-                            AwaitingCommit,
-                            "{} is held here until {source} confirms the handover; if {source} may \
-                             be down, run `lifeboat status` here",
-                            self.vm.name
-                        ),
+                        Handover::HeldUntilCommit { vm: &self.vm.name, source: &source }.text(),
                     );
                 }
             }
@@ -522,12 +486,7 @@ impl Arrival {
             self.withheld = false;
             self.source_gone(now, None, fx);
         } else if self.vm.policy.post_copy {
-            let text = problem!(
-                DeclaredDead,
-                "the source of {} was declared dead, so the guest stops here unless all \
-                 its memory has arrived; if it stops, boot it with `virsh start`",
-                self.vm.name
-            );
+            let text = Handover::SourceDeclaredDead { vm: &self.vm.name }.text();
             self.tell(fx, NoticeKind::Alarm, text);
             self.source_kept(now, fx);
         }

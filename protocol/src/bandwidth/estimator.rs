@@ -1,6 +1,6 @@
 //! As a link's coordinator: estimates its capacity from what senders and receivers report.
 
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
 use super::{Bandwidth, State, order::Orders};
@@ -14,6 +14,7 @@ use crate::{
     output::NoticeKind,
     pause::CONVERGES_EASILY_PERMILLE,
     planted::Bug,
+    texts::Status,
     time::Instant,
     tokens::{Entry, slices},
     tuning::{Constant, Name},
@@ -174,7 +175,7 @@ impl Bandwidth<'_, &mut State> {
                     let estimate = capacity.value().0 / 125_000;
                     let beside =
                         if capacity.gives_way() { ", excluding other traffic" } else { "" };
-                    let text = format!("link {name}: estimated capacity {estimate}Mbit/s{beside}");
+                    let text = Status::CapacityEstimated { name, estimate, beside }.text();
                     fx.notice(NoticeKind::Link, text);
                 }
             }

@@ -436,3 +436,17 @@ fn probes_take_little_of_a_large_reserve() {
     let mean = used.sum::<u64>() / 400;
     assert!((line / 2..line * 55 / 100).contains(&mean), "{mean}");
 }
+
+/// Most issuers are unreachable, so the sender has a twentieth of the tokens, and all that they allow arrives.
+#[test]
+fn few_tokens_do_not_raise_the_estimate_to_a_multiple_of_what_was_delivered() {
+    let line = 6_250_000;
+    let mut capacity = believed(line);
+    for round in 0..30 {
+        let arrived = capacity.usable().share(50).min(BytesPerSec(line));
+        let sender = SenderReport { sent: arrived, held_back: HeldBack::Tokens, tokens: 50 };
+        let (now, outlook) = (Instant(round * 700_000_000), outlook_of(50, false, |_, _| 1));
+        capacity.learn(now, Duration::from_millis(30), arrived, &[sender], &outlook);
+        assert!(capacity.usable().0 <= 2 * line, "round {round}: {capacity:?}");
+    }
+}

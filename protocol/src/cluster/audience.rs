@@ -1,4 +1,4 @@
-//! Whom a node of a large cluster speaks to, how often, and when next.
+//! Whom a node speaks to, how often, and when next.
 //!
 //! A node *wishes* to speak to some: its stewards, the issuers of its links, the other ends of its
 //! moves. And it *answers* whoever wishes to hear it, as often as that one speaks. So two nodes speak

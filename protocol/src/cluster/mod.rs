@@ -15,7 +15,7 @@ pub(crate) mod replication;
 pub(crate) mod routes;
 pub(crate) mod stewards;
 
-use alloc::{format, string::String, sync::Arc, vec::Vec};
+use alloc::{string::String, sync::Arc, vec::Vec};
 
 use self::{
     audience::Audience,
@@ -29,8 +29,8 @@ use crate::{
     membership::{Change, Liveness, Membership},
     message::Heartbeat,
     output::NoticeKind,
-    problem,
     sorted::Map,
+    texts::Status,
     time::Instant,
 };
 
@@ -159,12 +159,10 @@ impl Cluster {
             let name = self.local.directory.name(node);
             let text = match liveness {
                 Liveness::Alive if before == Some(Liveness::Suspected) => continue,
-                Liveness::Alive => format!("{name} is alive"),
+                Liveness::Alive => Status::HostAlive { name: &name }.text(),
                 Liveness::Suspected | Liveness::Unseen => continue,
-                Liveness::Dead => {
-                    problem!(HostUnreachable, "{name} is unreachable; run `lifeboat doctor` there")
-                }
-                Liveness::Left => format!("the daemon on {name} has stopped"),
+                Liveness::Dead => Status::HostUnreachable { name: &name }.text(),
+                Liveness::Left => Status::DaemonStopped { name: &name }.text(),
             };
             fx.notice(NoticeKind::Member, text);
         }

@@ -8,14 +8,14 @@
 //!   destination has no whole guest; a hypervisor that calls such a move failed may complete it yet;
 //! - the guest waits for what it misses: that comes first on the link.
 
-use alloc::{format, string::String};
+use alloc::string::String;
 
 use super::{Departure, GivingUp, Phase, step::Ended};
 use crate::{
     effects::Effects,
     message::Direct,
     output::{Escalation, Guest, NoticeKind, Output},
-    problem,
+    texts::Transfer,
     time::Instant,
     vm::{Copy, RunState},
 };
@@ -69,8 +69,7 @@ impl Departure {
         }
         if !core::mem::replace(&mut self.ahead, true) {
             self.persist(fx);
-            let text =
-                format!("{} entered post-copy and now runs at its destination", self.vm.name);
+            let text = Transfer::EnteredPostCopy { vm: &self.vm.name }.text();
             self.tell(fx, NoticeKind::Vm, text);
         }
         if self.closed {
@@ -97,7 +96,7 @@ impl Departure {
         self.has_half = copy == Copy::Ahead;
         self.keep(now, fx);
         self.end_half(fx);
-        let why = format!("the post-copy connection was closed: {reason}");
+        let why = Transfer::PostCopyClosed { reason: &reason }.text();
         match copy {
             Copy::Absent => Ended::Vanished(why),
             _ => Ended::ShutDown(why),
@@ -116,12 +115,7 @@ impl Departure {
     pub(super) fn has_no_way_back(&mut self, why: GivingUp, fx: &mut Effects) -> bool {
         if self.ahead && why == GivingUp::Asked {
             self.giving_up = Some(why);
-            let text = problem!(
-                AbortRefused,
-                "cannot abort the post-copy migration of {}: the guest needs the memory \
-                 that is still here; wait for it with `lifeboat report --follow`",
-                self.vm.name
-            );
+            let text = Transfer::CannotAbortPostCopy { vm: &self.vm.name }.text();
             self.tell(fx, NoticeKind::Vm, text);
         }
         self.ahead

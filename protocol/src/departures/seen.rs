@@ -1,6 +1,6 @@
 //! What a look at the guest of a departure shows, here and at its destination, and what follows from it.
 
-use alloc::{format, string::String};
+use alloc::string::String;
 use core::time::Duration;
 
 use super::{Departure, Phase, step::Ended};
@@ -9,7 +9,7 @@ use crate::{
     journal::Decided,
     message::Direct,
     output::{Guest, NoticeKind, Output},
-    problem,
+    texts::{Handover, Transfer},
     time::Instant,
     vm::{Copy, RunState},
 };
@@ -115,9 +115,7 @@ impl Departure {
                     }
                     Some(Copy::Absent) => {
                         self.keep(now, fx);
-                        return Ended::ShutDown(format!(
-                            "the VM shut down during migration ({reason})"
-                        ));
+                        return Ended::ShutDown(Transfer::ShutDown { reason: &reason }.text());
                     }
                     _ => {
                         // One that ran on here since has left an old copy there.
@@ -154,12 +152,7 @@ impl Departure {
             Copy::ShutOff if !outgoing && self.vm.is_only_disks() => self.ask(now, fx),
             Copy::Running | Copy::Paused | Copy::Switching if outgoing => {
                 if !core::mem::replace(&mut self.told_foreign, true) {
-                    let text = problem!(
-                        ForeignMigration,
-                        "aborting a migration of {} started by another tool or an earlier \
-                         daemon, so that an evacuation can move it; see `lifeboat vms`",
-                        self.vm.name
-                    );
+                    let text = Transfer::AbortingForeign { vm: &self.vm.name }.text();
                     self.tell(fx, NoticeKind::Vm, text);
                 }
                 fx.out(Output::AbortMove { id: self.id });
@@ -196,12 +189,7 @@ impl Departure {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                problem!(
-                    CopyLost,
-                    "the destination lost its complete copy of {}; boot it from its disks \
-                     with `virsh start`",
-                    self.vm.name
-                ),
+                Handover::DestinationLostCopy { vm: &self.vm.name }.text(),
             );
         }
     }

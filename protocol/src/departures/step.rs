@@ -1,6 +1,6 @@
 //! The transitions of a departure: what happened, and what follows from it.
 
-use alloc::{format, string::String};
+use alloc::string::String;
 use core::time::Duration;
 
 use super::{Departure, Phase, Remedy, patience::Patience};
@@ -12,7 +12,7 @@ use crate::{
     message::Direct,
     output::{Guest, NoticeKind, Output},
     pause::Pause,
-    problem,
+    texts::{Handover, Transfer},
     time::{Instant, milliseconds},
     tuning::Tuning,
     units::BytesPerSec,
@@ -39,10 +39,10 @@ pub(crate) enum Ended {
     },
     /// The attempt is over and the VM is still here.
     Failed(String),
-    /// The attempt is over, and the guest with it: it ended while it moved, and what is left is a definition
+    /// The attempt is over, and the guest with it ended while it moved, and what is left is a definition
     /// here.
     ShutDown(String),
-    /// The attempt is over, and the VM with it: it ended while it moved, and nothing of it is anywhere.
+    /// The attempt is over, and the VM with it ended while it moved, and nothing of it is anywhere.
     Vanished(String),
 }
 
@@ -98,7 +98,7 @@ impl Departure {
         fx: &mut Effects,
     ) -> Ended {
         if let (Phase::Reserved, Err(reason)) = (&self.phase, &answer) {
-            let reason = format!("the destination released the reservation: {reason}");
+            let reason = Transfer::ReservationReleased { reason }.text();
             self.keep(now, fx);
             return Ended::Failed(reason);
         }
@@ -115,7 +115,7 @@ impl Departure {
                 fx.urgent();
                 Ended::No
             }
-            Err(reason) => Ended::Failed(format!("the destination refused: {reason}")),
+            Err(reason) => Ended::Failed(Transfer::Refused { reason: &reason }.text()),
         }
     }
 
@@ -148,11 +148,8 @@ impl Departure {
     pub(super) fn tell_starts(&self, fx: &mut Effects) {
         let name = &self.vm.name;
         let text = match self.remedy == Remedy::SlowDown && self.attempts == 1 {
-            true => format!(
-                "{name} started migrating; it dirties memory faster than it can be sent \
-                 and may be throttled"
-            ),
-            false => format!("{name} started migrating"),
+            true => Transfer::StartedThrottled { name }.text(),
+            false => Transfer::Started { name }.text(),
         };
         self.tell(fx, NoticeKind::Vm, text);
     }
@@ -196,19 +193,17 @@ impl Departure {
             DepartureEvent::Definition(Ok(definition))
                 if self.phase == Phase::Reading && definition.len() > wire::LIMIT / 2 =>
             {
-                return Ended::Failed(format!(
-                    "its definition has {} bytes, more than the {} that a message may carry: shorten \
-                     its metadata",
-                    definition.len(),
-                    wire::LIMIT / 2
-                ));
+                return Ended::Failed(
+                    Transfer::DefinitionTooLong { bytes: definition.len(), limit: wire::LIMIT / 2 }
+                        .text(),
+                );
             }
             DepartureEvent::Definition(Ok(definition)) if self.phase == Phase::Reading => {
                 self.definition = Some(definition);
                 self.ask(now, fx);
             }
             DepartureEvent::Definition(Err(reason)) if self.phase == Phase::Reading => {
-                return Ended::Failed(format!("its definition could not be read: {reason}"));
+                return Ended::Failed(Transfer::DefinitionUnreadable { reason: &reason }.text());
             }
             DepartureEvent::Begun(Ok(())) if matches!(self.phase, Phase::Beginning { .. }) => {
                 self.moves(fx);
@@ -268,13 +263,13 @@ impl Departure {
             }
             DepartureEvent::CarrierClosed(reason) if open => {
                 self.closed = true;
-                self.decide(now, format!("the carrier closed the connection: {reason}"), fx);
+                self.decide(now, Transfer::CarrierClosed { reason: &reason }.text(), fx);
             }
             DepartureEvent::CarrierClosed(reason) | DepartureEvent::OpenFailed(reason)
                 if self.phase == Phase::Reserved =>
             {
                 self.keep(now, fx);
-                return Ended::Failed(format!("the carrier closed the connection: {reason}"));
+                return Ended::Failed(Transfer::CarrierClosed { reason: &reason }.text());
             }
             _ => {}
         }
@@ -356,12 +351,7 @@ impl Departure {
             self.tell(
                 fx,
                 NoticeKind::Alarm,
-                problem!(
-                    HandoverConflict,
-                    "the destination reports that it runs {}, but this host has not \
-                     committed; run `virsh list --all` on both hosts",
-                    self.vm.name
-                ),
+                Handover::RunsWithoutCommit { vm: &self.vm.name }.text(),
             );
             return Ended::No;
         }

@@ -1,6 +1,6 @@
 //! What follows for a departure from time that passes: it is renewed, escalated, looked at or given up.
 
-use alloc::{format, string::String};
+use alloc::string::String;
 use core::time::Duration;
 
 use super::{Departure, GivingUp, Phase, Remedy, step::Ended};
@@ -11,7 +11,7 @@ use crate::{
     output::{Escalation, NoticeKind, Output},
     pause::FIRST_PAUSE_MS,
     planted::Bug,
-    problem,
+    texts::Transfer,
     time::Instant,
     tuning::Tuning,
     units::BytesPerSec,
@@ -219,16 +219,13 @@ impl Departure {
         self.escalated = u8::try_from(index + 1).unwrap_or(u8::MAX);
         self.patience.next_step();
         let what = match step {
-            Escalation::Downtime(_) => format!("allowing up to {longest} ms of downtime"),
+            Escalation::Downtime(_) => Transfer::LongerDowntime { longest }.text(),
             _ => "pausing it to copy the rest".into(),
         };
         self.tell(
             fx,
             NoticeKind::Vm,
-            format!(
-                "{} does not converge after {} passes over its memory: {what}",
-                self.vm.name, self.progress.pass
-            ),
+            Transfer::Escalated { vm: &self.vm.name, pass: self.progress.pass, what: &what }.text(),
         );
         fx.out(Output::Escalate { id: self.id, step });
     }
@@ -237,12 +234,7 @@ impl Departure {
     fn yield_for_good(&mut self, fx: &mut Effects) {
         if !core::mem::replace(&mut self.yields, true) {
             let (name, pass) = (&self.vm.name, self.progress.pass);
-            let text = problem!(
-                NotConverging,
-                "{name} does not converge after {pass} passes and its policy allows no \
-                 further step, so other VMs go first; reduce its load, or run `lifeboat \
-                 cancel --abort`, relax its policy and evacuate again"
-            );
+            let text = Transfer::Yields { name, pass }.text();
             self.tell(fx, NoticeKind::Failed, text);
             fx.urgent();
         }

@@ -16,8 +16,8 @@ use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
     output::{Notice, NoticeKind, Output},
-    problem,
     sorted::{Map, Set},
+    texts::{Blocker, Handover},
     time::Instant,
 };
 
@@ -47,20 +47,12 @@ pub(crate) struct Duplicate {
 
 /// That a VM runs twice, and what to do.
 pub fn runs_twice(name: &str, hosts: &[String]) -> String {
-    problem!(
-        VmDuplicate,
-        "{name} runs twice, on {}; `virsh destroy` one instance now, or if one host is \
-         lost, name it to `lifeboat cancel --declare-dead` on the other",
-        hosts.join(" and ")
-    )
+    Handover::RunsTwice { name, hosts: &hosts.join(" and ") }.text()
 }
 
 /// Why a VM does not move that others say to run.
 pub(crate) fn runs_too(others: &str) -> String {
-    problem!(
-        VmDuplicate,
-        "it also runs on {others} and cannot migrate; `virsh destroy` one instance"
-    )
+    Blocker::AlsoRuns { others }.text()
 }
 
 impl<S: Deref<Target = State>> Inventories<'_, S> {

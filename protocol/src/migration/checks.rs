@@ -1,6 +1,6 @@
 //! Connects [`crate::preflight`] to the node: verdicts come in, due checks go out.
 
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use core::ops::Deref;
 
 use super::{Migrations, State};
@@ -10,6 +10,7 @@ use crate::{
     membership::Liveness,
     output::NoticeKind,
     preflight::Verdict,
+    texts::Transfer,
     time::Instant,
     vm::{Vm, rank},
 };
@@ -103,8 +104,12 @@ impl Migrations<'_, &mut State> {
         // After post-copy has failed, the next attempt uses another method.
         let disturbed = one.giving_up.is_some() || one.closed || !connected || one.is_post_copy();
         if let Some(reason) = self.state.eligibility.failed(now, vm, one.to, error, disturbed) {
-            let text =
-                format!("{} to {}: {reason}", one.vm.name, self.local.directory.name(one.to));
+            let text = Transfer::FailureHeld {
+                vm: &one.vm.name,
+                to: &self.local.directory.name(one.to),
+                reason,
+            }
+            .text();
             fx.vm_notice(NoticeKind::Failed, vm, one.evacuation, text);
         }
     }

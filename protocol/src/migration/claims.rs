@@ -16,8 +16,8 @@ use crate::{
         duplicates::runs_too,
         known::{KnownInventory, is_certain},
     },
-    problem,
     sorted::{Map, Set},
+    texts::Blocker,
     time::Instant,
     vm::{RunState, Vm},
 };
@@ -117,13 +117,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let others = others.join(" and ");
         Some(match self.host.vms().get(&vm).map(|vm| vm.state) {
             Some(RunState::Running | RunState::Paused) => runs_too(&others),
-            Some(RunState::ShutOff) | None => {
-                problem!(
-                    StaleDefinition,
-                    "it runs on {others}, so this definition is stale; remove it with \
-                     `virsh undefine` if unwanted"
-                )
-            }
+            Some(RunState::ShutOff) | None => Blocker::StaleDefinition { others: &others }.text(),
         })
     }
 }

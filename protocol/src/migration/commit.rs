@@ -5,7 +5,7 @@
 //!   cannot have declared the destination dead since. A commit in flight during a declaration is therefore void;
 //! - a VM that a third host claims ([`super::claims`]) is neither committed nor resumed.
 
-use alloc::{format, string::String};
+use alloc::string::String;
 use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State};
@@ -13,6 +13,7 @@ use crate::{
     arrivals::Arrival,
     effects::Effects,
     message::{Direct, Echo},
+    texts::Handover,
     time::Instant,
 };
 
@@ -58,14 +59,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let source = arrival.id.source;
         if let Some(node) = self.claimant(arrival.id.vm, source) {
             let node = self.local.directory.name(node);
-            return Some(format!("{node} also runs it, so `virsh destroy` one instance"));
+            return Some(Handover::Claimed { node: &node }.text());
         }
         let up = self.cluster.membership().is_up(now, source);
         arrival.wants_confirmation(now, up).then(|| {
-            format!(
-                "this daemon restarted and is waiting for {} to repeat its commit",
-                self.local.directory.name(source)
-            )
+            Handover::AwaitsRepeatedCommit { source: &self.local.directory.name(source) }.text()
         })
     }
 }

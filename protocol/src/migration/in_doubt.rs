@@ -6,7 +6,7 @@
 //! - [`Direct::SourceGone`] is never sent again for a revoked attempt, not after a restart either;
 //! - such a VM is in doubt until a live host reports it as running.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State};
@@ -17,8 +17,8 @@ use crate::{
     journal::{DepartureRecord, Key, StrandedRecord, Value},
     message::Direct,
     output::{NoticeKind, Output},
-    problem,
     sorted::Map,
+    texts::{Handover, Status},
     time::Instant,
     vm::{Copy, RunState, Vm},
 };
@@ -90,35 +90,18 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         whole_site: bool,
     ) -> Option<String> {
         if let Some(reason) = self.host.journal_fault_text() {
-            return Some(problem!(
-                JournalFailed,
-                "{reason}, so the declaration would not survive a restart; free space in \
-                 state_dir first"
-            ));
+            return Some(Status::DeclarationNotDurable { reason: &reason }.text());
         }
         let name = self.local.directory.name(node);
         let silence = now.since(self.cluster.silent_since(node));
         if self.cluster.membership().is_up(now, node) || self.cluster.observed().is_up(now, node) {
-            return Some(problem!(
-                HostAlive,
-                "cannot declare {name} dead: it is still sending heartbeats; see `lifeboat \
-                 status`"
-            ));
+            return Some(Status::StillSending { name: &name }.text());
         }
         if silence <= self.local.config.dead_after {
-            return Some(problem!(
-                HostAlive,
-                "cannot declare {name} dead: it was reachable a moment ago; try again in a \
-                 few seconds"
-            ));
+            return Some(Status::RecentlyReachable { name: &name }.text());
         }
         let site = self.cluster.unreachable_site(now, node).filter(|_| !whole_site)?;
-        Some(problem!(
-            SiteUnreachable,
-            "all of site {site} is unreachable: if only the link is down, {name} still \
-             runs its VMs and some would run twice; if you know that {name} is powered \
-             off, add --whole-site"
-        ))
+        Some(Status::SiteUnreachable { site: &site, name: &name }.text())
     }
 
     /// The VMs in doubt, each with its reason.
@@ -127,23 +110,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         open.map(move |one| {
             let to = self.local.directory.name(one.departure.to);
             let reason = match one.gone_there {
-                true => problem!(
-                    CopyLost,
-                    "handed over to {to}, which has no copy of it; boot it from its disks \
-                     with `virsh start`"
-                ),
-                false if self.cluster.observed().is_up(now, one.departure.to) => problem!(
-                    CommitWithheld,
-                    "handed over to {to}, which was declared dead and is back, so a copy \
-                     there is not started automatically; check `virsh list --all` there, \
-                     then either use that copy, or destroy it and boot the VM from its \
-                     disks"
-                ),
-                false => problem!(
-                    DeclaredDead,
-                    "handed over to {to}, which was declared dead; once {to} is certainly \
-                     powered off, boot it from its disks on another host with `virsh start`"
-                ),
+                true => Handover::NoCopyThere { to: &to }.text(),
+                false if self.cluster.observed().is_up(now, one.departure.to) => {
+                    Handover::DeclaredDeadAndBack { to: &to }.text()
+                }
+                false => Handover::DestinationDeclaredDead { to: &to }.text(),
             };
             (&one.departure.vm, reason)
         })
@@ -164,12 +135,7 @@ impl Migrations<'_, &mut State> {
                 None => arrival.source_declared_dead(now, fx),
                 Some(third) => fx.notice(
                     NoticeKind::Rejected,
-                    problem!(
-                        CommitWithheld,
-                        "{} is not resumed because {third} reports running it; `virsh \
-                         destroy` one of the two copies",
-                        arrival.vm.name
-                    ),
+                    Handover::NotResumedWhileClaimed { vm: &arrival.vm.name, third: &third }.text(),
                 ),
             }
         }
@@ -199,22 +165,12 @@ impl Migrations<'_, &mut State> {
         let (name, to) = (&departure.vm.name, self.local.directory.name(departure.to));
         let said = match why {
             RevokeReason::LostThere => None,
-            RevokeReason::DeclaredDead => Some((
-                NoticeKind::Unknown,
-                problem!(
-                    DeclaredDead,
-                    "withdrew the handover of {name} to {to}, which was declared dead; \
-                     boot it from its disks on another host with `virsh start`"
-                ),
-            )),
-            RevokeReason::StartedHere => Some((
-                NoticeKind::Alarm,
-                problem!(
-                    CommitWithheld,
-                    "{name} was started here after its handover to {to}, so a copy waiting \
-                     there will not be resumed; `virsh destroy` that copy"
-                ),
-            )),
+            RevokeReason::DeclaredDead => {
+                Some((NoticeKind::Unknown, Handover::Revoked { name, to: &to }.text()))
+            }
+            RevokeReason::StartedHere => {
+                Some((NoticeKind::Alarm, Handover::StartedAtSource { name, to: &to }.text()))
+            }
         };
         if let Some((kind, text)) = said {
             fx.vm_notice(kind, vm, departure.evacuation, text);
@@ -286,8 +242,11 @@ impl Migrations<'_, &mut State> {
             let Some(one) = self.state.in_doubt.all.get_mut(&id) else { continue };
             if let (false, Some(at)) = (one.found, at) {
                 one.found = true;
-                let text =
-                    format!("{} runs at {}", one.departure.vm.name, self.local.directory.name(at));
+                let text = Handover::FoundRunning {
+                    vm: &one.departure.vm.name,
+                    host: &self.local.directory.name(at),
+                }
+                .text();
                 fx.vm_notice(NoticeKind::Vm, id.vm, one.departure.evacuation, text);
             }
             if one.found && one.gone_there {

@@ -15,8 +15,8 @@ use crate::{
     ids::{MoveId, VmId},
     journal::{Key, Value},
     output::Output,
-    problem,
     sorted::Map,
+    texts::Transfer,
     time::Instant,
     vm::{RunState, Vm},
 };
@@ -29,11 +29,7 @@ const CLEAR_EVERY: Duration = Duration::from_secs(5);
 
 /// That a VM arrived shut off although it ran, and what to do.
 pub fn ended_on_its_way(name: &str, from: &str, to: &str) -> String {
-    problem!(
-        ArrivedShutOff,
-        "{name} stopped on {from} before it could migrate and is shut off on {to}; run \
-         `virsh start` there"
-    )
+    Transfer::ArrivedStopped { name, from, to }.text()
 }
 
 impl Migrations<'_, &mut State> {

@@ -13,6 +13,7 @@ use crate::{
     message::Direct,
     output::Output,
     planted::Bug,
+    texts::Blocker,
     time::{Instant, milliseconds},
     vm::Copy,
 };
@@ -35,9 +36,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     fn admission(&self, now: Instant, vm: VmId, source: NodeId) -> Room {
         let elsewhere = self.inventory.others_running(now, vm).find(|node| *node != source);
         let refusal = if let Some(reason) = self.host.hypervisor_down() {
-            Some(format!("its hypervisor does not answer: {reason}"))
+            Some(Blocker::HypervisorFailed { reason }.text())
         } else if let Some(node) = elsewhere {
-            Some(format!("the VM is reported running on {}", self.local.directory.name(node)))
+            Some(Blocker::ReportedRunning { host: &self.local.directory.name(node) }.text())
         } else if let Some(reason) = self.host.fault_text() {
             Some(reason)
         } else if self.requests.is_drained()
@@ -45,7 +46,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         {
             let by = self.requests.evacuations().covering(self.local.me, self.local.site).next();
             let by = by.map(|known| format!(" by evacuation {}", known.record.id));
-            Some(format!("it is drained{}", by.unwrap_or_default()))
+            Some(Blocker::Drained { by: &by.unwrap_or_default() }.text())
         } else if self.host.is_stopping() {
             Some("its daemon is stopping".into())
         } else {

@@ -12,8 +12,8 @@ use crate::{
     ids::{EvacuationId, NodeId, VmId},
     journal::{Decided, Key, Value},
     output::NoticeKind,
-    problem,
     sorted::Map,
+    texts::Transfer,
     time::{Instant, milliseconds, nanoseconds},
     vm::{Outcome, RunState},
 };
@@ -125,12 +125,14 @@ impl Migrations<'_, &mut State> {
                 fx.persist(&key, &Value::Outcome(outcome.clone()));
                 let (name, to) = (&outcome.name, &outcome.to);
                 let text = match departure.vm.state {
-                    RunState::Running => format!("{name} has arrived at {to}"),
-                    RunState::Paused => format!("{name} is at {to}, paused"),
-                    RunState::ShutOff => format!("{name} is at {to}, shut off"),
+                    RunState::Running => Transfer::Arrived { name, to }.text(),
+                    RunState::Paused => Transfer::ArrivedPaused { name, to }.text(),
+                    RunState::ShutOff => Transfer::ArrivedShutOff { name, to }.text(),
                 };
                 let text = match late {
-                    Some(late) => format!("{text}, {}s after the deadline", late.as_secs()),
+                    Some(late) => {
+                        Transfer::AfterDeadline { text: &text, seconds: late.as_secs() }.text()
+                    }
                     None => text,
                 };
                 fx.vm_notice(NoticeKind::Vm, vm, departure.evacuation, text);
@@ -154,11 +156,7 @@ impl Migrations<'_, &mut State> {
     fn departure_vanished(&mut self, vm: VmId, reason: &str, fx: &mut Effects) {
         let Some(departure) = self.state.departures.get(vm) else { return };
         let (name, to) = (&departure.vm.name, self.local.directory.name(departure.to));
-        let text = problem!(
-            VmVanished,
-            "{name} disappeared from this host while migrating to {to} ({reason}); check \
-             `lifeboat vms` and its libvirt log"
-        );
+        let text = Transfer::Vanished { name, to: &to, reason }.text();
         fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
         fx.emit(Event::Left(vm));
         self.state.retries.remove(&vm);
@@ -202,16 +200,11 @@ impl Migrations<'_, &mut State> {
         // Given up for its destination's sake, whatever the hypervisor calls it.
         let (up, there) = (self.cluster.membership().is_up(now, to), self.local.directory.name(to));
         let reason = match giving_up {
-            Some(GivingUp::Silence) if up => format!("{there} was briefly unreachable"),
-            Some(GivingUp::Silence) => format!("{there} is unreachable"),
-            Some(GivingUp::StandsStill) => format!("no data reached {there}"),
-            Some(GivingUp::SlowLink) => {
-                format!("the link to {there} has become slow, and another one is faster")
-            }
-            Some(GivingUp::PausedTooLong) => format!(
-                "the downtime limit was exceeded: throughput to {there} was lower than \
-                 expected"
-            ),
+            Some(GivingUp::Silence) if up => Transfer::BrieflyUnreachable { there: &there }.text(),
+            Some(GivingUp::Silence) => Transfer::Unreachable { there: &there }.text(),
+            Some(GivingUp::StandsStill) => Transfer::NoData { there: &there }.text(),
+            Some(GivingUp::SlowLink) => Transfer::SlowLink { there: &there }.text(),
+            Some(GivingUp::PausedTooLong) => Transfer::DowntimeExceeded { there: &there }.text(),
             Some(GivingUp::Outruns(Remedy::PostCopy)) => {
                 "the guest dirties memory faster than it is sent, so the next attempt uses \
                  post-copy"
@@ -268,7 +261,8 @@ impl Migrations<'_, &mut State> {
             Some(GivingUp::Outruns(_)) => Code::NotConverging,
             Some(GivingUp::Asked) | None => Code::MigrationFailed,
         };
-        let text = code.tag(format!("migration of {name} to {there} failed: {reason}; {next}"));
+        let text =
+            code.tag(Transfer::Failed { name: &name, there: &there, reason: &reason, next }.text());
         // Why a move was given up names its destination already.
         let is_named = !matches!(giving_up, None | Some(GivingUp::Asked));
         retry.reason = if is_named { reason } else { format!("{there}: {reason}") };

@@ -1,6 +1,6 @@
 //! Watches for migrations that make no progress.
 
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State, targets::Target};
@@ -9,6 +9,7 @@ use crate::{
     effects::Effects,
     ids::{LinkId, NodeId, VmId},
     output::NoticeKind,
+    texts::Transfer,
     time::Instant,
     units::BytesPerSec,
 };
@@ -95,7 +96,7 @@ impl Migrations<'_, &mut State> {
             let evacuation = departure.evacuation;
             let departure = departure.clone();
             let why = self.outgoing_problems(now, &departure).join("; ");
-            let text = format!("migration of {} has stalled: {why}", departure.vm.name);
+            let text = Transfer::Stalled { vm: &departure.vm.name, why: &why }.text();
             fx.vm_notice(NoticeKind::Failed, vm, evacuation, text);
         }
     }

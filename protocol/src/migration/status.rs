@@ -15,7 +15,7 @@ use crate::{
     membership::Liveness,
     message::VmState,
     output::NoticeKind,
-    problem,
+    texts::{Handover, Transfer},
     time::Instant,
     vm::RunState,
 };
@@ -52,97 +52,49 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 RunState::Paused | RunState::ShutOff => "",
             };
             return alloc::vec![match third.map(|node| self.local.directory.name(node)) {
-                Some(third) if silent => problem!(
-                    CommitWithheld,
-                    "{third} reports running it, so the commit to {to}, which is \
-                     unreachable, is withheld; if {to} is lost, run `lifeboat cancel \
-                     --declare-dead {to}` on {me}"
-                ),
-                Some(third) => problem!(
-                    CommitWithheld,
-                    "{third} reports running it, so the commit to {to} is withheld; `virsh \
-                     destroy` one of the two copies"
-                ),
-                None if departure.lost_there => problem!(
-                    CopyLost,
-                    "{to} lost its complete copy; boot the VM from its disks with `virsh \
-                     start`"
-                ),
-                None if silent => problem!(
-                    HandoverUnconfirmed,
-                    "handed over to {to}, which is unreachable{state}; only if {to} is \
-                     powered off for good, run `lifeboat cancel --declare-dead {to}` on \
-                     {me}, then boot it from its disks on another host"
-                ),
-                None => problem!(
-                    HandoverUnconfirmed,
-                    "handed over to {to}, which has not confirmed it; run `lifeboat \
-                     events` on {to}"
-                ),
+                Some(third) if silent =>
+                    Handover::WithheldFromUnreachable { third: &third, to: &to, me: &me }.text(),
+                Some(third) => Handover::Withheld { third: &third, to: &to }.text(),
+                None if departure.lost_there => Handover::CopyLostThere { to: &to }.text(),
+                None if silent =>
+                    Handover::UnconfirmedByUnreachable { to: &to, state, me: &me }.text(),
+                None => Handover::Unconfirmed { to: &to }.text(),
             }];
         }
         match &departure.phase {
-            Phase::Reading if departure.held => alloc::vec![problem!(
-                HypervisorBusy,
-                "waiting for the source hypervisor to report it ready to migrate; if this \
-                 lasts, run `lifeboat doctor`"
-            )],
-            Phase::Moving if departure.ahead && silent => alloc::vec![problem!(
-                PostCopyInterrupted,
-                "it runs on {to}, which is unreachable, and part of its memory is still \
-                 here; restore the link, or only if {to} is powered off for good, run \
-                 `lifeboat cancel --declare-dead {to}` on {}, then boot it from its disks",
-                self.local.directory.name(self.local.me)
-            )],
+            Phase::Reading if departure.held => alloc::vec![Transfer::AwaitsHypervisor.text()],
+            Phase::Moving if departure.ahead && silent => alloc::vec![
+                Transfer::PostCopyCutAtSource {
+                    to: &to,
+                    vm: &self.local.directory.name(self.local.me)
+                }
+                .text()
+            ],
             phase if departure.stands_still_long(now) => {
                 let how = match phase {
                     _ if departure.ahead => "it already runs at the destination, but",
                     Phase::Moving => "it is still on this host, and",
                     _ => "the hypervisor reports no progress, and",
                 };
-                alloc::vec![problem!(
-                    MigrationStalled,
-                    "{how} no data is reaching {to}; check storage and the hypervisor on \
-                     both hosts, and the network with `lifeboat doctor`"
-                )]
+                alloc::vec![Transfer::NoProgress { how, to: &to }.text()]
             }
             Phase::Beginning { .. } | Phase::Moving if departure.held && silent => {
-                alloc::vec![problem!(
-                    HostUnreachable,
-                    "it stays on this host while its destination {to} is unreachable; run \
-                     `lifeboat doctor` there"
-                )]
+                alloc::vec![Transfer::DestinationUnreachable { to: &to }.text()]
             }
-            Phase::Moving if departure.yields => alloc::vec![problem!(
-                NotConverging,
-                "it dirties memory faster than it is sent and its policy allows no further \
-                 step, so it gets only spare bandwidth; reduce its load, or run `lifeboat \
-                 cancel --abort`, raise `max-downtime-escalated-ms` or allow \
-                 `auto-converge` or `stop-and-copy`, and evacuate again"
-            )],
-            Phase::Kept { .. } if departure.ahead && silent => alloc::vec![problem!(
-                PostCopyInterrupted,
-                "post-copy failed, and the instance on {to}, which is unreachable, must \
-                 stop before the VM is restarted; only if {to} is powered off for good, \
-                 run `lifeboat cancel --declare-dead {to}` on {}",
-                self.local.directory.name(self.local.me)
-            )],
-            Phase::Deciding { .. } if departure.orphaned => alloc::vec![problem!(
-                OrphanedCopy,
-                "it is not running here, and {to} has a complete paused copy from before \
-                 this daemon restarted; if this host lost power during the switchover, \
-                 `virsh resume` that copy on {to} (booting the VM here discards it)"
-            )],
+            Phase::Moving if departure.yields => alloc::vec![Transfer::NotConverging.text()],
+            Phase::Kept { .. } if departure.ahead && silent => alloc::vec![
+                Transfer::PostCopyFailed { to: &to, vm: &self.local.directory.name(self.local.me) }
+                    .text()
+            ],
+            Phase::Deciding { .. } if departure.orphaned => {
+                alloc::vec![Handover::OrphanedCopy { to: &to }.text()]
+            }
             Phase::Deciding { reason, .. }
                 if self.outgoing_state(now, departure) == VmState::Unknown =>
             {
                 let whom =
                     if silent { format!(", and {to} is unreachable") } else { String::new() };
-                alloc::vec![problem!(
-                    VmInDoubt,
-                    "checking the outcome of its migration to {to}: {reason}{whom}; do not \
-                     start it, and watch `lifeboat status`"
-                )]
+                alloc::vec![Handover::Deciding { to: &to, reason, whom: &whom }.text()]
             }
             _ => Vec::new(),
         }
@@ -176,28 +128,22 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn incoming_problems(&self, now: Instant, arrival: &Arrival) -> Vec<String> {
         let source = self.local.directory.name(arrival.id.source);
         if arrival.lost {
-            return alloc::vec![problem!(
-                CopyLost,
-                "{source} handed it over, but it is missing here; boot it from its disks \
-                 with `virsh start`"
-            )];
+            return alloc::vec![Handover::CopyLostHere { source: &source }.text()];
         }
         if !arrival.waits_for_word(now) {
             let stops = arrival.phase == crate::arrivals::Phase::Expected
                 && !self.cluster.membership().is_up(now, arrival.id.source);
             let why = || {
-                let why =
-                    format!("the transfer is incomplete and its source {source} is unreachable");
+                let why = Transfer::SourceUnreachable { source: &source }.text();
                 if !arrival.vm.policy.post_copy || arrival.vm.state == RunState::ShutOff {
-                    return problem!(HostUnreachable, "{why}; run `lifeboat doctor` there");
+                    return Transfer::CheckSource { why: &why }.text();
                 }
-                problem!(
-                    PostCopyInterrupted,
-                    "{why}, so the guest here blocks on missing memory; only if {source} \
-                     is powered off for good, run `lifeboat cancel --declare-dead \
-                     {source}` on {}, then boot it from its disks",
-                    self.local.directory.name(self.local.me)
-                )
+                Transfer::PostCopyCutAtDestination {
+                    why: &why,
+                    source: &source,
+                    vm: &self.local.directory.name(self.local.me),
+                }
+                .text()
             };
             return stops.then(why).into_iter().collect();
         }
@@ -208,58 +154,41 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         if arrival.withheld {
             let others = self.running_beside(now, arrival.id.vm, self.local.me).join(" and ");
             return alloc::vec![match others.is_empty() {
-                false => problem!(
-                    CommitWithheld,
-                    "{copy}, but {others} reports running the VM; `{remove}` the copy here"
-                ),
-                true => problem!(
-                    CommitWithheld,
-                    "{copy}: {source} withdrew its commit because this host was declared \
-                     dead or the VM was started elsewhere; if an unreachable host runs it, \
-                     `{remove}` the copy here, and if none does, `{start}` it"
-                ),
+                false => Handover::RevokedAndRunning { copy, others: &others, remove }.text(),
+                true => Handover::RevokedHere { copy, source: &source, remove, start }.text(),
             }];
         }
         if arrival.committed {
             let why = self.why_not_resumed(now, arrival);
             let why = why.unwrap_or_else(|| "the hypervisor has not completed the handover".into());
-            return alloc::vec![problem!(ResumeFailed, "{copy}: {why}; see `lifeboat events`")];
+            return alloc::vec![Handover::NotResumed { copy, why: &why }.text()];
         }
-        let waits = format!("{copy}, but {source} has not confirmed the handover");
+        let waits = Handover::AwaitsCommit { copy, source: &source }.text();
         if self.cluster.membership().is_up(now, arrival.id.source) {
             let known = self.cluster.membership().peer(arrival.id.source);
             if known.is_some_and(|peer| !peer.heartbeat.host.hypervisor_up) {
-                return alloc::vec![problem!(
-                    AwaitingCommit,
-                    "{waits} because its hypervisor does not answer; restart libvirt there"
-                )];
+                return alloc::vec![Handover::SourceHypervisorDown { waits: &waits }.text()];
             }
-            return alloc::vec![problem!(
-                AwaitingCommit,
-                "{waits}; run `lifeboat status` on {source}, and if it lost power during \
-                 the switchover and the VM has not been started since, `{start}` it here"
-            )];
+            return alloc::vec![
+                Handover::SourceAlive { waits: &waits, source: &source, start }.text()
+            ];
         }
         if self.cluster.membership().liveness(now, arrival.id.source) == Liveness::Left {
-            return alloc::vec![problem!(
-                AwaitingCommit,
-                "{waits} because its daemon was stopped; run `systemctl start lifeboat` there"
-            )];
+            return alloc::vec![Handover::SourceStopped { waits: &waits }.text()];
         }
         let me = self.local.directory.name(self.local.me);
         if let Some(site) = self.cluster.unreachable_site(now, arrival.id.source) {
-            return alloc::vec![problem!(
-                AwaitingCommit,
-                "{waits}, and all of site {site} is unreachable, so the link may be down \
-                 with the VM still on {source}; only if you know that {source} is powered \
-                 off, run `lifeboat cancel --declare-dead {source} --whole-site` on {me}"
-            )];
+            return alloc::vec![
+                Handover::SourceSiteUnreachable {
+                    waits: &waits,
+                    site: &site,
+                    source: &source,
+                    me: &me
+                }
+                .text()
+            ];
         }
-        alloc::vec![problem!(
-            AwaitingCommit,
-            "{waits} and is unreachable; only if you know that {source} is powered off, \
-             run `lifeboat cancel --declare-dead {source}` on {me}"
-        )]
+        alloc::vec![Handover::SourceUnreachable { waits: &waits, source: &source, me: &me }.text()]
     }
 
     pub(crate) fn count_in_doubt(&self, now: Instant) -> usize {
@@ -278,7 +207,7 @@ impl Migrations<'_, &mut State> {
         let waits = |one: &&Departure| self.is_unconfirmed(now, one);
         let Some(departure) = departure.filter(waits) else { return };
         let why = self.outgoing_problems(now, departure).join("; ");
-        let text = format!("{} is in doubt: {why}", departure.vm.name);
+        let text = Handover::InDoubt { vm: &departure.vm.name, why: &why }.text();
         fx.vm_notice(NoticeKind::Unknown, vm, departure.evacuation, text);
         if let Some(departure) = self.state.departures.get_mut(vm) {
             departure.told_waits = true;

@@ -11,6 +11,7 @@ use crate::{
     input::Input,
     output::NoticeKind,
     problem,
+    texts::Status,
     time::Instant,
 };
 
@@ -129,10 +130,8 @@ impl Node {
             }
             Command::Cancel { id, abort } => {
                 let Some(known) = self.requests.evacuations().get(id) else {
-                    return fx.notice(
-                        NoticeKind::Rejected,
-                        problem!(Usage, "there is no evacuation {id}; see `lifeboat status --all`"),
-                    );
+                    return fx
+                        .notice(NoticeKind::Rejected, Status::UnknownEvacuation { id }.text());
                 };
                 let state = if abort { State::Aborted } else { State::Cancelled };
                 let record = Record { state, ..known.record.clone() };

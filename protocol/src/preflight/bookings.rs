@@ -10,7 +10,7 @@ use alloc::{
 
 use super::{FileCopy, Verdict};
 use crate::arrivals::too_little;
-use crate::problem;
+use crate::texts::Blocker;
 
 #[derive(Debug, Default)]
 pub(crate) struct Bookings {
@@ -26,21 +26,13 @@ impl Bookings {
     pub(crate) fn conflicts(&self, name: &str, verdict: &Verdict) -> Vec<String> {
         let mut conflicts = Vec::new();
         if self.names.contains(name) {
-            conflicts.push(problem!(
-                NameTaken,
-                "another VM with the same name, {name}, would arrive there; rename one of \
-                 them"
-            ));
+            conflicts.push(Blocker::NameTaken { name }.text());
         }
         for copy in &verdict.copies {
             if let Some((other, writable)) = self.files.get(&copy.path)
                 && (copy.writable || *writable)
             {
-                conflicts.push(problem!(
-                    FileInUse,
-                    "{other} would also put a file at {}; rename one of the files",
-                    copy.path
-                ));
+                conflicts.push(Blocker::FileInUse { other, path: &copy.path }.text());
             }
         }
         for (filesystem, used) in &self.used_bytes {
@@ -51,12 +43,7 @@ impl Bookings {
             if let Some(largest) = copies().max_by_key(|copy| copy.bytes).filter(|_| needed > left)
             {
                 let (needed, left) = too_little(needed, left);
-                conflicts.push(problem!(
-                    NoSpace,
-                    "{needed} MiB are needed on the file system of {}, and the other VMs \
-                     would leave {left} MiB; free space there",
-                    largest.path
-                ));
+                conflicts.push(Blocker::NoSpace { needed, path: &largest.path, left }.text());
             }
         }
         conflicts

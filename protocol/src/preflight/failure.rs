@@ -4,7 +4,7 @@ use alloc::{collections::BTreeMap, string::String};
 use core::time::Duration;
 
 use super::Verdict;
-use crate::problem;
+use crate::texts::Blocker;
 use crate::time::Instant;
 
 /// `strerror` of ENOSPC, EDQUOT, EROFS and EACCES, in lower case.
@@ -49,11 +49,7 @@ impl Failures {
         let repeated = !disturbed && self.last.as_ref() == Some(&plain);
         self.last = (!disturbed).then_some(plain);
         if storage || repeated {
-            let reason = problem!(
-                MigrationHeld,
-                "not retried until the VM or the destination changes, after this error: \
-                 {error}; fix the cause, then run `lifeboat evacuate` again"
-            );
+            let reason = Blocker::NotRetried { error }.text();
             self.hold = Some(Hold { reason, since: now, fingerprint, measured: false });
         }
     }

@@ -17,8 +17,8 @@ use crate::{
     evacuation::{Known, State},
     ids::{EvacuationId, VmId},
     output::{Notice, NoticeKind, Output},
-    problem,
     sorted::{Map, Set},
+    texts::Status,
     time::{Instant, milliseconds},
 };
 
@@ -75,11 +75,7 @@ pub fn not_in_time<'a>(late: impl Iterator<Item = (&'a str, u64, bool)>) -> Stri
         let what = if is_power { "its host loses power" } else { "the deadline" };
         format!("{name} ({}s after {what})", by_ms.div_ceil(1000))
     });
-    problem!(
-        DeadlineAtRisk,
-        "expected to be late: {}; see `lifeboat report`, and shut down or reprioritise VMs",
-        listed(late.collect())
-    )
+    Status::ExpectedLate { vms: &listed(late.collect()) }.text()
 }
 
 /// As many names as a person reads.
@@ -135,7 +131,7 @@ impl DeadlineWarnings {
             say(not_in_time(late));
         }
         if !after_all.is_empty() {
-            say(format!("{}: now expected to leave in time", listed(after_all)));
+            say(Status::InTimeAgain { vms: &listed(after_all) }.text());
         }
     }
 }

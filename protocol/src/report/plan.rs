@@ -16,9 +16,9 @@ use crate::{
     order::{Contender, common_order},
     pause::Pause,
     preflight::{Bookings, Verdict, Verdicts},
-    problem,
     scheduler::{blockers::Refusals, packing::places},
     sorted::Map,
+    texts::{Blocker, Status},
     time::{Instant, milliseconds},
     units::BytesPerSec,
     vm::{RunState, precopy_time},
@@ -204,8 +204,7 @@ impl Candidate {
             }
         }
         if self.reasons.is_empty() {
-            self.reasons
-                .push(problem!(VmInDoubt, "its location is in doubt; run `lifeboat status`"));
+            self.reasons.push(Blocker::LocationInDoubt.text());
         }
     }
 
@@ -252,7 +251,12 @@ impl Report<'_> {
                 }
                 let mut candidate = Candidate::new(source, host.runtime_left_ms, one);
                 if let Some(it) = host.hindrance {
-                    let reason = format!("the {} of {} {}", it.what(), entry.name, it.wrong());
+                    let reason = Status::PartFailed {
+                        part: it.what(),
+                        host: &entry.name,
+                        wrong: it.wrong(),
+                    }
+                    .text();
                     // Its host says why, too, once it was asked to let it go.
                     if !candidate.one.reasons.iter().any(|known| known.starts_with(&reason)) {
                         candidate.reasons.push(it.problem(&reason));
@@ -329,7 +333,7 @@ impl Report<'_> {
             let mut reasons: Vec<String> =
                 other.reasons.iter().map(|reason| format!("on {host}: {reason}")).collect();
             if reasons.is_empty() {
-                reasons.push(problem!(VmInDoubt, "it is also on {host}; run `lifeboat vms`"));
+                reasons.push(Blocker::AlsoListed { host: &host }.text());
             }
             first.stays(reasons);
         }
@@ -366,14 +370,11 @@ impl Report<'_> {
             self.cluster.observed().up_peer(now, node).map(|peer| peer.heartbeat.host)
         };
         match host {
-            None => Err(problem!(HostUnreachable, "unreachable; run `lifeboat doctor` there")),
+            None => Err(Blocker::Unreachable.text()),
             Some(HostReport { hindrance: Some(it), .. }) => {
-                Err(it.problem(&format!("its {} {}", it.what(), it.wrong())))
+                Err(it.problem(&Blocker::PartFailed { part: it.what(), wrong: it.wrong() }.text()))
             }
-            Some(_) if covers(node, site) => Err(problem!(
-                HostDrained,
-                "this evacuation would drain it too; change --from or --to"
-            )),
+            Some(_) if covers(node, site) => Err(Blocker::WouldBeDrained.text()),
             Some(host) if !host.takes_arrivals => {
                 Err(self.scheduler.why_not_accepting(node, &host))
             }
@@ -453,18 +454,11 @@ impl Report<'_> {
                 }
             };
             let Some(link) = self.local.directory.link_between(from, entry.site) else {
-                refuse(problem!(
-                    SameSite,
-                    "in the same site as the VM; name another site with --to"
-                ));
+                refuse(Blocker::SameSite.text());
                 continue;
             };
             if self.has_already(now, node, candidate) {
-                refuse(problem!(
-                    UuidTaken,
-                    "a VM with this UUID already exists there; inspect it with `virsh list \
-                     --all`"
-                ));
+                refuse(Blocker::UuidTaken.text());
                 continue;
             }
             let name = &candidate.one.vm.name;
@@ -479,11 +473,7 @@ impl Report<'_> {
             let room = *assigned.free.entry(node).or_insert(host.memory_free);
             if needed > room {
                 let (needed, free) = too_little(needed, room);
-                refuse(problem!(
-                    NoMemory,
-                    "{needed} MiB of memory are needed and {free} MiB would be free; free \
-                     memory there, or add a site to --to"
-                ));
+                refuse(Blocker::WouldLackMemory { needed, free }.text());
             } else if passes {
                 open.push((node, entry.site, link, room));
             }
@@ -513,10 +503,7 @@ impl Report<'_> {
             }
             Some(_) => {}
             None if reasons.is_empty() => {
-                candidate.reasons.push(problem!(
-                    NoDestination,
-                    "the destination sites have no hosts; name another site with --to"
-                ));
+                candidate.reasons.push(Blocker::NoDestination.text());
             }
             None => candidate.reasons.extend(reasons),
         }

@@ -26,7 +26,7 @@ pub struct NodeView {
     pub liveness: Liveness,
     /// Always `false`: every node sees every other. Kept for compatibility.
     pub distant: bool,
-    /// Whether it is a steward of its site in a large cluster: one that hears all hosts there.
+    /// Whether it is a steward of its site.
     pub steward: bool,
     /// Whether this node knows which VMs it has.
     pub vms_told: bool,

@@ -2,7 +2,7 @@
 
 pub(crate) mod outcomes;
 
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::{
@@ -14,8 +14,8 @@ use crate::{
     message::Heartbeat,
     output::{NoticeKind, Output},
     planted::Bug,
-    problem,
     sorted::{ByNode, Map, Set},
+    texts::Status,
     time::{Instant, milliseconds},
     vm::Outcome,
 };
@@ -98,11 +98,12 @@ impl Requests {
             kind: NoticeKind::Evacuation,
             vm: None,
             evacuation: Some(record.id),
-            text: format!(
-                "evacuation {} (requested on {}) {what}",
-                record.id,
-                self.local.directory.name(record.initiator)
-            ),
+            text: Status::EvacuationChanged {
+                evacuation: record.id,
+                initiator: &self.local.directory.name(record.initiator),
+                what,
+            }
+            .text(),
         }));
     }
 
@@ -153,12 +154,7 @@ impl Requests {
         let Some((first, other)) = self.evacuations.opposites(now, others_tell) else { return };
         let Some(known) = self.evacuations.get(other) else { return };
         let record = Record { state: State::Cancelled, ..known.record.clone() };
-        let text = problem!(
-            EvacuationConflict,
-            "evacuation {other} conflicts with the earlier {first}, which drains its \
-             destination; if that one is wrong, run `lifeboat cancel {first}` and evacuate \
-             again"
-        );
+        let text = Status::EvacuationConflict { other, first }.text();
         fx.notice(NoticeKind::Evacuation, text);
         self.merge(now, &record, fx);
     }

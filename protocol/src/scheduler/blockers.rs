@@ -16,7 +16,7 @@ use crate::{
     message::HostReport,
     migration::{self, results::Retry, targets::Target},
     output::NoticeKind,
-    problem,
+    texts::Blocker,
     time::Instant,
     vm::Vm,
 };
@@ -81,10 +81,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         reasons.extend(self.migration.duplicate_reason(vm.id));
         if self.host.hypervisor_down().is_some() {
             let name = self.local.directory.name(self.local.me);
-            reasons.push(problem!(
-                HypervisorDown,
-                "the hypervisor of {name} does not answer; run `lifeboat doctor` there"
-            ));
+            reasons.push(Blocker::SourceHypervisorDown { name: &name }.text());
         }
         if self.is_leaving(vm.id) {
             return reasons;
@@ -93,12 +90,9 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             self.host.fault().zip(self.host.fault_text()).map(|((it, _), what)| it.problem(&what)),
         );
         if let Some(retry) = self.pending_retry(now, vm.id) {
-            reasons.push(problem!(
-                MigrationFailed,
-                "attempt {} failed: {}; see `lifeboat events` on the source",
-                retry.failures,
-                retry.reason
-            ));
+            reasons.push(
+                Blocker::AttemptFailed { attempt: retry.failures, reason: &retry.reason }.text(),
+            );
         }
         let targets = self.migration.targets(now, &sites);
         let finds_room = targets.iter().any(|target| self.migration.takes(now, target, vm));
@@ -145,9 +139,9 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             let host = report.map(|report| report.host);
             let why = match host {
                 _ if self.local.directory.link_between(self.local.site, entry.site).is_none() => {
-                    problem!(SameSite, "in the same site as the VM; name another site with --to")
+                    Blocker::SameSite.text()
                 }
-                None => problem!(HostUnreachable, "unreachable; run `lifeboat doctor` there"),
+                None => Blocker::Unreachable.text(),
                 Some(host) if !host.takes_arrivals => self.why_not_accepting(node, &host),
                 Some(_) if self.migration.eligibility().blocks(vm.id, node) => {
                     reasons
@@ -157,25 +151,13 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
                 Some(host) => match self.migration.refusal(now, vm, node) {
                     // The reason stands beside the attempt that failed.
                     Some(why) if failed.is_some_and(|failed| failed.ends_with(why)) => {
-                        problem!(
-                            RetryPending,
-                            "the last attempt failed; wait, or see `lifeboat events` on the \
-                         source"
-                        )
+                        Blocker::RetryPending.text()
                     }
-                    Some(why) => problem!(
-                        RetryPending,
-                        "the last attempt failed: {why}; wait, or see `lifeboat events` on \
-                         the source"
-                    ),
+                    Some(why) => Blocker::RetryPendingBecause { why }.text(),
                     None => {
                         let free = host.memory_free.saturating_sub(self.migration.planned_at(node));
                         let (needed, free) = too_little(memory_needed(vm), free);
-                        problem!(
-                            NoMemory,
-                            "{needed} MiB of memory are needed and {free} MiB are free; \
-                             free memory there, or add a site to --to"
-                        )
+                        Blocker::LacksMemory { needed, free }.text()
                     }
                 },
             };
@@ -183,10 +165,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         }
         let mut reasons = reasons.into_reasons();
         if reasons.is_empty() {
-            reasons.push(problem!(
-                NoDestination,
-                "the destination sites have no hosts; name another site with --to"
-            ));
+            reasons.push(Blocker::NoDestination.text());
         }
         reasons
     }
@@ -194,16 +173,13 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
     /// Why a host accepts no VMs, and what ends that.
     pub(crate) fn why_not_accepting(&self, node: NodeId, host: &HostReport) -> String {
         match self.why_drained(node) {
-            Some(why) => problem!(HostDrained, "drained by {why}"),
-            None if !host.hypervisor_up => {
-                problem!(
-                    HypervisorDown,
-                    "its hypervisor does not answer; run `lifeboat doctor` there"
-                )
-            }
+            Some(why) => Blocker::DrainedBy { why: &why }.text(),
+            None if !host.hypervisor_up => Blocker::HypervisorDown.text(),
             None => match host.hindrance {
-                Some(it) => it.problem(&format!("its {} {}", it.what(), it.wrong())),
-                None => problem!(NotAccepting, "not accepting VMs; run `lifeboat status` there"),
+                Some(it) => {
+                    it.problem(&Blocker::PartFailed { part: it.what(), wrong: it.wrong() }.text())
+                }
+                None => Blocker::NotAccepting.text(),
             },
         }
     }
@@ -219,13 +195,11 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let all: Vec<String> = all.collect();
         Some(match all.as_slice() {
             [] => return None,
-            [id] => {
-                format!("evacuation {id}; to reopen it, run `lifeboat cancel {id}`")
-            }
+            [id] => Blocker::OneEvacuation { id }.text(),
             all => {
                 let cancels = all.iter().map(|id| format!("`lifeboat cancel {id}`"));
                 let cancels = cancels.collect::<Vec<_>>().join(" and ");
-                format!("{} evacuations; to reopen it, run {cancels}", all.len())
+                Blocker::SeveralEvacuations { count: all.len(), cancels: &cancels }.text()
             }
         })
     }
@@ -272,7 +246,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
                 self.state.blocked_since.insert(vm, since);
                 continue;
             }
-            let text = format!("{name} is blocked: {}", reasons.join("; "));
+            let text = Blocker::Blocked { name: &name, reasons: &reasons.join("; ") }.text();
             self.migration.note_blocked(vm, reasons.join("; "));
             fx.vm_notice(NoticeKind::Failed, vm, id, text);
         }

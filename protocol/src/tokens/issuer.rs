@@ -106,8 +106,9 @@ impl Issuer {
         Self { among_successors: true, ..self }
     }
 
-    /// Numbers its tables above `version`.
-    pub(crate) fn after_version(mut self, version: u64) -> Self {
+    /// Numbers its tables above `version`, the last of this daemon's earlier term as a successor.
+    #[must_use]
+    pub fn after_version(mut self, version: u64) -> Self {
         self.table.version = version;
         self
     }

@@ -1,0 +1,59 @@
+//! Why a VM cannot migrate, or a host does not take it.
+
+texts! {
+    Blocker<'a>:
+
+    NeedsMemory { needed: u64, free: u64 } =>
+        "it needs {needed} MiB of memory and {free} MiB are free",
+    AlsoRuns { others: &'a str } [VmDuplicate] =>
+        "it also runs on {others} and cannot migrate; `virsh destroy` one instance",
+    StaleDefinition { others: &'a str } [StaleDefinition] =>
+        "it runs on {others}, so this definition is stale; remove it with `virsh undefine` if \
+         unwanted",
+    HypervisorFailed { reason: &'a str } => "its hypervisor does not answer: {reason}",
+    ReportedRunning { host: &'a str } => "the VM is reported running on {host}",
+    Drained { by: &'a str } => "it is drained{by}",
+    NameTaken { name: &'a str } [NameTaken] =>
+        "another VM with the same name, {name}, would arrive there; rename one of them",
+    FileInUse { other: &'a str, path: &'a str } [FileInUse] =>
+        "{other} would also put a file at {path}; rename one of the files",
+    NoSpace { needed: u64, path: &'a str, left: u64 } [NoSpace] =>
+        "{needed} MiB are needed on the file system of {path}, and the other VMs would leave \
+         {left} MiB; free space there",
+    NotRetried { error: &'a str } [MigrationHeld] =>
+        "not retried until the VM or the destination changes, after this error: {error}; fix the \
+         cause, then run `lifeboat evacuate` again",
+    LocationInDoubt [VmInDoubt] => "its location is in doubt; run `lifeboat status`",
+    AlsoListed { host: &'a str } [VmInDoubt] => "it is also on {host}; run `lifeboat vms`",
+    Unreachable [HostUnreachable] => "unreachable; run `lifeboat doctor` there",
+    PartFailed { part: &'a str, wrong: &'a str } => "its {part} {wrong}",
+    WouldBeDrained [HostDrained] => "this evacuation would drain it too; change --from or --to",
+    SameSite [SameSite] => "in the same site as the VM; name another site with --to",
+    UuidTaken [UuidTaken] =>
+        "a VM with this UUID already exists there; inspect it with `virsh list --all`",
+    WouldLackMemory { needed: u64, free: u64 } [NoMemory] =>
+        "{needed} MiB of memory are needed and {free} MiB would be free; free memory there, or \
+         add a site to --to",
+    NoDestination [NoDestination] =>
+        "the destination sites have no hosts; name another site with --to",
+    SourceHypervisorDown { name: &'a str } [HypervisorDown] =>
+        "the hypervisor of {name} does not answer; run `lifeboat doctor` there",
+    AttemptFailed { attempt: u32, reason: &'a str } [MigrationFailed] =>
+        "attempt {attempt} failed: {reason}; see `lifeboat events` on the source",
+    RetryPending [RetryPending] =>
+        "the last attempt failed; wait, or see `lifeboat events` on the source",
+    RetryPendingBecause { why: &'a str } [RetryPending] =>
+        "the last attempt failed: {why}; wait, or see `lifeboat events` on the source",
+    LacksMemory { needed: u64, free: u64 } [NoMemory] =>
+        "{needed} MiB of memory are needed and {free} MiB are free; free memory there, or add a \
+         site to --to",
+    DrainedBy { why: &'a str } [HostDrained] => "drained by {why}",
+    HypervisorDown [HypervisorDown] =>
+        "its hypervisor does not answer; run `lifeboat doctor` there",
+    NotAccepting [NotAccepting] => "not accepting VMs; run `lifeboat status` there",
+    OneEvacuation { id: &'a str } =>
+        "evacuation {id}; to reopen it, run `lifeboat cancel {id}`",
+    SeveralEvacuations { count: usize, cancels: &'a str } =>
+        "{count} evacuations; to reopen it, run {cancels}",
+    Blocked { name: &'a str, reasons: &'a str } => "{name} is blocked: {reasons}",
+}

@@ -1,0 +1,110 @@
+//! Handovers that wait, conflict or are in doubt.
+
+texts! {
+    Handover<'a>:
+
+    RolledBackAfterCommit { vm: &'a str } [HandoverConflict] =>
+        "the source rolled back the migration of {vm} after committing it; run `virsh list \
+         --all` on both hosts",
+    CannotResume { vm: &'a str, reason: &'a str } [ResumeFailed] =>
+        "cannot resume {vm} here, retrying: {reason}; run `lifeboat doctor`",
+    RolledBackAndCommitted { vm: &'a str } [HandoverConflict] =>
+        "the source of {vm} both rolled back and committed its migration; run `virsh list --all` \
+         on both hosts",
+    HeldAfterRevocation { vm: &'a str } [CommitWithheld] =>
+        "{vm} is held here: its source withdrew the commit because this host was declared dead \
+         or the VM was started elsewhere; if `lifeboat vms` shows it running elsewhere, `virsh \
+         destroy` this copy, and if no host runs it, `virsh resume` it",
+    ResumedByHand { vm: &'a str } [HandoverConflict] =>
+        "{vm} was resumed manually here before its source committed; run `virsh list --all` on \
+         both hosts",
+    MissingAfterCommit { vm: &'a str } [CopyLost] =>
+        "{vm} was handed over by its source but is missing here; boot it from its disks with \
+         `virsh start`",
+    HeldUntilCommit { vm: &'a str, source: &'a str } [AwaitingCommit] =>
+        "{vm} is held here until {source} confirms the handover; if {source} may be down, run \
+         `lifeboat status` here",
+    SourceDeclaredDead { vm: &'a str } [DeclaredDead] =>
+        "the source of {vm} was declared dead, so the guest stops here unless all its memory has \
+         arrived; if it stops, boot it with `virsh start`",
+    DestinationLostCopy { vm: &'a str } [CopyLost] =>
+        "the destination lost its complete copy of {vm}; boot it from its disks with `virsh \
+         start`",
+    RunsWithoutCommit { vm: &'a str } [HandoverConflict] =>
+        "the destination reports that it runs {vm}, but this host has not committed; run `virsh \
+         list --all` on both hosts",
+    RunsTwice { name: &'a str, hosts: &'a str } [VmDuplicate] =>
+        "{name} runs twice, on {hosts}; `virsh destroy` one instance now, or if one host is \
+         lost, name it to `lifeboat cancel --declare-dead` on the other",
+    Claimed { node: &'a str } => "{node} also runs it, so `virsh destroy` one instance",
+    AwaitsRepeatedCommit { source: &'a str } =>
+        "this daemon restarted and is waiting for {source} to repeat its commit",
+    NoCopyThere { to: &'a str } [CopyLost] =>
+        "handed over to {to}, which has no copy of it; boot it from its disks with `virsh start`",
+    DeclaredDeadAndBack { to: &'a str } [CommitWithheld] =>
+        "handed over to {to}, which was declared dead and is back, so a copy there is not \
+         started automatically; check `virsh list --all` there, then either use that copy, or \
+         destroy it and boot the VM from its disks",
+    DestinationDeclaredDead { to: &'a str } [DeclaredDead] =>
+        "handed over to {to}, which was declared dead; once {to} is certainly powered off, boot \
+         it from its disks on another host with `virsh start`",
+    NotResumedWhileClaimed { vm: &'a str, third: &'a str } [CommitWithheld] =>
+        "{vm} is not resumed because {third} reports running it; `virsh destroy` one of the two \
+         copies",
+    Revoked { name: &'a str, to: &'a str } [DeclaredDead] =>
+        "withdrew the handover of {name} to {to}, which was declared dead; boot it from its \
+         disks on another host with `virsh start`",
+    StartedAtSource { name: &'a str, to: &'a str } [CommitWithheld] =>
+        "{name} was started here after its handover to {to}, so a copy waiting there will not be \
+         resumed; `virsh destroy` that copy",
+    FoundRunning { vm: &'a str, host: &'a str } => "{vm} runs at {host}",
+    WithheldFromUnreachable { third: &'a str, to: &'a str, me: &'a str } [CommitWithheld] =>
+        "{third} reports running it, so the commit to {to}, which is unreachable, is withheld; \
+         if {to} is lost, run `lifeboat cancel --declare-dead {to}` on {me}",
+    Withheld { third: &'a str, to: &'a str } [CommitWithheld] =>
+        "{third} reports running it, so the commit to {to} is withheld; `virsh destroy` one of \
+         the two copies",
+    CopyLostThere { to: &'a str } [CopyLost] =>
+        "{to} lost its complete copy; boot the VM from its disks with `virsh start`",
+    UnconfirmedByUnreachable { to: &'a str, state: &'a str, me: &'a str } [HandoverUnconfirmed] =>
+        "handed over to {to}, which is unreachable{state}; only if {to} is powered off for good, \
+         run `lifeboat cancel --declare-dead {to}` on {me}, then boot it from its disks on \
+         another host",
+    Unconfirmed { to: &'a str } [HandoverUnconfirmed] =>
+        "handed over to {to}, which has not confirmed it; run `lifeboat events` on {to}",
+    OrphanedCopy { to: &'a str } [OrphanedCopy] =>
+        "it is not running here, and {to} has a complete paused copy from before this daemon \
+         restarted; if this host lost power during the switchover, `virsh resume` that copy on \
+         {to} (booting the VM here discards it)",
+    Deciding { to: &'a str, reason: &'a str, whom: &'a str } [VmInDoubt] =>
+        "checking the outcome of its migration to {to}: {reason}{whom}; do not start it, and \
+         watch `lifeboat status`",
+    CopyLostHere { source: &'a str } [CopyLost] =>
+        "{source} handed it over, but it is missing here; boot it from its disks with `virsh \
+         start`",
+    RevokedAndRunning { copy: &'a str, others: &'a str, remove: &'a str } [CommitWithheld] =>
+        "{copy}, but {others} reports running the VM; `{remove}` the copy here",
+    RevokedHere { copy: &'a str, source: &'a str, remove: &'a str, start: &'a str } [CommitWithheld] =>
+        "{copy}: {source} withdrew its commit because this host was declared dead or the VM was \
+         started elsewhere; if an unreachable host runs it, `{remove}` the copy here, and if \
+         none does, `{start}` it",
+    NotResumed { copy: &'a str, why: &'a str } [ResumeFailed] =>
+        "{copy}: {why}; see `lifeboat events`",
+    AwaitsCommit { copy: &'a str, source: &'a str } =>
+        "{copy}, but {source} has not confirmed the handover",
+    SourceHypervisorDown { waits: &'a str } [AwaitingCommit] =>
+        "{waits} because its hypervisor does not answer; restart libvirt there",
+    SourceAlive { waits: &'a str, source: &'a str, start: &'a str } [AwaitingCommit] =>
+        "{waits}; run `lifeboat status` on {source}, and if it lost power during the switchover \
+         and the VM has not been started since, `{start}` it here",
+    SourceStopped { waits: &'a str } [AwaitingCommit] =>
+        "{waits} because its daemon was stopped; run `systemctl start lifeboat` there",
+    SourceSiteUnreachable { waits: &'a str, site: &'a str, source: &'a str, me: &'a str } [AwaitingCommit] =>
+        "{waits}, and all of site {site} is unreachable, so the link may be down with the VM \
+         still on {source}; only if you know that {source} is powered off, run `lifeboat cancel \
+         --declare-dead {source} --whole-site` on {me}",
+    SourceUnreachable { waits: &'a str, source: &'a str, me: &'a str } [AwaitingCommit] =>
+        "{waits} and is unreachable; only if you know that {source} is powered off, run \
+         `lifeboat cancel --declare-dead {source}` on {me}",
+    InDoubt { vm: &'a str, why: &'a str } => "{vm} is in doubt: {why}",
+}
