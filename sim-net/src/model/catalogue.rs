@@ -41,8 +41,10 @@ impl std::error::Error for NoSuchModel {}
 /// A name, and the bounds that go with it.
 type Named<B> = (&'static str, fn(Size) -> B);
 
+const SUCCESSOR: &str = "tokens-1x2-successor";
+
 /// Token worlds: name, and what is searched in it.
-const TOKENS: [Named<tokens::Bounds>; 12] = [
+const TOKENS: [Named<tokens::Bounds>; 13] = [
     // One sender, one issuer, both restart, clocks of any speed within the drift.
     ("tokens-1x1", |size| {
         let mut bounds = tokens::Bounds::new(1, 1);
@@ -128,6 +130,14 @@ const TOKENS: [Named<tokens::Bounds>; 12] = [
         (bounds.wants, bounds.issuer_crashes) = (0, 1);
         bounds.cuts = size.of(1, 3, 3);
         bounds.mutual_silence = 2;
+        bounds.losses = size.of(Some(0), Some(0), Some(2));
+        bounds
+    }),
+    // The only steward dies, or is cut off in one direction. A successor takes over, and stands down again.
+    (SUCCESSOR, |size| {
+        let mut bounds = tokens::Bounds::new(1, 2);
+        (bounds.wants, bounds.issuer_crashes) = (0, 1);
+        bounds.cuts = size.of(0, 2, 3);
         bounds.losses = size.of(Some(0), Some(0), Some(2));
         bounds
     }),
@@ -243,7 +253,8 @@ pub fn tested(name: &str) -> Size {
 /// [`NoSuchModel`], with the names that there are.
 pub fn run(name: &str, size: Size, threads: usize) -> Result<Report, NoSuchModel> {
     if let Some((_, bounds)) = TOKENS.iter().find(|(known, _)| *known == name) {
-        let model = tokens::Tokens::new(bounds(size), tokens::Planted::Nothing);
+        let model = tokens::Tokens::new(bounds(size), tokens::Planted::Nothing)
+            .with_successor(name == SUCCESSOR);
         return Ok(search(name, model, threads));
     }
     if let Some((_, bounds)) = HANDOVERS.iter().find(|(known, _)| *known == name) {

@@ -35,7 +35,12 @@ impl Tokens {
     /// The shipped code, or the shipped code with a bug around it.
     pub fn new(bounds: Bounds, planted: Planted) -> Self {
         let config = bounds.clocks.config();
-        Self { rules: Rules { bounds, planted, config } }
+        Self { rules: Rules { bounds, planted, config, has_successor: false } }
+    }
+
+    /// The second issuer issues only while it takes the first for dead, and the first learns of that by its heartbeats.
+    pub(super) fn with_successor(self, has_successor: bool) -> Self {
+        Self { rules: Rules { has_successor, ..self.rules } }
     }
 }
 

@@ -30,6 +30,8 @@ pub(super) struct Said {
     pub(super) echoes: Vec<(NodeId, Incarnation, u64)>,
     pub(super) tables: Vec<Table>,
     pub(super) accepted: Vec<Acceptance>,
+    /// Whether it issues tokens at present.
+    issues: bool,
 }
 
 /// What a former life of a sender left with the carrier: it may be used until then.
@@ -37,6 +39,17 @@ pub(super) struct Said {
 struct Left {
     tokens: u16,
     until: Instant,
+}
+
+/// Why a player at the receiving site issues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Role {
+    /// All players of the site issue, and know that of each other.
+    Fixed,
+    /// It lists the successor only while that announces itself.
+    Steward { lists_successor: bool },
+    /// It issues only while it takes the steward for dead.
+    Successor { last_version: u64 },
 }
 
 /// A player that may hold tokens, or issue them, or be down.
@@ -52,6 +65,7 @@ pub(super) struct Player {
     pub(super) membership: Membership,
     pub(super) holder: Option<Holder>,
     pub(super) issuer: Option<Issuer>,
+    role: Role,
     left: Vec<Left>,
     /// When it sent the newest of its heartbeats that anybody heard, unless that was a lease ago:
     /// no right can run for longer.
@@ -59,7 +73,7 @@ pub(super) struct Player {
 }
 
 impl Player {
-    pub(super) fn new(index: usize, senders: usize, config: &Config) -> Self {
+    pub(super) fn new(index: usize, senders: usize, role: Role, config: &Config) -> Self {
         let mut player = Self {
             index,
             senders,
@@ -70,6 +84,7 @@ impl Player {
             membership: Membership::new(node_id(index), life(0), config),
             holder: None,
             issuer: None,
+            role,
             left: Vec::new(),
             heard_sent_at: None,
         };
@@ -97,8 +112,33 @@ impl Player {
         self.membership = Membership::new(self.id(), self.incarnation(), config);
         if self.index < self.senders {
             self.holder = Some(Holder::new(self.now, super::canonical::LINK, config));
-        } else {
-            self.issuer = Some(Issuer::new(super::canonical::LINK, config.lease_with_drift()));
+            return;
+        }
+        let issuer = Issuer::new(super::canonical::LINK, config.lease_with_drift());
+        (self.role, self.issuer) = match self.role {
+            Role::Fixed => (Role::Fixed, Some(issuer)),
+            Role::Steward { .. } => {
+                (Role::Steward { lists_successor: false }, Some(issuer.among_successors()))
+            }
+            Role::Successor { .. } => (Role::Successor { last_version: 0 }, None),
+        };
+    }
+
+    pub(super) fn is_successor(&self) -> bool {
+        matches!(self.role, Role::Successor { .. })
+    }
+
+    /// A successor takes over or stands down. It takes over sooner than the daemon would.
+    pub(super) fn review_role(&mut self, config: &Config) {
+        let Role::Successor { last_version } = self.role else { return };
+        if self.membership.is_up(self.now, node_id(self.senders)) {
+            if let Some(issuer) = self.issuer.take() {
+                self.role = Role::Successor { last_version: issuer.table().version };
+            }
+        } else if self.up && self.issuer.is_none() {
+            let issuer = Issuer::new(super::canonical::LINK, config.lease_with_drift());
+            self.issuer = Some(issuer.among_successors().after_version(last_version));
+            self.role = Role::Successor { last_version: 0 };
         }
     }
 
@@ -128,6 +168,8 @@ impl Player {
     /// What follows from anything that happened, as in the shipped node.
     pub(super) fn follow(&mut self, receivers: &[NodeId], targets: &[Target]) {
         let (now, me) = (self.now, self.id());
+        let is_alone = self.role == Role::Steward { lists_successor: false };
+        let receivers = if is_alone { &[me] } else { receivers };
         if let Some(issuer) = &mut self.issuer {
             issuer.update_claims(now, me, receivers, &self.membership);
             issuer.issue(now, me, receivers, &self.membership, targets);
@@ -138,9 +180,9 @@ impl Player {
         self.number += 1;
         self.membership.sent(self.now, self.number);
         // Only issuers go by echoes.
-        let echoes = match self.issuer {
-            Some(_) => self.membership.echoes(self.now),
-            None => Vec::new(),
+        let echoes = match self.index < self.senders {
+            true => Vec::new(),
+            false => self.membership.echoes(self.now),
         };
         Said {
             incarnation: self.incarnation(),
@@ -158,13 +200,14 @@ impl Player {
                 .as_mut()
                 .map(|holder| holder.acceptances(self.now))
                 .unwrap_or_default(),
+            issues: self.issuer.is_some(),
         }
     }
 
     /// Hears what `from` said; whether that was news.
     pub(super) fn hear(&mut self, from: NodeId, said: &Said) -> bool {
         let me = (self.id(), self.incarnation());
-        let issues = self.issuer.is_some();
+        let issues = self.index >= self.senders;
         let echoes = said.echoes.iter().filter(|(node, _, _)| issues && *node == me.0);
         let heartbeat = Heartbeat {
             incarnation: said.incarnation,
@@ -189,6 +232,11 @@ impl Player {
         };
         if self.membership.heard(self.now, from, heartbeat).is_err() {
             return false;
+        }
+        if let Role::Steward { lists_successor } = &mut self.role
+            && index_of(from) >= self.senders
+        {
+            *lists_successor = said.issues;
         }
         if let Some(issuer) = &mut self.issuer {
             for accepted in &said.accepted {
@@ -248,6 +296,7 @@ impl Hash for Player {
         let sends = self.index < self.senders;
         (self.now, self.up).hash(state);
         state.write_u8(self.life as u8);
+        self.role.hash(state);
         (&self.holder, &self.issuer, &self.left, self.heard_sent_at).hash(state);
         for number in (self.number - NUMBERS_BACK..=self.number).filter(|_| sends) {
             self.membership.sent_at(number).hash(state);

@@ -67,7 +67,9 @@ impl State {
         restarted
             || self.issuers().all(|(player, issuer)| {
                 let out: u16 = self.senders().map(|sender| issuer.out(sender.id())).sum();
+                // A successor's new term starts with an empty book, and grants nothing until the old leases have ended.
                 self.used_by_all(player.id()) <= out
+                    || player.is_successor() && issuer.tokens() == 0
             })
     }
 

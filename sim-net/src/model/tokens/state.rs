@@ -4,7 +4,7 @@ use super::{
     bounds::{Bounds, FAST_STEP, LEASE_TICKS, SLOW_STEP},
     canonical::{Origin, Words, node_id},
     planted::Planted,
-    player::{Player, Said},
+    player::{Player, Role, Said},
 };
 use lifeboat_protocol::{
     Config, NodeId,
@@ -23,6 +23,8 @@ pub(super) struct Rules {
     pub(super) bounds: Bounds,
     pub(super) planted: Planted,
     pub(super) config: Config,
+    /// Whether the second issuer is a successor to the first.
+    pub(super) has_successor: bool,
 }
 
 /// Something that happens.
@@ -138,7 +140,13 @@ impl State {
     /// The world after everyone has started, heard everyone, and holds what it should.
     pub(super) fn settled(rules: &Rules, fast: u8) -> Self {
         let all = rules.bounds.senders + rules.bounds.issuers;
-        let player = |index| Arc::new(Player::new(index, rules.bounds.senders, &rules.config));
+        let role = |index: usize| match index.checked_sub(rules.bounds.senders) {
+            Some(0) if rules.has_successor => Role::Steward { lists_successor: false },
+            Some(_) if rules.has_successor => Role::Successor { last_version: 0 },
+            _ => Role::Fixed,
+        };
+        let player =
+            |index| Arc::new(Player::new(index, rules.bounds.senders, role(index), &rules.config));
         let issuers: Vec<usize> = (rules.bounds.senders..all).collect();
         let pairs = issuers.iter().flat_map(|from| issuers.iter().map(move |to| (*from, *to)));
         let mut state = Self {
@@ -348,6 +356,7 @@ impl State {
         for index in 0..self.players.len() {
             let step = if self.fast & (1 << index) == 0 { SLOW_STEP } else { FAST_STEP };
             self.player(index).pass(step, rules.config.lease);
+            self.player(index).review_role(&rules.config);
         }
         self.pass_in_silence(rules.bounds.mutual_silence);
         for granted in &mut self.granted {
