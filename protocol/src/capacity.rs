@@ -402,7 +402,8 @@ impl Capacity {
             && round.arrived >= self.usable().permille(round.tokens).0 / 4 * 3;
         let first_step = tuning.of(FIRST_STEP_PERMILLE);
         self.full_at = self.full_at.filter(|(full, until)| {
-            now < *until && round.arrived < full.permille(1000 + first_step / 2).0
+            (now < *until || self.probe.is_some())
+                && round.arrived < full.permille(1000 + first_step / 2).0
         });
         // A probe of a link that has just been full is followed only if more arrives than did then.
         let is_in_vain = self.probe.is_some() && self.full_at.is_some();

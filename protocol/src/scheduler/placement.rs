@@ -277,3 +277,6 @@ impl Restart {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -82,9 +82,10 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
                 let share = advice.shares.iter().find(|(vm, ..)| *vm == contender.vm.vm);
                 let (tokens, soon) = share.map_or((0, 0), |(_, tokens, soon)| (*tokens, *soon));
                 if self.migration.start(now, contender, tokens, soon, fx)
-                    && let Some(group) = contender.vm.group
+                    && let Some(started) = self.migration.departures().get(contender.vm.vm)
+                    && let Some(group) = started.vm.policy.group()
                 {
-                    self.group_started(group.id, contender.vm.priority, contender.vm.to);
+                    self.group_started(group, started.vm.policy.priority, Some(started.to));
                 }
                 self.migration.weigh(contender, tokens, fx);
             }

@@ -182,7 +182,7 @@ fn fill_once_it_knows(world: &mut World, host: usize) {
 fn an_order_that_waits_for_the_journal_is_taken_back() {
     let mut world = three_vms();
     // Its other records are written before anything can start.
-    world.cut(&[A1], &[B1, B2]);
+    world.cut(&[A1, A2], &[B1, B2]);
     world.evacuate(A1);
     world.run(Duration::from_secs(1));
     world.heal();

@@ -41,7 +41,7 @@ impl World {
         third.map(|third| self.one_way(from, third) + self.one_way(third, to)).min()
     }
 
-    /// Whether a host of a large cluster relays its messages to another, which then answers the same way.
+    /// Whether a host relays its messages to another, which then answers the same way.
     fn may_relay(&self, from: usize, to: usize) -> bool {
         let (host, to) = (&self.hosts[from], self.hosts[to].id);
         host.awake(self.now).is_some_and(|node| node.may_relay_to(host.local(self.now), to))

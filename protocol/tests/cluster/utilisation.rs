@@ -1,4 +1,4 @@
-//! A sender that is done hands the rest of its lease to the next: the link is hardly ever idle.
+//! Tokens pass from one sender to the next so quickly that the link is hardly ever idle.
 
 use crate::{
     LIMIT, finish,
@@ -46,7 +46,6 @@ fn large_vms_keep_the_link_busy() {
     assert!(utilisation(&Setup::new(3, 3), 6, 2048 * MIB) > 900);
 }
 
-/// What is handed on to a VM that is over before the lease ends lies with its host until then.
 #[test]
 fn hosts_that_are_done_one_after_the_other_keep_the_link_busy() {
     assert!(utilisation(&Setup::new(6, 6), 6, 128 * MIB) > 600);
