@@ -61,6 +61,8 @@ pub(crate) enum Story {
     Cancel(usize),
     /// A fault begins.
     Fault(usize),
+    /// A trigger's fault begins at `host`; `other` is the migration's other end.
+    Triggered { number: usize, host: usize, other: usize },
     /// A hypervisor daemon comes back.
     HypervisorBack(usize),
     /// From now on all must go well.

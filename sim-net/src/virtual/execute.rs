@@ -15,6 +15,7 @@ use super::{
     event::{Event, Said},
     hears::said,
     hypervisor::{Guest, Place},
+    moves::Move,
     nanoseconds,
 };
 
@@ -92,7 +93,12 @@ impl World {
                     self.answer(host, LOOK, Input::Departure(id, event));
                 }
             }
-            Output::OpenMove { .. } | Output::SetGuest { .. } | Output::Restore { .. } => {}
+            Output::OpenMove { .. } | Output::SetGuest { .. } => {}
+            Output::Restore { vm } => {
+                if !self.hosts[host].hypervisor.down && self.has_partial(host, vm) {
+                    self.turn(host, vm, Place::ShutOff);
+                }
+            }
             Output::BeginMove { id, vm, to, max_downtime_ms } => {
                 let to = self.index(to);
                 self.begin(host, id, vm, to, max_downtime_ms);
@@ -116,7 +122,7 @@ impl World {
                     if vm.is_only_disks() {
                         self.forget(host, vm.id);
                     } else if definition.is_some() {
-                        self.put(host, Guest { vm, place: Place::ShutOff, stamp: 0 });
+                        self.put(host, Guest::new(vm, Place::ShutOff, 0));
                     }
                     Ok(())
                 } else {
@@ -147,9 +153,8 @@ impl World {
                 }
             }
             Output::CloseMove { id } => {
-                if let Some(index) =
-                    self.moves.iter().position(|one| one.id == id && one.from == host)
-                {
+                let closes = |one: &Move| one.from == host || one.to == host && one.is_split();
+                if let Some(index) = self.moves.iter().position(|one| one.id == id && closes(one)) {
                     self.give_up(index, "its carrier closed it");
                 }
                 let prepared = &mut self.hosts[host].hypervisor.prepared;
@@ -163,7 +168,10 @@ impl World {
 
     fn forget(&mut self, host: usize, vm: lifeboat_protocol::VmId) {
         let place = self.hosts[host].hypervisor.place(vm);
-        if matches!(place, Some(Place::MovedAway | Place::ShutOff)) && !self.is_outgoing(host, vm) {
+        let is_partial = place == Some(Place::Switching) && self.has_partial(host, vm);
+        if (is_partial || matches!(place, Some(Place::MovedAway | Place::ShutOff)))
+            && !self.is_outgoing(host, vm)
+        {
             self.remove(host, vm);
         }
     }

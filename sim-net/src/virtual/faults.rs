@@ -75,7 +75,8 @@ impl World {
             FaultKind::KillCarrier { host } => {
                 let host = self.host_named(&host);
                 self.hosts[host].carrier.rights.clear();
-                self.break_moves(host, "the carrier died");
+                self.lose_guests_with_carrier(host);
+                self.break_moves(host, |_| true, "the carrier died");
             }
             FaultKind::HypervisorDown { host, lasting } => {
                 let host = self.host_named(&host);
@@ -197,7 +198,7 @@ impl World {
                     |guest: &Guest| guest.place == Place::ShutOff || Some(guest.stamp) == newest;
                 host.powered && whole.is_some_and(is_it)
             });
-            if !elsewhere {
+            if !elsewhere && !self.lives_split(vm) {
                 self.died_with_host.insert(vm);
             }
             self.touched.insert(vm);
@@ -213,7 +214,7 @@ impl World {
     /// The hypervisor's daemon dies: its jobs end, guests that wait for their switchover run on.
     fn hypervisor_dies(&mut self, host: usize) {
         self.hosts[host].hypervisor.down = true;
-        self.break_moves(host, "the hypervisor died");
+        self.break_moves(host, |one| !one.is_post_copy(), "the hypervisor died");
         self.hosts[host].hypervisor.prepared.clear();
         let why = "it does not answer".to_string();
         self.tell(host, Input::HypervisorDown(why));
@@ -226,7 +227,7 @@ impl World {
         let half: Vec<_> = hypervisor
             .guests
             .iter()
-            .filter(|(_, guest)| guest.place == Place::Incoming)
+            .filter(|(_, guest)| guest.place == Place::Incoming && !guest.partial)
             .map(|(vm, _)| *vm)
             .collect();
         for vm in half {

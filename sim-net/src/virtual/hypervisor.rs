@@ -17,11 +17,11 @@ pub enum Place {
     Paused,
     /// Only its definition and its disks are there.
     ShutOff,
-    /// Bytes are arriving.
+    /// Bytes are arriving. In post-copy the guest already runs.
     Incoming,
     /// Complete, waiting to be resumed or to rest.
     Arrived,
-    /// Paused at the source for the switchover.
+    /// Paused at the source for the switchover, or during post-copy.
     Switching,
     /// The source's remains after a completed migration.
     MovedAway,
@@ -41,12 +41,23 @@ pub(crate) struct Guest {
     pub(crate) place: Place,
     /// Stands for the content of its memory: changes whenever it has run.
     pub(crate) stamp: u64,
+    /// Whether it is one end of a post-copy: [`Place::Switching`] at the source, [`Place::Incoming`] at the destination.
+    pub(crate) partial: bool,
 }
 
 impl Guest {
+    pub(crate) fn new(vm: Vm, place: Place, stamp: u64) -> Self {
+        Self { vm, place, stamp, partial: false }
+    }
+
+    /// Whether its processors may execute.
+    pub(crate) fn executes(&self) -> bool {
+        self.place == Place::Running || self.partial && self.place == Place::Incoming
+    }
+
     /// Whether this copy is enough for the VM not to be lost.
     pub(crate) fn is_whole(&self) -> bool {
-        !matches!(self.place, Place::Incoming | Place::MovedAway)
+        !self.partial && !matches!(self.place, Place::Incoming | Place::MovedAway)
     }
 
     pub(crate) fn memory(&self) -> u64 {
@@ -89,6 +100,7 @@ impl Hypervisor {
             Some(Place::ShutOff) if outgoing => Copy::Switching,
             Some(Place::ShutOff) => Copy::ShutOff,
             Some(Place::Incoming) => Copy::Incoming,
+            Some(Place::Switching) if self.guests[&vm].partial => Copy::Ahead,
             Some(Place::Switching) => Copy::Switching,
             Some(Place::MovedAway) => Copy::MovedAway,
         }

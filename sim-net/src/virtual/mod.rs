@@ -27,11 +27,13 @@ mod journal;
 mod link;
 mod moves;
 mod network;
+mod post_copy;
 pub mod report;
 pub mod rivals;
 pub mod scenario;
 mod standing;
 pub mod sweep;
+mod triggers;
 mod world;
 
 pub use hypervisor::Place;

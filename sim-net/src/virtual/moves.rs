@@ -3,7 +3,7 @@
 //!
 //! A round that takes `t` seconds leaves `W (1 - exp(-D t / W))` bytes to send again, where the
 //! guest rewrites its working set `W` at `D` bytes per second. The guest is paused once what is
-//! left fits the allowed downtime.
+//! left fits the allowed downtime. [`post_copy`](super::post_copy) takes over a migration that switches to post-copy.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use lifeboat_protocol::{
 
 use super::{
     MILLISECOND, SECOND, World, carrier::Meter, event::Event, host::Host, hypervisor::Guest,
-    hypervisor::Place, link::Link, nanoseconds,
+    hypervisor::Place, link::Link, nanoseconds, post_copy::PostCopy, scenario::Moment,
 };
 
 /// Time between two steps of the fluids.
@@ -43,6 +43,8 @@ pub(crate) enum Stage {
     Copying,
     /// The guest is paused; the last bytes flow.
     Flushing,
+    /// The guest runs at the destination and pulls the rest of its memory.
+    Pulling,
     /// The last bytes are on their way.
     Landing { at: u64 },
     /// The destination is complete; its word is on its way back.
@@ -58,6 +60,7 @@ pub(crate) struct Move {
     /// Index of the link.
     pub(crate) link: usize,
     pub(crate) stage: Stage,
+    pub(crate) post_copy: PostCopy,
     /// Bytes still to be sent in this round.
     pub(crate) remaining: f64,
     pub(crate) sent: f64,
@@ -83,7 +86,7 @@ pub(crate) struct Move {
 
 impl Move {
     pub(crate) fn flows(&self) -> bool {
-        matches!(self.stage, Stage::Copying | Stage::Flushing)
+        matches!(self.stage, Stage::Copying | Stage::Flushing | Stage::Pulling)
     }
 
     fn paused(&self) -> bool {
@@ -155,6 +158,7 @@ impl World {
             to,
             link,
             stage: Stage::Opening { until: self.now + setup },
+            post_copy: PostCopy::Off,
             remaining: vm.bytes() as f64,
             sent: 0.0,
             weight: 100,
@@ -178,8 +182,11 @@ impl World {
         let Some(one) = self.moves.iter_mut().find(|one| one.id == id) else { return };
         match step {
             Escalation::Downtime(ms) => one.pause_ms = ms,
-            // No scenario has a VM whose policy allows post-copy.
-            Escalation::PostCopy => {}
+            Escalation::PostCopy if one.is_post_copy() => {}
+            Escalation::PostCopy => {
+                assert!(one.vm.policy.post_copy, "{} did not start with post-copy", one.vm.name);
+                one.post_copy = PostCopy::Requested { life: self.hosts[one.from].life };
+            }
             Escalation::StopAndCopy => one.stop_now = true,
         }
     }
@@ -190,11 +197,13 @@ impl World {
         }
     }
 
-    /// Gives whatever moves a VM away from a host up, unless it is complete at its destination.
+    /// Gives whatever moves a VM away from a host up, unless it is complete or runs at its destination.
     pub(crate) fn abort(&mut self, host: usize, vm: VmId) {
         let ours = |one: &Move| one.from == host && one.id.vm == vm;
         let complete = |one: &Move| matches!(one.stage, Stage::Acknowledging { .. });
-        if let Some(index) = self.moves.iter().position(|one| ours(one) && !complete(one)) {
+        if let Some(index) =
+            self.moves.iter().position(|one| ours(one) && !complete(one) && !one.is_post_copy())
+        {
             self.give_up(index, "aborted");
         }
     }
@@ -203,16 +212,19 @@ impl World {
         self.moves.iter().any(|one| one.from == host && one.id.vm == vm)
     }
 
-    /// Every move of a host's carrier or hypervisor ends.
-    pub(crate) fn break_moves(&mut self, host: usize, why: &str) {
-        while let Some(index) = self.moves.iter().position(|one| one.from == host || one.to == host)
-        {
+    /// Every move of a host that `breaks` selects ends.
+    pub(crate) fn break_moves(&mut self, host: usize, breaks: fn(&Move) -> bool, why: &str) {
+        let ends = |one: &Move| (one.from == host || one.to == host) && breaks(one);
+        while let Some(index) = self.moves.iter().position(ends) {
             self.give_up(index, why);
         }
     }
 
-    /// Ends a move at its source: the guest runs on there.
+    /// Ends a move at its source: the guest runs on there, unless it is in post-copy.
     pub(crate) fn give_up(&mut self, index: usize, why: &str) {
+        if self.moves[index].is_post_copy() {
+            return self.close_post_copy(index, why);
+        }
         let one = self.moves.remove(index);
         self.bytes_wasted += one.sent;
         if self.run_on(one.from, one.id.vm) {
@@ -429,6 +441,9 @@ impl World {
     fn advance(&mut self, index: usize) {
         let one = &self.moves[index];
         let (now, from, to, id, stage) = (self.now, one.from, one.to, one.id, one.stage);
+        if one.is_post_copy() {
+            return self.advance_post_copy(index);
+        }
         if !self.hosts[from].powered {
             self.moves.remove(index);
             return self.drop_incoming(to, id);
@@ -458,6 +473,11 @@ impl World {
         let rtt = self.links[self.moves[index].link].rtt;
         match stage {
             Stage::Opening { until } if now >= until => self.open(index, arrived),
+            Stage::Copying if self.post_copy_is_due(index) => {
+                let one = &self.moves[index];
+                let left = (one.remaining + one.dirtied(now)).min(one.vm.memory as f64);
+                self.enter_post_copy(index, left);
+            }
             Stage::Copying => self.end_of_round(index),
             Stage::Flushing if self.moves[index].remaining < 1.0 => {
                 let at = now + rtt + nanoseconds(self.timing.switchover);
@@ -478,7 +498,7 @@ impl World {
             return self.give_up(index, "the destination is not prepared");
         }
         let vm = one.vm.clone();
-        self.put(to, Guest { vm, place: Place::Incoming, stamp: 0 });
+        self.put(to, Guest::new(vm, Place::Incoming, 0));
         let one = &mut self.moves[index];
         one.stage = Stage::Copying;
         one.round_began = self.now;
@@ -539,17 +559,18 @@ impl World {
         let guest = self.hosts[one.from].hypervisor.guests.get(&id.vm);
         let vm = guest.map_or_else(|| one.vm.clone(), |guest| guest.vm.clone());
         let place = if vm.is_only_disks() { Place::ShutOff } else { Place::Arrived };
-        let complete = Guest { vm, place, stamp };
+        let complete = Guest::new(vm, place, stamp);
         self.put(to, complete);
         self.tell_soon(to, Input::Arrival(id, ArrivalEvent::Complete));
+        self.reached(Moment::Handover, self.moves[index].from, to);
     }
 
-    fn acknowledge(&mut self, index: usize) {
+    pub(crate) fn acknowledge(&mut self, index: usize) {
         let one = self.moves.remove(index);
         self.bytes_moved += one.sent;
         self.turn(one.from, one.id.vm, Place::MovedAway);
         self.hosts[one.to].hypervisor.prepared.remove(&one.id.vm);
-        let gone = if self.timing.reports_exits {
+        let gone = if self.timing.reports_exits && !one.is_post_copy() {
             DepartureEvent::ProcessExited
         } else {
             DepartureEvent::SourceGone
@@ -574,7 +595,7 @@ impl World {
         }
         for index in 0..self.moves.len() {
             let one = &self.moves[index];
-            if one.sent == 0.0 {
+            if one.sent == 0.0 || self.hosts[one.from].hypervisor.down {
                 continue;
             }
             let left = one.remaining + one.dirtied(self.now);

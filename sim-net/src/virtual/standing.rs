@@ -69,7 +69,8 @@ impl World {
         let open = self.hosts.iter().filter_map(|host| host.daemon.as_ref()).any(|node| {
             node.departures().all().next().is_some() || node.arrivals().all().next().is_some()
         });
-        let open = open || self.rival_has_work();
+        let open =
+            open || self.rival_has_work() || self.partial_copies_to_remove().next().is_some();
         let story_over = (self.calm_since.is_some() || self.now > self.open_from)
             && self.scenario.evacuations.iter().zip(&self.evacuations).all(|(spec, started)| {
                 started.is_some()

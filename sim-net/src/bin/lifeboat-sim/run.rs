@@ -55,10 +55,10 @@ impl Options {
 }
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
-    let mut scenario = scenario::read(&options.file)?;
-    scenario.seed = options.seed.unwrap_or(scenario.seed);
-    let mut world =
-        World::under(&scenario, options.policy(&scenario)?).map_err(anyhow::Error::msg)?;
+    let mut spec = scenario::read_spec(&options.file)?;
+    spec.scenario.seed = options.seed.unwrap_or(spec.scenario.seed);
+    let mut world = World::from_spec_under(&spec, options.policy(&spec.scenario)?)
+        .map_err(anyhow::Error::msg)?;
     if let Some(from) = options.trace_from {
         let json = options.json;
         let tell = move |line| if json { eprintln!("{line}") } else { println!("{line}") };

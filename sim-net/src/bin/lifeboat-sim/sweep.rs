@@ -13,8 +13,8 @@ use anyhow::Context as _;
 use clap::Args;
 use lifeboat_sim_net::r#virtual::{
     World,
-    scenario::{self, Scenario},
-    sweep::{Failure, Outcome, draw, run, shrink as make_smaller},
+    scenario::{self, Spec},
+    sweep::{Failure, Outcome, draw_spec, run_spec, shrink_spec},
 };
 use lifeboat_units::Span;
 use serde::Serialize;
@@ -180,9 +180,9 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, summary: &Mutex<
             return;
         }
         let seed = options.from.wrapping_add(number);
-        let drawn = draw(seed);
-        let world = Scenario { mesh: options.mesh.map(usize::from).or(drawn.mesh), ..drawn };
-        let run = || run(&world).expect("every drawn world is a cluster");
+        let mut world = draw_spec(seed);
+        world.scenario.mesh = options.mesh.map(usize::from).or(world.scenario.mesh);
+        let run = || run_spec(&world).expect("every drawn world is a cluster");
         let outcome = run();
         let mut failure = outcome.failure.clone();
         if seed.is_multiple_of(TWICE_EVERY) {
@@ -201,7 +201,7 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, summary: &Mutex<
     }
 }
 
-fn report(options: &Options, seed: u64, world: &Scenario, failure: &Failure) -> Found {
+fn report(options: &Options, seed: u64, world: &Spec, failure: &Failure) -> Found {
     let file = options.save.join(format!("seed-{seed}.toml"));
     let saved = std::fs::create_dir_all(&options.save).map_err(anyhow::Error::from);
     let saved = saved.and_then(|()| save(&file, world));
@@ -219,19 +219,19 @@ fn report(options: &Options, seed: u64, world: &Scenario, failure: &Failure) -> 
     Found { seed, check: failure.name(), what, replay, exit_code: failure.exit_code() }
 }
 
-fn save(file: &Path, world: &Scenario) -> anyhow::Result<()> {
+fn save(file: &Path, world: &Spec) -> anyhow::Result<()> {
     let cannot = || format!("{} cannot be written", file.display());
     std::fs::write(file, toml::to_string(world)?).with_context(cannot)
 }
 
 pub(crate) fn replay(options: &ReplayOptions) -> anyhow::Result<ExitCode> {
-    let mut scenario = match (&options.file, options.seed) {
-        (Some(file), _) => scenario::read(file)?,
-        (None, Some(seed)) => draw(seed),
+    let mut spec = match (&options.file, options.seed) {
+        (Some(file), _) => scenario::read_spec(file)?,
+        (None, Some(seed)) => draw_spec(seed),
         (None, None) => anyhow::bail!("name a file or a seed"),
     };
-    scenario.mesh = options.mesh.map(usize::from).or(scenario.mesh);
-    let mut world = World::new(&scenario).map_err(anyhow::Error::msg)?;
+    spec.scenario.mesh = options.mesh.map(usize::from).or(spec.scenario.mesh);
+    let mut world = World::from_spec(&spec).map_err(anyhow::Error::msg)?;
     if let Some(from) = options.trace_from {
         world.trace(from.0.as_millis() as u64, |line| println!("{line}"));
     }
@@ -247,15 +247,16 @@ pub(crate) fn replay(options: &ReplayOptions) -> anyhow::Result<ExitCode> {
 
 pub(crate) fn shrink(options: &ShrinkOptions) -> anyhow::Result<ExitCode> {
     std::panic::set_hook(Box::new(|_| {}));
-    let scenario = scenario::read(&options.file)?;
-    let outcome = run(&scenario).map_err(anyhow::Error::msg)?;
+    let spec = scenario::read_spec(&options.file)?;
+    let outcome = run_spec(&spec).map_err(anyhow::Error::msg)?;
     let failure =
         outcome.failure.context("this scenario does not fail: there is nothing to shrink")?;
     // Whether it can be written shows before the work is done.
-    save(&options.into, &scenario)?;
-    let mut smaller = make_smaller(&scenario, options.runs);
-    smaller.about = format!("Shrunk from a scenario in which {} failed.", failure.name());
+    save(&options.into, &spec)?;
+    let mut smaller = shrink_spec(&spec, options.runs);
+    smaller.scenario.about = format!("Shrunk from a scenario in which {} failed.", failure.name());
     save(&options.into, &smaller)?;
+    let (smaller, scenario) = (smaller.scenario, spec.scenario);
     println!(
         "{}: {} of {} faults, {} of {} VMs, {} of {} hosts; written to {}",
         failure.name(),

@@ -1,5 +1,5 @@
 //! No VM is without a whole copy, unless it died with its host. The definition of a shut-off VM is on
-//! its host's disk, and survives that host's power.
+//! its host's disk, and survives that host's power. The two connected ends of a post-copy count as one copy.
 
 use lifeboat_protocol::VmId;
 
@@ -11,7 +11,7 @@ use crate::r#virtual::{
 
 impl World {
     pub(super) fn check_lost(&mut self, vm: VmId) {
-        if self.died_with_host.contains(&vm) {
+        if self.died_with_host.contains(&vm) || self.lives_split(vm) {
             return;
         }
         let whole = |host: &Host| {

@@ -1,6 +1,6 @@
 //! What must hold, one file each, checked after every event.
 //!
-//! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`intact`], [`reservation`],
+//! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`post_copy`], [`intact`], [`reservation`],
 //! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
 //! [`leaves`], [`idle`], [`tokens_again`], [`starves`], [`oversubscribed`].
 //!
@@ -16,11 +16,14 @@ mod intact;
 mod leaves;
 mod lost;
 mod oversubscribed;
+mod post_copy;
 mod replay;
 mod reported_done;
 mod reservation;
 mod runs_twice;
 mod starves;
+#[cfg(test)]
+mod testing;
 mod tokens_again;
 
 use std::collections::BTreeMap;
@@ -132,6 +135,7 @@ pub(crate) struct Checks {
     found: Option<Violation>,
     cancelled: cancelled::Memory,
     excess: excess::Memory,
+    post_copy: Vec<post_copy::Death>,
     tokens_again: BTreeMap<usize, u64>,
     starves: starves::Memory,
     oversubscribed: BTreeMap<usize, oversubscribed::Memory>,
@@ -176,6 +180,7 @@ impl World {
         self.check_bounded_state();
         self.check_stays_cancelled();
         self.check_reported_done();
+        self.check_partial_copies();
         self.check_idle();
         self.check_tokens_again();
         self.check_starves();

@@ -7,12 +7,12 @@ use lifeboat_protocol::{
 };
 
 use super::{Check, World};
-use crate::r#virtual::Place;
 
 impl World {
     pub(crate) fn check_runs_twice(&mut self, vm: VmId) {
         let places = self.places(vm);
-        let running = places.iter().filter(|(_, place)| *place == Place::Running).count();
+        let executes = |host: usize| self.hosts[host].hypervisor.guests[&vm].executes();
+        let running = places.iter().filter(|(host, _)| executes(*host)).count();
         if running > 1 {
             let what = format!("{} is at {places:?}", self.vms[&vm].spec.name);
             self.checks.object(Check::RunsTwice, self.now, what);

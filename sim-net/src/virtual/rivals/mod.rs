@@ -22,7 +22,10 @@ use std::{fmt, str::FromStr};
 pub use central::Feedback;
 pub(crate) use engine::Engine;
 
-use super::{World, scenario::Scenario};
+use super::{
+    World,
+    scenario::{Scenario, Spec},
+};
 
 /// Who decides what moves when.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -169,9 +172,17 @@ impl World {
     /// # Errors
     /// A sentence, if the scenario describes no cluster.
     pub fn under(scenario: &Scenario, policy: Policy) -> Result<Self, String> {
-        let mut world = Self::new(scenario)?;
+        Self::from_spec_under(&scenario.clone().into(), policy)
+    }
+
+    /// The same for a scenario with all its keys. Baselines never use post-copy.
+    ///
+    /// # Errors
+    /// As [`Self::under`].
+    pub fn from_spec_under(spec: &Spec, policy: Policy) -> Result<Self, String> {
+        let mut world = Self::from_spec(spec)?;
         if let Policy::Rival(rival) = policy {
-            world.rival = Some(Engine::new(rival, scenario));
+            world.rival = Some(Engine::new(rival, &spec.scenario));
         }
         Ok(world)
     }

@@ -8,11 +8,15 @@ mod fault;
 mod inventory;
 mod read;
 mod spans;
+mod spec;
+mod trigger;
 
 pub use fault::{Fault, FaultKind};
 #[cfg(feature = "fuzz")]
 pub(crate) use inventory::read as read_inventory;
-pub use read::{ScenarioError, parse, read};
+pub use read::{ScenarioError, parse, parse_spec, read, read_spec};
+pub use spec::Spec;
+pub use trigger::{End, Mishap, Moment, Trigger};
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use std::{
 
 use lifeboat_protocol::{Config, arrivals::with_overhead, config::LARGEST_MESH};
 
-use super::{Scenario, inventory, spans};
+use super::{Scenario, Spec, inventory, spans};
 use crate::r#virtual::{clock, nanoseconds, rivals};
 
 /// Why a scenario cannot be run.
@@ -36,11 +36,29 @@ impl fmt::Display for ScenarioError {
 
 impl std::error::Error for ScenarioError {}
 
-/// Reads a scenario's file and the inventory that it names.
+/// Reads a scenario's file and the inventory that it names. Keys that only [`Spec`] has are refused.
 ///
 /// # Errors
 /// What is wrong, with file and line.
 pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
+    read_with(path, decode_scenario).map(|spec| spec.scenario)
+}
+
+/// Reads a scenario's file with all its keys, and the inventory that it names.
+///
+/// # Errors
+/// What is wrong, with file and line.
+pub fn read_spec(path: &Path) -> Result<Spec, ScenarioError> {
+    read_with(path, Spec::decode)
+}
+
+type Decode = fn(&str) -> Result<Spec, toml::de::Error>;
+
+fn decode_scenario(text: &str) -> Result<Spec, toml::de::Error> {
+    toml::from_str::<Scenario>(text).map(Spec::from)
+}
+
+fn read_with(path: &Path, decode: Decode) -> Result<Spec, ScenarioError> {
     let open = |path: &Path| {
         std::fs::read_to_string(path).map_err(|error| ScenarioError {
             path: Some(path.into()),
@@ -50,7 +68,8 @@ pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
     };
     let text = open(path)?;
     let with_path = |error: ScenarioError| ScenarioError { path: Some(path.into()), ..error };
-    let mut scenario = deserialize(&text).map_err(with_path)?;
+    let mut spec = deserialize(&text, decode).map_err(with_path)?;
+    let scenario = &mut spec.scenario;
     let own = scenario.vms.len();
     if let Some(name) = scenario.inventory.take() {
         let beside = path.parent().unwrap_or(Path::new(".")).join(name);
@@ -58,31 +77,55 @@ pub fn read(path: &Path) -> Result<Scenario, ScenarioError> {
         let listed = inventory::read(&open(&beside)?).map_err(in_it)?;
         let (lines, vms): (Vec<usize>, Vec<super::Vm>) = listed.into_iter().unzip();
         scenario.vms.extend(vms);
-        if let Err((index, _, what)) = check_vms(&scenario)
+        if let Err((index, _, what)) = check_vms(scenario)
             && index >= own
         {
             return Err(in_it((lines[index - own], what)));
         }
     }
-    check(&text, &scenario).map_err(with_path)?;
-    Ok(scenario)
+    check_spec(&text, &spec).map_err(with_path)?;
+    Ok(spec)
 }
 
-/// Reads a scenario that names no inventory.
+/// Reads a scenario that names no inventory. Keys that only [`Spec`] has are refused.
 ///
 /// # Errors
 /// What is wrong, with its line.
 pub fn parse(text: &str) -> Result<Scenario, ScenarioError> {
-    let scenario = deserialize(text)?;
-    if scenario.inventory.is_some() {
-        return Err(at(0, "an inventory can only be named in a file".into()));
-    }
-    check(text, &scenario)?;
-    Ok(scenario)
+    parse_with(text, decode_scenario).map(|spec| spec.scenario)
 }
 
-fn deserialize(text: &str) -> Result<Scenario, ScenarioError> {
-    toml::from_str(text).map_err(|error| {
+/// Reads a scenario with all its keys that names no inventory.
+///
+/// # Errors
+/// What is wrong, with its line.
+pub fn parse_spec(text: &str) -> Result<Spec, ScenarioError> {
+    parse_with(text, Spec::decode)
+}
+
+fn parse_with(text: &str, decode: Decode) -> Result<Spec, ScenarioError> {
+    let spec = deserialize(text, decode)?;
+    if spec.scenario.inventory.is_some() {
+        return Err(at(0, "an inventory can only be named in a file".into()));
+    }
+    check_spec(text, &spec)?;
+    Ok(spec)
+}
+
+fn check_spec(text: &str, spec: &Spec) -> Result<(), ScenarioError> {
+    check(text, &spec.scenario)?;
+    spec.check().map_err(|(key, what)| at(line_of_key(text, key), what))
+}
+
+/// The first line that starts with a key, or heads its table; 0 if none does.
+fn line_of_key(text: &str, key: &str) -> usize {
+    let starts = |line: &str| line.trim().trim_start_matches('[').starts_with(key);
+    let line = text.lines().zip(1..).find(|(line, _)| starts(line));
+    line.map_or(0, |(_, line)| line)
+}
+
+fn deserialize(text: &str, decode: Decode) -> Result<Spec, ScenarioError> {
+    decode(text).map_err(|error| {
         let before = error.span().map_or("", |span| &text[..span.start.min(text.len())]);
         at(1 + before.matches('\n').count(), error.message().to_owned())
     })
@@ -167,10 +210,7 @@ fn check(text: &str, scenario: &Scenario) -> Result<(), ScenarioError> {
     if hosts.is_empty() {
         return Err(at(0, "there is no [[host]]: a scenario needs at least one".into()));
     }
-    let of_key = |key: &str| {
-        let line = text.lines().zip(1..).find(|(line, _)| line.trim().starts_with(key));
-        line.map_or(0, |(_, line)| line)
-    };
+    let of_key = |key: &str| line_of_key(text, key);
     if nanoseconds(scenario.limit) > clock::LONGEST {
         return Err(at(of_key("limit"), "limit is a day at most".into()));
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use lifeboat_units::{ByteSize, Rate, Span};
 
-use super::rare::draw_rare;
+use super::{post_copy::draw_post_copy, rare::draw_rare};
 use crate::{
     random::SplitMix,
     r#virtual::scenario::{
-        Change, Evacuation, Fault, FaultKind, Host, Hypervisor, Link, Network, Scenario, Vm,
+        Change, Evacuation, Fault, FaultKind, Host, Hypervisor, Link, Network, Scenario, Spec, Vm,
         VmState,
     },
 };
@@ -45,7 +45,14 @@ pub fn draw(seed: u64) -> Scenario {
     drawn(seed, Size::Any)
 }
 
-/// The same with ten hosts and forty VMs, to measure how fast worlds are run.
+/// The scenario of a seed as the sweep runs it: [`draw`], and in some seeds what only a [`Spec`] can hold.
+pub fn draw_spec(seed: u64) -> Spec {
+    let mut spec = Spec::from(draw(seed));
+    draw_post_copy(seed, &mut spec);
+    spec
+}
+
+/// A scenario with ten hosts and forty VMs, to measure how fast worlds are run.
 pub fn draw_ten(seed: u64) -> Scenario {
     drawn(seed, Size::Ten)
 }

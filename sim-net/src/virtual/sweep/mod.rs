@@ -1,6 +1,7 @@
 //! Many worlds, each drawn from its seed, each with its own mix of faults.
 
 mod draw;
+mod post_copy;
 mod rare;
 mod shrink;
 
@@ -9,12 +10,12 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-pub use draw::{draw, draw_ten};
-pub use shrink::shrink;
+pub use draw::{draw, draw_spec, draw_ten};
+pub use shrink::{shrink, shrink_spec};
 
 use super::{
     checks::Violation,
-    scenario::Scenario,
+    scenario::{Scenario, Spec},
     world::{Ended, Stats, World},
 };
 
@@ -67,7 +68,15 @@ pub fn run(scenario: &Scenario) -> Result<Outcome, String> {
     Ok(outcome(World::new(scenario)?))
 }
 
-/// The same with a bug planted.
+/// The same for a scenario with all its keys.
+///
+/// # Errors
+/// As [`run`].
+pub fn run_spec(spec: &Spec) -> Result<Outcome, String> {
+    Ok(outcome(World::from_spec(spec)?))
+}
+
+/// Runs a scenario with a bug planted.
 ///
 /// # Errors
 /// As [`run`].

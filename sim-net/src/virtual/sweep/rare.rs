@@ -21,7 +21,7 @@ pub(super) fn draw_rare(seed: u64, scenario: &mut Scenario) -> bool {
 }
 
 /// The stream of one kind, if this world is one of those that meet it, so many in a thousand.
-fn met(seed: u64, kind: &str, permille: u64) -> Option<SplitMix> {
+pub(super) fn met(seed: u64, kind: &str, permille: u64) -> Option<SplitMix> {
     let mut random = SplitMix::named(seed, kind);
     random.permille(permille).then_some(random)
 }

@@ -6,23 +6,31 @@
 
 use lifeboat_units::Span;
 
-use super::{Scenario, run};
+use super::run_spec;
+use crate::r#virtual::scenario::{Scenario, Spec, parse_spec};
 
 /// Leaves out whatever the failure does not need, within so many runs.
 pub fn shrink(scenario: &Scenario, runs: usize) -> Scenario {
-    let Some(name) = failure(scenario) else { return scenario.clone() };
-    let mut best = scenario.clone();
+    shrink_spec(&scenario.clone().into(), runs).scenario
+}
+
+/// The same for a scenario with all its keys.
+pub fn shrink_spec(spec: &Spec, runs: usize) -> Spec {
+    let Some(name) = failure(spec) else { return spec.clone() };
+    let mut best = spec.clone();
     let mut left = runs;
     loop {
         let before = best.clone();
-        thin(&mut best, name, &mut left, |one| &mut one.faults);
-        thin(&mut best, name, &mut left, |one| &mut one.vms);
-        thin(&mut best, name, &mut left, |one| &mut one.evacuations);
-        thin(&mut best, name, &mut left, |one| &mut one.links);
-        thin(&mut best, name, &mut left, |one| &mut one.hosts);
+        thin(&mut best, name, &mut left, |one| &mut one.scenario.faults);
+        thin(&mut best, name, &mut left, |one| &mut one.triggers);
+        thin(&mut best, name, &mut left, |one| &mut one.post_copy);
+        thin(&mut best, name, &mut left, |one| &mut one.scenario.vms);
+        thin(&mut best, name, &mut left, |one| &mut one.scenario.evacuations);
+        thin(&mut best, name, &mut left, |one| &mut one.scenario.links);
+        thin(&mut best, name, &mut left, |one| &mut one.scenario.hosts);
         for simpler in SIMPLER {
             let mut candidate = best.clone();
-            simpler(&mut candidate);
+            simpler(&mut candidate.scenario);
             keep_if_it_fails(&mut best, candidate, name, &mut left);
         }
         if best == before || left == 0 {
@@ -45,13 +53,13 @@ const SIMPLER: [Simpler; 8] = [
     |one| one.evacuations.iter_mut().for_each(|evacuation| evacuation.deadline = None),
 ];
 
-fn failure(scenario: &Scenario) -> Option<&'static str> {
-    run(scenario).ok()?.failure.map(|failure| failure.name())
+fn failure(spec: &Spec) -> Option<&'static str> {
+    run_spec(spec).ok()?.failure.map(|failure| failure.name())
 }
 
 fn keep_if_it_fails(
-    best: &mut Scenario,
-    candidate: Scenario,
+    best: &mut Spec,
+    candidate: Spec,
     name: &'static str,
     left: &mut usize,
 ) -> bool {
@@ -68,10 +76,10 @@ fn keep_if_it_fails(
 
 /// Leaves out halves, quarters, and so on, down to single items of a list.
 fn thin<T: Clone>(
-    best: &mut Scenario,
+    best: &mut Spec,
     name: &'static str,
     left: &mut usize,
-    list: fn(&mut Scenario) -> &mut Vec<T>,
+    list: fn(&mut Spec) -> &mut Vec<T>,
 ) {
     let mut size = list(best).len().div_ceil(2).max(1);
     loop {
@@ -93,6 +101,6 @@ fn thin<T: Clone>(
 }
 
 /// Whether every name still means something.
-fn makes_sense(scenario: &Scenario) -> bool {
-    toml::to_string(scenario).is_ok_and(|text| crate::r#virtual::scenario::parse(&text).is_ok())
+fn makes_sense(spec: &Spec) -> bool {
+    toml::to_string(spec).is_ok_and(|text| parse_spec(&text).is_ok())
 }

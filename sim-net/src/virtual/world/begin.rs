@@ -24,7 +24,8 @@ use crate::{
         link::Link,
         moves, nanoseconds,
         network::Network,
-        scenario::{self, FaultKind, Scenario, VmState},
+        scenario::{self, FaultKind, Scenario, Spec, VmState},
+        triggers::Triggers,
     },
 };
 
@@ -34,6 +35,15 @@ impl World {
     /// # Errors
     /// A sentence, if the cluster that the scenario describes is none.
     pub fn new(scenario: &Scenario) -> Result<Self, String> {
+        Self::from_spec(&scenario.clone().into())
+    }
+
+    /// The same for a scenario with all its keys.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn from_spec(spec: &Spec) -> Result<Self, String> {
+        let scenario = &spec.scenario;
         let seed = scenario.seed;
         let pairs: Vec<(String, String)> =
             scenario.hosts.iter().map(|host| (host.name.clone(), host.site.clone())).collect();
@@ -98,6 +108,7 @@ impl World {
             died_with_host: BTreeSet::new(),
             evacuations: vec![None; scenario.evacuations.len()],
             forgotten: vec![false; scenario.evacuations.len()],
+            triggers: Triggers::new(spec.triggers.clone()),
             events: Events::default(),
             checks: Checks::default(),
             stats: Stats::default(),
@@ -120,7 +131,7 @@ impl World {
             scenario: scenario.clone(),
             hosts,
         };
-        world.place_vms();
+        world.place_vms(&spec.post_copy);
         world.tell_the_story();
         Ok(world)
     }
@@ -153,11 +164,12 @@ impl World {
         Ok(world)
     }
 
-    fn place_vms(&mut self) {
+    fn place_vms(&mut self, post_copy: &[String]) {
         for (number, spec) in (1_u64..).zip(self.scenario.vms.clone()) {
             let mut id = [0; 16];
             id[8..].copy_from_slice(&number.to_be_bytes());
-            let vm = described(VmId(id), &spec);
+            let mut vm = described(VmId(id), &spec);
+            vm.policy.post_copy = post_copy.contains(&spec.name);
             let host = self.hosts_by_id[&NodeId::of(&spec.host)];
             let place = match vm.state {
                 RunState::Running => Place::Running,
@@ -166,7 +178,7 @@ impl World {
             };
             let stamp = self.stamp();
             self.copies.entry(vm.id).or_default().insert(host);
-            self.hosts[host].hypervisor.guests.insert(vm.id, Guest { vm, place, stamp });
+            self.hosts[host].hypervisor.guests.insert(vm.id, Guest::new(vm, place, stamp));
             let tracked = Tracked { id: VmId(id), spec, stamp, began: None, safe: None, still: 0 };
             self.vms.insert(VmId(id), tracked);
         }

@@ -31,20 +31,25 @@ impl World {
 
     /// A copy goes over into another state; one that runs has another content from then on.
     pub(crate) fn turn(&mut self, host: usize, vm: VmId, place: Place) {
-        let stamp = self.stamp();
         let Some(guest) = self.hosts[host].hypervisor.guests.get_mut(&vm) else { return };
-        guest.place = place;
+        (guest.place, guest.partial) = (place, false);
         if place == Place::Running {
-            // Of two copies that run, one is always the older: that is not what is wrong then.
-            self.check_runs_twice(vm);
-            let guest = self.hosts[host].hypervisor.guests.get_mut(&vm).expect("just seen");
-            let tracked = self.vms.get_mut(&vm).expect("every VM is tracked");
-            self.checks.resumed(self.now, &tracked.spec.name, guest.stamp, tracked.stamp);
-            guest.stamp = stamp;
-            tracked.stamp = stamp;
+            self.executes(host, vm);
         }
         self.touched.insert(vm);
         self.changed(host);
+    }
+
+    /// A copy starts to execute, and is the VM's only current content from now on.
+    pub(crate) fn executes(&mut self, host: usize, vm: VmId) {
+        // Of two copies that run, one is always the older: that is not what is wrong then.
+        self.check_runs_twice(vm);
+        let stamp = self.stamp();
+        let guest = self.hosts[host].hypervisor.guests.get_mut(&vm).expect("the host has a copy");
+        let tracked = self.vms.get_mut(&vm).expect("every VM is tracked");
+        self.checks.resumed(self.now, &tracked.spec.name, guest.stamp, tracked.stamp);
+        guest.stamp = stamp;
+        tracked.stamp = stamp;
     }
 
     /// A VM stood still from `paused_at` until now.

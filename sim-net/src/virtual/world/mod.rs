@@ -25,6 +25,7 @@ use super::{
     network::Network,
     rivals::Engine,
     scenario::{self, Scenario},
+    triggers::Triggers,
 };
 use crate::random::SplitMix;
 
@@ -118,6 +119,7 @@ pub struct World {
     pub(crate) evacuations: Vec<Option<(EvacuationId, u64)>>,
     /// Evacuations that nobody knows any more, since every host that knew lost its journal, or that were cancelled.
     pub(crate) forgotten: Vec<bool>,
+    pub(crate) triggers: Triggers,
     pub(crate) events: Events,
     pub(crate) checks: Checks,
     pub(crate) stats: Stats,
@@ -235,6 +237,11 @@ impl World {
     /// What it was made of so far.
     pub fn stats(&self) -> &Stats {
         &self.stats
+    }
+
+    /// Counts a situation in the statistics.
+    pub(crate) fn mark(&mut self, situation: &'static str) {
+        *self.stats.marks.entry(situation).or_default() += 1;
     }
 
     fn note(&mut self, event: &Event) {

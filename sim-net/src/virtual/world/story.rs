@@ -28,6 +28,7 @@ impl World {
             Story::Evacuate(number) => self.evacuate(number),
             Story::Cancel(number) => self.cancel(number),
             Story::Fault(number) => self.fault(number),
+            Story::Triggered { number, host, other } => self.triggered(number, host, other),
             Story::HypervisorBack(host) => {
                 let hypervisor = &self.hosts[host].hypervisor;
                 if hypervisor.down && self.now >= hypervisor.down_until {
@@ -128,6 +129,7 @@ impl World {
         one.sound_since = now;
         one.change_told = true;
         let life = one.life;
+        self.report_closed_post_copies(host);
         if !self.hosts[host].hypervisor.down {
             self.changed(host);
         }

@@ -1,0 +1,70 @@
+//! The whole content of a scenario file.
+//!
+//! Callers build [`Scenario`] and its parts with struct literals, so these cannot gain fields. New keys go here.
+
+use serde::{Deserialize, Serialize};
+use toml::de::{DeTable, Deserializer};
+
+use super::{Scenario, Trigger};
+use crate::r#virtual::{clock, nanoseconds};
+
+/// A [`Scenario`] and the keys that it has no fields for.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Spec {
+    /// Hosts, links, VMs, evacuations and faults.
+    #[serde(flatten)]
+    pub scenario: Scenario,
+    /// Names of the VMs whose policy allows post-copy. Default: none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub post_copy: Vec<String>,
+    /// Faults that wait for a moment of a migration.
+    #[serde(rename = "trigger", skip_serializing_if = "Vec::is_empty")]
+    pub triggers: Vec<Trigger>,
+}
+
+/// The top-level keys that [`Scenario`] would refuse.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Extra {
+    post_copy: Vec<String>,
+    trigger: Vec<Trigger>,
+}
+
+const EXTRA_KEYS: [&str; 2] = ["post_copy", "trigger"];
+
+impl From<Scenario> for Spec {
+    fn from(scenario: Scenario) -> Self {
+        Self { scenario, ..Self::default() }
+    }
+}
+
+impl Spec {
+    /// Decodes a file without checking it. `#[serde(flatten)]` would lose error positions and accept unknown keys.
+    pub(super) fn decode(text: &str) -> Result<Self, toml::de::Error> {
+        let mut table = DeTable::parse(text)?;
+        let extra = Extra::deserialize(Deserializer::from(table.clone()))?;
+        for key in EXTRA_KEYS {
+            table.get_mut().remove(key);
+        }
+        let scenario = Scenario::deserialize(Deserializer::from(table))?;
+        Ok(Self { scenario, post_copy: extra.post_copy, triggers: extra.trigger })
+    }
+
+    /// The first key that is invalid, and why.
+    pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
+        for name in &self.post_copy {
+            let why = match self.scenario.vms.iter().find(|vm| vm.name == *name) {
+                None => "there is no such VM",
+                Some(vm) if vm.disk.0 > 0 => "post-copy cannot copy its disk",
+                Some(_) => continue,
+            };
+            return Err(("post_copy", format!("post_copy names \"{name}\", but {why}")));
+        }
+        let mut spans = self.triggers.iter().flat_map(|one| [one.after, one.lasting]);
+        if spans.any(|span| nanoseconds(span) > clock::LONGEST) {
+            return Err(("trigger", "after and lasting of a trigger are a day at most".into()));
+        }
+        Ok(())
+    }
+}
