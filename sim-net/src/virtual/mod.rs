@@ -27,6 +27,7 @@ mod journal;
 mod link;
 mod moves;
 mod network;
+mod operator;
 mod post_copy;
 pub mod report;
 pub mod rivals;

@@ -1,6 +1,7 @@
 //! What must hold, one file each, checked after every event.
 //!
-//! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`post_copy`], [`intact`], [`reservation`],
+//! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`post_copy`], [`declared_dead`],
+//! [`intact`], [`reservation`],
 //! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
 //! [`leaves`], [`idle`], [`tokens_again`], [`starves`], [`oversubscribed`].
 //!
@@ -9,6 +10,7 @@
 mod bounded;
 mod cancelled;
 pub(crate) mod conservation;
+mod declared_dead;
 mod evacuated;
 mod excess;
 mod idle;
@@ -134,6 +136,7 @@ pub struct Violation {
 pub(crate) struct Checks {
     found: Option<Violation>,
     cancelled: cancelled::Memory,
+    unrefused: Option<declared_dead::Unrefused>,
     excess: excess::Memory,
     post_copy: Vec<post_copy::Death>,
     tokens_again: BTreeMap<usize, u64>,
@@ -166,6 +169,7 @@ impl World {
     /// Everything that must hold after an event.
     pub(crate) fn check(&mut self) {
         self.check_conservation();
+        self.check_refused();
         let touched = std::mem::take(&mut self.touched);
         for vm in touched {
             self.check_runs_twice(vm);
@@ -181,6 +185,7 @@ impl World {
         self.check_stays_cancelled();
         self.check_reported_done();
         self.check_partial_copies();
+        self.check_declarations_took_effect();
         self.check_idle();
         self.check_tokens_again();
         self.check_starves();
@@ -193,7 +198,7 @@ impl World {
     }
 
     /// Whether nothing has gone wrong for so long (nanoseconds).
-    fn undisturbed_for(&self, length: u64) -> bool {
+    pub(crate) fn undisturbed_for(&self, length: u64) -> bool {
         self.now >= self.disturbed_at.max(self.disturbed_until) + length
     }
 }

@@ -6,6 +6,7 @@
 mod defaults;
 mod fault;
 mod inventory;
+mod operator;
 mod read;
 mod spans;
 mod spec;
@@ -14,6 +15,7 @@ mod trigger;
 pub use fault::{Fault, FaultKind};
 #[cfg(feature = "fuzz")]
 pub(crate) use inventory::read as read_inventory;
+pub use operator::Operator;
 pub use read::{ScenarioError, parse, parse_spec, read, read_spec};
 pub use spec::Spec;
 pub use trigger::{End, Mishap, Moment, Trigger};

@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 
-use super::{Scenario, Trigger};
+use super::{Operator, Scenario, Trigger};
 use crate::r#virtual::{clock, nanoseconds};
 
 /// A [`Scenario`] and the keys that it has no fields for.
@@ -21,6 +21,9 @@ pub struct Spec {
     /// Faults that wait for a moment of a migration.
     #[serde(rename = "trigger", skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<Trigger>,
+    /// Who declares hosts dead. Default: nobody.
+    #[serde(skip_serializing_if = "Operator::is_absent")]
+    pub operator: Operator,
 }
 
 /// The top-level keys that [`Scenario`] would refuse.
@@ -29,9 +32,10 @@ pub struct Spec {
 struct Extra {
     post_copy: Vec<String>,
     trigger: Vec<Trigger>,
+    operator: Operator,
 }
 
-const EXTRA_KEYS: [&str; 2] = ["post_copy", "trigger"];
+const EXTRA_KEYS: [&str; 3] = ["post_copy", "trigger", "operator"];
 
 impl From<Scenario> for Spec {
     fn from(scenario: Scenario) -> Self {
@@ -48,7 +52,12 @@ impl Spec {
             table.get_mut().remove(key);
         }
         let scenario = Scenario::deserialize(Deserializer::from(table))?;
-        Ok(Self { scenario, post_copy: extra.post_copy, triggers: extra.trigger })
+        Ok(Self {
+            scenario,
+            post_copy: extra.post_copy,
+            triggers: extra.trigger,
+            operator: extra.operator,
+        })
     }
 
     /// The first key that is invalid, and why.
@@ -64,6 +73,11 @@ impl Spec {
         let mut spans = self.triggers.iter().flat_map(|one| [one.after, one.lasting]);
         if spans.any(|span| nanoseconds(span) > clock::LONGEST) {
             return Err(("trigger", "after and lasting of a trigger are a day at most".into()));
+        }
+        let mut spans =
+            [self.operator.declares_dead_after, self.operator.errs_every].into_iter().flatten();
+        if spans.any(|span| nanoseconds(span) > clock::LONGEST) {
+            return Err(("operator", "the operator's times are a day at most".into()));
         }
         Ok(())
     }

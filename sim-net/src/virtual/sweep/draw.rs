@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use lifeboat_units::{ByteSize, Rate, Span};
 
-use super::{post_copy::draw_post_copy, rare::draw_rare};
+use super::{operator::draw_operator, post_copy::draw_post_copy, rare::draw_rare};
 use crate::{
     random::SplitMix,
     r#virtual::scenario::{
@@ -49,6 +49,7 @@ pub fn draw(seed: u64) -> Scenario {
 pub fn draw_spec(seed: u64) -> Spec {
     let mut spec = Spec::from(draw(seed));
     draw_post_copy(seed, &mut spec);
+    draw_operator(seed, &mut spec);
     spec
 }
 

@@ -30,7 +30,7 @@ pub fn shrink_spec(spec: &Spec, runs: usize) -> Spec {
         thin(&mut best, name, &mut left, |one| &mut one.scenario.hosts);
         for simpler in SIMPLER {
             let mut candidate = best.clone();
-            simpler(&mut candidate.scenario);
+            simpler(&mut candidate);
             keep_if_it_fails(&mut best, candidate, name, &mut left);
         }
         if best == before || left == 0 {
@@ -40,17 +40,19 @@ pub fn shrink_spec(spec: &Spec, runs: usize) -> Spec {
 }
 
 /// One thing made plain.
-type Simpler = fn(&mut Scenario);
+type Simpler = fn(&mut Spec);
 
-const SIMPLER: [Simpler; 8] = [
-    |one| one.network.loss_permille = 0,
-    |one| one.network.duplicate_permille = 0,
-    |one| one.network.jitter = Span::default(),
-    |one| one.hosts.iter_mut().for_each(|host| host.clock_ppm = 0),
-    |one| one.hosts.iter_mut().for_each(|host| host.start = Span::default()),
-    |one| one.links.iter_mut().for_each(|link| link.changes.clear()),
-    |one| one.vms.iter_mut().for_each(|vm| vm.state = Default::default()),
-    |one| one.evacuations.iter_mut().for_each(|evacuation| evacuation.deadline = None),
+const SIMPLER: [Simpler; 10] = [
+    |one| one.operator.declares_dead_after = None,
+    |one| one.operator.errs_every = None,
+    |one| one.scenario.network.loss_permille = 0,
+    |one| one.scenario.network.duplicate_permille = 0,
+    |one| one.scenario.network.jitter = Span::default(),
+    |one| one.scenario.hosts.iter_mut().for_each(|host| host.clock_ppm = 0),
+    |one| one.scenario.hosts.iter_mut().for_each(|host| host.start = Span::default()),
+    |one| one.scenario.links.iter_mut().for_each(|link| link.changes.clear()),
+    |one| one.scenario.vms.iter_mut().for_each(|vm| vm.state = Default::default()),
+    |one| one.scenario.evacuations.iter_mut().for_each(|evacuation| evacuation.deadline = None),
 ];
 
 fn failure(spec: &Spec) -> Option<&'static str> {

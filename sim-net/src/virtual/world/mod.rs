@@ -23,6 +23,7 @@ use super::{
     moves::{self, Move},
     nanoseconds,
     network::Network,
+    operator::Operator,
     rivals::Engine,
     scenario::{self, Scenario},
     triggers::Triggers,
@@ -119,6 +120,7 @@ pub struct World {
     pub(crate) evacuations: Vec<Option<(EvacuationId, u64)>>,
     /// Evacuations that nobody knows any more, since every host that knew lost its journal, or that were cancelled.
     pub(crate) forgotten: Vec<bool>,
+    pub(crate) operator: Operator,
     pub(crate) triggers: Triggers,
     pub(crate) events: Events,
     pub(crate) checks: Checks,
@@ -327,6 +329,7 @@ impl World {
                     self.look(host);
                 }
                 self.let_rival_decide();
+                self.let_operator_act();
                 self.look_around();
                 self.events.push(self.now + SECOND, Event::Figures);
             }

@@ -1,0 +1,114 @@
+//! A **model** of an operator who uses `--declare-dead`, and looks at the cluster once a second.
+//!
+//! The operator never declares a host dead that has power and is unreachable: no protocol survives that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lifeboat_protocol::{Input, command::Command};
+
+use super::{Place, SECOND, World, nanoseconds, scenario};
+use crate::random::SplitMix;
+
+/// Time without faults after which every running daemon counts as reachable.
+const REACHABLE_AFTER: u64 = 10 * SECOND;
+
+/// What the operator remembers.
+#[derive(Debug)]
+pub(crate) struct Operator {
+    habits: scenario::Operator,
+    /// When each host was first seen without power.
+    off_since: BTreeMap<usize, u64>,
+    erred_at: u64,
+    random: SplitMix,
+}
+
+impl Operator {
+    pub(crate) fn new(habits: scenario::Operator, seed: u64) -> Self {
+        let random = SplitMix::named(seed, "operator");
+        Self { habits, off_since: BTreeMap::new(), erred_at: 0, random }
+    }
+
+    /// Whether hosts without power are declared dead, sooner or later.
+    pub(crate) fn declares_dead(&self) -> bool {
+        self.habits.declares_dead_after.is_some()
+    }
+
+    /// From when on a host is declared dead; `None` if it has power or nobody will.
+    pub(crate) fn declares_from(&self, host: usize) -> Option<u64> {
+        Some(self.off_since.get(&host)? + nanoseconds(self.habits.declares_dead_after?))
+    }
+}
+
+impl World {
+    /// Pairs of a running daemon and the other end of one of its open migrations.
+    fn open_pairs(&self) -> BTreeSet<(usize, usize)> {
+        self.pairs_where(|_| true)
+    }
+
+    /// The same without migrations whose VM is still usable on that host: a declaration does not concern them.
+    pub(crate) fn pairs_in_doubt(&self) -> BTreeSet<(usize, usize)> {
+        self.pairs_where(|place| !place.is_some_and(Place::rests))
+    }
+
+    fn pairs_where(&self, counts: fn(Option<Place>) -> bool) -> BTreeSet<(usize, usize)> {
+        let daemons = self.hosts.iter().enumerate();
+        let daemons = daemons.filter_map(|(index, host)| Some((index, host.awake(self.now)?)));
+        let pairs = daemons.flat_map(|(index, node)| {
+            let sources = node.arrivals().all().map(|one| (one.id.vm, one.id.source));
+            let others = sources.chain(node.departures().all().map(|one| (one.id.vm, one.to)));
+            let others =
+                others.filter(move |(vm, _)| counts(self.hosts[index].hypervisor.place(*vm)));
+            others.map(move |(_, other)| (index, self.index(other)))
+        });
+        pairs.collect()
+    }
+
+    pub(crate) fn let_operator_act(&mut self) {
+        if self.operator.declares_dead() {
+            self.declare_the_dead();
+        }
+        let every = self.operator.habits.errs_every.map(nanoseconds);
+        if every.is_some_and(|every| self.now >= self.operator.erred_at + every) {
+            self.declare_the_living();
+        }
+    }
+
+    fn declare_the_dead(&mut self) {
+        for (index, _) in self.hosts.iter().enumerate().filter(|(_, host)| !host.powered) {
+            self.operator.off_since.entry(index).or_insert(self.now);
+        }
+        for (console, host) in self.open_pairs() {
+            if self.operator.declares_from(host).is_some_and(|from| self.now >= from) {
+                self.mark("a dead host was declared dead");
+                self.declare(console, host);
+            }
+        }
+    }
+
+    /// Picks the two ends of a migration, where the mistake would do harm, or any two hosts.
+    fn declare_the_living(&mut self) {
+        let is_lossless = self.scenario.network.loss_permille == 0 || self.calm_since.is_some();
+        if !is_lossless || self.network.has_cuts() || !self.undisturbed_for(REACHABLE_AFTER) {
+            return;
+        }
+        let mut pairs: Vec<_> = self.open_pairs().into_iter().collect();
+        let (random, hosts) = (&mut self.operator.random, self.hosts.len() as u64);
+        if pairs.is_empty() || random.permille(500) {
+            pairs = vec![(random.below(hosts) as usize, random.below(hosts) as usize)];
+        }
+        let (console, host) = *random.pick(&pairs);
+        let runs = |host: usize| self.hosts[host].awake(self.now).is_some();
+        if console != host && runs(console) && runs(host) {
+            self.operator.erred_at = self.now;
+            self.mark("a live host was declared dead");
+            self.checks.expect_refusal(console, host);
+            self.declare(console, host);
+        }
+    }
+
+    fn declare(&mut self, console: usize, host: usize) {
+        // With `--whole-site` the daemon has the fewest reasons to refuse.
+        let command = Command::DeclareDead { node: self.hosts[host].id, whole_site: true };
+        self.tell(console, Input::Command(command));
+    }
+}
