@@ -192,7 +192,11 @@ impl World {
         self.stats.message_bytes += bytes.len() as u64;
         self.hosts[from].load.sent_bytes += bytes.len() as u64;
         let Some(way) = self.message_way(from, to) else { return };
-        for copy in self.network.send(self.now, from, to, way, bytes).into_iter().flatten() {
+        let Some(waits) = self.queue_message(from, to, bytes.len()) else {
+            return self.mark("a full link dropped a message");
+        };
+        for copy in self.network.send(self.now, from, to, waits + way, bytes).into_iter().flatten()
+        {
             let is_whole = Rc::ptr_eq(&copy.bytes, bytes);
             let said = said.filter(|_| is_whole).cloned();
             let deliver = Event::Deliver { from, to, bytes: copy.bytes, said };

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use lifeboat_protocol::LinkId;
 
-use super::{SECOND, nanoseconds, scenario};
+use super::{SECOND, link_queue::LinkQueue, nanoseconds, scenario};
 
 /// Largest segment of a stream, bytes: an Ethernet frame without headers.
 const SEGMENT: f64 = 1448.0;
@@ -30,8 +30,7 @@ pub(crate) struct Link {
     pub(crate) production: f64,
     /// Traffic of others that found no room, bytes.
     pub(crate) production_held_up: f64,
-    /// Whether others and evacuations together fill it.
-    pub(crate) is_crowded: bool,
+    pub(crate) queue: LinkQueue,
     /// Bytes that evacuations put on it.
     pub(crate) carried: f64,
     /// Moves that have begun over it.
@@ -61,7 +60,7 @@ impl Link {
             rtt: nanoseconds(spec.rtt),
             production: spec.production.bytes_per_sec() as f64,
             production_held_up: 0.0,
-            is_crowded: false,
+            queue: LinkQueue::default(),
             carried: 0.0,
             begun: 0,
             idle_since: None,
@@ -125,6 +124,12 @@ impl Link {
     /// What production leaves of the line when `ours` want through, bytes per second.
     pub(crate) fn left_by_production(&self, ours: f64) -> f64 {
         ours.min(left_by_production(self.capacity, self.production))
+    }
+
+    /// What streams that ask for a rate put into the link's queue, if they could reach `reach`. Where many streams
+    /// saturate, they hold each other back before that.
+    pub(crate) fn offered(&self, asked: f64, reach: f64) -> f64 {
+        if self.saturates { asked.min(reach) } else { asked }
     }
 
     /// What all streams that together could reach `wanted` get, bytes per second, production aside.

@@ -387,9 +387,16 @@ impl World {
         let one = &mut self.links[link];
         let asked: f64 = demands.iter().map(|demand| demand.rate).sum();
         let reach = one.reach(demands.iter().map(|demand| demand.reach).sum());
-        let ours = one.left_by_production(asked.min(reach));
-        one.production_held_up += (ours + one.production - one.capacity).max(0.0) * seconds;
-        one.is_crowded = one.production > 0.0 && ours + one.production >= one.capacity;
+        let control = one.queue.step(self.now, one.capacity);
+        let left = (one.left_by_production(one.capacity) - control).max(0.0);
+        let ours = asked.min(reach).min(left);
+        one.production_held_up +=
+            (ours + control + one.production - one.capacity).max(0.0) * seconds;
+        if one.production > 0.0 && ours > 0.0 && ours + control >= one.capacity - one.production {
+            one.queue.fill();
+        } else {
+            one.queue.offer(one.offered(asked, reach) + control + one.production, one.capacity);
+        }
         let through = ours / asked.max(1.0);
         for demand in demands {
             demand.rate *= through.min(1.0);

@@ -231,6 +231,11 @@ impl World {
         self.links.iter().map(|link| link.carried).sum()
     }
 
+    /// Wire bytes of control traffic that links have carried so far.
+    pub fn control_bytes(&self) -> f64 {
+        self.links.iter().map(|link| link.queue.control_bytes()).sum()
+    }
+
     /// The world's time, nanoseconds since its beginning.
     pub fn now(&self) -> u64 {
         self.now
@@ -329,6 +334,7 @@ impl World {
                     self.look(host);
                 }
                 self.let_rival_decide();
+                self.ping();
                 self.let_operator_act();
                 self.look_around();
                 self.events.push(self.now + SECOND, Event::Figures);

@@ -1,12 +1,10 @@
 //! The ways between hosts, and how long they are.
 
 use super::World;
-use crate::r#virtual::MILLISECOND;
+use crate::r#virtual::{MILLISECOND, framing::WireBytes};
 
 /// One way between sites that no link joins.
 const ELSEWHERE: u64 = 10 * MILLISECOND;
-/// How long a message waits in a link's queue, which the streams of others keep full while they find no more room.
-const QUEUE: u64 = 50 * MILLISECOND;
 
 impl World {
     /// Index of the link from one host's site to another's.
@@ -19,8 +17,33 @@ impl World {
             return self.network.within_site();
         }
         let link = self.link_of(from, to).or_else(|| self.link_of(to, from));
-        let is_crowded = self.link_of(from, to).is_some_and(|link| self.links[link].is_crowded);
-        link.map_or(ELSEWHERE, |link| self.links[link].rtt / 2) + if is_crowded { QUEUE } else { 0 }
+        link.map_or(ELSEWHERE, |link| self.links[link].rtt / 2)
+    }
+
+    /// Puts a message that has a way on the links between two hosts. Returns its wait in the queue, or `None` if the
+    /// queue drops it. Only directions that have a link are limited.
+    pub(crate) fn queue_message(&mut self, from: usize, to: usize, length: usize) -> Option<u64> {
+        let is_direct = !self.network.is_cut(from, to);
+        let wire = if is_direct { WireBytes::direct(length) } else { WireBytes::relayed(length) };
+        let mut send = |from, to, bytes| {
+            let Some(link) = self.link_of(from, to) else { return Some(0) };
+            let link = &mut self.links[link];
+            link.queue.connect(self.now, from, to);
+            link.queue.send(self.now, bytes, link.capacity)
+        };
+        let waits = send(from, to, wire.forward)?;
+        // Nothing waits for the response.
+        send(to, from, wire.back);
+        Some(waits)
+    }
+
+    /// Once a second, connected daemons ping each other.
+    pub(super) fn ping(&mut self) {
+        let runs = |host: usize| self.hosts[host].daemon.is_some();
+        let passes = |from, to| runs(from) && !self.network.is_cut(from, to);
+        for link in &mut self.links {
+            link.queue.keep_alive(self.now, |from, to| passes(from, to) && passes(to, from));
+        }
     }
 
     /// How long a message is on its way from one host to another; `None` if nothing passes: across a cut,
