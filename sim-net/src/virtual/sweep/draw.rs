@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use lifeboat_units::{ByteSize, Rate, Span};
 
-use super::{operator::draw_operator, post_copy::draw_post_copy, rare::draw_rare};
+use super::{
+    large::grow_sites, operator::draw_operator, post_copy::draw_post_copy, rare::draw_rare,
+};
 use crate::{
     random::SplitMix,
     r#virtual::scenario::{
@@ -65,6 +67,9 @@ fn drawn(seed: u64, size: Size) -> Scenario {
     let small = world.permille(750);
     let small = small && size == Size::Any;
     let mut hosts = draw_hosts(&mut world, small, size);
+    if size == Size::Any {
+        grow_sites(seed, &mut hosts);
+    }
     draw_leases(seed, &mut hosts);
     let capacity = 12_500_000 * world.between(1, 40);
     let links = draw_links(&mut world, &hosts, capacity, size);
@@ -143,20 +148,25 @@ fn draw_hosts(random: &mut SplitMix, small: bool, size: Size) -> Vec<Host> {
     let mut hosts = Vec::new();
     for (site, count) in sites {
         for number in 1..=count {
-            hosts.push(Host {
-                name: format!("{site}{number}"),
-                site: site.into(),
-                memory: ByteSize((8 << 30) * random.between(1, 8)),
-                nic: Rate::from_bits_per_sec(1_000_000_000 * [1, 10, 25][random.below(3) as usize]),
-                power: None,
-                power_known: true,
-                clock_ppm: random.below(2 * drift + 1) as i64 - drift as i64,
-                start: ms(if random.permille(60) { random.below(20_000) } else { 0 }),
-                lease: None,
-            });
+            hosts.push(draw_host(random, site, number, drift));
         }
     }
     hosts
+}
+
+/// `drift`: the most that its clock is off, in millionths.
+pub(super) fn draw_host(random: &mut SplitMix, site: &str, number: u64, drift: u64) -> Host {
+    Host {
+        name: format!("{site}{number}"),
+        site: site.into(),
+        memory: ByteSize((8 << 30) * random.between(1, 8)),
+        nic: Rate::from_bits_per_sec(1_000_000_000 * [1, 10, 25][random.below(3) as usize]),
+        power: None,
+        power_known: true,
+        clock_ppm: random.below(2 * drift + 1) as i64 - drift as i64,
+        start: ms(if random.permille(60) { random.below(20_000) } else { 0 }),
+        lease: None,
+    }
 }
 
 /// In one world of ten a host in three has a shorter lease than the others.

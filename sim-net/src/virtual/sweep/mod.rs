@@ -1,6 +1,7 @@
 //! Many worlds, each drawn from its seed, each with its own mix of faults.
 
 mod draw;
+mod large;
 mod operator;
 mod post_copy;
 mod rare;

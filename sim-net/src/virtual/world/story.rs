@@ -10,7 +10,8 @@ use crate::r#virtual::{
 };
 
 /// In a larger cluster only each site's root keeps the cluster-wide view: a copy per host costs quadratic memory.
-const MOST_FULL_VIEWS: usize = 64;
+/// Every scenario that the sweep draws is within this, because the guards of `--declare-dead` need that view.
+const MOST_FULL_VIEWS: usize = 120;
 
 impl World {
     pub(super) fn go_on(&mut self, story: Story) {
