@@ -12,7 +12,7 @@ use super::{
 };
 
 /// Time after which nodes that hear each other again have settled who issues what.
-const WHOLE_AFTER: u64 = 10 * SECOND;
+pub(crate) const WHOLE_AFTER: u64 = 10 * SECOND;
 
 impl World {
     /// The number of a host, or all hosts of a site.
@@ -207,7 +207,7 @@ impl World {
 
     /// Every cut is over.
     pub(crate) fn heal(&mut self) {
-        self.network.heal();
+        self.network.heal(self.now);
         self.healed();
     }
 
@@ -238,7 +238,7 @@ impl World {
 
     /// Faults are over: whatever still has power comes back and hears everyone.
     pub(crate) fn calm_down(&mut self) {
-        self.network.calm_down();
+        self.network.calm_down(self.now);
         self.healed();
         for host in 0..self.hosts.len() {
             let now = self.now;

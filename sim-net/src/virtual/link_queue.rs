@@ -32,6 +32,8 @@ pub(crate) struct LinkQueue {
     connections: HashMap<(usize, usize), u64>,
     keepalive_rate: f64,
     control_bytes: f64,
+    /// `control_bytes` a second ago, and its growth in the second before.
+    last_second: (f64, f64),
 }
 
 impl LinkQueue {
@@ -62,6 +64,7 @@ impl LinkQueue {
             .retain(|(from, to), used| now - *used <= IDLE_TIMEOUT && works(*from, *to));
         self.keepalive_rate = (self.connections.len() as u64 * KEEPALIVE_BYTES_PER_SEC) as f64;
         self.control_bytes += self.keepalive_rate;
+        self.last_second = (self.control_bytes, self.control_bytes - self.last_second.0);
     }
 
     /// Begins a step of the fluids. Returns the rate that control traffic took in the last one.
@@ -83,6 +86,11 @@ impl LinkQueue {
     /// Production traffic has no rate limit, so it fills the buffer as soon as the link is full.
     pub(crate) fn fill(&mut self) {
         self.buffered = BUFFER;
+    }
+
+    /// Rate of control traffic in the last whole second.
+    pub(crate) fn control_rate(&self) -> f64 {
+        self.last_second.1
     }
 
     /// Wire bytes of control traffic so far.

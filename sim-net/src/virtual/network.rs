@@ -25,6 +25,8 @@ pub(crate) struct Network {
     /// Messages from each host to each other one.
     sent: Vec<Map<usize, u64>>,
     cuts: Set<(usize, usize)>,
+    /// When the last cut between two hosts ended, the lower number first.
+    healed_at: Map<(usize, usize), u64>,
     garbled_until: Map<usize, u64>,
     /// What may be repeated, by its speaker; `None` where the story repeats nothing.
     kept: Option<Map<usize, VecDeque<Kept>>>,
@@ -48,6 +50,7 @@ impl Network {
             seed,
             sent: vec![Map::new(); hosts],
             cuts: Set::new(),
+            healed_at: Map::new(),
             garbled_until: Map::new(),
             kept: repeats.then(Map::new),
             calm: false,
@@ -55,10 +58,12 @@ impl Network {
     }
 
     /// From now on nothing is lost, repeated or garbled, and nothing is cut.
-    pub(crate) fn calm_down(&mut self) {
+    pub(crate) fn calm_down(&mut self, now: u64) {
         self.calm = true;
-        self.cuts.clear();
-        self.garbled_until.clear();
+        self.heal(now);
+        for (_, until) in self.garbled_until.iter_mut() {
+            *until = now.min(*until);
+        }
     }
 
     /// Nothing passes from `from` to `to` any more.
@@ -67,8 +72,18 @@ impl Network {
     }
 
     /// Every cut is over.
-    pub(crate) fn heal(&mut self) {
+    pub(crate) fn heal(&mut self, now: u64) {
+        for (from, to) in self.cuts.iter() {
+            self.healed_at.insert((*from.min(to), *from.max(to)), now);
+        }
         self.cuts.clear();
+    }
+
+    /// Since when two hosts can read each other's messages; 0 if they always could, `None` across a cut.
+    pub(crate) fn connected_since(&self, one: usize, other: usize) -> Option<u64> {
+        let healed_at = self.healed_at.get(&(one.min(other), one.max(other))).copied();
+        let since = self.garbled_until(&[one, other]).max(healed_at.unwrap_or(0));
+        (!self.is_cut(one, other) && !self.is_cut(other, one)).then_some(since)
     }
 
     pub(crate) fn is_cut(&self, from: usize, to: usize) -> bool {

@@ -74,15 +74,20 @@ impl World {
     /// a guest of that id and has lost its journal takes none: it cannot tell a copy that was left
     /// behind from a VM that somebody paused, and gives neither up.
     pub(crate) fn room_for(&self, vm: VmId, home: usize) -> Option<usize> {
-        let guest = self.hosts[home].hypervisor.guests.get(&vm)?;
-        let needed = memory_needed(&guest.vm);
+        self.rooms_for(vm, home).next()
+    }
+
+    /// All such hosts.
+    pub(super) fn rooms_for(&self, vm: VmId, home: usize) -> impl Iterator<Item = usize> {
+        let guest = self.hosts[home].hypervisor.guests.get(&vm);
+        let needed = guest.map(|guest| memory_needed(&guest.vm));
         // What has come of this very VM needs no room besides.
-        let used = |hypervisor: &Hypervisor| {
+        let used = move |hypervisor: &Hypervisor| {
             let here = hypervisor.guests.get(&vm).map_or(0, Guest::memory);
-            hypervisor.memory_used() - here + needed
+            hypervisor.memory_used() - here
         };
         let sites = self.destinations_of(home);
-        (0..self.hosts.len()).find(|index| {
+        (0..self.hosts.len()).filter(move |index| {
             let to = &self.hosts[*index];
             let hypervisor = &to.hypervisor;
             sites.contains(&&self.sites[to.site])
@@ -91,7 +96,7 @@ impl World {
                 && !hypervisor.down
                 && !self.is_emptied(*index)
                 && !(to.journal.was_lost && hypervisor.guests.contains_key(&vm))
-                && used(hypervisor) <= hypervisor.memory
+                && needed.is_some_and(|needed| used(hypervisor) + needed <= hypervisor.memory)
         })
     }
 

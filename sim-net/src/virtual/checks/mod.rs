@@ -3,7 +3,7 @@
 //! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`post_copy`], [`declared_dead`],
 //! [`intact`], [`reservation`],
 //! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
-//! [`leaves`], [`idle`], [`tokens_again`], [`starves`], [`oversubscribed`].
+//! [`leaves`], [`idle`], [`throughput`], [`tokens_again`], [`starves`], [`oversubscribed`].
 //!
 //! A check only looks: it changes nothing of the world, and draws nothing.
 
@@ -11,6 +11,7 @@ mod bounded;
 mod cancelled;
 pub(crate) mod conservation;
 mod declared_dead;
+mod demand;
 mod evacuated;
 mod excess;
 mod idle;
@@ -26,6 +27,7 @@ mod runs_twice;
 mod starves;
 #[cfg(test)]
 mod testing;
+mod throughput;
 mod tokens_again;
 
 use std::collections::BTreeMap;
@@ -141,6 +143,7 @@ pub(crate) struct Checks {
     post_copy: Vec<post_copy::Death>,
     tokens_again: BTreeMap<usize, u64>,
     starves: starves::Memory,
+    throughput: throughput::Memory,
     oversubscribed: BTreeMap<usize, oversubscribed::Memory>,
     /// Longest time that a link was idle while VMs waited for it, nanoseconds.
     pub(crate) longest_idle: u64,
@@ -189,6 +192,7 @@ impl World {
         self.check_idle();
         self.check_tokens_again();
         self.check_starves();
+        self.check_throughput();
         self.check_oversubscribed();
     }
 

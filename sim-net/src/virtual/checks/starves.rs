@@ -1,7 +1,6 @@
 //! The VM at the head of the order gets its turn: no host sees one of its own VMs be the first of those
 //! that wait, for long, while others begin to move. Where its host's interface, or its destination's, is
-//! slower than the link and another VM has it, others may well go first; and so may long ones for a moment in which
-//! the link is taken to carry more, since the end would wait for them.
+//! slower than the link and another VM has it, others may well go first.
 
 use std::collections::BTreeMap;
 
@@ -15,12 +14,8 @@ const LONGEST: u64 = 45 * SECOND;
 /// Moves that may begin meanwhile: one that was about to, and one that nobody could know of yet.
 const PASSED: u64 = 2;
 
-/// Change of what a link is taken to carry after which its order may have been another one, as a part of it.
-const OTHER_ESTIMATE: f64 = 0.25;
-
-/// Which VM each host has seen waiting first, and how fast it took the link to be; since when, and how many moves
-/// had begun by then.
-pub(super) type Memory = BTreeMap<usize, (VmId, f64, u64, u64)>;
+/// Which VM each host has seen waiting first, since when, and how many moves had begun by then.
+pub(super) type Memory = BTreeMap<usize, (VmId, u64, u64)>;
 
 impl World {
     pub(super) fn check_starves(&mut self) {
@@ -44,12 +39,11 @@ impl World {
                 continue;
             }
             let begun = link.map_or(0, |link| link.begun);
-            let estimate = awake.map_or(0.0, |node| node.estimate_of(id).0 as f64);
-            let entry = self.checks.starves.entry(index).or_insert((vm, estimate, self.now, begun));
-            if entry.0 != vm || (entry.1 - estimate).abs() > entry.1 * OTHER_ESTIMATE {
-                *entry = (vm, estimate, self.now, begun);
+            let entry = self.checks.starves.entry(index).or_insert((vm, self.now, begun));
+            if entry.0 != vm {
+                *entry = (vm, self.now, begun);
             }
-            let (_, _, since, before) = *entry;
+            let (_, since, before) = *entry;
             let passed = begun.saturating_sub(before);
             if self.now > since + LONGEST && passed > PASSED && self.calm_or_faultless() {
                 let name = &self.vms[&vm].spec.name;
