@@ -1,6 +1,6 @@
 //! Doing what a daemon wants done.
 
-use std::{hash::Hasher, rc::Rc};
+use std::rc::Rc;
 
 use lifeboat_protocol::{
     Input, NodeId, Output,
@@ -35,11 +35,11 @@ impl World {
             Output::Send { to, bytes } => format!("sends to {to:?} {}", said(bytes)),
             other => format!("outputs {other:?}"),
         });
+        self.hash.output(host, &output);
         self.checks.before(&self.hosts[host], &output, self.now);
         match output {
             Output::Broadcast(bytes) => {
                 let bytes = Rc::new(bytes);
-                self.hash.write(&bytes);
                 self.stats.broadcasts += 1;
                 self.network.keep(host, None, &bytes);
                 let said = match wire::decode(&bytes) {
@@ -53,7 +53,6 @@ impl World {
             }
             Output::Send { to, bytes } => {
                 let bytes = Rc::new(bytes);
-                self.hash.write(&bytes);
                 let to = self.index(to);
                 self.network.keep(host, Some(to), &bytes);
                 self.send(host, to, &bytes, None);

@@ -36,6 +36,7 @@ pub mod rivals;
 pub mod scenario;
 mod standing;
 pub mod sweep;
+mod trace_hash;
 mod triggers;
 mod world;
 

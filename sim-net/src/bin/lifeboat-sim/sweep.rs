@@ -238,6 +238,7 @@ pub(crate) fn replay(options: &ReplayOptions) -> anyhow::Result<ExitCode> {
     let ended = world.run();
     let report = world.report(&ended);
     println!("{}", world.describe());
+    println!("prose hash {:016x}", world.prose_hash());
     println!("{} after {:.3} virtual s, hash {}", report.ended, report.virtual_s, report.hash);
     if let Some(what) = &report.violation {
         println!("{what}");

@@ -8,7 +8,6 @@ use lifeboat_protocol::{
     units::BytesPerSec,
     vm::{Policy, RunState, Vm},
 };
-use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{Load, Stats, Tracked, World};
 use crate::{
@@ -26,6 +25,7 @@ use crate::{
         network::Network,
         operator::Operator,
         scenario::{self, FaultKind, Scenario, Spec, VmState},
+        trace_hash::TraceHash,
         triggers::Triggers,
     },
 };
@@ -124,7 +124,7 @@ impl World {
             config,
             rival: None,
             directory,
-            hash: Xxh3Default::new(),
+            hash: TraceHash::default(),
             random: SplitMix::named(seed, "world"),
             rest_since: None,
             next_stamp: 1,

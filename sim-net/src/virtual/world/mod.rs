@@ -7,12 +7,10 @@ mod story;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::Hasher,
     rc::Rc,
 };
 
 use lifeboat_protocol::{Config, Directory, EvacuationId, Input, NodeId, VmId};
-use xxhash_rust::xxh3::Xxh3Default;
 
 use super::{
     MILLISECOND, SECOND,
@@ -26,6 +24,7 @@ use super::{
     operator::Operator,
     rivals::Engine,
     scenario::{self, Scenario},
+    trace_hash::TraceHash,
     triggers::Triggers,
 };
 use crate::random::SplitMix;
@@ -140,7 +139,7 @@ pub struct World {
     pub(crate) rival: Option<Engine>,
     directory: Directory,
     /// Of everything that was said, and of what happened when.
-    pub(crate) hash: Xxh3Default,
+    pub(crate) hash: TraceHash,
     pub(crate) random: SplitMix,
     pub(super) rest_since: Option<u64>,
     next_stamp: u64,
@@ -211,9 +210,14 @@ impl World {
         }
     }
 
-    /// A hash of everything that has happened.
+    /// A hash of every event's time and of every daemon's outputs with their arguments, except the text of notices.
     pub fn hash(&self) -> u64 {
-        self.hash.digest()
+        self.hash.behaviour()
+    }
+
+    /// A hash of the text of all notices.
+    pub fn prose_hash(&self) -> u64 {
+        self.hash.prose()
     }
 
     /// Times what daemons do by a clock of the world outside, in nanoseconds. It changes nothing.
@@ -260,7 +264,7 @@ impl World {
             Event::Durable { host, sequence, .. } => ((*sequence as usize) << 20 | host, None),
             Event::Report { host, .. } | Event::Answer { host, .. } => (2 << 40 | host, None),
             Event::Flow | Event::Sample | Event::Figures | Event::Story(_) => {
-                return self.hash.write_u64(self.now);
+                return self.hash.event(&self.now.to_ne_bytes());
             }
         };
         // In one piece: the hash is the same, and it is taken of millions of events.
@@ -268,7 +272,7 @@ impl World {
         piece[..8].copy_from_slice(&self.now.to_ne_bytes());
         piece[8..16].copy_from_slice(&what.to_ne_bytes());
         piece[16..].copy_from_slice(&length.unwrap_or(0).to_ne_bytes());
-        self.hash.write(if length.is_some() { &piece } else { &piece[..16] });
+        self.hash.event(if length.is_some() { &piece } else { &piece[..16] });
     }
 
     fn happen(&mut self, event: Event) {
