@@ -142,6 +142,7 @@ impl World {
         let opened = |node: &Node| node.streams(host.local(self.now), self.links[link].id);
         let streams = host.daemon.as_ref().map_or(1, opened).into();
         self.links[link].begun += 1;
+        self.note_start(from, vm.id);
         let setup = nanoseconds(self.timing.setup) + 3 * self.links[link].rtt;
         if let Some(tracked) = self.vms.get_mut(&vm.id) {
             // One that was safe leaves again: of its ways the last one counts, with all attempts.

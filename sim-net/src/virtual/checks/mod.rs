@@ -3,7 +3,7 @@
 //! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`post_copy`], [`declared_dead`],
 //! [`intact`], [`reservation`],
 //! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
-//! [`leaves`], [`idle`], [`throughput`], [`tokens_again`], [`starves`], [`oversubscribed`].
+//! [`leaves`], [`idle`], [`throughput`], [`tokens_again`], [`starves`], [`priority`], [`oversubscribed`].
 //!
 //! A check only looks: it changes nothing of the world, and draws nothing.
 
@@ -20,6 +20,7 @@ mod leaves;
 mod lost;
 mod oversubscribed;
 mod post_copy;
+mod priority;
 mod replay;
 mod reported_done;
 mod reservation;
@@ -143,6 +144,7 @@ pub(crate) struct Checks {
     post_copy: Vec<post_copy::Death>,
     tokens_again: BTreeMap<usize, u64>,
     starves: starves::Memory,
+    priority: priority::Memory,
     throughput: throughput::Memory,
     oversubscribed: BTreeMap<usize, oversubscribed::Memory>,
     /// Longest time that a link was idle while VMs waited for it, nanoseconds.
@@ -192,6 +194,7 @@ impl World {
         self.check_idle();
         self.check_tokens_again();
         self.check_starves();
+        self.check_priorities();
         self.check_throughput();
         self.check_oversubscribed();
     }

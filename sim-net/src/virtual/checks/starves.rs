@@ -1,6 +1,7 @@
 //! The VM at the head of the order gets its turn: no host sees one of its own VMs be the first of those
 //! that wait, for long, while others begin to move. Where its host's interface, or its destination's, is
-//! slower than the link and another VM has it, others may well go first.
+//! slower than the link and another VM has it, others may well go first. [`priority`](super::priority)
+//! checks the order itself.
 
 use std::collections::BTreeMap;
 
