@@ -11,7 +11,10 @@ use std::time::Duration;
 use lifeboat_units::{ByteSize, Rate, Span};
 
 use super::{
-    large::grow_sites, operator::draw_operator, post_copy::draw_post_copy, rare::draw_rare,
+    large::{grow_sites, lose_stewards},
+    operator::draw_operator,
+    post_copy::draw_post_copy,
+    rare::draw_rare,
 };
 use crate::{
     random::SplitMix,
@@ -101,6 +104,7 @@ fn drawn(seed: u64, size: Size) -> Scenario {
     if !faults.permille(80) {
         draw_faults(&mut faults, &mut scenario);
     }
+    lose_stewards(seed, &mut scenario);
     let stays_cut = draw_rare(seed, &mut scenario);
     let last = scenario
         .faults

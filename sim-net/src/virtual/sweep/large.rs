@@ -1,7 +1,12 @@
 //! Sites of up to 40 hosts, in which most hosts are not stewards.
 
-use super::{draw::draw_host, rare::met};
-use crate::r#virtual::scenario::Host;
+use lifeboat_protocol::{Config, Directory, SiteId};
+
+use super::{
+    draw::{STORY_MS, draw_host, ms},
+    rare::met,
+};
+use crate::r#virtual::scenario::{Fault, FaultKind, Host, Scenario};
 
 /// Most hosts of a site.
 const MOST_HOSTS: u64 = 40;
@@ -19,6 +24,24 @@ pub(super) fn grow_sites(seed: u64, hosts: &mut Vec<Host>) {
         grown.extend(numbers.map(|number| draw_host(&mut random, &site[0].site, number, drift)));
     }
     *hosts = grown;
+}
+
+/// In one of four scenarios whose receiving site has more hosts than stewards, all its stewards lose power.
+pub(super) fn lose_stewards(seed: u64, scenario: &mut Scenario) {
+    let Some(mut random) = met(seed, "sweep lost stewards", 250) else { return };
+    let hosts = scenario.hosts.iter().filter(|host| host.site == "there");
+    let hosts: Vec<_> = hosts.map(|host| (host.name.clone(), host.site.clone())).collect();
+    let directory = Directory::new(&hosts, &[]).expect("drawn names are distinct");
+    let stewards = directory.stewards(SiteId::of("there"), Config::default().stewards);
+    if stewards.len() == hosts.len() {
+        return;
+    }
+    let (first, spread) =
+        (random.between(2000, STORY_MS / 2), *random.pick(&[0, 2000, STORY_MS / 2]));
+    for steward in stewards {
+        let kind = FaultKind::PowerOff { host: directory.name(*steward) };
+        scenario.faults.push(Fault { at: ms(first + random.below(spread)), kind });
+    }
 }
 
 #[cfg(test)]
