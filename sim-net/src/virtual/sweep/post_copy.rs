@@ -42,6 +42,4 @@ pub(super) fn draw_post_copy(seed: u64, spec: &mut Spec) {
             lasting: ms(*random.pick(&[10, 2000, 5000, 20_000, 70_000])),
         });
     }
-    // Known failure: a source without its journal requests no tokens for a post-copy, so the guest hangs.
-    spec.triggers.retain(|one| (one.end, one.kind) != (End::Source, Mishap::LoseJournal));
 }
