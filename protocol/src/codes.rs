@@ -166,6 +166,8 @@ catalogue! {
     RequestRefused = "request-refused",
     /// A host to be declared dead was reachable just now.
     HostAlive = "host-alive",
+    /// A declaration would resume a copy that may be older than its shared disks.
+    CopyMayBeStale = "copy-may-be-stale",
     /// The whole site of a host to be declared dead is unreachable.
     SiteUnreachable = "site-unreachable",
     /// The prompt was declined.

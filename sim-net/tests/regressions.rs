@@ -4,18 +4,18 @@ use std::path::{Path, PathBuf};
 
 use lifeboat_sim_net::r#virtual::{
     World,
-    scenario::{self, Scenario},
+    scenario::{self, Spec},
     sweep,
 };
 
 /// The worlds of a folder under `tests/regressions`.
-fn worlds(folder: &str) -> Vec<(PathBuf, Scenario)> {
+fn worlds(folder: &str) -> Vec<(PathBuf, Spec)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/regressions").join(folder);
     let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
     let files =
         entries.filter(|path| path.extension().is_some_and(|extension| extension == "toml"));
     let read = |path: PathBuf| {
-        let scenario = scenario::read(&path).unwrap_or_else(|error| panic!("{error}"));
+        let scenario = scenario::read_spec(&path).unwrap_or_else(|error| panic!("{error}"));
         (path, scenario)
     };
     let worlds: Vec<_> = files.map(read).collect();
@@ -27,11 +27,11 @@ fn worlds(folder: &str) -> Vec<(PathBuf, Scenario)> {
 #[test]
 fn all_leave_in_time_where_they_once_did_not() {
     let mut late = Vec::new();
-    for (path, scenario) in worlds("saved") {
-        let mut world = World::new(&scenario).unwrap();
+    for (path, spec) in worlds("saved") {
+        let mut world = World::from_spec(&spec).unwrap();
         let ended = world.run();
         let report = world.report(&ended);
-        let (arrived, all) = (report.arrived, scenario.vms.len());
+        let (arrived, all) = (report.arrived, spec.scenario.vms.len());
         let (total, bound) = (report.total_s, report.bound_total_s);
         if arrived != all || total >= 2.0 * bound {
             let path = path.display();
@@ -43,10 +43,10 @@ fn all_leave_in_time_where_they_once_did_not() {
 
 #[test]
 fn no_world_fails_again() {
-    for (path, scenario) in worlds("") {
-        let outcome = sweep::run(&scenario).unwrap();
-        assert_eq!(outcome.failure, None, "{}: {}", path.display(), scenario.about);
-        let again = sweep::run(&scenario).unwrap();
+    for (path, spec) in worlds("") {
+        let outcome = sweep::run_spec(&spec).unwrap();
+        assert_eq!(outcome.failure, None, "{}: {}", path.display(), spec.scenario.about);
+        let again = sweep::run_spec(&spec).unwrap();
         assert_eq!(outcome.hash, again.hash, "{}: not the same twice", path.display());
     }
 }

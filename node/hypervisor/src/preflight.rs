@@ -197,6 +197,11 @@ pub trait Preflight: Send + Sync {
     /// VMs with a migration, in or out, that has not been [concluded](Self::conclude). Survives restarts.
     fn unconcluded(&self) -> Vec<VmId>;
 
+    /// Destination: whether an incoming VM may write to storage that its source can write to as well.
+    fn shares_disks(&self, _vm: VmId) -> bool {
+        true
+    }
+
     /// Cleans up after a VM's migration, whatever its outcome: releases reserved space, and keeps or rolls back files.
     /// Call it only once the outcome is decided, and never concurrently with another order for the VM.
     async fn conclude(&self, vm: VmId) -> Result<(), HypervisorError>;

@@ -302,7 +302,9 @@ impl Handler<'_> {
 
     /// Answers only once it is durable: until then nobody may start anything cold.
     fn declare_dead(&mut self, responder: Responder, node: NodeId, whole_site: bool) {
-        if let Some(reason) = self.node.declaration_refused(clock::now(), node, whole_site) {
+        let refusal = self.node.declaration_refused(clock::now(), node, whole_site);
+        let shares_disks = |vm| self.hypervisor.shares_disks(vm);
+        if let Some(reason) = refusal.or_else(|| self.node.resume_refused(node, shares_disks)) {
             return refuse(responder, reason);
         }
         let freed = self.node.held_by(node);

@@ -480,6 +480,12 @@ impl Arrival {
         }
     }
 
+    /// Whether this is a complete copy of a running guest that its source may have resumed since.
+    pub(crate) fn may_be_stale(&self) -> bool {
+        let is_here = matches!(self.phase, Phase::Complete { .. }) && self.seen;
+        is_here && !self.committed && self.vm.state.resumes()
+    }
+
     /// The operator gave his word that the source is dead.
     pub(crate) fn source_declared_dead(&mut self, now: Instant, fx: &mut Effects) {
         if matches!(self.phase, Phase::Complete { .. }) {

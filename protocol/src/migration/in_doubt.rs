@@ -104,6 +104,18 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         Some(Status::SiteUnreachable { site: &site, name: &name }.text())
     }
 
+    /// See [`crate::Node::resume_refused`].
+    pub(crate) fn resume_refused(
+        &self,
+        source: NodeId,
+        shares_disks: impl Fn(VmId) -> bool,
+    ) -> Option<String> {
+        let mut copies = self.state.arrivals.all().filter(|one| one.id.source == source);
+        let copy = copies.find(|one| one.may_be_stale() && shares_disks(one.id.vm))?;
+        let source = self.local.directory.name(source);
+        Some(Handover::MayBeStale { vm: &copy.vm.name, source: &source }.text())
+    }
+
     /// The VMs in doubt, each with its reason.
     pub(crate) fn listed_in_doubt(&self, now: Instant) -> impl Iterator<Item = (&Vm, String)> {
         let open = self.state.in_doubt.all.values().filter(|one| !one.found);

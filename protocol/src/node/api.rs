@@ -27,6 +27,17 @@ use crate::{
 };
 
 impl Node {
+    /// Why declaring `source` dead would put a VM's disks at risk. Ask this before
+    /// [`Command::DeclareDead`](crate::command::Command::DeclareDead), which resumes uncommitted copies: the source may
+    /// have resumed its own guest before it died, and written to the disks that both hosts share.
+    pub fn resume_refused(
+        &self,
+        source: NodeId,
+        shares_disks: impl Fn(VmId) -> bool,
+    ) -> Option<String> {
+        self.migration().resume_refused(source, shares_disks)
+    }
+
     /// Plans an evacuation with these terms, without starting it.
     pub fn plan(&self, now: Instant, terms: &Terms) -> Plan {
         self.report().plan(now, terms)

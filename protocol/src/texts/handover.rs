@@ -8,6 +8,10 @@ texts! {
          --all` on both hosts",
     CannotResume { vm: &'a str, reason: &'a str } [ResumeFailed] =>
         "cannot resume {vm} here, retrying: {reason}; run `lifeboat doctor`",
+    MayBeStale { vm: &'a str, source: &'a str } [CopyMayBeStale] =>
+        "{vm} may have run on at {source} after the copy here was made, and resuming older memory \
+         would corrupt its shared disks; `virsh destroy` the copy here, repeat this command, and \
+         then `virsh start` it",
     RolledBackAndCommitted { vm: &'a str } [HandoverConflict] =>
         "the source of {vm} both rolled back and committed its migration; run `virsh list --all` \
          on both hosts",

@@ -186,6 +186,7 @@ fn an_order_that_waits_for_the_journal_is_taken_back() {
     world.evacuate(A1);
     world.run(Duration::from_secs(1));
     world.heal();
+    world.cut(&[A2], &[B1, B2]);
     let from_a1 = |world: &World, host: usize| {
         world.node(host).arrivals().all().any(|one| one.id.source == world.hosts[A1].id)
     };
@@ -201,6 +202,7 @@ fn an_order_that_waits_for_the_journal_is_taken_back() {
         let free = |one: &lifeboat_protocol::arrivals::Arrival| one.id.source != world.hosts[A1].id;
         assert!(world.node(host).arrivals().all().all(free), "room is kept on {host}");
     }
+    world.heal();
     world.empty_disk(A1);
     finish(&mut world);
     let failed = world.notices(NoticeKind::Failed);

@@ -419,3 +419,17 @@ fn what_runs_by_a_persons_word_counts_as_arrived() {
         assert_eq!((view.arrived, view.unknown), (1, 0), "{host}: {view:?}");
     }
 }
+
+#[test]
+fn an_uncommitted_copy_with_shared_disks_must_be_destroyed_before_a_declaration() {
+    let mut world = under_way();
+    until(&mut world, Place::Switching);
+    let (to, source) = (receiver(&world), world.hosts[0].id);
+    world.crash(0);
+    world.run(Duration::from_secs(12));
+    assert_eq!(world.node(to).resume_refused(source, |_| false), None);
+    let refusal = world.node(to).resume_refused(source, |_| true).unwrap();
+    assert!(refusal.ends_with("[copy-may-be-stale]"), "{refusal}");
+    end(&mut world, to);
+    assert_eq!(world.node(to).resume_refused(source, |_| true), None);
+}

@@ -79,6 +79,10 @@ impl Preflight for LibvirtHypervisor {
         sockets::create_directory(&directory)
     }
 
+    fn shares_disks(&self, vm: VmId) -> bool {
+        !self.0.incoming.is_independent(vm)
+    }
+
     fn unconcluded(&self) -> Vec<VmId> {
         let mut vms = [self.0.incoming.vms(), self.0.departures.vms()].concat();
         vms.sort_unstable();

@@ -163,7 +163,7 @@ covers cancelled ones that still have migrations in progress.
 Use --declare-dead only when a host became unreachable during a switchover. The VM is then in doubt and \
 shown as `unknown`; `lifeboat status` says where to run the command.
   SOURCE dead: run it on the destination, which resumes its copy. If the source is in fact alive, the VM \
-runs twice and may corrupt its disks.
+runs twice and may corrupt its disks. A copy with shared disks is not resumed: destroy it first.
   DESTINATION dead: run it on the source. The destination's copy is then never resumed, even if that \
 host returns, so you can boot the VM from its disks on another host.
 If the whole site is unreachable, the link is probably down; --whole-site overrides this check.

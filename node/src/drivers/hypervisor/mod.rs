@@ -58,6 +58,12 @@ impl HypervisorDriver {
         (Self { hypervisor, queues, cleanups: Cleanups::default(), progress_wanted }, events)
     }
 
+    /// Whether an incoming VM may write to disks that its source can write to as well.
+    pub(crate) fn shares_disks(&self, vm: VmId) -> bool {
+        let vm = lifeboat_hypervisor::VmId(vm.0);
+        self.hypervisor.preflight().is_some_and(|preflight| preflight.shares_disks(vm))
+    }
+
     /// Whether the hypervisor can check VMs against destinations.
     pub(crate) fn has_preflight(&self) -> bool {
         self.hypervisor.preflight().is_some()

@@ -185,7 +185,8 @@ mod tests {
             let course = Course::of(&scenario, Policy::Lifeboat).unwrap();
             for one in stretches(&course.samples, &[0.0, 30.0, back], course.report.total_s - 2.0) {
                 assert!(one.followed_s <= SOON_S, "{back}: {one:?}");
-                assert!(one.beyond <= WITHIN && one.idle_long <= WITHIN, "{back}: {one:?}");
+                // One probe step, on an estimate that is 2 % high. A second step would be 20 %.
+                assert!(one.beyond <= 0.11 && one.idle_long <= WITHIN, "{back}: {one:?}");
             }
         }
     }

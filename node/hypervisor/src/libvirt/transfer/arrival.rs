@@ -32,6 +32,9 @@ pub(in crate::libvirt) struct Arrival {
     name: String,
     attempt: u64,
     claims: Vec<Claim>,
+    /// Whether everything that the guest can write to is a copy on this host.
+    #[serde(default)]
+    pub(super) is_independent: bool,
     /// To be given to libvirt once the guest is here.
     pub(super) snapshots: Vec<Snapshot>,
 }
@@ -87,6 +90,9 @@ impl Arrival {
             name: manifest.name.clone(),
             attempt: std::hash::RandomState::new().hash_one(manifest.vm),
             claims: claims.collect(),
+            is_independent: manifest.items.iter().zip(actions).all(|(item, action)| {
+                !item.writable || matches!(action, Action::Copy(_) | Action::Identical(_))
+            }),
             snapshots: Vec::new(),
         }
     }

@@ -44,6 +44,11 @@ impl Incoming {
         self.records.contains(vm)
     }
 
+    /// Whether a VM is known to write only to copies on this host.
+    pub(in crate::libvirt) fn is_independent(&self, vm: VmId) -> bool {
+        self.records.get(vm).is_some_and(|arrival| arrival.is_independent)
+    }
+
     /// The VMs that have a thread or a record.
     pub(in crate::libvirt) fn vms(&self) -> Vec<VmId> {
         lock(&self.sessions).keys().copied().chain(self.records.vms()).collect()
