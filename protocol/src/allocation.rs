@@ -35,6 +35,9 @@ pub(crate) const WORTH_OF_BEST_PERMILLE: Constant<u32> = Name::WorthOfBest.of(75
 /// its devices, and for pages that took longer than expected, at no worse than four times that. More leaves
 /// as much of the link idle at each switchover.
 pub(crate) const SWITCHING: Constant<u16> = Name::Switching.of(250);
+/// Part of its floor that a VM must have to begin, thousandths: a share is rounded to tokens and may change
+/// by a slice. Less begins guests that outrun their share; more lets them wait for the last token.
+pub(crate) const ENOUGH_PERMILLE: Constant<u64> = Name::Enough.of(900).near(1000);
 /// Time until tokens have changed hands, besides round trips: the next division, and the spacing of
 /// two messages. Less, and the link is idle before each VM; more, and two are under way that share it.
 pub(crate) const HANDOVER: Constant<Duration> = Name::Handover.of(Duration::from_millis(120));
@@ -167,8 +170,9 @@ fn divide(
                 if left_soon < worth && !shares.is_empty() {
                     break;
                 }
-                if left_soon < floor && !shares.is_empty() {
-                    let free = free_after(capacity, floor - left_soon, &later, order);
+                let enough = (u64::from(floor) * tuning.of(ENOUGH_PERMILLE)).div_ceil(1000) as u16;
+                if left_soon < enough && !shares.is_empty() {
+                    let free = free_after(capacity, enough - left_soon, &later, order);
                     gap = Some(gap.map_or(free, |gap| gap.min(free)));
                     continue;
                 }

@@ -105,7 +105,7 @@ constants! {
     KeptFor = scheduler::reservations::KEPT_FOR,
     Exhausted = migration::throughput::EXHAUSTED_PERMILLE,
     Imagined = bandwidth::estimator::IMAGINED_PERMILLE,
-    Enough = migration::starts::ENOUGH_PERMILLE,
+    Enough = allocation::ENOUGH_PERMILLE,
     FirstSetup = bandwidth::order::FIRST_SETUP,
     FirstSetupRoundTrips = bandwidth::order::FIRST_SETUP_ROUND_TRIPS,
     Lightest = migration::starts::LIGHTEST,

@@ -9,8 +9,7 @@ const SECOND: u64 = 1_000_000_000;
 /// Two sites of `hosts` hosts each. The first has 16 small VMs, which leave at 25 s.
 fn cluster(hosts: usize, capacity: &str) -> World {
     let mut text = format!(
-        r#"mesh = 0
-        link = [{{ from = "a", to = ["b"], capacity = "{capacity}", initial = "{capacity}", rtt = "30ms" }}]
+        r#"link = [{{ from = "a", to = ["b"], capacity = "{capacity}", initial = "{capacity}", rtt = "30ms" }}]
         evacuation = [{{ from = ["a"], to = ["b"], initiator = "a0", at = "25s" }}]
         "#
     );

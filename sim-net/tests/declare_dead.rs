@@ -5,7 +5,6 @@ use lifeboat_sim_net::r#virtual::{Ended, Place, World, scenario::parse_spec};
 
 const CLUSTER: &str = r#"
 limit = "5m"
-mesh = 0
 host = [{ name = "a1", site = "a" }, { name = "b1", site = "b" }]
 link = [{ from = "a", to = ["b"], capacity = "400Mbit/s", initial = "400Mbit/s" }]
 evacuation = [{ from = ["a"], to = ["b"], initiator = "a1" }]

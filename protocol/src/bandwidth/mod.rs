@@ -7,6 +7,7 @@ pub(crate) mod allocations;
 pub(crate) mod assignments;
 pub(crate) mod cut_off;
 pub(crate) mod estimator;
+mod interfaces;
 pub(crate) mod issuing;
 pub(crate) mod order;
 pub(crate) mod paths;

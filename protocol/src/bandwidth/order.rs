@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
-use super::{Bandwidth, State};
+use super::{Bandwidth, State, interfaces::TakenByOthers};
 use crate::{
     allocation::{Share, allocate},
     capacity::Capacity,
@@ -82,6 +82,10 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         if !heard.iter().any(|(_, peer)| peer.heartbeat.queue.head.iter().any(wants)) {
             return Vec::new();
         }
+        let heads = heard.iter().flat_map(|(source, peer)| {
+            peer.heartbeat.queue.head.iter().map(move |vm| (*source, vm))
+        });
+        let taken = TakenByOthers::of(link, heads);
         let mut remaining = 0_u64;
         let mut all: Vec<Contender> = Vec::new();
         for (source, peer) in heard {
@@ -97,7 +101,9 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         }
         let tuning = self.local.config.tuning();
         fill_in_setups(tuning, self.round_trip(now, link), &mut all);
-        common_order(tuning, capacity, remaining, all, ORDERED)
+        let mut order = common_order(tuning, capacity, remaining, all, ORDERED);
+        taken.share(&mut order);
+        order
     }
 
     /// `capacity`, limited to what the interfaces of all accepting hosts carry together.

@@ -39,6 +39,11 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         (now.since(heard.heard_at) <= FOLLOWED_FOR).then_some(&heard.advice)
     }
 
+    /// Whether a link's coordinator has answered lately, even if only to say that this host must wait.
+    pub(crate) fn has_assignment(&self, now: Instant, link: LinkId) -> bool {
+        self.assignment(now, link).is_some()
+    }
+
     /// Whether a VM of this host has a share of a link, or comes next.
     pub(crate) fn is_assigned(&self, now: Instant, link: LinkId) -> bool {
         self.assignment(now, link)

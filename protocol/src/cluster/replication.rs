@@ -30,6 +30,8 @@ const FORMAT: u8 = 0xf2;
 const HOSTS_PER_ROUND: usize = 64;
 /// Rounds that a status may need to reach every host, including the replacement of a root on its way.
 const ROUNDS_TO_SPREAD: u32 = 4;
+/// Rounds for which a late status doubles that time, as in Lifeguard (Dadgar et al., 2018).
+const WARY_FOR_ROUNDS: u32 = 120;
 /// Pause before the next page of a backlog is requested. With the page size it limits the rate to 1.3 Mbit/s.
 const NEXT_PAGE_AFTER: Duration = Duration::from_millis(100);
 
@@ -91,6 +93,7 @@ pub(crate) struct Replication {
     sessions: Map<NodeId, Session>,
     /// All hosts, by their replicated statuses.
     members: Membership,
+    wary_until: Instant,
     rounds: u64,
     round_at: Instant,
     exchange_at: Option<Instant>,
@@ -120,6 +123,7 @@ impl Replication {
             routes: Routes::new(me, site, directory.clone(), round * 5 / 2),
             sessions: Map::new(),
             members: Membership::new(me, incarnation, config),
+            wary_until: Instant::default(),
             rounds: 0,
             round_at: Instant::default(),
             exchange_at: None,
@@ -143,8 +147,17 @@ impl Replication {
         written_at: Instant,
         status: Arc<Heartbeat>,
     ) {
+        let before =
+            self.members.peer(host).filter(|it| it.heartbeat.incarnation == status.incarnation);
+        let spread = self.round * ROUNDS_TO_SPREAD;
+        let gap = before.map_or(Duration::ZERO, |peer| written_at.since(peer.heard_at));
+        // A longer gap is an outage, which says nothing about congestion.
+        if (spread..spread * 3).contains(&gap) {
+            self.wary_until = written_at + self.round * WARY_FOR_ROUNDS;
+        }
+        let interval = if written_at < self.wary_until { spread * 2 } else { spread };
         // The feed has dropped outdated versions already.
-        let _ = self.members.heard_every(written_at, host, status, self.round * ROUNDS_TO_SPREAD);
+        let _ = self.members.heard_every(written_at, host, status, interval);
     }
 
     /// Whether no better-ranked host of this site answers.

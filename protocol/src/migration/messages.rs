@@ -1,21 +1,24 @@
 //! Handles the messages between the two ends of a migration, and the hypervisor's answers about a VM.
 
-use alloc::format;
+use alloc::{format, vec::Vec};
 use core::ops::Deref;
 
 use super::{Migrations, State};
 use crate::{
     arrivals::{Arrival, Room},
-    departures::{Answer, Asked, Departure, answer_without_record, step::Ended},
+    departures::{
+        Answer, Asked, Departure, answer_without_record,
+        step::{self, Ended},
+    },
     effects::Effects,
     ids::{MoveId, NodeId, VmId},
-    journal::{Decided, Key},
+    journal::{Decided, DepartureRecord, Key},
     message::Direct,
     output::Output,
     planted::Bug,
     texts::Blocker,
     time::{Instant, milliseconds},
-    vm::Copy,
+    vm::{Copy, RunState, Vm},
 };
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
@@ -286,6 +289,9 @@ impl Migrations<'_, &mut State> {
         fx: &mut Effects,
     ) {
         if let Some(Asked { id, from, offline }) = self.state.departures.asked.remove(&vm) {
+            if copy == Copy::Ahead && id.source == self.local.me {
+                self.adopt_post_copy(now, id, from, fx);
+            }
             let concerned = self.state.departures.by_id(id).is_some();
             let answer = if id.source == self.local.me {
                 // A later attempt under way makes the hypervisor's answer say nothing of this one. An earlier one is all that a
@@ -344,6 +350,34 @@ impl Migrations<'_, &mut State> {
         {
             self.state.arrivals.remove(vm);
         }
+    }
+
+    /// Resumes a post-copy migration that the journal has lost. It cannot be aborted, and its guest waits for memory.
+    fn adopt_post_copy(&mut self, now: Instant, id: MoveId, to: NodeId, fx: &mut Effects) {
+        if self.state.departures.get(id.vm).is_some_and(Departure::begun) {
+            return;
+        }
+        let site = self.local.directory.site_of(to);
+        let link = site.and_then(|site| self.local.directory.link_between(self.local.site, site));
+        let (Some(link), Some(vm)) = (link, self.host.vms().get(&id.vm)) else { return };
+        // The evacuation may have been cancelled since.
+        let latest = self.requests.evacuations().all().map(|known| known.record.id).max();
+        let Some(evacuation) = self.requests.evacuation_to(to).or(latest) else { return };
+        let record = DepartureRecord {
+            to,
+            link,
+            evacuation,
+            vm: Vm { state: RunState::Running, ..vm.clone() },
+            decided: Decided::Open,
+            start_ms: 0,
+            attempts: 1,
+            claimed_by: Vec::new(),
+            post_copy: true,
+            ahead: true,
+        };
+        let departure = step::restored(now, id, record, fx);
+        departure.persist(fx);
+        self.state.departures.insert(departure);
     }
 
     /// Takes a committed copy although the journal here was lost. The source repeats the commit until the VM runs.

@@ -5,6 +5,7 @@ use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State};
 use crate::{
+    allocation::ENOUGH_PERMILLE,
     departures::{Departure, GivingUp, Phase, Remedy},
     effects::{Effects, Event},
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
@@ -18,10 +19,6 @@ use crate::{
     units::BytesPerSec,
     vm::{RunState, Vm},
 };
-
-/// Part of its floor that a VM must have to begin, thousandths: a share is rounded to tokens and may change
-/// by a slice. Less begins guests that outrun their share; more lets them wait for the last token.
-pub(crate) const ENOUGH_PERMILLE: Constant<u64> = Name::Enough.of(900).near(1000);
 
 /// The least weight of one that goes on: with less it might not get enough to stay alive beside one that
 /// switches over, which weighs a hundred times as much; with more it takes from that.

@@ -111,6 +111,9 @@ impl Report<'_> {
             // Who waits is put in order by the lead. The others need to know it if that dies.
             let (to_lead, to_all) = match takes_part {
                 true => (often, self.cluster.renewal()),
+                false if !self.bandwidth.has_assignment(now, *link) => {
+                    (self.local.config.heartbeat, self.local.config.waiting_heartbeat * 3)
+                }
                 false => {
                     (self.local.config.waiting_heartbeat, self.local.config.waiting_heartbeat * 3)
                 }

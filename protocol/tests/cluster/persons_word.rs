@@ -430,6 +430,8 @@ fn an_uncommitted_copy_with_shared_disks_must_be_destroyed_before_a_declaration(
     assert_eq!(world.node(to).resume_refused(source, |_| false), None);
     let refusal = world.node(to).resume_refused(source, |_| true).unwrap();
     assert!(refusal.ends_with("[copy-may-be-stale]"), "{refusal}");
+    // The operator gives up its memory.
+    world.died_with_host.insert(world.vms[0]);
     end(&mut world, to);
     assert_eq!(world.node(to).resume_refused(source, |_| true), None);
 }

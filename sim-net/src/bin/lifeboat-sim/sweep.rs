@@ -39,7 +39,7 @@ pub(crate) struct Options {
     /// Continue after a failure.
     #[arg(long)]
     keep_going: bool,
-    /// Largest cluster that uses a full mesh; 0 runs every simulation in large-cluster mode.
+    /// Has no effect.
     #[arg(long, value_parser = clap::value_parser!(u16).range(0..=256))]
     mesh: Option<u16>,
     /// Directory for failing scenarios.

@@ -12,6 +12,11 @@ const OVERHEAD_ROUND_TRIPS: f64 = 20.0;
 /// Seconds besides those, for the scheduler to notice that the previous migration has ended.
 const OVERHEAD_SECONDS: f64 = 1.0;
 
+/// Part of a link from which on it counts as used by other migrations.
+const IN_USE: f64 = 0.02;
+/// A guest converges at this multiple of its dirty rate.
+const CONVERGES: f64 = 1.2;
+
 /// A VM that could use a link.
 struct Sender {
     from: usize,
@@ -82,6 +87,14 @@ impl World {
 
     fn waiting_sender(&self, link: usize, from: usize, guest: &Guest) -> Option<Sender> {
         if !self.is_waiting(guest) {
+            return None;
+        }
+        // A guest that could not converge on what the others leave does better to wait for them.
+        let in_use: f64 =
+            self.moves.iter().filter(|one| one.link == link).map(|one| one.rate).sum();
+        let capacity = self.free_capacity(link);
+        if in_use > capacity * IN_USE && guest.vm.dirty_rate as f64 * CONVERGES > capacity - in_use
+        {
             return None;
         }
         let spec = &self.vms[&guest.vm.id].spec;

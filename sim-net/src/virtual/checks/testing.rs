@@ -14,7 +14,7 @@ pub(super) fn two_hosts(more: &str) -> World {
 }
 
 pub(super) fn world(text: &str) -> World {
-    let spec = parse_spec(&format!("mesh = 0\n{text}")).unwrap_or_else(|error| panic!("{error}"));
+    let spec = parse_spec(text).unwrap_or_else(|error| panic!("{error}"));
     World::from_spec(&spec).unwrap()
 }
 

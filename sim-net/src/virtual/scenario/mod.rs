@@ -45,8 +45,7 @@ pub struct Scenario {
     /// is not healed or a daemon not started again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub calm: Option<Span>,
-    /// Most hosts of a cluster in which each tells all others everything; 0 runs every world as large
-    /// clusters are run. Default: the protocol's own.
+    /// Has no effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<usize>,
     /// How messages travel.
