@@ -66,16 +66,23 @@ pub(super) struct Feed {
     by_position: BTreeMap<u64, Stored>,
     positions: BTreeMap<(NodeId, Slot), u64>,
     end: u64,
+    /// Only with [`Bug::EndlessInventory`](crate::planted::Bug::EndlessInventory).
+    is_unbounded: bool,
 }
 
 impl Feed {
+    pub(super) fn new(is_unbounded: bool) -> Self {
+        Self { is_unbounded, ..Self::default() }
+    }
+
     /// Whether [`Self::insert`] would keep this record.
     pub(super) fn accepts(&self, record: &Record) -> bool {
         let is_superseded = |(slot, position): (Slot, u64)| {
             let known = self.by_position[&position].record.version;
             known > record.version || known == record.version && slot == record.slot
         };
-        record.body.len() <= LARGEST_BODY && !self.siblings(record).any(is_superseded)
+        (self.is_unbounded || record.body.len() <= LARGEST_BODY)
+            && !self.siblings(record).any(is_superseded)
     }
 
     pub(super) fn insert(&mut self, now: Instant, from: Daemon, record: Record) {

@@ -61,7 +61,7 @@ impl Publisher {
         if self.version == 0 || report.differs_from(now, &self.vms) || outcomes != self.outcomes {
             let mut vms = report.own_inventory(now);
             if report.local.config.planted(Bug::EndlessInventory) {
-                vms.append(&mut self.vms);
+                vms.extend(self.vms.iter().chain(&self.vms).cloned());
             }
             (self.version, self.vms, self.outcomes) = (self.version + 1, vms, outcomes);
             records.extend(self.parts(report.local).map(Replicated::Inventory));

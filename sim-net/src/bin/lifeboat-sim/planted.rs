@@ -91,7 +91,8 @@ mod with_the_feature {
         std::panic::set_hook(Box::new(|_| {}));
         let bugs: Vec<Bug> =
             match &options.only {
-                None => Bug::ALL.to_vec(),
+                // Nodes do not transfer leases. The model checker has that mutation.
+                None => Bug::ALL.into_iter().filter(|bug| *bug != Bug::GiversClock).collect(),
                 Some(name) => {
                     let known = Bug::ALL.map(Bug::name).join(", ");
                     let bug = Bug::ALL.into_iter().find(|bug| bug.name() == *name);

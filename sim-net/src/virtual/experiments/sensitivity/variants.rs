@@ -139,7 +139,6 @@ mod tests {
         Name::BelievedFor,
         Name::KeptFor,
         Name::Enough,
-        Name::WorthHandingOn,
         Name::WorthSaving,
     ];
 
