@@ -61,6 +61,8 @@ pub(crate) enum Current {
 pub(crate) struct Job<'a> {
     pub(crate) vm: &'a Vm,
     pub(crate) current: Current,
+    /// Whether its reservation has waited so long that the prediction behind it was wrong. It then has no margin.
+    pub(crate) is_overdue: bool,
 }
 
 /// What is known about one VM at one host, worst first.
@@ -231,12 +233,16 @@ impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
             let [by_link, by_host] = all.finish(vm, host);
             let finish = by_link.max(by_host);
             let is_current = is_reserved || job.current == Current::Link(host.link);
-            let score =
-                finish.saturating_add(if is_current { Duration::ZERO } else { self.margin });
+            let score = finish.saturating_add(if is_current || job.is_overdue {
+                Duration::ZERO
+            } else {
+                self.margin
+            });
             // Sources that choose at the same moment spread over equal hosts.
             let tie_break = (
                 link.hoped_rate.is_none(),
                 host.backlog == 0,
+                is_reserved,
                 host.free.checked_ilog2(),
                 mixed(vm.id.spread(), host.node.0),
             );

@@ -112,7 +112,8 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             arriving.flat_map(|(to, it)| it.arriving.iter().map(move |vm| (*vm, to))).collect();
         let job = |vm: &'a Vm, link: Option<LinkId>| {
             let reservation = arriving.get(&vm.id).copied().map(Current::Reservation);
-            Job { vm, current: reservation.or(link.map(Current::Link)).unwrap_or(Current::Nothing) }
+            let current = reservation.or(link.map(Current::Link)).unwrap_or(Current::Nothing);
+            Job { vm, current, is_overdue: false }
         };
         let waiting = self.waiting(now).into_iter();
         let waiting =
@@ -121,7 +122,12 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             self.migration.departures().all().filter(|one| !one.has_begun()).map(|one| {
                 match one.phase {
                     Phase::Kept { .. } => job(&one.vm, None),
-                    _ => Job { vm: &one.vm, current: Current::Reservation(one.to) },
+                    _ => Job {
+                        vm: &one.vm,
+                        current: Current::Reservation(one.to),
+                        is_overdue: now.since(one.began_at)
+                            >= self.local.config.tuning().of(MARGIN),
+                    },
                 }
             });
         let mut jobs: Vec<Job> = waiting.chain(reserved).collect();

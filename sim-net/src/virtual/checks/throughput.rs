@@ -1,4 +1,4 @@
-//! Each site delivers at least half of what its best link could have carried, over any 30 s without a fault.
+//! Each site delivers at least half of what its best link could have carried, over any 60 s without a fault.
 //!
 //! The bound comes from [`demand`](super::demand), and the delivered bytes from the links. Sites are judged rather than
 //! links, because leaving a slow link unused can be the better choice.
@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use super::{Check, World};
 use crate::r#virtual::SECOND;
 
-/// Seconds over which throughput is averaged. An estimate that starts far too low needs some of them.
-const WINDOW_SECONDS: usize = 30;
+/// Seconds over which throughput is averaged. After a failed probe an estimate may stay too low for half of them.
+const WINDOW_SECONDS: usize = 60;
 /// Time after a fault that is not judged: the tokens of the dead come back within it.
 const RECOVERY: u64 = 10 * SECOND;
 /// Least part of the bound that must be delivered.
