@@ -156,7 +156,7 @@ pub struct HostInfo {
     pub site: String,
     /// `alive`, `suspected`, `dead`, `left` or `unseen`.
     pub state: String,
-    /// Whether it is a steward of its site in a large cluster: it issues tokens.
+    /// Whether it is a steward of its site: it issues the tokens of the links to that site.
     pub steward: bool,
     /// Whether the host that answers knows which VMs it has.
     pub vms_told: bool,

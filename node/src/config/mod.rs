@@ -127,7 +127,7 @@ pub struct HostConfig {
 /// `dead_after` + 1.025 x 4 s < 10 s, the time in which a dead node's tokens are in use again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
-    /// Every node speaks this often. 100 ms to 2 s; gossip traffic grows as this shrinks.
+    /// The base interval of heartbeats. 100 ms to 2 s; control traffic grows as this shrinks.
     pub heartbeat: Duration,
     /// A node that was silent for this long counts as dead.
     pub dead_after: Duration,
@@ -140,7 +140,7 @@ impl Timing {
     pub const LAN: Self = Self::of(250, 1_500, 2_000);
     /// The default: sites apart, up to some fifty hosts.
     pub const WAN: Self = Self::of(500, 3_000, 4_000);
-    /// Long or lossy links, or more than fifty hosts: half the gossip.
+    /// Long or lossy links, or more than fifty hosts: half the control traffic.
     pub const SLOW: Self = Self::of(1_000, 4_000, 4_000);
 
     const fn of(heartbeat_ms: u64, dead_after_ms: u64, lease_ms: u64) -> Self {
@@ -174,7 +174,7 @@ pub struct LinkConfig {
     pub to: Vec<String>,
     /// Never use more than this; `None` to use what is measured.
     pub ceiling: Option<Rate>,
-    /// What stays free for gossip and production traffic. Default 5 %, at most 50 %.
+    /// What stays free for control and production traffic. Default 5 %, at most 50 %.
     pub reserve: PerMille,
     /// What to assume before anything was measured; `None` for 100 Mbit/s.
     pub initial: Option<Rate>,

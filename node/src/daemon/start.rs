@@ -63,7 +63,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (transport, transport_events, bound) =
         transport::start(identity.keypair(), &config.name, peers, loopback, Limits::default())
             .await?;
-    transport.expect_heartbeats(config.timing.heartbeat);
 
     let hypervisor = hypervisor::connect(&config)?;
     let me = NodeId::of(&config.name);

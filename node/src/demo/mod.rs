@@ -166,8 +166,8 @@ async fn wait_until_the_link_is_issued(cluster: &Cluster) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Tokens of the link to site b that its hosts issue, each by its own word: in a large cluster not
-/// everyone hears of all of them.
+/// Tokens of the link to site b that its hosts issue, as each reports for itself: not every host
+/// hears from all issuers.
 async fn tokens_issued(cluster: &Cluster) -> anyhow::Result<u16> {
     let mut tokens = 0;
     for host in cluster.hosts().iter().filter(|host| host.site == "b") {

@@ -23,7 +23,11 @@ fn the_rest_goes_on_and_its_own_vms_leave_once_it_is_back() {
         // How long it takes says as much of this machine as of lifeboat: that is told, and no test.
         let gap = traffic.longest_gap();
         tell(&format!("initiator killed: {gap}"));
-        let seen = world.evacuation("a2", &id).await?;
+        let seen = until("a2 misses a host", Duration::from_secs(10), async || {
+            let seen = world.evacuation("a2", &id).await?;
+            Ok((!seen.silent.is_empty()).then_some(seen))
+        })
+        .await?;
         ensure!(seen.silent == ["a1"], "{seen:?}");
         world.cluster_mut().start_node("a1")?;
         world.all_arrive_intact(Duration::from_secs(60)).await?;

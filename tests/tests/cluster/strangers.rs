@@ -33,7 +33,7 @@ fn a_stranger_is_refused_by_the_daemon() {
         let (_, peer) = address(world, "b1")?;
         let stranger = NodeIdentity::generate();
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-        let (_transport, _events, _) = transport::start(
+        let (transport, _events, _) = transport::start(
             stranger.keypair(),
             "stranger",
             vec![peer],
@@ -41,6 +41,7 @@ fn a_stranger_is_refused_by_the_daemon() {
             Limits::default(),
         )
         .await?;
+        transport.send("b1", Vec::new());
         let name = stranger.peer_id().to_string();
         world.told("b1", "rejected", &["[unknown-peer]", &name, "[[node]]"]).await?;
         arrive(world).await
@@ -102,6 +103,8 @@ fn a_listed_node_that_talks_nonsense_is_refused() {
         let limits = Limits { message_bytes: 1 << 20, ..Limits::default() };
         let (transport, mut events, _) =
             transport::start(key.keypair(), "a2", vec![peer], nowhere, limits).await?;
+        // The first broadcast makes the connection and reaches nobody.
+        transport.broadcast(Vec::new());
         let up = async {
             loop {
                 match events.recv().await.context("the transport has ended")? {

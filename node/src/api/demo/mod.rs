@@ -30,7 +30,7 @@ pub(crate) struct Record {
     pub(crate) events: Vec<Happening>,
     /// Whose daemon was killed, if it came to that.
     pub(crate) kill: Option<KillRecord>,
-    /// Bytes that left on the WAN from site a to site b, gossip and all.
+    /// Bytes that left on the WAN from site a to site b, including control traffic.
     pub(crate) wan_sent_bytes: u64,
     /// The same in the other direction.
     pub(crate) wan_returned_bytes: u64,

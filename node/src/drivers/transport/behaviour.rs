@@ -12,7 +12,6 @@ use libp2p::swarm::NetworkBehaviour;
 use libp2p::{PeerId, Swarm, SwarmBuilder, Transport as _, noise, ping, tcp, yamux};
 
 use super::codec::{BytesCodec, PROTOCOL};
-use super::forwarding::{floods, marker};
 use super::stall::StallLimit;
 use super::versions::HEADER_BYTES;
 use super::{Limits, TransportError};
@@ -60,7 +59,7 @@ pub(super) fn build_swarm(
                 .with_max_pending_incoming(Some(MAX_PENDING_INCOMING))
                 .with_max_established_per_peer(Some(MAX_PER_PEER)),
         ),
-        gossip: gossip(keypair, peers, limits).map_err(|reason| setup(&reason))?,
+        gossip: gossip(keypair, limits).map_err(|reason| setup(&reason))?,
         direct: request_response::Behaviour::with_codec(
             BytesCodec { max_bytes: limits.message_bytes + HEADER_BYTES },
             [(PROTOCOL, ProtocolSupport::Full)],
@@ -99,29 +98,11 @@ pub(super) fn build_swarm(
     Ok(swarm)
 }
 
-/// Signed broadcasts over an overlay of degree 8. Nothing waits for longer than seconds: whatever
-/// is old is of no use, because the next broadcast replaces it.
-fn gossip(
-    keypair: &Keypair,
-    peers: &[PeerId],
-    limits: &Limits,
-) -> Result<gossipsub::Behaviour, String> {
-    let me = keypair.public().to_peer_id();
-    let flood = floods(peers.len() + 1);
-    let mut builder = ConfigBuilder::default();
-    if flood {
-        // Duplicates are rare, so asking the mesh not to send one costs more than it saves.
-        builder.idontwant_message_size_threshold(usize::MAX);
-        // Markers carry no messages and need no mesh.
-        for topic in peers.iter().chain([&me]).map(|node| marker(node).hash()) {
-            builder
-                .mesh_outbound_min_for_topic(0, topic.clone())
-                .mesh_n_low_for_topic(0, topic.clone())
-                .mesh_n_for_topic(0, topic);
-        }
-    }
-    let config = builder
-        .flood_publish(flood)
+/// Signed messages over an overlay of degree 8, formed from the connections that exist. Nothing waits
+/// for longer than seconds, because senders repeat what still matters.
+fn gossip(keypair: &Keypair, limits: &Limits) -> Result<gossipsub::Behaviour, String> {
+    let config = ConfigBuilder::default()
+        .flood_publish(false)
         .mesh_n(8)
         .mesh_n_low(6)
         .mesh_n_high(12)
@@ -144,7 +125,7 @@ fn gossip(
         .map_err(|reason| reason.to_string())?;
     let mut gossip =
         gossipsub::Behaviour::new(MessageAuthenticity::Signed(keypair.clone()), config)?;
-    for topic in [topic(), relay_topic()].into_iter().chain(flood.then(|| marker(&me))) {
+    for topic in [topic(), relay_topic()] {
         gossip.subscribe(&topic).map_err(|reason| reason.to_string())?;
     }
     Ok(gossip)

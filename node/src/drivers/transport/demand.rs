@@ -1,4 +1,4 @@
-//! Decides which peers need a connection in a large cluster, where most pairs of hosts never exchange a message.
+//! Decides which peers need a connection. Many pairs of hosts never exchange a message.
 //!
 //! A peer is needed from the first message to or from it until it has been idle for a while. Messages wait here
 //! briefly while the connection is made.
@@ -11,7 +11,7 @@ use libp2p::PeerId;
 /// Messages kept per peer. The oldest gives way, since newer ones repeat or replace it.
 const MAX_WAITING: usize = 8;
 /// Time allowed for making a connection before the direct path counts as cut.
-const CONNECT_TIME: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_TIME: Duration = Duration::from_secs(1);
 
 pub(super) struct Demand {
     idle_after: Duration,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use libp2p::allow_block_list::NotAllowed;
-use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, MessageId, PublishError};
+use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, PublishError};
 use libp2p::request_response;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, ListenError, SwarmEvent};
@@ -19,7 +19,6 @@ use tracing::{debug, warn};
 
 use super::behaviour::{Behaviour, BehaviourEvent, relay_topic, topic};
 use super::demand::Demand;
-use super::forwarding::{Forwarding, floods};
 use super::peers::{Changes, PeerTable};
 use super::queue::{BoundedQueue, Keep};
 use super::relayed::Relayed;
@@ -30,8 +29,8 @@ use super::{
 
 /// How often dialling and silence are looked at.
 const TICK: Duration = Duration::from_millis(100);
-/// An unused connection of a large cluster is closed after so many times [`Limits::silence`]: by default after three
-/// of the longest intervals between heartbeats.
+/// An unused connection is closed after so many times [`Limits::silence`]: by default after six of the longest
+/// intervals between heartbeats.
 const IDLE_SILENCES: u32 = 10;
 /// How often the same kind of trouble is told.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -91,9 +90,7 @@ impl Throttle {
 pub(super) struct Driver {
     swarm: Swarm<Behaviour>,
     peers: PeerTable,
-    forwarding: Forwarding,
-    /// `None` in a small cluster, which connects all pairs.
-    demand: Option<Demand>,
+    demand: Demand,
     shared: Arc<Shared>,
     events: mpsc::Sender<TransportEvent>,
     inbox: BoundedQueue<TransportEvent>,
@@ -118,9 +115,7 @@ impl Driver {
     ) -> Self {
         Self {
             swarm,
-            forwarding: Forwarding::new(peers.ids()),
-            demand: (!floods(peers.ids().count() + 1))
-                .then(|| Demand::new(limits.silence * IDLE_SILENCES, limits.outgoing_age)),
+            demand: Demand::new(limits.silence * IDLE_SILENCES, limits.outgoing_age),
             peers,
             shared,
             events,
@@ -185,20 +180,22 @@ impl Driver {
         let now = Instant::now();
         let changes = self.peers.give_up_silent(now);
         self.apply(changes);
-        let heartbeat = self.shared.heartbeat.get().copied().unwrap_or(self.silence / 5);
-        let gossip = &mut self.swarm.behaviour_mut().gossip;
-        self.forwarding.withdraw_overdue(gossip, heartbeat.saturating_mul(2), now);
-        for idle in self.demand.as_mut().map(|demand| demand.take_idle(now)).unwrap_or_default() {
+        for idle in self.demand.take_idle(now) {
             let changes = self.peers.disconnect(&idle);
             self.apply(changes);
         }
         self.dial(now);
     }
 
+    /// Notes that a message is for `peer`, which makes it due for dialling.
+    fn need(&mut self, peer: PeerId, now: Instant) {
+        if self.demand.used(peer, now) {
+            self.peers.hurry(&peer, now);
+        }
+    }
+
     fn dial(&mut self, now: Instant) {
-        let is_needed =
-            |peer: &PeerId| self.demand.as_ref().is_none_or(|demand| demand.needs(peer));
-        for (peer, addresses) in self.peers.due(now, is_needed) {
+        for (peer, addresses) in self.peers.due(now, |peer| self.demand.needs(peer)) {
             let dial = DialOpts::peer_id(peer)
                 .addresses(addresses)
                 .condition(PeerCondition::Always)
@@ -245,6 +242,11 @@ impl Driver {
     }
 
     fn publish(&mut self, bytes: Vec<u8>) {
+        let now = Instant::now();
+        for peer in self.peers.ids().collect::<Vec<_>>() {
+            self.need(peer, now);
+        }
+        self.dial(now);
         self.gossip(topic(), bytes);
     }
 
@@ -262,12 +264,10 @@ impl Driver {
     fn send_direct(&mut self, to: &str, bytes: Vec<u8>, relay: bool) {
         let (peer, now) = (self.peers.reachable(to), Instant::now());
         let relay = peer.is_none() && (relay || self.peers.heard_through_others(to, now));
-        if let Some((demand, id)) = self.demand.as_mut().zip(self.peers.id(to)) {
-            if demand.used(id, now) {
-                self.peers.hurry(&id, now);
-            }
-            if peer.is_none() && (!relay || demand.is_recent(&id, now)) {
-                let dropped = demand.hold(&id, bytes, now);
+        if let Some(id) = self.peers.id(to) {
+            self.need(id, now);
+            if peer.is_none() && (!relay || self.demand.is_recent(&id, now)) {
+                let dropped = self.demand.hold(&id, bytes, now);
                 self.count(|counts| &counts.direct_lost, dropped.into());
                 return self.dial(now);
             }
@@ -286,11 +286,10 @@ impl Driver {
     }
 
     fn send_waiting(&mut self, peer: PeerId, now: Instant) {
-        let Some(demand) = &mut self.demand else { return };
-        demand.used(peer, now);
+        self.demand.used(peer, now);
         let Some(name) = self.peers.name(&peer).map(str::to_owned) else { return };
         if self.peers.is_live(&peer) {
-            for bytes in demand.release(&peer, now) {
+            for bytes in self.demand.release(&peer, now) {
                 self.send_direct(&name, bytes, false);
             }
         }
@@ -316,10 +315,7 @@ impl Driver {
                 connection,
                 result,
             })) => match result {
-                Ok(_) => {
-                    self.peers.heard(&peer, connection, now);
-                    self.forwarding.heard(&mut self.swarm.behaviour_mut().gossip, peer, now);
-                }
+                Ok(_) => self.peers.heard(&peer, connection, now),
                 Err(error) => debug!(node = self.peers.name(&peer), %error, "no answer to a ping"),
             },
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
@@ -351,11 +347,9 @@ impl Driver {
     fn on_gossip(&mut self, event: gossipsub::Event) {
         match event {
             gossipsub::Event::Message { propagation_source, message_id, message } => {
-                self.on_broadcast(propagation_source, &message_id, message);
-            }
-            gossipsub::Event::Unsubscribed { topic, .. } => {
+                let verdict = self.judge_broadcast(&propagation_source, message);
                 let gossip = &mut self.swarm.behaviour_mut().gossip;
-                self.forwarding.release(gossip, &topic, Instant::now());
+                gossip.report_message_validation_result(&message_id, &propagation_source, verdict);
             }
             gossipsub::Event::Subscribed { peer_id, topic: heard } if heard == topic().hash() => {
                 if let Some(name) = self.peers.subscribed(&peer_id) {
@@ -372,21 +366,6 @@ impl Driver {
             }
             _ => {}
         }
-    }
-
-    fn on_broadcast(&mut self, from: PeerId, id: &MessageId, message: gossipsub::Message) {
-        let now = Instant::now();
-        // A relayed message is always forwarded: its author has no path to the recipient.
-        let first_hand = message.source == Some(from) && message.topic == topic().hash();
-        let verdict = self.judge_broadcast(&from, message);
-        let gossip = &mut self.swarm.behaviour_mut().gossip;
-        if first_hand && matches!(verdict, MessageAcceptance::Accept) {
-            self.forwarding.heard(gossip, from, now);
-            if self.forwarding.hold(gossip, id, from, now) {
-                return;
-            }
-        }
-        gossip.report_message_validation_result(id, &from, verdict);
     }
 
     /// Whether a broadcast is handed on to the daemon, and may be to other nodes.
@@ -476,9 +455,7 @@ impl Driver {
         if !self.peers.is_live_connection(peer, connection) {
             return;
         }
-        if let Some(demand) = &mut self.demand {
-            demand.used(*peer, Instant::now());
-        }
+        self.demand.used(*peer, Instant::now());
         self.deliver(peer, bytes);
     }
 

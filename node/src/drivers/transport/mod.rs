@@ -1,15 +1,15 @@
 //! What nodes say to each other: the only way between the daemon and the network.
 //!
-//! Broadcasts concern all (gossipsub, signed by their author); direct messages concern two
-//! (request-response). A direct message to a node that cannot be reached, but whose broadcasts come through
-//! others, takes the way of broadcasts, too. Both are best effort: they can be lost, and the protocol above lives with
-//! that. The sender of whatever is handed on is authenticated; a node is known by its key alone,
+//! The daemon sends only direct messages (request-response). If the direct path is cut, a message can be relayed
+//! over the connections that exist (gossipsub, signed by its author). Broadcasts use gossipsub, too; they remain for
+//! users of this library, and to recognise hosts of release 0.1.0. All delivery is best effort.
+//! The sender of every delivered message is authenticated. A node is known by its key alone,
 //! never by its address, because bytes may come through a relay.
 //!
 //! - *only listed peers*: others are refused after they have shown their key, and reported;
 //! - *nothing old*: what waited for longer than seconds, in a queue here or in a socket of a node
 //!   that was paused, is dropped;
-//! - *only needed connections*: a large cluster, which has no broadcasts, connects on demand;
+//! - *only needed connections*: a peer is dialled when there is a message for it, and disconnected when idle;
 //! - *bounded*: every queue has a limit; the oldest broadcasts give way first and are counted.
 //!
 //! Apart from agreeing on a wire version with each peer, this module never looks into a message and never answers one.
@@ -18,7 +18,6 @@ mod behaviour;
 mod codec;
 mod demand;
 mod driver;
-mod forwarding;
 mod peers;
 mod queue;
 mod relayed;
@@ -31,7 +30,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use libp2p::identity::Keypair;
@@ -115,9 +114,9 @@ pub enum TransportEvent {
         /// Whether it went to all.
         broadcast: bool,
     },
-    /// This node can be reached and hears broadcasts.
+    /// A connection to this node is ready.
     PeerUp(String),
-    /// This node cannot be reached directly. Its broadcasts may still come through others.
+    /// The last connection to this node has failed, or was closed because it was idle.
     PeerDown(String),
     /// Somebody who is not listed tried to connect. At most one a second is reported.
     StrangerRefused {
@@ -183,7 +182,6 @@ struct Shared {
     filled: Notify,
     max_bytes: usize,
     counts: Counts,
-    heartbeat: OnceLock<Duration>,
     versions: Mutex<Negotiation>,
 }
 
@@ -203,29 +201,23 @@ struct Counts {
 }
 
 impl Transport {
-    /// Tells all nodes. Returns at once; no node being there to hear is no error.
+    /// Sends to all nodes that are connected, directly or through others, and dials the rest so that they
+    /// receive later broadcasts. Returns at once.
     pub fn broadcast(&self, bytes: Vec<u8>) {
         self.submit(Keep::WhileFresh, bytes.len(), Outgoing::Broadcast(bytes));
     }
 
-    /// Tells one node, by name. Returns at once; lost if the node cannot be reached now, neither directly
-    /// nor, while its broadcasts come, through others.
+    /// Sends to one node, by name, and dials it if necessary. Returns at once. The message is lost if no
+    /// connection is made within [`Limits::outgoing_age`], unless the node was just heard through others.
     pub fn send(&self, to: &str, bytes: Vec<u8>) {
         self.send_or_relay(to, bytes, false);
     }
 
-    /// Like [`Self::send`]. With `relay`, the caller knows that the node is alive, so in a large cluster, which has
-    /// no broadcasts to show that, the message goes through other nodes if no connection can be made.
+    /// Like [`Self::send`]. With `relay`, the caller knows that the node is alive, so the message goes through
+    /// other nodes if no connection can be made.
     pub(crate) fn send_or_relay(&self, to: &str, bytes: Vec<u8>, relay: bool) {
         let size = bytes.len();
         self.submit(Keep::Longer, size, Outgoing::Direct { to: to.to_owned(), bytes, relay });
-    }
-
-    /// States how often every node broadcasts; only the first call counts. After two intervals without
-    /// direct contact to a peer, other nodes are asked to forward its broadcasts. Default: a fifth of
-    /// [`Limits::silence`].
-    pub fn expect_heartbeats(&self, interval: Duration) {
-        self.shared.heartbeat.get_or_init(|| interval);
     }
 
     /// The recently seen peers that share no wire version with this node, and the newest version of each.
@@ -269,7 +261,7 @@ impl Shared {
     }
 }
 
-/// Starts to listen and, in a small cluster, to dial all peers but `me`. Returns the handle, the events, and the
+/// Starts to listen; no peer is dialled until there is a message for it. Returns the handle, the events, and the
 /// address that is listened on (its port chosen by the system if 0 was asked for).
 ///
 /// Must be called within a tokio runtime. Dropping the receiver stops the transport.
@@ -313,7 +305,6 @@ async fn start_supporting(
         filled: Notify::new(),
         max_bytes: limits.message_bytes,
         counts: Counts::default(),
-        heartbeat: OnceLock::new(),
         versions: Mutex::new(Negotiation::new(versions)),
     });
     let (events, receiver) = mpsc::channel(16);

@@ -1,8 +1,8 @@
 //! Who is listed, who is connected, and whom to dial when. Decides; touches no socket.
 //!
-//! - Every needed peer is dialled until it is connected, with growing pauses, for ever. Of two
-//!   nodes the one with the lesser name begins; the other joins in after a moment, so that contact
-//!   returns even where only one direction can be dialled.
+//! - Every needed peer is dialled until it is connected, with growing pauses. After a connection is
+//!   lost, the node with the lesser name dials first; the other joins in after a moment, so that
+//!   contact returns even where only one direction can be dialled.
 //! - A connection that has been silent for too long is given up, and so is everything that still
 //!   lies in it: a node that was paused must not act on what it was told before.
 //! - A peer dials only when it has no connection. When one dials in beside a connection that is
@@ -46,7 +46,7 @@ struct PeerState {
     connections: BTreeMap<ConnectionId, Connection>,
     /// It listens to broadcasts on a connection that still counts.
     up: bool,
-    /// When the last broadcast that it wrote came, whoever carried it.
+    /// When its last broadcast or relayed message came, whoever carried it.
     spoke: Option<Instant>,
     dialling: bool,
     next_dial: Instant,
@@ -87,7 +87,7 @@ impl PeerTable {
                 up: false,
                 dialling: false,
                 spoke: None,
-                next_dial: if we_begin { now } else { now + pace.courtesy },
+                next_dial: now,
                 pause: pace.redial_min,
             };
             table.peers.insert(id, state);
@@ -100,14 +100,14 @@ impl PeerTable {
         &self.me
     }
 
-    /// A broadcast that a peer wrote has come.
+    /// Notes a broadcast or relayed message that a peer wrote.
     pub(super) fn spoke(&mut self, id: &PeerId, now: Instant) {
         if let Some(peer) = self.peers.get_mut(id) {
             peer.spoke = Some(now);
         }
     }
 
-    /// Whether a peer is alive, and others hear it: its broadcasts come, by whatever way.
+    /// Whether a broadcast or relayed message has just shown that a peer is alive.
     pub(super) fn heard_through_others(&self, name: &str, now: Instant) -> bool {
         let peer = self.ids.get(name).and_then(|id| self.peers.get(id));
         peer.and_then(|peer| peer.spoke)
@@ -322,12 +322,24 @@ mod tests {
     }
 
     #[test]
-    fn the_lesser_name_begins_and_the_other_joins_in() {
+    fn only_a_needed_peer_is_dialled() {
         let now = Instant::now();
-        let (mut lesser, _) = table("a", "b", now);
-        let (mut greater, _) = table("b", "a", now);
-        assert_eq!(lesser.due(now, |_| true).len(), 1);
-        assert_eq!(greater.due(now, |_| true).len(), 0);
+        let (mut table, _) = table("b", "a", now);
+        assert_eq!(table.due(now, |_| false).len(), 0);
+        assert_eq!(table.due(now, |_| true).len(), 1);
+    }
+
+    #[test]
+    fn after_a_loss_the_lesser_name_begins_and_the_other_joins_in() {
+        let now = Instant::now();
+        let [mut lesser, mut greater] = [("a", "b"), ("b", "a")].map(|(me, peer)| {
+            let (mut table, id) = table(me, peer, now);
+            table.connected(&id, connection(1), false, now);
+            table.closed(&id, connection(1), now);
+            table
+        });
+        assert_eq!(lesser.due(now + ms(200), |_| true).len(), 1);
+        assert_eq!(greater.due(now + ms(200), |_| true).len(), 0);
         assert_eq!(greater.due(now + secs(1), |_| true).len(), 1);
     }
 

@@ -1,5 +1,4 @@
 mod demand;
-mod forwarding;
 mod versions;
 
 use std::time::Duration;
@@ -25,12 +24,29 @@ struct Node {
 }
 
 impl Node {
-    /// Starts a node that lists `peers`.
+    /// Starts a node that lists `peers` and dials them.
     async fn start(name: &str, peers: &[&Peer]) -> Self {
         Self::start_with(name, NodeIdentity::generate(), ANY_PORT, peers, Limits::default()).await
     }
 
     async fn start_with(
+        name: &str,
+        identity: NodeIdentity,
+        listen: SocketAddr,
+        peers: &[&Peer],
+        limits: Limits,
+    ) -> Self {
+        let node = Self::start_idle(name, identity, listen, peers, limits).await;
+        node.dial_all();
+        node
+    }
+
+    /// A broadcast reaches nobody while there is no connection, but causes all peers to be dialled.
+    fn dial_all(&self) {
+        self.transport.broadcast(vec![]);
+    }
+
+    async fn start_idle(
         name: &str,
         identity: NodeIdentity,
         listen: SocketAddr,
@@ -151,6 +167,7 @@ async fn where_the_way_between_two_is_cut_a_third_hands_on_what_they_say_to_each
     b.until_up("c").await;
     c.until_up("b").await;
     a.transport.send("b", b"not heard yet".to_vec());
+    tokio::time::sleep(super::demand::CONNECT_TIME).await;
     hear(&a, &mut b).await;
     hear(&b, &mut a).await;
     let large = vec![7; Limits::default().message_bytes];
@@ -306,7 +323,8 @@ async fn relay(to: SocketAddr, silent: watch::Receiver<bool>) -> SocketAddr {
 
 #[tokio::test]
 async fn a_link_that_falls_silent_is_noticed_and_used_again_when_it_is_back() {
-    let limits = Limits { silence: Duration::from_millis(900), ..Limits::default() };
+    let outgoing_age = Duration::from_millis(500);
+    let limits = Limits { silence: Duration::from_millis(900), outgoing_age, ..Limits::default() };
     let (identity, mut a_seen) = expected("a");
     let (b_identity, b_peer) = expected("b");
     let mut a = Node::start_with("a", identity, ANY_PORT, &[&b_peer], limits.clone()).await;
@@ -320,6 +338,7 @@ async fn a_link_that_falls_silent_is_noticed_and_used_again_when_it_is_back() {
     a.until_down("b").await;
     b.until_down("a").await;
     b.transport.send("a", b"lost".to_vec());
+    tokio::time::sleep(outgoing_age * 2).await;
     silence.send(false).unwrap();
     a.until_up("b").await;
     b.until_up("a").await;

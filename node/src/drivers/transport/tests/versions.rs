@@ -21,6 +21,7 @@ async fn connected(first: RangeInclusive<u8>, second: RangeInclusive<u8>) -> (No
     let b = expected("b");
     let mut a = start_node(expected("a"), first, &[&b.1]).await;
     let mut b = start_node(b, second, &[&a.peer]).await;
+    b.dial_all();
     a.until_up("b").await;
     b.until_up("a").await;
     (a, b)
