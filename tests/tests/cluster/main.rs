@@ -23,6 +23,7 @@ mod other_version;
 mod paused_and_shut_off;
 mod port_taken;
 mod refuses_to_start;
+mod stewards_killed;
 mod stopped;
 mod strangers;
 mod two_initiators;
