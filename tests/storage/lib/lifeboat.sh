@@ -40,10 +40,10 @@ is_ready() { # HOST
         jq -e '.carrier_up and all(.hosts[]; .state == "alive" and .hypervisor_up and .takes_arrivals)'
 }
 
-# Whether a daemon lists its host's VMs in the states that libvirt reports.
+# Whether the daemon that plans lists a host's VMs in the states that libvirt reports there.
 is_current() { # HOST
     diff <(virsh_at "$1" list --all | awk 'NF { print $2, $3 ($4 ? "_" $4 : "") }' | sort) \
-        <(lifeboat_at "$1" vms --json | jq -r --arg host "$1" '.[] | select(.host == $host) | "\(.name) \(.run_state)"' | sort)
+        <(lifeboat vms --json | jq -r --arg host "$1" '.[] | select(.host == $host) | "\(.name) \(.run_state)"' | sort)
 }
 
 # Leaves the plan in $WORK/plan.json.

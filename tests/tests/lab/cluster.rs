@@ -229,17 +229,23 @@ impl Cluster {
     /// Ends an evacuation that is done, so that its site takes guests again.
     pub(crate) fn close(&mut self, id: &str) -> anyhow::Result<()> {
         self.lifeboat(&self.lab.hosts_of(&self.home)[0], &["cancel", id])?;
+        self.ended_everywhere(id, "cancelled")?;
+        self.home = self.away();
+        Ok(())
+    }
+
+    /// Waits until every host knows that an evacuation is in `state`, and that all hosts take guests again.
+    pub(crate) fn ended_everywhere(&self, id: &str, state: &str) -> anyhow::Result<()> {
         for host in self.lab.hosts() {
             until(&format!("{host} knows that the evacuation was ended"), PATIENCE, || {
                 let status = self.ask(host, &json!({"op": "status"}))?;
                 let all = status["evacuations"].as_array().context("evacuations")?;
-                let ended = all.iter().all(|one| one["id"] != id || one["state"] == "cancelled");
+                let ended = all.iter().all(|one| one["id"] != id || one["state"] == state);
                 let hosts = status["hosts"].as_array().context("hosts")?;
                 let open = hosts.iter().all(|other| other["takes_arrivals"] == true);
                 Ok((ended && open).then_some(()))
             })?;
         }
-        self.home = self.away();
         Ok(())
     }
 

@@ -21,6 +21,7 @@ pub(super) fn aborted_and_started_again(cluster: &mut Cluster) -> anyhow::Result
         Ok((copies.as_ref() == Some(&runs_there)).then_some(()))
     })?;
     println!("   {guest} was on its way, and runs on at {source}");
+    cluster.ended_everywhere(&first, "aborted")?;
     let second = cluster.evacuate()?;
     let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
     until("the second evacuation is done", WITHIN, || {

@@ -34,11 +34,15 @@ pub(super) fn paused_and_shut_off(cluster: &mut Cluster) -> anyhow::Result<()> {
         let [(host, now)] = copies.as_slice() else { anyhow::bail!("{guest} is here: {copies:?}") };
         let arrived = cluster.lab.hosts_of(&cluster.away()).contains(host);
         ensure!(arrived && now == state, "{guest}: {now} at {host}");
-        let vms = cluster.ask(host, &json!({"op": "vms"}))?;
-        let all = vms.as_array().into_iter().flatten();
-        let listed: Vec<&Value> = all.filter(|vm| vm["name"] == guest).collect();
-        let keeps = |vm: &&Value| vm["priority"] == 90 && vm["group"] == "pair";
-        ensure!(listed.len() == 1 && listed.iter().all(keeps), "{listed:?}");
+        // The source's last inventory may still list it.
+        until(&format!("{host} lists {guest} once, with its policy"), PATIENCE, || {
+            let vms = cluster.ask(host, &json!({"op": "vms"}))?;
+            let all = vms.as_array().into_iter().flatten();
+            let listed: Vec<&Value> = all.filter(|vm| vm["name"] == guest).collect();
+            let keeps = |vm: &&Value| vm["priority"] == 90 && vm["group"] == "pair";
+            ensure!(listed.len() == 1 && listed.iter().all(keeps), "{listed:?}");
+            Ok(Some(()))
+        })?;
         println!("   {guest} is {state} at {host}, and its policy came with it");
         // From now on it is a guest like all others.
         cluster.virsh(host, &[if guest == PAUSED { "resume" } else { "start" }, guest])?;

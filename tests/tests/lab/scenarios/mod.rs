@@ -70,11 +70,14 @@ fn boot_one_more(
     let boot = ["vm", "boot", host, name, "--beat", "50", "--pass", "3000"];
     cluster.lab.run(&[&boot[..], guests::SHARED_DISK, options].concat())?;
     cluster.guests += 1;
-    until(&format!("{host} lists {name}"), PATIENCE, || {
-        let vms = cluster.ask(host, &json!({"op": "vms"}))?;
-        let listed = vms.as_array().into_iter().flatten().any(|vm| vm["name"] == name);
-        Ok(listed.then_some(()))
-    })
+    for other in cluster.lab.hosts() {
+        until(&format!("{other} lists {name}"), PATIENCE, || {
+            let vms = cluster.ask(other, &json!({"op": "vms"}))?;
+            let listed = vms.as_array().into_iter().flatten().any(|vm| vm["name"] == name);
+            Ok(listed.then_some(()))
+        })?;
+    }
+    Ok(())
 }
 
 /// Ends such a guest, which runs where the guests are now.
