@@ -50,7 +50,9 @@ fn drives_a_protocol_node() {
         Node::new(Instant(1), NodeId::of("a1"), Incarnation(1), timers, directory, &[]).unwrap();
     node.handle(Instant(2_000_000_000), Input::Wake);
     assert!(std::iter::from_fn(|| node.poll_output()).any(|output| match output {
-        Output::Broadcast(bytes) => matches!(wire::decode(&bytes), Ok(Message::Heartbeat(_))),
+        Output::Send { to, bytes } => {
+            to == NodeId::of("b1") && matches!(wire::decode(&bytes), Ok(Message::Addressed(_)))
+        }
         _ => false,
     }));
 }

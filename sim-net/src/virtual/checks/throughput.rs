@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn a_migration_at_a_third_of_the_link_fails() {
         let mut world = two_hosts(r#"vm = [{ name = "web", host = "a1", memory = "8GiB" }]"#);
-        world.fails(Check::Idle, "a delivered", 60, |world| {
+        world.fails(Check::Idle, "a delivered", 90, |world| {
             for (_, right) in world.hosts[0].carrier.rights.iter_mut() {
                 right.rate = right.rate.min(50e6 / 3.0);
             }
