@@ -108,6 +108,14 @@ impl World {
         group.is_some() && (went || self.departures().any(goes))
     }
 
+    /// Extra time for a successor to take over, if a link has no steward with power.
+    pub(super) fn takeover_time(&self, link: usize) -> u64 {
+        let sites = self.directory.link(self.links[link].id).into_iter().flat_map(|link| &link.to);
+        let mut stewards =
+            sites.flat_map(|site| self.directory.stewards(*site, self.config.stewards));
+        if stewards.any(|node| self.hosts[self.index(*node)].powered) { 0 } else { LONGEST }
+    }
+
     pub(super) fn check_idle(&mut self) {
         for link in 0..self.links.len() {
             let moving = self.moves.iter().any(|one| one.link == link);
@@ -119,7 +127,7 @@ impl World {
             let since = since.max(self.disturbed_at).max(self.disturbed_until);
             let idle = self.now.saturating_sub(since);
             self.checks.longest_idle = self.checks.longest_idle.max(idle);
-            if idle > LONGEST && self.calm_or_faultless() {
+            if idle > LONGEST + self.takeover_time(link) && self.calm_or_faultless() {
                 let what = format!("nothing has moved for {} s", idle / SECOND);
                 self.checks.object(Check::Idle, self.now, what);
             }

@@ -24,9 +24,10 @@ impl World {
                 continue;
             }
             let since = *self.checks.tokens_again.entry(index).or_insert(self.now);
-            let late = self.now > since + WITHIN && self.undisturbed_for(WITHIN);
+            let within = WITHIN + self.takeover_time(index);
+            let late = self.now > since + within && self.undisturbed_for(within);
             if late && self.calm_or_faultless() {
-                let what = format!("only {sum} tokens have been granted for 11 s");
+                let what = format!("only {sum} tokens have been granted for {} s", within / SECOND);
                 self.checks.object(Check::TokensAgain, self.now, what);
             }
         }

@@ -137,7 +137,7 @@ pub struct World {
     pub(crate) config: Config,
     /// Who decides in place of the daemons, if not they.
     pub(crate) rival: Option<Engine>,
-    directory: Directory,
+    pub(crate) directory: Directory,
     /// Of everything that was said, and of what happened when.
     pub(crate) hash: TraceHash,
     pub(crate) random: SplitMix,
