@@ -15,7 +15,7 @@ use super::{nanoseconds, scenario};
 use crate::random::{SplitMix, mix};
 
 /// Messages of each host that are kept for repeating.
-const KEPT: usize = 64;
+const KEPT: usize = 128;
 
 /// The network between the daemons.
 #[derive(Debug)]
