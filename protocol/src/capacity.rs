@@ -358,7 +358,14 @@ impl Capacity {
         let shows_nothing = is_any && sending.all(|one| one.held_back == HeldBack::Source);
         self.shows_nothing = if shows_nothing { self.shows_nothing.saturating_add(1) } else { 0 };
         let samples = core::mem::take(&mut self.samples).max(1);
-        let round = core::mem::take(&mut self.sums).mean(samples);
+        let mut round = core::mem::take(&mut self.sums).mean(samples);
+        // While VMs come and go, what one round sends arrives in another one.
+        let most_sent = round.sent.max(self.round.sent);
+        let steady = round.sent.abs_diff(self.round.sent) <= most_sent / 8;
+        if steady {
+            // Receivers' reports differ in age, so a finished migration can be counted beside its successor.
+            round.arrived = round.arrived.min(most_sent);
+        }
         self.round_ends = now + shortest;
         self.yielding.next_round(now + shortest / 2);
         let before = core::mem::replace(&mut self.round, round);
@@ -390,8 +397,6 @@ impl Capacity {
                 && round.is_used_up(tuning)
             || round.was_followed && passed_on && round.is_used_up(tuning)
             || sunken && round.arrived > 0 && round.arrived >= sent && held_back(HeldBack::Tokens);
-        // While VMs come and go, what one round sends arrives in another one.
-        let steady = before.sent.abs_diff(round.sent) <= before.sent.max(round.sent) / 8;
         let queueing = round.arrived < sent && steady;
         // As TCP's slow start does until it meets the end: three quarters of what is allowed are enough.
         let explores = !self.was_full
@@ -407,7 +412,12 @@ impl Capacity {
         });
         // A probe of a link that has just been full is followed only if more arrives than did then.
         let is_in_vain = self.probe.is_some() && self.full_at.is_some();
-        let followed = (followed || explores) && !is_in_vain;
+        // Reports lag. Rates that the previous estimate already allowed say nothing about the probe.
+        let is_unanswered = self.probe.filter(|_| self.was_full).is_some_and(|probe| {
+            let allowed = self.divided(probe.before).permille(round.tokens);
+            round.sent <= allowed.permille(1000 + first_step / 8).0
+        });
+        let followed = (followed || explores) && !is_in_vain && !is_unanswered;
         // What a host cannot use does not have to arrive.
         let could = before.tokens.min(round.tokens).saturating_sub(before.spare.max(round.spare));
         let could = scaled(self.usable().0, could, LINK_TOKENS.into());

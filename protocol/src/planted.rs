@@ -128,7 +128,9 @@ impl Bug {
             Self::GiversClock => "a transferred lease counts from its receipt",
             Self::ContestedAdded => "tokens that two issuers claim are added, not taken away",
             Self::DeadIssuerAwaited => "issuers wait for a dead issuer for ever",
-            Self::ArrivalsCountedTwice => "received bytes count twice in the capacity estimate",
+            Self::ArrivalsCountedTwice => {
+                "sent and received bytes count twice in the capacity estimate"
+            }
             Self::LostReplyIsFailure => "a migration without reports is assumed to have failed",
             Self::ResumesWithoutCommit => "a complete copy is resumed without the source's commit",
             Self::CommitToldOnce => "the commit is sent once and never repeated",

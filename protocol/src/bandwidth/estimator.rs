@@ -128,7 +128,7 @@ impl Bandwidth<'_, &mut State> {
                         arrived = arrived.saturating_add(report.arrived.0 * times);
                     } else {
                         senders.push(SenderReport {
-                            sent: report.sent,
+                            sent: BytesPerSec(report.sent.0.saturating_mul(times)),
                             held_back: report.held_back,
                             tokens: report.tokens,
                         });

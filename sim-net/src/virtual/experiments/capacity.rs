@@ -185,23 +185,27 @@ mod tests {
             let course = Course::of(&scenario, Policy::Lifeboat).unwrap();
             for one in stretches(&course.samples, &[0.0, 30.0, back], course.report.total_s - 2.0) {
                 assert!(one.followed_s <= SOON_S, "{back}: {one:?}");
-                // One probe step, on an estimate that is 2 % high. A second step would be 20 %.
-                assert!(one.beyond <= 0.11 && one.idle_long <= WITHIN, "{back}: {one:?}");
+                assert!(one.beyond <= WITHIN && one.idle_long <= WITHIN, "{back}: {one:?}");
             }
         }
     }
 
     #[test]
     fn production_that_needs_most_of_the_link_is_given_way_to_unless_time_is_short() {
-        let mut scenario = plain(VMS, traffic().pop().unwrap().changes);
-        let held_up =
-            |scenario: &_| Course::of(scenario, Policy::Lifeboat).unwrap().production_held_up;
-        let at_leisure = held_up(&scenario);
-        scenario.evacuations[0].deadline = Some(seconds(200.0));
-        let pressed = held_up(&scenario);
+        // A burst that ends during a trial suspends yielding for a minute, so take the mean over several phases.
+        let held_up = |deadline: Option<f64>| {
+            let in_phase = |phase: u8| {
+                let mut changes = traffic().pop().unwrap().changes;
+                changes.iter_mut().for_each(|(at, _)| *at += f64::from(phase) / 2.0);
+                let mut scenario = plain(VMS, changes);
+                scenario.evacuations[0].deadline = deadline.map(seconds);
+                Course::of(&scenario, Policy::Lifeboat).unwrap().production_held_up
+            };
+            (0..8).map(in_phase).sum::<f64>() / 8.0
+        };
+        let (at_leisure, pressed) = (held_up(None), held_up(Some(200.0)));
         assert!(at_leisure < pressed / 2.5, "{at_leisure} against {pressed}");
-        scenario.evacuations[0].deadline = Some(seconds(10.0));
-        assert!(held_up(&scenario) > pressed * 0.9, "one that is late has no more time");
+        assert!(held_up(Some(10.0)) > pressed * 0.9, "one that is late has no more time");
     }
 
     #[test]
