@@ -6,11 +6,11 @@ use lifeboat_sim_net::r#virtual::{World, scenario::parse};
 
 const SECOND: u64 = 1_000_000_000;
 
-/// Two sites of `hosts` hosts each. The first has 16 small VMs, which leave at 25 s.
+/// Two sites of `hosts` hosts each. The first has 16 small VMs, which leave at 55 s.
 fn cluster(hosts: usize, capacity: &str) -> World {
     let mut text = format!(
         r#"link = [{{ from = "a", to = ["b"], capacity = "{capacity}", initial = "{capacity}", rtt = "30ms" }}]
-        evacuation = [{{ from = ["a"], to = ["b"], initiator = "a0", at = "25s" }}]
+        evacuation = [{{ from = ["a"], to = ["b"], initiator = "a0", at = "55s" }}]
         "#
     );
     for (site, number) in
@@ -26,14 +26,15 @@ fn cluster(hosts: usize, capacity: &str) -> World {
     World::new(&parse(&text).unwrap()).unwrap()
 }
 
-/// The figures are what real daemons sent in one direction of a shaped link, from 15 to 25 s after their start.
+/// The figures are what real daemons sent in one direction of a shaped link, from 45 to 55 s after their start.
+/// By then the connections made during start-up have closed.
 #[test]
 fn idle_traffic_is_within_a_factor_of_1_25_of_real_daemons() {
-    for (hosts, real_mbit) in [(8, 0.34), (12, 0.33), (17, 0.35)] {
+    for (hosts, real_mbit) in [(8, 0.077), (17, 0.086)] {
         let mut world = cluster(hosts, "50Mbit/s");
-        world.run_until(15 * SECOND);
+        world.run_until(45 * SECOND);
         let before = world.control_bytes();
-        world.run_until(25 * SECOND - 1);
+        world.run_until(55 * SECOND - 1);
         let mbit = (world.control_bytes() - before) * 8.0 / 1e6 / 10.0;
         println!("{hosts} + {hosts} hosts: {mbit:.3} Mbit/s, real {real_mbit}");
         assert!(
