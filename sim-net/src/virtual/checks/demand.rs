@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use lifeboat_protocol::{arrivals::memory_needed, vm::Vm};
+
 use super::World;
 use crate::r#virtual::{Place, SECOND, hypervisor::Guest, nanoseconds};
 
@@ -101,10 +103,23 @@ impl World {
         let is_off = guest.place == Place::ShutOff;
         let bytes = if is_off { spec.disk.0 } else { guest.vm.bytes() };
         let destinations = self.rooms_for(guest.vm.id, from);
-        let behind = destinations.filter(|to| self.link_of(from, *to) == Some(link));
+        let behind = destinations.filter(|to| {
+            self.link_of(from, *to) == Some(link) && self.fits_beside_reservations(&guest.vm, *to)
+        });
         let to =
             behind.min_by(|one, other| self.hosts[*one].nic.total_cmp(&self.hosts[*other].nic))?;
         Some(self.sender(link, from, to, bytes))
+    }
+
+    fn fits_beside_reservations(&self, vm: &Vm, to: usize) -> bool {
+        let hypervisor = &self.hosts[to].hypervisor;
+        let arrivals = self.hosts[to].daemon.iter().flat_map(|node| node.arrivals().all());
+        let reserved: u64 = arrivals
+            .filter(|one| one.id.vm != vm.id && !hypervisor.guests.contains_key(&one.id.vm))
+            .map(|one| memory_needed(&one.vm))
+            .sum();
+        reserved == 0
+            || hypervisor.memory_used() + reserved + memory_needed(vm) <= hypervisor.memory
     }
 
     fn sender(&self, link: usize, from: usize, to: usize, bytes: u64) -> Sender {
