@@ -88,7 +88,7 @@ impl World {
     }
 
     fn waiting_sender(&self, link: usize, from: usize, guest: &Guest) -> Option<Sender> {
-        if !self.is_waiting(guest) {
+        if !self.is_waiting(guest) || self.follows_its_group(guest, from, link) {
             return None;
         }
         // A guest that could not converge on what the others leave does better to wait for them.

@@ -96,7 +96,7 @@ impl World {
 
     /// Whether others of a guest's group went from `host`, or are about to go, by another link than `link`, so
     /// that it goes there, too.
-    fn follows_its_group(&self, guest: &Guest, host: usize, link: usize) -> bool {
+    pub(super) fn follows_its_group(&self, guest: &Guest, host: usize, link: usize) -> bool {
         let group = guest.vm.policy.group();
         let others = |to: usize| self.link_of(host, to).is_some_and(|by| by != link);
         let is_of_it = |one: &Guest| one.vm.policy.group() == group;
