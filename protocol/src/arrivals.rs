@@ -101,6 +101,8 @@ pub struct Arrival {
     source_has_ended: bool,
     /// Whether the hypervisor had something of it when it was last asked.
     seen: bool,
+    /// Whether the last inspection found no guest. A definition may remain.
+    guest_is_gone: bool,
     /// Why it is not known whether all is ready for it, while that is so.
     doubt: Option<String>,
 }

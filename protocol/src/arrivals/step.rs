@@ -66,6 +66,7 @@ impl Arrival {
             superseded: false,
             source_has_ended: false,
             seen: false,
+            guest_is_gone: false,
             doubt: None,
         }
     }
@@ -327,6 +328,7 @@ impl Arrival {
     ) -> bool {
         let id = self.id;
         self.seen = copy != Copy::Absent;
+        self.guest_is_gone = self.has_no_guest(copy);
         if self.phase == Phase::Preparing
             && let Some(reason) = self.doubt.take()
         {
@@ -482,7 +484,7 @@ impl Arrival {
 
     /// Whether this is a complete copy of a running guest that its source may have resumed since.
     pub(crate) fn may_be_stale(&self) -> bool {
-        let is_here = matches!(self.phase, Phase::Complete { .. }) && self.seen;
+        let is_here = matches!(self.phase, Phase::Complete { .. }) && !self.guest_is_gone;
         is_here && !self.committed && self.vm.state.resumes()
     }
 
