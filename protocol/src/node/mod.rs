@@ -116,6 +116,12 @@ impl Node {
         Ok(())
     }
 
+    /// For model checking: the time up to `now` is skipped, and does not count as a stall of this daemon.
+    #[doc(hidden)]
+    pub fn skip_to(&mut self, now: Instant) {
+        self.pace.set_deadline(self.pace.deadline().max(now));
+    }
+
     /// Takes in one thing that happened. Total: hostile or stale input becomes a notice.
     pub fn handle(&mut self, now: Instant, input: Input) {
         let mut fx = Effects::default();

@@ -142,6 +142,13 @@ impl Host {
         self.journal.iter().any(is_stranded)
     }
 
+    /// Time has passed, in which a real daemon would have run. The caller wakes it next.
+    pub(super) fn skip_to(&mut self, now: Instant) {
+        if let Some(daemon) = &mut self.daemon {
+            Arc::make_mut(daemon).skip_to(now);
+        }
+    }
+
     /// Tells the daemon one thing; what it wants done.
     pub(super) fn handle(&mut self, now: Instant, input: Input) -> Vec<Output> {
         let Some(daemon) = &mut self.daemon else { return Vec::new() };

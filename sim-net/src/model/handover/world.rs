@@ -382,6 +382,9 @@ impl World {
     /// Time passes; everyone hears its host's figures, and heartbeats pass.
     fn pass(&mut self, duration: Duration, rules: &Rules) {
         self.now = self.now + duration;
+        for host in &mut self.hosts {
+            host.skip_to(self.now);
+        }
         for host in [SOURCE, DESTINATION] {
             self.input(host, Input::Wake, rules);
             let outputs = self.hosts[host].tell_figures(self.now);
@@ -400,13 +403,14 @@ impl World {
 
     fn execute(&mut self, host: usize, output: Output, rules: &Rules) {
         match output {
-            Output::Broadcast(bytes) => {
+            Output::Send { to, bytes } if is_direct(&bytes) => self.send(to, &bytes),
+            // Heartbeats and replicated state.
+            Output::Send { bytes, .. } | Output::Broadcast(bytes) => {
                 let from = self.hosts[host].id;
                 if !self.cut {
                     self.input(1 - host, Input::Received { from, bytes }, rules);
                 }
             }
-            Output::Send { to, bytes } => self.send(to, &bytes),
             Output::Persist { sequence, changes } => {
                 self.hosts[host].unsynced.push((sequence, changes));
             }
@@ -509,6 +513,10 @@ impl World {
         let rest = (self.sent.mark, self.migration, self.cut, self.died, person);
         self.identity = mark(&(self.now, &self.hosts, rest, self.budget));
     }
+}
+
+fn is_direct(bytes: &[u8]) -> bool {
+    matches!(wire::decode(bytes), Ok(Message::Direct(_)))
 }
 
 impl Hash for World {
