@@ -102,6 +102,13 @@ pub(crate) struct Replication {
     subscribes: bool,
 }
 
+/// Decodes a batch and its records, and discards them.
+pub(crate) fn validate_batch(bytes: &[u8]) -> Result<(), String> {
+    let batch: Batch = wire::decode_as(FORMAT, bytes).map_err(|error| error.to_string())?;
+    let mut records = batch.page.iter().flat_map(|page| &page.records);
+    records.try_for_each(|record| Replicated::read(record).map(drop))
+}
+
 /// Whether a message is for [`Replication::receive`].
 pub(crate) fn is_batch(bytes: &[u8]) -> bool {
     bytes.first() == Some(&FORMAT)

@@ -1,11 +1,11 @@
 //! Routes the parts of other hosts' messages to the components.
 
-use alloc::{format, sync::Arc};
+use alloc::{format, string::String, sync::Arc};
 use core::time::Duration;
 
 use super::Node;
 use crate::{
-    cluster::replication::{Replicated, Update, is_batch},
+    cluster::replication::{Replicated, Update, is_batch, validate_batch},
     effects::Effects,
     ids::NodeId,
     membership::Stale,
@@ -18,6 +18,18 @@ use crate::{
 const LONGEST_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Node {
+    /// For fuzzing: decodes any message that a node sends.
+    ///
+    /// # Errors
+    /// Why a receiver would reject it as malformed.
+    #[doc(hidden)]
+    pub fn validate_message(bytes: &[u8]) -> Result<(), String> {
+        if is_batch(bytes) {
+            return validate_batch(bytes);
+        }
+        wire::decode::<Message>(bytes).map(drop).map_err(|error| format!("{error}"))
+    }
+
     /// Returns whether the message may change whom this host sends heartbeats to. Most that a steward gets do not.
     pub(super) fn received(
         &mut self,

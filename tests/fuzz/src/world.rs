@@ -437,6 +437,6 @@ fn made(
 
 fn assert_can_be_heard(bytes: &[u8]) {
     assert!(bytes.len() <= wire::LIMIT, "a message of {} bytes is said", bytes.len());
-    let read = wire::decode::<Message>(bytes);
+    let read = Node::validate_message(bytes);
     assert!(read.is_ok(), "what is said cannot be read: {read:?}");
 }

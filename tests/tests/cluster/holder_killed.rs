@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use lifeboat_tests::{Sketch, run, tell};
+use lifeboat_tests::{Sketch, run, tell, until};
 
 #[test]
 fn its_tokens_go_to_the_others_and_it_comes_back() {
@@ -13,10 +13,14 @@ fn its_tokens_go_to_the_others_and_it_comes_back() {
         let traffic = world.watch_traffic();
         let id = world.evacuate("b1").await?;
         world.flowing(4 << 20).await?;
-        let status = world.status("b1").await?;
-        let link = status.links.iter().find(|link| link.name == "a>b").context("no link a>b")?;
-        let holder = link.senders.iter().max_by_key(|sender| sender.tokens).context("no sender")?;
-        let holder = holder.host.clone();
+        // The senders' state reaches b1 a little after their first bytes.
+        let holder = until("b1 shows a sender", Duration::from_secs(5), async || {
+            let status = world.status("b1").await?;
+            let link =
+                status.links.iter().find(|link| link.name == "a>b").context("no link a>b")?;
+            Ok(link.senders.iter().max_by_key(|sender| sender.tokens).map(|one| one.host.clone()))
+        })
+        .await?;
         world.cluster_mut().kill_node(&holder)?;
         world.told("b1", "member", &[&holder, "[host-unreachable]"]).await?;
         world.cluster_mut().start_node(&holder)?;
