@@ -54,6 +54,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             && self.cluster.membership().is_vouched(now, heard.number)
     }
 
+    /// Whether a paused guest waits for nothing but [`Migrations::resume_ready`].
+    pub(crate) fn can_resume(&self, now: Instant) -> bool {
+        let mut ready = self.state.arrivals.all().filter(|one| one.is_ready());
+        ready.any(|one| self.why_not_resumed(now, one).is_none())
+    }
+
     /// What blocks a complete, committed copy.
     pub(super) fn why_not_resumed(&self, now: Instant, arrival: &Arrival) -> Option<String> {
         let source = arrival.id.source;

@@ -135,7 +135,8 @@ impl Node {
         self.apply(now, &mut fx);
         self.pace.note_input();
         // A routine input that calls for nothing waits for the next step.
-        let waits = is_routine && fx.is_empty() && now < due_at;
+        let waits =
+            is_routine && fx.is_empty() && now < due_at && !self.migration().can_resume(now);
         let next = waits.then(|| self.next_answer().min(due_at)).filter(|next| *next > now);
         if next.is_none() {
             self.step(now, &mut fx);
