@@ -35,11 +35,19 @@ fn tokens_are_conserved_where_two_issuers_restart() {
     names().filter(is_small).for_each(nothing_broken);
 }
 
+const QUICK_HANDOVERS: [&str; 2] = ["handover", "handover-cut"];
+
 #[test]
 fn a_handover_loses_nothing_and_doubles_nothing() {
-    let restarted = "handover-restarted";
+    QUICK_HANDOVERS.into_iter().for_each(nothing_broken);
+}
+
+#[test]
+#[ignore = "takes over ten minutes; tests/run --full runs it"]
+fn a_handover_loses_nothing_and_doubles_nothing_under_other_faults() {
+    let is_covered = |name: &str| QUICK_HANDOVERS.contains(&name) || name == "handover-restarted";
     names()
-        .filter(|name| name.starts_with("handover") && *name != restarted)
+        .filter(|name| name.starts_with("handover") && !is_covered(name))
         .for_each(nothing_broken);
 }
 
