@@ -23,7 +23,7 @@ use lifeboat_protocol::{
     evacuation::State,
     ids::MoveId,
     input::{ArrivalEvent, DepartureEvent, HostSample, LinkSample},
-    message::{HeldBack, Message},
+    message::HeldBack,
     plan::Terms,
     units::BytesPerSec,
     vm::{Copy, Policy, Progress, RunState, Vm},
