@@ -7,6 +7,7 @@
 
 mod autostart;
 mod dirty_rates;
+mod events;
 mod hangs;
 mod images;
 mod owner_pause;
@@ -24,11 +25,13 @@ use std::{
 
 use tokio::{
     runtime::{Builder, Runtime},
-    sync::mpsc::UnboundedReceiver,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
-use self::relay::Relay;
+use self::{
+    events::{Events, ended, expect, next},
+    relay::Relay,
+};
 use super::{LibvirtConfig, LibvirtHypervisor, Storage};
 use crate::{
     Copy, Direct, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder, RunState, VmId,
@@ -39,8 +42,6 @@ const PROBES_WITHIN: Duration = Duration::from_secs(180);
 const FAST: usize = 200_000_000;
 /// A guest of 128 MiB then takes seconds.
 const SLOW: usize = 12_000_000;
-
-type Events = UnboundedReceiver<HypervisorEvent>;
 
 /// Both ends of a move, and the events of each.
 struct Lab {
@@ -70,9 +71,9 @@ impl Lab {
         });
         drop(entered);
         let lab = Self {
-            source_events: source.events(),
+            source_events: source.events().into(),
             source,
-            destination_events: destination.events(),
+            destination_events: destination.events().into(),
             destination,
             destination_uri,
             source_directory: "/run/lifeboat".into(),
@@ -204,26 +205,6 @@ fn told_to_qemu(vm: VmId, name: &str) -> u64 {
     rest.split([',', '}']).next().unwrap().parse().unwrap()
 }
 
-async fn next(events: &mut Events) -> HypervisorEvent {
-    let event = timeout(DEADLINE, events.recv()).await.expect("an event in time").unwrap();
-    eprintln!("{event:?}");
-    event
-}
-
-async fn expect(events: &mut Events, expected: &HypervisorEvent) {
-    while next(events).await != *expected {}
-}
-
-async fn ended(events: &mut Events, vm: VmId) -> Result<(), String> {
-    loop {
-        if let HypervisorEvent::JobEnded(of, result) = next(events).await
-            && of == vm
-        {
-            return result;
-        }
-    }
-}
-
 /// Waits until the migration has sent something and says so.
 async fn under_way(source: &LibvirtHypervisor, vm: VmId) {
     let deadline = Instant::now() + DEADLINE;
@@ -338,7 +319,7 @@ async fn a_driver_that_starts_anew_adopts_the_move_under_way() {
     let (mut lab, vm) = (Lab::open().await, guest(5));
     let _relay = lab.begin(vm, SLOW).await;
     let anew = LibvirtHypervisor::connect(LibvirtConfig::default());
-    lab.source_events = anew.events();
+    lab.source_events = anew.events().into();
     lab.source = anew;
     under_way(&lab.source, vm).await;
     assert!(lab.source.is_leaving(vm).await.unwrap());

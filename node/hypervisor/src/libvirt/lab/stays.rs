@@ -65,7 +65,7 @@ async fn refusal(lab: &Lab, vm: VmId, shut_off: bool) -> String {
     let channels = lab.source.source_channels(&lab.source_directory, vm, true);
     let far = lab.destination.destination_channels(&lab.destination_directory, vm, true);
     lab.destination.prepare_arrival(vm, &far).await.unwrap();
-    let mut events = lab.source.events();
+    let mut events = lab.source.events().into();
     let _relay = Relay::start(&channels, &far, FAST).unwrap();
     let order = MigrationOrder { channels, copy_storage: true, shut_off, ..lab.order(vm) };
     match lab.source.begin(order).await {
