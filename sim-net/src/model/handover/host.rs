@@ -60,8 +60,8 @@ pub(super) struct Host {
     pub(super) powered: bool,
     pub(super) life: u64,
     daemon: Option<Arc<Node>>,
-    /// Hash of the daemon, kept up to date.
-    mark: u64,
+    /// Hash of the daemon; `None` from a change until [`Self::rehash`].
+    mark: Option<u64>,
     journal: Arc<BTreeMap<Vec<u8>, Vec<u8>>>,
     /// Hash of the journal, kept up to date.
     journal_mark: u64,
@@ -80,9 +80,9 @@ impl Host {
             powered: true,
             life: 0,
             daemon: None,
-            mark: 0,
+            mark: None,
             journal: Arc::default(),
-            journal_mark: 0,
+            journal_mark: mark(&BTreeMap::<Vec<u8>, Vec<u8>>::new()),
             unsynced: Vec::new(),
             place,
             prepared: None,
@@ -121,7 +121,7 @@ impl Host {
     /// The daemon dies; what was not yet durable may be lost with it.
     pub(super) fn crash(&mut self) {
         self.daemon = None;
-        self.mark = 0;
+        self.mark = None;
         self.unsynced.clear();
         self.news.clear();
     }
@@ -132,6 +132,8 @@ impl Host {
         self.powered = false;
         self.place = None;
         self.prepared = None;
+        // It never restarts, so states that differ only in the rest of its journal are equivalent.
+        self.journal_mark = self.keeps_commit_back().into();
     }
 
     /// Whether it is durable that a person has declared the destination dead.
@@ -154,11 +156,13 @@ impl Host {
         let Some(daemon) = &mut self.daemon else { return Vec::new() };
         let node = Arc::make_mut(daemon);
         node.handle(now, input);
-        let outputs = std::iter::from_fn(|| node.poll_output()).collect();
-        let mut hasher = xxhash_rust::xxh3::Xxh3::new();
-        node.hash(&mut hasher);
-        self.mark = hasher.finish();
-        outputs
+        self.mark = None;
+        std::iter::from_fn(|| node.poll_output()).collect()
+    }
+
+    /// Call before hashing this host. Hashing the daemon is most of the cost of a step.
+    pub(super) fn rehash(&mut self) {
+        self.mark.get_or_insert_with(|| mark(&self.daemon));
     }
 
     /// The hypervisor's list and the host's figures.
@@ -209,6 +213,9 @@ impl Host {
 
     /// What is written becomes durable.
     pub(super) fn sync(&mut self) -> Option<u64> {
+        if self.unsynced.is_empty() {
+            return None;
+        }
         let mut newest = None;
         for (sequence, changes) in std::mem::take(&mut self.unsynced) {
             let journal = Arc::make_mut(&mut self.journal);
@@ -253,9 +260,23 @@ impl Hash for Host {
 
 /// A hash of anything.
 pub(super) fn mark<T: Hash>(value: &T) -> u64 {
-    let mut hasher = xxhash_rust::xxh3::Xxh3::new();
-    value.hash(&mut hasher);
-    hasher.finish()
+    let mut bytes = Bytes(Vec::with_capacity(8192));
+    value.hash(&mut bytes);
+    bytes.finish()
+}
+
+/// Collects the fields and hashes them once, which is faster than streaming each.
+struct Bytes(Vec<u8>);
+
+impl Hasher for Bytes {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) {
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        xxhash_rust::xxh3::xxh3_64(&self.0)
+    }
 }
 
 /// The VM that is handed over.

@@ -26,6 +26,10 @@ impl Letter {
     pub(super) fn is(&self, other: &Letter) -> bool {
         (self.to, &self.bytes) == (other.to, &other.bytes)
     }
+
+    fn mark(&self) -> u64 {
+        mark(&(self.to, &self.bytes, self.arrived))
+    }
 }
 
 /// All of them, in the order of their bytes: when each was sent does not matter any more.
@@ -51,20 +55,31 @@ impl Mail {
             return;
         };
         let mail = Arc::make_mut(mail);
+        let letter = Letter { to, bytes, words: words(to, direct), arrived: 0 };
         // Any order does for the sum: the set is what counts.
-        mail.mark = mail.mark.wrapping_add(mark(&(to, &bytes)));
+        mail.mark = mail.mark.wrapping_add(letter.mark());
         mail.gone |= matches!(direct, Direct::SourceGone { .. });
         mail.kept |= matches!(direct, Direct::SourceKept { .. });
         mail.whole |= matches!(direct, Direct::DestinationHas { copy: Copy::Paused, .. });
-        mail.letters.insert(place, Letter { to, bytes, words: words(to, direct), arrived: 0 });
+        mail.letters.insert(place, letter);
+    }
+
+    /// Forgets the letters to a host that has lost power. They never arrive, so they distinguish no states.
+    pub(super) fn drop_all_to(mail: &mut Arc<Self>, host: usize) {
+        if mail.letters.iter().any(|letter| letter.to == host) {
+            let mail = Arc::make_mut(mail);
+            mail.letters.retain(|letter| letter.to != host);
+            mail.mark = mail.letters.iter().map(Letter::mark).fold(0, u64::wrapping_add);
+        }
     }
 
     /// The letter has arrived and changed something.
     pub(super) fn arrived(mail: &mut Arc<Self>, which: usize) {
         let mail = Arc::make_mut(mail);
         let letter = &mut mail.letters[which];
+        let before = letter.mark();
         letter.arrived += 1;
-        mail.mark = mail.mark.wrapping_add(mark(&(letter.to, &letter.bytes, letter.arrived)));
+        mail.mark = mail.mark.wrapping_sub(before).wrapping_add(letter.mark());
     }
 }
 

@@ -509,8 +509,15 @@ impl World {
     }
 
     fn identify(&mut self) {
+        for (index, host) in self.hosts.iter_mut().enumerate() {
+            host.rehash();
+            if !host.powered {
+                Mail::drop_all_to(&mut self.sent, index);
+            }
+        }
         let person = (self.declared_dead, self.started_cold);
-        let rest = (self.sent.mark, self.migration, self.cut, self.died, person);
+        let mail = (self.sent.mark, self.sent.gone, self.sent.kept, self.sent.whole);
+        let rest = (mail, self.migration, self.cut, self.died, person);
         self.identity = mark(&(self.now, &self.hosts, rest, self.budget));
     }
 }
