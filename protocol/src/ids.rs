@@ -125,6 +125,18 @@ impl fmt::Display for MoveId {
     }
 }
 
+impl MoveId {
+    /// Reads what [`fmt::Display`] wrote.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.rsplitn(4, '-');
+        let mut number = || u64::from_str_radix(parts.next()?, 16).ok();
+        let (attempt, incarnation, source) = (number()?, number()?, number()?);
+        let vm = u128::from_str_radix(&parts.next()?.replace('-', ""), 16).ok()?;
+        let (source, incarnation) = (NodeId(source), Incarnation(incarnation));
+        Some(Self { vm: VmId(vm.to_be_bytes()), source, incarnation, attempt })
+    }
+}
+
 /// A name made of sorted parts, such as a link's `a>b+c`.
 pub(crate) fn link_name(from: &str, to: &[&str]) -> String {
     let mut name = String::from(from);
@@ -157,4 +169,21 @@ pub(crate) fn mixed(left: u64, right: u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     word ^ (word >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+
+    use super::*;
+
+    #[test]
+    fn a_migration_id_is_read_back_from_its_text() {
+        let vm = VmId(core::array::from_fn(|place| place as u8 * 17));
+        let id = MoveId { vm, source: NodeId(7), incarnation: Incarnation(u64::MAX), attempt: 26 };
+        assert_eq!(MoveId::parse(&id.to_string()), Some(id));
+        for text in ["", "1-2-3", "vm-1-2-3", "1-2-3-"] {
+            assert_eq!(MoveId::parse(text), None, "{text}");
+        }
+    }
 }

@@ -70,6 +70,20 @@ fn the_guest_survives_restarts_of_daemons_and_hypervisors() {
 }
 
 #[test]
+fn the_guest_survives_the_loss_of_both_journals() {
+    for (source_s, destination_s) in [(2, 2), (2, 20), (20, 2)] {
+        let (world, _) = run(&format!(
+            r#"trigger = [
+                {{ on = "post_copy", after = "1s", end = "source", kind = "lose_journal", lasting = "{source_s}s" }},
+                {{ on = "post_copy", after = "1s", end = "destination", kind = "lose_journal", lasting = "{destination_s}s" }},
+            ]"#
+        ));
+        assert_eq!(world.stats().faults["lose_journal"], 2);
+        assert_eq!(places(&world), [(1, Place::Running)], "{}", world.describe());
+    }
+}
+
+#[test]
 fn the_guest_dies_with_either_host() {
     for (end, left) in [("source", (1, Place::Incoming)), ("destination", (0, Place::Switching))] {
         let (world, report) = with_fault(end, "power_off", 0);

@@ -403,6 +403,7 @@ impl Daemon {
             match event {
                 carrier::Event::Input(input) => self.handle(input),
                 carrier::Event::Notice(kind, text) => self.notice(kind, text),
+                carrier::Event::PostCopy(id, to) => self.node.found_post_copy(clock::now(), id, to),
             }
         }
         if let CarrierNews::Status(status) = news {

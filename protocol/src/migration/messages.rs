@@ -11,7 +11,7 @@ use crate::{
         step::{self, Ended},
     },
     effects::Effects,
-    ids::{MoveId, NodeId, VmId},
+    ids::{EvacuationId, MoveId, NodeId, VmId},
     journal::{Decided, DepartureRecord, Key},
     message::Direct,
     output::Output,
@@ -352,6 +352,14 @@ impl Migrations<'_, &mut State> {
         }
     }
 
+    /// Checks the carrier's report with the hypervisor, as if the destination had asked.
+    pub(crate) fn found_post_copy(&mut self, id: MoveId, to: NodeId, fx: &mut Effects) {
+        if id.source == self.local.me && self.state.departures.by_id(id).is_none() {
+            self.state.departures.asked.insert(id.vm, Asked { id, from: to, offline: false });
+            fx.out(Output::Look { vm: id.vm });
+        }
+    }
+
     /// Resumes a post-copy migration that the journal has lost. It cannot be aborted, and its guest waits for memory.
     fn adopt_post_copy(&mut self, now: Instant, id: MoveId, to: NodeId, fx: &mut Effects) {
         if self.state.departures.get(id.vm).is_some_and(Departure::begun) {
@@ -360,9 +368,9 @@ impl Migrations<'_, &mut State> {
         let site = self.local.directory.site_of(to);
         let link = site.and_then(|site| self.local.directory.link_between(self.local.site, site));
         let (Some(link), Some(vm)) = (link, self.host.vms().get(&id.vm)) else { return };
-        // The evacuation may have been cancelled since.
+        // The evacuation may have been cancelled since, or lost with all journals.
         let latest = self.requests.evacuations().all().map(|known| known.record.id).max();
-        let Some(evacuation) = self.requests.evacuation_to(to).or(latest) else { return };
+        let evacuation = self.requests.evacuation_to(to).or(latest).unwrap_or(EvacuationId(0));
         let record = DepartureRecord {
             to,
             link,

@@ -23,7 +23,7 @@ use crate::{
     directory::Directory,
     effects::Effects,
     host::Host,
-    ids::{Incarnation, NodeId},
+    ids::{Incarnation, MoveId, NodeId},
     input::Input,
     inventory,
     journal::{self, Key},
@@ -144,6 +144,14 @@ impl Node {
         self.flush(now, fx);
         let next = next.unwrap_or_else(|| self.next_step());
         self.pace.set_deadline(next);
+    }
+
+    /// Reports a post-copy migration to `to` that the carrier has and [`Self::departures`] lacks. If both hosts have lost
+    /// their journals, only the carriers know of it. Repeat the call until the migration is listed.
+    pub fn found_post_copy(&mut self, now: Instant, id: MoveId, to: NodeId) {
+        let mut fx = Effects::default();
+        self.migration_mut().found_post_copy(id, to, &mut fx);
+        self.flush(now, fx);
     }
 
     /// The next thing to do.

@@ -4,7 +4,7 @@
 //! tokens pauses the guest. A restart of either hypervisor daemon does not affect it. Closing the connection destroys
 //! it, and both partial copies stay until a daemon removes them.
 
-use lifeboat_protocol::{Input, MoveId, VmId, input::DepartureEvent};
+use lifeboat_protocol::{Input, MoveId, Node, VmId, input::DepartureEvent};
 
 use super::{
     MILLISECOND, World,
@@ -153,6 +153,21 @@ impl World {
             begun.filter(|id| self.moves.iter().all(|one| one.id != *id)).collect();
         for id in closed {
             self.report_closed(host, id, "the carrier no longer has this migration");
+        }
+    }
+
+    /// Each carrier's status shows its daemon the post-copy migrations that the daemon does not know.
+    pub(crate) fn report_unknown_post_copies(&mut self) {
+        let active = self.moves.iter().filter(|one| one.is_post_copy());
+        for (id, from, to) in active.map(|one| (one.id, one.from, one.to)).collect::<Vec<_>>() {
+            let source = &self.hosts[from];
+            let lacks = |node: &Node| node.departures().get(id.vm).is_none_or(|one| one.id != id);
+            if source.awake(self.now).is_some_and(lacks) {
+                let (local, to) = (source.local(self.now), self.hosts[to].id);
+                let node = self.hosts[from].daemon.as_mut().expect("it is awake");
+                node.found_post_copy(local, id, to);
+                self.input(from, Input::Wake);
+            }
         }
     }
 

@@ -10,10 +10,10 @@ mod supervisor;
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use lifeboat_carrier::{GuestState, SetShare, Status};
+use lifeboat_carrier::{GuestState, MoveStatus, SetShare, Status};
 use lifeboat_protocol::{
-    Input, LinkId, MoveId, Node, departures::Departure, input::DepartureEvent, output::NoticeKind,
-    problem,
+    Input, LinkId, MoveId, Node, NodeId, departures::Departure, input::DepartureEvent,
+    output::NoticeKind, problem,
 };
 use tokio::{
     sync::{
@@ -35,6 +35,8 @@ use supervisor::{Loss, Supervisor, is_open};
 pub(crate) enum Event {
     Input(Input),
     Notice(NoticeKind, String),
+    /// An outgoing post-copy migration that the protocol does not know, and its destination.
+    PostCopy(MoveId, NodeId),
 }
 
 /// Pass each piece of news from the receiver that [`Self::start`] returns to [`Self::handle`].
@@ -199,12 +201,25 @@ impl Carrier {
                 if !std::mem::replace(&mut self.adopted, true) {
                     self.adopt(status, node, &mut events);
                 }
+                events.extend(self.unknown_post_copies(status, node));
                 self.replacement.watch(&self.config, &self.link, status, node, &mut events);
                 let samples = self.meter.sample(status, node);
                 events.extend(samples.into_iter().map(Input::Link).map(Event::Input));
             }
         }
         events
+    }
+
+    fn unknown_post_copies(&self, status: &Status, node: &Node) -> Vec<Event> {
+        let open = status.moves.iter().filter(|one| is_open(one.state));
+        let outgoing = open.filter(|one| one.guest == GuestState::Ahead && one.link.is_some());
+        let unknown = |one: &MoveStatus| {
+            let id = MoveId::parse(&one.move_id)?;
+            let to = self.config.nodes.iter().find(|to| to.peer.to_string() == one.peer_id)?;
+            let is_known = node.departures().get(id.vm).is_some_and(|known| known.id == id);
+            (!is_known).then(|| Event::PostCopy(id, NodeId::of(&to.name)))
+        };
+        outgoing.filter_map(unknown).collect()
     }
 
     fn refused(&self, peer: &str, address: &str) -> Option<Event> {

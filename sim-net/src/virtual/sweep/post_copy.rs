@@ -42,10 +42,4 @@ pub(super) fn draw_post_copy(seed: u64, spec: &mut Spec) {
             lasting: ms(*random.pick(&[10, 2000, 5000, 20_000, 70_000])),
         });
     }
-    // One end must keep its journal: otherwise neither knows of the migration. See docs/limits.md.
-    let mut loses_at = None;
-    spec.triggers.retain(|trigger| {
-        let loses = trigger.on == Moment::PostCopy && trigger.kind == Mishap::LoseJournal;
-        !loses || *loses_at.get_or_insert(trigger.end) == trigger.end
-    });
 }

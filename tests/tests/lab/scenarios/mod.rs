@@ -4,6 +4,7 @@ mod aborted;
 mod at_rest;
 mod cuts;
 mod deaths;
+mod journals;
 mod outrun;
 mod settings;
 mod stored;
@@ -34,6 +35,7 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("destination-carrier-killed", deaths::destination_carrier_killed),
     ("aborted-and-started-again", aborted::aborted_and_started_again),
     ("outrun", outrun::outrun),
+    ("journals-lost-in-post-copy", journals::lost_in_post_copy),
     ("without-a-carrier", settings::without_a_carrier),
     ("disk-copied", settings::disk_copied),
     ("paused-and-shut-off", at_rest::paused_and_shut_off),
@@ -47,6 +49,7 @@ pub(crate) const SLOW: &[&str] = &[
     "destination-carrier-killed",
     "aborted-and-started-again",
     "outrun",
+    "journals-lost-in-post-copy",
     "paused-and-shut-off",
 ];
 

@@ -1,0 +1,48 @@
+//! Hosts that lose their journals.
+
+use std::{fs, time::Duration};
+
+use anyhow::{Context, ensure};
+
+use crate::{cluster::Cluster, wait::until};
+
+const WITHIN: Duration = Duration::from_secs(240);
+const GUEST: &str = "split";
+
+/// Both ends of a post-copy migration restart without a journal. Only their carriers still know of it.
+pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let source = cluster.lab.hosts_of(&cluster.home).remove(0);
+    let options = [
+        "--dirty",
+        "40MB/s",
+        "--post-copy",
+        "yes",
+        "--auto-converge",
+        "no",
+        "--stop-and-copy",
+        "no",
+    ];
+    let options = [&options[..], &["--max-downtime-escalated-ms", "300"]].concat();
+    super::boot_one_more(cluster, &source, GUEST, &options)?;
+    super::evacuate(cluster, WITHIN, true, |cluster, _| {
+        until("the guest is in post-copy", WITHIN, || {
+            let events = cluster.lifeboat(&source, &["events", "--json"])?;
+            let entered = |line: &str| line.contains(GUEST) && line.contains("entered post-copy");
+            Ok(events.lines().any(entered).then_some(()))
+        })?;
+        cluster.kill_daemon(&source)?;
+        let has_guest = |host: &str| {
+            let listed = cluster.virsh(host, &["list", "--name"]);
+            listed.is_ok_and(|all| all.lines().any(|line| line == GUEST))
+        };
+        let mut destinations = cluster.lab.hosts_of(&cluster.away()).into_iter();
+        let destination = destinations.find(|host| has_guest(host)).context("its destination")?;
+        cluster.kill_daemon(&destination)?;
+        for host in [&source, &destination] {
+            fs::remove_file(cluster.lab.path(host, "/var/lib/lifeboat/journal.redb"))?;
+        }
+        ensure!(has_guest(&source), "the migration ended before the journals were lost");
+        [&source, &destination].into_iter().try_for_each(|host| cluster.start_daemon(host))
+    })?;
+    super::end_one(cluster, GUEST)
+}
