@@ -15,7 +15,7 @@ pub(crate) mod samples;
 pub(crate) mod sender;
 
 use alloc::vec::Vec;
-use core::ops::Deref;
+use core::{ops::Deref, time::Duration};
 
 use self::{
     allocations::ReceivedAllocation, assignments::Turns, cut_off::CutOffSenders, samples::Samples,
@@ -44,6 +44,8 @@ use crate::{
 pub(crate) struct State {
     capacities: Map<LinkId, Capacity>,
     samples: Samples,
+    /// The latest that other hosts have measured.
+    reported_round_trips: Map<LinkId, Duration>,
     holders: Map<LinkId, Holder>,
     /// What the carrier was last allowed, and until when.
     granted: Map<LinkId, (BytesPerSec, Instant)>,
@@ -69,6 +71,7 @@ impl State {
         Self {
             capacities: capacities.collect(),
             samples: Samples::new(config.tuning()),
+            reported_round_trips: Map::new(),
             holders: outgoing
                 .map(|(id, _)| (id, Holder::new(local.started_at, id, config)))
                 .collect(),

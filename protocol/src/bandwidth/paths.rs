@@ -4,6 +4,7 @@ use core::{ops::Deref, time::Duration};
 
 use super::{Bandwidth, State};
 use crate::{
+    cluster::replication::RoundTrips,
     ids::{LinkId, NodeId},
     sorted::Map,
     time::Instant,
@@ -24,18 +25,36 @@ const MOST_STREAMS: u64 = 16;
 pub(crate) const FIRST_ROUND_TRIP: Constant<Duration> =
     Name::FirstRoundTrip.of(Duration::from_millis(50));
 
+/// Upper bound of a round-trip time that another host reports.
+const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(30);
+
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     /// A link's estimated capacity less its reserve.
     pub(crate) fn usable(&self, link: LinkId) -> BytesPerSec {
         self.state.capacities.get(&link).map_or(BytesPerSec(1), |one| one.usable())
     }
 
-    /// A link's round-trip time, as the carrier or the heartbeats measured it.
+    /// A link's round-trip time, as measured here or else by another host.
     pub(crate) fn round_trip(&self, now: Instant, link: LinkId) -> Duration {
+        self.own_round_trip(now, link)
+            .or_else(|| self.state.reported_round_trips.get(&link).copied())
+            .unwrap_or(self.local.config.tuning().of(FIRST_ROUND_TRIP))
+    }
+
+    /// The round-trip times to publish for hosts that exchange no heartbeats across a link.
+    pub(crate) fn own_round_trips(&self, now: Instant) -> RoundTrips {
+        let site = self.local.site;
+        let links = self.local.directory.links();
+        let own = links.filter(|(_, link)| link.from == site || link.to.contains(&site));
+        own.filter_map(|(link, _)| Some((link, self.own_round_trip(now, link)?))).collect()
+    }
+
+    /// As this host's carrier or heartbeats measured it.
+    fn own_round_trip(&self, now: Instant, link: LinkId) -> Option<Duration> {
         if let Some(measured) =
             self.state.samples.get(now, link).and_then(|sample| sample.round_trip)
         {
-            return measured;
+            return Some(measured);
         }
         let far = self.local.directory.link(link).map_or(&[][..], |entry| {
             match self.local.site == entry.from {
@@ -47,7 +66,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
             far.iter().filter_map(|site| self.cluster.rooms().get(site)).flat_map(Map::keys);
         let round_trips =
             heard.filter_map(|node| self.cluster.membership().up_peer(now, *node)?.round_trip);
-        round_trips.min().unwrap_or(self.local.config.tuning().of(FIRST_ROUND_TRIP))
+        round_trips.min()
     }
 
     /// The speed of a host's interface; zero if unknown.
@@ -99,5 +118,15 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         to: NodeId,
     ) -> BytesPerSec {
         rate.limited_by([self.most_to(to), self.window_rate(now, link)])
+    }
+}
+
+impl Bandwidth<'_, &mut State> {
+    pub(crate) fn take_round_trips(&mut self, reported: RoundTrips) {
+        for (link, round_trip) in reported {
+            if self.local.directory.link(link).is_some() {
+                self.state.reported_round_trips.insert(link, round_trip.min(LONGEST_ROUND_TRIP));
+            }
+        }
     }
 }

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     config::Config,
     directory::Directory,
-    ids::{Incarnation, NodeId, SiteId},
+    ids::{Incarnation, LinkId, NodeId, SiteId},
     membership::{Change, Membership},
     message::{Heartbeat, Inventory},
     output::Output,
@@ -36,11 +36,15 @@ const WARY_FOR_ROUNDS: u32 = 120;
 /// Pause before the next page of a backlog is requested. With the page size it limits the rate to 1.3 Mbit/s.
 const NEXT_PAGE_AFTER: Duration = Duration::from_millis(100);
 
+/// The round-trip times of links.
+pub(crate) type RoundTrips = Vec<(LinkId, Duration)>;
+
 /// What a record says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Replicated {
-    /// A heartbeat without the fields that concern single peers, and the version of the host's inventory then.
-    Status(Box<Heartbeat>, u64),
+    /// A heartbeat without the fields that concern single peers, the version of the host's inventory then, and what
+    /// the host has measured.
+    Status(Box<Heartbeat>, u64, RoundTrips),
     Inventory(Inventory),
 }
 
@@ -306,7 +310,7 @@ impl Replication {
 impl Replicated {
     fn key(&self) -> (Slot, (Incarnation, u64)) {
         match self {
-            Self::Status(status, _) => (Slot::Status, (status.incarnation, status.number)),
+            Self::Status(status, ..) => (Slot::Status, (status.incarnation, status.number)),
             Self::Inventory(one) => (Slot::Inventory(one.part), (one.incarnation, one.version)),
         }
     }

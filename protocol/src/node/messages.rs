@@ -124,7 +124,8 @@ impl Node {
                 Replicated::Inventory(part) => {
                     self.inventory_part(written_at, host, &Arc::new(part), fx)
                 }
-                Replicated::Status(status, version) => {
+                Replicated::Status(status, version, round_trips) => {
+                    self.bandwidth_mut().take_round_trips(round_trips);
                     let version = (status.incarnation, version);
                     self.status(now, written_at, host, Arc::from(status), fx);
                     // An unchanged inventory is not sent again: the status confirms it.

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A VM that had to leave, was not moved, and is gone all the same.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Gone {
     /// The VM.
     pub vm: VmId,
@@ -37,7 +37,7 @@ pub struct Gone {
 const LISTED_AFTER: Duration = Duration::from_secs(5);
 
 /// A VM that ran when it arrived, and is not known to run since.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Fallen {
     /// How its move ended.
     pub outcome: Outcome,
@@ -48,7 +48,7 @@ pub struct Fallen {
 }
 
 /// What is known of a VM that is not known to run since it arrived.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Fall {
     /// Its host is silent, or its hypervisor does not answer.
     Unheard,

@@ -27,7 +27,7 @@ const LISTED_STILL: Duration = Duration::from_secs(3);
 const FLOWS_PERMILLE: u64 = 10;
 
 /// An evacuation as seen from here.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub struct EvacuationView {
     /// Its id.
     pub id: EvacuationId,

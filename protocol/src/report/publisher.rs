@@ -66,7 +66,12 @@ impl Publisher {
             (self.version, self.vms, self.outcomes) = (self.version + 1, vms, outcomes);
             records.extend(self.parts(report.local).map(Replicated::Inventory));
         }
-        records.push(Replicated::Status(Box::new(report.status(now, round)), self.version));
+        let status = Box::new(report.status(now, round));
+        records.push(Replicated::Status(
+            status,
+            self.version,
+            report.bandwidth.own_round_trips(now),
+        ));
         records
     }
 

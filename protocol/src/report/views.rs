@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A node as seen from here.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub struct NodeView {
     /// Its id.
     pub id: NodeId,
@@ -39,7 +39,7 @@ pub struct NodeView {
 }
 
 /// A link as seen from here.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub struct LinkView {
     /// Its id.
     pub id: LinkId,
@@ -64,7 +64,7 @@ pub struct LinkView {
 }
 
 /// A VM as seen from here.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Hash)]
 pub struct VmView {
     /// Where it is.
     pub host: String,

@@ -1,12 +1,12 @@
 //! Hashes that tell whether two runs, or two builds, behaved alike.
 //!
-//! They cover what crosses a node's interface and never its internal state, so a refactoring keeps them. The text of
-//! notices has a hash of its own, so rewording keeps the other one. Text inside a message or a journal record counts as
+//! They cover what crosses a node's interface and never its internal state, so a refactoring keeps them. Sampled views
+//! and the text of notices have a hash of their own, so rewording keeps the other one. Text inside a message or a journal record counts as
 //! behaviour: other daemons read it, and its length takes time on a link.
 
 use std::hash::{Hash, Hasher};
 
-use lifeboat_protocol::{Output, codes::Code, output::Notice};
+use lifeboat_protocol::{Instant, Node, Output, codes::Code, output::Notice};
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// The hashes of one run.
@@ -35,6 +35,12 @@ impl TraceHash {
         }
     }
 
+    /// Adds what a daemon shows to operators. Views contain messages, so they count as prose.
+    pub(crate) fn views(&mut self, node: &Node, now: Instant) {
+        (node.nodes_view(now), node.links_view(now)).hash(&mut self.prose);
+        (node.vms_view(now), node.evacuations_view(now)).hash(&mut self.prose);
+    }
+
     pub(crate) fn behaviour(&self) -> u64 {
         self.behaviour.digest()
     }
@@ -48,9 +54,7 @@ impl TraceHash {
 mod tests {
     use std::collections::BTreeSet;
 
-    use lifeboat_protocol::{
-        Instant, LinkId, journal::Change, output::NoticeKind, units::BytesPerSec,
-    };
+    use lifeboat_protocol::{LinkId, journal::Change, output::NoticeKind, units::BytesPerSec};
 
     use super::*;
 

@@ -275,6 +275,16 @@ impl World {
         self.hash.event(if length.is_some() { &piece } else { &piece[..16] });
     }
 
+    /// Hashes the views of one host after another.
+    fn sample_views(&mut self) {
+        const EVERY_S: u64 = 5;
+        let second = self.now / SECOND;
+        let host = &self.hosts[(second / EVERY_S) as usize % self.hosts.len()];
+        if let Some(node) = host.awake(self.now).filter(|_| second.is_multiple_of(EVERY_S)) {
+            self.hash.views(node, host.local(self.now));
+        }
+    }
+
     fn happen(&mut self, event: Event) {
         match event {
             Event::Deliver { from, to, bytes, said } => {
@@ -337,10 +347,12 @@ impl World {
                 for host in (turn..self.hosts.len()).step_by(LOOKS_EVERY_S as usize) {
                     self.look(host);
                 }
+                self.report_unknown_post_copies();
                 self.let_rival_decide();
                 self.ping();
                 self.let_operator_act();
                 self.look_around();
+                self.sample_views();
                 self.events.push(self.now + SECOND, Event::Figures);
             }
             Event::Story(story) => {
