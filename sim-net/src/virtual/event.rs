@@ -10,6 +10,7 @@ use std::{
 use lifeboat_protocol::{
     Input,
     message::{Heartbeat, Inventory},
+    vm::Vm,
 };
 
 /// What all hosts hear, decoded once, when it is said.
@@ -36,6 +37,8 @@ pub(crate) enum Event {
     Thaw { host: usize },
     /// The hypervisor tells its list after a change.
     Lists { host: usize },
+    /// A hypervisor that was stalled defines a VM, long after it was told to.
+    Defined { host: usize, vm: Box<Vm> },
     /// The fluids flow for a step.
     Flow,
     /// Carriers tell what they measured.

@@ -17,8 +17,11 @@ use super::{
     hypervisor::{Guest, Place},
     moves::Move,
     nanoseconds,
+    scenario::End,
 };
 
+/// The error of a write to a full disk.
+pub(super) const DISK_FULL: &str = "the disk is full";
 /// Time until a write is on disk.
 const WRITE: u64 = MILLISECOND;
 /// The most that it takes on a slow disk.
@@ -35,6 +38,11 @@ impl World {
             Output::Send { to, bytes } => format!("sends to {to:?} {}", said(bytes)),
             other => format!("outputs {other:?}"),
         });
+        #[cfg(test)]
+        if let Some(all) = self.recorded.as_mut().filter(|_| !matches!(output, Output::Send { .. }))
+        {
+            all.push((host, output.clone()));
+        }
         self.hash.output(host, &output);
         self.checks.before(&self.hosts[host], &output, self.now);
         match output {
@@ -67,7 +75,7 @@ impl World {
                 let life = one.life;
                 if at > soon {
                     one.journal.told_full = true;
-                    let input = Box::new(Input::Journal(Err("the disk is full".into())));
+                    let input = Box::new(Input::Journal(Err(DISK_FULL.into())));
                     self.events.push(soon, Event::Answer { host, life, input });
                 }
                 one.journal.begin(sequence, changes);
@@ -79,13 +87,7 @@ impl World {
                 self.hosts[host].carrier.rights.insert(link, right);
                 self.note_holder(host);
             }
-            Output::Look { vm } => {
-                if !self.hosts[host].hypervisor.down {
-                    let outgoing = self.is_outgoing(host, vm);
-                    let copy = self.hosts[host].hypervisor.look(vm, outgoing);
-                    self.answer(host, LOOK, Input::Looked { vm, copy, outgoing });
-                }
-            }
+            Output::Look { vm } => self.inspect(host, vm),
             Output::ReadDefinition { id } => {
                 if !self.hosts[host].hypervisor.down {
                     let event = DepartureEvent::Definition(Ok("<domain/>".into()));
@@ -114,6 +116,13 @@ impl World {
             Output::Forget { id } => self.forget(host, id.vm),
             Output::PrepareArrival { id, vm, definition } => {
                 let hypervisor = &mut self.hosts[host].hypervisor;
+                if self.now < hypervisor.stalls_until {
+                    if definition.is_some() {
+                        let defined = Event::Defined { host, vm: Box::new(vm) };
+                        self.events.push(hypervisor.stalls_until, defined);
+                    }
+                    return self.preparation_times_out(host, id);
+                }
                 let is_here = vm.is_only_disks() && hypervisor.place(vm.id) == Some(Place::ShutOff);
                 let ready = self.now >= hypervisor.refuses_until && !hypervisor.down && !is_here;
                 let answer = if ready {
@@ -147,12 +156,15 @@ impl World {
                 self.answer(host, RESUME, Input::Arrival(id, event));
             }
             Output::Discard { id } => {
-                if !self.hosts[host].hypervisor.down {
+                if self.hosts[host].hypervisor.is_working(self.now) {
                     self.remove(host, id.vm);
                 }
             }
             Output::CloseMove { id } => {
-                let closes = |one: &Move| one.from == host || one.to == host && one.is_split();
+                let closes = |one: &Move| {
+                    one.from == host && one.hung != Some(End::Source)
+                        || one.to == host && one.is_split()
+                };
                 if let Some(index) = self.moves.iter().position(|one| one.id == id && closes(one)) {
                     self.give_up(index, "its carrier closed it");
                 }
@@ -162,6 +174,15 @@ impl World {
                 }
             }
             Output::Notice(notice) => self.notice(host, notice),
+        }
+    }
+
+    /// The hypervisor tells the daemon what it has of a VM.
+    pub(super) fn inspect(&mut self, host: usize, vm: lifeboat_protocol::VmId) {
+        if self.hosts[host].hypervisor.is_working(self.now) {
+            let outgoing = self.is_outgoing(host, vm);
+            let copy = self.hosts[host].hypervisor.look(vm, outgoing);
+            self.answer(host, LOOK, Input::Looked { vm, copy, outgoing });
         }
     }
 

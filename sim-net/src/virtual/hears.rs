@@ -1,7 +1,7 @@
 //! What a daemon hears, when, and what it makes of it.
 
 use lifeboat_protocol::{
-    Input, Node,
+    Input, MoveId, Node,
     input::{ArrivalEvent, HostSample},
     message::{Heartbeat, Message},
     output::{Notice, NoticeKind},
@@ -41,14 +41,20 @@ impl World {
         let (is_lost, ends) = (self.now < one.hypervisor.reports_lost_until, self.now + CALL_ENDS);
         match input {
             Input::Arrival(id, ArrivalEvent::Prepared(_)) if is_lost || at > ends => {
-                let why = "it has not answered in time".to_string();
-                let input = Input::Arrival(id, ArrivalEvent::PreparationUnknown(why));
-                self.calls_end = self.calls_end.max(ends);
-                self.events.push(ends, Event::Answer { host, life, input: Box::new(input) });
+                self.preparation_times_out(host, id);
             }
             _ if is_lost => {}
             input => self.events.push(at, Event::Answer { host, life, input: Box::new(input) }),
         }
+    }
+
+    /// The call that prepares an incoming migration gets no answer.
+    pub(super) fn preparation_times_out(&mut self, host: usize, id: MoveId) {
+        let (life, ends) = (self.hosts[host].life, self.now + CALL_ENDS);
+        let why = "it has not answered in time".to_string();
+        let input = Input::Arrival(id, ArrivalEvent::PreparationUnknown(why));
+        self.calls_end = self.calls_end.max(ends);
+        self.events.push(ends, Event::Answer { host, life, input: Box::new(input) });
     }
 
     /// The hypervisor's list has changed.

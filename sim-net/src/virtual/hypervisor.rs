@@ -81,6 +81,13 @@ pub(crate) struct Hypervisor {
     pub(crate) down_until: u64,
     /// Until when its daemon answers nothing.
     pub(crate) hangs_until: u64,
+    /// Until when it also does no work for arrivals: definitions take effect then, queries and discards are lost.
+    pub(crate) stalls_until: u64,
+    /// Whether it refuses migrations that allow post-copy.
+    pub(crate) lacks_post_copy: bool,
+    /// Whether the daemon learns at once that an incoming copy has appeared or vanished, as a real one does.
+    /// Scenario files leave it off: their daemons learn it only by asking.
+    pub(crate) reports_incoming: bool,
     /// Until when it refuses migrations.
     pub(crate) refuses_until: u64,
     /// Until when what it reports is lost.
@@ -88,6 +95,11 @@ pub(crate) struct Hypervisor {
 }
 
 impl Hypervisor {
+    /// Whether it executes a command now, even if its answer is late.
+    pub(crate) fn is_working(&self, now: u64) -> bool {
+        !self.down && now >= self.stalls_until
+    }
+
     pub(crate) fn place(&self, vm: VmId) -> Option<Place> {
         self.guests.get(&vm).map(|guest| guest.place)
     }

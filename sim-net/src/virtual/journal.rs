@@ -44,6 +44,12 @@ impl Journal {
         self.under_way.len()
     }
 
+    /// The number of the newest write that is under way.
+    #[cfg(test)]
+    pub(crate) fn newest_under_way(&self) -> Option<u64> {
+        self.under_way.back().map(|(sequence, _)| *sequence)
+    }
+
     /// A write and all before it become durable, or the disk says so.
     pub(crate) fn finish(&mut self, sequence: u64) {
         while let Some((_, changes)) =

@@ -18,8 +18,16 @@ use lifeboat_protocol::{
 };
 
 use super::{
-    MILLISECOND, SECOND, World, carrier::Meter, event::Event, host::Host, hypervisor::Guest,
-    hypervisor::Place, link::Link, nanoseconds, post_copy::PostCopy, scenario::Moment,
+    MILLISECOND, SECOND, World,
+    carrier::Meter,
+    event::Event,
+    host::Host,
+    hypervisor::Guest,
+    hypervisor::Place,
+    link::Link,
+    nanoseconds,
+    post_copy::PostCopy,
+    scenario::{End, Moment},
 };
 
 /// Time between two steps of the fluids.
@@ -61,6 +69,8 @@ pub(crate) struct Move {
     pub(crate) link: usize,
     pub(crate) stage: Stage,
     pub(crate) post_copy: PostCopy,
+    /// The end whose QEMU process hangs. Nothing flows meanwhile.
+    pub(crate) hung: Option<End>,
     /// Bytes still to be sent in this round.
     pub(crate) remaining: f64,
     pub(crate) sent: f64,
@@ -89,8 +99,13 @@ impl Move {
         matches!(self.stage, Stage::Copying | Stage::Flushing | Stage::Pulling)
     }
 
-    fn paused(&self) -> bool {
+    pub(crate) fn paused(&self) -> bool {
         matches!(self.stage, Stage::Flushing | Stage::Landing { .. } | Stage::Acknowledging { .. })
+    }
+
+    /// Whether the source ignores an abort: it hangs, or waits with a paused guest for a destination that hangs.
+    fn ignores_abort(&self) -> bool {
+        self.hung == Some(End::Source) || self.hung.is_some() && self.paused()
     }
 
     fn dirty_rate(&self) -> f64 {
@@ -130,7 +145,9 @@ impl World {
             place => matches!(place, Some(Place::Running | Place::Paused | Place::Arrived)),
         };
         let prepared = self.hosts[to].hypervisor.prepared.get(&vm.id) == Some(&id);
-        let refuses = self.now < source.refuses_until || source.down;
+        let refuses = self.now < source.refuses_until
+            || source.down
+            || source.lacks_post_copy && vm.policy.post_copy;
         let link = self.link_of(from, to);
         let busy = self.moves.iter().any(|one| one.id.vm == vm.id);
         let Some(link) = link.filter(|_| can_go && prepared && !refuses && !busy) else {
@@ -160,6 +177,7 @@ impl World {
             link,
             stage: Stage::Opening { until: self.now + setup },
             post_copy: PostCopy::Off,
+            hung: None,
             remaining: vm.bytes() as f64,
             sent: 0.0,
             weight: 100,
@@ -200,7 +218,7 @@ impl World {
 
     /// Gives whatever moves a VM away from a host up, unless it is complete or runs at its destination.
     pub(crate) fn abort(&mut self, host: usize, vm: VmId) {
-        let ours = |one: &Move| one.from == host && one.id.vm == vm;
+        let ours = |one: &Move| one.from == host && one.id.vm == vm && !one.ignores_abort();
         let complete = |one: &Move| matches!(one.stage, Stage::Acknowledging { .. });
         if let Some(index) =
             self.moves.iter().position(|one| ours(one) && !complete(one) && !one.is_post_copy())
@@ -250,10 +268,17 @@ impl World {
     fn drop_incoming(&mut self, host: usize, id: MoveId) {
         if self.hosts[host].hypervisor.place(id.vm) == Some(Place::Incoming) {
             self.remove(host, id.vm);
+            self.report_incoming(host, id.vm);
         }
         let prepared = &mut self.hosts[host].hypervisor.prepared;
         if prepared.get(&id.vm) == Some(&id) {
             prepared.remove(&id.vm);
+        }
+    }
+
+    fn report_incoming(&mut self, host: usize, vm: VmId) {
+        if self.hosts[host].hypervisor.reports_incoming {
+            self.inspect(host, vm);
         }
     }
 
@@ -333,11 +358,15 @@ impl World {
             self.hosts[host].carrier.right(line.id, local).map_or(0.0, |right| right.rate);
         let mut left = granted.min(self.hosts[host].nic);
         let first = demands.len();
-        let arrives = |(_, index): &&(usize, usize)| self.path(host, self.moves[*index].to);
+        let arrives = |(_, index): &&(usize, usize)| {
+            let one = &self.moves[*index];
+            self.path(host, one.to) && one.hung != Some(End::Destination)
+        };
         demands.extend(from_one.iter().filter(arrives).map(|&(_, index)| {
             let one = &self.moves[index];
             let reach = f64::from(line.streams(one.streams, left)) * line.ramped(one.ramp);
-            Demand { index, rate: reach.min(one.remaining / seconds), reach }
+            let ready = if one.hung.is_some() { 0.0 } else { one.remaining };
+            Demand { index, rate: reach.min(ready / seconds), reach }
         }));
         let ours = &mut demands[first..];
         let weight = |one: &Demand| f64::from(self.moves[one.index].weight.max(1));
@@ -478,6 +507,9 @@ impl World {
         if copying && arrived != Some(Place::Incoming) {
             return self.give_up(index, "the destination's end is gone");
         }
+        if self.moves[index].hung.is_some() {
+            return;
+        }
         let rtt = self.links[self.moves[index].link].rtt;
         match stage {
             Stage::Opening { until } if now >= until => self.open(index, arrived),
@@ -507,6 +539,7 @@ impl World {
         }
         let vm = one.vm.clone();
         self.put(to, Guest::new(vm, Place::Incoming, 0));
+        self.report_incoming(to, id.vm);
         let one = &mut self.moves[index];
         one.stage = Stage::Copying;
         one.round_began = self.now;
@@ -603,7 +636,8 @@ impl World {
         }
         for index in 0..self.moves.len() {
             let one = &self.moves[index];
-            if one.sent == 0.0 || self.hosts[one.from].hypervisor.down {
+            let is_silent = self.hosts[one.from].hypervisor.down || one.hung == Some(End::Source);
+            if one.sent == 0.0 || is_silent {
                 continue;
             }
             let left = one.remaining + one.dirtied(self.now);

@@ -67,7 +67,8 @@ impl World {
         }
     }
 
-    fn add_fault(&mut self, at: u64, kind: FaultKind) -> usize {
+    /// Appends a fault to the scenario and returns its number.
+    pub(super) fn add_fault(&mut self, at: u64, kind: FaultKind) -> usize {
         self.scenario.faults.push(Fault { at: Span(Duration::from_nanos(at)), kind });
         self.scenario.faults.len() - 1
     }

@@ -157,6 +157,12 @@ impl Checks {
         self.found.clone()
     }
 
+    /// Removes the violation, so that a test that expects it can continue.
+    #[cfg(test)]
+    pub(crate) fn take_found(&mut self) -> Option<Violation> {
+        self.found.take()
+    }
+
     fn object(&mut self, check: Check, now: u64, what: String) {
         let at_ms = now / MILLISECOND;
         self.found.get_or_insert(Violation { check, at_ms, what });

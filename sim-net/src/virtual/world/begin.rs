@@ -130,10 +130,14 @@ impl World {
             next_stamp: 1,
             clock_outside: None,
             tracer: None,
+            #[cfg(test)]
+            recorded: None,
             scenario: scenario.clone(),
             hosts,
         };
-        world.place_vms(&spec.post_copy);
+        for vm in &scenario.vms {
+            world.place_vm(vm.clone(), spec.post_copy.contains(&vm.name));
+        }
         world.tell_the_story();
         Ok(world)
     }
@@ -166,24 +170,22 @@ impl World {
         Ok(world)
     }
 
-    fn place_vms(&mut self, post_copy: &[String]) {
-        for (number, spec) in (1_u64..).zip(self.scenario.vms.clone()) {
-            let mut id = [0; 16];
-            id[8..].copy_from_slice(&number.to_be_bytes());
-            let mut vm = described(VmId(id), &spec);
-            vm.policy.post_copy = post_copy.contains(&spec.name);
-            let host = self.hosts_by_id[&NodeId::of(&spec.host)];
-            let place = match vm.state {
-                RunState::Running => Place::Running,
-                RunState::Paused => Place::Paused,
-                RunState::ShutOff => Place::ShutOff,
-            };
-            let stamp = self.stamp();
-            self.copies.entry(vm.id).or_default().insert(host);
-            self.hosts[host].hypervisor.guests.insert(vm.id, Guest::new(vm, place, stamp));
-            let tracked = Tracked { id: VmId(id), spec, stamp, began: None, safe: None, still: 0 };
-            self.vms.insert(VmId(id), tracked);
-        }
+    /// Puts a VM on its host. The daemon is not notified.
+    pub(crate) fn place_vm(&mut self, spec: scenario::Vm, post_copy: bool) -> VmId {
+        let id = VmId((self.vms.len() as u128 + 1).to_be_bytes());
+        let mut vm = described(id, &spec);
+        vm.policy.post_copy = post_copy;
+        let host = self.hosts_by_id[&NodeId::of(&spec.host)];
+        let place = match vm.state {
+            RunState::Running => Place::Running,
+            RunState::Paused => Place::Paused,
+            RunState::ShutOff => Place::ShutOff,
+        };
+        let stamp = self.stamp();
+        self.copies.entry(id).or_default().insert(host);
+        self.hosts[host].hypervisor.guests.insert(id, Guest::new(vm, place, stamp));
+        self.vms.insert(id, Tracked { id, spec, stamp, began: None, safe: None, still: 0 });
+        id
     }
 
     fn tell_the_story(&mut self) {

@@ -17,6 +17,7 @@ use super::{
     checks::{Checks, Violation, conservation::Holders},
     event::{Event, Events, Said, Story},
     host::Host,
+    hypervisor::{Guest, Place},
     link::Link,
     moves::{self, Move},
     nanoseconds,
@@ -147,6 +148,9 @@ pub struct World {
     pub(super) clock_outside: Option<Box<dyn Fn() -> u64>>,
     /// From when on everything that daemons say and want is told, and to whom.
     pub(crate) tracer: Option<Tracer>,
+    /// Outputs other than unicast messages, with their hosts, if a test records them.
+    #[cfg(test)]
+    pub(super) recorded: Option<Vec<(usize, lifeboat_protocol::Output)>>,
 }
 
 /// From when on something is told, and to whom.
@@ -161,12 +165,7 @@ impl World {
 
     /// Runs until everything is done, but not beyond `end` (nanoseconds of the world's time).
     pub fn run_until(&mut self, end: u64) -> Ended {
-        while let Some((at, event)) = self.events.pop_until(end) {
-            self.now = self.now.max(at);
-            self.stats.events += 1;
-            self.note(&event);
-            self.happen(event);
-            self.check();
+        while self.step(end) {
             if let Some(violation) = self.checks.found() {
                 return Ended::Violated(violation);
             }
@@ -183,6 +182,22 @@ impl World {
             Some(violation) => Ended::Violated(violation),
             None => Ended::Limit,
         }
+    }
+
+    /// Processes the next event, unless it is later than `end`. Returns whether it did.
+    pub(super) fn step(&mut self, end: u64) -> bool {
+        let Some((at, event)) = self.events.pop_until(end) else { return false };
+        self.now = self.now.max(at);
+        self.process(event);
+        true
+    }
+
+    /// Processes an event now, and checks the invariants.
+    pub(super) fn process(&mut self, event: Event) {
+        self.stats.events += 1;
+        self.note(&event);
+        self.happen(event);
+        self.check();
     }
 
     /// Whether the fastest link could have carried everything several times since the last fault was over: a limit may
@@ -262,7 +277,9 @@ impl World {
                 (1 << 40 | host, None)
             }
             Event::Durable { host, sequence, .. } => ((*sequence as usize) << 20 | host, None),
-            Event::Report { host, .. } | Event::Answer { host, .. } => (2 << 40 | host, None),
+            Event::Report { host, .. }
+            | Event::Answer { host, .. }
+            | Event::Defined { host, .. } => (2 << 40 | host, None),
             Event::Flow | Event::Sample | Event::Figures | Event::Story(_) => {
                 return self.hash.event(&self.now.to_ne_bytes());
             }
@@ -334,6 +351,7 @@ impl World {
                 self.hosts[host].change_told = true;
                 self.look(host);
             }
+            Event::Defined { host, vm } => self.put(host, Guest::new(*vm, Place::ShutOff, 0)),
             Event::Flow => {
                 self.flow();
                 self.let_rival_decide();
