@@ -34,6 +34,8 @@ mod post_copy;
 pub mod report;
 pub mod rivals;
 pub mod scenario;
+#[cfg(test)]
+mod scripted;
 mod standing;
 pub mod sweep;
 mod trace_hash;
