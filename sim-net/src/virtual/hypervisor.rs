@@ -85,9 +85,6 @@ pub(crate) struct Hypervisor {
     pub(crate) stalls_until: u64,
     /// Whether it refuses migrations that allow post-copy.
     pub(crate) lacks_post_copy: bool,
-    /// Whether the daemon learns at once that an incoming copy has appeared or vanished, as a real one does.
-    /// Scenario files leave it off: their daemons learn it only by asking.
-    pub(crate) reports_incoming: bool,
     /// Until when it refuses migrations.
     pub(crate) refuses_until: u64,
     /// Until when what it reports is lost.

@@ -268,17 +268,11 @@ impl World {
     fn drop_incoming(&mut self, host: usize, id: MoveId) {
         if self.hosts[host].hypervisor.place(id.vm) == Some(Place::Incoming) {
             self.remove(host, id.vm);
-            self.report_incoming(host, id.vm);
+            self.inspect(host, id.vm);
         }
         let prepared = &mut self.hosts[host].hypervisor.prepared;
         if prepared.get(&id.vm) == Some(&id) {
             prepared.remove(&id.vm);
-        }
-    }
-
-    fn report_incoming(&mut self, host: usize, vm: VmId) {
-        if self.hosts[host].hypervisor.reports_incoming {
-            self.inspect(host, vm);
         }
     }
 
@@ -539,7 +533,7 @@ impl World {
         }
         let vm = one.vm.clone();
         self.put(to, Guest::new(vm, Place::Incoming, 0));
-        self.report_incoming(to, id.vm);
+        self.inspect(to, id.vm);
         let one = &mut self.moves[index];
         one.stage = Stage::Copying;
         one.round_began = self.now;

@@ -51,6 +51,15 @@ fn every_host_sees_the_whole_cluster() {
 }
 
 #[test]
+fn every_host_knows_the_round_trip_time() {
+    let world = world();
+    for host in 0..34 {
+        let links = world.node(host).links_view(world.local(host));
+        assert!((39..=42).contains(&links[0].round_trip.as_millis()), "{host}: {links:?}");
+    }
+}
+
+#[test]
 fn no_host_reports_success_before_every_source_is_empty() {
     let mut world = world();
     world.evacuate(0);

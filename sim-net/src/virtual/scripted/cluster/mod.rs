@@ -77,7 +77,6 @@ impl Cluster {
     pub(super) fn unstarted(setup: &Setup) -> Self {
         let mut world = World::new(&setup.scenario()).expect("a valid scenario");
         world.recorded = Some(Vec::new());
-        world.hosts.iter_mut().for_each(|host| host.hypervisor.reports_incoming = true);
         Self {
             sources: setup.sources,
             link: world.links[0].id,
