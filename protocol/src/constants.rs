@@ -74,7 +74,6 @@ constants! {
     Slow = order::SLOW_PERMILLE,
     Several = order::SEVERAL_PERMILLE,
     Pressing = order::late::PRESSING,
-    NearlyOver = order::late::NEARLY_OVER,
     TriedFirst = order::late::TRIED_FIRST,
     Ample = order::late::AMPLE_PERMILLE,
     Starter = allocation::STARTER,

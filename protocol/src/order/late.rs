@@ -18,9 +18,6 @@ use crate::{
 /// the order then, even if the link falls to a fourth. With less a link that sags costs VMs; with more all others wait for those of
 /// hosts whose batteries will last.
 pub(crate) const PRESSING: Constant<u32> = Name::Pressing.of(4);
-/// Part of the time that is left for a VM that would be late, one of so many, up to which it waits for what moves all the same. With
-/// more what is all but over stands still; with less the one that waits has too little time left.
-pub(crate) const NEARLY_OVER: Constant<u32> = Name::NearlyOver.of(4);
 /// Late VMs of lower classes that are tried before the higher ones at most: each costs as much as to find out who is late. More
 /// is work without end where thousands are; with fewer one that could be saved has its try later.
 pub(crate) const TRIED_FIRST: Constant<usize> = Name::TriedFirst.of(8);
@@ -28,8 +25,8 @@ pub(crate) const TRIED_FIRST: Constant<usize> = Name::TriedFirst.of(8);
 /// goes first. With more an estimate that is tried upward costs one of them; with less fewer of the lower ones are saved.
 pub(crate) const AMPLE_PERMILLE: Constant<u32> = Name::Ample.of(750).near(1000);
 
-/// Lets what moves, and has time enough, give way where a VM that waits would miss its limit for that alone, unless
-/// it is nearly over. Returns those that are late all the same.
+/// Lets what moves, and has time enough, give way where a VM that waits would miss its limit for that alone.
+/// Returns those that are late all the same.
 pub(crate) fn give_way(
     tuning: Tuning,
     capacity: BytesPerSec,
@@ -37,13 +34,12 @@ pub(crate) fn give_way(
     order: &mut Vec<Contender>,
 ) -> Set<VmId> {
     let without = late(capacity, order);
-    let is_late = |one: &&Contender| without.contains(&one.vm.vm);
-    let limit = order.iter().filter(is_late).filter_map(|one| one.time_left).max();
-    let Some(limit) = limit else { return without };
+    if without.is_empty() {
+        return without;
+    }
     let gives_way = |one: &Contender| {
         let moves = one.vm.stage == Stage::Moving && !one.vm.yields;
-        let lasts = || one.vm.takes_at(capacity) * tuning.of(NEARLY_OVER) > limit;
-        moves && lasts() && one.time_left.is_none_or(|left| has_ample_time(tuning, left, whole))
+        moves && one.time_left.is_none_or(|left| has_ample_time(tuning, left, whole))
     };
     if !order.iter().any(gives_way) {
         return without;

@@ -109,52 +109,46 @@ pub(super) fn run(worlds: &[Tried], options: &Options) -> Result<Runs, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::r#virtual::experiments::sensitivity::worlds;
+    use std::{fs, path::Path};
 
-    /// Constants on which nothing hangs in these worlds: they are for what goes wrong, for more hosts, or for
-    /// guests that these worlds do not have, or decide the same at half and double.
-    const WITHOUT_EFFECT: &[Name] = &[
-        Name::Least,
-        Name::Brought,
-        Name::Same,
-        Name::Arrived,
-        Name::Mostly,
-        Name::Hardly,
-        Name::Sunken,
-        Name::KnownFull,
-        Name::Queue,
-        Name::Jitters,
-        Name::YieldPause,
-        Name::TrialPause,
-        Name::TrialPauseMost,
-        Name::EndsWithinTrials,
-        Name::Several,
-        Name::Pressing,
-        Name::NearlyOver,
-        Name::TriedFirst,
-        Name::Ample,
-        Name::OutrunPasses,
-        Name::SlowedPasses,
-        Name::BelievedFor,
-        Name::KeptFor,
-        Name::Enough,
-        Name::WorthSaving,
-    ];
+    use super::*;
+    use crate::r#virtual::{
+        experiments::sensitivity::worlds,
+        scenario::{self, Scenario},
+        sweep,
+    };
+
+    /// Limits that these scenarios do not reach: the floor of an estimate, the cap of a backoff, the bound on a search,
+    /// and the margin that protects a higher priority.
+    const LIMITS: [Name; 4] = [Name::Least, Name::TrialPauseMost, Name::TriedFirst, Name::Ample];
+
+    /// The saved and 100 random fault scenarios, less the large ones, which take too long.
+    fn others() -> impl Iterator<Item = Scenario> {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/regressions");
+        let entries =
+            [root.join("saved"), root].into_iter().flat_map(|it| fs::read_dir(it).unwrap());
+        let files = entries
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.extension() == Some("toml".as_ref()));
+        let saved = files.map(|path| scenario::read_spec(&path).unwrap().scenario);
+        saved.chain((1..=100).map(sweep::draw)).filter(|scenario| scenario.hosts.len() <= 20)
+    }
 
     #[test]
     fn every_constant_changes_something() {
-        let worlds = worlds::all(1);
-        let hash = |variant: Variant, world: &Tried| variant.run(world).unwrap().hash;
-        let as_it_is: Vec<String> =
-            worlds.iter().map(|world| hash(Variant::AsItIs, world)).collect();
-        let changes = |name: &Name| {
-            [Times::Half, Times::Two].into_iter().any(|times| {
-                let mut pairs = worlds.iter().zip(&as_it_is);
-                pairs.any(|(world, before)| hash(Variant::Constant(*name, times), world) != *before)
-            })
-        };
-        let without: Vec<Name> = Name::ALL.iter().copied().filter(|name| !changes(name)).collect();
-        assert_eq!(without, WITHOUT_EFFECT);
+        let others = others().map(|scenario| Tried { kind: 0, seed: scenario.seed, scenario });
+        let mut without = Name::ALL.to_vec();
+        for world in worlds::all(3).into_iter().chain(others) {
+            let hash = |variant: Variant| variant.run(&world).unwrap().hash;
+            let before = hash(Variant::AsItIs);
+            without.retain(|name| {
+                let same = |times| hash(Variant::Constant(*name, times)) == before;
+                same(Times::Half) && same(Times::Two)
+            });
+            if without == LIMITS {
+                return;
+            }
+        }
+        assert_eq!(without, LIMITS, "a constant that decides nothing should be deleted");
     }
 }
