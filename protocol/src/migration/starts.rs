@@ -1,6 +1,5 @@
 //! Opens attempts, starts them, and releases those that have not started.
 
-use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State};
@@ -71,61 +70,8 @@ impl Migrations<'_, &mut State> {
         let remedy = if slows { Remedy::SlowDown } else { remedy };
         // A hypervisor that cannot do it says so at once; any other reason may pass.
         vm.policy.post_copy &= retry.is_none_or(|retry| retry.failed_post_copies < 2);
-        let departure = Departure {
-            id,
-            to,
-            link,
-            evacuation,
-            vm,
-            phase: Phase::Reading,
-            progress: Default::default(),
-            start_ms: 0,
-            attempts,
-            definition: None,
-            decided: crate::journal::Decided::Open,
-            paused_at: None,
-            guest: None,
-            let_go_at: None,
-            pause_seen: false,
-            ran_on: false,
-            giving_up: None,
-            error: None,
-            renewed_at: now,
-            heard_at: now,
-            bytes_saved: 0,
-            weight: 0,
-            escalated: 0,
-            patience: Default::default(),
-            on_leftovers: false,
-            began_at: now,
-            pass_began: now,
-            rewritten: 0,
-            rate: BytesPerSec(0),
-            progressed_at: now,
-            left_at: now,
-            flows_since: None,
-            slow: None,
-            was_passed_over: false,
-            flowed_at: now,
-            limit: None,
-            told_still: false,
-            told_foreign: false,
-            orphaned: false,
-            yields: false,
-            remedy,
-            ahead: false,
-            closed: false,
-            has_half: false,
-            held: false,
-            may_flow: false,
-            told_waits: false,
-            exited: false,
-            complete_there: false,
-            lost_there: false,
-            pause: Pause::default(),
-            claimed_by: Vec::new(),
-            listed_again: 0,
-        };
+        let departure =
+            Departure { attempts, remedy, ..Departure::new(now, id, (to, link), evacuation, vm) };
         if offline {
             fx.out(Output::ReadDefinition { id });
         } else {
