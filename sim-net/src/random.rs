@@ -1,13 +1,18 @@
 //! Cheap reproducible randomness (SplitMix64). Never for secrets.
 
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore, SeedableRng},
+};
+
 /// A stream of pseudo-random words that its seed determines.
 #[derive(Debug, Clone)]
-pub(crate) struct SplitMix(u64);
+pub(crate) struct SplitMix(SplitMix64);
 
 impl SplitMix {
     /// A stream for `seed`; `lane` picks one of many independent streams of the same seed.
     pub(crate) fn new(seed: u64, lane: u64) -> Self {
-        Self(mix(seed ^ mix(lane.wrapping_add(1))))
+        Self(SplitMix64::seed_from_u64(mix(seed ^ mix(lane.wrapping_add(1)))))
     }
 
     /// The stream of this name for `seed`: what one stream draws changes nothing in the others.
@@ -17,8 +22,7 @@ impl SplitMix {
 
     /// The next word.
     pub(crate) fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mix(self.0)
+        self.0.next_u64()
     }
 
     /// A number below `limit`, or 0 for limit 0.
@@ -54,4 +58,20 @@ pub(crate) fn mix(mut word: u64) -> u64 {
     word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     word ^ (word >> 31)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Saved seeds replay only while the library keeps the published sequence.
+    #[test]
+    fn the_sequence_is_split_mix_64() {
+        let mut random = SplitMix::new(7, 3);
+        let mut state = mix(7 ^ mix(4));
+        for _ in 0..100 {
+            state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+            assert_eq!(random.next(), mix(state));
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 
 use crate::{
-    control::{CloseReason, Line, fuzz_line, fuzz_seeds, read_line},
+    control::{CloseReason, Line, Lines, fuzz_line, fuzz_seeds},
     squeeze::expand,
     stripe::{Credit, Inbound, Outbound, Pool},
     wire::{self, Frame, Header, Kind, control_frame},
@@ -125,8 +125,8 @@ pub fn greeting(bytes: &[u8]) {
 
 /// Lines on the control socket, as either end reads them.
 pub fn control(bytes: &[u8]) {
-    let mut reader = bytes;
-    while let Some(Ok(Line::Text(line))) = read_line(&mut reader).now_or_never() {
+    let mut lines = Lines::new(bytes);
+    while let Some(Ok(Line::Text(line))) = lines.next().now_or_never() {
         fuzz_line(&line);
     }
 }

@@ -9,6 +9,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use lifeboat_sim_net::live::hypervisor::{Uuid, protocol::Definition};
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore, SeedableRng},
+};
 use serde_json::json;
 
 use super::options::DemoOptions;
@@ -39,7 +43,7 @@ const KINDS: [Kind; 4] = [
 
 /// The VMs, each with the host that it runs on at first.
 pub(super) fn guests(options: &DemoOptions) -> Vec<(String, Definition)> {
-    let mut random = Random(options.seed);
+    let mut random = Random(SplitMix64::seed_from_u64(options.seed));
     let hosts = usize::from(options.hosts);
     let count = usize::from(options.vms);
     (0..count)
@@ -106,16 +110,12 @@ pub(super) fn fit(
     Ok(())
 }
 
-/// Numbers that follow from a seed (SplitMix64).
-struct Random(u64);
+/// Numbers that follow from a seed.
+struct Random(SplitMix64);
 
 impl Random {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        self.0.next_u64()
     }
 
     /// A value at most so many per cent off.

@@ -3,6 +3,8 @@
 
 use std::fmt::Write;
 
+use plotters::coord::{ranged1d::Ranged, types::RangedCoordu64};
+
 use crate::units::ByteSize;
 use crate::{
     api::demo::{Record, ShareSample, VmRecord},
@@ -164,17 +166,14 @@ fn legend(out: &mut String, record: &Record) {
 }
 
 fn time_axis(out: &mut String, stage: &Stage) {
-    let step = step(stage.until_ms / 1000.0, 12.0);
     let (top, bottom) = (TOP - 6.0, stage.link_bottom());
-    let mut at = 0.0;
-    while at * 1000.0 <= stage.until_ms {
+    for at in ticks(stage.until_ms / 1000.0, 12) {
         let x = stage.x((at * 1000.0) as u64);
         draw!(
             out,
             "<line x1=\"{x:.1}\" y1=\"{top}\" x2=\"{x:.1}\" y2=\"{bottom:.1}\" stroke=\"#e4e4e4\"/>"
         );
         label(out, x, bottom + 16.0, "text-anchor=\"middle\"", &format!("{at} s"));
-        at += step;
     }
     let middle = (LEFT + WIDTH - RIGHT) / 2.0;
     label(out, middle, bottom + 36.0, "text-anchor=\"middle\"", "time since the evacuate command");
@@ -266,14 +265,10 @@ fn overshoots(record: &Record) -> bool {
 }
 
 fn rate_axis(out: &mut String, stage: &Stage) {
-    let most = stage.most * 8.0 / 1e6;
-    let step = step(most, 5.0);
-    let mut megabits = 0.0;
-    while megabits <= most {
+    for megabits in ticks(stage.most * 8.0 / 1e6, 5) {
         let y = stage.y((megabits * 1e6 / 8.0) as u64);
         let text = format!("{megabits} Mbit/s");
         label(out, LEFT - 8.0, y + 4.0, "text-anchor=\"end\" font-size=\"11\"", &text);
-        megabits += step;
     }
 }
 
@@ -352,11 +347,11 @@ fn colour(index: usize) -> &'static str {
     COLOURS[index % COLOURS.len()]
 }
 
-/// A step of 1, 2 or 5 times a power of ten that divides `length` into at most so many parts.
-fn step(length: f64, parts: f64) -> f64 {
-    let power = 10_f64.powf((length / parts).max(0.1).log10().floor());
-    let fitting = [1.0, 2.0, 5.0].into_iter().find(|factor| factor * power * parts >= length);
-    fitting.unwrap_or(10.0) * power
+/// Round values from 0 to `length` that divide an axis into about so many parts.
+fn ticks(length: f64, parts: usize) -> impl Iterator<Item = f64> {
+    // In whole tenths, so that no label shows a rounding error.
+    let axis = RangedCoordu64::from(0..(length * 10.0) as u64);
+    axis.key_points(parts + 1).into_iter().map(|tenths| tenths as f64 / 10.0)
 }
 
 fn escaped(text: &str) -> String {
@@ -434,7 +429,9 @@ mod tests {
     #[test]
     fn steps_are_round() {
         let check = |length: f64, expect: f64| {
-            assert!((step(length, 10.0) - expect).abs() < 1e-9, "{length}: {}", step(length, 10.0));
+            let ticks: Vec<f64> = ticks(length, 10).collect();
+            assert_eq!(ticks[..2], [0.0, expect], "{length}");
+            assert!(ticks.last().is_some_and(|last| *last <= length && last + expect > length));
         };
         check(10.0, 1.0);
         check(35.0, 5.0);

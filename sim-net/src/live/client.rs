@@ -8,14 +8,14 @@ use std::{io, path::Path};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::{
-    io::{AsyncWriteExt, BufReader},
+    io::AsyncWriteExt,
     net::{
         UnixStream,
         unix::{OwnedReadHalf, OwnedWriteHalf},
     },
 };
 
-use super::{control::Refusal, lines::next_line};
+use super::{control::Refusal, lines::Lines};
 
 /// Why a request has no result.
 #[derive(Debug, thiserror::Error)]
@@ -48,7 +48,7 @@ where
 /// A stream of a service's events.
 #[derive(Debug)]
 pub struct Subscription {
-    reader: BufReader<OwnedReadHalf>,
+    reader: Lines<OwnedReadHalf>,
     // Kept open: a closed half would end the subscription.
     _writer: OwnedWriteHalf,
 }
@@ -64,33 +64,32 @@ impl Subscription {
         Ok(Self { reader, _writer: writer })
     }
 
-    /// The next event; `None` once the service has closed the stream. Cancelling a call may lose
-    /// an event.
+    /// The next event; `None` once the service has closed the stream. Cancel safe.
     ///
     /// # Errors
     /// If the connection broke or an event is not of type `E`.
     pub async fn next<E: DeserializeOwned>(&mut self) -> io::Result<Option<E>> {
-        match next_line(&mut self.reader).await? {
+        match self.reader.next().await? {
             Some(line) => Ok(Some(serde_json::from_slice(&line)?)),
             None => Ok(None),
         }
     }
 }
 
-async fn dial(socket: &Path) -> io::Result<(BufReader<OwnedReadHalf>, OwnedWriteHalf)> {
+async fn dial(socket: &Path) -> io::Result<(Lines<OwnedReadHalf>, OwnedWriteHalf)> {
     let (reader, writer) = UnixStream::connect(socket).await?.into_split();
-    Ok((BufReader::new(reader), writer))
+    Ok((Lines::new(reader), writer))
 }
 
 async fn ask<Q: Serialize>(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut Lines<OwnedReadHalf>,
     writer: &mut OwnedWriteHalf,
     request: &Q,
 ) -> Result<Value, CallError> {
     let mut line = serde_json::to_vec(request).map_err(|e| CallError::Unreachable(e.into()))?;
     line.push(b'\n');
     writer.write_all(&line).await.map_err(CallError::Broken)?;
-    let reply = next_line(reader).await.map_err(CallError::Broken)?;
+    let reply = reader.next().await.map_err(CallError::Broken)?;
     let reply = reply.ok_or_else(|| CallError::Broken(io::ErrorKind::UnexpectedEof.into()))?;
     let mut reply: Value =
         serde_json::from_slice(&reply).map_err(|e| CallError::Broken(e.into()))?;

@@ -23,7 +23,7 @@ use anyhow::Context;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::{
-    io::{AsyncWriteExt, BufReader},
+    io::AsyncWriteExt,
     net::{
         UnixListener, UnixStream,
         unix::{OwnedReadHalf, OwnedWriteHalf},
@@ -31,7 +31,7 @@ use tokio::{
     sync::broadcast,
 };
 
-use super::lines::next_line;
+use super::lines::Lines;
 
 /// Events that may wait for one subscriber before it is disconnected.
 const EVENT_BACKLOG: usize = 4096;
@@ -146,10 +146,10 @@ pub(crate) async fn serve<S: Service>(listener: UnixListener, service: Arc<S>) {
 
 async fn converse<S: Service>(stream: UnixStream, service: Arc<S>) {
     let (reader, mut writer) = stream.into_split();
-    let mut reader = BufReader::new(reader);
+    let mut reader = Lines::new(reader);
     let ended: io::Result<()> = async {
         loop {
-            let line = match next_line(&mut reader).await {
+            let line = match reader.next().await {
                 Ok(Some(line)) => line,
                 Ok(None) => return Ok(()),
                 Err(reason) => {
@@ -223,7 +223,7 @@ async fn send(writer: &mut OwnedWriteHalf, message: &Value) -> io::Result<()> {
 }
 
 async fn publish<S: Service>(
-    reader: &mut BufReader<OwnedReadHalf>,
+    reader: &mut Lines<OwnedReadHalf>,
     writer: &mut OwnedWriteHalf,
     mut events: broadcast::Receiver<Value>,
     service: &S,
@@ -238,7 +238,7 @@ async fn publish<S: Service>(
                 Err(_) => return Ok(()),
             },
             // A subscriber has nothing more to say: a line or an end both end it.
-            _ = next_line(reader) => return Ok(()),
+            _ = reader.next() => return Ok(()),
         }
     }
 }

@@ -2,6 +2,11 @@
 //!
 //! Deterministic: the same seed draws the same mutations.
 
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore, SeedableRng},
+};
+
 /// Numbers that decoders tend to mistake.
 const TELLING: [u64; 12] = [
     0,
@@ -20,21 +25,17 @@ const TELLING: [u64; 12] = [
 
 /// A source of mutations.
 #[derive(Debug, Clone)]
-pub struct Mutator(u64);
+pub struct Mutator(SplitMix64);
 
 impl Mutator {
     /// One that draws from this seed.
     pub fn new(seed: u64) -> Self {
-        Self(seed)
+        Self(SplitMix64::seed_from_u64(seed))
     }
 
-    /// The next number (SplitMix64).
+    /// The next number.
     fn draw(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut word = self.0;
-        word = (word ^ (word >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        word ^ (word >> 31)
+        self.0.next_u64()
     }
 
     fn below(&mut self, end: usize) -> usize {

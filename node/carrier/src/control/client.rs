@@ -14,7 +14,7 @@ use std::{
 
 use thiserror::Error;
 use tokio::{
-    io::{AsyncWriteExt, BufReader},
+    io::AsyncWriteExt,
     net::{
         UnixStream,
         unix::{OwnedReadHalf, OwnedWriteHalf},
@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    line::{Line, read_line},
+    line::{Line, Lines},
     message::{
         AcceptMove, Envelope, Event, OpenMove, Outcome, Reply, Request, SetMove, SetShare, Status,
     },
@@ -185,8 +185,8 @@ impl Drop for Client {
 }
 
 async fn read_replies(reader: OwnedReadHalf, waiting: Waiting, events: broadcast::Sender<Event>) {
-    let mut reader = BufReader::new(reader);
-    while let Ok(Line::Text(line)) = read_line(&mut reader).await {
+    let mut reader = Lines::new(reader);
+    while let Ok(Line::Text(line)) = reader.next().await {
         if let Ok(Reply { id: Some(id), outcome }) = serde_json::from_slice(&line) {
             let sender = waiting.lock().expect("nothing panics under this lock").remove(&id);
             if let Some(sender) = sender {

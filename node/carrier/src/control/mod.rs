@@ -16,7 +16,7 @@ pub use client::{Client, ClientError, Events};
 #[cfg(feature = "fuzz")]
 pub(crate) use fuzz::{fuzz_line, fuzz_seeds};
 #[cfg(feature = "fuzz")]
-pub(crate) use line::{Line, read_line};
+pub(crate) use line::{Line, Lines};
 pub use message::{
     AcceptMove, Channel, CloseReason, Compress, Event, GuestState, LimitedBy, LinkStatus,
     MoveState, MoveStatus, OpenMove, PeerStatus, SetMove, SetShare, Status,

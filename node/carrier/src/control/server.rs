@@ -3,14 +3,14 @@
 use std::{io, os::unix::net::UnixStream as BlockingUnixStream, path::Path, sync::Arc};
 
 use tokio::{
-    io::{AsyncWriteExt, BufReader},
-    net::{UnixListener, UnixStream},
+    io::AsyncWriteExt,
+    net::{UnixListener, UnixStream, unix::OwnedReadHalf},
     sync::{broadcast, mpsc},
 };
 use tracing::{debug, warn};
 
 use super::{
-    line::{Line, read_line},
+    line::{Line, Lines},
     message::{Envelope, Event, Outcome, Reply, Request},
 };
 use crate::{carrier::Carrier, socket::listen_private};
@@ -61,20 +61,19 @@ async fn converse(carrier: &Arc<Carrier>, stream: UnixStream) -> io::Result<()> 
     };
     tokio::select! {
         outcome = write => outcome,
-        outcome = read_requests(carrier, BufReader::new(reader), lines) => outcome,
+        outcome = read_requests(carrier, Lines::new(reader), lines) => outcome,
     }
 }
 
 async fn read_requests(
     carrier: &Arc<Carrier>,
-    mut reader: BufReader<tokio::net::unix::OwnedReadHalf>,
+    mut reader: Lines<OwnedReadHalf>,
     lines: mpsc::Sender<Vec<u8>>,
 ) -> io::Result<()> {
     let mut events: Option<broadcast::Receiver<Event>> = None;
-    let mut request = Box::pin(next_request(&mut reader));
     loop {
         let line = tokio::select! {
-            asked = &mut request => match asked? {
+            asked = next_request(&mut reader) => match asked? {
                 None => return Ok(()),
                 Some(asked) => {
                     carrier.asked();
@@ -82,8 +81,6 @@ async fn read_requests(
                     if subscribe {
                         events = Some(carrier.events());
                     }
-                    drop(request);
-                    request = Box::pin(next_request(&mut reader));
                     encode(&reply)?
                 }
             },
@@ -104,10 +101,9 @@ fn encode(message: &impl serde::Serialize) -> io::Result<Vec<u8>> {
 /// A request as it was understood, or the reply that says why not.
 pub(super) type Asked = Result<Envelope, Reply>;
 
-async fn next_request(
-    reader: &mut BufReader<tokio::net::unix::OwnedReadHalf>,
-) -> io::Result<Option<Asked>> {
-    let line = match read_line(reader).await? {
+/// Cancel safe.
+async fn next_request(reader: &mut Lines<OwnedReadHalf>) -> io::Result<Option<Asked>> {
+    let line = match reader.next().await? {
         Line::End => return Ok(None),
         Line::Text(line) => line,
         Line::TooLong => {

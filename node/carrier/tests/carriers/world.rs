@@ -13,6 +13,10 @@ use lifeboat_carrier::{
     AcceptMove, CarrierConfig, Channel, Client, CloseReason, Compress, Event, Events, MoveState,
     MoveStatus, OpenMove, Patience, SetShare, now_ns,
 };
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{RngCore, SeedableRng},
+};
 use tempfile::TempDir;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -246,14 +250,8 @@ pub(crate) async fn closed(events: &mut Events) -> CloseReason {
 
 /// Bytes that do not repeat and do not shrink.
 pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut state = seed;
-    let mut word = || {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = state;
-        mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)).to_le_bytes()
-    };
+    let mut random = SplitMix64::seed_from_u64(seed);
+    let mut word = || random.next_u64().to_le_bytes();
     let mut bytes: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| word()).collect();
     bytes.truncate(length);
     bytes
