@@ -10,7 +10,7 @@ use libp2p::PeerId;
 use serde::{Serialize, Serializer};
 use thiserror::Error;
 
-use super::check::parse_name;
+use super::check::values::parse_name;
 use super::template::{node_entry, template};
 use super::{
     Config, DEFAULT_PORT, FILE_NAME, HypervisorKind, KEY_FILE_NAME, LinkConfig, NodeConfig, Problem,

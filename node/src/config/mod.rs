@@ -26,7 +26,7 @@ use crate::units::{ByteSize, PerMille, Rate};
 use document::{Problems, Section};
 use raw::RawConfig;
 
-pub(crate) use check::LONGEST_RUN_DIR;
+pub(crate) use check::values::LONGEST_RUN_DIR;
 pub use document::Problem;
 pub use init::{InitError, InitOptions, Initialised, init};
 pub use template::template;

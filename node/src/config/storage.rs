@@ -7,7 +7,8 @@ use std::path::{Component, PathBuf};
 
 use lifeboat_hypervisor::preflight::{Mapping, Settings};
 
-use super::check::{parse_path, parse_site, required, scalar, texts};
+use super::check::entries::{required, scalar, texts};
+use super::check::values::{parse_path, parse_site};
 use super::document::{Entry, Problems, Section, Value};
 use super::{Config, ConfigError, NodeConfig};
 
