@@ -26,7 +26,7 @@ use crate::{
     message::Direct,
     output::Output,
     sorted::Map,
-    texts::Blocker,
+    texts::{Blocker, Refusal},
     time::Instant,
     units::scaled,
     vm::{RunState, Vm},
@@ -224,7 +224,7 @@ impl Arrivals {
                 if known.id.source == id.source {
                     fx.send(id.source, Direct::Preparing { id });
                 } else {
-                    let answer = "another host's migration of this VM is still open here";
+                    let answer = Refusal::OtherMigrationOpen;
                     fx.send(id.source, Direct::Reserved { id, answer: Err(answer.into()) });
                 }
             }
@@ -248,7 +248,7 @@ impl Arrivals {
             return Some(reason.clone());
         }
         if room.present {
-            return Some("a VM with this UUID already exists here".into());
+            return Some(Refusal::UuidTaken.into());
         }
         let free = room.memory_free.saturating_sub(self.reserved());
         let needed = memory_needed(vm);

@@ -4,6 +4,7 @@ use core::time::Duration;
 
 use crate::{
     planted::{Bug, Planted},
+    texts::Rule,
     time::stretched,
     tuning::Tuning,
 };
@@ -137,51 +138,36 @@ impl Config {
     /// A sentence that names the knobs and the rule.
     pub fn check(&self) -> Result<(), &'static str> {
         if self.heartbeat.is_zero() || self.busy_heartbeat > self.heartbeat {
-            return Err("heartbeat must be longer than zero and not shorter than busy_heartbeat");
+            return Err(Rule::Heartbeat.text());
         }
         if self.dead_after < self.heartbeat * 3 {
-            return Err(
-                "dead_after must be at least three heartbeats, or one lost message marks a \
-                 host as failed",
-            );
+            return Err(Rule::DeadAfter.text());
         }
         if self.mesh > LARGEST_MESH {
-            return Err("mesh must be at most 256 nodes");
+            return Err(Rule::Mesh.text());
         }
         if self.stewards == 0 || self.stewards > 64 {
-            return Err("stewards must be 1 to 64: at least one must issue tokens");
+            return Err(Rule::Stewards.text());
         }
         if self.waiting_heartbeat < self.heartbeat
             || self.distant_heartbeat < self.waiting_heartbeat
         {
-            return Err(
-                "waiting_heartbeat must not be shorter than heartbeat, nor longer than distant_heartbeat",
-            );
+            return Err(Rule::WaitingHeartbeatOrder.text());
         }
         if self.waiting_heartbeat > Duration::from_secs(3) {
-            return Err(
-                "waiting_heartbeat must be at most 3 s, or failed hosts keep their tokens \
-                 too long",
-            );
+            return Err(Rule::WaitingHeartbeatLimit.text());
         }
         if self.suspect_after > self.dead_after {
-            return Err("suspect_after must not be longer than dead_after");
+            return Err(Rule::SuspectAfter.text());
         }
         if self.lease < self.heartbeat * 2 {
-            return Err(
-                "lease must be at least two heartbeats, or grants run out between renewals",
-            );
+            return Err(Rule::ShortestLease.text());
         }
         if self.lease > self.longest_lease {
-            return Err(
-                "lease must not be longer than longest_lease, or tokens in use are granted \
-                 again",
-            );
+            return Err(Rule::LongestLease.text());
         }
         if self.dead_after + self.lease_with_drift() > Duration::from_secs(10) {
-            return Err(
-                "dead_after and lease together must stay below 10 s, or a dead node's tokens lie idle too long",
-            );
+            return Err(Rule::Failover.text());
         }
         Ok(())
     }

@@ -8,6 +8,7 @@ use alloc::{format, string::String, sync::Arc, vec::Vec};
 use crate::{
     ids::{LinkId, NodeId, SiteId, link_name, mixed},
     sorted::{ByNode, Map},
+    texts::Invalid,
     units::BytesPerSec,
 };
 
@@ -103,12 +104,12 @@ impl Directory {
             let site_id = SiteId::of(site);
             let known = listed.sites.entry(site_id).or_insert_with(|| site.clone());
             if known != site {
-                return Err(format!("the site names {known:?} and {site:?} collide: rename one"));
+                return Err(Invalid::SitesCollide { known, site }.text());
             }
             let entry = NodeEntry { name: name.clone(), site: site_id };
             let id = NodeId::of(name);
             if let Some(other) = listed.nodes.get(&id) {
-                return Err(format!("node {:?} is listed twice", other.name));
+                return Err(Invalid::NodeListedTwice { name: &other.name }.text());
             }
             listed.nodes.get_or_insert_with(id, || entry);
             listed.ranked.entry(site_id).or_default().push(id);
@@ -145,16 +146,16 @@ impl Listed {
         let name = link_name(&spec.from, &to);
         for site in to.iter().copied().chain([spec.from.as_str()]) {
             if !self.sites.contains_key(&SiteId::of(site)) {
-                return Err(format!("link {name} names the site {site:?}, which has no node"));
+                return Err(Invalid::LinkToEmptySite { name: &name, site }.text());
             }
         }
         if to.is_empty() || to.contains(&spec.from.as_str()) {
-            return Err(format!("link {name} must lead from one site to others"));
+            return Err(Invalid::LinkLeadsNowhere { name: &name }.text());
         }
         let from = SiteId::of(&spec.from);
         let joined = |site: &&&str| self.between.contains_key(&(from, SiteId::of(site)));
         if let Some(site) = to.iter().find(joined) {
-            return Err(format!("two links lead from {:?} to {site:?}", spec.from));
+            return Err(Invalid::ParallelLinks { from: &spec.from, site }.text());
         }
         let entry = LinkEntry {
             from,

@@ -16,6 +16,7 @@ use crate::{
     directory::Directory,
     ids::{EvacuationId, NodeId, SiteId},
     sorted::Map,
+    texts::Invalid,
     time::{Instant, milliseconds},
 };
 
@@ -316,39 +317,30 @@ impl Evacuations {
     ) -> Vec<String> {
         let mut reasons = Vec::new();
         if from_sites.is_empty() && from_hosts.is_empty() {
-            reasons.push("no source given: name at least one site or host".into());
+            reasons.push(Invalid::NoSource.text());
         }
         if to.is_empty() {
-            reasons.push("no destination given: name at least one site".into());
+            reasons.push(Invalid::NoDestination.text());
         }
         for site in to {
             if from_sites.contains(site) {
                 let name = directory.site_name(*site);
-                reasons.push(alloc::format!(
-                    "the destination {name} is also a source: name another site"
-                ));
+                reasons.push(Invalid::DestinationIsSource { name: &name }.text());
             }
         }
         for host in from_hosts {
             if let Some(site) = directory.site_of(*host)
                 && to.contains(&site)
             {
-                reasons.push(alloc::format!(
-                    "host {} is in the destination site {}: name another site",
-                    directory.name(*host),
-                    directory.site_name(site)
-                ));
+                let (host, site) = (directory.name(*host), directory.site_name(site));
+                reasons.push(Invalid::HostAtDestination { host: &host, site: &site }.text());
             }
         }
         if from_hosts.len() > NAMED {
-            reasons.push(alloc::format!(
-                "{} hosts given, but the limit is {NAMED}: name their site instead, or \
-                 evacuate them in batches",
-                from_hosts.len()
-            ));
+            reasons.push(Invalid::TooManyHosts { count: from_hosts.len(), limit: NAMED }.text());
         }
         if deadline_ms == Some(0) {
-            reasons.push("the deadline is already past".into());
+            reasons.push(Invalid::DeadlinePast.text());
         }
         reasons
     }

@@ -12,12 +12,12 @@ use crate::{
     output::NoticeKind,
     planted::Bug,
     sorted::Map,
-    texts::Status,
+    texts::{Fault, Status},
     vm::Vm,
 };
 
 /// Why the hypervisor counts as down from the start until it has answered once.
-const NOT_ANSWERED_YET: &str = "it has not answered yet";
+const NOT_ANSWERED_YET: &str = Fault::NotAnsweredYet.text();
 
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Host {

@@ -6,7 +6,7 @@ use crate::{
     effects::Effects,
     ids::{Incarnation, NodeId, SiteId},
     output::NoticeKind,
-    texts::Status,
+    texts::{Rejection, Status},
     time::Instant,
 };
 
@@ -22,9 +22,9 @@ pub(crate) struct Local {
 
 impl Local {
     /// Reports a message that was not accepted.
-    pub(crate) fn reject(&self, from: NodeId, why: &str, fx: &mut Effects) {
+    pub(crate) fn reject(&self, from: NodeId, why: Rejection<'_>, fx: &mut Effects) {
         let name = self.directory.name(from);
-        let text = Status::MessageRejected { name: &name, why }.text();
+        let text = Status::MessageRejected { name: &name, why: &why.text() }.text();
         fx.notice(NoticeKind::Rejected, text);
     }
 }

@@ -19,7 +19,7 @@ use self::{
 use crate::{
     evacuation::Record,
     ids::{EvacuationId, GroupId, Incarnation, LinkId, MoveId, NodeId, VmId},
-    problem,
+    texts::{Fault, Status},
     units::BytesPerSec,
     vm::{Copy, LEAST_LEFT, Outcome, RunState, Vm, precopy_time},
 };
@@ -173,24 +173,24 @@ impl Hindrance {
     /// What it is that does not work.
     pub fn what(self) -> &'static str {
         match self {
-            Self::Journal => "journal",
-            Self::Carrier => "carrier",
+            Self::Journal => Fault::Journal.text(),
+            Self::Carrier => Fault::Carrier.text(),
         }
     }
 
     /// Completes a message about this fault with the next step and the code.
     pub(crate) fn problem(self, what: &str) -> String {
         match self {
-            Self::Journal => problem!(JournalFailed, "{what}; check the disk of state_dir there"),
-            Self::Carrier => problem!(CarrierFailed, "{what}; see `journalctl -u lifeboat` there"),
+            Self::Journal => Status::JournalFailedThere { what }.text(),
+            Self::Carrier => Status::CarrierFailedThere { what }.text(),
         }
     }
 
     /// What is wrong with that.
     pub fn wrong(self) -> &'static str {
         match self {
-            Self::Journal => "cannot be written",
-            Self::Carrier => "cannot be started",
+            Self::Journal => Fault::Unwritable.text(),
+            Self::Carrier => Fault::Unstartable.text(),
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     message::Direct,
     output::{NoticeKind, Output},
     planted::Bug,
-    texts::{Handover, Transfer},
+    texts::{Handover, Refusal, Transfer},
     time::{Instant, milliseconds},
     vm::{Copy, RunState, Vm},
 };
@@ -512,10 +512,7 @@ impl Arrival {
             (false, _) => (Phase::Expected, None),
             (true, true) => (Phase::Complete { since: now }, None),
             // The former life may have died before its definition was here.
-            (true, false) => (
-                Phase::Preparing,
-                Some("its daemon restarted while preparing the migration".into()),
-            ),
+            (true, false) => (Phase::Preparing, Some(Refusal::DaemonRestarted.into())),
         };
         Self {
             phase,

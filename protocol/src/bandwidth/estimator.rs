@@ -173,9 +173,10 @@ impl Bandwidth<'_, &mut State> {
                     let name =
                         self.local.directory.link(link).map_or("", |entry| entry.name.as_str());
                     let estimate = capacity.value().0 / 125_000;
-                    let beside =
-                        if capacity.gives_way() { ", excluding other traffic" } else { "" };
-                    let text = Status::CapacityEstimated { name, estimate, beside }.text();
+                    let text = match capacity.gives_way() {
+                        true => Status::SpareCapacityEstimated { name, estimate }.text(),
+                        false => Status::CapacityEstimated { name, estimate }.text(),
+                    };
                     fx.notice(NoticeKind::Link, text);
                 }
             }

@@ -21,6 +21,7 @@ use crate::{
     output::Output,
     planted::Bug,
     sorted::Map,
+    texts::Rejection,
     time::{Instant, nanoseconds},
     wire,
 };
@@ -318,7 +319,7 @@ impl Replicated {
     fn read(record: &Record) -> Result<Self, String> {
         let report: Self = wire::decode(&record.body).map_err(|error| error.to_string())?;
         if report.key() != (record.slot, record.version) {
-            return Err("a replicated record does not match its header".into());
+            return Err(Rejection::HeaderMismatch.text());
         }
         Ok(report)
     }

@@ -15,7 +15,7 @@ use crate::{
     effects::Effects,
     message::Direct,
     output::{Escalation, Guest, NoticeKind, Output},
-    texts::Transfer,
+    texts::{Cause, Transfer},
     time::Instant,
     vm::{Copy, RunState},
 };
@@ -131,7 +131,7 @@ impl Departure {
         }
         self.closed = true;
         fx.out(Output::CloseMove { id: self.id });
-        self.decide(now, "its destination was declared dead".into(), fx);
+        self.decide(now, Cause::DestinationDeclaredDead.into(), fx);
         self.destination_has(now, Copy::Absent, false, fx);
     }
 }

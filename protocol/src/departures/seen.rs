@@ -9,7 +9,7 @@ use crate::{
     journal::Decided,
     message::Direct,
     output::{Guest, NoticeKind, Output},
-    texts::{Handover, Transfer},
+    texts::{Cause, Handover, Transfer},
     time::Instant,
     vm::{Copy, RunState},
 };
@@ -35,7 +35,7 @@ impl Departure {
                     Copy::Absent => self.gone(now, fx),
                     Copy::Running | Copy::Paused | Copy::Switching => {
                         self.keep(now, fx);
-                        let reason = "it was started here while its definition moved";
+                        let reason = Cause::StartedAtSource;
                         return Ended::Failed(reason.into());
                     }
                     Copy::ShutOff | Copy::MovedAway | Copy::Incoming | Copy::Ahead => {
@@ -49,7 +49,7 @@ impl Departure {
                             since,
                             looked_at: now,
                             there: None,
-                            reason: "its definition is still here".into(),
+                            reason: Cause::StillDefined.into(),
                         };
                         fx.out_after_durable(Output::Forget { id: self.id });
                     }

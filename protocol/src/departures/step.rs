@@ -12,7 +12,7 @@ use crate::{
     message::Direct,
     output::{Guest, NoticeKind, Output},
     pause::Pause,
-    texts::{Handover, Transfer},
+    texts::{Cause, Handover, Transfer},
     time::{Instant, milliseconds},
     tuning::Tuning,
     units::BytesPerSec,
@@ -228,7 +228,7 @@ impl Departure {
             DepartureEvent::GuestResumed if open => {
                 self.ran_on = true;
                 self.tell_guest(Guest::Runs, fx);
-                self.decide(now, "the guest resumed at the source".into(), fx);
+                self.decide(now, Cause::ResumedAtSource.into(), fx);
             }
             DepartureEvent::SourceGone
             | DepartureEvent::ProcessExited
@@ -236,22 +236,18 @@ impl Departure {
                 if open && self.vm.is_only_disks() =>
             {
                 self.close_way(fx);
-                self.decide(now, "the file transfer ended".into(), fx);
+                self.decide(now, Cause::FileTransferEnded.into(), fx);
             }
             DepartureEvent::SourceGone if open && !self.ran_on => self.gone(now, fx),
             DepartureEvent::SourceGone if open => {
-                self.decide(
-                    now,
-                    "the guest's process exited after resuming at the source".into(),
-                    fx,
-                );
+                self.decide(now, Cause::ExitedAfterResuming.into(), fx);
             }
             DepartureEvent::ProcessExited if open => {
                 self.exited = true;
                 if self.is_given_away() {
                     self.gone(now, fx);
                 } else {
-                    self.decide(now, "the guest's process has exited".into(), fx);
+                    self.decide(now, Cause::Exited.into(), fx);
                     fx.send(self.to, Direct::Ask { id: self.id, offline: false });
                 }
             }
@@ -259,7 +255,7 @@ impl Departure {
                 self.decide(now, reason, fx);
             }
             DepartureEvent::JobEnded(Ok(())) if open => {
-                self.decide(now, "the migration ended".into(), fx);
+                self.decide(now, Cause::MigrationEnded.into(), fx);
             }
             DepartureEvent::CarrierClosed(reason) if open => {
                 self.closed = true;
@@ -295,7 +291,7 @@ impl Departure {
 
     /// The same where nobody said that the migration is over.
     pub(super) fn decide_in_silence(&mut self, now: Instant, fx: &mut Effects) {
-        self.decide(now, "the hypervisor stopped reporting on this migration".into(), fx);
+        self.decide(now, Cause::HypervisorSilent.into(), fx);
         self.may_flow = true;
     }
 
@@ -382,7 +378,7 @@ pub(crate) fn restored(
                 since: now,
                 looked_at: now,
                 there: None,
-                reason: "the source daemon restarted".into(),
+                reason: Cause::SourceRestarted.into(),
             }
         }
     };

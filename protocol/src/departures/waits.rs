@@ -11,7 +11,7 @@ use crate::{
     output::{Escalation, NoticeKind, Output},
     pause::FIRST_PAUSE_MS,
     planted::Bug,
-    texts::Transfer,
+    texts::{Cause, Transfer},
     time::Instant,
     tuning::Tuning,
     units::BytesPerSec,
@@ -65,8 +65,8 @@ impl Departure {
             }
             Phase::Reserving { asked_at, since, preparing } => {
                 let (within, why) = match preparing {
-                    true => (PREPARE_WITHIN, "the destination was not ready in time"),
-                    false => (RESERVE_WITHIN, "the destination does not answer"),
+                    true => (PREPARE_WITHIN, Cause::PreparationTimedOut),
+                    false => (RESERVE_WITHIN, Cause::ReservationTimedOut),
                 };
                 if destination_lost
                     || now.since(*since) > within.max(round_trip * RESERVE_ROUND_TRIPS)
@@ -80,7 +80,7 @@ impl Departure {
                 }
             }
             Phase::Beginning { since, .. } if now.since(*since) > BEGIN_WITHIN => {
-                self.decide(now, "the hypervisor did not confirm the start".into(), fx);
+                self.decide(now, Cause::StartUnconfirmed.into(), fx);
             }
             // Its word that it began may have been lost: until it is known the move has no tokens.
             Phase::Beginning { looked_at, .. }
@@ -94,7 +94,7 @@ impl Departure {
                     && config.planted(Bug::LostReplyIsFailure) =>
             {
                 self.keep(now, fx);
-                return Ended::Failed("the hypervisor stopped reporting on this migration".into());
+                return Ended::Failed(Cause::HypervisorSilent.into());
             }
             Phase::Moving | Phase::Switching if now.since(self.heard_at) > SILENT_FOR => {
                 self.heard_at = now;
@@ -220,7 +220,7 @@ impl Departure {
         self.patience.next_step();
         let what = match step {
             Escalation::Downtime(_) => Transfer::LongerDowntime { longest }.text(),
-            _ => "pausing it to copy the rest".into(),
+            _ => Transfer::StopAndCopy.text(),
         };
         self.tell(
             fx,

@@ -17,7 +17,7 @@ use crate::{
     ids::{NodeId, VmId},
     output::{Notice, NoticeKind, Output},
     sorted::{Map, Set},
-    texts::{Blocker, Handover},
+    texts::{Blocker, Handover, list},
     time::Instant,
 };
 
@@ -47,7 +47,7 @@ pub(crate) struct Duplicate {
 
 /// That a VM runs twice, and what to do.
 pub fn runs_twice(name: &str, hosts: &[String]) -> String {
-    Handover::RunsTwice { name, hosts: &hosts.join(" and ") }.text()
+    Handover::RunsTwice { name, hosts: &list::all(hosts) }.text()
 }
 
 /// Why a VM does not move that others say to run.

@@ -16,6 +16,7 @@ use crate::{
     membership::Liveness,
     message::Inventory,
     sorted::Map,
+    texts::Rejection,
     time::Instant,
 };
 
@@ -132,7 +133,7 @@ impl Inventories<'_, &mut State> {
         fx: &mut Effects,
     ) -> bool {
         if inventory.vms.len() > INVENTORY_PART || inventory.part >= inventory.parts {
-            self.local.reject(from, "its inventory has inconsistent part numbers", fx);
+            self.local.reject(from, Rejection::InconsistentParts, fx);
             return false;
         }
         // It may tell what its hypervisor said before it fell silent.

@@ -17,7 +17,7 @@ use crate::{
         known::{KnownInventory, is_certain},
     },
     sorted::{Map, Set},
-    texts::Blocker,
+    texts::{Blocker, list},
     time::Instant,
     vm::{RunState, Vm},
 };
@@ -114,7 +114,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             .filter(|node| **node != self.local.me)
             .map(|node| self.local.directory.name(*node))
             .collect();
-        let others = others.join(" and ");
+        let others = list::all(&others);
         Some(match self.host.vms().get(&vm).map(|vm| vm.state) {
             Some(RunState::Running | RunState::Paused) => runs_too(&others),
             Some(RunState::ShutOff) | None => Blocker::StaleDefinition { others: &others }.text(),

@@ -1,6 +1,6 @@
 //! Handles the messages between the two ends of a migration, and the hypervisor's answers about a VM.
 
-use alloc::{format, vec::Vec};
+use alloc::vec::Vec;
 use core::ops::Deref;
 
 use super::{Migrations, State};
@@ -16,7 +16,7 @@ use crate::{
     message::Direct,
     output::Output,
     planted::Bug,
-    texts::Blocker,
+    texts::{Blocker, Refusal, Rejection},
     time::{Instant, milliseconds},
     vm::{Copy, RunState, Vm},
 };
@@ -48,10 +48,10 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             && !self.local.config.planted(Bug::ArrivesWhileEvacuated)
         {
             let by = self.requests.evacuations().covering(self.local.me, self.local.site).next();
-            let by = by.map(|known| format!(" by evacuation {}", known.record.id));
-            Some(Blocker::Drained { by: &by.unwrap_or_default() }.text())
+            let by = by.map(|known| Blocker::DrainedByEvacuation { id: known.record.id });
+            Some(by.unwrap_or(Blocker::Drained).text())
         } else if self.host.is_stopping() {
-            Some("its daemon is stopping".into())
+            Some(Refusal::DaemonStopping.into())
         } else {
             None
         };
@@ -97,7 +97,7 @@ impl Migrations<'_, &mut State> {
             {
                 self.receive_from_destination(now, from, id, direct, fx);
             }
-            _ => self.local.reject(from, "it refers to another host's migration", fx),
+            _ => self.local.reject(from, Rejection::ForeignMigration, fx),
         }
     }
 
@@ -111,12 +111,12 @@ impl Migrations<'_, &mut State> {
     ) {
         if let Direct::Reserve { evacuation, vm, definition, .. } = direct {
             if vm.id != id.vm {
-                return self.local.reject(from, "its reservation names two different VMs", fx);
+                return self.local.reject(from, Rejection::TwoVms, fx);
             }
             let mut room = self.admission(now, vm.id, from);
             if vm.is_only_disks() && self.state.stale_definitions.contains_key(&vm.id) {
                 // A definition would pass for the sign that its disks have come.
-                room.refusal.get_or_insert("an earlier attempt is still being cleaned up".into());
+                room.refusal.get_or_insert(Refusal::CleaningUp.into());
             }
             let asked = Arrival::asked_for(now, id, evacuation, vm, definition);
             self.state.arrivals.asked(now, asked, &room, fx);
@@ -164,7 +164,7 @@ impl Migrations<'_, &mut State> {
                     fx.out(Output::Look { vm: id.vm });
                 }
                 Direct::Renew { .. } => {
-                    let answer = Err("the reservation no longer exists".into());
+                    let answer = Err(Refusal::ReservationGone.into());
                     fx.send(from, Direct::Reserved { id, answer });
                 }
                 _ => {}

@@ -1,6 +1,6 @@
 //! Acts on the end of an outgoing migration: records its outcome, or schedules a retry.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State, local_vms::ended_on_its_way};
@@ -13,7 +13,7 @@ use crate::{
     journal::{Decided, Key, Value},
     output::NoticeKind,
     sorted::Map,
-    texts::Transfer,
+    texts::{Blocker, Cause, NextStep, Transfer},
     time::{Instant, milliseconds, nanoseconds},
     vm::{Outcome, RunState},
 };
@@ -205,16 +205,8 @@ impl Migrations<'_, &mut State> {
             Some(GivingUp::StandsStill) => Transfer::NoData { there: &there }.text(),
             Some(GivingUp::SlowLink) => Transfer::SlowLink { there: &there }.text(),
             Some(GivingUp::PausedTooLong) => Transfer::DowntimeExceeded { there: &there }.text(),
-            Some(GivingUp::Outruns(Remedy::PostCopy)) => {
-                "the guest dirties memory faster than it is sent, so the next attempt uses \
-                 post-copy"
-                    .into()
-            }
-            Some(GivingUp::Outruns(_)) => {
-                "the guest dirties memory faster than it is sent, so the next attempt \
-                 throttles it"
-                    .into()
-            }
+            Some(GivingUp::Outruns(Remedy::PostCopy)) => Cause::NeedsPostCopy.into(),
+            Some(GivingUp::Outruns(_)) => Cause::NeedsThrottling.into(),
             Some(GivingUp::Asked) | None => reason,
         };
         let stood_still = giving_up == Some(GivingUp::StandsStill);
@@ -248,10 +240,10 @@ impl Migrations<'_, &mut State> {
         self.pardon_destinations(now, vm);
         let Some(retry) = self.state.retries.get_mut(&vm) else { return };
         let next = match (wanted, self.state.eligibility.is_in_use()) {
-            (false, _) => "it stays on this host, see `lifeboat vms`",
+            (false, _) => NextStep::Stays,
             // Whether the failure is held is decided later, when the destination has rolled back.
-            (true, true) => "`lifeboat vms` shows whether it will be retried",
-            (true, false) => "it will be retried, see `lifeboat vms`",
+            (true, true) => NextStep::MayRetry,
+            (true, false) => NextStep::Retries,
         };
         let code = match giving_up {
             Some(GivingUp::Silence) => Code::HostUnreachable,
@@ -265,7 +257,8 @@ impl Migrations<'_, &mut State> {
             code.tag(Transfer::Failed { name: &name, there: &there, reason: &reason, next }.text());
         // Why a move was given up names its destination already.
         let is_named = !matches!(giving_up, None | Some(GivingUp::Asked));
-        retry.reason = if is_named { reason } else { format!("{there}: {reason}") };
+        retry.reason =
+            if is_named { reason } else { Blocker::Host { host: &there, why: &reason }.text() };
         if tells {
             fx.vm_notice(NoticeKind::Failed, vm, evacuation, text);
         }

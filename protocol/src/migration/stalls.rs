@@ -9,7 +9,7 @@ use crate::{
     effects::Effects,
     ids::{LinkId, NodeId, VmId},
     output::NoticeKind,
-    texts::Transfer,
+    texts::{Transfer, list},
     time::Instant,
     units::BytesPerSec,
 };
@@ -95,7 +95,7 @@ impl Migrations<'_, &mut State> {
         if stands_long && !core::mem::replace(&mut departure.told_still, true) {
             let evacuation = departure.evacuation;
             let departure = departure.clone();
-            let why = self.outgoing_problems(now, &departure).join("; ");
+            let why = list::clauses(&self.outgoing_problems(now, &departure));
             let text = Transfer::Stalled { vm: &departure.vm.name, why: &why }.text();
             fx.vm_notice(NoticeKind::Failed, vm, evacuation, text);
         }

@@ -3,7 +3,7 @@
 //! It says no more than is known. A guest that is paused because one end does not answer is in doubt, with the reason
 //! and the way out.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
 use super::{Migrations, State};
@@ -15,7 +15,7 @@ use crate::{
     membership::Liveness,
     message::VmState,
     output::NoticeKind,
-    texts::{Handover, Transfer},
+    texts::{Cause, Handover, HeldCopy, StallPhase, Transfer, Virsh, list},
     time::Instant,
     vm::RunState,
 };
@@ -47,17 +47,15 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         if self.is_unconfirmed(now, departure) {
             let me = self.local.directory.name(self.local.me);
             let third = self.claimant(departure.id.vm, departure.to);
-            let state = match departure.vm.state {
-                RunState::Running => ", so it runs there or is paused until that daemon returns",
-                RunState::Paused | RunState::ShutOff => "",
-            };
+            let was_running = departure.vm.state == RunState::Running;
             return alloc::vec![match third.map(|node| self.local.directory.name(node)) {
                 Some(third) if silent =>
                     Handover::WithheldFromUnreachable { third: &third, to: &to, me: &me }.text(),
                 Some(third) => Handover::Withheld { third: &third, to: &to }.text(),
                 None if departure.lost_there => Handover::CopyLostThere { to: &to }.text(),
-                None if silent =>
-                    Handover::UnconfirmedByUnreachable { to: &to, state, me: &me }.text(),
+                None if silent && was_running =>
+                    Handover::MayRunOnUnreachable { to: &to, me: &me }.text(),
+                None if silent => Handover::UnconfirmedByUnreachable { to: &to, me: &me }.text(),
                 None => Handover::Unconfirmed { to: &to }.text(),
             }];
         }
@@ -72,9 +70,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             ],
             phase if departure.stands_still_long(now) => {
                 let how = match phase {
-                    _ if departure.ahead => "it already runs at the destination, but",
-                    Phase::Moving => "it is still on this host, and",
-                    _ => "the hypervisor reports no progress, and",
+                    _ if departure.ahead => StallPhase::PostCopy,
+                    Phase::Moving => StallPhase::PreCopy,
+                    _ => StallPhase::Other,
                 };
                 alloc::vec![Transfer::NoProgress { how, to: &to }.text()]
             }
@@ -92,9 +90,10 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             Phase::Deciding { reason, .. }
                 if self.outgoing_state(now, departure) == VmState::Unknown =>
             {
-                let whom =
-                    if silent { format!(", and {to} is unreachable") } else { String::new() };
-                alloc::vec![Handover::Deciding { to: &to, reason, whom: &whom }.text()]
+                alloc::vec![match silent {
+                    true => Handover::DecidingUnreachable { to: &to, reason }.text(),
+                    false => Handover::Deciding { to: &to, reason }.text(),
+                }]
             }
             _ => Vec::new(),
         }
@@ -148,11 +147,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             return stops.then(why).into_iter().collect();
         }
         let (copy, start, remove) = match arrival.vm.state {
-            RunState::ShutOff => ("the copy here is complete", "virsh start", "virsh undefine"),
-            _ => ("the copy here is complete and paused", "virsh resume", "virsh destroy"),
+            RunState::ShutOff => (HeldCopy::ShutOff, Virsh::Start, Virsh::Undefine),
+            _ => (HeldCopy::Paused, Virsh::Resume, Virsh::Destroy),
         };
         if arrival.withheld {
-            let others = self.running_beside(now, arrival.id.vm, self.local.me).join(" and ");
+            let others = list::all(&self.running_beside(now, arrival.id.vm, self.local.me));
             return alloc::vec![match others.is_empty() {
                 false => Handover::RevokedAndRunning { copy, others: &others, remove }.text(),
                 true => Handover::RevokedHere { copy, source: &source, remove, start }.text(),
@@ -160,7 +159,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         }
         if arrival.committed {
             let why = self.why_not_resumed(now, arrival);
-            let why = why.unwrap_or_else(|| "the hypervisor has not completed the handover".into());
+            let why = why.unwrap_or_else(|| Cause::HandoverIncomplete.into());
             return alloc::vec![Handover::NotResumed { copy, why: &why }.text()];
         }
         let waits = Handover::AwaitsCommit { copy, source: &source }.text();
@@ -206,7 +205,7 @@ impl Migrations<'_, &mut State> {
         let departure = self.state.departures.get(vm).filter(|one| !one.told_waits);
         let waits = |one: &&Departure| self.is_unconfirmed(now, one);
         let Some(departure) = departure.filter(waits) else { return };
-        let why = self.outgoing_problems(now, departure).join("; ");
+        let why = list::clauses(&self.outgoing_problems(now, departure));
         let text = Handover::InDoubt { vm: &departure.vm.name, why: &why }.text();
         fx.vm_notice(NoticeKind::Unknown, vm, departure.evacuation, text);
         if let Some(departure) = self.state.departures.get_mut(vm) {

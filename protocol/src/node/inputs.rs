@@ -5,13 +5,13 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
+    codes::Code,
     command::Command,
     effects::Effects,
     evacuation::{Evacuations, Record, State},
     input::Input,
     output::NoticeKind,
-    problem,
-    texts::Status,
+    texts::{Rejection, Status},
     time::Instant,
 };
 
@@ -34,7 +34,7 @@ impl Node {
             | Input::Inventoried { from, .. }
                 if from == self.local.me || self.local.directory.node(from).is_none() =>
             {
-                self.local.reject(from, "the sender is not another listed node", fx);
+                self.local.reject(from, Rejection::UnknownSender, fx);
             }
             Input::Received { from, bytes } => changes_peers = self.received(now, from, &bytes, fx),
             Input::Heard { from, heartbeat } => {
@@ -113,7 +113,7 @@ impl Node {
                     deadline_ms,
                 );
                 if let Some(reason) = refusals.first() {
-                    return fx.notice(NoticeKind::Rejected, problem!(Usage, "{reason}"));
+                    return fx.notice(NoticeKind::Rejected, Code::Usage.tag(reason));
                 }
                 let record = Record {
                     id,

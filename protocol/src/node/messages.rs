@@ -1,6 +1,9 @@
 //! Routes the parts of other hosts' messages to the components.
 
-use alloc::{format, string::String, sync::Arc};
+use alloc::{
+    string::{String, ToString},
+    sync::Arc,
+};
 use core::time::Duration;
 
 use super::Node;
@@ -10,6 +13,7 @@ use crate::{
     ids::NodeId,
     membership::Stale,
     message::{Addressed, Heartbeat, Inventory, Message},
+    texts::Rejection,
     time::{Instant, milliseconds},
     wire,
 };
@@ -27,7 +31,7 @@ impl Node {
         if is_batch(bytes) {
             return validate_batch(bytes);
         }
-        wire::decode::<Message>(bytes).map(drop).map_err(|error| format!("{error}"))
+        wire::decode::<Message>(bytes).map(drop).map_err(|error| error.to_string())
     }
 
     /// Returns whether the message may change whom this host sends heartbeats to. Most that a steward gets do not.
@@ -43,7 +47,9 @@ impl Node {
             return true;
         }
         match wire::decode::<Message>(bytes) {
-            Err(error) => self.local.reject(from, &format!("{error}"), fx),
+            Err(error) => {
+                self.local.reject(from, Rejection::Malformed { error: &error.to_string() }, fx)
+            }
             Ok(Message::Heartbeat(heartbeat)) => {
                 self.heartbeat(now, from, &Arc::new(heartbeat), Duration::ZERO, fx);
             }
@@ -96,8 +102,7 @@ impl Node {
             Ok(received) => received,
             Err(Stale::OldNumber) => return false,
             Err(Stale::FormerLife) => {
-                let why = "it is from an earlier incarnation of that node (if its clock is behind, set it and restart its daemon)";
-                self.local.reject(from, why, fx);
+                self.local.reject(from, Rejection::EarlierIncarnation, fx);
                 return false;
             }
         };
@@ -117,7 +122,9 @@ impl Node {
     fn batch(&mut self, now: Instant, from: NodeId, bytes: &[u8], fx: &mut Effects) {
         let updates = match self.cluster.receive_batch(now, from, bytes, fx) {
             Ok(updates) => updates,
-            Err(why) => return self.local.reject(from, &why, fx),
+            Err(error) => {
+                return self.local.reject(from, Rejection::Malformed { error: &error }, fx);
+            }
         };
         for Update { host, written_at, report } in updates {
             match report {

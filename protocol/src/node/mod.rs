@@ -13,7 +13,10 @@ mod pace;
 mod step;
 mod wiring;
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{
+    string::{String, ToString},
+    vec::Vec,
+};
 
 use self::{inputs::is_routine, pace::Pace};
 use crate::{
@@ -34,6 +37,7 @@ use crate::{
     report::{deadlines::DeadlineWarnings, publisher::Publisher},
     requests::Requests,
     scheduler,
+    texts::Invalid,
     time::Instant,
 };
 
@@ -72,9 +76,7 @@ impl Node {
         journal: &[(Vec<u8>, Vec<u8>)],
     ) -> Result<Self, String> {
         config.check()?;
-        let site = directory
-            .site_of(me)
-            .ok_or_else(|| String::from("this node is not listed in the cluster file"))?;
+        let site = directory.site_of(me).ok_or_else(|| Invalid::NotListed.text())?;
         let local = Local { me, site, incarnation, config, directory, started_at: now };
         let mut node = Self {
             outbox: Outbox::new(now),
@@ -102,14 +104,14 @@ impl Node {
         let mut fx = Effects::default();
         for (key, value) in journal {
             let entry = journal::read(key, value)
-                .map_err(|error| format!("the journal has an unreadable record: {error}"))?;
+                .map_err(|error| Invalid::UnreadableRecord { error: &error.to_string() }.text())?;
             let is_well_formed = match entry.0 {
                 Key::Evacuation(_) | Key::Outcome(..) => self.requests.restore(now, entry),
                 Key::Due(..) | Key::Manifest(_) | Key::Merged(..) => self.manifest.restore(entry),
                 _ => self.migration_mut().restore(now, entry, &mut fx),
             };
             if !is_well_formed {
-                return Err("a journal record does not match its key".into());
+                return Err(Invalid::RecordMismatch.text());
             }
         }
         self.flush(now, fx);

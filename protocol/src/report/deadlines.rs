@@ -5,7 +5,7 @@
 //!   the contrary;
 //! - each host names its own VMs.
 
-use alloc::{format, string::String, vec::Vec};
+use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use super::{
@@ -18,7 +18,7 @@ use crate::{
     ids::{EvacuationId, VmId},
     output::{Notice, NoticeKind, Output},
     sorted::{Map, Set},
-    texts::Status,
+    texts::{Status, list},
     time::{Instant, milliseconds},
 };
 
@@ -72,17 +72,13 @@ impl Late {
 /// whether for the power of its host.
 pub fn not_in_time<'a>(late: impl Iterator<Item = (&'a str, u64, bool)>) -> String {
     let late = late.map(|(name, by_ms, is_power)| {
-        let what = if is_power { "its host loses power" } else { "the deadline" };
-        format!("{name} ({}s after {what})", by_ms.div_ceil(1000))
+        let seconds = by_ms.div_ceil(1000);
+        match is_power {
+            true => Status::LateForPower { name, seconds }.text(),
+            false => Status::LateForDeadline { name, seconds }.text(),
+        }
     });
-    Status::ExpectedLate { vms: &listed(late.collect()) }.text()
-}
-
-/// As many names as a person reads.
-fn listed(names: Vec<String>) -> String {
-    let more = names.len().saturating_sub(NAMED);
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    format!("{}{more}", names[..names.len().min(NAMED)].join(", "))
+    Status::ExpectedLate { vms: &list::first(&late.collect::<Vec<_>>(), NAMED) }.text()
 }
 
 impl DeadlineWarnings {
@@ -131,7 +127,7 @@ impl DeadlineWarnings {
             say(not_in_time(late));
         }
         if !after_all.is_empty() {
-            say(Status::InTimeAgain { vms: &listed(after_all) }.text());
+            say(Status::InTimeAgain { vms: &list::first(&after_all, NAMED) }.text());
         }
     }
 }

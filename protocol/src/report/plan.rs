@@ -4,7 +4,7 @@
 //! has heard, walked through one VM at a time at the estimated capacity. Every VM that cannot go
 //! is there with all its reasons.
 
-use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::time::Duration;
 
 use super::Report;
@@ -18,7 +18,7 @@ use crate::{
     preflight::{Bookings, Verdict, Verdicts},
     scheduler::{blockers::Refusals, packing::places},
     sorted::Map,
-    texts::{Blocker, Status},
+    texts::{Blocker, Status, list},
     time::{Instant, milliseconds},
     units::BytesPerSec,
     vm::{RunState, precopy_time},
@@ -325,13 +325,16 @@ impl Report<'_> {
         let mut first = all.next()?;
         let others = beside(&first);
         if first.one.state != VmState::Unknown && !others.is_empty() {
-            first.stays(alloc::vec![runs_too(&others.join(" and "))]);
+            first.stays(alloc::vec![runs_too(&list::all(&others))]);
             return Some(first);
         }
         for other in all {
             let host = self.local.directory.name(other.source);
-            let mut reasons: Vec<String> =
-                other.reasons.iter().map(|reason| format!("on {host}: {reason}")).collect();
+            let mut reasons: Vec<String> = other
+                .reasons
+                .iter()
+                .map(|reason| Blocker::OnHost { host: &host, reason }.text())
+                .collect();
             if reasons.is_empty() {
                 reasons.push(Blocker::AlsoListed { host: &host }.text());
             }

@@ -10,6 +10,7 @@ use crate::{
     local::Local,
     message::{Inventory, InventoryVm},
     planted::Bug,
+    texts::Blocker,
     time::Instant,
     vm::Outcome,
     wire,
@@ -30,7 +31,7 @@ fn parts_of(vms: &[InventoryVm]) -> Vec<Vec<InventoryVm>> {
         if vm.reasons.len() > REASONS_TOLD {
             let more = vm.reasons.len() - REASONS_TOLD;
             vm.reasons.truncate(REASONS_TOLD);
-            vm.reasons.push(alloc::format!("and {more} more"));
+            vm.reasons.push(Blocker::More { more }.text());
         }
         let length = wire::encode(&vm).len();
         bytes += length;

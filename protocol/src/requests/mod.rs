@@ -15,7 +15,7 @@ use crate::{
     output::{NoticeKind, Output},
     planted::Bug,
     sorted::{ByNode, Map, Set},
-    texts::Status,
+    texts::{Change, Status},
     time::{Instant, milliseconds},
     vm::Outcome,
 };
@@ -90,9 +90,9 @@ impl Requests {
         fx.urgent();
         fx.emit(Event::EvacuationChanged { is_active: record.state == State::Active });
         let what = match record.state {
-            State::Active => "has started",
-            State::Cancelled => "is cancelled: migrations in progress will finish",
-            State::Aborted => "is cancelled: migrations in progress are aborted",
+            State::Active => Change::Started,
+            State::Cancelled => Change::Cancelled,
+            State::Aborted => Change::Aborted,
         };
         fx.out(Output::Notice(crate::output::Notice {
             kind: NoticeKind::Evacuation,

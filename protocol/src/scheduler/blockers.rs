@@ -1,7 +1,6 @@
 //! Explains why a VM of a drained host does not migrate.
 
 use alloc::{
-    format,
     string::{String, ToString},
     vec::Vec,
 };
@@ -16,7 +15,7 @@ use crate::{
     message::HostReport,
     migration::{self, results::Retry, targets::Target},
     output::NoticeKind,
-    texts::Blocker,
+    texts::{Blocker, list},
     time::Instant,
     vm::Vm,
 };
@@ -48,12 +47,8 @@ impl Refusals {
 
     pub(crate) fn into_reasons(self) -> Vec<String> {
         let reason = |(why, hosts): (String, Vec<String>)| match hosts.as_slice() {
-            [host] => format!("{host}: {why}"),
-            hosts if hosts.len() <= NAMED => format!("each of {}: {why}", hosts.join(", ")),
-            hosts => {
-                let more = hosts.len() - NAMED;
-                format!("each of {} and {more} more: {why}", hosts[..NAMED].join(", "))
-            }
+            [host] => Blocker::Host { host, why: &why }.text(),
+            hosts => Blocker::EachHost { hosts: &list::first(hosts, NAMED), why: &why }.text(),
         };
         self.0.into_iter().map(reason).collect()
     }
@@ -197,8 +192,8 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             [] => return None,
             [id] => Blocker::OneEvacuation { id }.text(),
             all => {
-                let cancels = all.iter().map(|id| format!("`lifeboat cancel {id}`"));
-                let cancels = cancels.collect::<Vec<_>>().join(" and ");
+                let cancels = all.iter().map(|id| Blocker::CancelCommand { id }.text());
+                let cancels = list::all(&cancels.collect::<Vec<_>>());
                 Blocker::SeveralEvacuations { count: all.len(), cancels: &cancels }.text()
             }
         })
@@ -246,8 +241,8 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
                 self.state.blocked_since.insert(vm, since);
                 continue;
             }
-            let text = Blocker::Blocked { name: &name, reasons: &reasons.join("; ") }.text();
-            self.migration.note_blocked(vm, reasons.join("; "));
+            let text = Blocker::Blocked { name: &name, reasons: &list::clauses(&reasons) }.text();
+            self.migration.note_blocked(vm, list::clauses(&reasons));
             fx.vm_notice(NoticeKind::Failed, vm, id, text);
         }
     }
@@ -262,7 +257,7 @@ mod tests {
         let mut all = Refusals::default();
         all.add("b0", "it is full".into());
         for number in 1..8 {
-            all.add(&format!("b{number}"), "it is not heard".into());
+            all.add(&alloc::format!("b{number}"), "it is not heard".into());
         }
         let expect = ["b0: it is full", "each of b1, b2, b3, b4 and 3 more: it is not heard"];
         assert_eq!(all.into_reasons(), expect);

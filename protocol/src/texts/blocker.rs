@@ -1,5 +1,7 @@
 //! Why a VM cannot migrate, or a host does not take it.
 
+use crate::ids::EvacuationId;
+
 texts! {
     Blocker<'a>:
 
@@ -13,7 +15,8 @@ texts! {
          unwanted",
     HypervisorFailed { reason: &'a str } => "its hypervisor does not answer: {reason}",
     ReportedRunning { host: &'a str } => "the VM is reported running on {host}",
-    Drained { by: &'a str } => "it is drained{by}",
+    Drained => "it is drained",
+    DrainedByEvacuation { id: EvacuationId } => "it is drained by evacuation {id}",
     NameTaken { name: &'a str } [NameTaken] =>
         "another VM with the same name, {name}, would arrive there; rename one of them",
     FileInUse { other: &'a str, path: &'a str } [FileInUse] =>
@@ -56,5 +59,22 @@ texts! {
         "evacuation {id}; to reopen it, run `lifeboat cancel {id}`",
     SeveralEvacuations { count: usize, cancels: &'a str } =>
         "{count} evacuations; to reopen it, run {cancels}",
+    CancelCommand { id: &'a str } => "`lifeboat cancel {id}`",
+    Host { host: &'a str, why: &'a str } => "{host}: {why}",
+    EachHost { hosts: &'a str, why: &'a str } => "each of {hosts}: {why}",
+    OnHost { host: &'a str, reason: &'a str } => "on {host}: {reason}",
+    More { more: usize } => "and {more} more",
     Blocked { name: &'a str, reasons: &'a str } => "{name} is blocked: {reasons}",
+}
+
+phrases! {
+    /// Why a destination refuses or drops a reservation.
+    Refusal:
+
+    OtherMigrationOpen => "another host's migration of this VM is still open here",
+    UuidTaken => "a VM with this UUID already exists here",
+    DaemonRestarted => "its daemon restarted while preparing the migration",
+    DaemonStopping => "its daemon is stopping",
+    CleaningUp => "an earlier attempt is still being cleaned up",
+    ReservationGone => "the reservation no longer exists",
 }

@@ -71,35 +71,42 @@ texts! {
          the two copies",
     CopyLostThere { to: &'a str } [CopyLost] =>
         "{to} lost its complete copy; boot the VM from its disks with `virsh start`",
-    UnconfirmedByUnreachable { to: &'a str, state: &'a str, me: &'a str } [HandoverUnconfirmed] =>
-        "handed over to {to}, which is unreachable{state}; only if {to} is powered off for good, \
+    UnconfirmedByUnreachable { to: &'a str, me: &'a str } [HandoverUnconfirmed] =>
+        "handed over to {to}, which is unreachable; only if {to} is powered off for good, \
          run `lifeboat cancel --declare-dead {to}` on {me}, then boot it from its disks on \
          another host",
+    MayRunOnUnreachable { to: &'a str, me: &'a str } [HandoverUnconfirmed] =>
+        "handed over to {to}, which is unreachable, so it runs there or is paused until that \
+         daemon returns; only if {to} is powered off for good, run `lifeboat cancel \
+         --declare-dead {to}` on {me}, then boot it from its disks on another host",
     Unconfirmed { to: &'a str } [HandoverUnconfirmed] =>
         "handed over to {to}, which has not confirmed it; run `lifeboat events` on {to}",
     OrphanedCopy { to: &'a str } [OrphanedCopy] =>
         "it is not running here, and {to} has a complete paused copy from before this daemon \
          restarted; if this host lost power during the switchover, `virsh resume` that copy on \
          {to} (booting the VM here discards it)",
-    Deciding { to: &'a str, reason: &'a str, whom: &'a str } [VmInDoubt] =>
-        "checking the outcome of its migration to {to}: {reason}{whom}; do not start it, and \
+    Deciding { to: &'a str, reason: &'a str } [VmInDoubt] =>
+        "checking the outcome of its migration to {to}: {reason}; do not start it, and \
          watch `lifeboat status`",
+    DecidingUnreachable { to: &'a str, reason: &'a str } [VmInDoubt] =>
+        "checking the outcome of its migration to {to}: {reason}, and {to} is unreachable; do not \
+         start it, and watch `lifeboat status`",
     CopyLostHere { source: &'a str } [CopyLost] =>
         "{source} handed it over, but it is missing here; boot it from its disks with `virsh \
          start`",
-    RevokedAndRunning { copy: &'a str, others: &'a str, remove: &'a str } [CommitWithheld] =>
+    RevokedAndRunning { copy: HeldCopy, others: &'a str, remove: Virsh } [CommitWithheld] =>
         "{copy}, but {others} reports running the VM; `{remove}` the copy here",
-    RevokedHere { copy: &'a str, source: &'a str, remove: &'a str, start: &'a str } [CommitWithheld] =>
+    RevokedHere { copy: HeldCopy, source: &'a str, remove: Virsh, start: Virsh } [CommitWithheld] =>
         "{copy}: {source} withdrew its commit because this host was declared dead or the VM was \
          started elsewhere; if an unreachable host runs it, `{remove}` the copy here, and if \
          none does, `{start}` it",
-    NotResumed { copy: &'a str, why: &'a str } [ResumeFailed] =>
+    NotResumed { copy: HeldCopy, why: &'a str } [ResumeFailed] =>
         "{copy}: {why}; see `lifeboat events`",
-    AwaitsCommit { copy: &'a str, source: &'a str } =>
+    AwaitsCommit { copy: HeldCopy, source: &'a str } =>
         "{copy}, but {source} has not confirmed the handover",
     SourceHypervisorDown { waits: &'a str } [AwaitingCommit] =>
         "{waits} because its hypervisor does not answer; restart libvirt there",
-    SourceAlive { waits: &'a str, source: &'a str, start: &'a str } [AwaitingCommit] =>
+    SourceAlive { waits: &'a str, source: &'a str, start: Virsh } [AwaitingCommit] =>
         "{waits}; run `lifeboat status` on {source}, and if it lost power during the switchover \
          and the VM has not been started since, `{start}` it here",
     SourceStopped { waits: &'a str } [AwaitingCommit] =>
@@ -112,4 +119,22 @@ texts! {
         "{waits} and is unreachable; only if you know that {source} is powered off, run \
          `lifeboat cancel --declare-dead {source}` on {me}",
     InDoubt { vm: &'a str, why: &'a str } => "{vm} is in doubt: {why}",
+}
+
+phrases! {
+    /// The state of a complete copy at the destination.
+    HeldCopy:
+
+    ShutOff => "the copy here is complete",
+    Paused => "the copy here is complete and paused",
+}
+
+phrases! {
+    /// The command that starts or removes such a copy.
+    Virsh:
+
+    Start => "virsh start",
+    Resume => "virsh resume",
+    Undefine => "virsh undefine",
+    Destroy => "virsh destroy",
 }

@@ -5,8 +5,10 @@ use crate::ids::EvacuationId;
 texts! {
     Status<'a>:
 
-    CapacityEstimated { name: &'a str, estimate: u64, beside: &'a str } =>
-        "link {name}: estimated capacity {estimate}Mbit/s{beside}",
+    CapacityEstimated { name: &'a str, estimate: u64 } =>
+        "link {name}: estimated capacity {estimate}Mbit/s",
+    SpareCapacityEstimated { name: &'a str, estimate: u64 } =>
+        "link {name}: estimated capacity {estimate}Mbit/s, excluding other traffic",
     HostAlive { name: &'a str } => "{name} is alive",
     HostUnreachable { name: &'a str } [HostUnreachable] =>
         "{name} is unreachable; run `lifeboat doctor` there",
@@ -33,11 +35,38 @@ texts! {
         "the journal cannot be written, still waiting: {reason}; check the disk of state_dir",
     ExpectedLate { vms: &'a str } [DeadlineAtRisk] =>
         "expected to be late: {vms}; see `lifeboat report`, and shut down or reprioritise VMs",
+    LateForDeadline { name: &'a str, seconds: u64 } => "{name} ({seconds}s after the deadline)",
+    LateForPower { name: &'a str, seconds: u64 } =>
+        "{name} ({seconds}s after its host loses power)",
     InTimeAgain { vms: &'a str } => "{vms}: now expected to leave in time",
     PartFailed { part: &'a str, host: &'a str, wrong: &'a str } => "the {part} of {host} {wrong}",
-    EvacuationChanged { evacuation: EvacuationId, initiator: &'a str, what: &'a str } =>
+    JournalFailedThere { what: &'a str } [JournalFailed] =>
+        "{what}; check the disk of state_dir there",
+    CarrierFailedThere { what: &'a str } [CarrierFailed] =>
+        "{what}; see `journalctl -u lifeboat` there",
+    EvacuationChanged { evacuation: EvacuationId, initiator: &'a str, what: Change } =>
         "evacuation {evacuation} (requested on {initiator}) {what}",
     EvacuationConflict { other: EvacuationId, first: EvacuationId } [EvacuationConflict] =>
         "evacuation {other} conflicts with the earlier {first}, which drains its destination; if \
          that one is wrong, run `lifeboat cancel {first}` and evacuate again",
+}
+
+phrases! {
+    /// What has happened to an evacuation.
+    Change:
+
+    Started => "has started",
+    Cancelled => "is cancelled: migrations in progress will finish",
+    Aborted => "is cancelled: migrations in progress are aborted",
+}
+
+phrases! {
+    /// A part of a host, or what is wrong with it.
+    Fault:
+
+    NotAnsweredYet => "it has not answered yet",
+    Journal => "journal",
+    Carrier => "carrier",
+    Unwritable => "cannot be written",
+    Unstartable => "cannot be started",
 }

@@ -25,6 +25,7 @@ texts! {
     DefinitionUnreadable { reason: &'a str } => "its definition could not be read: {reason}",
     CarrierClosed { reason: &'a str } => "the carrier closed the connection: {reason}",
     LongerDowntime { longest: u64 } => "allowing up to {longest} ms of downtime",
+    StopAndCopy => "pausing it to copy the rest",
     Escalated { vm: &'a str, pass: u32, what: &'a str } =>
         "{vm} does not converge after {pass} passes over its memory: {what}",
     Yields { name: &'a str, pass: u32 } [NotConverging] =>
@@ -48,7 +49,7 @@ texts! {
     SlowLink { there: &'a str } => "the link to {there} has become slow, and another one is faster",
     DowntimeExceeded { there: &'a str } =>
         "the downtime limit was exceeded: throughput to {there} was lower than expected",
-    Failed { name: &'a str, there: &'a str, reason: &'a str, next: &'a str } =>
+    Failed { name: &'a str, there: &'a str, reason: &'a str, next: NextStep } =>
         "migration of {name} to {there} failed: {reason}; {next}",
     Stalled { vm: &'a str, why: &'a str } => "migration of {vm} has stalled: {why}",
     AwaitsHypervisor [HypervisorBusy] =>
@@ -58,7 +59,7 @@ texts! {
         "it runs on {to}, which is unreachable, and part of its memory is still here; restore \
          the link, or only if {to} is powered off for good, run `lifeboat cancel --declare-dead \
          {to}` on {vm}, then boot it from its disks",
-    NoProgress { how: &'a str, to: &'a str } [MigrationStalled] =>
+    NoProgress { how: StallPhase, to: &'a str } [MigrationStalled] =>
         "{how} no data is reaching {to}; check storage and the hypervisor on both hosts, and the \
          network with `lifeboat doctor`",
     DestinationUnreachable { to: &'a str } [HostUnreachable] =>
@@ -80,4 +81,46 @@ texts! {
         "{why}, so the guest here blocks on missing memory; only if {source} is powered off for \
          good, run `lifeboat cancel --declare-dead {source}` on {vm}, then boot it from its \
          disks",
+}
+
+phrases! {
+    /// Why an attempt ended, or why its outcome is being checked.
+    Cause:
+
+    DestinationDeclaredDead => "its destination was declared dead",
+    StartedAtSource => "it was started here while its definition moved",
+    StillDefined => "its definition is still here",
+    ResumedAtSource => "the guest resumed at the source",
+    FileTransferEnded => "the file transfer ended",
+    ExitedAfterResuming => "the guest's process exited after resuming at the source",
+    Exited => "the guest's process has exited",
+    MigrationEnded => "the migration ended",
+    HypervisorSilent => "the hypervisor stopped reporting on this migration",
+    SourceRestarted => "the source daemon restarted",
+    PreparationTimedOut => "the destination was not ready in time",
+    ReservationTimedOut => "the destination does not answer",
+    StartUnconfirmed => "the hypervisor did not confirm the start",
+    NeedsPostCopy =>
+        "the guest dirties memory faster than it is sent, so the next attempt uses post-copy",
+    NeedsThrottling =>
+        "the guest dirties memory faster than it is sent, so the next attempt throttles it",
+    HandoverIncomplete => "the hypervisor has not completed the handover",
+}
+
+phrases! {
+    /// What follows a failed attempt.
+    NextStep:
+
+    Stays => "it stays on this host, see `lifeboat vms`",
+    MayRetry => "`lifeboat vms` shows whether it will be retried",
+    Retries => "it will be retried, see `lifeboat vms`",
+}
+
+phrases! {
+    /// Where a VM is while its migration makes no progress.
+    StallPhase:
+
+    PostCopy => "it already runs at the destination, but",
+    PreCopy => "it is still on this host, and",
+    Other => "the hypervisor reports no progress, and",
 }
