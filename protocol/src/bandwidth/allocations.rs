@@ -21,25 +21,25 @@ use crate::{
     units::LINK_TOKENS,
 };
 
-/// How long a division is gone by that is not told again, in intervals at which issuers speak to each other: with fewer one
-/// lost message ends it, with more a lead that has died is followed for longer.
+/// How long an allocation stays in use without being repeated, in heartbeat intervals between issuers. With fewer, one
+/// lost message ends it; with more, a dead coordinator is followed for longer.
 const GONE_BY_FOR: u32 = 4;
 
-/// Part of what a sender had from which on it is told at once that it is to have more or less, thousandths: moves that go
-/// on change each other's shares a little all the time.
+/// Change in a sender's tokens above which the allocation is sent at once, in thousandths of what it had. Running
+/// migrations change each other's shares a little all the time.
 const WORTH_TELLING_PERMILLE: u32 = 100;
 
-/// How a link is divided, as its lead said last.
+/// A link's allocation, as last received from its coordinator.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct ReceivedAllocation {
     by: NodeId,
     heard_at: Instant,
     targets: Vec<Target>,
-    /// Whether it is another than the last one, and nothing was granted by it yet.
+    /// Whether it differs from the previous one and no grant has used it yet.
     is_new: bool,
 }
 
-/// What each sender is to have, in the common order.
+/// Each sender's tokens, in the link's order.
 pub(super) fn targets_of(shares: &[Share]) -> Vec<Target> {
     let mut targets: Vec<Target> = Vec::new();
     for share in shares {
@@ -51,7 +51,7 @@ pub(super) fn targets_of(shares: &[Share]) -> Vec<Target> {
     targets
 }
 
-/// Whether another division differs by more than moves that go on make it.
+/// Whether two allocations differ by more than the usual variation of running migrations.
 fn is_another(before: &[Target], now: &[Target]) -> bool {
     let same = |one: &Target| {
         before.iter().any(|old| {
@@ -149,7 +149,7 @@ impl Bandwidth<'_, &mut State> {
     /// As the coordinator: sends the allocation to the other issuers, at once if it has changed.
     pub(super) fn share_allocation(&mut self, link: LinkId, targets: &[Target], fx: &mut Effects) {
         if self.state.issuers.get(&link).is_none_or(|issuer| issuer.tokens() == 0) {
-            // It has just started, and may not have heard all who wait.
+            // A coordinator that has just started may not know all waiting VMs.
             self.state.own_allocations.remove(&link);
             return;
         }

@@ -1,4 +1,4 @@
-//! As a link's coordinator: tells each sender which VMs have a share, and which come next.
+//! As a link's coordinator: sends each sender its assignment, the VMs that have a share and those that come next.
 
 use alloc::vec::Vec;
 use core::ops::Deref;
@@ -15,10 +15,10 @@ use crate::{
     time::Instant,
 };
 
-/// Rooms told to each sender.
+/// Hosts with free memory that are suggested to each sender.
 const ROOMS: usize = 4;
 
-/// What a lead has to say to one sender, but for the rooms.
+/// A sender's assignment, without the suggested hosts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Turns {
     shares: Vec<(VmId, u16, u16)>,
@@ -117,7 +117,7 @@ impl Bandwidth<'_, &mut State> {
         let mut turns: Map<NodeId, Turns> = Map::new();
         let waits = |vm: VmId| order.iter().any(|one| one.vm.vm == vm && one.waits());
         for share in shares {
-            // Who is under way does not start: what it will have soon is no news to its host.
+            // The upcoming share only decides a start, so it does not matter for a running migration.
             let soon = if waits(share.vm) { share.soon } else { 0 };
             let turn = turns.entry(share.source).or_default();
             turn.shares.push((share.vm, share.tokens, soon));

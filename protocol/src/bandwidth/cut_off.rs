@@ -16,7 +16,7 @@ use crate::{
     tokens::slices,
 };
 
-/// The strays of each link, with whom they take for its lead, and since when they say so.
+/// Each link's cut-off senders, with the issuer that they use as coordinator and since when they report it.
 pub(super) type CutOffSenders = Map<LinkId, Map<NodeId, (NodeId, Instant)>>;
 
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {
@@ -57,7 +57,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     /// Whether a sender takes its assignments from this host.
     pub(super) fn serves(&self, now: Instant, link: LinkId, sender: NodeId) -> bool {
         if self.state.cut_off.is_empty() {
-            // Only the lead has anything to advise then.
+            // Only the coordinator has assignments then.
             return true;
         }
         match self.cut_off_senders(now, link).find(|(node, _)| *node == sender) {

@@ -21,9 +21,8 @@ use crate::{
     units::{BytesPerSec, LINK_TOKENS, scaled},
 };
 
-/// How large a link is imagined to be, thousandths, to see whether the next VM only waits for more of it. With
-/// less the tokens that nobody can use keep the estimate down; with more every VM that waits counts as
-/// one that could begin.
+/// Assumed capacity for testing whether the next VM only waits for a faster link, in thousandths of the estimate. With
+/// less, unusable tokens keep the estimate down; with more, every waiting VM counts as able to start.
 pub(crate) const IMAGINED_PERMILLE: Constant<u64> = Name::Imagined.of(2000);
 
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {
@@ -88,7 +87,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 impl Bandwidth<'_, &mut State> {
     /// Notes a round trip to a sender. Any issuer may become the coordinator.
     pub(crate) fn note_round_trip(&mut self, now: Instant, from: NodeId, round_trip: Duration) {
-        // Nothing takes no time: that echo was not true.
+        // A round trip cannot take zero time, so that echo is invalid.
         if self.state.issuers.is_empty() || round_trip.is_zero() {
             return;
         }
@@ -137,7 +136,7 @@ impl Bandwidth<'_, &mut State> {
             }
             let round_trip = self.round_trip(now, link);
             let order = self.order(now, link);
-            // What arrives at a host whose daemon is dead is not told.
+            // A host whose daemon is dead does not report what it receives.
             complete &= order.iter().all(|one| {
                 let waits = matches!(one.vm.stage, Stage::Queued | Stage::Reserved);
                 waits
@@ -164,8 +163,8 @@ impl Bandwidth<'_, &mut State> {
             let Some(capacity) = self.state.capacities.get_mut(&link) else { continue };
             let arrived = BytesPerSec(arrived);
             if !complete {
-                // Somebody who used the link is silent, perhaps because it is cut: what the others
-                // say is not the whole, and says nothing of what the link can carry.
+                // A host that used the link is unreachable, perhaps because the link is cut. The other reports are then
+                // incomplete and do not show the link's capacity.
                 capacity.start_round(now, round_trip);
             } else if capacity.learn(now, round_trip, arrived, &senders, &outlook) {
                 fx.urgent();

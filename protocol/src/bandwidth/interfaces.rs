@@ -1,8 +1,8 @@
 //! What is left of a host's interface for one link while others use it.
 //!
-//! A link's order counts what its own VMs take at both ends. But two sites that are emptied into one have a link each, and
-//! what both bring goes through the same interfaces; and of a site with two links out one host may send by both, while
-//! another one is idle.
+//! A link's order accounts for the load of its own VMs at both ends. But two sites that drain into one have a link
+//! each, and both links' traffic passes the same interfaces. And in a site with two outgoing links, one host may send
+//! over both while another is idle.
 
 use crate::{
     ids::{LinkId, NodeId},
@@ -12,7 +12,7 @@ use crate::{
     units::BytesPerSec,
 };
 
-/// What flows through the interfaces of hosts by other links than one, bytes per second.
+/// The traffic of other links through each host's interface, bytes per second.
 #[derive(Debug, Default)]
 pub(super) struct TakenByOthers {
     out: Map<NodeId, u64>,
@@ -20,7 +20,7 @@ pub(super) struct TakenByOthers {
 }
 
 impl TakenByOthers {
-    /// `heads`: what each host says to move.
+    /// `heads`: the VMs in each host's queue report.
     pub(super) fn of<'a>(link: LinkId, heads: impl Iterator<Item = (NodeId, &'a HeadVm)>) -> Self {
         let mut taken = Self::default();
         for (source, vm) in heads.filter(|(_, vm)| vm.link != link && vm.stage == Stage::Moving) {
@@ -33,8 +33,8 @@ impl TakenByOthers {
         taken
     }
 
-    /// Leaves to what goes by the link what others leave of the interfaces at both ends, and its floor: below that no VM begins.
-    /// Only for the division of the link: a host is not slow for using two.
+    /// Limits each VM to what other links leave of the interfaces at both ends, but not below its floor, which it needs
+    /// to start. This applies only to the bandwidth allocation: a host does not count as slow for using two links.
     pub(super) fn share(&self, order: &mut [Contender]) {
         for one in order.iter_mut() {
             let inward = one.vm.to.and_then(|to| self.inward.get(&to));
@@ -50,8 +50,8 @@ impl TakenByOthers {
     }
 }
 
-/// What is left of a known interface of which others take so much: half at least, since streams share it, whichever link
-/// they go by.
+/// What other links leave of an interface of known speed. It is at least half, since streams share the interface
+/// whichever link they use.
 fn left(interface: BytesPerSec, taken: Option<&u64>) -> Option<BytesPerSec> {
     let taken = taken.filter(|_| interface.0 > 0)?;
     Some(BytesPerSec(interface.0.saturating_sub(*taken).max(interface.0 / 2)))

@@ -95,7 +95,7 @@ pub(crate) struct Bandwidth<'a, S = &'a State> {
     pub(crate) host: &'a Host,
     pub(crate) cluster: &'a Cluster,
     pub(crate) requests: &'a Requests,
-    /// Memory set aside for incoming VMs, bytes.
+    /// Memory reserved for incoming VMs, bytes.
     pub(crate) reserved: u64,
     /// Whether this daemon has announced that it stops.
     pub(crate) has_left: bool,

@@ -18,8 +18,8 @@ use crate::{
     units::BytesPerSec,
 };
 
-/// VMs in the common order, besides those with shares, for which room is set aside early: the next one, and
-/// one in case that fails. With less the link waits for room; more hold memory that others could have.
+/// VMs in a link's order, besides those with shares, that reserve memory early: the next one, and one in case that
+/// fails. With fewer the link waits for a reservation; more hold memory that others could use.
 pub(crate) const RESERVED_AHEAD: Constant<usize> = Name::ReservedAhead.of(2);
 
 /// Time from the order to start until the first bytes flow, as long as nobody has measured it: sockets,
@@ -29,8 +29,8 @@ pub(crate) const FIRST_SETUP: Constant<Duration> = Name::FirstSetup.of(Duration:
 /// The same in round trips: three for the streams.
 pub(crate) const FIRST_SETUP_ROUND_TRIPS: Constant<u32> = Name::FirstSetupRoundTrips.of(3);
 
-/// VMs that wait and are put in order at most: no link is divided among more, and to sort
-/// thousands many times a second would be most of what a steward does.
+/// Most waiting VMs that are put in order. No link is shared among more, and sorting thousands many times a second
+/// would be most of a steward's work.
 const ORDERED: usize = 500;
 
 /// A host that VMs leave, as the order needs to know it.
@@ -46,7 +46,7 @@ pub(crate) struct Source {
 /// The common orders of links.
 pub(super) type Orders = Map<LinkId, Vec<Contender>>;
 
-/// Those for whom room is set aside: all that have a share, and those that come after them.
+/// The VMs that get a reservation: all that have a share, and the next ones.
 pub(super) fn to_reserve<'a>(
     tuning: Tuning,
     order: &'a [Contender],
@@ -57,7 +57,7 @@ pub(super) fn to_reserve<'a>(
     order.iter().filter(has_share).chain(ahead)
 }
 
-/// A host that has not moved anything yet takes as long for a start as the slowest that has.
+/// A host that has not migrated anything yet is assumed to start as slowly as the slowest that has.
 fn fill_in_setups(tuning: Tuning, round_trip: Duration, order: &mut [Contender]) {
     let known = order.iter().map(|one| one.vm.setup_ms).max().filter(|slowest| *slowest > 0);
     let guess = || tuning.of(FIRST_SETUP) + round_trip * tuning.of(FIRST_SETUP_ROUND_TRIPS);
@@ -72,7 +72,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     pub(super) fn order(&self, now: Instant, link: LinkId) -> Vec<Contender> {
         let proven = self.state.capacities.get(&link).map_or(BytesPerSec(1), Capacity::proven);
         let capacity = self.receivable(now, link, proven);
-        // Who has fallen silent gets nothing new: the next in order does not wait for its death.
+        // An unreachable sender gets nothing new, so the next in order need not wait until it counts as dead.
         let alive = |peer: &Peer| peer.liveness(now) == Liveness::Alive;
         let heads = |peer: &Peer| !peer.heartbeat.queue.head.is_empty();
         let peers = self.cluster.membership().peers();
@@ -128,7 +128,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
                 break;
             }
         }
-        // Where nobody takes anything, it does not matter either.
+        // It does not matter either if no host accepts VMs.
         capacity.limited_by([sum])
     }
 

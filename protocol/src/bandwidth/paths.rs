@@ -16,12 +16,12 @@ use crate::{
 /// lost. Without losses Linux grows a socket's window far beyond it, but not at once.
 pub(crate) const STREAM_WINDOW: Constant<u64> = Name::StreamWindow.of(64 * 1024);
 
-/// Most streams of one move: so many begin with a quarter of a megabyte on their way, and each more takes
-/// two sockets and their buffers.
+/// Most streams of one migration. So many start with a quarter of a megabyte in flight, and each further one costs two
+/// sockets and their buffers.
 const MOST_STREAMS: u64 = 16;
 
-/// Round-trip time of a link over which nobody has been heard: between two towns. It counts until the first
-/// echo. With less a first start is expected too soon, with more too late.
+/// Round-trip time assumed for a link until the first echo, typical between two towns. With less a first start is
+/// expected too soon, with more too late.
 pub(crate) const FIRST_ROUND_TRIP: Constant<Duration> =
     Name::FirstRoundTrip.of(Duration::from_millis(50));
 

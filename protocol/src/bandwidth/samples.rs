@@ -1,7 +1,7 @@
-//! What the carrier last said of each link, as long as it can still be true.
+//! The carrier's last sample of each link, until it expires.
 //!
-//! A carrier speaks four times a second as long as anything flows. One that stands still says nothing,
-//! and what it said last must not be told for ever: others would take it for what the link carries.
+//! A carrier reports four times a second while data flows. A stalled carrier reports nothing, and its last sample must
+//! not be repeated for ever: other hosts would take it for the link's throughput.
 
 use core::time::Duration;
 
@@ -15,8 +15,8 @@ use crate::{
     units::BytesPerSec,
 };
 
-/// How long a sample is believed: four are missing then. With less one that is late is taken for silence;
-/// with more a carrier that stands still is taken for a slow link.
+/// How long a sample is valid: four are missing by then. With less, a late sample looks like a stalled carrier; with
+/// more, a stalled carrier looks like a slow link.
 pub(crate) const BELIEVED_FOR: Constant<Duration> = Name::BelievedFor.of(Duration::from_secs(1));
 
 /// The last sample of each link.
@@ -57,7 +57,7 @@ impl Samples {
         self.all.values().map(move |(at, sample)| self.believed(now, *at, sample))
     }
 
-    /// From a carrier that has fallen silent nothing flows, and it is not the link that holds it back.
+    /// A carrier that has stopped reporting sends nothing, and the link is not what limits it.
     fn believed(&self, now: Instant, at: Instant, sample: &LinkSample) -> LinkSample {
         let flowed = sample.sent.0 > 0 || sample.arrived.0 > 0;
         if !flowed || now.since(at) <= self.believed_for {

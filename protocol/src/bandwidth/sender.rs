@@ -1,6 +1,6 @@
 //! This host as a sender: the tokens that it holds, and the coordinators' assignments.
 //!
-//! A sender does not see the other senders' queues in time. A link's coordinator does, and tells it which VMs to
+//! A sender does not see the other senders' queues in time. A link's coordinator does, and assigns it the VMs to
 //! reserve for and start. Assignments confer no right to send; only the issuers' tables do.
 
 use alloc::vec::Vec;
@@ -17,11 +17,11 @@ use crate::{
     units::BytesPerSec,
 };
 
-/// How long advice is followed. Longer than an issuer's death goes unnoticed, and than the interval
-/// of those who wait.
+/// How long an assignment is followed. It exceeds both the time to detect a dead issuer and the heartbeat interval of
+/// waiting senders.
 const FOLLOWED_FOR: Duration = Duration::from_secs(6);
 
-/// Advice as it was heard.
+/// An assignment as it was received.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Assignment {
     heard_at: Instant,
@@ -39,7 +39,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         (now.since(heard.heard_at) <= FOLLOWED_FOR).then_some(&heard.advice)
     }
 
-    /// Whether a link's coordinator has answered lately, even if only to say that this host must wait.
+    /// Whether a link's coordinator has answered lately, even if only to make this host wait.
     pub(crate) fn has_assignment(&self, now: Instant, link: LinkId) -> bool {
         self.assignment(now, link).is_some()
     }
@@ -62,7 +62,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 }
 
 impl Bandwidth<'_, &mut State> {
-    /// Tells the carrier what it may send, whenever that changes.
+    /// Sends the carrier its rate limit, whenever that changes.
     pub(crate) fn grant(&mut self, now: Instant, fx: &mut Effects) {
         for (link, holder) in &self.state.holders {
             let tokens = holder.usable(now);

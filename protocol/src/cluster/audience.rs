@@ -1,14 +1,12 @@
-//! Whom a node speaks to, how often, and when next.
+//! The heartbeat schedule: to whom a node sends, how often, and when next.
 //!
-//! A node *wishes* to speak to some: its stewards, the issuers of its links, the other ends of its
-//! moves. And it *answers* whoever wishes to hear it, as often as that one speaks. So two nodes speak
-//! to each other as often as the one that needs it more wants it, and most pairs never do.
+//! A node *subscribes* to some peers: its stewards, the issuers of its links, and the other ends of its migrations. It
+//! also *answers* every peer that subscribes to it, at that peer's interval. So a pair of nodes exchanges heartbeats at
+//! the shorter of the two intervals, and most pairs exchange none.
 //!
 //! Invariants:
-//! - whoever was spoken to is spoken to again within the interval that was promised, or gets a last
-//!   word;
-//! - those whom a node wishes to speak to are spoken to together where their times are near: what there is to
-//!   say is put together once;
+//! - a recipient gets the next heartbeat within the promised interval, or gets a final one;
+//! - heartbeats for subscriptions that are due at about the same time go out together, so their content is built once;
 //! - two heartbeats to one node are never closer than the urgent spacing.
 
 use alloc::vec::Vec;
@@ -20,18 +18,18 @@ use crate::{
     time::Instant,
 };
 
-/// Part of its interval, one of so many, by which somebody is spoken to early when another one is due. From then
-/// on both are due together.
+/// A heartbeat goes out early, by up to its interval divided by this, when another one is due. From then on both are
+/// due together.
 const EARLY: u32 = 4;
-/// How much earlier whoever else is due may be spoken to then: a steward answers hundreds, and puts together what there
-/// is to say once for all of that time.
+/// How much earlier any other heartbeat may go out with a due one. A steward answers hundreds of hosts, and builds the
+/// content once for this whole window.
 const TOGETHER: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Default, Hash)]
 struct Listener {
-    /// How often this node wants to speak to it.
+    /// The interval of this node's subscription to the peer.
     wish: Option<Duration>,
-    /// How often it speaks, and wants to be answered.
+    /// The interval at which the peer sends, and wants answers.
     answer: Option<Duration>,
     spoken_at: Option<Instant>,
     due: Instant,
@@ -45,12 +43,12 @@ impl Listener {
         }
     }
 
-    /// Whether it is long enough ago that it was spoken to.
+    /// Whether the last heartbeat to the peer was at least `spacing` ago.
     fn is_spaced(&self, now: Instant, spacing: Duration) -> bool {
         self.spoken_at.is_none_or(|at| at + spacing <= now)
     }
 
-    /// Whether it may be spoken to now because another one is due.
+    /// Whether its heartbeat may go out now, together with one that is due.
     fn is_nearly_due(&self, now: Instant, spacing: Duration) -> bool {
         self.interval().is_some_and(|every| self.due <= now + every / EARLY)
             && self.is_spaced(now, spacing)
@@ -66,15 +64,15 @@ pub(crate) struct Turn {
     pub(crate) every: Duration,
     /// How often it is to answer; `None` if it need not.
     pub(crate) wanted: Option<Duration>,
-    /// When it was last spoken to.
+    /// When the previous heartbeat was sent to it.
     pub(crate) before: Option<Instant>,
 }
 
-/// All whom a node speaks to.
+/// All recipients of a node's heartbeats.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Audience {
     spacing: Duration,
-    /// To whom this node wants to speak, and how often, by node.
+    /// This node's subscriptions and their intervals, sorted by node.
     wishes: Vec<(NodeId, Duration)>,
     listeners: ByNode<Listener>,
     due: Set<(Instant, NodeId)>,
@@ -87,8 +85,8 @@ impl Audience {
         Self { spacing, wishes, listeners, due }
     }
 
-    /// From now on this node wants to speak to these, so often; of several wishes for one the shortest interval
-    /// counts. Who is new, or is to be spoken to at another interval, or no more, hears of it at once.
+    /// Replaces the subscriptions. Of several for one peer, the shortest interval counts. A peer whose subscription is
+    /// new, changed or ended gets a heartbeat at once.
     pub(crate) fn wish(&mut self, now: Instant, mut wishes: Vec<(NodeId, Duration)>) {
         wishes.sort_unstable();
         wishes.dedup_by_key(|(node, _)| *node);
@@ -106,12 +104,12 @@ impl Audience {
         }
     }
 
-    /// Whether this node wants to speak to `node`.
+    /// Whether this node subscribes to `node`.
     pub(crate) fn wishes(&self, node: NodeId) -> bool {
         wish_for(&self.wishes, node).is_some()
     }
 
-    /// All to whom this node wants to speak at least so often.
+    /// The peers to which this node subscribes at this interval or a shorter one.
     pub(crate) fn wished_within(&self, interval: Duration) -> Vec<NodeId> {
         let often = self.wishes.iter().filter(|(_, wish)| *wish <= interval);
         often.map(|(node, _)| *node).collect()
@@ -121,12 +119,12 @@ impl Audience {
         self.listeners.len()
     }
 
-    /// All who are spoken to.
+    /// All recipients.
     pub(crate) fn all(&self) -> Vec<NodeId> {
         self.listeners.keys().copied().collect()
     }
 
-    /// `node` wants to be spoken to so often, or does not care.
+    /// Notes the interval at which `node` wants answers, if any.
     pub(crate) fn heard(&mut self, now: Instant, node: NodeId, answer: Option<Duration>) {
         let known = self.listeners.get(&node).map(|listener| listener.answer);
         if known.unwrap_or_default() == answer {
@@ -140,7 +138,7 @@ impl Audience {
         }
     }
 
-    /// `node` is to be spoken to as soon as spacing allows, if it is spoken to at all.
+    /// Makes a heartbeat to `node` due as soon as spacing allows, if it is a recipient.
     pub(crate) fn hurry(&mut self, now: Instant, node: NodeId) {
         let Some(listener) = self.listeners.get_mut(&node) else { return };
         let due = listener.spoken_at.map_or(now, |at| now.max(at + self.spacing));
@@ -149,18 +147,17 @@ impl Audience {
         self.due.insert((due, node));
     }
 
-    /// Lets the next urgent word go out at once, however short ago the last one was.
+    /// Lets the next urgent heartbeat go out at once, however recent the last one was.
     pub(crate) fn forget_spacing(&mut self) {
         self.listeners.iter_mut().for_each(|(_, listener)| listener.spoken_at = None);
     }
 
-    /// When somebody is to be spoken to next.
+    /// When the next heartbeat is due.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    /// Who is to be spoken to now. Those who are only answered and are not `up` any more are
-    /// forgotten.
+    /// The heartbeats that are due now. Peers that are only answered and are no longer `up` are forgotten.
     pub(crate) fn take_due(&mut self, now: Instant, up: impl Fn(NodeId) -> bool) -> Vec<Turn> {
         let mut turns = Vec::new();
         if self.next().is_none_or(|at| at > now) {
@@ -256,8 +253,8 @@ mod tests {
         assert_eq!(audience.next(), None);
     }
 
-    /// Two that want each other slow down again when both want it: what one says to want is its own
-    /// wish, not how often it happens to speak.
+    /// Two mutual subscribers slow down again when both ask for it. Each requests its own subscription's interval, not
+    /// the one at which it happens to send.
     #[test]
     fn a_pair_slows_down_again() {
         let mut audience = Audience::new(SPACING);

@@ -14,20 +14,20 @@ use crate::{
     time::Instant,
 };
 
-/// How long the node at which an evacuation is asked for tells it to all stewards.
+/// How long the node on which an evacuation was requested sends it to all stewards.
 const TELL_ALL_FOR: Duration = Duration::from_secs(5);
 
-/// Time after which a node sees anew to whom it wants to speak, if nothing made it do so earlier.
+/// Longest time between two refreshes of the peer subscriptions.
 const WISH_EVERY: Duration = Duration::from_millis(100);
 
-/// Whether a heartbeat says anything that the division of a link must not wait for, after what its
-/// speaker said before.
+/// Whether a heartbeat differs from its sender's previous one in a way that calls for a new bandwidth allocation at
+/// once.
 fn is_news(before: &Heartbeat, now: &Heartbeat) -> bool {
     let host = |one: &Heartbeat| {
         let known = one.host.runtime_left_ms.is_some();
         (one.incarnation, one.leaving, one.host.takes_arrivals, one.host.hypervisor_up, known)
     };
-    // Where one is to go that waits, and whether room is set aside there, concerns its source alone.
+    // A waiting VM's destination and reservation matter only to its source.
     let under_way = |one: &HeadVm| !matches!(one.stage, Stage::Queued | Stage::Reserved);
     let head = |one: &HeadVm| {
         let way = under_way(one).then_some((one.stage, one.to));

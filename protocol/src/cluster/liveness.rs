@@ -15,7 +15,8 @@ use crate::{
     tokens::slices,
 };
 
-/// A node that is heard, but has echoed nothing for so many of the rarest intervals, counts as not hearing this one.
+/// A node whose heartbeats arrive, but that has echoed none for so many of the longest intervals, counts as not
+/// receiving this node's.
 const DEAF_AFTER: u32 = 3;
 
 impl Cluster {
@@ -80,7 +81,7 @@ impl Cluster {
     /// Whether a host is unreachable while others of its site answer, so that the link is not the cause.
     pub(crate) fn is_down_alone(&self, now: Instant, node: NodeId) -> bool {
         let site = self.local.directory.site_of(node);
-        // A node that was never heard in this life of ours is silent since our start.
+        // A node that has sent nothing to this incarnation counts as unreachable since this daemon started.
         let heard_at = self.silent_since(node);
         self.membership.up(now).any(|(other, peer)| {
             let silent_alone = now.since(heard_at.max(peer.alive_since));

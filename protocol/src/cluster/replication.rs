@@ -40,7 +40,7 @@ const NEXT_PAGE_AFTER: Duration = Duration::from_millis(100);
 /// The round-trip times of links.
 pub(crate) type RoundTrips = Vec<(LinkId, Duration)>;
 
-/// What a record says.
+/// The content of a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Replicated {
     /// A heartbeat without the fields that concern single peers, the version of the host's inventory then, and what

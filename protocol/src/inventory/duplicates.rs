@@ -21,20 +21,20 @@ use crate::{
     time::Instant,
 };
 
-/// Time for which two hosts must say that they run a VM before that is an alarm.
+/// How long two hosts must report running a VM before an alarm is raised.
 const SAID_FOR: Duration = Duration::from_secs(12);
 
-/// How long after the first time each of them must have said it once more: what a host said before it
-/// gave the VM away may be all that was heard of it for a while.
+/// How long after the first report each of them must have repeated it. For a while, the newest data from a host may
+/// date from before it handed the VM over.
 const SAID_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// Time from that repetition to the last one required. A delayed inventory looks new when it arrives.
 const CONFIRMED_AFTER: Duration = Duration::from_secs(3);
 
-/// Shortest time between two comparisons of all inventories: several are heard at a time.
+/// Shortest time between two comparisons of all inventories, because several arrive at a time.
 const COMPARED_EVERY: Duration = Duration::from_millis(100);
 
-/// A VM that two living hosts say to run.
+/// A VM that two live hosts report as running.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Duplicate {
     pub(crate) name: String,
@@ -45,12 +45,12 @@ pub(crate) struct Duplicate {
     told: bool,
 }
 
-/// That a VM runs twice, and what to do.
+/// The message that a VM runs twice, and what to do.
 pub fn runs_twice(name: &str, hosts: &[String]) -> String {
     Handover::RunsTwice { name, hosts: &list::all(hosts) }.text()
 }
 
-/// Why a VM does not move that others say to run.
+/// Why a VM that other hosts report as running does not migrate.
 pub(crate) fn runs_too(others: &str) -> String {
     Blocker::AlsoRuns { others }.text()
 }
@@ -78,7 +78,7 @@ impl<S: Deref<Target = State>> Inventories<'_, S> {
 
     /// VMs that several hosts report as running, and VMs of this host that another one does.
     fn find_duplicates(&self, now: Instant, running_here: &Set<VmId>) -> Map<VmId, Duplicate> {
-        // What was two while both were heard stays two while one of them is silent.
+        // A duplicate found while both hosts were reachable remains one while either is unreachable.
         let was_one = |vm: &VmId, node: &NodeId| {
             self.state.duplicates.get(vm).is_some_and(|duplicate| duplicate.hosts.contains(node))
         };

@@ -11,16 +11,16 @@ use crate::{
     vm::RunState,
 };
 
-/// What another node last said of its VMs.
+/// The last inventory received from another node.
 #[derive(Debug, Clone, Default, Hash)]
 pub struct KnownInventory {
     pub(crate) incarnation: Incarnation,
     pub(crate) version: u64,
-    /// The parts of that version that were heard, by number.
+    /// The received parts of that version, by number.
     pub(crate) parts: Map<u16, Arc<Inventory>>,
-    /// All parts of the last version that was heard whole.
+    /// All parts of the last version that was received completely.
     pub(crate) complete: Vec<Arc<Inventory>>,
-    /// The life of the daemon that told it.
+    /// The incarnation of the daemon that sent it.
     pub(crate) complete_in: Incarnation,
     /// When the newest of it was complete here.
     pub(crate) told_at: Instant,
@@ -39,7 +39,7 @@ pub struct KnownInventory {
 }
 
 impl KnownInventory {
-    /// All its VMs, as it told them last.
+    /// The VMs of its last complete inventory.
     pub(crate) fn vms(&self) -> impl Iterator<Item = &InventoryVm> {
         self.complete.iter().flat_map(|part| &part.vms)
     }
@@ -51,7 +51,7 @@ impl KnownInventory {
 }
 
 impl KnownInventory {
-    /// Takes all parts that were heard for the whole.
+    /// Makes the received parts the complete inventory.
     pub(super) fn complete(&mut self, as_of: Instant) {
         self.complete = self.parts.values().cloned().collect();
         self.complete_in = self.incarnation;
@@ -66,13 +66,13 @@ impl KnownInventory {
         self.told_at = as_of;
     }
 
-    /// The name that it tells of a VM.
+    /// The name under which it lists a VM.
     pub(super) fn name_of(&self, vm: VmId) -> &str {
         self.vms().find(|one| one.vm.id == vm).map_or("", |one| one.vm.name.as_str())
     }
 }
 
-/// Whether a host that lists a VM so has it running for certain, and not as one end of a handover.
+/// Whether a VM listed in this state certainly runs on that host, and is not one end of a handover.
 pub(crate) fn is_certain(state: VmState) -> bool {
     match state {
         VmState::Resting

@@ -136,7 +136,7 @@ impl Inventories<'_, &mut State> {
             self.local.reject(from, Rejection::InconsistentParts, fx);
             return false;
         }
-        // It may tell what its hypervisor said before it fell silent.
+        // The inventory may date from before its hypervisor stopped answering.
         let is_blind = self
             .cluster
             .observed()

@@ -22,11 +22,11 @@ use crate::{
     vm::{RunState, Vm},
 };
 
-/// For how long a host must say that it has nothing of a VM any more: where that moved on, its next host has
-/// said so by then.
+/// How long a host must report that it no longer has a VM. If the VM migrated on, its next host has reported it by
+/// then.
 const GONE_FOR: Duration = Duration::from_secs(6);
 
-/// Hosts that claim a VM, each with since when it says that it has nothing of it.
+/// Hosts that claim a VM, each with the time since which it reports not having it.
 pub(crate) type Claims = Map<NodeId, Option<Instant>>;
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
@@ -105,7 +105,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn duplicate_reason(&self, vm: VmId) -> Option<String> {
         let duplicate = self.inventory.duplicates().get(&vm)?;
         if self.state.arrivals.get(vm).is_some() || self.state.arrivals.settled.is_new(vm) {
-            // It has just come: what the others say is from before that.
+            // The VM has just arrived, so the other hosts' inventories are older than that.
             return None;
         }
         let others: Vec<String> = duplicate
@@ -171,7 +171,7 @@ impl Migrations<'_, &mut State> {
         }
     }
 
-    /// Claims of a host that a person has declared dead are void.
+    /// Drops the claims of a host that an operator has declared dead.
     pub(super) fn void_claims(&mut self, node: NodeId, fx: &mut Effects) {
         let vms: Vec<VmId> = self.state.claims.keys().copied().collect();
         for vm in vms {

@@ -17,10 +17,10 @@ use crate::{
     time::Instant,
 };
 
-/// Time in which a restarted daemon hears all that are up: connections have to be made first.
+/// Time for a restarted daemon to receive heartbeats from all live hosts, which includes making the connections.
 const HEARD_WITHIN: Duration = Duration::from_millis(1500);
 
-/// Time in which those have told what they run, as a rule: it waits for them no longer.
+/// Time in which their inventories usually arrive. The daemon does not wait longer for them.
 const TOLD_WITHIN: Duration = Duration::from_secs(5);
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {

@@ -23,13 +23,13 @@ use crate::{
     vm::{Copy, RunState, Vm},
 };
 
-/// Time between two words to a host that was declared dead and is heard again.
+/// Time between two messages to a host that was declared dead and is reachable again.
 const TELL_EVERY: Duration = Duration::from_secs(2);
 
-/// Why a commit is kept back.
+/// Why a commit is revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RevokeReason {
-    /// A person has declared the destination dead.
+    /// An operator has declared the destination dead.
     DeclaredDead,
     /// The destination has lost the copy, and the VM runs on a third host.
     LostThere,
@@ -37,17 +37,17 @@ pub(super) enum RevokeReason {
     StartedHere,
 }
 
-/// One of them.
+/// A VM whose commit is revoked.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Revoked {
     departure: DepartureRecord,
-    /// Whether the host that was declared dead has said since that it has nothing of it.
+    /// Whether the host that was declared dead has since reported that it has no copy.
     gone_there: bool,
-    /// Whether a living host has said that it runs it.
+    /// Whether a live host has reported running it.
     found: bool,
 }
 
-/// All of them.
+/// All VMs whose commit is revoked.
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct InDoubt {
     all: Map<MoveId, Revoked>,
@@ -59,17 +59,17 @@ impl InDoubt {
         self.all.contains_key(&id)
     }
 
-    /// Whether a VM is stranded and nobody has said that it runs.
+    /// Whether a VM's commit is revoked and no host has reported it running.
     pub(crate) fn is_open(&self, vm: VmId) -> bool {
         self.all.iter().any(|(id, one)| id.vm == vm && !one.found)
     }
 
-    /// How many VMs nobody says to run.
+    /// The number of VMs that no host has reported running.
     pub(crate) fn open(&self) -> usize {
         self.all.values().filter(|one| !one.found).count()
     }
 
-    /// Those that nobody says to run and that had left for a node, by name.
+    /// The names of the VMs that were committed to a node and that no host has reported running.
     pub(crate) fn names_of(&self, node: NodeId) -> impl Iterator<Item = String> + '_ {
         let open = self.all.values().filter(move |one| one.departure.to == node && !one.found);
         open.map(|one| one.departure.vm.name.clone())
@@ -159,7 +159,8 @@ impl Migrations<'_, &mut State> {
             match departure.phase {
                 Phase::Gone { .. } => self.revoke(vm, RevokeReason::DeclaredDead, fx),
                 _ if departure.ahead => departure.ends_with_destination(now, fx),
-                // What it has of the VM will never run: its own copy goes on, and is kept for good.
+                // The dead host's copy will never run, so the migration is rolled back for good and the guest continues
+                // here.
                 Phase::Deciding { .. } => departure.destination_has(now, Copy::Absent, false, fx),
                 _ => {}
             }
@@ -219,7 +220,7 @@ impl Migrations<'_, &mut State> {
                     fx.send_after_durable(from, Direct::Closed { id });
                     return true;
                 }
-                // It ran there before the word, or was resumed there by hand.
+                // The VM ran there before the declaration, or was resumed there by hand.
                 let record = one.departure;
                 let mut departure = step::restored(now, id, record, fx);
                 let ended = departure.settled(*downtime_ms, *ago_ms, fx);

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - a VM that stopped during its migration, or while nobody watched a drained host, is never taken for one that its
-//!   operator shut off. That is remembered until it runs again or leaves, and its outcome says so;
+//!   operator shut off. That is remembered until it runs again or leaves, and its outcome records it;
 //! - the hypervisor undoes a migration's changes to a definition only after the rollback is durable.
 
 use alloc::{string::String, vec::Vec};
@@ -21,13 +21,13 @@ use crate::{
     vm::{RunState, Vm},
 };
 
-/// How often in a row the hypervisor must list a VM as running that is gone: one list may be older than that.
+/// How many consecutive hypervisor lists must show a departed VM as running. A single list may predate its migration.
 const LISTED_AGAIN: u8 = 2;
 
-/// Time between two orders to forget what is left of VMs that run elsewhere.
+/// Time between two requests to remove stale definitions.
 const CLEAR_EVERY: Duration = Duration::from_secs(5);
 
-/// That a VM arrived shut off although it ran, and what to do.
+/// The message that a running VM arrived shut off, and what to do.
 pub fn ended_on_its_way(name: &str, from: &str, to: &str) -> String {
     Transfer::ArrivedStopped { name, from, to }.text()
 }
@@ -50,7 +50,7 @@ impl Migrations<'_, &mut State> {
             if vm.state != RunState::ShutOff {
                 self.forget_stale_definition(vm.id, fx);
             } else if self.state.stale_definitions.contains_key(&vm.id) {
-                // Remains of a VM that runs elsewhere are not a VM of this host.
+                // A stale definition is not a VM of this host.
                 continue;
             }
             if let Some(departure) = self.state.departures.get_mut(vm.id) {
@@ -61,10 +61,10 @@ impl Migrations<'_, &mut State> {
                 }
                 let live = |state| state != RunState::ShutOff;
                 if departure.begun() || !live(vm.state) || !live(departure.vm.state) {
-                    // A guest that is paused for its switchover is still one that runs.
+                    // A guest that is paused for its switchover still counts as running.
                     vm.state = departure.vm.state;
                 } else if vm.state != departure.vm.state {
-                    // Its destination was told how it is to be there.
+                    // Its destination already knows which run state it must have there.
                     turned.push(vm.id);
                 }
             }
@@ -77,7 +77,7 @@ impl Migrations<'_, &mut State> {
         for vm in again_here {
             self.revoke(vm, RevokeReason::StartedHere, fx);
         }
-        // One that has left and is not settled yet is listed here no more.
+        // A VM that has left is no longer listed here, even before its migration is completed.
         let departures = &self.state.departures;
         self.state.retries.retain(|vm, _| here.contains_key(vm) || departures.get(*vm).is_some());
         here

@@ -75,7 +75,7 @@ impl Migrations<'_, &mut State> {
             Direct::Ask { id, offline } if id.source == self.local.me => {
                 self.asked_as_source(now, id, offline, from, fx);
             }
-            // From the source to us, the destination: only the source itself may speak.
+            // From the source to this host, the destination. Only the source itself may send these.
             Direct::Reserve { id, .. }
             | Direct::Renew { id }
             | Direct::SourceGone { id, .. }
@@ -121,7 +121,7 @@ impl Migrations<'_, &mut State> {
             let asked = Arrival::asked_for(now, id, evacuation, vm, definition);
             self.state.arrivals.asked(now, asked, &room, fx);
             if self.state.arrivals.by_id(id).is_some() {
-                // What comes back takes the place of what was left.
+                // The returning VM replaces its stale definition.
                 self.forget_stale_definition(id.vm, fx);
             }
             return;
@@ -136,18 +136,18 @@ impl Migrations<'_, &mut State> {
         if let Direct::SourceGone { heard, .. } = &direct
             && !self.is_commit_valid(now, heard)
         {
-            // A person may have declared this host dead since it was said.
+            // An operator may have declared this host dead since the commit was sent.
             return fx.send(from, Direct::Ask { id, offline: false });
         }
         let round_trip = self.cluster.membership().peer(from).and_then(|peer| peer.round_trip);
         let on_its_way_ms = milliseconds(round_trip.unwrap_or_default() / 2);
         let Some(arrival) = self.state.arrivals.by_id(id) else {
             match direct {
-                // What is asked for is done already, in this life or a former one.
+                // This incarnation or an earlier one has already done what is asked.
                 Direct::SourceKept { .. } => fx.send(from, Direct::Discarded { id }),
                 Direct::SourceGone { resumes, .. } => {
-                    // What is here is of this attempt. A disk that had not written what it said may know of an earlier one only,
-                    // and the copy must not go with that.
+                    // The copy here belongs to this attempt. A disk that lost an acknowledged write may hold only an
+                    // earlier attempt's record, and the copy must not be discarded with that.
                     let nth = |id: MoveId| (id.source, id.incarnation, id.attempt);
                     let known = self.state.arrivals.get(id.vm).map(|one| one.id);
                     let is_earlier = |one: &MoveId| one.source == from && nth(*one) < nth(id);
@@ -211,8 +211,8 @@ impl Migrations<'_, &mut State> {
                 fx.send(from, Direct::Closed { id });
             }
             if let Direct::Reserved { answer: Ok(()), .. } = direct {
-                // It may be a late one of an attempt that succeeded, or a former life may have begun
-                // it and have forgotten: the hypervisor knows.
+                // The message may be a late one of a successful attempt, or an earlier incarnation may have started the
+                // attempt and lost its record. The hypervisor knows which.
                 self.state.departures.asked.insert(id.vm, Asked { id, from, offline: false });
                 fx.out(Output::Look { vm: id.vm });
             }
@@ -265,7 +265,7 @@ impl Migrations<'_, &mut State> {
                 fx.commit(from, id, paused_ms, resumes);
             }
             Some(Decided::Kept) => fx.send(from, Direct::SourceKept { id }),
-            // It is under way: the outcome will be told.
+            // The migration is in progress, and its outcome will be sent.
             Some(_) => {}
             None if self.state.in_doubt.has(id) => {
                 fx.send_after_durable(from, Direct::Withheld { id })
@@ -294,13 +294,13 @@ impl Migrations<'_, &mut State> {
             }
             let concerned = self.state.departures.by_id(id).is_some();
             let answer = if id.source == self.local.me {
-                // A later attempt under way makes the hypervisor's answer say nothing of this one. An earlier one is all that a
-                // disk kept which had not written what it said.
+                // During a later attempt, the hypervisor's answer does not apply to this one. An earlier attempt is
+                // only what remains on a disk that lost an acknowledged write.
                 let nth = |id: MoveId| (id.incarnation, id.attempt);
                 let is_later = |one: &Departure| one.begun() && nth(one.id) > nth(id);
                 let busy = self.state.departures.get(vm).is_some_and(is_later);
                 if outgoing && self.state.departures.get(vm).is_none() {
-                    // A former life began it and has forgotten it: nobody asks for a share for it.
+                    // An earlier incarnation started it and lost its record, so nothing requests a share for it.
                     fx.out(Output::AbortMove { id });
                 }
                 let elsewhere = self.has_settled_elsewhere(vm, from);
@@ -323,12 +323,12 @@ impl Migrations<'_, &mut State> {
             let is_idle =
                 self.state.departures.get(vm).is_none() && self.state.arrivals.get(vm).is_none();
             if offline && is_idle && answer == Some(Answer::Gone) {
-                // No attempt is left that would have its definition forgotten.
+                // No attempt is left that would remove its definition.
                 fx.out(Output::Forget { id });
                 self.note_stale_definition(id, fx);
             }
             match answer.filter(|_| !concerned) {
-                // Whether it ran is forgotten here; only a destination that forgot it, too, goes by this.
+                // Its run state is no longer known here. Only a destination that has lost it too uses this value.
                 Some(Answer::Gone) => fx.commit(from, id, None, true),
                 Some(Answer::Kept) => fx.send(from, Direct::SourceKept { id }),
                 Some(Answer::Has(copy)) => fx.send(from, Direct::DestinationHas { id, copy }),

@@ -53,12 +53,12 @@ use crate::{
     tuning::{Constant, Name},
 };
 
-/// How long a start takes is a mean in which the newest counts for one of so many. With fewer one hiccup
-/// of a hypervisor lets the next VM begin too early; with more a hypervisor that has become slow leaves the
-/// link idle at each start.
+/// The setup time is a moving average in which the newest sample has a weight of one in so many. With fewer, one
+/// hypervisor delay makes the next VM start too early; with more, a hypervisor that has become slow leaves the link
+/// idle at each start.
 pub(crate) const SETUPS_IN_MEAN: Constant<u32> = Name::SetupsInMean.of(4);
 
-/// Weight of a move that is held among the moves of its host: what it cannot do without.
+/// Weight of a held migration among its host's migrations: the minimum that it needs.
 const HELD: u16 = 1;
 
 #[derive(Debug, Clone, Default, Hash)]
@@ -161,7 +161,7 @@ impl Migrations<'_, &mut State> {
                     self.state.claims.insert(id.vm, claims.collect());
                 }
                 if record.decided == Decided::Kept && record.vm.state.resumes() {
-                    // Its host may have lost power since; if it runs, the hypervisor's list says so.
+                    // Its host may have lost power since. If it runs, the hypervisor's list will show that.
                     self.note_stopped(id.vm, fx);
                 }
                 self.state.departures.insert(step::restored(now, id, record, fx));
@@ -234,7 +234,7 @@ impl Migrations<'_, &mut State> {
                     || !departure.begun() && self.others_answer(now, to));
             let round_trip = self.cluster.membership().peer(to).and_then(|peer| peer.round_trip);
             let state = self.requests.evacuations().get(evacuation).map(|known| known.record.state);
-            // Room that was asked for serves whichever evacuation wants the VM there.
+            // A reservation serves whichever evacuation wants the VM at that destination.
             let third = self.claimant(vm, to);
             let wanted_by = self
                 .requests

@@ -18,34 +18,32 @@ use crate::{
     vm::{Outcome, RunState},
 };
 
-/// Longest pause before a failed move is tried again: with nothing else to move, the link is idle for as
-/// long.
+/// Longest delay before a failed migration is retried. With nothing else to migrate, the link is idle for as long.
 const LONGEST_PAUSE: Duration = Duration::from_secs(8);
 
-/// How long a destination is passed over at which a move has failed.
+/// How long a destination is avoided after a migration to it has failed.
 pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(5);
 
-/// The same where nothing flowed to it and another one takes the VM: whatever hangs there, or is cut, takes
-/// longer to mend.
+/// The same if no data reached it and another host accepts the VM. A hang or a partition takes longer to repair.
 const STOOD_STILL_FOR: Duration = Duration::from_secs(60);
 
-/// How often a VM's move has failed, and when to try again.
+/// How often a VM's migration has failed, and when to retry.
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct Retry {
     pub(crate) failures: u32,
     pub(crate) not_before: Instant,
     pub(crate) reason: String,
-    /// What the next attempt does for its guest, since that has outrun one.
+    /// The next attempt's convergence strategy, after an attempt did not converge.
     pub(crate) remedy: Remedy,
     /// How many attempts by post-copy have failed: there is no third one.
     pub(crate) failed_post_copies: u8,
     /// Bytes that its attempts put on the wire in vain.
     pub(crate) sent: u64,
-    /// Destinations that refused it, until when they are passed over, and why.
+    /// Destinations that refused it, until when they are avoided, and why.
     pub(crate) refused: Map<NodeId, (Instant, String)>,
 }
 
-/// How long the word of the source is waited for.
+/// How long to wait for the source to report the outcome.
 const WAITED_FOR: Duration = Duration::from_secs(3);
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
@@ -190,14 +188,14 @@ impl Migrations<'_, &mut State> {
         }
         if reason.is_empty() {
             if not_begun {
-                // The hypervisor has no such VM, although it listed it: its next list may tell.
+                // The hypervisor has no such VM, although it listed it. Its next list may explain that.
                 self.state.retries.entry(vm).or_default().not_before =
                     now + self.local.config.retry;
             }
             return;
         }
         let wanted = self.requests.is_drained();
-        // Given up for its destination's sake, whatever the hypervisor calls it.
+        // If this host aborted the migration, its own reason replaces the hypervisor's.
         let (up, there) = (self.cluster.membership().is_up(now, to), self.local.directory.name(to));
         let reason = match giving_up {
             Some(GivingUp::Silence) if up => Transfer::BrieflyUnreachable { there: &there }.text(),
@@ -231,7 +229,7 @@ impl Migrations<'_, &mut State> {
             retry.failed_post_copies += 1;
         }
         let again = retry.refused.get(&to).is_some_and(|(_, before)| *before == reason);
-        // What is refused over and over is told ever more seldom.
+        // Repeated refusals are reported less and less often.
         let tells = begun || !again || retry.failures.is_power_of_two();
         // Its destination has nothing to do with how fast a guest writes.
         for node in over_it.into_iter().chain([to]).filter(|_| !outruns) {
@@ -255,7 +253,7 @@ impl Migrations<'_, &mut State> {
         };
         let text =
             code.tag(Transfer::Failed { name: &name, there: &there, reason: &reason, next }.text());
-        // Why a move was given up names its destination already.
+        // The reason for an abort already names the destination.
         let is_named = !matches!(giving_up, None | Some(GivingUp::Asked));
         retry.reason =
             if is_named { reason } else { Blocker::Host { host: &there, why: &reason }.text() };

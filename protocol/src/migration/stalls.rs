@@ -88,7 +88,7 @@ impl Migrations<'_, &mut State> {
         if departure.limit.is_some() != before.is_some() {
             fx.urgent();
         }
-        // Where nobody is heard that takes it, it waits for as long as its carrier does.
+        // If no reachable host accepts the VM, the migration waits as long as its carrier does.
         if !departure.held || again.is_some() {
             departure.give_up_standing(now, again, fx);
         }

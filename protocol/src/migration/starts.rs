@@ -19,8 +19,8 @@ use crate::{
     vm::{RunState, Vm},
 };
 
-/// The least weight of one that goes on: with less it might not get enough to stay alive beside one that
-/// switches over, which weighs a hundred times as much; with more it takes from that.
+/// The lowest weight of a running migration. With less it might not get enough to stay alive beside a switchover, which
+/// weighs a hundred times as much; with more it slows that switchover.
 pub(crate) const LIGHTEST: Constant<u16> = Name::Lightest.of(10);
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
@@ -75,7 +75,7 @@ impl Migrations<'_, &mut State> {
         if offline {
             fx.out(Output::ReadDefinition { id });
         } else {
-            // A former life may have begun to move it, and have forgotten.
+            // An earlier incarnation may have started to migrate it and lost the record.
             fx.out(Output::Look { vm: id.vm });
         }
         self.state.departures.insert(departure);
@@ -124,7 +124,7 @@ impl Migrations<'_, &mut State> {
         let lightest = tuning.of(LIGHTEST);
         let Some(departure) = self.state.departures.get(contender.vm.vm) else { return };
         let link = departure.link;
-        // One that hangs or is given up leaves its tokens to the others, and must not keep them from escalating.
+        // A stalled or aborted migration leaves its tokens to the others, and must not keep them from escalating.
         let pauses = |one: &Departure| {
             one.sends_last_pages() && one.limit.is_none() && one.giving_up.is_none()
         };
@@ -138,7 +138,7 @@ impl Migrations<'_, &mut State> {
         let weight = match departure.stage() {
             Some(Stage::Switching) if departure.giving_up.is_none() || departure.ahead => 1000,
             Some(Stage::Switching) => lightest,
-            // Its guest runs, and another one stands still.
+            // Its guest runs, while another guest is paused.
             Some(Stage::Moving) if one_pauses => lightest,
             Some(Stage::Moving) => tokens.clamp(lightest, 900),
             _ => return,

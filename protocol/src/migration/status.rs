@@ -1,7 +1,7 @@
 //! Describes each end of a migration for operators.
 //!
-//! It says no more than is known. A guest that is paused because one end does not answer is in doubt, with the reason
-//! and the way out.
+//! It reports no more than is known. A guest that is paused because one end does not answer is in doubt, with the
+//! reason and the way out.
 
 use alloc::{string::String, vec::Vec};
 use core::{ops::Deref, time::Duration};
@@ -20,10 +20,10 @@ use crate::{
     vm::RunState,
 };
 
-/// How long a destination that is not heard may owe its word before people should know.
+/// How long an unreachable destination may leave a handover unconfirmed before operators are warned.
 const OWED_FOR: Duration = Duration::from_secs(3);
 
-/// The same of a destination that is heard: its hypervisor may take a while to resume the guest.
+/// The same for a reachable destination, whose hypervisor may take a while to resume the guest.
 const OWED_THOUGH_HEARD_FOR: Duration = Duration::from_secs(10);
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {

@@ -48,8 +48,8 @@ impl Node {
         self.report().plan_with(now, terms, verdicts)
     }
 
-    /// VMs of an active evacuation that are not expected to leave before its deadline, or before the power
-    /// of their hosts ends, in the order in which they would leave.
+    /// VMs of an active evacuation that are not expected to leave before its deadline or before their hosts lose power,
+    /// in migration order.
     pub fn late_view(&self, now: Instant, id: EvacuationId) -> Vec<Late> {
         self.report().late_view(now, id)
     }
@@ -64,13 +64,13 @@ impl Node {
         self.report().links_view(now)
     }
 
-    /// VMs that run twice, by name, each with the hosts that say so.
+    /// VMs that run twice, by name, each with the hosts that report it.
     pub fn doubles_view(&self, now: Instant) -> Vec<(String, Vec<String>)> {
         self.report().doubles_view(now)
     }
 
-    /// All VMs of all hosts, as last heard, without what a host that is silent, or was until a moment
-    /// ago, said of a VM that others have told more of since.
+    /// The last reported VMs of all hosts. An entry from a host that is unreachable, or was until just now, is left out
+    /// if other hosts have since reported more about that VM.
     pub fn vms_view(&self, now: Instant) -> Vec<VmView> {
         self.report().vms_view(now)
     }
@@ -80,7 +80,7 @@ impl Node {
         self.report().evacuations_view(now)
     }
 
-    /// Completed moves of an evacuation, and of those that moved VMs for it, by end.
+    /// Completed migrations of an evacuation, and of those that migrated VMs for it, ordered by end time.
     pub fn outcomes_view(&self, evacuation: EvacuationId) -> Vec<Outcome> {
         self.report().outcomes_view(evacuation)
     }
@@ -90,13 +90,13 @@ impl Node {
         self.bandwidth().usable_tokens(now, link)
     }
 
-    /// Streams for a move that may get the whole link: what the pipe holds, over what one stream is
-    /// counted on for. From 2 to 16.
+    /// The number of streams for a migration that may get the whole link: the bandwidth-delay product divided by the
+    /// window assumed for one stream. From 2 to 16.
     pub fn streams(&self, now: Instant, link: LinkId) -> u16 {
         self.bandwidth().streams(now, link)
     }
 
-    /// For how long this host has been emptied, if it is.
+    /// How long this host has been drained, if it is.
     pub fn emptied_for(&self, now: Instant) -> Option<Duration> {
         self.requests.drained_for(now)
     }
@@ -106,7 +106,7 @@ impl Node {
         self.cluster.data_age(now, node)
     }
 
-    /// The newest heartbeat of this node, as one that hears it names it.
+    /// The newest heartbeat of this node, as a recipient echoes it.
     pub fn newest_heartbeat(&self) -> Echo {
         self.cluster.newest_heartbeat()
     }
@@ -127,13 +127,13 @@ impl Node {
         self.migration().checks_due(now)
     }
 
-    /// VMs of this host that are held back because a node has said that it runs them, by name.
+    /// VMs of this host that are blocked because a node has reported running them, by name.
     pub fn held_by(&self, node: NodeId) -> Vec<String> {
         self.migration().held_by(node)
     }
 
-    /// Why a person's word that a node is dead is not taken; `None` if it is. `whole_site`: he knows
-    /// that no host of that site is heard, and that it is not merely cut off.
+    /// Why an operator's declaration that a node is dead is refused; `None` if it is accepted. With `whole_site` the
+    /// operator confirms that the whole site is unreachable and that this is not just a partition.
     pub fn declaration_refused(
         &self,
         now: Instant,
@@ -143,7 +143,7 @@ impl Node {
         self.migration().declaration_refused(now, node, whole_site)
     }
 
-    /// The VMs that an evacuation found to leave and has not moved; `None` if this node has not seen it active.
+    /// The VMs in an evacuation's manifest that it has not migrated; `None` if this node has not seen it active.
     pub fn not_moved(&self, evacuation: EvacuationId) -> Option<Set<VmId>> {
         self.manifest().not_moved(evacuation)
     }
@@ -160,7 +160,7 @@ impl Node {
         self.cluster.unsubscribe();
     }
 
-    /// How many times this node has asked for something to be made durable: the number of the last.
+    /// The number of journal writes that this node has requested, which is also the sequence number of the last.
     pub fn written(&self) -> u64 {
         self.outbox.written()
     }
@@ -170,7 +170,7 @@ impl Node {
         self.host.hypervisor_down()
     }
 
-    /// Takes in what destinations said about a VM of this host. Poll for outputs afterwards.
+    /// Stores the destinations' verdicts about a VM of this host. Poll for outputs afterwards.
     pub fn checked(
         &mut self,
         now: Instant,
@@ -184,7 +184,7 @@ impl Node {
         }
     }
 
-    /// What a link is taken to carry here.
+    /// This node's estimate of a link's capacity.
     pub fn estimate_of(&self, link: LinkId) -> BytesPerSec {
         self.bandwidth().capacities().get(&link).map_or(BytesPerSec(0), Capacity::value)
     }
@@ -194,46 +194,47 @@ impl Node {
         self.local.me
     }
 
-    /// Who is who.
+    /// The nodes, sites and links of the cluster.
     pub fn directory(&self) -> &crate::Directory {
         &self.local.directory
     }
 
-    /// Whether a guest is paused, or may be any moment, for a switchover that this node has to see through:
-    /// without it that guest would stand still until it is back.
+    /// Whether a guest is paused, or about to be, for a switchover that this node must complete. If the daemon stopped
+    /// now, the guest would stay paused until it returned.
     pub fn sees_switchover_through(&self) -> bool {
         self.migration.departures().all().any(Departure::switches_over)
             || self.migration.arrivals().all().any(Arrival::waits_complete)
     }
 
-    /// Whether a guest runs ahead of its memory, out of here or into here: it would end without the rest.
+    /// Whether an incoming or outgoing migration is in post-copy. Its guest cannot survive without the remaining
+    /// memory.
     pub fn has_guest_ahead(&self) -> bool {
         let comes = |one: &Arrival| one.vm.policy.post_copy && one.phase == Phase::Expected;
         self.migration.departures().all().any(|one| one.ahead)
             || self.migration.arrivals().all().any(comes)
     }
 
-    /// Moves out of here.
+    /// Outgoing migrations.
     pub fn departures(&self) -> &crate::departures::Departures {
         self.migration.departures()
     }
 
-    /// Moves into here.
+    /// Incoming migrations.
     pub fn arrivals(&self) -> &crate::arrivals::Arrivals {
         self.migration.arrivals()
     }
 
-    /// What an issuer of this node's says to be out to a sender; zero if it issues nothing there.
+    /// The tokens that this node reports as issued for a link; zero if it is not an issuer there.
     pub fn issued(&self, link: LinkId) -> u16 {
         self.bandwidth().issuers().get(&link).map_or(0, |issuer| issuer.tokens())
     }
 
-    /// Whether this node has tokens of a link, or may have without hearing anything more.
+    /// Whether this node has tokens of a link, or may have some without a further message.
     pub fn may_hold(&self, now: Instant, link: LinkId) -> bool {
         self.bandwidth().holders().get(&link).is_some_and(|holder| holder.holds(now))
     }
 
-    /// When its tokens of a link may next become others without an input.
+    /// When its tokens of a link may next change without an input.
     pub fn tokens_change_at(&self, now: Instant, link: LinkId) -> Option<Instant> {
         self.bandwidth().holders().get(&link)?.next_end(now)
     }
@@ -248,7 +249,7 @@ impl Node {
         self.requests.evacuations().emptying(sites)
     }
 
-    /// VMs that left here for a node and are not given to it any more, by name.
+    /// VMs whose commit to a node has been revoked, by name.
     pub fn not_given_to(&self, node: NodeId) -> Vec<String> {
         self.migration().in_doubt().names_of(node).collect()
     }
@@ -264,8 +265,8 @@ impl Node {
         known.is_some_and(|known| known.record.state == crate::evacuation::State::Active)
     }
 
-    /// A VM of this host that is the first in the common order of a link of those that do not move
-    /// yet, and that link; none that waits for more of the link than is left over, since others go before that.
+    /// The first waiting VM in a link's order, with that link, if the VM is on this host. A VM that needs more
+    /// bandwidth than is left does not count, since others go before it.
     pub fn first_waiting(&self, now: Instant) -> Option<(LinkId, crate::VmId)> {
         self.bandwidth()
             .holders()
@@ -273,7 +274,7 @@ impl Node {
             .find_map(|link| Some((*link, self.bandwidth().first_waiting(now, *link)?)))
     }
 
-    /// What the journal has to say of each move here, encoded: of those that leave, once they have begun.
+    /// The encoded journal records of all incoming migrations, and of the outgoing ones that have started.
     pub fn moves_as_written(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let begun = self.migration.departures().all().filter(|one| one.has_begun());
         let departures = begun.map(Departure::entry);

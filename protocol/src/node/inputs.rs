@@ -15,7 +15,7 @@ use crate::{
     time::Instant,
 };
 
-/// Whether an input mostly repeats what is known, or brings mere figures.
+/// Whether an input mostly repeats known state, or only carries measurements.
 pub(super) fn is_routine(input: &Input) -> bool {
     let is_message =
         matches!(input, Input::Received { .. } | Input::Heard { .. } | Input::Inventoried { .. });

@@ -18,7 +18,7 @@ use crate::{
     wire,
 };
 
-/// Longest interval between heartbeats that is believed.
+/// Longest announced heartbeat interval that is accepted.
 const LONGEST_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Node {

@@ -62,8 +62,8 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that starts now. `incarnation` is higher than in every former life of this daemon.
-    /// `journal` is all that former lives made durable.
+    /// A node that starts now. `incarnation` is higher than that of every earlier run of this daemon. `journal` is
+    /// everything that earlier incarnations made durable.
     ///
     /// # Errors
     /// A sentence, if `me` is not listed or the journal holds something unreadable.

@@ -48,7 +48,7 @@ impl Pace {
         self.has_news || self.is_stale && issues
     }
 
-    /// News shortens the spacing, the less the more `peers` can bring some.
+    /// A relevant change shortens the spacing. The more `peers` can cause one, the less it does.
     pub(super) fn next_schedule(&self, peers: usize) -> Instant {
         let peers = u32::try_from(peers).map_or(MANY_PEERS, |peers| peers.min(MANY_PEERS));
         self.scheduled_at

@@ -12,7 +12,7 @@ use crate::{
 /// Longest time between two wake-ups.
 const LONGEST_SLEEP: Duration = Duration::from_millis(500);
 
-/// The same of a node that issues nothing and moves nothing.
+/// The same for a node that issues no tokens and has no migrations.
 const LONGEST_IDLE_SLEEP: Duration = Duration::from_secs(2);
 
 impl Node {

@@ -22,22 +22,22 @@ use crate::{
     time::{Instant, milliseconds},
 };
 
-/// How often it is looked whether all will leave in time. With less the estimate of a link that nobody
-/// configured has had no time to settle between two forecasts; with more it is said later.
+/// Time between two deadline forecasts. With less, the estimate of an unconfigured link has no time to settle between
+/// two forecasts; with more, the warning comes later.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Part of the time to its predicted finish by which a VM must be late to be named, thousandths: what a
-/// forecast errs, see `docs/benchmarks.md`. With less VMs are named that make it.
+/// How late a VM must be to be named, in thousandths of the time to its predicted finish. This is the forecast error,
+/// see `docs/benchmarks.md`. With less, VMs are named that finish in time.
 const ERRS_PERMILLE: u64 = 100;
 
 /// Most VMs that one notice names.
 const NAMED: usize = 10;
 
-/// What was foreseen of this host's VMs, and said.
+/// The last forecast for this host's VMs, and the warnings given.
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct DeadlineWarnings {
     looked_at: Instant,
-    /// Those that would have been late at the last look, and whether for the power of their host.
+    /// The VMs that were late in the last forecast, and whether their limit is the host's power.
     doubted: Set<(VmId, bool)>,
     /// Those that were named.
     named: Set<(VmId, bool)>,
@@ -59,7 +59,7 @@ pub struct Late {
 }
 
 impl Late {
-    /// One that is planned, if it would be late by more than a forecast errs.
+    /// A planned VM, if it would be late by more than the forecast error.
     fn of(planned: PlannedVm) -> Option<Self> {
         let by_ms = planned.late_by_ms()?;
         (by_ms > planned.finish_ms / 1000 * ERRS_PERMILLE).then_some(())?;
@@ -68,8 +68,8 @@ impl Late {
     }
 }
 
-/// That VMs are not expected to leave in time: the name of each, by how many milliseconds it is late, and
-/// whether for the power of its host.
+/// The message that VMs are not expected to leave in time. Each item is a name, the delay in milliseconds, and whether
+/// the limit is the host's power.
 pub fn not_in_time<'a>(late: impl Iterator<Item = (&'a str, u64, bool)>) -> String {
     let late = late.map(|(name, by_ms, is_power)| {
         let seconds = by_ms.div_ceil(1000);
@@ -133,8 +133,8 @@ impl DeadlineWarnings {
 }
 
 impl Report<'_> {
-    /// VMs of an active evacuation that are not expected to leave before its deadline, or before the power
-    /// of their hosts ends, in the order in which they would leave.
+    /// VMs of an active evacuation that are not expected to leave before its deadline or before their hosts lose power,
+    /// in migration order.
     pub(crate) fn late_view(&self, now: Instant, id: EvacuationId) -> Vec<Late> {
         self.forecast(now, id).into_iter().filter_map(Late::of).collect()
     }

@@ -2,7 +2,7 @@
 //!
 //! A host sends to
 //! - the stewards of its own site: rarely, and more often while it receives VMs;
-//! - the issuers of the links that lead away, while it has VMs to move: often to the link's coordinator, less often to
+//! - the issuers of the links that lead away, while it has VMs to send: often to the link's coordinator, less often to
 //!   the others, which renew its leases, and rarely while it waits;
 //! - the other ends of its migrations;
 //! - as an issuer, the other issuers of its links; as a successor, all hosts that could be one.
@@ -24,7 +24,7 @@ use crate::{
     wire,
 };
 
-/// What is put together once for all to whom this node speaks in one step.
+/// The content that is built once for all recipients of one step.
 struct News {
     queue: QueueReport,
     accepted: Vec<Acceptance>,
@@ -108,7 +108,7 @@ impl Report<'_> {
             if !takes_part && !waits {
                 continue;
             }
-            // Who waits is put in order by the lead. The others need to know it if that dies.
+            // The coordinator orders the waiting VMs. The other issuers need them in case it dies.
             let (to_lead, to_all) = match takes_part {
                 true => (often, self.cluster.renewal()),
                 false if !self.bandwidth.has_assignment(now, *link) => {

@@ -14,7 +14,7 @@ use crate::{
     vm::{Outcome, RunState},
 };
 
-/// A VM that had to leave, was not moved, and is gone all the same.
+/// A VM that had to leave and has disappeared without a migration.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Gone {
     /// The VM.
@@ -27,21 +27,21 @@ pub struct Gone {
     pub way: Option<Way>,
     /// Another evacuation that moved it, if one did.
     pub by: Option<EvacuationId>,
-    /// If that is not known: whether its host is silent. Else it is looked for.
+    /// If that is not known: whether its host is unreachable. Otherwise the search goes on.
     pub is_unheard: bool,
-    /// If no host that is heard has it: those that are not.
+    /// If no reachable host has it: the unreachable hosts.
     pub unheard: Vec<String>,
 }
 
-/// Time from an arrival, or from the start of this daemon, until the lists of all hosts tell of it.
+/// Time from an arrival, or from the start of this daemon, until all hosts' inventories reflect it.
 const LISTED_AFTER: Duration = Duration::from_secs(5);
 
 /// A VM that ran when it arrived, and is not known to run since.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Fallen {
-    /// How its move ended.
+    /// The outcome of its migration.
     pub outcome: Outcome,
-    /// The hosts that had it last; where they are silent, all that may run it.
+    /// The hosts that had it last; if they are unreachable, all that may run it.
     pub hosts: Vec<String>,
     /// What is known of it.
     pub fall: Fall,
@@ -50,7 +50,7 @@ pub struct Fallen {
 /// What is known of a VM that is not known to run since it arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Fall {
-    /// Its host is silent, or its hypervisor does not answer.
+    /// Its host is unreachable, or its hypervisor does not answer.
     Unheard,
     /// It is there, shut off.
     ShutOff,
@@ -59,7 +59,7 @@ pub enum Fall {
 }
 
 impl Report<'_> {
-    /// VMs that an evacuation found to leave, did not move, and that are gone from there all the same.
+    /// VMs in an evacuation's manifest that have disappeared from their source without a migration.
     pub(super) fn gone(&self, now: Instant, evacuation: EvacuationId) -> Vec<Gone> {
         let Some(known) = self.requests.evacuations().get(evacuation) else { return Vec::new() };
         let name = |node| self.local.directory.name(node);
@@ -89,8 +89,8 @@ impl Report<'_> {
         .collect()
     }
 
-    /// VMs that an evacuation moved shut off since they had ended on their way, and that no other host
-    /// than the one that they left is known to run.
+    /// VMs that an evacuation migrated shut off because they had stopped on the way, and that no host other than their
+    /// source is known to run.
     pub(super) fn to_be_started(&self, now: Instant, mover: EvacuationId) -> Vec<Outcome> {
         let of_it =
             self.requests.outcomes().iter().filter(|((evacuation, _), _)| *evacuation == mover);
@@ -105,8 +105,8 @@ impl Report<'_> {
             .collect()
     }
 
-    /// Whether a VM is at one end of a move that is not over, as hosts say that are heard: a copy of it may wait to
-    /// be resumed, which to start it elsewhere would destroy.
+    /// Whether a reachable host reports a VM as one end of an unfinished migration. A copy may then wait to be resumed,
+    /// and starting the VM elsewhere would destroy it.
     fn is_on_its_way(&self, now: Instant, vm: VmId) -> bool {
         let is_open = |one: &InventoryVm| one.vm.id == vm && !is_certain(one.state);
         let mut heard = self
@@ -119,7 +119,7 @@ impl Report<'_> {
             || heard.any(|(_, known)| known.vms().any(&is_open))
     }
 
-    /// What the host that it left says of it may be from before its end.
+    /// Its source's inventory may predate the VM's stop.
     fn runs_away_from(&self, outcome: &Outcome) -> bool {
         let left = |node| self.local.directory.name(node) == outcome.from;
         let says = |(node, known): (_, &KnownInventory)| {
@@ -129,15 +129,14 @@ impl Report<'_> {
         here || self.inventory.hosts().iter().any(|(node, known)| says((*node, known)))
     }
 
-    /// Those that an evacuation moved as the last one that found them running, and that no host that is heard is
-    /// known to run.
+    /// VMs that this evacuation was the last to migrate while running, and that no reachable host is known to run.
     pub(super) fn not_confirmed_running(&self, now: Instant, mover: EvacuationId) -> Vec<Fallen> {
         if now.since(self.local.started_at) < LISTED_AFTER {
             return Vec::new();
         }
         let of_it =
             self.requests.outcomes().iter().filter(|((evacuation, _), _)| *evacuation == mover);
-        // Of those that ended on their way it is said that they did.
+        // VMs that stopped during their migration are reported separately.
         let ran = of_it.map(|(_, one)| one).filter(|one| one.ran && !one.ended);
         let ran = ran.filter(|one| !self.is_on_its_way(now, one.vm));
         let fallen = ran.filter_map(|outcome| {
@@ -152,8 +151,8 @@ impl Report<'_> {
         fallen.collect()
     }
 
-    /// What became of a VM that evacuation `by` moved last, and at which hosts, unless it lives or that cannot be
-    /// known.
+    /// What became of a VM that evacuation `by` migrated last, and on which hosts; `None` if it runs or its state
+    /// cannot be known.
     fn fate_of(
         &self,
         now: Instant,
@@ -164,7 +163,7 @@ impl Report<'_> {
         let arrived_at = nodes().find(|node| self.local.directory.name(*node) == outcome.to)?;
         let has_it: Vec<NodeId> = nodes().filter(|node| self.has_live(*node, outcome.vm)).collect();
         if !has_it.is_empty() {
-            // It may have been on its way from one to another of them: any of them may run it.
+            // It may have been migrating between two of them, so any of them may run it.
             let missed = has_it.iter().all(|node| self.inventory.is_unavailable(now, *node));
             return missed.then(|| self.may_run(now, by, has_it)).flatten();
         }
@@ -181,8 +180,8 @@ impl Report<'_> {
         Some((at, if is_there { Fall::ShutOff } else { Fall::Gone }))
     }
 
-    /// The silent hosts of which any may run a VM that these, all of them silent, had last: evacuations later than
-    /// `by` may have moved it on unheard.
+    /// The unreachable hosts that may run a VM last seen on these hosts, which are all unreachable. Evacuations later
+    /// than `by` may have migrated it further without a report arriving here.
     fn may_run(
         &self,
         now: Instant,
@@ -212,7 +211,7 @@ impl Report<'_> {
         Some((hosts, Fall::Unheard))
     }
 
-    /// Whether a host said last that it has more of a VM than a definition.
+    /// Whether a host last reported having more of a VM than a definition.
     fn has_live(&self, node: NodeId, vm: VmId) -> bool {
         if node == self.local.me {
             let is_live =

@@ -1,8 +1,7 @@
 //! What would happen: the order of all VMs, and when each would start and end.
 //!
-//! The same order and the same destinations as the real schedule would choose from what this node
-//! has heard, walked through one VM at a time at the estimated capacity. Every VM that cannot go
-//! is there with all its reasons.
+//! The order and the destinations are those that the real schedule would choose from this node's data. They are
+//! simulated one VM at a time at the estimated capacity. Every blocked VM is listed with all its reasons.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::time::Duration;
@@ -24,8 +23,8 @@ use crate::{
     vm::{RunState, precopy_time},
 };
 
-/// Part of the time to a predicted finish, one of so many, by which nine in ten forecasts err less: measured, see
-/// `docs/benchmarks.md`. With more VMs are late that were said to be in time.
+/// Nine in ten forecasts err by less than the time to the predicted finish divided by this; measured, see
+/// `docs/benchmarks.md`. With more, VMs that were predicted to be in time are late.
 const ERRS_BY: u64 = 6;
 
 /// One VM of a plan.
@@ -75,16 +74,15 @@ pub struct Limit {
 pub struct Plan {
     /// VMs that can go, in order, then those that cannot.
     pub vms: Vec<PlannedVm>,
-    /// Hosts to be emptied that are not heard and ought to be, so that their VMs are not known.
+    /// Hosts to be drained that are unexpectedly unreachable, so that their VMs are not known.
     pub silent: Vec<String>,
     /// Always empty: see `not_told_yet`. Kept for compatibility.
     pub untold: Vec<String>,
-    /// Hosts to be emptied that have not told this node of their VMs yet, and will within seconds.
+    /// Hosts to be drained whose inventory has not arrived here yet, and will within seconds.
     pub not_told_yet: Vec<String>,
-    /// Hosts to be emptied whose hypervisor does not answer: what is planned of them may be old.
+    /// Hosts to be drained whose hypervisor does not answer. Their part of the plan may be out of date.
     pub hypervisor_down: Vec<String>,
-    /// Links over which VMs would leave and of which nobody has measured or configured what they carry,
-    /// with what is assumed.
+    /// Links that VMs would use and whose capacity is neither measured nor configured, with the assumed value.
     pub guessed: Vec<(String, BytesPerSec)>,
     /// Milliseconds until the last one has left.
     pub total_ms: u64,
@@ -95,9 +93,9 @@ pub struct Plan {
 /// What is to be planned: the terms of an evacuation.
 #[derive(Debug, Clone, Default)]
 pub struct Terms {
-    /// Sites to be emptied.
+    /// Sites to be drained.
     pub from_sites: Vec<SiteId>,
-    /// Hosts to be emptied.
+    /// Hosts to be drained.
     pub from_hosts: Vec<NodeId>,
     /// Where the VMs go.
     pub to: Vec<SiteId>,
@@ -108,7 +106,7 @@ pub struct Terms {
 /// What the VMs that were assigned so far have taken.
 #[derive(Debug, Default)]
 struct Assigned {
-    /// Where there is room for each VM that has none set aside, if room is scarce.
+    /// The host for each VM without a reservation, if memory is scarce.
     places: Option<Map<VmId, NodeId>>,
     /// Memory that is left at each host that takes VMs, bytes.
     free: Map<NodeId, u64>,
@@ -127,7 +125,7 @@ impl Assigned {
         }
     }
 
-    /// Whether a VM finds room whatever the others take.
+    /// Whether a VM fits whatever the others take.
     fn has_place(&self, vm: VmId) -> bool {
         self.places.as_ref().is_none_or(|places| places.contains_key(&vm))
     }
@@ -141,8 +139,8 @@ struct Ends {
 }
 
 impl Ends {
-    /// Adds one that takes so long alone: when it starts, and when its copying ends. What leaves room on the link goes on
-    /// beside the next one, but for those that pass through the same interface.
+    /// Adds a VM that takes so long alone, and returns when it starts and when its copying ends. A migration that
+    /// leaves spare capacity on the link overlaps with the next one, unless both use the same interface.
     fn add(
         &mut self,
         one: &Contender,
@@ -171,7 +169,7 @@ struct Candidate {
     power_ms: Option<u64>,
     to: Option<NodeId>,
     link: Option<LinkId>,
-    /// Whether its reasons are complete, whatever the destinations say.
+    /// Whether its reasons are complete, whatever the destinations report.
     stays: bool,
     reasons: Vec<String>,
 }
@@ -182,14 +180,14 @@ impl Candidate {
         Self { source, one, power_ms, to: None, link: None, stays: false, reasons }
     }
 
-    /// By when it must have left: the first of what is ahead. What is past binds nobody any more.
+    /// By when it must have left: the earliest limit in the future. Limits that have passed no longer apply.
     fn limit(&self, terms: &Terms) -> Option<Limit> {
         let deadline = terms.deadline_ms.map(|at_ms| Limit { at_ms, is_power: false });
         let power = self.power_ms.map(|at_ms| Limit { at_ms, is_power: true });
         [deadline, power].into_iter().flatten().min_by_key(|limit| (limit.at_ms == 0, limit.at_ms))
     }
 
-    /// Whether its host says that it cannot move for now.
+    /// Whether its host reports it as blocked.
     fn is_kept(&self) -> bool {
         let waits = matches!(self.one.state, VmState::Queued | VmState::Failed);
         waits && !self.one.reasons.is_empty()
@@ -245,7 +243,7 @@ impl Report<'_> {
             }
             let asked = self.asked_the_same(terms, source, entry.site);
             for one in self.inventory_of(now, source) {
-                // One that is given away is on its way into a host that is not emptied.
+                // A committed VM is on its way to a host that is not drained.
                 if matches!(one.state, VmState::Arriving | VmState::Committing) {
                     continue;
                 }
@@ -257,7 +255,7 @@ impl Report<'_> {
                         wrong: it.wrong(),
                     }
                     .text();
-                    // Its host says why, too, once it was asked to let it go.
+                    // Its host reports the same reason once it is drained.
                     if !candidate.one.reasons.iter().any(|known| known.starts_with(&reason)) {
                         candidate.reasons.push(it.problem(&reason));
                     }
@@ -275,7 +273,7 @@ impl Report<'_> {
             (core::cmp::Reverse(vm.policy.priority), vm.bytes(), vm.id)
         });
         let mut assigned = self.places_for(now, terms, verdicts, &candidates, &covers);
-        // Who has no place is told what is left of the room once the others have theirs.
+        // A VM without a host is shown the memory that remains after all the others are placed.
         for has_place in [true, false] {
             for candidate in candidates.iter_mut().filter(|one| !one.stays) {
                 if assigned.has_place(candidate.one.vm.id) == has_place {
@@ -305,14 +303,14 @@ impl Report<'_> {
         plan
     }
 
-    /// Whether what a host says of its VMs' ways out is about these terms, too.
+    /// Whether the blockers that a host reports for its VMs also apply to these terms.
     fn asked_the_same(&self, terms: &Terms, source: NodeId, site: SiteId) -> bool {
         let mut covering = self.requests.evacuations().covering(source, site);
         covering.any(|known| terms.to.iter().all(|to| known.record.to.contains(to)))
     }
 
-    /// Of what is listed of one VM what is to move, if anything is: one that runs elsewhere as well, or
-    /// of which there are several copies, does not, and what is left over of one is none.
+    /// Picks the listed instance of a VM that is to migrate, if any. A VM that also runs elsewhere or has several
+    /// copies is blocked, and a stale definition does not count as a copy.
     fn only_one(&self, now: Instant, mut all: Vec<Candidate>) -> Option<Candidate> {
         let beside =
             |one: &Candidate| self.migration.running_beside(now, one.one.vm.id, one.source);
@@ -343,7 +341,7 @@ impl Report<'_> {
         Some(first)
     }
 
-    /// Whether a destination has a VM already, other than to take it in.
+    /// Whether a destination already has a VM, other than as an incoming migration.
     fn has_already(&self, now: Instant, node: NodeId, candidate: &Candidate) -> bool {
         let vm = candidate.one.vm.id;
         if candidate.is_under_way() {
@@ -413,7 +411,7 @@ impl Report<'_> {
         Assigned { places: places(&vms, &rooms), free, ..Assigned::default() }
     }
 
-    /// Where a VM is on its way to, or has room set aside.
+    /// The host to which a VM is migrating, or at which it has a reservation.
     fn destination_of(&self, candidate: &Candidate) -> Option<NodeId> {
         let (vm, source) = (candidate.one.vm.id, candidate.source);
         if source == self.local.me {
@@ -469,7 +467,7 @@ impl Report<'_> {
             let passes = blockers.is_empty();
             blockers.into_iter().for_each(&mut refuse);
             if passes && settled == Some(node) {
-                // Room is set aside for it there.
+                // It has a reservation there.
                 reserved = Some((node, link));
                 break;
             }

@@ -23,7 +23,7 @@ use crate::{
 /// For how long after its arrival a VM may be listed by its source.
 const LISTED_STILL: Duration = Duration::from_secs(3);
 
-/// Part of a link below which what arrives is the carriers' own talk and no VM, thousandths.
+/// Throughput below which traffic is only the carriers' own overhead, in thousandths of the link.
 const FLOWS_PERMILLE: u64 = 10;
 
 /// An evacuation as seen from here.
@@ -33,20 +33,19 @@ pub struct EvacuationView {
     pub id: EvacuationId,
     /// Where it was started.
     pub initiator: String,
-    /// Sites and hosts to be emptied.
+    /// Sites and hosts to be drained.
     pub from: Vec<String>,
     /// Sites that the VMs go to.
     pub to: Vec<String>,
     /// How far it is.
     pub state: State,
-    /// The one that moves its VMs, if it is merged into another.
+    /// The evacuation that migrates its VMs, if it is merged into another.
     pub merged_into: Option<EvacuationId>,
-    /// The earlier one beside which it could not stand, so that it was ended: each empties the sites that the
-    /// other fills.
+    /// The earlier evacuation whose conflict with this one ended it: each drains the other's destination.
     pub barred_by: Option<EvacuationId>,
     /// How long ago it started.
     pub age: Duration,
-    /// By how much the first of those that moved VMs for it started earlier: times of arrivals count from there.
+    /// How much earlier the first evacuation that migrated VMs for it started. Arrival times count from there.
     pub counted_from: Duration,
     /// The deadline, after the start.
     pub deadline: Option<Duration>,
@@ -58,38 +57,37 @@ pub struct EvacuationView {
     pub stuck: u32,
     /// VMs whose whereabouts are not certain, at sources and destinations.
     pub unknown: u32,
-    /// Bytes still to leave, those of VMs that cannot for now and of hosts that are not heard included.
+    /// Bytes still to leave, including those of blocked VMs and of unreachable hosts.
     pub bytes_left: u64,
     /// VMs that have arrived.
     pub arrived: usize,
-    /// Those of them that arrived shut off since they had ended on their way, and that no host is known to
-    /// run since.
+    /// Those of them that arrived shut off because they had stopped on the way, and that no host is known to run since.
     pub ended: Vec<Outcome>,
     /// Those of them that ran when they arrived, and that no host is known to run since.
     pub fallen: Vec<Fallen>,
-    /// VMs that it found to leave, did not move, and that are gone from there all the same.
+    /// VMs in its manifest that have disappeared from their source without a migration.
     pub gone: Vec<Gone>,
-    /// Source hosts that are not heard, ought to be, and were not heard to be empty before.
+    /// Source hosts that are unexpectedly unreachable and had not reported being empty.
     pub silent: Vec<String>,
-    /// VMs that had still to leave these when they were last heard.
+    /// VMs that still had to leave these hosts at their last report.
     pub not_heard: u32,
     /// Source hosts that are reachable, but whose inventory has not arrived here yet.
     pub distant: Vec<String>,
     /// Source hosts whose hypervisor does not answer, so that their VMs are not known.
     pub hypervisor_down: Vec<String>,
-    /// Whether every host that is to be emptied is, and every VM is known to be somewhere. A host that
-    /// was heard to be empty may go dark after that.
+    /// Whether every drained host is empty, and every VM's location is known. A host may become unreachable after it
+    /// has reported being empty.
     pub done: bool,
-    /// When it ends at the present rate, from now; `None` while a VM moves that does not converge, or has
-    /// still to leave a host that is silent.
+    /// Time until it ends at the present rate; `None` while a migration does not converge, or a VM still has to leave
+    /// an unreachable host.
     pub remaining: Option<Duration>,
 }
 
-/// What was left at a host that does not speak any more.
+/// What was left on a host that is now unreachable.
 struct LeftBehind {
     vms: u32,
     unknown: u32,
-    /// What had still to be sent, when it spoke last, of VMs that have arrived.
+    /// Bytes that its last report counted as unsent, of VMs that have since arrived.
     arrived_bytes: u64,
 }
 
@@ -148,7 +146,7 @@ impl Report<'_> {
             done: false,
             remaining: None,
         };
-        // Of hosts that are not listed any more it is known what they had, or nothing ever will be.
+        // For hosts that are no longer listed, the manifest is all that will ever be known.
         let none_listed =
             !self.local.directory.nodes().any(|(node, entry)| record.covers(node, entry.site));
         let mut heard = none_listed && self.manifest.not_moved(record.id).is_some();
@@ -163,7 +161,7 @@ impl Report<'_> {
             let mut bytes = self.bytes_at(now, &node);
             let mut was_emptied = false;
             if !answers {
-                // Nobody knows what it still runs, but what it had to move is known, and what of that arrived.
+                // What it still runs is unknown, but what it had to migrate is known, and what of that has arrived.
                 let vms;
                 if self.inventory.has_listed(node.id) {
                     let left = self.left_behind(now, &node, record.id, &movers);
@@ -184,7 +182,7 @@ impl Report<'_> {
             } else if is_up && !answers {
                 view.hypervisor_down.push(node.name);
             } else if is_up {
-                // A host that has not heard of the evacuation yet has nothing to say about it.
+                // A host that has not learnt of the evacuation yet reports nothing about it.
                 heard |= node.id == self.local.me || self.requests.is_known_by(node.id, mover);
                 if node.id != self.local.me && !self.requests.is_known_by(node.id, mover) {
                     view.vms_left = view.vms_left.saturating_add(1);
@@ -216,7 +214,7 @@ impl Report<'_> {
         view
     }
 
-    /// Bytes that a host has, or had when it was last heard, of VMs that are to leave it.
+    /// Bytes of the VMs that must leave a host, as of its last report.
     fn bytes_at(&self, now: Instant, node: &NodeView) -> u64 {
         // Its queue counts the bytes of what can go.
         if node.queue.stuck == 0 {
@@ -227,7 +225,7 @@ impl Report<'_> {
         listed.fold(0_u64, |sum, one| sum.saturating_add(one.remaining)).max(node.queue.bytes)
     }
 
-    /// What a host had to move when it spoke last, without what is known to have arrived.
+    /// What a host had to migrate at its last report, without what is known to have arrived.
     fn left_behind(
         &self,
         now: Instant,
@@ -266,22 +264,21 @@ impl Report<'_> {
         let unknown = |vms: &[InventoryVm]| {
             count(vms.iter().filter(|one| one.state == VmState::Unknown).count())
         };
-        // What a host says of its queue and of its VMs is not of the same moment.
+        // A host's queue report and its inventory are not of the same moment.
         left.vms = told.saturating_sub(count(arrived.len())).max(count(open.len()).min(told));
         left.unknown = queue.unknown.saturating_sub(unknown(&arrived)).max(unknown(&open));
         left.arrived_bytes = arrived.iter().fold(0, |sum, one| one.remaining.saturating_add(sum));
         left
     }
 
-    /// Whether a host that is not heard any more, or whose hypervisor does not answer any more, had told what it
-    /// had to move for an evacuation.
+    /// Whether a host had reported what it must migrate for an evacuation before it, or its hypervisor, stopped
+    /// answering.
     fn tells_what_is_left(&self, node: &NodeView, evacuation: EvacuationId) -> bool {
         let is_told = node.id == self.local.me || self.requests.is_known_by(node.id, evacuation);
         is_told && self.inventory.has_listed(node.id)
     }
 
-    /// VMs of an evacuation of which it is not certain where they are: at the hosts that it empties,
-    /// and on their way into those that take them.
+    /// VMs of an evacuation whose location is in doubt, on the drained hosts and on their way into the destinations.
     fn uncertain(&self, now: Instant, record: &Record) -> u32 {
         let mut uncertain: Set<VmId> = Set::new();
         let mut untold = 0_u32;
@@ -303,7 +300,7 @@ impl Report<'_> {
         untold.saturating_add(uncertain.len().try_into().unwrap_or(u32::MAX))
     }
 
-    /// VMs that run twice, on a host that an evacuation empties or that takes its VMs.
+    /// VMs that run twice, on a host that an evacuation drains or that takes its VMs.
     fn duplicates_of(&self, now: Instant, record: &Record) -> u32 {
         let concerns = |node: &NodeId| {
             let site = self.local.directory.site_of(*node);
@@ -316,8 +313,7 @@ impl Report<'_> {
         all.count().try_into().unwrap_or(u32::MAX)
     }
 
-    /// Whether a VM that comes to a destination may be one that an evacuation moves: a host that it
-    /// empties had it, or nobody here knows who did.
+    /// Whether an incoming VM may belong to an evacuation: a drained host had it, or its source is not known here.
     fn may_be_of(&self, now: Instant, record: &Record, vm: VmId) -> bool {
         let mut known = false;
         for (node, entry) in self.local.directory.nodes() {
@@ -338,7 +334,7 @@ impl Report<'_> {
         known.map(|known| known.started_at).min()
     }
 
-    /// How the last move of each VM ended that these moved, with times after the start of the first of them.
+    /// The outcome of each VM's last migration in these evacuations, with times from the start of the first of them.
     fn outcomes_of(&self, movers: &Set<EvacuationId>) -> Map<VmId, Outcome> {
         let started = |id| self.requests.evacuations().get(id).map(|known| known.started_at);
         let first = self.first_start(movers);
@@ -357,7 +353,7 @@ impl Report<'_> {
         last
     }
 
-    /// Completed moves of an evacuation, and of those that moved VMs for it, by end.
+    /// Completed migrations of an evacuation, and of those that migrated VMs for it, ordered by end time.
     pub(crate) fn outcomes_view(&self, evacuation: EvacuationId) -> Vec<Outcome> {
         let mut outcomes: Vec<Outcome> =
             self.outcomes_of(&self.manifest.merged_with(evacuation)).into_values().collect();

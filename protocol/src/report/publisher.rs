@@ -19,7 +19,7 @@ use crate::{
 /// Most outcomes in one message: with the longest names they take half of it.
 const OUTCOMES_PER_PART: usize = 40;
 
-/// Most reasons told of one VM: there is one for each host that cannot take it.
+/// Most reasons sent for one VM. There is one for each host that cannot take it.
 const REASONS_TOLD: usize = 8;
 
 /// The inventory in parts that each fit a message, at least one.

@@ -22,7 +22,7 @@ pub struct NodeView {
     pub name: String,
     /// Its site's name.
     pub site: String,
-    /// How it stands.
+    /// Its liveness.
     pub liveness: Liveness,
     /// Always `false`: every node sees every other. Kept for compatibility.
     pub distant: bool,
@@ -30,9 +30,9 @@ pub struct NodeView {
     pub steward: bool,
     /// Whether this node knows which VMs it has.
     pub vms_told: bool,
-    /// Its host, once heard.
+    /// Its host's figures, once received.
     pub host: Option<HostReport>,
-    /// Its queue, once heard.
+    /// Its queue report, once received.
     pub queue: QueueReport,
     /// Round-trip time to it.
     pub round_trip: Option<Duration>,
@@ -45,11 +45,11 @@ pub struct LinkView {
     pub id: LinkId,
     /// Its name.
     pub name: String,
-    /// What it is taken to carry.
+    /// Its estimated capacity.
     pub capacity: BytesPerSec,
     /// Whether that is assumed, since nobody has measured or configured it.
     pub is_guess: bool,
-    /// What may be divided among the senders.
+    /// The capacity that may be allocated to senders.
     pub usable: BytesPerSec,
     /// What arrives at its far end now.
     pub arrived: BytesPerSec,
@@ -68,26 +68,24 @@ pub struct LinkView {
 pub struct VmView {
     /// Where it is.
     pub host: String,
-    /// Whether that host is heard, so that what it said is not old.
+    /// Whether that host is reachable, so that its report is current.
     pub heard: bool,
-    /// Whether its hypervisor answered when it was heard last.
+    /// Whether its hypervisor answered at its last report.
     pub answers: bool,
-    /// Whether it moves, does not converge, and its policy allows no further step, so that its move may never
-    /// end.
+    /// Whether its migration may never end, because it does not converge and its policy allows no further step.
     pub endless: bool,
     /// The VM.
     pub vm: InventoryVm,
 }
 
-/// Whether a VM moves whose move may never end.
+/// Whether a VM is in a migration that may never end.
 pub(super) fn is_endless(head: &HeadVm) -> bool {
     head.yields && head.stage == Stage::Moving
 }
 
-/// Whether what a silent host said last of a VM, `old`, is overtaken by what the hosts say that are
-/// heard and list it.
+/// Whether `old`, an unreachable host's last report of a VM, is superseded by the reachable hosts that list it.
 pub(crate) fn is_overtaken(old: VmState, heard: &[VmState]) -> bool {
-    // The other end of a move that is not over tells of its own end alone.
+    // The other end of an unfinished migration reports only on its own end.
     let is_open = |state: &VmState| {
         matches!(state, VmState::Arriving | VmState::Committing | VmState::Unknown)
     };
@@ -194,7 +192,7 @@ impl Report<'_> {
 
     pub(crate) fn vms_view(&self, now: Instant) -> Vec<VmView> {
         let mut all: Vec<(bool, VmView)> = Vec::new();
-        // Those under way: without anybody to take them none of those that wait are among them.
+        // Only the migrations in progress: without destinations, no waiting VM is included.
         let own = self.scheduler.heads(now, &[]);
         let heads =
             self.cluster.observed().up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);

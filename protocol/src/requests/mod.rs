@@ -23,7 +23,7 @@ use crate::{
 /// Time between two records of how long ago evacuations started.
 const KEEP_EVERY: Duration = Duration::from_secs(10);
 
-/// The same for those that are over: their ages are for people only.
+/// The same for finished evacuations, whose ages are only displayed.
 const KEEP_ALL_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone, Hash)]
@@ -188,7 +188,7 @@ impl Requests {
         (!sites.is_empty()).then_some(sites)
     }
 
-    /// The evacuation that moves this host's VMs to a host.
+    /// The evacuation that migrates this host's VMs to a host.
     pub(crate) fn evacuation_to(&self, node: NodeId) -> Option<EvacuationId> {
         self.evacuations.mover(self.local.me, self.local.site, self.local.directory.site_of(node)?)
     }

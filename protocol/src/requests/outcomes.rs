@@ -12,7 +12,7 @@ use crate::{
     vm::Outcome,
 };
 
-/// Whether two outcomes are of the same move: between the same hosts, at the same time.
+/// Whether two outcomes are of the same migration: between the same hosts, at the same time.
 fn is_same(one: &Outcome, other: &Outcome) -> bool {
     (&one.from, &one.to) == (&other.from, &other.to)
         && one.start_ms <= other.end_ms
@@ -48,7 +48,7 @@ impl Requests {
                 Outcome { end_ms: known.end_ms, ..told }
             }
             Some(known) if is_same(&known, &told) => Outcome { end_ms: told.end_ms, ..known },
-            // It was brought back, and moved again.
+            // The VM came back and migrated again.
             Some(known) if told.end_ms > known.end_ms => told,
             Some(_) => return,
         };

@@ -20,16 +20,16 @@ use crate::{
     vm::Vm,
 };
 
-/// How long a VM must have found no way before people are told.
+/// How long a VM must be blocked before that is reported.
 const STUCK_FOR: Duration = Duration::from_secs(2);
 
-/// Time between two looks whether one finds none.
+/// Time between two checks for blocked VMs.
 const STUCK_LOOKS: Duration = Duration::from_millis(500);
 
-/// Most hosts that are named where the same is said of several.
+/// Most hosts that are named when several have the same reason.
 const NAMED: usize = 4;
 
-/// What each host has against a VM.
+/// Each host's reasons for not accepting a VM.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals(Vec<(String, Vec<String>)>);
 
@@ -70,7 +70,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
     /// Everything that blocks a VM.
     fn reasons(&self, now: Instant, vm: &Vm) -> Vec<String> {
         let Some(sites) = self.requests.destinations() else { return Vec::new() };
-        // What keeps a VM from leaving is no reason once it does, and no advice.
+        // Once a migration has started, the VM's obstacles neither block it nor help an operator.
         let begun = self.migration.departures().get(vm.id).is_some_and(Departure::begun);
         let mut reasons = if begun { Vec::new() } else { vm.obstacles.clone() };
         reasons.extend(self.migration.duplicate_reason(vm.id));
@@ -144,7 +144,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
                     continue;
                 }
                 Some(host) => match self.migration.refusal(now, vm, node) {
-                    // The reason stands beside the attempt that failed.
+                    // The reason is already shown with the failed attempt.
                     Some(why) if failed.is_some_and(|failed| failed.ends_with(why)) => {
                         Blocker::RetryPending.text()
                     }
@@ -213,7 +213,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
             return;
         };
         let Some(sites) = self.requests.destinations() else { return };
-        // Nobody can be known to be missing before they had the time to be heard.
+        // No host counts as missing before its first heartbeat has had time to arrive.
         let heard_for = now.since(self.local.started_at.max(evacuation.changed_at));
         if heard_for < self.local.config.dead_after {
             return;
@@ -235,7 +235,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
             .collect();
         let before = core::mem::take(&mut self.state.blocked_since);
         for (vm, name, reasons) in stuck {
-            // Room that changes hands is told of a moment later.
+            // Memory that passes from one reservation to another is reported a moment later.
             let since = before.get(&vm).copied().unwrap_or(now);
             if now.since(since) < STUCK_FOR {
                 self.state.blocked_since.insert(vm, since);

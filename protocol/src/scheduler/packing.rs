@@ -1,10 +1,10 @@
-//! Room for many VMs on several hosts, where it is scarce: who finds a place, and where each leaves the others
-//! theirs.
+//! Bin packing of VMs onto hosts when memory is scarce: which VMs get a host, and which host leaves enough for the
+//! others.
 //!
 //! Invariants:
-//! - no host gets more than it has room for;
-//! - who comes first has its place before all that come after it;
-//! - the same figures lead to the same places, whoever counts.
+//! - no host gets more than its free memory;
+//! - an earlier VM is placed in preference to all later ones;
+//! - the same inputs give the same placement on every node.
 
 use alloc::vec::Vec;
 
@@ -17,18 +17,17 @@ use crate::{
 /// hard, and the last MiB is not worth more than a moment.
 const TRIES: usize = 500;
 
-/// Whether `total` bytes of VMs, none of them above `largest`, find room whichever host each one takes.
+/// Whether `total` bytes of VMs, none of them above `largest`, fit whichever host each one takes.
 ///
-/// A VM finds none only if each host has less left than it needs. Then the others have taken more than all
-/// rooms, each less the largest.
+/// A VM fails to fit only if each host has less left than it needs. Then the other VMs have taken more than the sum of
+/// all hosts' free memory, each less `largest`.
 pub(crate) fn is_plenty(total: u64, largest: u64, rooms: impl Iterator<Item = u64>) -> bool {
     let sure = rooms.map(|free| free.saturating_sub(largest)).fold(0, u64::saturating_add);
     total <= sure
 }
 
-/// A place for as many VMs as the rooms hold; `None` if there is so much room that any host will do for all that
-/// fit anywhere. `vms`: what each needs, who comes first at the front; `rooms`: what each host has free; all in
-/// bytes.
+/// A host for as many VMs as fit; `None` if memory is so plentiful that any host will do for all VMs that fit anywhere.
+/// `vms` is what each VM needs, in order of precedence; `rooms` is each host's free memory; both in bytes.
 pub(crate) fn places(vms: &[(VmId, u64)], rooms: &[(NodeId, u64)]) -> Option<Map<VmId, NodeId>> {
     let widest = rooms.iter().map(|(_, free)| *free).max().unwrap_or(0);
     let vms: Vec<(VmId, u64)> =
@@ -53,7 +52,7 @@ pub(crate) fn places(vms: &[(VmId, u64)], rooms: &[(NodeId, u64)]) -> Option<Map
     for (vm, room) in &sure {
         free[*room] -= vms[*vm].1;
     }
-    // Of those behind the first that does not fit, whoever still does.
+    // Of the VMs after the first that does not fit, those that still do.
     for (vm, (_, needed)) in vms.iter().enumerate().skip(fit) {
         let tightest =
             (0..free.len()).filter(|room| free[*room] >= *needed).min_by_key(|room| free[*room]);
@@ -65,8 +64,7 @@ pub(crate) fn places(vms: &[(VmId, u64)], rooms: &[(NodeId, u64)]) -> Option<Map
     Some(sure.into_iter().map(|(vm, room)| (vms[vm].0, rooms[room].0)).collect())
 }
 
-/// A room for each of some VMs, as indices, if a way is found: the largest first, each where the least is left over,
-/// and elsewhere if that leads nowhere.
+/// A host index for each of these VMs, if a packing is found. This is best-fit decreasing with backtracking.
 fn pack(vms: &[(VmId, u64)], rooms: &[(NodeId, u64)]) -> Option<Vec<(usize, usize)>> {
     let mut order: Vec<usize> = (0..vms.len()).collect();
     order.sort_by_key(|vm| core::cmp::Reverse((vms[*vm].1, vms[*vm].0)));
@@ -76,7 +74,7 @@ fn pack(vms: &[(VmId, u64)], rooms: &[(NodeId, u64)]) -> Option<Vec<(usize, usiz
         return None;
     }
     let mut taken: Vec<usize> = Vec::with_capacity(vms.len());
-    // What was free where the VM in turn was tried last: rooms of the same size lead to the same.
+    // The free memory of the host last tried for the current VM. Hosts with the same amount give the same result.
     let mut tried = None;
     for _ in 0..vms.len() + TRIES {
         let Some(vm) = order.get(taken.len()) else { break };

@@ -44,8 +44,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             waiting.retain(|vm| self.host.vms().keys().next_back() != Some(&vm.id));
         }
         self.state.started_groups.sort(&mut waiting);
-        // The longest one is always among those that the others are told of: it may be what the end
-        // would wait for.
+        // The longest migration is always in the queue report, because it may determine when the evacuation ends.
         let head = self.local.config.tuning().of(HEAD);
         if waiting.len() > head {
             let longest = waiting.iter().enumerate().max_by_key(|(_, vm)| vm.bytes());
@@ -180,7 +179,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         under_way.chain(waiting).fold(0, u64::saturating_add)
     }
 
-    /// What this host still has to move.
+    /// What this host still has to migrate.
     pub(crate) fn queue_report(&self, now: Instant) -> QueueReport {
         let targets = self.migration.own_targets(now);
         let targets = targets.as_deref();

@@ -14,9 +14,9 @@ use crate::{
     tuning::{Constant, Name},
 };
 
-/// How long a reservation is kept at least: with it a VM's prospects change, and a reservation that is
-/// given up for that would be asked for again at once. With more the first of the order waits that long for
-/// one that should give way.
+/// Shortest time for which a reservation is kept. A reservation changes its VM's prospects, and one released for that
+/// reason would be requested again at once. With more, the first VM in the order waits that long for one that should
+/// yield.
 pub(crate) const KEPT_FOR: Constant<Duration> = Name::KeptFor.of(Duration::from_secs(2));
 
 impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_, S, M> {
@@ -146,7 +146,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
     }
 
     fn reserve(&mut self, now: Instant, vm: VmId, link: LinkId, fx: &mut Effects) {
-        // What has begun by another link is not given up, and keeps no link idle.
+        // A migration that has started on another link is not aborted, and keeps no link idle.
         if self.open_attempts() >= self.local.config.departures_at_once
             && self.open_attempts_on(link) > 0
         {
