@@ -256,6 +256,9 @@ impl Replication {
     ) -> Result<Vec<Update>, String> {
         let mut batch: Batch = wire::decode_as(FORMAT, bytes).map_err(|error| error.to_string())?;
         let records = batch.page.iter_mut().flat_map(|page| core::mem::take(&mut page.records));
+        // Without a subscription, what hosts sent before they found their root would never be updated.
+        let keeps = self.subscribes || self.is_root();
+        let records = records.filter(|_| keeps);
         // Lists of hosts differ while a new host is being added.
         let is_new = |one: &Record| {
             one.host != self.me && self.routes.is_listed(one.host) && self.feed.accepts(one)
