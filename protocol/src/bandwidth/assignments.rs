@@ -77,7 +77,8 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         // The first ones by rank, best first.
         let mut rooms: Vec<(u64, Room)> = Vec::with_capacity(ROOMS + 1);
         let mut largest: Option<Room> = None;
-        for (node, memory_free) in heard.chain(own).filter(|(_, free)| *free > needed + needed / 50)
+        for (node, memory_free) in
+            heard.chain(own).filter(|(_, free)| *free > needed.saturating_add(needed / 50))
         {
             let rank = mixed(to.0, node.0);
             let place = rooms.partition_point(|(better, _)| *better > rank);
