@@ -80,9 +80,9 @@ impl FromStr for LogLevel {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "error" => Ok(Self::Error),
-            "warn" => Ok(Self::Warn),
+            "warn" | "warning" => Ok(Self::Warn),
             "info" => Ok(Self::Info),
             "debug" => Ok(Self::Debug),
             "trace" => Ok(Self::Trace),
@@ -107,7 +107,7 @@ impl FromStr for LogTarget {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        match text {
+        match text.to_ascii_lowercase().as_str() {
             "terminal" => Ok(Self::Terminal),
             "json" => Ok(Self::Json),
             "journald" => Ok(Self::Journald),

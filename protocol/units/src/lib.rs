@@ -7,12 +7,16 @@
 //! is used. `Display` rounds for reading; `exact` gives a text that parses to the same value.
 #![forbid(unsafe_code)]
 
+mod spelling;
+
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use thiserror::Error;
+
+use spelling::Unclear;
 
 /// What a size may be written with, for messages to people.
 pub const SIZE_SUFFIXES: &str = "B, kB, MB, GB, TB, KiB, MiB, GiB, TiB (for example 1.5GiB)";
@@ -77,7 +81,7 @@ pub enum UnitError {
         /// The suffixes that are accepted.
         accepted: &'static str,
     },
-    /// A unit that does not exist, or is written in another case.
+    /// A unit that does not exist, or is ambiguous.
     #[error("\"{unit}\" in \"{text}\" is not a unit used here; accepted are {accepted}")]
     UnknownUnit {
         /// What was written.
@@ -171,7 +175,8 @@ impl FromStr for ByteSize {
     type Err = UnitError;
 
     fn from_str(text: &str) -> Result<Self, UnitError> {
-        parse(text, SIZE_UNITS, SIZE_SUFFIXES, "16777215TiB").map(Self)
+        let spell = |unit: &str| spelling::size(unit).ok_or(Unclear::Unknown);
+        parse(text, SIZE_UNITS, spell, SIZE_SUFFIXES, "16777215TiB").map(Self)
     }
 }
 
@@ -179,7 +184,7 @@ impl FromStr for Rate {
     type Err = UnitError;
 
     fn from_str(text: &str) -> Result<Self, UnitError> {
-        parse(text, RATE_UNITS, RATE_SUFFIXES, "18446744073Gbit/s").map(Self)
+        parse(text, RATE_UNITS, spelling::rate, RATE_SUFFIXES, "18446744073Gbit/s").map(Self)
     }
 }
 
@@ -187,7 +192,8 @@ impl FromStr for PerMille {
     type Err = UnitError;
 
     fn from_str(text: &str) -> Result<Self, UnitError> {
-        let thousandths = parse(text, &[("%", 10)], SHARE_SUFFIXES, "100%")?;
+        let thousandths =
+            parse(text, &[("%", 10)], |unit| Ok(unit.to_owned()), SHARE_SUFFIXES, "100%")?;
         u16::try_from(thousandths)
             .ok()
             .and_then(Self::new)
@@ -239,7 +245,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     if text.parse::<f64>().is_ok() {
         return Err(UnitError::Bare { text: text.to_owned(), accepted });
     }
-    humantime::parse_duration(text).map_err(|error| match error {
+    if spelling::has_months_or_minutes(text) {
+        let (text, accepted) = (text.to_owned(), spelling::MINUTES_OR_MONTHS);
+        return Err(UnitError::UnknownUnit { text, unit: "M".to_owned(), accepted });
+    }
+    humantime::parse_duration(&text.to_ascii_lowercase()).map_err(|error| match error {
         humantime::DurationError::UnknownUnit { unit, .. } => {
             UnitError::UnknownUnit { text: text.to_owned(), unit, accepted }
         }
@@ -280,6 +290,7 @@ impl fmt::Display for PerMille {
 fn parse(
     text: &str,
     units: &[(&str, u64)],
+    spell: fn(&str) -> Result<String, Unclear>,
     accepted: &'static str,
     most: &'static str,
 ) -> Result<u64, UnitError> {
@@ -292,10 +303,17 @@ fn parse(
     if unit.is_empty() {
         return Err(UnitError::Bare { text: text.to_owned(), accepted });
     }
-    let Some((_, worth)) = units.iter().find(|(name, _)| *name == unit) else {
-        let unit = unit.to_owned();
-        return Err(UnitError::UnknownUnit { text: text.to_owned(), unit, accepted });
+    let unknown = |accepted| UnitError::UnknownUnit {
+        text: text.to_owned(),
+        unit: unit.to_owned(),
+        accepted,
     };
+    let standard = spell(unit).map_err(|unclear| match unclear {
+        Unclear::Unknown => unknown(accepted),
+        Unclear::BitsOrBytes => unknown(spelling::BITS_OR_BYTES),
+    })?;
+    let (_, worth) =
+        units.iter().find(|(name, _)| *name == standard).ok_or_else(|| unknown(accepted))?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
     if whole.is_empty() || fraction.is_empty() || fraction.contains('.') {
         return Err(UnitError::NotANumber { text: text.to_owned(), accepted });
@@ -370,7 +388,7 @@ mod tests {
         };
         check("200", "no unit");
         check("200", "Mbit/s");
-        check("200mbit/s", "\"mbit/s\"");
+        check("200mph", "\"mph\"");
         check("Mbit/s", "not a number");
         check("1.2.3Mbit/s", "not a number");
         check(".5Mbit/s", "not a number");

@@ -86,7 +86,7 @@ fn check_hypervisor(
     run_dir: &Path,
     problems: &mut Problems,
 ) -> HypervisorConfig {
-    let embedded = optional(raw.kind, problems, |text| match text {
+    let embedded = optional(raw.kind, problems, |text| match &*text.to_ascii_lowercase() {
         "libvirt" => Ok(false),
         "embedded" => Ok(true),
         _ => Err("accepted are libvirt, embedded".to_owned()),
@@ -126,7 +126,7 @@ fn check_hypervisor(
 fn check_host(raw: RawHost, problems: &mut Problems) -> HostConfig {
     HostConfig {
         runtime: optional(raw.runtime, problems, |text| match text {
-            "unknown" => Ok(None),
+            text if text.eq_ignore_ascii_case("unknown") => Ok(None),
             text => match parse_duration(text) {
                 Ok(Duration::ZERO) => Err("it must be greater than zero, or \"unknown\"".into()),
                 length => length.map(Some).map_err(|error| format!("{error}, or \"unknown\"")),
@@ -146,7 +146,7 @@ fn copy_storage(entry: Option<Entry>, problems: &mut Problems) -> bool {
     match entry {
         None => false,
         Some(Entry { value: Value::Flag(flag), .. }) => flag,
-        Some(Entry { value: Value::Text(text), .. }) if text == "auto" => true,
+        Some(Entry { value: Value::Text(text), .. }) if text.eq_ignore_ascii_case("auto") => true,
         Some(Entry { key, line, .. }) => {
             problems.at(
                 line,
