@@ -8,6 +8,7 @@ mod experiment;
 mod planted;
 mod run;
 mod sweep;
+mod terminal;
 mod warm;
 
 use std::process::ExitCode;
@@ -82,7 +83,7 @@ fn main() -> ExitCode {
         Command::Experiment(arguments) => experiment::experiment(&arguments),
     };
     done.unwrap_or_else(|error| {
-        eprintln!("lifeboat-sim: {error:#}");
+        eprintln!("lifeboat-sim: {}", terminal::printable(&format!("{error:#}")));
         ExitCode::from(CANNOT_RUN)
     })
 }

@@ -12,6 +12,8 @@ use lifeboat_sim_net::r#virtual::{
 };
 use lifeboat_units::{ByteSize, Span};
 
+use crate::terminal::printable;
+
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// The scenario: a TOML file.
@@ -56,12 +58,18 @@ impl Options {
 
 pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let mut spec = scenario::read_spec(&options.file)?;
+    for note in &spec.notes {
+        eprintln!("lifeboat-sim: {}", printable(note));
+    }
     spec.scenario.seed = options.seed.unwrap_or(spec.scenario.seed);
     let mut world = World::from_spec_under(&spec, options.policy(&spec.scenario)?)
         .map_err(anyhow::Error::msg)?;
     if let Some(from) = options.trace_from {
         let json = options.json;
-        let tell = move |line| if json { eprintln!("{line}") } else { println!("{line}") };
+        let tell = move |line: String| {
+            let line = printable(&line);
+            if json { eprintln!("{line}") } else { println!("{line}") }
+        };
         world.trace(from.0.as_millis() as u64, tell);
     }
     let ended = world.run();
@@ -87,9 +95,9 @@ fn print(report: &Report) {
     for vm in vms {
         let took = vm.finish_s.zip(vm.start_s).map(|(finish, start)| finish - start);
         table.add_row([
-            vm.name.clone(),
-            vm.from.clone(),
-            vm.to.clone().unwrap_or("-".into()),
+            printable(&vm.name),
+            printable(&vm.from),
+            printable(vm.to.as_deref().unwrap_or("-")),
             seconds(vm.start_s),
             seconds(vm.finish_s),
             seconds(took),
@@ -104,7 +112,7 @@ fn print(report: &Report) {
         None => println!("ended             {ended} after {after:.1} virtual s"),
         Some(what) => {
             println!("ended             the check \"{ended}\" failed after {after:.1} virtual s");
-            println!("                  {what}");
+            println!("                  {}", printable(what));
         }
     }
     println!("arrived           {} of {}", report.arrived, report.vms.len());

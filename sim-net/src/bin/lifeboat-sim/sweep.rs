@@ -19,6 +19,8 @@ use lifeboat_sim_net::r#virtual::{
 use lifeboat_units::Span;
 use serde::Serialize;
 
+use crate::terminal::printable;
+
 /// One in so many seeds is run twice and must give the same hash.
 const TWICE_EVERY: u64 = 50;
 
@@ -233,15 +235,15 @@ pub(crate) fn replay(options: &ReplayOptions) -> anyhow::Result<ExitCode> {
     spec.scenario.mesh = options.mesh.map(usize::from).or(spec.scenario.mesh);
     let mut world = World::from_spec(&spec).map_err(anyhow::Error::msg)?;
     if let Some(from) = options.trace_from {
-        world.trace(from.0.as_millis() as u64, |line| println!("{line}"));
+        world.trace(from.0.as_millis() as u64, |line| println!("{}", printable(&line)));
     }
     let ended = world.run();
     let report = world.report(&ended);
-    println!("{}", world.describe());
+    println!("{}", printable(&world.describe()));
     println!("prose hash {:016x}", world.prose_hash());
     println!("{} after {:.3} virtual s, hash {}", report.ended, report.virtual_s, report.hash);
     if let Some(what) = &report.violation {
-        println!("{what}");
+        println!("{}", printable(what));
     }
     Ok(ExitCode::from(u8::from(report.violation.is_some())))
 }

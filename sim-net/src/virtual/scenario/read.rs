@@ -8,7 +8,7 @@ use std::{
 
 use lifeboat_protocol::{Config, arrivals::with_overhead, config::LARGEST_MESH};
 
-use super::{Scenario, Spec, inventory, spans};
+use super::{Scenario, Spec, inventory::Inventory, spans};
 use crate::r#virtual::{clock, nanoseconds, rivals};
 
 /// Why a scenario cannot be run.
@@ -58,9 +58,21 @@ fn decode_scenario(text: &str) -> Result<Spec, toml::de::Error> {
     toml::from_str::<Scenario>(text).map(Spec::from)
 }
 
+fn read_text(path: &Path) -> std::io::Result<String> {
+    use std::io::{Error, Read};
+    const LARGEST_MIB: u64 = 16;
+    let mut bytes = Vec::new();
+    let length =
+        std::fs::File::open(path)?.take((LARGEST_MIB << 20) + 1).read_to_end(&mut bytes)?;
+    if length as u64 > LARGEST_MIB << 20 {
+        return Err(Error::other(format!("it is larger than {LARGEST_MIB} MiB")));
+    }
+    String::from_utf8(bytes).map_err(|_| Error::other("it is not UTF-8 text; save it as UTF-8"))
+}
+
 fn read_with(path: &Path, decode: Decode) -> Result<Spec, ScenarioError> {
     let open = |path: &Path| {
-        std::fs::read_to_string(path).map_err(|error| ScenarioError {
+        read_text(path).map_err(|error| ScenarioError {
             path: Some(path.into()),
             line: 0,
             what: format!("it cannot be read: {error}"),
@@ -74,8 +86,13 @@ fn read_with(path: &Path, decode: Decode) -> Result<Spec, ScenarioError> {
     if let Some(name) = scenario.inventory.take() {
         let beside = path.parent().unwrap_or(Path::new(".")).join(name);
         let in_it = |(line, what)| ScenarioError { path: Some(beside.clone()), line, what };
-        let listed = inventory::read(&open(&beside)?).map_err(in_it)?;
-        let (lines, vms): (Vec<usize>, Vec<super::Vm>) = listed.into_iter().unzip();
+        let listed = Inventory::read(&open(&beside)?).map_err(in_it)?;
+        if listed.vms.is_empty() {
+            return Err(in_it((0, "it lists no VM; add a heading and one row per VM".into())));
+        }
+        spec.notes =
+            listed.notes.iter().map(|note| format!("{}: {note}", beside.display())).collect();
+        let (lines, vms): (Vec<usize>, Vec<super::Vm>) = listed.vms.into_iter().unzip();
         scenario.vms.extend(vms);
         if let Err((index, _, what)) = check_vms(scenario)
             && index >= own
@@ -440,6 +457,14 @@ to = ["b1"]
         std::fs::write(beside("vms.csv"), vms).unwrap();
         let error = read(&beside("world.toml")).unwrap_err();
         assert_eq!((error.path, error.line), (Some(beside("vms.csv")), 4), "{}", error.what);
+        for (text, what) in [
+            ("", "no VM"),
+            ("name,host,memory\n", "no VM"),
+            (&*" ".repeat(17 << 20), "larger than 16 MiB"),
+        ] {
+            std::fs::write(beside("vms.csv"), text).unwrap();
+            assert!(read(&beside("world.toml")).unwrap_err().what.contains(what), "{what}");
+        }
     }
 
     #[test]

@@ -24,6 +24,9 @@ pub struct Spec {
     /// Who declares hosts dead. Default: nobody.
     #[serde(skip_serializing_if = "Operator::is_absent")]
     pub operator: Operator,
+    /// What was left out of the inventory, for the user.
+    #[serde(skip)]
+    pub notes: Vec<String>,
 }
 
 /// The top-level keys that [`Scenario`] would refuse.
@@ -57,6 +60,7 @@ impl Spec {
             post_copy: extra.post_copy,
             triggers: extra.trigger,
             operator: extra.operator,
+            notes: Vec::new(),
         })
     }
 
