@@ -1,5 +1,6 @@
 //! Finding the daemon and asking it.
 
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,9 +10,10 @@ use tokio::time::timeout;
 
 use super::args::ClientArgs;
 use super::failure::Failure;
+use super::output::remark;
 use crate::api::Request;
 use crate::api::checks::CheckRequest;
-use crate::config::{Config, DEFAULT_PATH};
+use crate::config::{Config, ConfigError, DEFAULT_PATH};
 use crate::control::{ClientError, ControlClient, Reply};
 
 /// Where a daemon listens whose configuration says nothing else.
@@ -27,19 +29,28 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// The daemon that was named; else that of the configuration, if it can be read; else the one
-    /// at the usual place.
+    /// The daemon that was named; else that of the configuration; else the one at the usual place.
     pub(super) fn find(args: &ClientArgs, config: Option<&Path>) -> Result<Self, Failure> {
-        let socket = match (&args.socket, config) {
-            (Some(socket), _) => socket.clone(),
-            // What was named must be right.
-            (None, Some(file)) => Config::load(file)?.control_socket(),
-            (None, None) => match Config::load(Path::new(DEFAULT_PATH)) {
-                Ok(config) => config.control_socket(),
-                Err(_) => PathBuf::from(DEFAULT_SOCKET),
-            },
+        if let Some(socket) = args.socket.clone() {
+            return Ok(Self { socket });
+        }
+        let file = config.unwrap_or(Path::new(DEFAULT_PATH));
+        let error = match Config::load(file) {
+            Ok(config) => return Ok(Self { socket: config.control_socket() }),
+            Err(error) => error,
         };
-        Ok(Self { socket })
+        // A daemon that started before the file was edited must stay reachable.
+        let usual = config.is_none().then(|| PathBuf::from(DEFAULT_SOCKET));
+        let socket = Config::salvage_control_socket(file).or(usual.clone());
+        let running = socket.filter(|socket| UnixStream::connect(socket).is_ok());
+        if let (ConfigError::Invalid { .. }, Some(socket)) = (&error, running) {
+            remark(&format!(
+                "warning: {}\nThe daemon runs with its earlier settings, and cannot restart until then.",
+                Failure::from(error).message()
+            ));
+            return Ok(Self { socket });
+        }
+        usual.map(|socket| Self { socket }).ok_or(error.into())
     }
 
     /// Asks, and waits for the one answer.

@@ -33,6 +33,7 @@ fn directory(args: &InitArgs, config: Option<&Path>) -> Result<PathBuf, Failure>
 fn options(args: &InitArgs) -> Result<InitOptions, Failure> {
     let mut options = InitOptions::new(&args.site, args.address);
     let anywhere: IpAddr = match args.address.ip() {
+        local if local.is_loopback() => local,
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
@@ -100,6 +101,8 @@ mod tests {
     #[test]
     fn the_port_of_the_address_is_listened_on() {
         let made = options(&args("a1 --site a --address 127.0.0.1:7501")).unwrap();
+        assert_eq!(made.listen.to_string(), "127.0.0.1:7501");
+        let made = options(&args("a1 --site a --address 10.0.0.1:7501")).unwrap();
         assert_eq!(made.listen.to_string(), "0.0.0.0:7501");
         let made = options(&args("a1 --site a --address fd00::1")).unwrap();
         assert_eq!(made.listen.to_string(), "[::]:7420");

@@ -22,6 +22,7 @@ mod processes;
 mod report;
 mod status;
 mod tracker;
+mod validate;
 mod vms;
 mod web;
 
@@ -44,10 +45,10 @@ pub async fn main() -> ExitCode {
     }
     let tool = Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
     let json = matches!(&tool, Tool::Doctor(args) if args.client.json);
+    let config = given.get_one("config").map(PathBuf::as_path);
     let done = match tool {
-        Tool::Doctor(args) => {
-            doctor::run(args, given.get_one("config").map(PathBuf::as_path)).await
-        }
+        Tool::Doctor(args) => doctor::run(args, config).await,
+        Tool::Validate => validate::run(config.unwrap_or(Path::new(DEFAULT_PATH))),
         Tool::Completions { shell } => completions::run(shell),
     };
     done.map_or_else(|failure| failure.tell(json), |()| ExitCode::SUCCESS)

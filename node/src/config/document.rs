@@ -76,11 +76,12 @@ impl Section {
     /// Parses a text. Errors of TOML itself end here, since nothing after them can be trusted.
     pub(super) fn parse(text: &str, problems: &mut Problems) -> Option<Self> {
         let (table, errors) = DeTable::parse_recoverable(text);
+        let lines = &Lines::of(text);
         for error in &errors {
-            let line = error.span().map_or(1, |span| line_of(text, span.start));
+            let line = error.span().map_or(1, |span| lines.at(span.start));
             problems.at(line, format!("not valid TOML: {}", error.message()));
         }
-        errors.is_empty().then(|| Self::read(text, String::new(), 1, table.get_ref()))
+        errors.is_empty().then(|| Self::read(lines, String::new(), 1, table.get_ref()))
     }
 
     fn empty(title: String, line: usize) -> Self {
@@ -94,28 +95,28 @@ impl Section {
         }
     }
 
-    fn read(text: &str, title: String, line: usize, table: &DeTable<'_>) -> Self {
+    fn read(lines: &Lines, title: String, line: usize, table: &DeTable<'_>) -> Self {
         let mut section = Self::empty(title, line);
         for (key, value) in table {
             let name = key.get_ref().to_string();
-            let line = line_of(text, key.span().start);
+            let line = lines.at(key.span().start);
             match value.get_ref() {
                 DeValue::Table(inner) => {
                     section.listed.insert(name.clone(), false);
-                    let inner = Self::read(text, format!("[{name}]"), line, inner);
+                    let inner = Self::read(lines, format!("[{name}]"), line, inner);
                     section.sections.insert(name, vec![inner]);
                 }
                 DeValue::Array(items) if is_list_of_tables(items.iter()) => {
                     section.listed.insert(name.clone(), true);
                     let inner = items.iter().filter_map(|item| {
-                        let line = line_of(text, item.span().start);
+                        let line = lines.at(item.span().start);
                         let table = item.get_ref().as_table()?;
-                        Some(Self::read(text, format!("[[{name}]]"), line, table))
+                        Some(Self::read(lines, format!("[[{name}]]"), line, table))
                     });
                     section.sections.insert(name.clone(), inner.collect());
                 }
                 _ => {
-                    section.entries.insert(name.clone(), Entry::read(text, name, line, value));
+                    section.entries.insert(name.clone(), Entry::read(lines, name, line, value));
                 }
             }
         }
@@ -188,7 +189,7 @@ impl Section {
 }
 
 impl Entry {
-    fn read(text: &str, key: String, line: usize, value: &Spanned<DeValue<'_>>) -> Self {
+    fn read(lines: &Lines, key: String, line: usize, value: &Spanned<DeValue<'_>>) -> Self {
         let value = match value.get_ref() {
             DeValue::String(string) => Value::Text(string.to_string()),
             DeValue::Integer(number) => Value::Number(number.as_str().to_owned()),
@@ -198,8 +199,8 @@ impl Entry {
                 items
                     .iter()
                     .map(|item| {
-                        let line = line_of(text, item.span().start);
-                        Self::read(text, key.clone(), line, item)
+                        let line = lines.at(item.span().start);
+                        Self::read(lines, key.clone(), line, item)
                     })
                     .collect(),
             ),
@@ -215,8 +216,24 @@ fn is_list_of_tables<'v, 'i: 'v>(
     items.len() > 0 && items.all(|item| item.get_ref().is_table())
 }
 
-fn line_of(text: &str, offset: usize) -> usize {
-    1 + text.as_bytes()[..offset.min(text.len())].iter().filter(|byte| **byte == b'\n').count()
+/// The offsets of a text's line breaks.
+struct Lines(Vec<usize>);
+
+impl Lines {
+    fn of(text: &str) -> Self {
+        Self(text.match_indices('\n').map(|(offset, _)| offset).collect())
+    }
+
+    /// The line of an offset, counted from 1.
+    fn at(&self, offset: usize) -> usize {
+        1 + self.0.partition_point(|end| *end < offset)
+    }
+}
+
+/// The string value of a top-level key, even if other parts of the text are not valid TOML.
+pub(super) fn salvage(text: &str, key: &str) -> Option<String> {
+    let (table, _) = DeTable::parse_recoverable(text);
+    Some(table.get_ref().get(key)?.get_ref().as_str()?.to_owned())
 }
 
 /// The known key that a person most likely meant: at most a third of its letters differ.

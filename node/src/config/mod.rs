@@ -6,13 +6,13 @@
 
 mod check;
 mod document;
+mod file;
 mod init;
 mod raw;
 mod storage;
 mod template;
 
 use std::fmt::Write as _;
-use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -39,6 +39,8 @@ pub const FILE_NAME: &str = "lifeboat.toml";
 pub const KEY_FILE_NAME: &str = "node.key";
 /// The port between hosts unless another is configured.
 pub const DEFAULT_PORT: u16 = 7420;
+/// The name of the daemon's socket in `run_dir`.
+const CONTROL_SOCKET: &str = "lifeboat.sock";
 
 /// The checked configuration of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -228,19 +230,13 @@ pub struct IdentityMismatch {
 impl Config {
     /// Reads and checks a file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let bytes = fs::read(path).map_err(|cause| match cause.kind() {
-            io::ErrorKind::NotFound => ConfigError::Missing(path.to_owned()),
-            _ => ConfigError::Unreadable { path: path.to_owned(), cause },
-        })?;
-        let text = String::from_utf8(bytes).map_err(|error| {
-            let sound = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            let line = 1 + sound.iter().filter(|byte| **byte == b'\n').count();
-            let what =
-                "this line is not UTF-8 text; check that this is a configuration file".to_owned();
-            let problems = vec![Problem { line, what }];
-            ConfigError::Invalid { path: path.to_owned(), problems }
-        })?;
-        Self::parse(path, &text)
+        Self::parse(path, &file::read(path)?)
+    }
+
+    /// The control socket of an invalid file, if its `run_dir` can still be read.
+    pub(crate) fn salvage_control_socket(path: &Path) -> Option<PathBuf> {
+        let run_dir = document::salvage(&file::read(path).ok()?, "run_dir")?;
+        Some(check::values::parse_path(&run_dir).ok()?.join(CONTROL_SOCKET))
     }
 
     /// Checks a text; `path` only serves messages.
@@ -300,7 +296,7 @@ impl Config {
 
     /// The socket of the command line.
     pub fn control_socket(&self) -> PathBuf {
-        self.run_dir.join("lifeboat.sock")
+        self.run_dir.join(CONTROL_SOCKET)
     }
 
     /// The socket of the carrier.
@@ -338,6 +334,8 @@ fn list(path: &Path, problems: &[Problem]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -6,6 +6,8 @@
 mod answer;
 mod checks;
 mod events;
+mod hangup;
+mod ids;
 mod infos;
 mod report;
 mod start;

@@ -42,6 +42,7 @@ use crate::{
 /// # Errors
 /// Whatever keeps it from starting: key, journal, sockets, libvirt support. Each says what to do.
 pub async fn run(config: Config) -> anyhow::Result<()> {
+    super::hangup::watch(config.file.clone())?;
     let config = Arc::new(config);
     let identity = NodeIdentity::load(&config.key_file)?;
     config.verify_identity(identity.peer_id())?;

@@ -218,3 +218,26 @@ fn systemd_is_told_of_its_beginning_and_its_end() {
     assert_eq!(told(), "STOPPING=1");
     lone.until_the_daemon_ends();
 }
+
+#[test]
+fn a_typo_in_the_file_neither_hides_nor_ends_a_running_daemon() {
+    let mut lone = Lone::new();
+    assert_eq!(lone.lifeboat(&["validate"]).0, Some(0));
+    lone.start();
+    let pid = i32::try_from(lone.daemon_pid()).ok().and_then(Pid::from_raw).expect("a process");
+    let hang_up = |logged: &str| {
+        kill_process(pid, Signal::HUP).expect("it runs");
+        until(logged, || fs::read_to_string(lone.path("log")).expect("a log").contains(logged));
+    };
+    hang_up("restart the daemon to apply changes");
+    let sound = fs::read_to_string(lone.path("lifeboat.toml")).expect("a configuration");
+    for (typo, what) in [("colour = 1", "unknown key"), ("[[node", "not valid TOML")] {
+        fs::write(lone.path("lifeboat.toml"), format!("{sound}\n{typo}\n")).expect("written");
+        hang_up(what);
+        let (code, text) = lone.lifeboat(&["status"]);
+        assert!(code == Some(0) && text.contains("warning") && text.contains(what), "{text}");
+        let (code, text) = lone.lifeboat(&["validate"]);
+        assert!(code == Some(2) && text.contains(what), "{text}");
+    }
+    fs::write(lone.path("lifeboat.toml"), sound).expect("written");
+}

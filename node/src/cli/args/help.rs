@@ -52,6 +52,7 @@ hosts. A restarted daemon adopts the running carrier and the migrations in progr
 Signals:
   SIGTERM, SIGINT  notify the other hosts and exit. The carrier keeps running. Outgoing migrations wait for the next daemon \
 while their VMs keep running. To stop the carrier: `lifeboat carrier --stop`.
+  SIGHUP           check the configuration file and log the result. Changes need a restart.
   SIGKILL          safe: the state is in the journal.
 
 Environment:
@@ -245,6 +246,13 @@ Exit status:
   0  everything is ready; there may be warnings
   1  a host has a problem, a VM could not be evacuated, or something could not be checked
   2  invalid arguments, a site or host that does not exist, or an invalid file given with --config";
+
+pub(super) const VALIDATE_EXAMPLES: &str = "\
+Examples:
+  lifeboat validate
+  lifeboat validate --config new.toml
+
+Exit status: 0 if the file is valid, 2 if not.";
 
 pub(super) const COMPLETIONS_EXAMPLES: &str = "\
 Examples:

@@ -105,6 +105,9 @@ pub(super) enum Tool {
     /// Check that hosts and virtual machines are ready to be evacuated, and say what to fix.
     #[command(after_long_help = help::DOCTOR_EXAMPLES)]
     Doctor(DoctorArgs),
+    /// Check the configuration file. Needs no daemon.
+    #[command(after_long_help = help::VALIDATE_EXAMPLES)]
+    Validate,
     /// Print a shell completion script.
     #[command(after_long_help = help::COMPLETIONS_EXAMPLES)]
     Completions {
@@ -149,7 +152,7 @@ pub struct InitArgs {
     /// Output directory [default: the directory of the configuration, /etc/lifeboat].
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Listen address [default: all addresses, the port of --address].
+    /// Listen address [default: all addresses at the port of --address; --address itself if that is loopback].
     #[arg(long, value_name = "IP:PORT", value_parser = address)]
     pub listen: Option<SocketAddr>,
     /// Directory for persistent state [default: /var/lib/lifeboat].

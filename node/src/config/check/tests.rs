@@ -143,6 +143,8 @@ fn nodes_are_distinct_and_complete() {
     twice("address = \"10.2.0.1:0\"", "address", "must not be 0");
     twice("address = \"0.0.0.0:7420\"", "address", "0.0.0.0 is not a host address");
     twice("address = \"[::]:7420\"", "address", ":: is not a host address");
+    twice("site = \"A\"", "site", "\"a\" differs only in letter case from \"A\"");
+    twice("name = \"B1\"", "name", "differs only in letter case");
     twice("name = \"c/1\"", "name", "letters, digits");
     twice("name = \"b\"", "name", "\"b\" is also the name of a site");
     twice("site = \"a1\"", "site", "\"a1\" is also the name of a site");

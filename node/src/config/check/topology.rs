@@ -1,6 +1,6 @@
 //! The `[[node]]` and `[[link]]` tables: nodes are distinct, and links join known sites.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use libp2p::PeerId;
@@ -20,6 +20,7 @@ pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<Nod
     let mut names: BTreeMap<String, usize> = BTreeMap::new();
     let mut peers: BTreeMap<PeerId, usize> = BTreeMap::new();
     let mut at: BTreeMap<SocketAddr, usize> = BTreeMap::new();
+    let mut spellings = Spellings::default();
     let mut nodes = Vec::new();
     for raw in raw {
         let line = raw.line;
@@ -32,6 +33,9 @@ pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<Nod
         }
         let addresses = texts(raw.address, problems, parse_reachable);
 
+        for name in name.iter().chain(&site) {
+            spellings.check(name, line, problems);
+        }
         let mut unique = |what: String, first: Option<usize>| {
             if let Some(first) = first {
                 problems.at(
@@ -55,7 +59,8 @@ pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<Nod
             nodes.push(NodeConfig { name, site, peer, addresses });
         }
     }
-    for node in nodes.iter().filter(|node| nodes.iter().any(|other| other.site == node.name)) {
+    let sites: BTreeSet<&str> = nodes.iter().map(|node| node.site.as_str()).collect();
+    for node in nodes.iter().filter(|node| sites.contains(node.name.as_str())) {
         problems.at(
             names.get(&node.name).copied().unwrap_or(1),
             format!(
@@ -66,6 +71,25 @@ pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<Nod
         );
     }
     nodes
+}
+
+/// The first spelling of each name of a node or site, and its line.
+#[derive(Default)]
+struct Spellings(BTreeMap<String, (String, usize)>);
+
+impl Spellings {
+    /// A site that differs only in case would leave its hosts out of an evacuation.
+    fn check(&mut self, name: &str, line: usize, problems: &mut Problems) {
+        let known = self.0.entry(name.to_ascii_lowercase());
+        let (first, at) = known.or_insert_with(|| (name.to_owned(), line));
+        if first != name {
+            let what = format!(
+                "\"{name}\" differs only in letter case from \"{first}\" in line {at}; use the \
+                 same spelling, or another name"
+            );
+            problems.at(line, what);
+        }
+    }
 }
 
 pub(super) fn check_links(
