@@ -334,8 +334,8 @@ pub struct GoneInfo {
     pub host: String,
     /// How it went: `sought` (its host has it no more: that is looked into), `unheard` (its host is silent),
     /// `elsewhere` (it runs on that host: see `by`; otherwise somebody moved it, or started it there), `ended` before
-    /// the eyes of the daemon there, by itself or by somebody, or `with_host`, while the host, the hypervisor or the
-    /// daemon there was down.
+    /// the eyes of the daemon there, by itself or by somebody, `with_host`, while the host, the hypervisor or the
+    /// daemon there was down, or `unlisted` (its host is no longer in the configuration, and may still run it).
     pub how: String,
     /// The id of another evacuation that moved it, if one did.
     #[serde(default)]

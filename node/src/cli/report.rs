@@ -148,7 +148,7 @@ pub(super) fn summary(report: &Report) -> String {
         let _ = write!(out, ", {} of them stopped and arrived shut off", one.ended.len());
     }
     let count = |how: &[&str]| one.gone.iter().filter(|gone| how.contains(&&*gone.how)).count();
-    let (nowhere, unheard) = (count(&["ended", "with_host"]), count(&["unheard"]));
+    let (nowhere, unheard) = (count(&["ended", "with_host", "unlisted"]), count(&["unheard"]));
     let sought = count(&["sought"]);
     if nowhere > 0 {
         let _ = write!(out, ", {nowhere} missing");

@@ -15,8 +15,9 @@ use tracing::trace;
 use super::{
     checks::{Checks, Purpose},
     events::EventLog,
+    ids,
     infos::{host_info, link_info, milliseconds, state_name, vm_info},
-    report::{Reporter, no_such_evacuation},
+    report::Reporter,
     survey::Survey,
 };
 use crate::{
@@ -330,12 +331,16 @@ impl Handler<'_> {
 
     fn cancel(&mut self, responder: Responder, id: Option<&str>, abort: bool) {
         let known = self.node.evacuations_view(clock::now());
+        let id = match id.map(|id| ids::resolve(id, known.iter().map(|view| view.id))).transpose() {
+            Ok(id) => id,
+            Err(why) => return wrong(responder, why),
+        };
         let done: Vec<String> =
             known.iter().filter(|view| is_done(view)).map(|view| view.id.to_string()).collect();
         let meant: Vec<EvacuationView> = known
             .into_iter()
             .filter(|view| match id {
-                Some(id) => view.id.to_string() == id,
+                Some(id) => view.id == id,
                 None => match view.state {
                     // One that is done has ended well: that is not taken back by the way.
                     State::Active => !view.done,
@@ -346,10 +351,7 @@ impl Handler<'_> {
             })
             .collect();
         if meant.is_empty() {
-            return match id {
-                Some(id) => wrong(responder, no_such_evacuation(id)),
-                None => refuse(responder, nothing_is_active(&done)),
-            };
+            return refuse(responder, nothing_is_active(&done));
         }
         for view in &meant {
             let command = Command::Cancel { id: view.id, abort };

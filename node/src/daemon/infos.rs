@@ -209,8 +209,10 @@ pub(super) fn fallen_info(fallen: Fallen) -> FallenInfo {
     FallenInfo { vm: moved_info(fallen.outcome), hosts: fallen.hosts, now: now.to_owned() }
 }
 
-pub(super) fn gone_info(gone: Gone) -> GoneInfo {
+pub(super) fn gone_info(gone: Gone, config: &crate::config::Config) -> GoneInfo {
     let how = match gone.way {
+        // A host that was removed from the configuration reports nothing, and may still run the VM.
+        None | Some(Way::WithHost) if config.node(&gone.host).is_none() => "unlisted",
         None if gone.is_unheard => "unheard",
         None => "sought",
         Some(Way::Elsewhere) => "elsewhere",

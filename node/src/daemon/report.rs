@@ -18,11 +18,6 @@ use super::infos::{
 use crate::api::{Arrived, DoubleInfo, EvacuationInfo, MovedBy, Report, VmInfo, measure};
 use crate::{config::Config, drivers::clock};
 
-/// What is said of an id that nobody knows.
-pub(super) fn no_such_evacuation(id: &str) -> String {
-    format!("there is no evacuation {id}; `lifeboat status --all` lists them")
-}
-
 /// Describes evacuations. Reads the protocol's state and never changes it.
 pub(super) struct Reporter<'a> {
     node: &'a Node,
@@ -82,7 +77,7 @@ impl<'a> Reporter<'a> {
             vms_arrived: view.arrived,
             ended: view.ended.into_iter().map(moved_info).collect(),
             fallen: view.fallen.into_iter().map(fallen_info).collect(),
-            gone: view.gone.into_iter().map(gone_info).collect(),
+            gone: view.gone.into_iter().map(|gone| gone_info(gone, self.config)).collect(),
             bytes_left: if current { view.bytes_left } else { 0 },
             silent: view.silent,
             distant: view.distant,
@@ -97,8 +92,8 @@ impl<'a> Reporter<'a> {
         let all = views.clone();
         let view = match id {
             Some(id) => {
-                let known = views.into_iter().find(|view| view.id.to_string() == id);
-                known.ok_or_else(|| no_such_evacuation(id))?
+                let id = super::ids::resolve(id, views.iter().map(|view| view.id))?;
+                views.into_iter().find(|view| view.id == id).expect("it is one of them")
             }
             None => latest(views).ok_or("no evacuation has been started yet")?,
         };

@@ -163,6 +163,13 @@ pub(crate) fn gone<'a>(all: impl Iterator<Item = &'a GoneInfo>) -> Vec<String> {
     }
     let line = |((how, host, by, unheard), names): (Alike<'_>, Vec<&str>)| {
         let names = names.join(", ");
+        if how == "unlisted" {
+            return problem!(
+                VmMissing,
+                "last seen on a host that is no longer in the configuration: {names}; they may \
+                 still run there, so check that host before starting them elsewhere"
+            );
+        }
         if !unheard.is_empty() {
             return problem!(
                 VmMissing,
@@ -202,7 +209,9 @@ pub(crate) fn gone<'a>(all: impl Iterator<Item = &'a GoneInfo>) -> Vec<String> {
 
 /// Those of them that may be lost although nobody has ended them.
 pub(crate) fn lost(one: &EvacuationInfo) -> Vec<String> {
-    gone(one.gone.iter().filter(|one| one.how == "with_host" || !one.unheard.is_empty()))
+    let is_lost =
+        |one: &&GoneInfo| matches!(&*one.how, "with_host" | "unlisted") || !one.unheard.is_empty();
+    gone(one.gone.iter().filter(is_lost))
 }
 
 /// Those of them that somebody has ended or removed, or that have ended by themselves.

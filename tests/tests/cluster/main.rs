@@ -12,6 +12,7 @@ mod destination_lost;
 mod doctor;
 mod followed;
 mod holder_killed;
+mod host_removed;
 mod hypervisor_late;
 mod initiator_killed;
 mod initiator_lost;
