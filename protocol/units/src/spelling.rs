@@ -4,7 +4,7 @@
 pub(crate) const BITS_OR_BYTES: &str =
     "units such as Mbit/s or MB/s, which say whether bits or bytes are meant";
 /// The accepted units, for a duration in `M`.
-pub(crate) const MINUTES_OR_MONTHS: &str = "m for minutes and d for days; M could mean months";
+pub(crate) const MINUTES_OR_MONTHS: &str = "m for minutes (M could mean months), s, h, d";
 
 /// A size unit in any letter case. A prefix alone is binary, as in virsh: `2G` is `2GiB`.
 pub(crate) fn size(unit: &str) -> Option<String> {
