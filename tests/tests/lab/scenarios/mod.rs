@@ -44,7 +44,9 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
 /// Those of [`ALL`] that run only with `--full` or by name.
 pub(crate) const SLOW: &[&str] = &[
     "destination-libvirtd-killed",
+    "source-libvirtd-killed",
     "source-daemon-restarted",
+    "cut-while-paused",
     "libvirtd-killed-at-the-handover",
     "destination-carrier-killed",
     "aborted-and-started-again",
