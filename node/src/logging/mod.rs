@@ -202,9 +202,10 @@ mod tests {
     }
 
     #[test]
-    fn levels_and_targets_are_written_in_one_way() {
+    fn levels_and_targets_are_read_in_any_letter_case() {
         assert_eq!("info".parse(), Ok(LogLevel::Info));
-        assert_eq!("INFO".parse::<LogLevel>(), Err(()));
+        assert_eq!("INFO".parse(), Ok(LogLevel::Info));
+        assert_eq!("loud".parse::<LogLevel>(), Err(()));
         assert_eq!("journald".parse(), Ok(LogTarget::Journald));
         assert_eq!("json".parse(), Ok(LogTarget::Json));
         assert_eq!("file".parse::<LogTarget>(), Err(()));

@@ -107,7 +107,7 @@ fn wrong_values_say_what_is_accepted() {
     refused("[hypervisor]\nkind = \"embedded\"\nuri = \"qemu:///system\"", 4, &["\"libvirt\""]);
     refused("[hypervisor]\ndirect = \"yes\"", 3, &["true or false"]);
     refused("[host]\nruntime = 20", 3, &["no unit", "unknown"]);
-    refused("[host]\nnic = \"1Gbps\"", 3, &["\"Gbps\"", "Gbit/s"]);
+    refused("[host]\nnic = \"1G\"", 3, &["\"G\"", "Mbit/s", "bits or bytes"]);
     refused("[host]\nmemory_reserve = 1024", 3, &["no unit", "GiB"]);
     refused("[host]\ninterfaces = []", 3, &["empty list"]);
     refused("[timing]\nlease = \"soon\"", 3, &["lease = \"soon\"", "ms"]);
