@@ -96,6 +96,8 @@ catalogue! {
     NoSpace = "no-space",
     /// The VM cannot migrate, for example because its QEMU hangs.
     VmObstacle = "vm-obstacle",
+    /// The VM's policy says that it never migrates.
+    VmPinned = "vm-pinned",
     /// The VM's checks did not finish.
     VmUnchecked = "vm-unchecked",
     /// The VM runs on another host.
@@ -148,6 +150,24 @@ catalogue! {
     UnknownPeer = "unknown-peer",
     /// A peer's message was invalid or stale.
     MessageRejected = "message-rejected",
+    /// Two hosts have different member lists or shared settings.
+    ConfigDiffers = "config-differs",
+    /// This host was removed from the cluster.
+    HostRemoved = "host-removed",
+    /// A join token is wrong, expired or used up.
+    TokenRefused = "token-refused",
+    /// A host's DNS name does not resolve.
+    NameUnresolved = "name-unresolved",
+    /// The host's UPS is on battery.
+    OnBattery = "on-battery",
+    /// `upsd` is unreachable, or its data is stale.
+    UpsUnavailable = "ups-unavailable",
+    /// Mains power comes and goes.
+    PowerFlapping = "power-flapping",
+    /// The hook failed or timed out.
+    HookFailed = "hook-failed",
+    /// The metrics address cannot be used.
+    MonitoringFailed = "monitoring-failed",
     /// A peer uses a wire version that this host cannot read.
     VersionIncompatible = "version-incompatible",
     /// An argument is invalid.

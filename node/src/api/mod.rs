@@ -7,7 +7,9 @@ pub(crate) mod checks;
 pub(crate) mod demo;
 pub(crate) mod diagnosis;
 pub(crate) mod measure;
+pub(crate) mod membership;
 pub(crate) mod peer_data;
+pub(crate) mod policy;
 
 use std::time::Duration;
 

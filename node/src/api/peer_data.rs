@@ -15,12 +15,14 @@ pub(crate) struct FullStatus {
     pub(crate) peers: PeerData,
 }
 
-/// Both maps are by host name.
+/// The maps are by host name.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct PeerData {
     /// How old the newest data about each host is. A host that was never seen is absent.
     pub(crate) data_age_ms: BTreeMap<String, u64>,
+    /// Problems that only the daemon knows of, such as those of its UPS.
+    pub(crate) daemon_problems: Vec<String>,
     /// The hosts that share no wire version with this one, and the newest version of each.
     pub(crate) incompatible_wire_versions: BTreeMap<String, u8>,
 }

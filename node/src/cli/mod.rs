@@ -16,8 +16,10 @@ mod failure;
 mod follow;
 mod init;
 mod man;
+mod membership;
 mod output;
 mod plan;
+mod policy;
 mod processes;
 mod report;
 mod status;
@@ -44,10 +46,17 @@ pub async fn main() -> ExitCode {
         return run(Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit())).await;
     }
     let tool = Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
-    let json = matches!(&tool, Tool::Doctor(args) if args.client.json);
+    let json = match &tool {
+        Tool::Membership(command) => command.prints_json(),
+        Tool::Doctor(args) => args.client.json,
+        Tool::Policy(args) => args.client.json,
+        Tool::Validate | Tool::Completions { .. } => false,
+    };
     let config = given.get_one("config").map(PathBuf::as_path);
     let done = match tool {
         Tool::Doctor(args) => doctor::run(args, config).await,
+        Tool::Membership(command) => command.run(config).await,
+        Tool::Policy(args) => policy::run(args, config).await,
         Tool::Validate => validate::run(config.unwrap_or(Path::new(DEFAULT_PATH))),
         Tool::Completions { shell } => completions::run(shell),
     };

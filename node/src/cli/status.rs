@@ -128,6 +128,7 @@ pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
              `lifeboat carrier --stop` and start the daemon"
         ));
     }
+    problems.extend(peers.daemon_problems.iter().cloned());
     for host in status.hosts.iter().filter(|host| host.name != *own) {
         match host.state.as_str() {
             "alive" => {}

@@ -9,6 +9,7 @@ mod document;
 mod file;
 mod init;
 mod raw;
+pub(crate) mod services;
 mod storage;
 mod template;
 

@@ -1,6 +1,7 @@
 //! The configuration file as it was written: known keys, any values.
 
 use super::document::{Entry, Problems, Section};
+use super::services::RawServices;
 use super::storage::RawStorage;
 
 /// The whole file. Unknown keys were reported when this was read.
@@ -15,6 +16,7 @@ pub(super) struct RawConfig {
     pub(super) log: RawLog,
     pub(super) hypervisor: RawHypervisor,
     pub(super) storage: RawStorage,
+    pub(super) services: RawServices,
     pub(super) host: RawHost,
     pub(super) timing: RawTiming,
     pub(super) nodes: Vec<RawNode>,
@@ -85,6 +87,7 @@ impl RawConfig {
             log: RawLog::read(top.table("log", problems), problems),
             hypervisor: RawHypervisor::read(top.table("hypervisor", problems), problems),
             storage: RawStorage::read(&mut top, problems),
+            services: RawServices::read(&mut top, problems),
             host: RawHost::read(top.table("host", problems), problems),
             timing: RawTiming::read(top.table("timing", problems), problems),
             nodes: read_all(top.tables("node", problems), problems, RawNode::read),

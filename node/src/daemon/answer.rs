@@ -48,12 +48,16 @@ pub(super) struct Handler<'a> {
     pub(super) journal: &'a JournalWriter,
     pub(super) hypervisor: &'a HypervisorDriver,
     pub(super) carrier: &'a Carrier,
+    pub(super) problems: Vec<String>,
 }
 
 impl Handler<'_> {
     /// Answers one request, or says why not.
     pub(super) fn answer(&mut self, request: control::Request) {
         let control::Request { value, responder } = request;
+        if crate::api::policy::OPS.iter().any(|op| value["op"] == *op) {
+            return self.checks.answer_policy(self.node, value, responder);
+        }
         if CheckRequest::OPS.iter().any(|op| value["op"] == *op) {
             return match serde_json::from_value(value) {
                 Ok(CheckRequest::FullPlan(terms)) => {
@@ -207,6 +211,7 @@ impl Handler<'_> {
         });
         PeerData {
             data_age_ms: ages.collect(),
+            daemon_problems: self.problems.clone(),
             incompatible_wire_versions: self.transport.incompatible_peers(),
         }
     }
@@ -436,14 +441,14 @@ pub(super) fn finish(responder: Responder, answer: &impl serde::Serialize) {
     });
 }
 
-fn refuse(responder: Responder, reason: String) {
+pub(super) fn refuse(responder: Responder, reason: String) {
     tokio::spawn(async move {
         // A client that has gone needs no answer.
         let _ = responder.fail(reason).await;
     });
 }
 
-fn wrong(responder: Responder, reason: String) {
+pub(super) fn wrong(responder: Responder, reason: String) {
     tokio::spawn(async move {
         // A client that has gone needs no answer.
         let _ = responder.wrong(reason).await;

@@ -61,6 +61,17 @@ impl Checks {
         Self { checker, schedule: Schedule::default(), results, surveys: JoinSet::new() }
     }
 
+    /// Applies a changed configuration.
+    pub(super) fn reconfigure(&mut self, _config: &Arc<Config>) {}
+
+    pub(super) fn answer_policy(
+        &mut self,
+        _node: &Node,
+        _request: serde_json::Value,
+        _responder: Responder,
+    ) {
+    }
+
     pub(super) fn receive(&self, from: &str, bytes: &[u8]) -> std::io::Result<()> {
         self.checker.receive(from, bytes)
     }

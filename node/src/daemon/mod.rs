@@ -3,6 +3,7 @@
 //! One loop owns the protocol and everything that it decides; drivers run beside it and speak to
 //! it through channels. Nothing in the loop waits for anything but the next thing that happens.
 
+mod agreement;
 mod answer;
 mod checks;
 mod events;
@@ -10,6 +11,7 @@ mod hangup;
 mod ids;
 mod infos;
 mod report;
+mod services;
 mod start;
 mod stopping;
 mod survey;
@@ -29,7 +31,6 @@ use lifeboat_protocol::{
     message::Stage,
     output::{Notice, NoticeKind},
     problem,
-    time::milliseconds,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, error::TryRecvError};
 use tracing::{info, trace};
@@ -40,7 +41,6 @@ use crate::{
     drivers::{
         carrier::{self, Carrier, CarrierNews},
         clock,
-        host::power::Power,
         hypervisor::{Asked, Endpoint, GRAIN, HypervisorDriver, Pause, Task, convert},
         journal::{Change, JournalState, JournalWriter},
         preflight,
@@ -50,6 +50,7 @@ use crate::{
 use answer::Handler;
 use checks::Checks;
 use events::EventLog;
+use services::Services;
 use stopping::Stopping;
 use watchdog::Watchdog;
 
@@ -71,7 +72,7 @@ struct Daemon {
     hypervisor: HypervisorDriver,
     carrier: Carrier,
     checks: Checks,
-    power: Power,
+    services: Services,
     endpoints: BTreeMap<NodeId, Endpoint>,
     events: EventLog,
     _control: ControlServer,
@@ -129,6 +130,7 @@ impl Daemon {
                     self.checks.start_due(&self.node);
                 }
                 Some(finished) = self.checks.next() => self.checks.apply(&mut self.node, finished),
+                notice = self.services.next_notice() => self.events.add(notice),
                 () = watchdog.shows_life() => {}
                 () = stop.recv() => {
                     if stopping.is_some() {
@@ -162,6 +164,7 @@ impl Daemon {
             journal: &self.journal,
             hypervisor: &self.hypervisor,
             carrier: &self.carrier,
+            problems: self.services.problems(),
         };
         handler.answer(request);
     }
@@ -170,9 +173,8 @@ impl Daemon {
         let now = clock::now();
         if let Input::Host(sample) = &mut input {
             let emptied_for = self.node.emptied_for(now);
-            let mut left =
-                |full| milliseconds(self.power.left(now, emptied_for, Duration::from_millis(full)));
-            sample.runtime_left_ms = sample.runtime_left_ms.map(&mut left);
+            sample.runtime_left_ms =
+                self.services.runtime_left_ms(now, emptied_for, sample.runtime_left_ms);
         }
         // Definitions hold passwords.
         let is_secret = matches!(input, Input::Departure(_, DepartureEvent::Definition(_)));

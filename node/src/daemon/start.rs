@@ -22,14 +22,16 @@ use tokio::{
 };
 use tracing::info;
 
-use super::{Daemon, Sources, checks::Checks, events::EventLog, watchdog::Watchdog};
+use super::{
+    Daemon, Sources, agreement, checks::Checks, events::EventLog, services::Services,
+    watchdog::Watchdog,
+};
 use crate::{
     config::{Config, LinkConfig},
     control::ControlServer,
     drivers::{
         carrier::Carrier,
         clock,
-        host::power::Power,
         hypervisor::{self, Endpoint, HypervisorDriver},
         journal::{JournalState, JournalWriter, open_in_time},
         transport::{self, Limits, Peer},
@@ -68,13 +70,15 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let hypervisor = hypervisor::connect(&config)?;
     let me = NodeId::of(&config.name);
     let directory = directory(&config).map_err(anyhow::Error::msg)?;
-    let node = Node::new(clock::now(), me, incarnation, timers(&config), directory, &records)
-        .map_err(anyhow::Error::msg)
-        .with_context(|| config.journal_file().display().to_string())?;
+    let mut node =
+        Node::new(clock::now(), me, incarnation, timers(&config), directory.clone(), &records)
+            .map_err(anyhow::Error::msg)
+            .with_context(|| config.journal_file().display().to_string())?;
 
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound, inputs_sender.clone());
-    let checks = Checks::new(Arc::clone(&config), Arc::clone(&hypervisor), transport.clone());
+    let mut checks = Checks::new(Arc::clone(&config), Arc::clone(&hypervisor), transport.clone());
+    agreement::apply(&mut node, &mut checks, &config, directory);
     let (hypervisor, hypervisor_events) =
         HypervisorDriver::start(hypervisor, &config, incarnation, carrier.link(), inputs_sender);
     let journal = JournalWriter::start(journal).context("cannot start the journal's thread")?;
@@ -95,7 +99,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         hypervisor,
         carrier,
         checks,
-        power: Power::default(),
+        services: Services::start(&config)?,
         events: EventLog::new(),
         _control: control,
         config: Arc::clone(&config),

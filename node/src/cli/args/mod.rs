@@ -102,6 +102,9 @@ pub enum Command {
 // would replace the program's description in --help.
 #[derive(Debug, Subcommand)]
 pub(super) enum Tool {
+    #[command(flatten)]
+    Membership(super::membership::MembershipCommand),
+    Policy(super::policy::PolicyArgs),
     /// Check that hosts and virtual machines are ready to be evacuated, and say what to fix.
     #[command(after_long_help = help::DOCTOR_EXAMPLES)]
     Doctor(DoctorArgs),

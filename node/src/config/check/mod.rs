@@ -45,6 +45,7 @@ pub(super) fn check(path: &Path, raw: RawConfig, problems: &mut Problems) -> Opt
     }
     let links = check_links(raw.links, &nodes, problems);
     raw.storage.check(&nodes, problems);
+    raw.services.check(&nodes, problems);
     let directory = path.parent().unwrap_or(Path::new("/"));
     let run_dir = optional(raw.run_dir, problems, parse_run_dir)
         .unwrap_or_else(|| PathBuf::from("/run/lifeboat"));

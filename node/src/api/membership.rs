@@ -1,0 +1,1 @@
+//! Control requests that change the member list.

@@ -1,0 +1,3 @@
+//! Control requests that read and change a VM's policy.
+
+pub(crate) const OPS: [&str; 1] = ["policy"];

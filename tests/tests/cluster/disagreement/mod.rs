@@ -1,0 +1,1 @@
+//! Hosts whose configurations differ.

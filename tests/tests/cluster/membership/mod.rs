@@ -1,0 +1,1 @@
+//! Joining, removing and reloading.

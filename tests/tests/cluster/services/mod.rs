@@ -1,0 +1,1 @@
+//! The UPS, the hook and the metrics.
