@@ -281,6 +281,14 @@ impl Capacity {
         newer
     }
 
+    pub(crate) fn set_ceiling(&mut self, ceiling: Option<BytesPerSec>) {
+        if self.ceiling != ceiling {
+            self.ceiling = ceiling;
+            self.value = self.bounded(self.value);
+            self.tried_from = self.tried_from.map(|from| self.bounded(from));
+        }
+    }
+
     fn bounded(&self, value: BytesPerSec) -> BytesPerSec {
         let least = BytesPerSec(self.tuning.of(LEAST));
         value.max(least).min(self.ceiling.unwrap_or(BytesPerSec(u64::MAX / 2000)))

@@ -74,6 +74,7 @@ struct Listed {
     links: Map<LinkId, LinkEntry>,
     /// The link from one site to another.
     between: Map<(SiteId, SiteId), LinkId>,
+    site_links: Map<SiteId, LinkId>,
     /// The nodes at the receiving end of each link, by id.
     receivers: Map<LinkId, Vec<NodeId>>,
     /// The nodes of each site, by a hash that mixes them: the first ones are its stewards.
@@ -122,6 +123,7 @@ impl Directory {
         }
         let sites: Vec<String> = listed.sites.values().cloned().collect();
         for from in &sites {
+            listed.site_links.insert(SiteId::of(from), LinkId::of(&link_name(from, &[from])));
             for to in &sites {
                 if from != to && !listed.between.contains_key(&(SiteId::of(from), SiteId::of(to))) {
                     listed.add_link(&LinkSpec {
@@ -232,6 +234,23 @@ impl Directory {
     /// The link from one site to another.
     pub fn link_between(&self, from: SiteId, to: SiteId) -> Option<LinkId> {
         self.0.between.get(&(from, to)).copied()
+    }
+
+    /// The link that migrations take between two sites, or within one.
+    pub(crate) fn route(&self, from: SiteId, to: SiteId) -> Option<LinkId> {
+        if from == to { Some(self.site_link(from)) } else { self.link_between(from, to) }
+    }
+
+    /// Stands for a site's own network. It is not among [`Self::links`], and has no issuers.
+    pub(crate) fn site_link(&self, site: SiteId) -> LinkId {
+        self.0.site_links.get(&site).copied().unwrap_or(LinkId(site.0))
+    }
+
+    /// The name of a link, `a>a` for the network within site `a`; empty if it is not listed.
+    pub fn link_name(&self, id: LinkId) -> String {
+        let within = || self.sites().find(|(site, _)| self.site_link(*site) == id);
+        let name = self.link(id).map(|entry| entry.name.clone());
+        name.or_else(|| within().map(|(_, site)| link_name(site, &[site]))).unwrap_or_default()
     }
 
     /// The nodes at the receiving end of a link, by id.

@@ -7,6 +7,9 @@
 //! Several evacuations that cover the same host do not fight: its VMs go to whatever sites any of them
 //! names, by the earliest of their deadlines, and each move is that of the one with the lowest id
 //! that names its destination. One with the same terms as an earlier one counts its arrivals as its own.
+//!
+//! Invariant: the record of a partial evacuation is sent and stored without its sources. Those come with its
+//! selection, so a host that lacks the selection moves nothing.
 
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
@@ -15,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     directory::Directory,
     ids::{EvacuationId, NodeId, SiteId},
-    sorted::Map,
+    sorted::{Map, Set},
     texts::Invalid,
     time::{Instant, milliseconds},
 };
@@ -70,16 +73,6 @@ impl Record {
         self.from_sites.contains(&site) || self.from_hosts.contains(&node)
     }
 
-    /// Whether it empties each of these sites.
-    fn empties_all(&self, sites: &[SiteId]) -> bool {
-        sites.iter().all(|site| self.from_sites.contains(site))
-    }
-
-    /// Whether a later one cannot go on beside this: each empties the sites that the other fills.
-    fn bars(&self, later: &Record) -> bool {
-        later.id > self.id && self.empties_all(&later.to) && later.empties_all(&self.to)
-    }
-
     /// Whether it empties exactly what `other` does, towards the same sites.
     pub fn same_terms(&self, other: &Record) -> bool {
         (&self.from_sites, &self.from_hosts, &self.to)
@@ -104,10 +97,6 @@ impl Known {
         now.since(self.started_at)
     }
 
-    fn told(&self, now: Instant) -> Record {
-        Record { age_ms: milliseconds(self.age(now)), ..self.record.clone() }
-    }
-
     /// How long ago its deadline passed; `None` before that, and without one.
     pub fn late_by(&self, now: Instant) -> Option<Duration> {
         let deadline = Duration::from_millis(self.record.deadline_ms?);
@@ -129,9 +118,72 @@ pub struct Evacuations {
     forgotten: Vec<EvacuationId>,
     /// The newest that was ever forgotten: whoever still tells of one so old slept through its end.
     forgotten_up_to: Option<EvacuationId>,
+    /// Those that move selected VMs, and drain no host.
+    partial: Set<EvacuationId>,
+    /// The partial ones that have ended by themselves. Here they count as cancelled.
+    finished: Set<EvacuationId>,
 }
 
 impl Evacuations {
+    /// Whether an evacuation moves only selected VMs.
+    pub(crate) fn is_partial(&self, id: EvacuationId) -> bool {
+        self.partial.contains(&id)
+    }
+
+    pub(crate) fn is_finished(&self, id: EvacuationId) -> bool {
+        self.finished.contains(&id)
+    }
+
+    pub(crate) fn has_forgotten(&self, id: EvacuationId) -> bool {
+        !self.known.contains_key(&id) && self.forgotten_up_to.is_some_and(|newest| id <= newest)
+    }
+
+    pub(crate) fn mark_partial(&mut self, id: EvacuationId) {
+        self.partial.insert(id);
+    }
+
+    pub(crate) fn finish(&mut self, now: Instant, id: EvacuationId) {
+        if let Some(known) = self.known.get_mut(&id)
+            && self.finished.insert(id)
+        {
+            known.record.state = known.record.state.max(State::Cancelled);
+            known.changed_at = now;
+        }
+    }
+
+    pub(crate) fn set_deadline(&mut self, id: EvacuationId, deadline_ms: Option<u64>) {
+        if let Some(known) = self.known.get_mut(&id) {
+            known.record.deadline_ms = deadline_ms;
+        }
+    }
+
+    /// A record as it is sent and stored. That it is finished must not look like a cancellation.
+    pub(crate) fn published(&self, mut record: Record) -> Record {
+        if self.is_partial(record.id) {
+            (record.from_sites, record.from_hosts) = (Vec::new(), Vec::new());
+        }
+        if self.is_finished(record.id) {
+            record.state = State::Active;
+        }
+        record
+    }
+
+    fn told(&self, now: Instant, known: &Known) -> Record {
+        self.published(Record { age_ms: milliseconds(known.age(now)), ..known.record.clone() })
+    }
+
+    /// Whether it drains each of these sites.
+    fn empties_all(&self, record: &Record, sites: &[SiteId]) -> bool {
+        sites.iter().all(|site| record.from_sites.contains(site)) && !self.is_partial(record.id)
+    }
+
+    /// Whether a later one cannot go on beside the first: each drains the sites that the other fills.
+    fn bars(&self, first: &Record, later: &Record) -> bool {
+        later.id > first.id
+            && self.empties_all(first, &later.to)
+            && self.empties_all(later, &first.to)
+    }
+
     /// Takes in a record. Returns whether anything was new.
     pub fn merge(&mut self, now: Instant, record: &Record) -> bool {
         let age = Duration::from_millis(record.age_ms);
@@ -146,7 +198,7 @@ impl Evacuations {
             known.record.state = known.record.state.max(record.state);
             return news;
         }
-        if self.forgotten_up_to.is_some_and(|newest| record.id <= newest) {
+        if self.has_forgotten(record.id) {
             return false;
         }
         self.known.insert(record.id, Known { record: record.clone(), started_at, changed_at: now });
@@ -159,6 +211,8 @@ impl Evacuations {
                 .map(|(id, _)| *id);
             if let Some(id) = oldest {
                 self.known.remove(&id);
+                self.partial.remove(&id);
+                self.finished.remove(&id);
                 self.forgotten.push(id);
                 self.forgotten_up_to = self.forgotten_up_to.max(Some(id));
             }
@@ -179,7 +233,7 @@ impl Evacuations {
     /// Records as of now: of all that are active, or of all.
     pub(crate) fn records(&self, now: Instant, ended_too: bool) -> Vec<Record> {
         let kept = |known: &&Known| ended_too || known.record.state == State::Active;
-        self.known.values().filter(kept).map(|known| known.told(now)).collect()
+        self.known.values().filter(kept).map(|known| self.told(now, known)).collect()
     }
 
     /// One evacuation.
@@ -195,7 +249,7 @@ impl Evacuations {
     /// An evacuation that empties all of these sites, so that nothing arrives there.
     pub fn emptying(&self, sites: &[SiteId]) -> Option<EvacuationId> {
         let mut active = self.active().into_iter().map(|known| &known.record);
-        active.find(|record| !sites.is_empty() && record.empties_all(sites)).map(|one| one.id)
+        active.find(|record| !sites.is_empty() && self.empties_all(record, sites)).map(|one| one.id)
     }
 
     /// Two evacuations of which each empties the sites that the other fills, lower id first: neither can go on.
@@ -214,14 +268,16 @@ impl Evacuations {
         };
         let active = || self.known.values().filter(stands).map(|known| &known.record);
         active().find_map(|first| {
-            active().find(|other| first.bars(other)).map(|other| (first.id, other.id))
+            active().find(|other| self.bars(first, other)).map(|other| (first.id, other.id))
         })
     }
 
     /// The active evacuation beside which one that has ended could not stand.
     pub(crate) fn barred_by(&self, ended: &Record) -> Option<EvacuationId> {
         let mut active = self.active().into_iter().map(|known| &known.record);
-        active.find(|first| ended.state != State::Active && first.bars(ended)).map(|first| first.id)
+        active
+            .find(|first| ended.state != State::Active && self.bars(first, ended))
+            .map(|first| first.id)
     }
 
     /// Those that still want VMs to leave, first started first.
@@ -232,7 +288,7 @@ impl Evacuations {
         active
     }
 
-    /// The evacuations that empty this host now.
+    /// The active evacuations that move VMs from this host, the partial ones included.
     pub fn covering(&self, node: NodeId, site: SiteId) -> impl Iterator<Item = &Known> {
         // By id alone: start times are each node's own reckoning, and all must choose the same.
         self.known
@@ -243,7 +299,12 @@ impl Evacuations {
 
     /// Whether any evacuation empties this host now.
     pub fn empties(&self, node: NodeId, site: SiteId) -> bool {
-        self.covering(node, site).next().is_some()
+        self.draining(node, site).next().is_some()
+    }
+
+    /// The active evacuations that move all VMs from this host.
+    pub(crate) fn draining(&self, node: NodeId, site: SiteId) -> impl Iterator<Item = &Known> {
+        self.covering(node, site).filter(|known| !self.is_partial(known.record.id))
     }
 
     /// The evacuation that moves this host's VMs to a site.
@@ -261,10 +322,11 @@ impl Evacuations {
 
     /// The active evacuation into which this one is merged: an earlier one with the same terms.
     pub fn merged_into(&self, id: EvacuationId) -> Option<EvacuationId> {
-        let record = &self.known.get(&id)?.record;
+        let record = &self.known.get(&id).filter(|_| !self.is_partial(id))?.record;
         self.known
             .values()
             .map(|known| &known.record)
+            .filter(|other| !self.is_partial(other.id))
             .find(|other| other.id < id && other.state == State::Active && other.same_terms(record))
             .map(|other| other.id)
     }
@@ -274,7 +336,9 @@ impl Evacuations {
     fn is_urgent(&self, now: Instant, known: &Known) -> bool {
         let bars = |other: &Known| {
             let is_active = other.record.state == State::Active;
-            is_active && (known.record.bars(&other.record) || other.record.bars(&known.record))
+            is_active
+                && (self.bars(&known.record, &other.record)
+                    || self.bars(&other.record, &known.record))
         };
         let has_ended = known.record.state != State::Active;
         now.since(known.changed_at) < NEWS_FOR || has_ended && self.known.values().any(bars)
@@ -291,7 +355,7 @@ impl Evacuations {
         let room = GOSSIPED - news.len();
         let first = usize::try_from(turn).unwrap_or(0).wrapping_mul(room);
         let next = (0..rest.len().min(room)).map(|at| rest[first.wrapping_add(at) % rest.len()]);
-        news.iter().copied().chain(next).map(|known| known.told(now)).collect()
+        news.iter().copied().chain(next).map(|known| self.told(now, known)).collect()
     }
 
     /// Records of what is new, newest first, and of what somebody may have missed who has last shown
@@ -304,7 +368,7 @@ impl Evacuations {
         let mut news: Vec<&Known> = self.known.values().filter(is_news).collect();
         news.sort_by_key(|known| core::cmp::Reverse(known.changed_at));
         news.truncate(GOSSIPED);
-        news.into_iter().map(|known| known.told(now)).collect()
+        news.into_iter().map(|known| self.told(now, known)).collect()
     }
 
     /// Why an evacuation with these terms makes no sense here and now; empty if it does.
@@ -326,14 +390,6 @@ impl Evacuations {
             if from_sites.contains(site) {
                 let name = directory.site_name(*site);
                 reasons.push(Invalid::DestinationIsSource { name: &name }.text());
-            }
-        }
-        for host in from_hosts {
-            if let Some(site) = directory.site_of(*host)
-                && to.contains(&site)
-            {
-                let (host, site) = (directory.name(*host), directory.site_name(site));
-                reasons.push(Invalid::HostAtDestination { host: &host, site: &site }.text());
             }
         }
         if from_hosts.len() > NAMED {

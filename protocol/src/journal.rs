@@ -6,6 +6,7 @@ use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    amendment::{Amendment, is_amendment},
     due::Due,
     evacuation::Record,
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
@@ -172,6 +173,14 @@ pub(crate) fn is_departure(change: &Change, is_decided: bool) -> bool {
     let value = change.value.as_ref().and_then(|value| wire::decode_as(VERSION, value).ok());
     let of = |record: &DepartureRecord| (record.decided != Decided::Open) == is_decided;
     matches!(value, Some(Value::Departure(record)) if of(&record))
+}
+
+/// Checks that a node can read a stored pair, which need not be a [`Key`] and a [`Value`].
+///
+/// # Errors
+/// [`wire::DecodeError`] if either is not what it should be.
+pub fn check(key: &[u8], value: &[u8]) -> Result<(), wire::DecodeError> {
+    if is_amendment(key) { Amendment::read(value).map(drop) } else { read(key, value).map(drop) }
 }
 
 /// Reads one stored pair.

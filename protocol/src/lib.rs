@@ -23,6 +23,7 @@
 extern crate alloc;
 
 pub mod allocation;
+mod amendment;
 pub mod arrivals;
 mod bandwidth;
 pub mod capacity;
@@ -57,6 +58,7 @@ pub mod preflight;
 mod report;
 mod requests;
 mod scheduler;
+pub mod selection;
 pub mod sorted;
 mod texts;
 pub mod time;
@@ -85,6 +87,7 @@ pub mod view {
     };
 }
 
+pub use amendment::Adjustment;
 pub use compat::{groups, settled};
 pub use config::Config;
 pub use directory::Directory;

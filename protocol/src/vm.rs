@@ -5,6 +5,7 @@ use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    codes::Code,
     ids::{GroupId, VmId},
     tuning::{Constant, Name, Tuning},
     units::BytesPerSec,
@@ -98,6 +99,11 @@ impl Vm {
     /// What its guest rewrites now, bytes per second: nothing unless it runs, whatever was measured before.
     pub(crate) fn rewrites(&self) -> u64 {
         if self.state == RunState::Running { self.dirty_rate } else { 0 }
+    }
+
+    /// Whether its policy says that it never migrates. The hypervisor reports that as an obstacle.
+    pub fn is_pinned(&self) -> bool {
+        self.obstacles.iter().any(|obstacle| Code::of(obstacle) == Some(Code::VmPinned))
     }
 
     /// Whether its definition is all that travels.

@@ -33,7 +33,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         for (link, turns) in &self.state.turns {
             let leads_away =
                 self.local.directory.link(*link).is_some_and(|entry| entry.from == site);
-            let leaves = self.requests.evacuations().empties(to, site);
+            let leaves = self.requests.evacuations().covering(to, site).next().is_some();
             let is_concerned = leaves || turns.contains_key(&to);
             if !leads_away || !is_concerned || !self.serves(now, *link, to) {
                 continue;

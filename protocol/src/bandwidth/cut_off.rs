@@ -22,7 +22,7 @@ pub(super) type CutOffSenders = Map<LinkId, Map<NodeId, (NodeId, Instant)>>;
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     /// The issuers that this sender uses in place of an unreachable coordinator.
     pub(crate) fn substitutes(&self, now: Instant) -> Vec<(LinkId, NodeId)> {
-        if self.requests.drained_for(now).is_none_or(|time| time < self.local.config.dead_after) {
+        if self.requests.source_for(now).is_none_or(|time| time < self.local.config.dead_after) {
             return Vec::new();
         }
         let other = |link: &LinkId| {

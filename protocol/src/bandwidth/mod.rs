@@ -13,6 +13,7 @@ pub(crate) mod order;
 pub(crate) mod paths;
 pub(crate) mod samples;
 pub(crate) mod sender;
+mod within_site;
 
 use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
@@ -67,9 +68,13 @@ impl State {
         let capacities = links().map(|(id, link)| {
             (id, Capacity::new(link.initial, link.ceiling, link.reserve_permille, config.tuning()))
         });
+        let within_sites = local.directory.sites().map(|(site, _)| {
+            let capacity = within_site::capacity(BytesPerSec(0), config.tuning());
+            (local.directory.site_link(site), capacity)
+        });
         let outgoing = links().filter(|(_, link)| link.from == local.site);
         Self {
-            capacities: capacities.collect(),
+            capacities: capacities.chain(within_sites).collect(),
             samples: Samples::new(config.tuning()),
             reported_round_trips: Map::new(),
             holders: outgoing
@@ -181,6 +186,15 @@ impl Bandwidth<'_, &mut State> {
                 // The issuer can give the difference to the next only once this is confirmed.
                 fx.urgent();
                 fx.emit(Event::Hurry(from));
+            }
+        }
+    }
+
+    /// Gives each link the ceiling that an operator has set for an evacuation, or else the configured one.
+    pub(crate) fn update_ceilings(&mut self) {
+        for (link, entry) in self.local.directory.links() {
+            if let Some(capacity) = self.state.capacities.get_mut(&link) {
+                capacity.set_ceiling(self.requests.ceiling(link).or(entry.ceiling));
             }
         }
     }

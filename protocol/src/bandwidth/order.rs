@@ -58,7 +58,7 @@ pub(super) fn to_reserve<'a>(
 }
 
 /// A host that has not migrated anything yet is assumed to start as slowly as the slowest that has.
-fn fill_in_setups(tuning: Tuning, round_trip: Duration, order: &mut [Contender]) {
+pub(super) fn fill_in_setups(tuning: Tuning, round_trip: Duration, order: &mut [Contender]) {
     let known = order.iter().map(|one| one.vm.setup_ms).max().filter(|slowest| *slowest > 0);
     let guess = || tuning.of(FIRST_SETUP) + round_trip * tuning.of(FIRST_SETUP_ROUND_TRIPS);
     let known = known.unwrap_or_else(|| milliseconds(guess()) as u32);

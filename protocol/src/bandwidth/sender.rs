@@ -14,7 +14,7 @@ use crate::{
     output::Output,
     time::Instant,
     tokens::Acceptance,
-    units::BytesPerSec,
+    units::{BytesPerSec, LINK_TOKENS},
 };
 
 /// How long an assignment is followed. It exceeds both the time to detect a dead issuer and the heartbeat interval of
@@ -31,7 +31,11 @@ pub(crate) struct Assignment {
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     /// Tokens of a link that this host may use now.
     pub(crate) fn usable_tokens(&self, now: Instant, link: LinkId) -> u16 {
-        self.state.holders.get(&link).map_or(0, |holder| holder.usable(now))
+        match self.state.holders.get(&link) {
+            Some(holder) => holder.usable(now),
+            None if self.sends_within_site(now, link) => LINK_TOKENS,
+            None => 0,
+        }
     }
 
     pub(crate) fn assignment(&self, now: Instant, link: LinkId) -> Option<&Advice> {

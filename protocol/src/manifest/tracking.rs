@@ -146,6 +146,7 @@ impl<S: Deref<Target = State>> Manifests<'_, S> {
             let site = self.local.directory.site_of(at.node);
             site.is_some_and(|site| known.record.covers(at.node, site))
                 && at.one.state != VmState::Arriving
+                && self.requests.selects(known.record.id, at.node, &at.one.vm)
                 && (at.is_heard || !went)
                 && !self.is_stale_definition(known, at)
                 && !overtaken(at)
@@ -224,7 +225,14 @@ impl<S: Deref<Target = State>> Manifests<'_, S> {
         let evacuation = known.record.id;
         due.retain(|vm, one| {
             let key = (evacuation, *vm);
-            if self.requests.outcomes().contains_key(&key) {
+            // A change of its policy may have taken it out of the selection.
+            let is_exempt = |at: &Sight<'_>| {
+                let selection = self.requests.selection(evacuation);
+                at.is_heard
+                    && (at.node, one.way) == (one.host, None)
+                    && !self.requests.includes(selection, at.node, &at.one.vm)
+            };
+            if self.requests.outcomes().contains_key(&key) || sights.of(*vm).iter().any(is_exempt) {
                 gone_since.remove(&key);
                 fx.erase(&Key::Due(evacuation, *vm));
                 return false;

@@ -25,8 +25,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             return Vec::new();
         };
         let hosts: Vec<NodeId> = targets.iter().map(|target| target.node).collect();
-        let waits =
-            |vm: &&Vm| vm.obstacles.is_empty() && self.may_leave(vm) && self.can_be_checked(vm.id);
+        let waits = |vm: &&Vm| {
+            vm.obstacles.is_empty()
+                && self.may_leave(vm)
+                && self.can_be_checked(vm.id)
+                && self.requests.moves(vm)
+        };
         let mut vms: Vec<&Vm> = self.host.vms().values().filter(waits).collect();
         vms.sort_by_key(|vm| rank(vm));
         let due = vms.into_iter().map(|vm| (vm.id, self.state.eligibility.due(now, vm.id, &hosts)));

@@ -89,11 +89,12 @@ impl Migrations<'_, &mut State> {
 
     /// Journals which VMs run on a drained host, and notices those that stopped unobserved.
     fn watch_queued(&mut self, listed: &[Vm], fx: &mut Effects) {
-        let emptied = self.requests.evacuations().empties(self.local.me, self.local.site);
+        let emptied = self.requests.is_source();
         if !emptied && self.state.ran_while_queued.is_empty() {
             return;
         }
-        let states: Map<VmId, RunState> = listed.iter().map(|vm| (vm.id, vm.state)).collect();
+        let leaving = listed.iter().filter(|vm| self.requests.moves(vm));
+        let states: Map<VmId, RunState> = leaving.map(|vm| (vm.id, vm.state)).collect();
         let runs = |vm: &VmId| emptied && states.get(vm).is_some_and(|state| state.resumes());
         for vm in states.keys().copied().filter(runs) {
             if self.state.ran_while_queued.insert(vm, true).is_none() {

@@ -47,7 +47,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         } else if self.requests.is_drained()
             && !self.local.config.planted(Bug::ArrivesWhileEvacuated)
         {
-            let by = self.requests.evacuations().covering(self.local.me, self.local.site).next();
+            let by = self.requests.evacuations().draining(self.local.me, self.local.site).next();
             let by = by.map(|known| Blocker::DrainedByEvacuation { id: known.record.id });
             Some(by.unwrap_or(Blocker::Drained).text())
         } else if self.host.is_stopping() {
@@ -366,11 +366,12 @@ impl Migrations<'_, &mut State> {
             return;
         }
         let site = self.local.directory.site_of(to);
-        let link = site.and_then(|site| self.local.directory.link_between(self.local.site, site));
+        let link = site.and_then(|site| self.local.directory.route(self.local.site, site));
         let (Some(link), Some(vm)) = (link, self.host.vms().get(&id.vm)) else { return };
         // The evacuation may have been cancelled since, or lost with all journals.
         let latest = self.requests.evacuations().all().map(|known| known.record.id).max();
-        let evacuation = self.requests.evacuation_to(to).or(latest).unwrap_or(EvacuationId(0));
+        let evacuation =
+            self.requests.evacuation_for(now, vm, to).or(latest).unwrap_or(EvacuationId(0));
         let record = DepartureRecord {
             to,
             link,

@@ -238,7 +238,7 @@ impl Migrations<'_, &mut State> {
             let third = self.claimant(vm, to);
             let wanted_by = self
                 .requests
-                .evacuation_to(to)
+                .evacuation_for(now, self.host.vms().get(&vm).unwrap_or(&departure.vm), to)
                 .filter(|_| third.is_none() && !self.inventory.duplicates().contains_key(&vm));
             let id = departure.id;
             let over = state.is_some_and(|state| state != evacuation::State::Active);

@@ -194,7 +194,7 @@ impl Migrations<'_, &mut State> {
             }
             return;
         }
-        let wanted = self.requests.is_drained();
+        let wanted = self.requests.is_source();
         // If this host aborted the migration, its own reason replaces the hypervisor's.
         let (up, there) = (self.cluster.membership().is_up(now, to), self.local.directory.name(to));
         let reason = match giving_up {

@@ -53,7 +53,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// The hosts behind the same link as `to`, if that link may be the cause of a stall and there is another.
     pub(super) fn behind_the_same_link(&self, now: Instant, to: NodeId) -> Vec<NodeId> {
         let site = self.local.directory.site_of(to);
-        let link = site.and_then(|site| self.local.directory.link_between(self.local.site, site));
+        let link = site.and_then(|site| self.local.directory.route(self.local.site, site));
         let targets = self.own_targets(now).unwrap_or_default();
         let flows =
             |one: &Departure| Some(one.link) == link && one.is_moving() && !one.stands_still(now);

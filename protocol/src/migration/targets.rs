@@ -22,7 +22,7 @@ pub(crate) struct Target {
 }
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
-    /// The hosts that accept VMs now; `None` unless this host is drained.
+    /// The hosts that accept VMs now; `None` unless this host is a source.
     pub(crate) fn own_targets(&self, now: Instant) -> Option<Vec<Target>> {
         Some(self.targets(now, &self.requests.destinations()?))
     }
@@ -31,7 +31,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn targets(&self, now: Instant, sites: &[SiteId]) -> Vec<Target> {
         let mut targets = Vec::new();
         for site in sites {
-            let Some(link) = self.local.directory.link_between(self.local.site, *site) else {
+            let Some(link) = self.local.directory.route(self.local.site, *site) else {
                 continue;
             };
             let known = self.cluster.observed().peers().map(|(node, _)| (node, None));
@@ -40,7 +40,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             for (node, advised) in
                 known.chain(advised.map(|room| (room.node, Some(room.memory_free))))
             {
-                if self.local.directory.site_of(node) != Some(*site) {
+                if self.local.directory.site_of(node) != Some(*site) || node == self.local.me {
                     continue;
                 }
                 let free = match self
@@ -73,7 +73,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
     /// Whether a host has the memory for a VM and has not refused it.
     pub(crate) fn takes(&self, now: Instant, target: &Target, vm: &Vm) -> bool {
-        memory_needed(vm) <= target.free && !self.has_refused(now, vm, target.node)
+        memory_needed(vm) <= target.free
+            && !self.has_refused(now, vm, target.node)
+            && self.requests.allows(now, vm, target.node)
     }
 
     fn has_refused(&self, now: Instant, vm: &Vm, node: NodeId) -> bool {

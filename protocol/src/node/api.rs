@@ -20,6 +20,7 @@ use crate::{
         progress::EvacuationView,
         views::{LinkView, NodeView, VmView},
     },
+    selection::Selection,
     sorted::Set,
     time::Instant,
     units::BytesPerSec,
@@ -40,12 +41,12 @@ impl Node {
 
     /// Plans an evacuation with these terms, without starting it.
     pub fn plan(&self, now: Instant, terms: &Terms) -> Plan {
-        self.report().plan(now, terms)
+        self.report().plan(now, terms, &Selection::All)
     }
 
     /// As [`Self::plan`], with verdicts about the VMs of any host in place of this node's own.
     pub fn plan_with(&self, now: Instant, terms: &Terms, verdicts: &Verdicts) -> Plan {
-        self.report().plan_with(now, terms, verdicts)
+        self.plan_selected(now, terms, &Selection::All, verdicts)
     }
 
     /// VMs of an active evacuation that are not expected to leave before its deadline or before their hosts lose power,
@@ -96,9 +97,9 @@ impl Node {
         self.bandwidth().streams(now, link)
     }
 
-    /// How long this host has been drained, if it is.
+    /// How long this host has been drained towards another site, if it is.
     pub fn emptied_for(&self, now: Instant) -> Option<Duration> {
-        self.requests.drained_for(now)
+        self.requests.evacuated_for(now)
     }
 
     /// How old the newest data about a host is; `None` if there is none.

@@ -5,12 +5,13 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
-    codes::Code,
     command::Command,
     effects::Effects,
-    evacuation::{Evacuations, Record, State},
+    evacuation::{Record, State},
     input::Input,
     output::NoticeKind,
+    plan::Terms,
+    selection::Selection,
     texts::{Rejection, Status},
     time::Instant,
 };
@@ -105,28 +106,8 @@ impl Node {
     fn command(&mut self, now: Instant, command: Command, fx: &mut Effects) {
         match command {
             Command::Evacuate { id, from_sites, from_hosts, to, deadline_ms } => {
-                let refusals = Evacuations::refusals(
-                    &self.local.directory,
-                    &from_sites,
-                    &from_hosts,
-                    &to,
-                    deadline_ms,
-                );
-                if let Some(reason) = refusals.first() {
-                    return fx.notice(NoticeKind::Rejected, Code::Usage.tag(reason));
-                }
-                let record = Record {
-                    id,
-                    initiator: self.local.me,
-                    from_sites,
-                    from_hosts,
-                    to,
-                    age_ms: 0,
-                    deadline_ms,
-                    state: State::Active,
-                };
-                self.cluster.announce(now);
-                self.requests.merge(now, &record, fx);
+                let terms = Terms { from_sites, from_hosts, to, deadline_ms };
+                self.start_evacuation(now, id, terms, Selection::All, fx);
             }
             Command::Cancel { id, abort } => {
                 let Some(known) = self.requests.evacuations().get(id) else {

@@ -8,6 +8,7 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
+    amendment::{Frame, is_amendment},
     cluster::replication::{Replicated, Update, is_batch, validate_batch},
     effects::Effects,
     ids::NodeId,
@@ -31,6 +32,9 @@ impl Node {
         if is_batch(bytes) {
             return validate_batch(bytes);
         }
+        if is_amendment(bytes) {
+            return Frame::read(bytes).map(drop);
+        }
         wire::decode::<Message>(bytes).map(drop).map_err(|error| error.to_string())
     }
 
@@ -44,6 +48,14 @@ impl Node {
     ) -> bool {
         if is_batch(bytes) {
             self.batch(now, from, bytes, fx);
+            self.requests.offer_amendments(now, from, fx);
+            return true;
+        }
+        if is_amendment(bytes) {
+            match Frame::read(bytes) {
+                Ok(frame) => self.requests.receive(now, from, frame, fx),
+                Err(error) => self.local.reject(from, Rejection::Malformed { error: &error }, fx),
+            }
             return true;
         }
         match wire::decode::<Message>(bytes) {

@@ -10,6 +10,7 @@ mod api;
 mod inputs;
 mod messages;
 mod pace;
+mod steering;
 mod step;
 mod wiring;
 
@@ -20,6 +21,7 @@ use alloc::{
 
 use self::{inputs::is_routine, pace::Pace};
 use crate::{
+    amendment::{Amendment, is_amendment},
     bandwidth,
     cluster::Cluster,
     config::Config,
@@ -39,6 +41,7 @@ use crate::{
     scheduler,
     texts::Invalid,
     time::Instant,
+    wire::DecodeError,
 };
 
 pub use crate::compat::node::*;
@@ -102,9 +105,13 @@ impl Node {
 
     fn restore(&mut self, now: Instant, journal: &[(Vec<u8>, Vec<u8>)]) -> Result<(), String> {
         let mut fx = Effects::default();
-        for (key, value) in journal {
-            let entry = journal::read(key, value)
-                .map_err(|error| Invalid::UnreadableRecord { error: &error.to_string() }.text())?;
+        let unreadable =
+            |error: DecodeError| Invalid::UnreadableRecord { error: &error.to_string() }.text();
+        for (_, value) in journal.iter().filter(|(key, _)| is_amendment(key)) {
+            self.requests.restore_amendment(now, &Amendment::read(value).map_err(unreadable)?);
+        }
+        for (key, value) in journal.iter().filter(|(key, _)| !is_amendment(key)) {
+            let entry = journal::read(key, value).map_err(unreadable)?;
             let is_well_formed = match entry.0 {
                 Key::Evacuation(_) | Key::Outcome(..) => self.requests.restore(now, entry),
                 Key::Due(..) | Key::Manifest(_) | Key::Merged(..) => self.manifest.restore(entry),

@@ -85,6 +85,7 @@ impl Node {
         }
         if now >= self.next_schedule() {
             self.pace.scheduled(now);
+            self.bandwidth_mut().update_ceilings();
             let orders = self.bandwidth_mut().estimate(now, fx);
             self.scheduler_mut().place(now, fx);
             self.scheduler_mut().follow_assignments(now, fx);
@@ -96,6 +97,10 @@ impl Node {
             self.bandwidth_mut().issue_as_received(now, fx);
         }
         self.bandwidth_mut().grant(now, fx);
+        let site_link = self.bandwidth().site_link();
+        if self.migration.departures().all().any(|one| one.link == site_link) {
+            self.bandwidth_mut().grant_within_site(now, fx);
+        }
         self.apply(now, fx);
     }
 
@@ -110,11 +115,12 @@ impl Node {
         }
         let turns = self.cluster.due_heartbeats(now, has_left);
         if !turns.is_empty() {
-            let has_work = self.requests.is_drained() || !self.migration.departures().is_empty();
+            let has_work = self.requests.is_source() || !self.migration.departures().is_empty();
             let accepted = self.bandwidth_mut().acceptances(now, has_work);
             self.report().heartbeats(now, &turns, accepted, fx);
         }
         if let Some(round) = self.cluster.due_round(now) {
+            self.finish_partial(now, fx);
             let mut publisher = mem::take(&mut self.publisher);
             let records = publisher.records(now, round, &self.report());
             self.publisher = publisher;

@@ -158,6 +158,6 @@ impl Report<'_> {
             to: known.record.to.clone(),
             deadline_ms: deadline.map(milliseconds),
         };
-        self.plan(now, &terms).vms
+        self.plan(now, &terms, self.requests.selection(id)).vms
     }
 }

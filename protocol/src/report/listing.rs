@@ -38,10 +38,10 @@ impl Report<'_> {
     /// Visits the VMs of this host until `take` returns `false`. Returns whether it visited all.
     fn each_listed<'a>(&'a self, now: Instant, mut take: impl FnMut(Listed<'a>) -> bool) -> bool {
         let targets = self.migration.own_targets(now);
-        let leaves = targets.is_some();
         for vm in
             self.host.vms().values().filter(|vm| self.migration.arrivals().get(vm.id).is_none())
         {
+            let leaves = targets.is_some() && self.requests.moves(vm);
             let (state, remaining) = match self.migration.departures().get(vm.id) {
                 Some(departure) => {
                     (self.migration.outgoing_state(now, departure), departure.remaining())
@@ -60,7 +60,7 @@ impl Report<'_> {
                 None => (VmState::Resting, 0),
             };
             let mut reasons = self.scheduler.reasons_if_blocked(now, targets.as_deref(), vm);
-            if targets.is_none() {
+            if !leaves {
                 reasons.extend(self.migration.duplicate_reason(vm.id));
             }
             if let Some(departure) = self.migration.departures().get(vm.id) {

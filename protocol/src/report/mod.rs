@@ -4,6 +4,7 @@ pub(crate) mod deadlines;
 pub(crate) mod heartbeat;
 pub(crate) mod listing;
 pub(crate) mod missing;
+mod partial;
 pub(crate) mod plan;
 pub(crate) mod progress;
 pub(crate) mod publisher;

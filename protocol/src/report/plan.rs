@@ -16,6 +16,7 @@ use crate::{
     pause::Pause,
     preflight::{Bookings, Verdict, Verdicts},
     scheduler::{blockers::Refusals, packing::places},
+    selection::Selection,
     sorted::Map,
     texts::{Blocker, Status, list},
     time::{Instant, milliseconds},
@@ -213,12 +214,18 @@ impl Candidate {
 
 impl Report<'_> {
     /// Plans an evacuation with these terms, without starting it.
-    pub(crate) fn plan(&self, now: Instant, terms: &Terms) -> Plan {
-        self.plan_with(now, terms, &self.migration.eligibility().verdicts())
+    pub(crate) fn plan(&self, now: Instant, terms: &Terms, selection: &Selection) -> Plan {
+        self.plan_with(now, terms, selection, &self.migration.eligibility().verdicts())
     }
 
     /// As `plan`, with verdicts about the VMs of any host in place of this node's own.
-    pub(crate) fn plan_with(&self, now: Instant, terms: &Terms, verdicts: &Verdicts) -> Plan {
+    pub(crate) fn plan_with(
+        &self,
+        now: Instant,
+        terms: &Terms,
+        selection: &Selection,
+        verdicts: &Verdicts,
+    ) -> Plan {
         let mut plan = Plan::default();
         let covers = |node: NodeId, site: SiteId| {
             terms.from_sites.contains(&site) || terms.from_hosts.contains(&node)
@@ -244,7 +251,9 @@ impl Report<'_> {
             let asked = self.asked_the_same(terms, source, entry.site);
             for one in self.inventory_of(now, source) {
                 // A committed VM is on its way to a host that is not drained.
-                if matches!(one.state, VmState::Arriving | VmState::Committing) {
+                if matches!(one.state, VmState::Arriving | VmState::Committing)
+                    || !self.requests.includes(selection, source, &one.vm)
+                {
                     continue;
                 }
                 let mut candidate = Candidate::new(source, host.runtime_left_ms, one);
@@ -272,17 +281,27 @@ impl Report<'_> {
             let vm = &candidate.one.vm;
             (core::cmp::Reverse(vm.policy.priority), vm.bytes(), vm.id)
         });
+        // A VM may return to a host from which others return.
+        let returns = matches!(selection, Selection::MovedBy(_));
+        let covers = |node, site| !returns && covers(node, site);
         let mut assigned = self.places_for(now, terms, verdicts, &candidates, &covers);
         // A VM without a host is shown the memory that remains after all the others are placed.
         for has_place in [true, false] {
             for candidate in candidates.iter_mut().filter(|one| !one.stays) {
                 if assigned.has_place(candidate.one.vm.id) == has_place {
-                    self.assign(now, terms, verdicts, candidate, &mut assigned, &covers);
+                    self.assign(
+                        now,
+                        (terms, selection),
+                        verdicts,
+                        candidate,
+                        &mut assigned,
+                        &covers,
+                    );
                 }
             }
         }
-        let links: Vec<LinkId> = self.local.directory.links().map(|(link, _)| link).collect();
-        for link in links {
+        let within_sites = terms.to.iter().map(|site| self.local.directory.site_link(*site));
+        for link in self.local.directory.links().map(|(link, _)| link).chain(within_sites) {
             self.walk(now, link, terms, &candidates, &mut plan);
         }
         plan.vms.sort_by_key(|planned| (planned.start_ms, planned.finish_ms, planned.vm.id));
@@ -426,7 +445,7 @@ impl Report<'_> {
     fn assign(
         &self,
         now: Instant,
-        terms: &Terms,
+        (terms, selection): (&Terms, &Selection),
         verdicts: &Verdicts,
         candidate: &mut Candidate,
         assigned: &mut Assigned,
@@ -443,7 +462,10 @@ impl Report<'_> {
         let (vm, waits) = (candidate.one.vm.id, !candidate.is_under_way());
         let verdict = |node| verdicts.get(&(vm, node)).filter(|_| waits);
         for (node, entry) in self.local.directory.nodes() {
-            if !terms.to.contains(&entry.site) || node == candidate.source {
+            if !terms.to.contains(&entry.site)
+                || node == candidate.source
+                || !self.requests.permits(selection, candidate.source, vm, node)
+            {
                 continue;
             }
             let mut refuse = |why: String| reasons.add(&entry.name, why);
@@ -454,10 +476,7 @@ impl Report<'_> {
                     continue;
                 }
             };
-            let Some(link) = self.local.directory.link_between(from, entry.site) else {
-                refuse(Blocker::SameSite.text());
-                continue;
-            };
+            let Some(link) = self.local.directory.route(from, entry.site) else { continue };
             if self.has_already(now, node, candidate) {
                 refuse(Blocker::UuidTaken.text());
                 continue;
@@ -480,8 +499,15 @@ impl Report<'_> {
             }
         }
         let place = assigned.places.as_ref().and_then(|places| places.get(&candidate.one.vm.id));
+        let home = self.requests.home(selection, vm);
         let best = open.into_iter().rev().max_by_key(|(node, site, _, room)| {
-            (place == Some(node), verdict(*node).is_some(), with_group == Some(*site), *room)
+            (
+                home == Some(*node),
+                place == Some(node),
+                verdict(*node).is_some(),
+                with_group == Some(*site),
+                *room,
+            )
         });
         let best = reserved.or(best.map(|(node, _, link, _)| (node, link)));
         let reasons = reasons.into_reasons();

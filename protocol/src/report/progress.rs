@@ -104,7 +104,7 @@ impl Report<'_> {
         views
     }
 
-    fn evacuation_view(&self, now: Instant, known: &Known) -> EvacuationView {
+    pub(super) fn evacuation_view(&self, now: Instant, known: &Known) -> EvacuationView {
         let record = &known.record;
         let names = |sites: &[SiteId]| -> Vec<String> {
             sites.iter().map(|site| self.local.directory.site_name(*site)).collect()
@@ -146,6 +146,9 @@ impl Report<'_> {
             done: false,
             remaining: None,
         };
+        if self.requests.evacuations().is_finished(record.id) {
+            return EvacuationView { state: State::Active, done: true, time_left: None, ..view };
+        }
         // For hosts that are no longer listed, the manifest is all that will ever be known.
         let none_listed =
             !self.local.directory.nodes().any(|(node, entry)| record.covers(node, entry.site));
@@ -154,6 +157,12 @@ impl Report<'_> {
         for node in self.nodes_view(now) {
             let site = self.local.directory.site_of(node.id).unwrap_or(self.local.site);
             if !record.covers(node.id, site) {
+                continue;
+            }
+            if self.requests.evacuations().is_partial(record.id) {
+                endless |= node.queue.head.iter().any(is_endless);
+                goes = goes.saturating_add(self.count_selected(now, node, &mut view));
+                heard = true;
                 continue;
             }
             let is_up = matches!(node.liveness, Liveness::Alive | Liveness::Suspected);
@@ -258,7 +267,8 @@ impl Report<'_> {
         let is_rest =
             |one: &InventoryVm| (one.vm.state, one.state) == (RunState::ShutOff, VmState::Resting);
         let listed = self.inventory_of(now, node.id).into_iter();
-        let listed = listed.filter(|one| one.state != VmState::Arriving && !is_rest(one));
+        let listed = listed
+            .filter(|one| one.state != VmState::Arriving && !is_rest(one) && !one.vm.is_pinned());
         let (arrived, open): (Vec<_>, Vec<_>) = listed.partition(has_arrived);
         let count = |vms: usize| u32::try_from(vms).unwrap_or(u32::MAX);
         let unknown = |vms: &[InventoryVm]| {

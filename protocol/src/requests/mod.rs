@@ -1,15 +1,18 @@
 //! The evacuations that operators have requested, which hosts know them, and their outcomes.
 
+mod amending;
 pub(crate) mod outcomes;
+mod selecting;
 
 use alloc::vec::Vec;
 use core::time::Duration;
 
 use crate::{
+    amendment::Amendments,
     effects::{Effects, Event},
     evacuation::{Evacuations, Record, State},
     ids::{EvacuationId, NodeId, SiteId, VmId},
-    journal::{Key, Value},
+    journal::{self, Key, Value},
     local::Local,
     message::Heartbeat,
     output::{NoticeKind, Output},
@@ -30,6 +33,7 @@ const KEEP_ALL_EVERY: Duration = Duration::from_secs(60);
 pub(crate) struct Requests {
     local: Local,
     evacuations: Evacuations,
+    amendments: Amendments,
     outcomes: Map<(EvacuationId, VmId), Outcome>,
     known_by: ByNode<Set<EvacuationId>>,
     /// When the active evacuations, and when all, were last journalled.
@@ -42,6 +46,7 @@ impl Requests {
         Self {
             local: local.clone(),
             evacuations: Evacuations::default(),
+            amendments: Amendments::default(),
             outcomes: Map::new(),
             known_by: ByNode::default(),
             saved_at: local.started_at,
@@ -65,7 +70,7 @@ impl Requests {
             (Key::Evacuation(_), Value::Evacuation(mut record, written_at)) => {
                 // After a reboot the clock may have started anew; then the age is too low.
                 record.age_ms = record.age_ms.saturating_add(milliseconds(now.since(written_at)));
-                self.evacuations.merge(now, &record);
+                self.learn(now, &record);
             }
             (Key::Outcome(evacuation, vm), Value::Outcome(outcome)) => {
                 self.outcomes.insert((evacuation, vm), outcome);
@@ -75,21 +80,39 @@ impl Requests {
         true
     }
 
+    /// Returns whether anything was new. A partial evacuation is ignored until its scope is known.
+    fn learn(&mut self, now: Instant, record: &Record) -> bool {
+        let lacks_sources = record.from_sites.is_empty() && record.from_hosts.is_empty();
+        let is_new = if lacks_sources && self.evacuations.get(record.id).is_none() {
+            let Some(scope) = self.amendments.scope(record.id) else { return false };
+            let (from_sites, from_hosts) = (scope.from_sites.clone(), scope.from_hosts.clone());
+            self.evacuations.merge(now, &Record { from_sites, from_hosts, ..record.clone() })
+        } else {
+            self.evacuations.merge(now, record)
+        };
+        if is_new {
+            self.apply_amendments(now, record.id);
+        }
+        is_new
+    }
+
     /// Merges a record from a command or from another host.
     pub(crate) fn merge(&mut self, now: Instant, record: &Record, fx: &mut Effects) {
         if self.local.config.planted(Bug::CancelledRevived) {
             self.evacuations.forget_cancelled(record.id);
         }
-        if !self.evacuations.merge(now, record) {
+        if !self.learn(now, record) {
             return;
         }
 
         let known = self.evacuations.get(record.id).map(|known| known.record.clone());
         let Some(record) = known else { return };
-        fx.persist(&Key::Evacuation(record.id), &Value::Evacuation(record.clone(), now));
+        let stored = self.evacuations.published(record.clone());
+        fx.persist(&Key::Evacuation(record.id), &Value::Evacuation(stored, now));
         fx.urgent();
         fx.emit(Event::EvacuationChanged { is_active: record.state == State::Active });
         let what = match record.state {
+            _ if self.evacuations.is_finished(record.id) => Change::Finished,
             State::Active => Change::Started,
             State::Cancelled => Change::Cancelled,
             State::Aborted => Change::Aborted,
@@ -124,6 +147,8 @@ impl Requests {
     pub(crate) fn tick(&mut self, now: Instant, fx: &mut Effects) {
         for id in self.evacuations.forgotten() {
             fx.erase(&Key::Evacuation(id));
+            let amendments = self.amendments.forget(id).into_iter();
+            fx.changes.extend(amendments.map(|key| journal::Change { key, value: None }));
             fx.emit(Event::EvacuationForgotten(id));
             for (_, heard_of) in self.known_by.iter_mut() {
                 heard_of.remove(&id);
@@ -169,11 +194,23 @@ impl Requests {
         self.evacuations.empties(self.local.me, self.local.site)
     }
 
-    pub(crate) fn drained_for(&self, now: Instant) -> Option<Duration> {
+    /// Whether an active evacuation, which may be partial, moves VMs from this host.
+    pub(crate) fn is_source(&self) -> bool {
+        self.evacuations.covering(self.local.me, self.local.site).next().is_some()
+    }
+
+    /// For how long that has been so.
+    pub(crate) fn source_for(&self, now: Instant) -> Option<Duration> {
         self.evacuations.covering(self.local.me, self.local.site).map(|known| known.age(now)).max()
     }
 
-    /// The sites to which this host's VMs may go; `None` unless it is drained.
+    /// For how long this host has been drained towards another site.
+    pub(crate) fn evacuated_for(&self, now: Instant) -> Option<Duration> {
+        let draining = self.evacuations.draining(self.local.me, self.local.site);
+        draining.filter(|known| known.record.to != [self.local.site]).map(|it| it.age(now)).max()
+    }
+
+    /// The sites to which this host's VMs may go; `None` unless it is a source.
     pub(crate) fn destinations(&self) -> Option<Vec<SiteId>> {
         self.destinations_of(self.local.me, self.local.site)
     }
@@ -186,10 +223,5 @@ impl Requests {
         sites.sort_unstable();
         sites.dedup();
         (!sites.is_empty()).then_some(sites)
-    }
-
-    /// The evacuation that migrates this host's VMs to a host.
-    pub(crate) fn evacuation_to(&self, node: NodeId) -> Option<EvacuationId> {
-        self.evacuations.mover(self.local.me, self.local.site, self.local.directory.site_of(node)?)
     }
 }

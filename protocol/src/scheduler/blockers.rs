@@ -69,7 +69,10 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
 
     /// Everything that blocks a VM.
     fn reasons(&self, now: Instant, vm: &Vm) -> Vec<String> {
-        let Some(sites) = self.requests.destinations() else { return Vec::new() };
+        let sites = self.requests.destinations_for(vm);
+        if sites.is_empty() {
+            return Vec::new();
+        }
         // Once a migration has started, the VM's obstacles neither block it nor help an operator.
         let begun = self.migration.departures().get(vm.id).is_some_and(Departure::begun);
         let mut reasons = if begun { Vec::new() } else { vm.obstacles.clone() };
@@ -126,16 +129,14 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let mut reasons = Refusals::default();
         let failed = self.pending_retry(now, vm.id).map(|retry| retry.reason.as_str());
         for (node, entry) in self.local.directory.nodes() {
-            if !sites.contains(&entry.site) || node == self.local.me {
+            let is_named = sites.contains(&entry.site) && self.requests.allows(now, vm, node);
+            if !is_named || node == self.local.me {
                 continue;
             }
             let report =
                 self.cluster.newest_report(node).filter(|_| self.cluster.is_reachable(now, node));
             let host = report.map(|report| report.host);
             let why = match host {
-                _ if self.local.directory.link_between(self.local.site, entry.site).is_none() => {
-                    Blocker::SameSite.text()
-                }
                 None => Blocker::Unreachable.text(),
                 Some(host) if !host.takes_arrivals => self.why_not_accepting(node, &host),
                 Some(_) if self.migration.eligibility().blocks(vm.id, node) => {
@@ -185,7 +186,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let all = self
             .requests
             .evacuations()
-            .covering(node, site)
+            .draining(node, site)
             .map(|known| known.record.id.to_string());
         let all: Vec<String> = all.collect();
         Some(match all.as_slice() {

@@ -63,6 +63,8 @@ pub(crate) struct Job<'a> {
     pub(crate) current: Current,
     /// Whether its reservation has waited so long that the prediction behind it was wrong. It then has no margin.
     pub(crate) is_overdue: bool,
+    /// The host that it returns to, which it prefers to all others.
+    pub(crate) home: Option<NodeId>,
 }
 
 /// What is known about one VM at one host, worst first.
@@ -226,6 +228,7 @@ impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
             let is_reserved = job.current == Current::Reservation(host.node);
             let preferences = (
                 link.works,
+                job.home == Some(host.node),
                 packed == Some(host.node),
                 fit == Fit::Passed || is_reserved,
                 group_site == Some(&host.site),

@@ -33,8 +33,11 @@ fn has_started(head: &HeadVm) -> bool {
 
 impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_, S, M> {
     fn fit(&self, now: Instant, vm: VmId, to: NodeId) -> Fit {
-        let is_checked =
-            self.migration.eligibility().is_in_use() && self.host.vms().contains_key(&vm);
+        let own = self.host.vms().get(&vm);
+        if own.is_some_and(|vm| !self.requests.allows(now, vm, to)) {
+            return Fit::Blocked;
+        }
+        let is_checked = self.migration.eligibility().is_in_use() && own.is_some();
         let retry = self.migration.retries().get(&vm);
         let refused = retry.and_then(|one| Some((one.refused.get(&to)?.0, one.failures)));
         match refused.filter(|(until, _)| *until > now) {
@@ -97,9 +100,11 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
     /// Whether data flows over a link and its coordinator answers, or has not had the time to.
     fn works(&self, now: Instant, link: LinkId) -> bool {
         let is_early =
-            self.requests.drained_for(now).is_some_and(|time| time < self.local.config.dead_after);
+            self.requests.source_for(now).is_some_and(|time| time < self.local.config.dead_after);
         !self.migration.is_stalled(now, link)
-            && (is_early || self.cluster.coordinator(now, link).is_some())
+            && (is_early
+                || link == self.bandwidth.site_link()
+                || self.cluster.coordinator(now, link).is_some())
     }
 
     /// This host's VMs that have not started, and those of the other sources if they compete with them.
@@ -113,7 +118,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let job = |vm: &'a Vm, link: Option<LinkId>| {
             let reservation = arriving.get(&vm.id).copied().map(Current::Reservation);
             let current = reservation.or(link.map(Current::Link)).unwrap_or(Current::Nothing);
-            Job { vm, current, is_overdue: false }
+            Job { vm, current, is_overdue: false, home: self.requests.home_of(vm) }
         };
         let waiting = self.waiting(now).into_iter();
         let waiting =
@@ -125,6 +130,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
                     _ => Job {
                         vm: &one.vm,
                         current: Current::Reservation(one.to),
+                        home: self.requests.home_of(&one.vm),
                         is_overdue: now.since(one.began_at)
                             >= self.local.config.tuning().of(MARGIN),
                     },
@@ -166,8 +172,9 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let competes = |node: NodeId| {
             !is_plenty || !has_choice || self.local.directory.site_of(node) == Some(self.local.site)
         };
-        for (_, inventory, report) in sources.into_iter().filter(|(node, ..)| competes(*node)) {
-            for InventoryVm { vm, .. } in inventory.vms().filter(waits) {
+        for (node, inventory, report) in sources.into_iter().filter(|(node, ..)| competes(*node)) {
+            let leaves = |one: &&InventoryVm| self.requests.moves_from(node, &one.vm);
+            for InventoryVm { vm, .. } in inventory.vms().filter(waits).filter(leaves) {
                 let head = report.queue.head.iter().find(|head| head.vm == vm.id);
                 if !head.is_some_and(has_started) {
                     jobs.push(job(vm, head.map(|head| head.link)));
@@ -268,7 +275,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
     }
 
     pub(super) fn group_started(&mut self, group: GroupId, priority: u8, to: Option<NodeId>) {
-        if self.requests.is_drained()
+        if self.requests.is_source()
             && self.host.vms().values().any(|vm| vm.policy.group() == Some(group))
         {
             self.state.started_groups.started(

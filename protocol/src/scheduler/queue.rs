@@ -25,7 +25,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
     /// The VMs that wait for their turn, in this host's order.
     pub(super) fn waiting(&self, now: Instant) -> Vec<&Vm> {
         let able = self.host.hypervisor_down().is_none() && self.host.fault().is_none();
-        if !self.requests.is_drained() || !able {
+        if !self.requests.is_source() || !able {
             return Vec::new();
         }
         let may_go = self
@@ -35,6 +35,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             .filter(|vm| self.migration.departures().get(vm.id).is_none())
             .filter(|vm| self.migration.arrivals().get(vm.id).is_none())
             .filter(|vm| vm.obstacles.is_empty() && self.migration.may_leave(vm))
+            .filter(|vm| self.requests.moves(vm))
             .filter(|vm| {
                 self.migration.retries().get(&vm.id).is_none_or(|retry| retry.not_before <= now)
             });
@@ -133,7 +134,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             Vec::with_capacity(self.migration.departures().all().count() + choices.len());
         heads.extend(departing);
         for (vm, to, link) in choices {
-            let Some(evacuation) = self.requests.evacuation_to(to) else { continue };
+            let Some(evacuation) = self.requests.evacuation_for(now, vm, to) else { continue };
             let Some(capacity) = self.bandwidth.capacities().get(&link) else { continue };
             let reach = reach(link);
             let most = self.bandwidth.most_to(to);
@@ -160,12 +161,13 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         heads
     }
 
-    /// The VMs of this host that are not migrating.
+    /// The VMs that have to leave this host and are not migrating.
     fn idle_vms(&self) -> impl Iterator<Item = &Vm> {
         self.host.vms().values().filter(|vm| {
             self.migration.departures().get(vm.id).is_none()
                 && self.migration.arrivals().get(vm.id).is_none()
                 && !self.migration.is_stale_definition(vm)
+                && self.requests.moves(vm)
         })
     }
 

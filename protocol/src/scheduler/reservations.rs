@@ -8,6 +8,7 @@ use crate::{
     departures::Departure,
     effects::Effects,
     ids::{LinkId, SiteId, VmId},
+    message::Advice,
     migration,
     order::{Contender, common_order},
     time::Instant,
@@ -50,16 +51,23 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
 impl Scheduler<'_, &mut State, &mut migration::State> {
     pub(crate) fn follow_assignments(&mut self, now: Instant, fx: &mut Effects) {
         self.report_blocked(now, fx);
-        let links: Vec<LinkId> = self.bandwidth.holders().keys().copied().collect();
+        let mut links: Vec<LinkId> = self.bandwidth.holders().keys().copied().collect();
+        let site_link = self.bandwidth.site_link();
+        if self.requests.destinations().is_some_and(|sites| sites.contains(&self.local.site))
+            || self.open_attempts_on(site_link) > 0
+        {
+            links.push(site_link);
+        }
         for link in links {
-            let Some(advice) = self.bandwidth.assignment(now, link) else { continue };
-            if self.migration.departures().is_empty()
-                && advice.shares.is_empty()
-                && advice.ahead.is_empty()
-            {
+            let has_work = |advice: &&Advice| {
+                !(self.migration.departures().is_empty()
+                    && advice.shares.is_empty()
+                    && advice.ahead.is_empty())
+            };
+            let advice = self.bandwidth.assignment(now, link).filter(has_work).cloned();
+            if advice.is_none() && link != site_link {
                 continue;
             }
-            let advice = advice.clone();
             let capacity = self.bandwidth.usable(link);
             let targets = self.migration.own_targets(now);
             let bytes = self.bytes_left(now, targets.as_deref());
@@ -74,6 +82,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
                 own.collect(),
                 usize::MAX,
             );
+            let advice = advice.unwrap_or_else(|| self.bandwidth.own_assignment(now, &order));
             let known = |vm: &VmId| order.iter().any(|one| one.vm.vm == *vm);
             let next = advice.shares.iter().map(|(vm, ..)| *vm).chain(advice.ahead);
             let needed: Vec<VmId> = next.filter(known).collect();
@@ -159,7 +168,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
         let mut choices = self.choices(now, &targets).into_iter();
         let chosen = choices.find(|(one, _, by)| one.id == vm && *by == link);
         let Some((vm, to)) = chosen.map(|(vm, to, _)| (vm.clone(), to)) else { return };
-        let Some(evacuation) = self.requests.evacuation_to(to) else { return };
+        let Some(evacuation) = self.requests.evacuation_for(now, &vm, to) else { return };
         self.migration.open_attempt(now, vm, (to, link), evacuation, fx);
     }
 }

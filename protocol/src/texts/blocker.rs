@@ -32,7 +32,6 @@ texts! {
     Unreachable [HostUnreachable] => "unreachable; run `lifeboat doctor` there",
     PartFailed { part: &'a str, wrong: &'a str } => "its {part} {wrong}",
     WouldBeDrained [HostDrained] => "this evacuation would drain it too; change --from or --to",
-    SameSite [SameSite] => "in the same site as the VM; name another site with --to",
     UuidTaken [UuidTaken] =>
         "a VM with this UUID already exists there; inspect it with `virsh list --all`",
     WouldLackMemory { needed: u64, free: u64 } [NoMemory] =>

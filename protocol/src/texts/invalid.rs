@@ -25,8 +25,8 @@ texts! {
     UnreadableRecord { error: &'a str } => "the journal has an unreadable record: {error}",
     DestinationIsSource { name: &'a str } =>
         "the destination {name} is also a source: name another site",
-    HostAtDestination { host: &'a str, site: &'a str } =>
-        "host {host} is in the destination site {site}: name another site",
+    SelectionTooLong { limit: usize } =>
+        "the VM and group patterns are longer than {limit} bytes: use wildcards or groups",
     TooManyHosts { count: usize, limit: usize } =>
         "{count} hosts given, but the limit is {limit}: name their site instead, or evacuate them \
          in batches",

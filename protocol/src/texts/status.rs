@@ -46,6 +46,13 @@ texts! {
         "{what}; see `journalctl -u lifeboat` there",
     EvacuationChanged { evacuation: EvacuationId, initiator: &'a str, what: Change } =>
         "evacuation {evacuation} (requested on {initiator}) {what}",
+    DeadlineChanged { evacuation: EvacuationId, seconds: u64 } =>
+        "the deadline of evacuation {evacuation} is now {seconds} s after its start",
+    DeadlineRemoved { evacuation: EvacuationId } => "evacuation {evacuation} has no deadline any more",
+    CeilingChanged { evacuation: EvacuationId, link: &'a str, kbits: u64 } =>
+        "link {link} is limited to {kbits} kbit/s during evacuation {evacuation}",
+    CeilingReset { evacuation: EvacuationId, link: &'a str } =>
+        "link {link} has its configured ceiling again during evacuation {evacuation}",
     EvacuationConflict { other: EvacuationId, first: EvacuationId } [EvacuationConflict] =>
         "evacuation {other} conflicts with the earlier {first}, which drains its destination; if \
          that one is wrong, run `lifeboat cancel {first}` and evacuate again",
@@ -57,6 +64,7 @@ phrases! {
 
     Started => "has started",
     Cancelled => "is cancelled: migrations in progress will finish",
+    Finished => "is finished",
     Aborted => "is cancelled: migrations in progress are aborted",
 }
 

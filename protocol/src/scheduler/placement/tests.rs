@@ -36,7 +36,7 @@ fn place(
     current: Current,
     fit: impl Fn(NodeId) -> Fit,
 ) -> Vec<Option<NodeId>> {
-    let jobs = vms.iter().map(|vm| Job { vm, current, is_overdue: false }).collect();
+    let jobs = vms.iter().map(|vm| Job { vm, current, is_overdue: false, home: None }).collect();
     let placement = Placement::new(all, jobs, |_, to| fit(to), (MARGIN.value, WORTH_SAVING.value));
     vms.iter().map(|vm| placement.of(vm.id).map(|(to, _)| to)).collect()
 }
