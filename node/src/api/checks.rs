@@ -26,7 +26,7 @@ impl CheckRequest {
     pub(crate) const WITHIN: std::time::Duration = std::time::Duration::from_secs(45);
 }
 
-/// A [`PlanInfo`] with one more key.
+/// A [`PlanInfo`] with more keys.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CheckedPlan {
     #[serde(flatten)]
@@ -34,6 +34,9 @@ pub(crate) struct CheckedPlan {
     /// By VM id, then by destination host. Absent if the hypervisor has no checks; VMs under way are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) checks: Option<BTreeMap<String, BTreeMap<String, Check>>>,
+    /// The names of the VMs that stay because their policy says so.
+    #[serde(default)]
+    pub(crate) pinned: Vec<String>,
 }
 
 /// One VM checked against one destination.
@@ -50,7 +53,7 @@ impl CheckedPlan {
     /// `answers`: by VM id.
     pub(crate) fn new(plan: PlanInfo, mut answers: BTreeMap<String, Answers>) -> Self {
         let of_vm = |vm: &PlannedVmInfo| Some((vm.id.clone(), checks(vm, answers.remove(&vm.id)?)));
-        Self { checks: Some(plan.vms.iter().filter_map(of_vm).collect()), plan }
+        Self { checks: Some(plan.vms.iter().filter_map(of_vm).collect()), plan, pinned: Vec::new() }
     }
 
     /// The VM's checks, by destination.

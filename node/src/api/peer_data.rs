@@ -21,6 +21,8 @@ pub(crate) struct FullStatus {
 pub(crate) struct PeerData {
     /// How old the newest data about each host is. A host that was never seen is absent.
     pub(crate) data_age_ms: BTreeMap<String, u64>,
+    /// What each partial evacuation moves, by its id.
+    pub(crate) selections: BTreeMap<String, String>,
     /// Problems that only the daemon knows of, such as those of its UPS.
     pub(crate) daemon_problems: Vec<String>,
     /// The hosts that share no wire version with this one, and the newest version of each.

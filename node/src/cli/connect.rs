@@ -54,14 +54,17 @@ impl Daemon {
     }
 
     /// Asks, and waits for the one answer.
-    pub(super) async fn ask<T: DeserializeOwned>(&self, request: &Request) -> Result<T, Failure> {
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        request: &impl Serialize,
+    ) -> Result<T, Failure> {
         self.call(request, PATIENCE).await
     }
 
     /// The same for a request that waits for other hosts.
     pub(super) async fn check<T: DeserializeOwned>(
         &self,
-        request: &CheckRequest,
+        request: &impl Serialize,
     ) -> Result<T, Failure> {
         self.call(request, CheckRequest::WITHIN + PATIENCE).await
     }

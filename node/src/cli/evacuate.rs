@@ -10,14 +10,19 @@ use super::follow::{self, Interrupt};
 use super::output::{ask, can_ask, print, print_json_line, remark};
 use super::plan;
 use crate::api::checks::CheckedPlan;
+use crate::api::steering::Select;
 use crate::api::{PlanInfo, Request, Started};
 use crate::render::words;
 
 /// Shows the plan, asks, starts, follows.
-pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Failure> {
+pub(super) async fn run(
+    daemon: &Daemon,
+    args: &EvacuateArgs,
+    select: &Select,
+) -> Result<(), Failure> {
     if !args.yes && !can_ask() {
         // Terms that cannot be meant are worth more words than a missing terminal.
-        let _: PlanInfo = daemon.ask(&Request::Plan(args.terms.terms())).await?;
+        let _: PlanInfo = daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?;
         return Err(Failure::Usage(
             "no terminal to confirm on, so nothing was started; add --yes, or preview with \
              `lifeboat plan`"
@@ -25,7 +30,7 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
         ));
     }
     // A plan that cannot be had must not hold up what was wanted without asking.
-    let plan = show_plan(daemon, args).await;
+    let plan = show_plan(daemon, args, select).await;
     if !args.yes {
         if let Err(error) = plan {
             return Err(error);
@@ -38,7 +43,8 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
         }
     }
     let interrupt = Interrupt::catch()?;
-    let started: Started = daemon.ask(&Request::Evacuate(args.terms.terms())).await?;
+    let started: Started =
+        daemon.ask(&select.added_to(&Request::Evacuate(args.terms.terms()))).await?;
     match &plan {
         Ok(plan) => remarks(plan, &started).iter().for_each(|text| remark(text)),
         Err(error) => remark(&format!("Cannot show the plan: {error}")),
@@ -61,9 +67,14 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
     Ok(())
 }
 
-async fn show_plan(daemon: &Daemon, args: &EvacuateArgs) -> Result<PlanInfo, Failure> {
+async fn show_plan(
+    daemon: &Daemon,
+    args: &EvacuateArgs,
+    select: &Select,
+) -> Result<PlanInfo, Failure> {
     // The quick plan: a slow host must not delay an evacuation.
-    let plan: CheckedPlan = daemon.ask(&Request::Plan(args.terms.terms())).await?;
+    let plan: CheckedPlan =
+        daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?;
     if args.client.json {
         print_json_line(&json!({ "plan": plan::json(&plan) }))?;
     } else {

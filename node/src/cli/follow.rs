@@ -16,6 +16,7 @@ use super::failure::Failure;
 use super::output::{print, print_json_line, remark};
 use super::report::summary;
 use super::tracker::{Tracker, Verdict};
+use crate::api::peer_data::FullStatus;
 use crate::api::{EvacuationInfo, Report, Request};
 use crate::control::ClientError;
 use crate::render::words;
@@ -83,7 +84,10 @@ pub(super) async fn to_the_end(
                 removed.iter().for_each(|text| remark(text));
             }
             if report.evacuation.state == "done" {
-                remark(&stays_empty(&report.evacuation));
+                let status = daemon.ask::<FullStatus>(&Request::Status).await;
+                if !status.is_ok_and(|full| full.peers.selections.contains_key(id)) {
+                    remark(&stays_empty(&report.evacuation));
+                }
             }
             conclude(&report.evacuation, verdict)
         }
@@ -110,8 +114,8 @@ pub(super) fn unread(id: &str, failure: Failure) -> Failure {
 /// What is in force after the last VM has left.
 fn stays_empty(one: &EvacuationInfo) -> String {
     format!(
-        "Still drained: {}. VMs started there are evacuated too. To reopen: `lifeboat \
-         cancel {}`, and likewise any other evacuation of it in `lifeboat status`.",
+        "Still drained: {0}. VMs started there are evacuated too. To reopen: `lifeboat \
+         cancel {1}`. To reopen and move the VMs back: `lifeboat restore {1}`.",
         one.from.join(", "),
         one.id
     )

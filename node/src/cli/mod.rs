@@ -4,6 +4,7 @@
 //! an evacuation. What was asked for goes to stdout, everything else to stderr; the exit status is
 //! 0 when it was done, 1 when not all of it was, 2 when the command or the configuration was wrong.
 
+mod adjust;
 pub mod args;
 mod cancel;
 mod completions;
@@ -22,6 +23,7 @@ mod plan;
 mod policy;
 mod processes;
 mod report;
+mod restore;
 mod status;
 mod tracker;
 mod validate;
@@ -37,18 +39,22 @@ use args::{Cli, ClientArgs, Command, Tool};
 use connect::Daemon;
 use failure::Failure;
 
+use crate::api::steering::Select;
 use crate::config::DEFAULT_PATH;
 
 /// Parses this process's arguments and runs the command. Exits on a usage error.
 pub async fn main() -> ExitCode {
     let given = args::command().get_matches();
     if !given.subcommand_name().is_some_and(Tool::has_subcommand) {
-        return run(Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit())).await;
+        let cli = Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
+        return run_with(cli, &args::select::selection(&given)).await;
     }
     let tool = Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
     let json = match &tool {
         Tool::Membership(command) => command.prints_json(),
         Tool::Doctor(args) => args.client.json,
+        Tool::Restore(args) => args.client.json,
+        Tool::Adjust(args) => args.client.json,
         Tool::Policy(args) => args.client.json,
         Tool::Validate | Tool::Completions { .. } => false,
     };
@@ -56,6 +62,12 @@ pub async fn main() -> ExitCode {
     let done = match tool {
         Tool::Doctor(args) => doctor::run(args, config).await,
         Tool::Membership(command) => command.run(config).await,
+        Tool::Restore(args) => {
+            async { restore::run(&Daemon::find(&args.client, config)?, &args).await }.await
+        }
+        Tool::Adjust(args) => {
+            async { adjust::run(&Daemon::find(&args.client, config)?, &args).await }.await
+        }
         Tool::Policy(args) => policy::run(args, config).await,
         Tool::Validate => validate::run(config.unwrap_or(Path::new(DEFAULT_PATH))),
         Tool::Completions { shell } => completions::run(shell),
@@ -65,8 +77,12 @@ pub async fn main() -> ExitCode {
 
 /// Does what the command line says.
 pub async fn run(cli: Cli) -> ExitCode {
+    run_with(cli, &Select::default()).await
+}
+
+async fn run_with(cli: Cli, select: &Select) -> ExitCode {
     let json = prints_json(&cli.command);
-    match dispatch(cli).await {
+    match dispatch(cli, select).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.tell(json),
     }
@@ -87,7 +103,7 @@ fn prints_json(command: &Command) -> bool {
     }
 }
 
-async fn dispatch(cli: Cli) -> Result<(), Failure> {
+async fn dispatch(cli: Cli, select: &Select) -> Result<(), Failure> {
     let config = cli.config.as_deref();
     let own = config.unwrap_or(Path::new(DEFAULT_PATH));
     let daemon = |args: &ClientArgs| Daemon::find(args, config);
@@ -95,8 +111,8 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Init(args) => init::run(&args, config),
         Command::Status(args) => status::run(&daemon(&args.client)?, &args).await,
         Command::Vms(args) => vms::run(&daemon(&args.client)?, &args).await,
-        Command::Plan(args) => plan::run(&daemon(&args.client)?, &args).await,
-        Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args).await,
+        Command::Plan(args) => plan::run(&daemon(&args.client)?, &args, select).await,
+        Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args, select).await,
         Command::Cancel(args) => cancel::run(&daemon(&args.client)?, &args).await,
         Command::Events(args) => events::run(&daemon(&args.client)?, &args).await,
         Command::Report(args) => report::run(&daemon(&args.client)?, &args).await,

@@ -11,6 +11,7 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
 use crate::api::checks::{CheckRequest, CheckedPlan};
+use crate::api::steering::Select;
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
 use crate::control::ClientError;
 use crate::render::problems::with_problems;
@@ -19,11 +20,12 @@ use crate::render::words::{self, about, rate, short, size, time, vms};
 use crate::units::format_duration;
 
 /// Asks and prints.
-pub(super) async fn run(daemon: &Daemon, args: &PlanArgs) -> Result<(), Failure> {
-    let plan: CheckedPlan = match daemon.check(&CheckRequest::FullPlan(args.terms.terms())).await {
+pub(super) async fn run(daemon: &Daemon, args: &PlanArgs, select: &Select) -> Result<(), Failure> {
+    let request = select.added_to(&CheckRequest::FullPlan(args.terms.terms()));
+    let plan: CheckedPlan = match daemon.check(&request).await {
         // An older daemon does not know that request.
         Err(Failure::Client(ClientError::Refused(_))) => {
-            daemon.ask(&Request::Plan(args.terms.terms())).await?
+            daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?
         }
         answer => answer?,
     };
@@ -52,6 +54,9 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
             }
         }
         out.push('\n');
+    }
+    if !checked.pinned.is_empty() {
+        let _ = write!(out, "STAYING, as their policy says: {}\n\n", checked.pinned.join(", "));
     }
     let (mut warnings, mut unchecked) = (String::new(), String::new());
     for (vm, (to, check)) in go.iter().filter_map(|vm| Some((vm, checked.chosen(vm)?))) {
@@ -200,7 +205,7 @@ mod tests {
     use lifeboat_hypervisor::preflight::{Assessment, Finding};
 
     fn render(plan: &PlanInfo, deadline: Option<Duration>) -> String {
-        super::render(&CheckedPlan { plan: plan.clone(), checks: None }, deadline)
+        super::render(&CheckedPlan { plan: plan.clone(), ..CheckedPlan::default() }, deadline)
     }
 
     #[test]

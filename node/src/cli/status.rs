@@ -11,6 +11,7 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
 use crate::api::peer_data::{FullStatus, PeerData};
+use crate::api::steering::mark_partial;
 use crate::api::{EvacuationInfo, HostInfo, LinkInfo, Request, Status};
 use crate::render::problems::with_problems;
 use crate::render::table::{Mood, Sheet, cell, row, table, text};
@@ -31,7 +32,10 @@ pub(super) async fn run(daemon: &Daemon, args: &StatusArgs) -> Result<(), Failur
     let full: FullStatus = daemon.ask(&Request::Status).await?;
     let FullStatus { status, peers } = &full;
     match args.client.json {
-        true => print_json(&with_problems(&full, &problems(status, peers))),
+        true => print_json(&mark_partial(
+            with_problems(&full, &problems(status, peers)),
+            &peers.selections,
+        )),
         false => print(&render(status, peers, args.all)),
     }
 }
@@ -53,13 +57,17 @@ fn render(status: &Status, peers: &PeerData, all: bool) -> String {
     if !status.links.is_empty() {
         let _ = write!(out, "\nLINKS\n{}\n", links(&status.links));
     }
-    out.push_str(&evacuations(&status.evacuations, all));
+    out.push_str(&evacuations(&status.evacuations, peers, all));
     out
 }
 
-fn evacuations(evacuations: &[EvacuationInfo], all: bool) -> String {
+fn evacuations(evacuations: &[EvacuationInfo], peers: &PeerData, all: bool) -> String {
     let shown: Vec<&EvacuationInfo> =
-        evacuations.iter().filter(|one| all || is_of_now(one)).collect();
+        evacuations.iter().filter(|one| all || is_of_now(one, peers)).collect();
+    let selection = |one: &&EvacuationInfo| {
+        Some(format!("\n{} is partial: {}", one.id, peers.selections.get(&one.id)?))
+    };
+    let partial: String = shown.iter().filter_map(selection).collect();
     let older = match evacuations.len() - shown.len() {
         0 => String::new(),
         1 => "\n1 ended evacuation is older than an hour: `lifeboat status --all` shows it."
@@ -74,7 +82,7 @@ fn evacuations(evacuations: &[EvacuationInfo], all: bool) -> String {
     match (evacuations, shown.as_slice()) {
         ([], _) => "\nNo evacuation has been started.".to_owned(),
         (_, []) => format!("\nNo evacuation is active.{older}"),
-        (_, shown) => format!("\nEVACUATIONS\n{}{older}", table_of_evacuations(shown)),
+        (_, shown) => format!("\nEVACUATIONS\n{}{partial}{older}", table_of_evacuations(shown)),
     }
 }
 
@@ -84,8 +92,9 @@ fn is_active(one: &EvacuationInfo) -> bool {
 }
 
 /// Whether it is shown without being asked for.
-fn is_of_now(one: &EvacuationInfo) -> bool {
-    is_active(one) || one.age_ms <= SHOWN_FOR_MS
+fn is_of_now(one: &EvacuationInfo, peers: &PeerData) -> bool {
+    let is_finished = one.state == "done" && peers.selections.contains_key(&one.id);
+    is_active(one) && !is_finished || one.age_ms <= SHOWN_FOR_MS
 }
 
 /// Everything that a person should look at, the worst first.
@@ -183,7 +192,7 @@ pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
     problems.extend(status.uncertain.iter().take(UNCERTAIN_SHOWN).map(uncertain));
     problems.extend(status.endless.iter().take(UNCERTAIN_SHOWN).map(endless));
     let movers =
-        status.evacuations.iter().filter(|one| one.merged_into.is_none() && is_of_now(one));
+        status.evacuations.iter().filter(|one| one.merged_into.is_none() && is_of_now(one, peers));
     for one in movers {
         problems.extend(one.ended.iter().map(ended));
         problems.extend(fallen(one));
@@ -526,7 +535,7 @@ mod tests {
         };
         let many =
             [one("1", "cancelled", 9_000_000), one("2", "done", 9_000_000), one("3", "aborted", 9)];
-        let text = evacuations(&many, false);
+        let text = evacuations(&many, &PeerData::default(), false);
         let ids: Vec<&str> = text.lines().filter_map(|line| line.split("  ").next()).collect();
         assert_eq!(ids[..4], ["", "EVACUATIONS", "ID", "2"], "{text}");
         assert!(text.contains("\n3 ") && !ids.contains(&"1"), "{text}");
@@ -534,8 +543,11 @@ mod tests {
             "1 ended evacuation is older than an hour: `lifeboat status --all` shows it."
         ));
         assert!(!text.contains("77"), "the figures of another one: {text}");
-        assert!(evacuations(&many, true).contains("\n1   a"));
-        assert!(evacuations(&many[..1], false).contains("No evacuation is active."));
+        assert!(evacuations(&many, &PeerData::default(), true).contains("\n1   a"));
+        assert!(
+            evacuations(&many[..1], &PeerData::default(), false)
+                .contains("No evacuation is active.")
+        );
     }
 
     #[test]
@@ -592,6 +604,7 @@ mod tests {
         let peers = PeerData {
             data_age_ms: [("b1".to_owned(), 120_000)].into(),
             incompatible_wire_versions: [("b1".to_owned(), 13)].into(),
+            ..PeerData::default()
         };
         let [problem] = &problems(&status, &peers)[..] else { panic!("one problem is expected") };
         assert!(

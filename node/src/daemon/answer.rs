@@ -8,8 +8,10 @@ use lifeboat_protocol::{
     evacuation::{Evacuations, State},
     message::{Stage, VmState},
     plan, problem,
+    selection::Selection,
     view::{EvacuationView, VmView},
 };
+use serde_json::json;
 use tracing::trace;
 
 use super::{
@@ -18,6 +20,7 @@ use super::{
     ids,
     infos::{host_info, link_info, milliseconds, state_name, vm_info},
     report::Reporter,
+    steering::select,
     survey::Survey,
 };
 use crate::{
@@ -26,6 +29,7 @@ use crate::{
         Terms,
         checks::CheckRequest,
         peer_data::{FullStatus, PeerData},
+        steering::{Select, SteeringRequest, mark_partial},
     },
     config::Config,
     control::{self, Responder},
@@ -54,16 +58,25 @@ pub(super) struct Handler<'a> {
 impl Handler<'_> {
     /// Answers one request, or says why not.
     pub(super) fn answer(&mut self, request: control::Request) {
-        let control::Request { value, responder } = request;
+        let control::Request { mut value, responder } = request;
+        if SteeringRequest::OPS.iter().any(|op| value["op"] == *op) {
+            return self.steer(value, responder);
+        }
+        let select = match Select::taken_from(&mut value) {
+            Ok(select) => select,
+            Err(why) => return refuse(responder, format!("invalid request: {why}")),
+        };
         if crate::api::policy::OPS.iter().any(|op| value["op"] == *op) {
             return self.checks.answer_policy(self.node, value, responder);
         }
         if CheckRequest::OPS.iter().any(|op| value["op"] == *op) {
             return match serde_json::from_value(value) {
                 Ok(CheckRequest::FullPlan(terms)) => {
-                    self.survey(responder, terms, Purpose::FullPlan)
+                    self.survey(responder, terms, select, Purpose::FullPlan)
                 }
-                Ok(CheckRequest::Doctor(terms)) => self.survey(responder, terms, Purpose::Doctor),
+                Ok(CheckRequest::Doctor(terms)) => {
+                    self.survey(responder, terms, select, Purpose::Doctor)
+                }
                 Err(why) => refuse(responder, format!("invalid request: {why}")),
             };
         }
@@ -73,38 +86,35 @@ impl Handler<'_> {
         };
         match request {
             Request::Status => {
-                finish(responder, &FullStatus { status: self.status(), peers: self.peer_data() });
+                let full = FullStatus { status: self.status(), peers: self.peer_data() };
+                finish(responder, &mark_partial(json!(full), &full.peers.selections));
             }
             Request::Vms => {
                 let vms = self.node.vms_view(clock::now());
                 finish(responder, &vms.into_iter().map(vm_info).collect::<Vec<_>>());
             }
-            Request::Plan(terms) => self.survey(responder, terms, Purpose::QuickPlan),
-            Request::Evacuate(terms) => match self.terms_to_begin(&terms) {
-                Ok(terms) => {
-                    let id = self.new_id();
-                    self.command(Command::Evacuate {
-                        id,
-                        from_sites: terms.from_sites,
-                        from_hosts: terms.from_hosts,
-                        to: terms.to,
-                        deadline_ms: terms.deadline_ms,
-                    });
-                    let views = self.node.evacuations_view(clock::now());
-                    let merged_into = views
-                        .into_iter()
-                        .find(|view| view.id == id)
-                        .and_then(|one| one.merged_into);
-                    finish(
-                        responder,
-                        &Started {
-                            id: id.to_string(),
-                            merged_into: merged_into.map(|id| id.to_string()),
-                        },
-                    );
+            Request::Plan(terms) => self.survey(responder, terms, select, Purpose::QuickPlan),
+            Request::Evacuate(terms) => {
+                match self.terms_to_begin(&terms).and_then(|terms| self.selected(terms, select)) {
+                    Ok((terms, selection)) => {
+                        let id = self.new_id();
+                        self.node.evacuate(clock::now(), id, terms, selection);
+                        let views = self.node.evacuations_view(clock::now());
+                        let merged_into = views
+                            .into_iter()
+                            .find(|view| view.id == id)
+                            .and_then(|one| one.merged_into);
+                        finish(
+                            responder,
+                            &Started {
+                                id: id.to_string(),
+                                merged_into: merged_into.map(|id| id.to_string()),
+                            },
+                        );
+                    }
+                    Err(reasons) => wrong(responder, reasons.join("\n")),
                 }
-                Err(reasons) => wrong(responder, reasons.join("\n")),
-            },
+            }
             Request::Cancel { id, abort } => self.cancel(responder, id.as_deref(), abort),
             Request::DeclareDead { host, whole_site } => match self.host(&host) {
                 Ok(node) => self.declare_dead(responder, node, whole_site),
@@ -112,34 +122,47 @@ impl Handler<'_> {
             },
             Request::Events { follow } => self.tell_events(responder, follow),
             Request::Report { id } => match self.reporter().report(id.as_deref()) {
-                Ok(report) => finish(responder, &report),
+                Ok(report) => finish(
+                    responder,
+                    &mark_partial(json!(report), &select::descriptions(self.node)),
+                ),
                 Err(reason) if id.is_some() => wrong(responder, reason),
                 Err(reason) => refuse(responder, reason),
             },
         }
     }
 
-    fn command(&mut self, command: Command) {
+    pub(super) fn command(&mut self, command: Command) {
         let input = Input::Command(command);
         trace!(?input, "protocol input");
         self.node.handle(clock::now(), input);
     }
 
-    fn reporter(&self) -> Reporter<'_> {
+    pub(super) fn reporter(&self) -> Reporter<'_> {
         Reporter::new(self.node, self.config)
     }
 
     /// Answers once the hosts concerned have been asked.
-    fn survey(&mut self, responder: Responder, terms: Terms, purpose: Purpose) {
+    fn survey(&mut self, responder: Responder, terms: Terms, select: Select, purpose: Purpose) {
         let doctor = purpose == Purpose::Doctor;
-        match if doctor { self.doctor_terms(terms) } else { self.terms(&terms) } {
-            Ok(terms) => {
-                let survey = Survey::new(self.node, terms, self.hypervisor.has_preflight());
+        let terms = if doctor { self.doctor_terms(terms) } else { self.terms(&terms) };
+        match terms.and_then(|terms| self.selected(terms, select)) {
+            Ok((terms, selection)) => {
+                let survey =
+                    Survey::new(self.node, terms, selection, self.hypervisor.has_preflight());
                 let survey = if doctor { survey.with_hosts(self.node) } else { survey };
                 self.checks.start_survey(survey, purpose, responder);
             }
             Err(reasons) => wrong(responder, reasons.join("\n")),
         }
+    }
+
+    fn selected(
+        &self,
+        terms: plan::Terms,
+        select: Select,
+    ) -> Result<(plan::Terms, Selection), Vec<String>> {
+        select::check(self.node, &terms, select).map(|selection| (terms, selection))
     }
 
     /// Fills in the defaults: from this site, to all others.
@@ -211,6 +234,7 @@ impl Handler<'_> {
         });
         PeerData {
             data_age_ms: ages.collect(),
+            selections: select::descriptions(self.node),
             daemon_problems: self.problems.clone(),
             incompatible_wire_versions: self.transport.incompatible_peers(),
         }
@@ -289,7 +313,7 @@ impl Handler<'_> {
 
     /// An id that is higher than those of all earlier evacuations, whatever the clocks of the hosts show:
     /// seconds since 1970, then chance.
-    fn new_id(&self) -> EvacuationId {
+    pub(super) fn new_id(&self) -> EvacuationId {
         use std::hash::{BuildHasher, RandomState};
         let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         let seconds = now.unwrap_or_default().as_secs();
@@ -340,8 +364,9 @@ impl Handler<'_> {
             Ok(id) => id,
             Err(why) => return wrong(responder, why),
         };
+        let drains = |view: &&EvacuationView| is_done(view) && self.node.goes_on(view.id);
         let done: Vec<String> =
-            known.iter().filter(|view| is_done(view)).map(|view| view.id.to_string()).collect();
+            known.iter().filter(drains).map(|view| view.id.to_string()).collect();
         let meant: Vec<EvacuationView> = known
             .into_iter()
             .filter(|view| match id {
@@ -372,7 +397,8 @@ impl Handler<'_> {
                 .map_or(before.state, |view| view.state);
             Cancelled {
                 id: before.id.to_string(),
-                state: state_name(state, false).to_owned(),
+                // A partial evacuation that has ended by itself stays done.
+                state: state_name(state, true).to_owned(),
                 was_so: before.state == state,
                 was_done: is_done(&before),
                 goes_on,
@@ -382,7 +408,7 @@ impl Handler<'_> {
     }
 
     /// Whether it still moves a VM.
-    fn has_moves(&self, view: &EvacuationView) -> bool {
+    pub(super) fn has_moves(&self, view: &EvacuationView) -> bool {
         let nodes = self.node.nodes_view(clock::now());
         let mut heads = nodes.iter().flat_map(|node| &node.queue.head);
         heads.any(|one| one.evacuation == view.id && one.stage != Stage::Queued)

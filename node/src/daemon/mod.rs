@@ -13,6 +13,7 @@ mod infos;
 mod report;
 mod services;
 mod start;
+mod steering;
 mod stopping;
 mod survey;
 mod watchdog;
@@ -272,7 +273,7 @@ impl Daemon {
     }
 
     fn link_name(&self, link: LinkId) -> String {
-        self.node.directory().link(link).map(|entry| entry.name.clone()).unwrap_or_default()
+        self.node.directory().link_name(link)
     }
 
     /// The share of this host on the link of a move, in bytes per second, which the carrier divides among
@@ -281,10 +282,7 @@ impl Daemon {
         let now = clock::now();
         let departures = self.node.departures();
         let Some(link) = departures.get(id.vm).map(|departure| departure.link) else { return 0 };
-        let tokens = self.node.usable_tokens(now, link);
-        let views = self.node.links_view(now);
-        let view = views.iter().find(|view| view.id == link);
-        let share = view.map_or(0, |view| view.usable.share(tokens).0);
+        let share = self.node.share(now, link).0;
         if !self.config.hypervisor.direct {
             return share;
         }

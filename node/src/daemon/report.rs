@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_protocol::sorted::Set;
 use lifeboat_protocol::{
-    EvacuationId, LinkId, Node, VmId,
+    EvacuationId, LinkId, Node, NodeId, VmId,
     evacuation::State,
     message::VmState,
     view::{EvacuationView, LinkView, NodeView, VmView},
@@ -116,6 +116,7 @@ impl<'a> Reporter<'a> {
                 arrived.iter().all(|arrived| arrived.id != id)
             })
             .filter(concerns)
+            .filter(|one| self.node.selects(view.id, NodeId::of(&one.host), &one.vm.vm))
             .cloned()
             .map(vm_info)
             .collect();
@@ -200,7 +201,7 @@ impl<'a> Reporter<'a> {
         moved.filter(|one| one.vms > 0).collect()
     }
 
-    fn is_used(&self, link: &LinkView, view: &EvacuationView) -> bool {
+    pub(super) fn is_used(&self, link: &LinkView, view: &EvacuationView) -> bool {
         self.node.directory().link(link.id).is_some_and(|entry| {
             let from = self.node.directory().site_name(entry.from);
             let sources =

@@ -8,16 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::join_all;
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{
-    Node, NodeId, SiteId, VmId,
+    Node, SiteId, VmId,
     codes::Code,
     membership::Liveness,
     message::VmState,
     plan::{Plan, Terms},
+    preflight::Verdicts,
+    selection::Selection,
     view::NodeView,
 };
 use tokio::time::Instant;
 
-use super::infos::{host_info, plan_info};
+use super::{
+    infos::{host_info, plan_info},
+    steering::select,
+};
 use crate::{
     api::{
         checks::CheckedPlan,
@@ -35,6 +40,7 @@ const MAX_DESTINATIONS: usize = 32;
 
 pub(super) struct Survey {
     terms: Terms,
+    selection: Selection,
     /// `None` if the hypervisor has no checks.
     vms: Option<Vec<VmCheck>>,
     hosts: Vec<HostCheck>,
@@ -55,8 +61,14 @@ struct HostCheck {
 
 impl Survey {
     /// A survey of the VMs that the terms would move.
-    pub(super) fn new(node: &Node, terms: Terms, has_preflight: bool) -> Self {
-        Self { vms: has_preflight.then(|| vm_checks(node, &terms)), terms, hosts: Vec::new() }
+    pub(super) fn new(
+        node: &Node,
+        terms: Terms,
+        selection: Selection,
+        has_preflight: bool,
+    ) -> Self {
+        let vms = has_preflight.then(|| vm_checks(node, &terms, &selection));
+        Self { vms, terms, selection, hosts: Vec::new() }
     }
 
     /// Adds the source and destination hosts themselves.
@@ -68,7 +80,7 @@ impl Survey {
             let peers = if self.terms.from_sites.contains(&site)
                 || self.terms.from_hosts.contains(&view.id)
             {
-                destinations(&views, &self.terms, Some(site))
+                destinations(&views, &self.terms, &view.name)
             } else if self.terms.to.contains(&site) {
                 Vec::new()
             } else {
@@ -98,7 +110,8 @@ impl Survey {
     }
 
     pub(super) fn into_plan(self, node: &Node) -> CheckedPlan {
-        with_checks(node, self.plan(node), self.vms)
+        let pinned = select::pinned(node, &self.terms).into_iter().map(|vm| vm.name).collect();
+        CheckedPlan { pinned, ..with_checks(node, self.plan(node), self.vms) }
     }
 
     pub(super) fn into_diagnosis(self, node: &Node) -> Diagnosis {
@@ -131,24 +144,27 @@ impl Survey {
         let all = self.vms.iter().flatten().filter(|one| !moving.contains(&one.vm));
         let all =
             all.flat_map(|one| verdicts(&one.answers).map(|(to, verdict)| ((one.vm, to), verdict)));
-        node.plan_with(clock::now(), &self.terms, &all.collect())
+        node.plan_selected(clock::now(), &self.terms, &self.selection, &all.collect())
     }
 }
 
-fn vm_checks(node: &Node, terms: &Terms) -> Vec<VmCheck> {
+fn vm_checks(node: &Node, terms: &Terms, selection: &Selection) -> Vec<VmCheck> {
     let (now, moving) = (clock::now(), under_way(node));
     let mut open = node.nodes_view(now);
     open.retain(|view| is_heard(view) && view.host.is_some_and(|host| host.takes_arrivals));
-    let waiting = node.plan(now, terms).vms.into_iter().filter(|one| !moving.contains(&one.vm.id));
+    let plan = node.plan_selected(now, terms, selection, &Verdicts::default());
+    let waiting = plan.vms.into_iter().filter(|one| !moving.contains(&one.vm.id));
     let checks = waiting.map(|one| {
-        let to = destinations(&open, terms, node.directory().site_of(NodeId::of(&one.from)));
+        let to = destinations(&open, terms, &one.from);
         VmCheck { vm: one.vm.id, source: one.from, to, answers: Answers::new() }
     });
     checks.collect()
 }
 
 fn with_checks(node: &Node, plan: Plan, checks: Option<Vec<VmCheck>>) -> CheckedPlan {
-    let Some(checks) = checks else { return CheckedPlan { plan: plan_info(plan), checks: None } };
+    let Some(checks) = checks else {
+        return CheckedPlan { plan: plan_info(plan), ..CheckedPlan::default() };
+    };
     let mut found: BTreeMap<VmId, Answers> =
         checks.into_iter().map(|one| (one.vm, one.answers)).collect();
     let moving = under_way(node);
@@ -170,11 +186,9 @@ fn under_way(node: &Node) -> BTreeSet<VmId> {
     moving.map(|one| one.vm.id).collect()
 }
 
-fn destinations(views: &[NodeView], terms: &Terms, from: Option<SiteId>) -> Vec<String> {
-    let named = views.iter().filter(|view| {
-        let site = SiteId::of(&view.site);
-        terms.to.contains(&site) && Some(site) != from
-    });
+fn destinations(views: &[NodeView], terms: &Terms, from: &str) -> Vec<String> {
+    let named =
+        views.iter().filter(|view| terms.to.contains(&SiteId::of(&view.site)) && view.name != from);
     named.take(MAX_DESTINATIONS).map(|view| view.name.clone()).collect()
 }
 

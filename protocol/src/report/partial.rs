@@ -38,12 +38,13 @@ impl Report<'_> {
     ) -> u64 {
         let is_up = matches!(node.liveness, Liveness::Alive | Liveness::Suspected);
         let answers = is_up && node.host.is_some_and(|host| host.hypervisor_up);
+        let knows = node.id == self.local.me || self.requests.is_known_by(node.id, view.id);
         let mut listed = self.inventory_of(now, node.id);
         listed.retain(|one| {
             // A host that moves a VM lists it as queued, so a definition that rests on it is stale.
             let is_stale = (one.state, one.vm.state) == (VmState::Resting, RunState::ShutOff)
                 && self.manifest.not_moved(view.id).is_some_and(|due| !due.contains(&one.vm.id))
-                && (node.id == self.local.me || self.requests.is_known_by(node.id, view.id));
+                && knows;
             one.state != VmState::Arriving
                 && !is_stale
                 && self.requests.selects(view.id, node.id, &one.vm)
@@ -61,6 +62,10 @@ impl Report<'_> {
                 view.vms_left += 1;
                 goes = goes.saturating_add(bytes);
             }
+        }
+        if answers && !knows && listed.is_empty() {
+            // Its inventory may be older than the evacuation.
+            view.vms_left += 1;
         }
         // An unreachable host holds nothing up if its last inventory had no selected VM.
         let had_none = listed.is_empty() && self.inventory.has_listed(node.id);

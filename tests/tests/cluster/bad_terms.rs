@@ -13,13 +13,12 @@ fn each_refusal_says_what_is_wrong() {
             to: to.iter().map(|name| (*name).to_owned()).collect(),
             deadline_ms,
         };
-        let table: [(Terms, &[&str]); 7] = [
+        let table: [(Terms, &[&str]); 6] = [
             (terms(&["x"], &["b"], None), &["no site or host \"x\"", "known: a, b, a1, a2, b1"]),
             (terms(&["a"], &["y"], None), &["no site \"y\"", "known: a, b"]),
             (terms(&["x"], &["y"], None), &["\"x\"", "\"y\""]),
             (terms(&["a"], &["b1"], None), &["b1 is a host: name a site"]),
             (terms(&["a"], &["a"], None), &["destination a is also a source"]),
-            (terms(&["a1"], &["a"], None), &["a1 is in the destination site a"]),
             (terms(&["a"], &["b"], Some(0)), &["the deadline is already past"]),
         ];
         for (terms, words) in table {

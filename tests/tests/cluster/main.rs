@@ -28,6 +28,7 @@ mod policy;
 mod port_taken;
 mod refuses_to_start;
 mod services;
+mod steering;
 mod stewards_killed;
 mod stopped;
 mod strangers;

@@ -1,7 +1,8 @@
 //! What can be written on the command line, checked as far as that needs no daemon.
 
 mod help;
-mod values;
+pub(super) mod select;
+pub(super) mod values;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -104,6 +105,8 @@ pub enum Command {
 pub(super) enum Tool {
     #[command(flatten)]
     Membership(super::membership::MembershipCommand),
+    Restore(super::restore::RestoreArgs),
+    Adjust(super::adjust::AdjustArgs),
     Policy(super::policy::PolicyArgs),
     /// Check that hosts and virtual machines are ready to be evacuated, and say what to fix.
     #[command(after_long_help = help::DOCTOR_EXAMPLES)]
@@ -237,7 +240,7 @@ pub struct TermsArgs {
         value_parser = name,
     )]
     pub from: Vec<String>,
-    /// Destination sites; VMs are spread over their hosts.
+    /// Destination sites; VMs are spread over their hosts. A host's own site drains it for maintenance.
     #[arg(
         long, required = true, value_name = "SITE", value_delimiter = ',', num_args = 1..,
         value_parser = name,
@@ -364,6 +367,9 @@ pub fn command() -> clap::Command {
     let mut command = Tool::augment_subcommands(Cli::command());
     let config = command.get_arguments().find(|one| one.get_id() == "config");
     let hidden = config.expect("it is defined").clone().hide(true);
+    for name in ["plan", "evacuate"] {
+        command = command.mut_subcommand(name, select::add_flags);
+    }
     for name in WITHOUT_CONFIG {
         // One that a command has of its own takes the place of the one that all have.
         command = command.mut_subcommand(name, |one| one.arg(hidden.clone()));

@@ -14,7 +14,7 @@ pub(super) fn name(text: &str) -> Result<String, String> {
     }
 }
 
-pub(super) fn deadline(text: &str) -> Result<Duration, String> {
+pub(in crate::cli) fn deadline(text: &str) -> Result<Duration, String> {
     if text.trim_start().starts_with('-') {
         return Err(format!("{text} is in the past; a deadline counts from now, such as 20m"));
     }

@@ -30,6 +30,7 @@ mod never_converges;
 mod no_carrier;
 mod offline_and_paused;
 mod one_way_partition;
+mod partial;
 mod persons_word;
 mod post_copy;
 mod preflight;

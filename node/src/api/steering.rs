@@ -1,0 +1,120 @@
+//! Control requests that select VMs, restore an evacuation, or change one that is under way.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+/// Patterns for names and groups. `plan`, `full_plan` and `evacuate` take them under [`Select::KEY`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Select {
+    pub(crate) vms: Vec<String>,
+    pub(crate) groups: Vec<String>,
+    pub(crate) exclude: Vec<String>,
+}
+
+/// These extend [`crate::api::Request`], which is public and exhaustive.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case", deny_unknown_fields)]
+pub(crate) enum SteeringRequest {
+    /// Answer: [`Restore`]. Without `id`, the newest evacuation that has moved a VM.
+    Restore {
+        id: Option<String>,
+        #[serde(default)]
+        dry_run: bool,
+    },
+    /// Answer: [`Adjusted`]. Without `id`, all active evacuations.
+    Adjust {
+        id: Option<String>,
+        /// Milliseconds from now.
+        deadline_ms: Option<Setting>,
+        ceiling_bytes_per_sec: Option<Setting>,
+        /// The link for the ceiling; needed if the evacuation has several.
+        link: Option<String>,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Setting {
+    To(u64),
+    Unset,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Restore {
+    /// The evacuation that is undone.
+    pub(crate) of: String,
+    /// The evacuations that are cancelled, so that their sources accept VMs again.
+    pub(crate) cancels: Vec<String>,
+    pub(crate) vms: Vec<Returning>,
+    /// VMs that it moved and that no host lists.
+    pub(crate) missing: Vec<String>,
+    /// The evacuation that returns the VMs; `None` in a dry run, or if there are none.
+    pub(crate) id: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Returning {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) from: String,
+    /// Its original host.
+    pub(crate) to: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Adjusted {
+    pub(crate) evacuations: Vec<String>,
+    /// The link whose ceiling has changed.
+    pub(crate) link: Option<String>,
+    /// Source hosts that get the change only when they reconnect.
+    pub(crate) unreachable: Vec<String>,
+}
+
+impl Select {
+    const KEY: &str = "select";
+
+    /// A request with this selection. An older daemon refuses it, and so never moves all VMs by mistake.
+    pub(crate) fn added_to(&self, request: &impl Serialize) -> Value {
+        let mut request = serde_json::json!(request);
+        if *self != Self::default() {
+            request[Self::KEY] = serde_json::json!(self);
+        }
+        request
+    }
+
+    /// Removes the selection from a request that takes one.
+    pub(crate) fn taken_from(request: &mut Value) -> Result<Self, serde_json::Error> {
+        let takes_one = ["plan", "full_plan", "evacuate"].iter().any(|op| request["op"] == *op);
+        let fields = request.as_object_mut().filter(|_| takes_one);
+        fields
+            .and_then(|all| all.remove(Self::KEY))
+            .map_or(Ok(Self::default()), serde_json::from_value)
+    }
+}
+
+impl SteeringRequest {
+    pub(crate) const OPS: [&str; 2] = ["restore", "adjust"];
+}
+
+impl Setting {
+    pub(crate) fn value(self) -> Option<u64> {
+        match self {
+            Self::To(value) => Some(value),
+            Self::Unset => None,
+        }
+    }
+}
+
+/// Adds `partial` to each evacuation in the JSON of a status or a report. `selections` has the partial ones.
+pub(crate) fn mark_partial(mut answer: Value, selections: &BTreeMap<String, String>) -> Value {
+    let mark = |one: &mut Value| {
+        one["partial"] = one["id"].as_str().is_some_and(|id| selections.contains_key(id)).into();
+    };
+    answer.get_mut("evacuation").map(mark);
+    let listed = answer.get_mut("evacuations").and_then(Value::as_array_mut);
+    listed.into_iter().flatten().for_each(mark);
+    answer
+}

@@ -1,0 +1,27 @@
+//! The flags of `plan` and `evacuate` that select VMs. The public argument types cannot gain fields.
+
+use clap::{Arg, ArgAction, ArgMatches, Command};
+
+use super::values::name;
+use crate::api::steering::Select;
+
+const FLAGS: [(&str, &str); 3] = [
+    ("vm", "Only these VMs, by name or UUID. A selection drains no host"),
+    ("group", "Only the VMs of these groups, in addition to --vm"),
+    ("exclude", "Leave these VMs where they are, by name or UUID"),
+];
+
+pub(super) fn add_flags(command: Command) -> Command {
+    command.args(FLAGS.map(|(flag, help)| {
+        let arg = Arg::new(flag).long(flag).value_name("GLOB").help(help).value_parser(name);
+        arg.action(ArgAction::Append).value_delimiter(',').num_args(1..)
+    }))
+}
+
+/// The selection on a command line; empty for commands that take none.
+pub(in crate::cli) fn selection(given: &ArgMatches) -> Select {
+    let Some(("plan" | "evacuate", given)) = given.subcommand() else { return Select::default() };
+    let [vms, groups, exclude] =
+        FLAGS.map(|(flag, _)| given.get_many(flag).into_iter().flatten().cloned().collect());
+    Select { vms, groups, exclude }
+}

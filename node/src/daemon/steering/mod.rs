@@ -1,0 +1,37 @@
+//! Answers the requests that select VMs, restore an evacuation, or change one.
+
+mod adjust;
+mod restore;
+pub(super) mod select;
+
+use serde_json::Value;
+
+use super::answer::{Handler, finish, refuse, wrong};
+use crate::{api::steering::SteeringRequest, control::Responder};
+
+/// Why a request is not carried out.
+enum Refusal {
+    /// It cannot be meant as it is.
+    Wrong(String),
+    /// It is not possible now.
+    NotNow(String),
+}
+
+impl Handler<'_> {
+    pub(super) fn steer(&mut self, request: Value, responder: Responder) {
+        let answer = match serde_json::from_value(request) {
+            Ok(SteeringRequest::Restore { id, dry_run }) => {
+                self.restore(id.as_deref(), dry_run).map(|answer| serde_json::json!(answer))
+            }
+            Ok(SteeringRequest::Adjust { id, deadline_ms, ceiling_bytes_per_sec, link }) => self
+                .adjust(id.as_deref(), deadline_ms, ceiling_bytes_per_sec, link.as_deref())
+                .map(|answer| serde_json::json!(answer)),
+            Err(why) => Err(Refusal::NotNow(format!("invalid request: {why}"))),
+        };
+        match answer {
+            Ok(answer) => finish(responder, &answer),
+            Err(Refusal::Wrong(why)) => wrong(responder, why),
+            Err(Refusal::NotNow(why)) => refuse(responder, why),
+        }
+    }
+}

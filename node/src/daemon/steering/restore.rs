@@ -1,0 +1,170 @@
+//! Reopens an evacuation's sources, and starts a partial evacuation that returns its VMs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lifeboat_protocol::{
+    EvacuationId, NodeId, SiteId, VmId,
+    command::Command,
+    evacuation::{Record, State},
+    message::VmState,
+    plan::Terms,
+    problem,
+    selection::Selection,
+    view::{EvacuationView, Fall, VmView},
+    vm::RunState,
+};
+
+use super::Refusal;
+use crate::{
+    api::steering::{Restore, Returning},
+    daemon::{answer::Handler, ids},
+    drivers::clock,
+};
+
+impl Handler<'_> {
+    pub(super) fn restore(&mut self, id: Option<&str>, dry_run: bool) -> Result<Restore, Refusal> {
+        let views = self.node.evacuations_view(clock::now());
+        let of = self.to_restore(id, &views)?;
+        let twins = self.twins(of);
+        let is_busy = |view: &&EvacuationView| {
+            view.state == State::Active && view.vms_left > 0 || self.has_moves(view)
+        };
+        if let Some(busy) = views.iter().filter(|view| twins.contains(&view.id)).find(is_busy) {
+            return Err(Refusal::NotNow(format!(
+                "evacuation {0} is still migrating VMs; wait for it, or run `lifeboat cancel {0}` \
+                 and wait for the migrations in progress",
+                busy.id
+            )));
+        }
+        let drains = |id: &EvacuationId| self.node.goes_on(*id);
+        let cancels: Vec<EvacuationId> = twins.into_iter().filter(drains).collect();
+        let (vms, missing) =
+            self.returning(views.iter().find(|view| view.id == of).expect("it is one of them"));
+        let terms = self.way_back(&vms, &cancels)?;
+        let mut started = None;
+        if !dry_run {
+            cancels.iter().for_each(|id| self.command(Command::Cancel { id: *id, abort: false }));
+            if !vms.is_empty() {
+                started = Some(self.start_return(of, terms)?);
+            }
+        }
+        Ok(Restore {
+            of: of.to_string(),
+            cancels: cancels.iter().map(ToString::to_string).collect(),
+            vms,
+            missing,
+            id: started.map(|id| id.to_string()),
+        })
+    }
+
+    fn to_restore(
+        &self,
+        id: Option<&str>,
+        views: &[EvacuationView],
+    ) -> Result<EvacuationId, Refusal> {
+        if let Some(id) = id {
+            return ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::Wrong);
+        }
+        let is_restore = |id| matches!(self.node.selection(id), Selection::MovedBy(_));
+        let newest = views.iter().rev().find(|view| view.arrived > 0 && !is_restore(view.id));
+        let none =
+            "no evacuation has moved a VM; to reopen drained hosts, run `lifeboat cancel ID`";
+        newest.map(|view| view.id).ok_or_else(|| Refusal::NotNow(none.to_owned()))
+    }
+
+    /// An evacuation, and those that were merged with it.
+    fn twins(&self, of: EvacuationId) -> Vec<EvacuationId> {
+        let movers = self.node.movers(of);
+        let all = self.node.evacuation_records().map(|record| record.id);
+        all.filter(|id| self.node.movers(*id).iter().any(|one| movers.contains(one))).collect()
+    }
+
+    /// The moved VMs that are not on their original hosts, and the names of those that are nowhere.
+    fn returning(&self, of: &EvacuationView) -> (Vec<Returning>, Vec<String>) {
+        let mut listed = self.node.vms_view(clock::now());
+        // Both ends of a handover that has just ended may still be listed.
+        listed.retain(|one| {
+            !matches!(one.vm.state, VmState::Arriving | VmState::Switching | VmState::Committing)
+        });
+        // The last listing of a VM counts. A source may still have a definition, or an old report.
+        listed.sort_by_key(|one| (one.heard, one.vm.vm.state != RunState::ShutOff));
+        let listed: BTreeMap<VmId, VmView> =
+            listed.into_iter().map(|it| (it.vm.vm.id, it)).collect();
+        let is_gone =
+            |vm| of.fallen.iter().any(|one| one.outcome.vm == vm && one.fall == Fall::Gone);
+        let (mut vms, mut missing) = (Vec::new(), Vec::new());
+        for moved in self.node.outcomes_view(of.id) {
+            let from = match listed.get(&moved.vm) {
+                Some(now) if now.vm.vm.is_pinned() || now.host == moved.from => continue,
+                Some(now) => now.host.clone(),
+                None if is_gone(moved.vm) => {
+                    missing.push(moved.name);
+                    continue;
+                }
+                None => moved.to,
+            };
+            vms.push(Returning {
+                id: moved.vm.to_string(),
+                name: moved.name,
+                from,
+                to: moved.from,
+            });
+        }
+        // One that has returned to another host of its site is as good as home, unless that is where it was drained to.
+        let site = |host: &str| self.node.directory().site_of(NodeId::of(host));
+        let went_to = self.record(of.id).map(|record| record.to.clone()).unwrap_or_default();
+        vms.retain(|vm| {
+            site(&vm.from) != site(&vm.to) || site(&vm.from).is_some_and(|it| went_to.contains(&it))
+        });
+        vms.sort_by(|one, other| one.name.cmp(&other.name));
+        (vms, missing)
+    }
+
+    fn record(&self, id: EvacuationId) -> Option<&Record> {
+        self.node.evacuation_records().find(|record| record.id == id)
+    }
+
+    fn way_back(&self, vms: &[Returning], cancels: &[EvacuationId]) -> Result<Terms, Refusal> {
+        let from_hosts: BTreeSet<NodeId> = vms.iter().map(|vm| NodeId::of(&vm.from)).collect();
+        let to: BTreeSet<SiteId> =
+            vms.iter().filter_map(|vm| self.node.directory().site_of(NodeId::of(&vm.to))).collect();
+        if to.is_empty() && !vms.is_empty() {
+            let why =
+                "the original hosts are no longer in the cluster; use `lifeboat evacuate --vm`";
+            return Err(Refusal::NotNow(why.to_owned()));
+        }
+        let still_drains = |record: &&Record| {
+            self.node.goes_on(record.id)
+                && !cancels.contains(&record.id)
+                && *self.node.selection(record.id) == Selection::All
+                && record.from_sites.iter().any(|site| to.contains(site))
+        };
+        if let Some(Record { id, .. }) = self.node.evacuation_records().find(still_drains) {
+            return Err(Refusal::NotNow(problem!(
+                HostDrained,
+                "evacuation {id} drains the original site too, so nothing was changed; run \
+                 `lifeboat cancel {id}` first"
+            )));
+        }
+        let (from_hosts, to) = (from_hosts.into_iter().collect(), to.into_iter().collect());
+        Ok(Terms { from_hosts, to, ..Terms::default() })
+    }
+
+    /// Starts the return, unless it is under way already.
+    fn start_return(&mut self, of: EvacuationId, terms: Terms) -> Result<EvacuationId, Refusal> {
+        let selection = Selection::MovedBy(self.node.movers(of));
+        let is_same = |record: &&Record| {
+            self.node.goes_on(record.id)
+                && *self.node.selection(record.id) == selection
+                && terms.from_hosts.iter().all(|host| record.from_hosts.contains(host))
+        };
+        if let Some(record) = self.node.evacuation_records().find(is_same) {
+            return Ok(record.id);
+        }
+        let id = self.new_id();
+        self.node.evacuate(clock::now(), id, terms, selection);
+        let refused =
+            || Refusal::NotNow("the restore was refused; see `lifeboat events`".to_owned());
+        self.node.knows_of(id).then_some(id).ok_or_else(refused)
+    }
+}

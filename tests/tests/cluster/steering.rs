@@ -1,0 +1,93 @@
+//! Drills, drains within a site, restores, and changes during an evacuation.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use anyhow::ensure;
+use lifeboat_tests::{Sketch, World, run, until};
+
+fn lifeboat(world: &World, host: &str, line: &str, code: i32) -> anyhow::Result<String> {
+    let ended = world.lifeboat(host, &line.split(' ').collect::<Vec<_>>())?;
+    ensure!(ended.code == Some(code), "{line}: {:?}\n{}", ended.code, ended.text);
+    Ok(ended.text)
+}
+
+/// The host of each VM, in the order of their names.
+async fn hosts(world: &World) -> anyhow::Result<Vec<String>> {
+    let found: BTreeMap<_, _> = world.find_vms().await?;
+    let hosts = found.values().map(|homes| homes.iter().map(|home| &*home.host).collect());
+    Ok(hosts.collect())
+}
+
+/// Waits until a host's `status` contains a text.
+async fn shows(world: &World, host: &str, line: &str, text: &str) -> anyhow::Result<()> {
+    until(text, Duration::from_secs(20), async || {
+        Ok(lifeboat(world, host, line, 0)?.contains(text).then_some(()))
+    })
+    .await
+}
+
+#[test]
+fn a_restore_returns_only_what_its_evacuation_moved() {
+    run(Sketch { vms: vec![8; 4], ..Sketch::default() }, async |world| {
+        let typo = lifeboat(world, "a1", "evacuate --from a --to b --exclude vm1 --yes", 2)?;
+        ensure!(typo.contains("--exclude \"vm1\" matches no VM"), "{typo}");
+        let plan = lifeboat(world, "b2", "plan --from a --to b --vm vm-* --exclude vm-2,vm-3", 0)?;
+        ensure!(plan.contains("vm-4") && plan.contains("2 VMs can migrate"), "{plan}");
+
+        // The drill makes vm-1 a VM of the safe site, and drains nothing.
+        let drill = lifeboat(world, "b1", "evacuate --from a --to b --vm vm-1 --yes", 0)?;
+        ensure!(!drill.contains("Still drained"), "{drill}");
+        let after_drill = hosts(world).await?;
+        ensure!(after_drill[0].starts_with('b') && after_drill[1..] == ["a2", "a1", "a2"]);
+        ensure!(world.status("a2").await?.hosts.iter().all(|host| host.takes_arrivals));
+        shows(world, "a2", "status", "is partial: --vm vm-1").await?;
+
+        lifeboat(world, "a2", "evacuate --from a --to b --yes", 0)?;
+        ensure!(world.settled_at("b").await?.len() == 4);
+        lifeboat(world, "a2", "restore", 2)?;
+        lifeboat(world, "a2", "restore --yes", 0)?;
+        ensure!(hosts(world).await? == after_drill, "{:?}", hosts(world).await?);
+        let again = lifeboat(world, "a2", "restore --yes", 0)?;
+        ensure!(again.contains("No VM of evacuation"), "{again}");
+        world.all_intact().await
+    });
+}
+
+#[test]
+fn a_host_is_drained_within_its_site_and_restored() {
+    run(Sketch { vms: vec![8; 3], destinations: 1, ..Sketch::default() }, async |world| {
+        lifeboat(world, "b1", "evacuate --from a1 --to a --yes", 0)?;
+        ensure!(hosts(world).await? == ["a2"; 3], "{:?}", hosts(world).await?);
+        lifeboat(world, "b1", "restore --yes", 0)?;
+        ensure!(hosts(world).await? == ["a1", "a2", "a1"], "{:?}", hosts(world).await?);
+        world.all_intact().await
+    });
+}
+
+#[test]
+fn deadline_and_ceiling_change_on_every_host() {
+    let sketch = Sketch { vms: vec![64; 4], capacity: 100, ..Sketch::default() };
+    run(sketch, async |world| {
+        lifeboat(world, "a1", "adjust --deadline 5m", 1)?;
+        let id = world.evacuate("a1").await?;
+        shows(world, "b2", "status", &id).await?;
+        lifeboat(world, "b2", "adjust --ceiling 8Mbit/s --link b>a", 2)?;
+        lifeboat(world, "b2", "adjust --deadline 1h --ceiling 8Mbit/s", 0)?;
+        let refused = lifeboat(world, "b2", "restore --yes --json", 1)?;
+        ensure!(refused.contains("evacuation"), "{refused}");
+        for host in ["a1", "a2", "b1"] {
+            until("the changes have arrived", Duration::from_secs(20), async || {
+                let status = world.status(host).await?;
+                let link = status.links.iter().find(|link| link.name == "a>b");
+                let left = status.evacuations.first().and_then(|one| one.deadline_left_ms);
+                let is_limited = link.is_some_and(|link| link.capacity_bytes_per_sec <= 1_000_000);
+                Ok((is_limited && left.is_some_and(|left| left > 3_000_000)).then_some(()))
+            })
+            .await?;
+        }
+        lifeboat(world, "a2", "adjust --deadline none --ceiling configured", 0)?;
+        world.all_arrive_intact(Duration::from_secs(120)).await?;
+        ensure!(world.evacuation("b1", &id).await?.deadline_ms.is_none());
+        Ok(())
+    });
+}
