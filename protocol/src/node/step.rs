@@ -24,6 +24,9 @@ impl Node {
         self.compare_inventories(now, fx);
         self.run_migrations(now, fx);
         self.requests.tick(now, fx);
+        if self.cluster.due_round(now).is_some() {
+            self.finish_partial(now, fx);
+        }
         self.apply(now, fx);
         for (evacuation, outcome) in self.migration().unreported_outcomes(now) {
             self.requests.store_outcome(evacuation, outcome, fx);
@@ -120,7 +123,6 @@ impl Node {
             self.report().heartbeats(now, &turns, accepted, fx);
         }
         if let Some(round) = self.cluster.due_round(now) {
-            self.finish_partial(now, fx);
             let mut publisher = mem::take(&mut self.publisher);
             let records = publisher.records(now, round, &self.report());
             self.publisher = publisher;
