@@ -62,7 +62,9 @@ impl Checks {
     }
 
     /// Applies a changed configuration.
-    pub(super) fn reconfigure(&mut self, _config: &Arc<Config>) {}
+    pub(super) fn reconfigure(&mut self, config: &Arc<Config>) {
+        self.checker.reconfigure(Arc::clone(config));
+    }
 
     pub(super) fn answer_policy(
         &mut self,

@@ -1,6 +1,9 @@
 //! Runs checks on this host's driver, or has the host concerned run them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{
@@ -53,7 +56,7 @@ enum Request {
 }
 
 pub(crate) struct Checker {
-    config: Arc<Config>,
+    config: RwLock<Arc<Config>>,
     driver: Box<dyn Driver>,
     rpc: Rpc,
     driver_calls: Semaphore,
@@ -70,13 +73,22 @@ impl Checker {
         results: UnboundedSender<(VmId, Answers)>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            config,
+            config: RwLock::new(config),
             driver: Box::new(driver),
             rpc: Rpc::new(send),
             driver_calls: Semaphore::new(DRIVER_CALLS),
             open_vms: Semaphore::new(OPEN_VMS),
             results,
         })
+    }
+
+    /// Later checks use the hosts and addresses of `config`.
+    pub(crate) fn reconfigure(&self, config: Arc<Config>) {
+        *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+    }
+
+    fn config(&self) -> Arc<Config> {
+        Arc::clone(&self.config.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Checks a VM of `source` against the hosts `to`.
@@ -87,7 +99,7 @@ impl Checker {
         to: &[String],
         deadline: Instant,
     ) -> Answers {
-        if source == self.config.name {
+        if source == self.config().name {
             return self.own_vm(vm, to, deadline).await;
         }
         match self.call(source, &Request::Vm { vm, to: to.to_vec() }, deadline).await {
@@ -103,7 +115,7 @@ impl Checker {
         peers: Vec<String>,
         deadline: Instant,
     ) -> Result<Vec<Finding>, String> {
-        let mut findings = match host == self.config.name {
+        let mut findings = match host == self.config().name {
             true => self.own_host(&peers, deadline).await?,
             false => self.call(host, &Request::Host { peers }, deadline).await?,
         };
@@ -125,7 +137,7 @@ impl Checker {
     async fn serve(&self, body: Value, deadline: Instant) -> Result<Value, String> {
         match from_json(body)? {
             Request::Vm { vm, mut to } => {
-                to.retain(|host| self.config.node(host).is_some());
+                to.retain(|host| self.config().node(host).is_some());
                 to_json(&self.own_vm(vm, &to, deadline).await)
             }
             Request::Assess(requirements) => {
@@ -136,8 +148,9 @@ impl Checker {
     }
 
     async fn own_host(&self, peers: &[String], deadline: Instant) -> Result<Vec<Finding>, String> {
+        let config = self.config();
         let mut findings =
-            ports::check(self.config.other_nodes().filter(|node| peers.contains(&node.name))).await;
+            ports::check(config.other_nodes().filter(|node| peers.contains(&node.name))).await;
         if let Some(preflight) = self.driver.checks() {
             findings.extend(
                 self.in_driver(async { Ok(preflight.check_host().await) }, deadline).await?,
@@ -195,7 +208,7 @@ impl Checker {
     ) -> Result<T, String> {
         let in_turn = async {
             let _turn = self.driver_calls.acquire().await;
-            work.await.map_err(|error| format!("on {}, {error}", self.config.name))
+            work.await.map_err(|error| format!("on {}, {error}", self.config().name))
         };
         timeout_at(deadline, in_turn).await.map_err(|_| self.late())?
     }
@@ -203,11 +216,11 @@ impl Checker {
     fn preflight(&self) -> Result<&dyn Preflight, String> {
         self.driver
             .checks()
-            .ok_or_else(|| format!("the hypervisor of {} has no checks", self.config.name))
+            .ok_or_else(|| format!("the hypervisor of {} has no checks", self.config().name))
     }
 
     fn late(&self) -> String {
-        format!("{} did not finish the check in time", self.config.name)
+        format!("{} did not finish the check in time", self.config().name)
     }
 
     fn learn(&self, vm: VmId, answers: &Answers) {

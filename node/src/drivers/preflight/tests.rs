@@ -81,8 +81,12 @@ impl Preflight for Mock {
 }
 
 fn config(name: &str) -> Config {
+    config_of(name, &HOSTS)
+}
+
+fn config_of(name: &str, hosts: &[&str]) -> Config {
     let mut text = format!("name = '{name}'\n");
-    for (host, port) in HOSTS.iter().zip(1..) {
+    for (host, port) in hosts.iter().zip(1..) {
         let (site, peer) = (&host[..1], libp2p::PeerId::random());
         text += &format!(
             "[[node]]\nname = '{host}'\nsite = '{site}'\npeer = '{peer}'\naddress = '127.0.0.1:{port}'\n"
@@ -155,6 +159,21 @@ async fn driver_errors_and_host_findings_reach_the_caller() {
     assert!(answers["b1"].as_ref().unwrap_err().starts_with("on a1, there is no VM"));
     let findings = b1.host("b2", Vec::new(), Instant::now() + Duration::from_secs(60)).await;
     assert_eq!(findings, Ok(vec![Finding::warning("old", "b2", "upgrade")]));
+}
+
+#[tokio::test]
+async fn a_changed_host_list_applies_to_the_next_check() {
+    let (b1, _) = cluster(Duration::ZERO, |_, _| false);
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let mut grown = config_of("b1", &["b1", "c1"]);
+    grown.nodes[1].addresses = vec![closed.local_addr().unwrap()];
+    for (config, checked) in [(grown, true), (config("b1"), false)] {
+        b1.reconfigure(Arc::new(config));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let findings = b1.host("b1", vec!["c1".into()], deadline).await.unwrap();
+        assert_eq!(findings.iter().any(|one| one.code == "port-unreachable"), checked);
+    }
 }
 
 #[tokio::test]
