@@ -12,6 +12,7 @@
 //! It never starts or stops the hypervisor process.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     str::FromStr,
     sync::{Arc, Mutex, PoisonError, Weak},
@@ -24,16 +25,20 @@ use lifeboat_sim_net::live::{
     hypervisor::{
         Uuid,
         protocol::{
-            Capacity, Definition, Description, Event, Look, Progress as Figures, Request, State,
+            Capacity, Definition, Description, Event, Look, PatchPolicy, Progress as Figures,
+            Request, State,
         },
     },
 };
-use serde::de::DeserializeOwned;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
 use tokio::{sync::mpsc, task::AbortHandle, time::timeout};
 
 use crate::{
     Channel, Copy, HostCapacity, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder,
     Policy, Progress, RunState, Vm, VmId,
+    policy::{self, MIGRATE, PolicyChange, StoredPolicy},
+    preflight::Finding,
 };
 
 /// How long a call may take.
@@ -74,7 +79,16 @@ impl EmbeddedHypervisor {
         what: &str,
         request: Request,
     ) -> Result<A, HypervisorError> {
-        let answer = timeout(DEADLINE, call(&self.control_socket, &request)).await;
+        self.ask_about(subject(&request), what, &request).await
+    }
+
+    async fn ask_about<A: DeserializeOwned>(
+        &self,
+        subject: Option<VmId>,
+        what: &str,
+        request: &(impl Serialize + Sync),
+    ) -> Result<A, HypervisorError> {
+        let answer = timeout(DEADLINE, call(&self.control_socket, request)).await;
         let unknown =
             || HypervisorError::Timeout { what: what.into(), seconds: DEADLINE.as_secs() };
         match answer.map_err(|_| unknown())? {
@@ -83,7 +97,7 @@ impl EmbeddedHypervisor {
             Err(broken @ CallError::Broken(_)) => {
                 Err(unreachable(format!("{broken}; whether it was done is unknown")))
             }
-            Err(CallError::Refused(refusal)) => match (refusal.kind, subject(&request)) {
+            Err(CallError::Refused(refusal)) => match (refusal.kind, subject) {
                 (RefusalKind::NotFound, Some(vm)) => Err(HypervisorError::NoSuchVm(vm)),
                 _ => Err(refused(what, refusal.reason)),
             },
@@ -116,6 +130,25 @@ impl Hypervisor for EmbeddedHypervisor {
     async fn vms(&self) -> Result<Vec<Vm>, HypervisorError> {
         let list: Vec<Description> = self.ask("list its VMs", Request::List).await?;
         Ok(list.into_iter().filter_map(vm).collect())
+    }
+
+    async fn policies(
+        &self,
+        vms: &[VmId],
+    ) -> Result<BTreeMap<VmId, StoredPolicy>, HypervisorError> {
+        let list: Vec<Description> = self.ask("read the VMs' policies", Request::List).await?;
+        let all = list.into_iter().map(|one| (id(&one.definition.uuid), one.definition.policy));
+        let asked = all.filter(|(vm, _)| vms.contains(vm));
+        Ok(asked.map(|(vm, policy)| (vm, stored(policy))).collect())
+    }
+
+    async fn change_policy(
+        &self,
+        vm: VmId,
+        change: &PolicyChange,
+    ) -> Result<StoredPolicy, HypervisorError> {
+        let request = PatchPolicy::new(uuid(vm), change.attributes().clone());
+        self.ask_about(Some(vm), "change a VM's policy", &request).await.map(stored)
     }
 
     async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {
@@ -159,6 +192,10 @@ impl Hypervisor for EmbeddedHypervisor {
         let what = "migrate a VM";
         if order.direct.is_some() {
             return Err(refused(what, "it migrates only through the carrier".into()));
+        }
+        let list: Vec<Description> = self.ask(what, Request::List).await?;
+        if let Some(one) = list.iter().find(|one| id(&one.definition.uuid) == order.vm) {
+            refuse_if_pinned(what, &one.definition)?;
         }
         let request = Request::Migrate {
             vm: uuid(order.vm),
@@ -224,7 +261,9 @@ impl Hypervisor for EmbeddedHypervisor {
 
     async fn definition(&self, vm: VmId) -> Result<String, HypervisorError> {
         let request = Request::Definition { vm: uuid(vm) };
-        let definition: Definition = self.ask("read a VM's definition", request).await?;
+        let what = "read a VM's definition";
+        let definition: Definition = self.ask(what, request).await?;
+        refuse_if_pinned(what, &definition)?;
         Ok(serde_json::to_string(&definition).expect("a definition is plain data"))
     }
 
@@ -321,18 +360,14 @@ pub(crate) fn vm(described: Description) -> Option<Vm> {
         State::ShutOff => RunState::ShutOff,
         State::Absent | State::Expected | State::Incoming | State::MovedAway => return None,
     };
-    let mut obstacles = Vec::new();
-    let policy = if definition.policy.is_null() {
-        Policy::default()
-    } else {
-        serde_json::from_value(definition.policy).unwrap_or_else(|reason| {
-            obstacles.push(format!(
-                "its policy is invalid: {reason}; correct it in the VM's definition \
+    let mut obstacles: Vec<String> = pin(&definition).iter().map(ToString::to_string).collect();
+    let policy = parse(definition.policy).unwrap_or_else(|reason| {
+        obstacles.push(format!(
+            "its policy is invalid: {reason}; correct it in the VM's definition \
                  [vm-obstacle]"
-            ));
-            Policy::default()
-        })
-    };
+        ));
+        Policy::default()
+    });
     Some(Vm {
         id: id(&definition.uuid),
         name: definition.name,
@@ -345,6 +380,34 @@ pub(crate) fn vm(described: Description) -> Option<Vm> {
         policy,
         obstacles,
     })
+}
+
+/// A definition's policy, without `migrate`.
+fn parse(mut policy: Value) -> Result<Policy, String> {
+    if let Some(attributes) = policy.as_object_mut() {
+        attributes.remove(MIGRATE);
+    }
+    let policy: Option<Policy> = serde_json::from_value(policy).map_err(|why| why.to_string())?;
+    Ok(policy.unwrap_or_default())
+}
+
+fn migrate(policy: &Value) -> Option<String> {
+    let value = policy.get(MIGRATE).filter(|value| !value.is_null())?;
+    Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
+}
+
+fn stored(policy: Value) -> StoredPolicy {
+    let migrate = migrate(&policy);
+    StoredPolicy::new(parse(policy), migrate.as_deref())
+}
+
+fn pin(definition: &Definition) -> Option<Finding> {
+    policy::obstacle(&migrate(&definition.policy)?)
+}
+
+/// The pin may be newer than the list that the caller goes by.
+fn refuse_if_pinned(what: &str, definition: &Definition) -> Result<(), HypervisorError> {
+    pin(definition).map_or(Ok(()), |pin| Err(refused(what, pin.to_string())))
 }
 
 fn memory_socket(what: &str, channels: &[Channel]) -> Result<PathBuf, HypervisorError> {

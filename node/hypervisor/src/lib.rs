@@ -25,9 +25,13 @@ mod domain_xml;
 pub mod fuzz;
 #[cfg(feature = "libvirt")]
 pub mod libvirt;
+pub mod policy;
 pub mod preflight;
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 pub use error::HypervisorError;
 pub use vm::{Copy, HostCapacity, Policy, RunState, Vm, VmId};
@@ -153,6 +157,24 @@ pub trait Hypervisor: Send + Sync + 'static {
     /// ([`Copy::MovedAway`]) are not VMs of this host any more.
     async fn vms(&self) -> Result<Vec<Vm>, HypervisorError>;
 
+    /// The policies of those of `vms` that this host has.
+    async fn policies(
+        &self,
+        _vms: &[VmId],
+    ) -> Result<BTreeMap<VmId, policy::StoredPolicy>, HypervisorError> {
+        Err(unsupported("read the VMs' policies"))
+    }
+
+    /// Changes the named attributes of a VM's policy, keeps all others, and reports [`HypervisorEvent::Changed`].
+    /// Returns the policy that is then in effect. Refused while the VM migrates.
+    async fn change_policy(
+        &self,
+        _vm: VmId,
+        _change: &policy::PolicyChange,
+    ) -> Result<policy::StoredPolicy, HypervisorError> {
+        Err(unsupported("change a VM's policy"))
+    }
+
     /// What this host really has of a VM, now. Not answered while an order whose outcome was unknown may
     /// still change that.
     async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError>;
@@ -169,7 +191,8 @@ pub trait Hypervisor: Send + Sync + 'static {
     /// Destination: makes ready to receive a VM on `channels`.
     async fn prepare_arrival(&self, vm: VmId, channels: &[Channel]) -> Result<(), HypervisorError>;
 
-    /// Source: starts the migration and returns once it is accepted; the outcome comes as events.
+    /// Source: starts the migration and returns once it is accepted; the outcome comes as events. Refused for a VM that its
+    /// policy pins.
     async fn begin(&self, order: MigrationOrder) -> Result<(), HypervisorError>;
 
     /// Source: how far the migration has come; `None` if none is under way.
@@ -222,4 +245,8 @@ pub trait Hypervisor: Send + Sync + 'static {
 
     /// Defines a shut-off VM from another host's definition.
     async fn define(&self, definition: &str) -> Result<(), HypervisorError>;
+}
+
+fn unsupported(what: &str) -> HypervisorError {
+    HypervisorError::Refused { what: what.into(), reason: "its driver cannot do that".into() }
 }

@@ -1,3 +1,49 @@
 //! Control requests that read and change a VM's policy.
 
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
 pub(crate) const OPS: [&str; 1] = ["policy"];
+/// How long the daemon waits for the VMs' hosts.
+pub(crate) const WITHIN: Duration = Duration::from_secs(45);
+
+/// Answer: [`PolicyAnswer`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "op", rename = "policy")]
+pub(crate) struct PolicyRequest {
+    /// Names or UUIDs. Empty selects all VMs, which is allowed only without a change.
+    #[serde(default)]
+    pub(crate) vms: Vec<String>,
+    /// New values, by their keys in [`PolicyInfo`]. Null restores the default.
+    #[serde(default)]
+    pub(crate) change: Map<String, Value>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct PolicyAnswer {
+    /// The policies that were read, or stored.
+    pub(crate) policies: Vec<PolicyInfo>,
+    /// Why others are missing.
+    pub(crate) failures: Vec<String>,
+}
+
+/// The policy that is in effect for one VM.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PolicyInfo {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) host: String,
+    /// `auto` or `never`.
+    pub(crate) migrate: String,
+    pub(crate) priority: u8,
+    pub(crate) group: Option<String>,
+    pub(crate) max_downtime_ms: u64,
+    pub(crate) max_downtime_escalated_ms: u64,
+    pub(crate) auto_converge: bool,
+    pub(crate) post_copy: bool,
+    pub(crate) stop_and_copy: bool,
+    /// What is invalid in the stored policy.
+    pub(crate) problem: Option<String>,
+}

@@ -1,18 +1,193 @@
-//! `lifeboat policy`.
+//! `lifeboat policy`: shows and changes VMs' policies.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
-use clap::Args;
+use clap::{Args, ValueEnum, builder::BoolishValueParser, value_parser};
+use serde_json::{Map, Value};
 
-use super::{args::ClientArgs, failure::Failure};
+use super::{
+    args::ClientArgs,
+    connect::Daemon,
+    failure::Failure,
+    output::{print, print_json},
+};
+use crate::{
+    api::policy::{PolicyAnswer, PolicyInfo, PolicyRequest, WITHIN},
+    control::ClientError,
+    render::{
+        table::{row, table, text},
+        words::short,
+    },
+    units::{format_duration, parse_duration},
+};
 
-/// Show or change a VM's policy.
+const EXAMPLES: &str = "\
+Examples:
+  lifeboat policy                                      # list all policies
+  lifeboat policy web db --priority 90 --group shop
+  lifeboat policy ups-monitor --migrate never
+  lifeboat policy web --reset group";
+
+/// Show or change the policies of virtual machines, on any host.
 #[derive(Debug, Args)]
+#[command(after_long_help = EXAMPLES)]
 pub(super) struct PolicyArgs {
+    /// Names or UUIDs [default: show all].
+    #[arg(value_name = "VM")]
+    vms: Vec<String>,
+    /// From 0 to 100; 100 leaves first.
+    #[arg(long, value_name = "N", value_parser = value_parser!(u8).range(..=100))]
+    #[arg(allow_negative_numbers = true)]
+    priority: Option<u8>,
+    /// Members of a group leave consecutively, for the same site.
+    #[arg(long, value_name = "NAME")]
+    group: Option<String>,
+    /// Whether evacuations move it.
+    #[arg(long, value_name = "WHEN", value_parser = ["auto", "never"], ignore_case = true)]
+    migrate: Option<String>,
+    /// Target pause at switchover, such as 500ms.
+    #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+    max_downtime: Option<u64>,
+    /// Pause allowed if the migration does not converge, such as 5s.
+    #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+    max_downtime_escalated: Option<u64>,
+    /// Whether the guest may be throttled.
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    auto_converge: Option<bool>,
+    /// Whether the guest may run at the destination while its memory follows. It is lost if either host dies then.
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    post_copy: Option<bool>,
+    /// Whether the guest may be paused for the whole copy.
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    stop_and_copy: Option<bool>,
+    /// Return attributes to their defaults; separate several with commas.
+    #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
+    reset: Vec<Reset>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
 
-pub(super) async fn run(_args: PolicyArgs, _config: Option<&Path>) -> Result<(), Failure> {
-    Ok(())
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Reset {
+    Priority,
+    Group,
+    Migrate,
+    #[value(alias = "max-downtime-ms")]
+    MaxDowntime,
+    #[value(alias = "max-downtime-escalated-ms")]
+    MaxDowntimeEscalated,
+    AutoConverge,
+    PostCopy,
+    StopAndCopy,
+    All,
+}
+
+fn milliseconds(text: &str) -> Result<u64, String> {
+    let time = parse_duration(text).map_err(|error| error.to_string())?;
+    Ok(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
+}
+
+impl PolicyArgs {
+    /// The attributes to change. With `--reset all`, the other flags give the new policy.
+    fn change(&self) -> Result<Map<String, Value>, Failure> {
+        let migrate = self.migrate.as_deref().map(str::to_lowercase);
+        let attributes: [(Reset, &str, Value); 8] = [
+            (Reset::Priority, "priority", self.priority.into()),
+            (Reset::Group, "group", self.group.clone().into()),
+            (Reset::Migrate, "migrate", migrate.into()),
+            (Reset::MaxDowntime, "max_downtime_ms", self.max_downtime.into()),
+            (
+                Reset::MaxDowntimeEscalated,
+                "max_downtime_escalated_ms",
+                self.max_downtime_escalated.into(),
+            ),
+            (Reset::AutoConverge, "auto_converge", self.auto_converge.into()),
+            (Reset::PostCopy, "post_copy", self.post_copy.into()),
+            (Reset::StopAndCopy, "stop_and_copy", self.stop_and_copy.into()),
+        ];
+        let mut change = Map::new();
+        for (attribute, key, value) in attributes {
+            let is_reset = self.reset.contains(&attribute);
+            if is_reset && !value.is_null() {
+                let flag = key.trim_end_matches("_ms").replace('_', "-");
+                return Err(Failure::Usage(format!("give --{flag} or --reset {flag}, not both")));
+            }
+            if is_reset || self.reset.contains(&Reset::All) || !value.is_null() {
+                change.insert(key.to_owned(), value);
+            }
+        }
+        Ok(change)
+    }
+}
+
+pub(super) async fn run(args: PolicyArgs, config: Option<&Path>) -> Result<(), Failure> {
+    let request = PolicyRequest { change: args.change()?, vms: args.vms };
+    let daemon = Daemon::find(&args.client, config)?;
+    let PolicyAnswer { policies, mut failures } =
+        match daemon.call(&request, WITHIN + Duration::from_secs(15)).await {
+            Err(Failure::Client(ClientError::Refused(why))) => {
+                let advice = "if lifeboat was upgraded, restart the daemon";
+                return Err(Failure::NotDone(format!("{why}; {advice}")));
+            }
+            answer => answer?,
+        };
+    if args.client.json {
+        print_json(&policies)?;
+    } else if !policies.is_empty() {
+        print(&render(&policies))?;
+    } else if failures.is_empty() {
+        print("There is no VM on any host.")?;
+    }
+    // `migrate` is the only attribute that takes effect in an invalid policy.
+    if request.change.keys().any(|key| key != "migrate") {
+        failures.extend(policies.iter().filter_map(
+            |PolicyInfo { name, host, problem, .. }| {
+                Some(format!(
+                    "{name} on {host}: the change is stored, but the policy is invalid: {}; set or \
+                 reset that attribute, or remove an unknown one with `virsh metadata --edit`",
+                    problem.as_ref()?
+                ))
+            },
+        ));
+    }
+    if failures.is_empty() { Ok(()) } else { Err(Failure::NotDone(failures.join("\n"))) }
+}
+
+fn render(policies: &[PolicyInfo]) -> String {
+    let mut made = table(&[
+        "vm",
+        "host",
+        "migrate",
+        ">priority",
+        "group",
+        ">downtime",
+        ">escalated",
+        "~allows",
+    ]);
+    let time = |milliseconds| format_duration(Duration::from_millis(milliseconds));
+    for one in policies {
+        let remedies = [
+            one.auto_converge.then_some("auto-converge"),
+            one.post_copy.then_some("post-copy"),
+            one.stop_and_copy.then_some("stop-and-copy"),
+        ];
+        let remedies: Vec<&str> = remedies.into_iter().flatten().collect();
+        made.add_row(row([
+            short(&one.name),
+            one.host.clone(),
+            one.migrate.clone(),
+            one.priority.to_string(),
+            one.group.as_deref().map_or("-".to_owned(), short),
+            time(one.max_downtime_ms),
+            time(one.max_downtime_escalated_ms),
+            if remedies.is_empty() { "-".to_owned() } else { remedies.join(", ") },
+        ]));
+    }
+    let problems = policies.iter().filter_map(|PolicyInfo { name, host, problem, .. }| {
+        Some(format!("The policy of {name} on {host} is invalid: {}", problem.as_ref()?))
+    });
+    [text(made)].into_iter().chain(problems).collect::<Vec<_>>().join("\n")
 }

@@ -1,9 +1,11 @@
-//! Runs destination checks beside the daemon's loop and brings their results back into it.
+//! Runs destination checks and policy requests beside the daemon's loop and brings their results back into it.
+
+mod policy;
 
 use std::{sync::Arc, time::Duration};
 
 use lifeboat_hypervisor::{Hypervisor, VmId};
-use lifeboat_protocol::Node;
+use lifeboat_protocol::{Node, departures::Phase};
 use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
     task::JoinSet,
@@ -11,7 +13,11 @@ use tokio::{
 };
 use tracing::debug;
 
-use super::{answer::finish, survey::Survey};
+use self::policy::PolicyJob;
+use super::{
+    answer::{finish, wrong},
+    survey::Survey,
+};
 use crate::{
     api::checks::CheckRequest,
     config::Config,
@@ -19,7 +25,11 @@ use crate::{
     drivers::{
         clock,
         hypervisor::convert,
-        preflight::{Answers, Checker, Schedule, verdicts},
+        preflight::{
+            Answers, Checker, Schedule,
+            policies::{Inquiry, Policies},
+            verdicts,
+        },
         transport::Transport,
     },
 };
@@ -40,12 +50,14 @@ pub(super) enum Purpose {
 pub(super) enum Finished {
     Vm(VmId, Answers),
     Survey(Survey, Purpose, Responder),
+    Inquiry(Inquiry),
 }
 
 pub(super) struct Checks {
     checker: Arc<Checker>,
     schedule: Schedule,
     results: UnboundedReceiver<(VmId, Answers)>,
+    inquiries: UnboundedReceiver<Inquiry>,
     surveys: JoinSet<Finished>,
 }
 
@@ -56,9 +68,11 @@ impl Checks {
         transport: Transport,
     ) -> Self {
         let (sender, results) = unbounded_channel();
+        let (inquire, inquiries) = unbounded_channel();
+        let driver = Policies { hypervisor, inquiries: inquire };
         let checker =
-            Checker::new(config, hypervisor, move |to, bytes| transport.send(to, bytes), sender);
-        Self { checker, schedule: Schedule::default(), results, surveys: JoinSet::new() }
+            Checker::new(config, driver, move |to, bytes| transport.send(to, bytes), sender);
+        Self { checker, schedule: Schedule::default(), results, inquiries, surveys: JoinSet::new() }
     }
 
     /// Applies a changed configuration.
@@ -66,12 +80,22 @@ impl Checks {
         self.checker.reconfigure(Arc::clone(config));
     }
 
+    /// Answers a `policy` request once the VMs' hosts have.
     pub(super) fn answer_policy(
         &mut self,
-        _node: &Node,
-        _request: serde_json::Value,
-        _responder: Responder,
+        node: &Node,
+        request: serde_json::Value,
+        responder: Responder,
     ) {
+        let request = serde_json::from_value(request);
+        let request = request.map_err(|why| format!("invalid request: {why}"));
+        match request.and_then(|request| PolicyJob::new(node, request)) {
+            Ok(job) => {
+                let checker = Arc::clone(&self.checker);
+                tokio::spawn(async move { finish(responder, &job.run(&checker).await) });
+            }
+            Err(why) => wrong(responder, why),
+        }
     }
 
     pub(super) fn receive(&self, from: &str, bytes: &[u8]) -> std::io::Result<()> {
@@ -111,6 +135,7 @@ impl Checks {
             // The protocol gets its verdicts before the client gets the plan and starts to evacuate.
             biased;
             result = self.results.recv() => result.map(|(vm, answers)| Finished::Vm(vm, answers)),
+            Some(inquiry) = self.inquiries.recv() => Some(Finished::Inquiry(inquiry)),
             Some(survey) = self.surveys.join_next() => survey.ok(),
         }
     }
@@ -122,6 +147,12 @@ impl Checks {
                 let vm = convert::vm_id(vm);
                 self.schedule.finish(Instant::now(), vm, answers.values().all(Result::is_ok));
                 node.checked(clock::now(), vm, verdicts(&answers));
+            }
+            Finished::Inquiry((vm, answer)) => {
+                let departure = node.departures().get(convert::vm_id(vm));
+                let departure = departure.filter(|one| !matches!(one.phase, Phase::Kept { .. }));
+                // Nobody listens once the daemon is stopping.
+                let _ = answer.send(departure.map(|one| one.vm.policy.clone()));
             }
             Finished::Survey(survey, Purpose::Doctor, client) => {
                 finish(client, &survey.into_diagnosis(node))

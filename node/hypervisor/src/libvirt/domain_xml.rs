@@ -6,7 +6,7 @@
 //! <metadata>
 //!   <lifeboat:policy xmlns:lifeboat="urn:lifeboat:domain:1" priority="90" group="web"
 //!                    max-downtime-ms="300" max-downtime-escalated-ms="5000"
-//!                    auto-converge="yes" post-copy="no" stop-and-copy="no"/>
+//!                    auto-converge="yes" post-copy="no" stop-and-copy="no" migrate="auto"/>
 //! </metadata>
 //! ```
 
@@ -18,7 +18,8 @@ use quick_xml::{
 
 use crate::{Policy, VmId};
 
-const NAMESPACE: Namespace = Namespace(b"urn:lifeboat:domain:1");
+pub(super) const NAMESPACE: &str = "urn:lifeboat:domain:1";
+const OURS: ResolveResult = ResolveResult::Bound(Namespace(NAMESPACE.as_bytes()));
 
 /// What a domain's XML says that lifeboat needs.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -60,12 +61,12 @@ pub(super) fn describe(xml: &str) -> Result<Description, String> {
         match reader.read_resolved_event().map_err(|error| error.to_string())? {
             (_, Event::Eof) => return Ok(description),
             (space, Event::Start(element)) => {
-                let ours = space == ResolveResult::Bound(NAMESPACE);
+                let ours = space == OURS;
                 path.push(local_name(&element));
                 visit(&path, ours, &element, &mut disk, &mut description);
             }
             (space, Event::Empty(element)) => {
-                let ours = space == ResolveResult::Bound(NAMESPACE);
+                let ours = space == OURS;
                 path.push(local_name(&element));
                 visit(&path, ours, &element, &mut disk, &mut description);
                 path.pop();
@@ -146,7 +147,7 @@ fn source(element: &BytesStart<'_>) -> Option<String> {
     named.iter().find_map(|name| attribute(element, name)).or_else(|| attribute(element, "type"))
 }
 
-fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
+pub(super) fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
     let mut policy = Policy::default();
     for attribute in element.attributes() {
         let attribute = attribute.map_err(|error| error.to_string())?;
@@ -154,7 +155,8 @@ fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
         if name.starts_with("xmlns") {
             continue;
         }
-        let value = String::from_utf8_lossy(&attribute.value).into_owned();
+        let value = attribute.normalized_value(XmlVersion::Implicit1_0);
+        let value = value.map_err(|error| format!("{name}: {error}"))?.into_owned();
         let wrong = |expected: &str| format!("{name}={value:?}: expected {expected}");
         let number = || value.parse().map_err(|_| wrong("a number of milliseconds"));
         let flag = || match value.as_str() {
@@ -178,6 +180,8 @@ fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
             "stop-and-copy" => policy.stop_and_copy = flag()?,
             // Read with the storage policy.
             "accept-loss" => {}
+            // Read with the obstacles, so that an error here does not unpin the VM.
+            "migrate" => {}
             _ => return Err(format!("{name}: no such attribute")),
         }
     }

@@ -21,7 +21,7 @@ use super::{
     compat::porter,
     dirty_rates,
     domain::{copy_here, id_of},
-    domain_xml,
+    domain_xml, metadata,
     needs::describe,
     obstacles::{self, Versions},
     raw::{self, Busy},
@@ -132,12 +132,17 @@ async fn listed(
         Err(error) => return Err(error),
     };
     let asking = Arc::clone(inner);
-    let now = inner.call("describe a VM", QUICK, move |_| bare(&asking, id, &domain)).await?;
-    Ok(now.map(|now| {
-        let mut vm = match known {
+    let describe = move |_: &Connect| {
+        let Some(now) = bare(&asking, id, &domain)? else { return Ok(None) };
+        Ok(Some(match known {
             Some(known) => Vm { state: now.state, ..known },
-            None => now,
-        };
+            None => {
+                let obstacles = metadata::pin(&domain)?.iter().map(ToString::to_string).collect();
+                Vm { obstacles, ..now }
+            }
+        }))
+    };
+    Ok(inner.call("describe a VM", QUICK, describe).await?.map(|mut vm| {
         if hung {
             vm.obstacles.push(HANGS.into());
         }
@@ -281,7 +286,7 @@ impl Listed {
         if self.tables().complaints.insert((vm, problem.clone())) {
             tracing::warn!(
                 "the policy in the metadata of VM {name} ({vm}) is not valid: {problem}; \
-                 the default applies until you correct it with `virsh edit` \
+                 the default applies until you correct it with `lifeboat policy` or `virsh metadata` \
                  [policy-invalid]"
             );
         }

@@ -43,6 +43,7 @@ mod events;
 mod host_checks;
 mod link;
 mod list;
+mod metadata;
 mod migration;
 mod moves;
 mod needs;
@@ -69,7 +70,7 @@ mod xml;
 mod lab;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::{
         Arc, Mutex, Weak,
@@ -108,6 +109,7 @@ use crate::{
     Channel, Copy, HostCapacity, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder,
     Progress, Vm, VmId,
     files::{digests::Digests, provenance::Provenance, sharing::Probes, store::Store},
+    policy::{PolicyChange, StoredPolicy},
     preflight::{Preflight, Settings},
 };
 
@@ -316,6 +318,21 @@ impl Hypervisor for LibvirtHypervisor {
 
     async fn vms(&self) -> Result<Vec<Vm>, HypervisorError> {
         list::vms(&self.0).await
+    }
+
+    async fn policies(
+        &self,
+        vms: &[VmId],
+    ) -> Result<BTreeMap<VmId, StoredPolicy>, HypervisorError> {
+        metadata::policies(&self.0, vms.to_vec()).await
+    }
+
+    async fn change_policy(
+        &self,
+        vm: VmId,
+        change: &PolicyChange,
+    ) -> Result<StoredPolicy, HypervisorError> {
+        metadata::change(&self.0, vm, change.clone()).await
     }
 
     async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {

@@ -1,9 +1,10 @@
-//! What prevents a VM's live migration to any host. Follows libvirt's `qemuMigrationSrcIsAllowed`.
+//! What prevents a VM's live migration to any host. Apart from the VM's policy, this follows libvirt's
+//! `qemuMigrationSrcIsAllowed`.
 
 use roxmltree::Node;
 
-use super::xml::Query;
-use crate::{RunState, preflight::Finding};
+use super::{domain_xml::NAMESPACE, xml::Query};
+use crate::{RunState, policy, preflight::Finding};
 
 const SHUT_DOWN: &str = "detach it, or shut the VM down so that it is moved as files";
 
@@ -21,7 +22,9 @@ pub(super) fn find<'a>(
     unresumed: bool,
     versions: impl Fn() -> Versions,
 ) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let policies = domain.all("metadata/policy").into_iter();
+    let ours = policies.filter(|node| node.tag_name().namespace() == Some(NAMESPACE));
+    let mut found: Vec<Finding> = ours.filter_map(migrate).filter_map(policy::obstacle).collect();
     let mut add = |code, problem: &str, fix| found.push(Finding::blocker(code, problem, fix));
     let passed_nics = domain
         .all("devices/interface")
@@ -93,6 +96,11 @@ pub(super) fn find<'a>(
     found
 }
 
+/// The `migrate` attribute of a policy element, with or without a namespace prefix.
+pub(super) fn migrate<'a>(element: Node<'a, 'a>) -> Option<&'a str> {
+    element.attributes().find(|one| one.name() == policy::MIGRATE).map(|one| one.value())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -131,6 +139,22 @@ mod tests {
             ),
             ""
         );
+    }
+
+    #[test]
+    fn a_policy_pins_a_vm_despite_other_errors() {
+        for (attributes, expected) in [
+            ("migrate='auto'", ""),
+            ("priority='high' owner='me' migrate='never'", "vm-pinned"),
+            ("l:migrate='never'", "vm-pinned"),
+            ("migrate='nevr'", "vm-obstacle"),
+        ] {
+            let xml =
+                format!("<metadata><l:policy xmlns:l='{NAMESPACE}' {attributes}/></metadata>");
+            for state in [RunState::Running, RunState::ShutOff] {
+                assert_eq!(codes(&xml, state, 0), expected, "{attributes}");
+            }
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use super::{
     calls::{Failure, QUICK, SLOW, refused},
     compat::{self, porter},
     domain::{id_of, job_side, progress_of},
+    metadata,
     migration::{Call, Offer, StoragePlan},
     moves::Attempt,
     offline, owner_pause,
@@ -54,6 +55,7 @@ pub(super) async fn begin(inner: Arc<Inner>, order: MigrationOrder) -> Result<()
 
 async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), HypervisorError> {
     let vm = order.vm;
+    metadata::refuse_if_pinned(&inner, vm, BEGIN).await?;
     conclude(Arc::clone(&inner), vm, Absence::Unexplained).await?;
     if order.shut_off {
         return offline::begin(inner, order).await;

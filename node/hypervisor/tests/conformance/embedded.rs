@@ -132,6 +132,33 @@ async fn a_hanging_hypervisor_is_an_unknown_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_policy_is_announced_and_a_pin_holds_at_once() {
+    let lab = EmbeddedLab::new().await;
+    let (host, vm) = (lab.source(), lab.vm());
+    let mut events = host.events();
+    let change = serde_json::from_value(json!({ "migrate": "never", "group": null })).unwrap();
+    let stored = host.change_policy(vm, &change).await.expect("it is at rest");
+    assert_eq!((stored.pinned, stored.policy.priority, stored.policy.group), (true, 80, None));
+    let next = async |events: &mut tokio::sync::mpsc::UnboundedReceiver<_>| {
+        timeout(DEADLINE, events.recv()).await.expect("within the deadline")
+    };
+    while next(&mut events).await != Some(HypervisorEvent::Changed(vm)) {}
+    let order = lifeboat_hypervisor::MigrationOrder {
+        vm,
+        channels: host.source_channels(&lab.directory(), vm, false),
+        max_downtime_ms: 300,
+        share: None,
+        auto_converge: false,
+        post_copy: false,
+        copy_storage: false,
+        shut_off: false,
+        direct: None,
+    };
+    let error = host.begin(order).await.expect_err("it is pinned");
+    assert!(error.to_string().ends_with("[vm-pinned]"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_socket_path_that_is_too_long_is_named() {
     let lab = EmbeddedLab::new().await;
     let directory = PathBuf::from(format!("/{}", "d".repeat(90)));

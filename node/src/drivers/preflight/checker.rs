@@ -1,15 +1,18 @@
 //! Runs checks on this host's driver, or has the host concerned run them.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
 };
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{
-    Hypervisor, HypervisorError, VmId,
+    HypervisorError, VmId,
+    policy::{PolicyChange, StoredPolicy},
     preflight::{Assessment, Finding, PROBE_SECONDS, Preflight, Requirements},
 };
+use lifeboat_protocol::problem;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{
@@ -18,7 +21,9 @@ use tokio::{
 };
 
 use super::{
-    Answers, ports,
+    Answers,
+    policies::Policies,
+    ports,
     rpc::{Incoming, Rpc},
 };
 use crate::{config::Config, legible};
@@ -31,15 +36,25 @@ const OPEN_VMS: usize = 16;
 const REQUIREMENTS_LAST: Duration = Duration::from_secs(PROBE_SECONDS * 5 / 6);
 /// Pauses before destinations that are comparing checksums are asked again.
 const COMPARING_PAUSES_MS: [u64; 5] = [250, 500, 1000, 2000, 4000];
+/// How every release begins its response to a request that it does not know.
+const VERSIONS_DISAGREE: &str = "the hosts' lifeboat versions disagree about checks";
 
 /// The part of a hypervisor that checks need.
 pub(crate) trait Driver: Send + Sync + 'static {
     fn checks(&self) -> Option<&dyn Preflight>;
+
+    fn policies(&self) -> Option<&Policies> {
+        None
+    }
 }
 
-impl Driver for Arc<dyn Hypervisor> {
+impl Driver for Policies {
     fn checks(&self) -> Option<&dyn Preflight> {
-        self.preflight()
+        self.hypervisor.preflight()
+    }
+
+    fn policies(&self) -> Option<&Policies> {
+        Some(self)
     }
 }
 
@@ -53,6 +68,10 @@ enum Request {
     Assess(Requirements),
     /// To any host, with the peers that it must reach. Response: a list of [`Finding`].
     Host { peers: Vec<String> },
+    /// To the VMs' host. Response: a [`StoredPolicy`] for each VM that it has, by id.
+    Policies { vms: Vec<VmId> },
+    /// To the VM's host. Response: [`StoredPolicy`].
+    ChangePolicy { vm: VmId, change: PolicyChange },
 }
 
 pub(crate) struct Checker {
@@ -123,6 +142,55 @@ impl Checker {
         Ok(findings)
     }
 
+    /// Reads the policies of those of `vms` that `host` has.
+    pub(crate) async fn policies(
+        &self,
+        host: &str,
+        vms: Vec<VmId>,
+        deadline: Instant,
+    ) -> Result<BTreeMap<VmId, StoredPolicy>, String> {
+        self.policy_call(host, &Request::Policies { vms }, "try again", deadline).await
+    }
+
+    /// Changes the policy of a VM of `host`, and returns what is stored then.
+    pub(crate) async fn change_policy(
+        &self,
+        host: &str,
+        vm: VmId,
+        change: PolicyChange,
+        deadline: Instant,
+    ) -> Result<StoredPolicy, String> {
+        let advice = "run `lifeboat policy` to see whether the change was stored";
+        self.policy_call(host, &Request::ChangePolicy { vm, change }, advice, deadline).await
+    }
+
+    /// `advice`: what to do if no answer comes.
+    async fn policy_call<T: DeserializeOwned>(
+        &self,
+        host: &str,
+        request: &Request,
+        advice: &str,
+        deadline: Instant,
+    ) -> Result<T, String> {
+        let body = to_json(request)?;
+        let response = match host == self.config().name {
+            true => Ok(self.serve(body, deadline).await.map_err(|why| legible::name(&why))),
+            false => self.rpc.exchange(host, body, deadline).await,
+        };
+        match response {
+            Ok(Ok(response)) => from_json(response),
+            Ok(Err(why)) if why.starts_with(VERSIONS_DISAGREE) => Err(problem!(
+                VersionIncompatible,
+                "{host} runs an older lifeboat; upgrade it, or use `virsh metadata` there"
+            )),
+            Ok(Err(why)) => Err(why),
+            Err(_) => Err(problem!(
+                HostUnreachable,
+                "{host} does not answer: it is unreachable or runs an older lifeboat; {advice}"
+            )),
+        }
+    }
+
     /// Takes in a peer's message. Requests are served in the background.
     pub(crate) fn receive(self: &Arc<Self>, from: &str, bytes: &[u8]) -> std::io::Result<()> {
         if let Some(Incoming { id, deadline, body }) = self.rpc.receive(from, bytes)? {
@@ -144,7 +212,15 @@ impl Checker {
                 to_json(&self.in_driver(self.preflight()?.assess(requirements), deadline).await?)
             }
             Request::Host { peers } => to_json(&self.own_host(&peers, deadline).await?),
+            Request::Policies { vms } => to_json(&self.own_policies()?.read(&vms).await?),
+            Request::ChangePolicy { vm, change } => {
+                to_json(&self.own_policies()?.change(vm, &change).await?)
+            }
         }
+    }
+
+    fn own_policies(&self) -> Result<&Policies, String> {
+        self.driver.policies().ok_or_else(|| "its hypervisor stores no policies".to_owned())
     }
 
     async fn own_host(&self, peers: &[String], deadline: Instant) -> Result<Vec<Finding>, String> {
@@ -240,9 +316,8 @@ fn to_json(value: &impl Serialize) -> Result<Value, String> {
 }
 
 fn from_json<T: DeserializeOwned>(value: Value) -> Result<T, String> {
-    serde_json::from_value(value).map_err(|error| {
-        legible::name(&format!("the hosts' lifeboat versions disagree about checks ({error})"))
-    })
+    serde_json::from_value(value)
+        .map_err(|error| legible::name(&format!("{VERSIONS_DISAGREE} ({error})")))
 }
 
 fn legible_answers(answers: Answers) -> Answers {

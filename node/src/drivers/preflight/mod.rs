@@ -2,10 +2,11 @@
 //!
 //! Any daemon can ask a source host to check one of its VMs. The source describes the VM and asks the destinations.
 //! Nothing is sent unless a command or an evacuation needs it, every check has a deadline, and a check that did not
-//! finish is reported as such.
+//! finish is reported as such. Requests to read and change a VM's policy travel the same way.
 
 mod checker;
 mod frame;
+pub(crate) mod policies;
 pub(crate) mod ports;
 mod rpc;
 mod schedule;

@@ -70,12 +70,27 @@ impl Rpc {
         body: Value,
         deadline: Instant,
     ) -> Result<Value, String> {
+        self.exchange(to, body, deadline).await?
+    }
+
+    /// As [`Self::call`]. The outer error means that no response came, so the peer may have acted or not.
+    pub(super) async fn exchange(
+        &self,
+        to: &str,
+        body: Value,
+        deadline: Instant,
+    ) -> Result<Result<Value, String>, String> {
         let response = timeout_at(deadline, self.repeat(to, body, deadline)).await;
         self.peer(to, |peer| peer.calls.retain(|_, call| !call.is_closed()));
         response.unwrap_or_else(|_| Err(format!("{to} did not answer in time")))
     }
 
-    async fn repeat(&self, to: &str, body: Value, deadline: Instant) -> Result<Value, String> {
+    async fn repeat(
+        &self,
+        to: &str,
+        body: Value,
+        deadline: Instant,
+    ) -> Result<Result<Value, String>, String> {
         let _slot = self.peer(to, |peer| Arc::clone(&peer.slots)).acquire_owned().await;
         // Random, so that a response to an earlier process is not taken for this call's.
         let id = RandomState::new().hash_one(to);
@@ -86,7 +101,7 @@ impl Rpc {
             let before = self.peer(to, |peer| peer.frames_received);
             self.send_request(to, id, body.clone(), deadline).await?;
             if let Ok(response) = timeout(RESEND, &mut response).await {
-                return response.map_err(|error| error.to_string())?;
+                return response.map_err(|error| error.to_string());
             }
             self.peer(to, |peer| {
                 ignored = if peer.frames_received == before { ignored + 1 } else { 0 };

@@ -19,7 +19,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Answers, Checker, checker::Driver, ports, verdicts};
+use super::{Answers, Checker, checker::Driver, frame::Frame, ports, verdicts};
 use crate::config::Config;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "b2"];
@@ -173,6 +173,31 @@ async fn a_changed_host_list_applies_to_the_next_check() {
         let deadline = Instant::now() + Duration::from_secs(60);
         let findings = b1.host("b1", vec!["c1".into()], deadline).await.unwrap();
         assert_eq!(findings.iter().any(|one| one.code == "port-unreachable"), checked);
+    }
+}
+
+#[tokio::test]
+async fn a_policy_change_names_an_older_or_silent_host() {
+    let (network, mut messages) = unbounded_channel();
+    let send = move |to: &str, bytes: Vec<u8>| network.send((to.to_owned(), bytes)).unwrap();
+    let mock = Mock { name: "b1", delay: Duration::ZERO, hashed: AtomicBool::new(false) };
+    let b1 = Checker::new(Arc::new(config("b1")), mock, send, unbounded_channel().0);
+    let receiver = Arc::clone(&b1);
+    tokio::spawn(async move {
+        while let Some((to, bytes)) = messages.recv().await {
+            if let ("a1", Frame::Request { id, .. }) = (&*to, Frame::decode(&bytes).unwrap()) {
+                // The words of the releases without policy requests.
+                let why = "the hosts' lifeboat versions disagree about checks (unknown variant)";
+                let response = Frame::Response { id, body: Err(why.into()) };
+                receiver.receive(&to, &response.encode().unwrap()).unwrap();
+            }
+        }
+    });
+    for (host, says) in [("a1", "[version-incompatible]"), ("b2", "stored [host-unreachable]")] {
+        let change = serde_json::from_str(r#"{"priority": 9}"#).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let why = b1.change_policy(host, VM, change, deadline).await.unwrap_err();
+        assert!(why.starts_with(host) && why.ends_with(says), "{why}");
     }
 }
 

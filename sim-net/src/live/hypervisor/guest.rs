@@ -74,6 +74,8 @@ pub(crate) struct Execution {
 /// A VM's memory and what executes in it.
 pub(crate) struct Guest {
     definition: Definition,
+    /// Replaces the policy in `definition`.
+    pub(crate) policy: Mutex<serde_json::Value>,
     /// Its memory.
     pub(crate) memory: Memory,
     execution: Mutex<Execution>,
@@ -119,6 +121,7 @@ impl Guest {
             working_set_pages: wanted.clamp(1, all),
             salt: xxh3_64(execution.life.boot_id.as_bytes()),
             execution: Mutex::new(execution),
+            policy: Mutex::new(definition.policy.clone()),
             definition,
             memory,
         }
@@ -127,7 +130,7 @@ impl Guest {
     /// Its definition as of now.
     pub(crate) fn definition(&self) -> Definition {
         let dirty_rate = self.execution().dirty_rate;
-        Definition { dirty_rate, ..self.definition.clone() }
+        Definition { dirty_rate, policy: locked(&self.policy).clone(), ..self.definition.clone() }
     }
 
     /// Stops its time for as long as the result is held.

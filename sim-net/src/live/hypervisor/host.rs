@@ -21,7 +21,7 @@ use super::{
     incoming::Arrival,
     memory::PAGE,
     outgoing::Outgoing,
-    protocol::{Capacity, Definition, Description, Event, Look, State},
+    protocol::{Capacity, Definition, Description, Event, Look, PatchPolicy, State},
 };
 use crate::live::{
     clock::monotonic_ns,
@@ -219,6 +219,45 @@ impl Host {
             Some(_) => Err(Refusal::refused(format!("VM {vm} is not shut off"))),
             None => Err(no_such(vm)),
         }
+    }
+
+    /// Changes keys of a VM's policy, and returns the whole policy.
+    pub(crate) fn patch_policy(&self, request: PatchPolicy) -> Result<Value, Refusal> {
+        let PatchPolicy { vm, patch } = request;
+        let patched = |mut definition: Definition| {
+            let mut policy = match definition.policy.take() {
+                Value::Null => serde_json::Map::new(),
+                Value::Object(policy) => policy,
+                _ => {
+                    return Err(Refusal::refused(format!("the policy of VM {vm} is not an object")));
+                }
+            };
+            for (key, value) in patch {
+                match value {
+                    Value::Null => policy.remove(&key),
+                    value => policy.insert(key, value),
+                };
+            }
+            definition.policy = policy.into();
+            validate(&definition).map(|()| definition.policy)
+        };
+        let policy = match locked(&self.table).slots.get_mut(&vm) {
+            None | Some(Slot::MovedAway(_)) => return Err(no_such(&vm)),
+            Some(Slot::Arriving(_) | Slot::Live { outgoing: Some(_), .. }) => {
+                return Err(Refusal::refused("it is migrating; try again afterwards"));
+            }
+            Some(Slot::ShutOff(definition)) => {
+                definition.policy = patched(definition.clone())?;
+                definition.policy.clone()
+            }
+            Some(Slot::Live { guest, .. }) => {
+                let policy = patched(guest.definition())?;
+                locked(&guest.policy).clone_from(&policy);
+                policy
+            }
+        };
+        self.changed(&vm);
+        Ok(policy)
     }
 
     /// Destroys and undefines whatever is here of a VM.

@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::Uuid;
 
@@ -176,6 +176,25 @@ pub enum Request {
         /// For how long, in milliseconds.
         milliseconds: u64,
     },
+}
+
+/// A request beside [`Request`]: changes keys of a VM's [`Definition::policy`], and answers the whole policy. Refused
+/// while the VM migrates.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "do", rename = "patch_policy")]
+#[non_exhaustive]
+pub struct PatchPolicy {
+    /// Which VM.
+    pub vm: Uuid,
+    /// The new values; null removes a key.
+    pub patch: Map<String, Value>,
+}
+
+impl PatchPolicy {
+    /// The request to apply `patch` to the policy of `vm`.
+    pub fn new(vm: Uuid, patch: Map<String, Value>) -> Self {
+        Self { vm, patch }
+    }
 }
 
 /// What a host has of a VM.

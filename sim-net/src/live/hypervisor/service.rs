@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -13,7 +14,7 @@ use super::{
     guest::Guest,
     host::{Host, to_json},
     incoming, outgoing,
-    protocol::{Inspection, Request},
+    protocol::{Inspection, PatchPolicy, Request},
 };
 use crate::live::{
     control::{Events, Refusal, Service},
@@ -33,11 +34,30 @@ impl HypervisorService {
     }
 }
 
-impl Service for HypervisorService {
-    type Request = Request;
+/// Anything that the socket accepts. [`Request`] is public and exhaustive, so it takes no new variant.
+#[derive(Deserialize)]
+#[serde(try_from = "Value")]
+pub(crate) enum AnyRequest {
+    Basic(Request),
+    PatchPolicy(PatchPolicy),
+}
 
-    fn answer(&self, request: Request) -> impl Future<Output = Result<Value, Refusal>> + Send {
-        if let Request::Hang { milliseconds } = request {
+impl TryFrom<Value> for AnyRequest {
+    type Error = serde_json::Error;
+
+    fn try_from(request: Value) -> Result<Self, Self::Error> {
+        match request["do"].as_str() {
+            Some("patch_policy") => serde_json::from_value(request).map(Self::PatchPolicy),
+            _ => serde_json::from_value(request).map(Self::Basic),
+        }
+    }
+}
+
+impl Service for HypervisorService {
+    type Request = AnyRequest;
+
+    fn answer(&self, request: AnyRequest) -> impl Future<Output = Result<Value, Refusal>> + Send {
+        if let AnyRequest::Basic(Request::Hang { milliseconds }) = request {
             *locked(&self.hangs_until) = Instant::now() + Duration::from_millis(milliseconds);
         }
         let host = Arc::clone(&self.host);
@@ -46,7 +66,10 @@ impl Service for HypervisorService {
             // Filling, hashing and checking memory take long; connecting may.
             let work = move || {
                 let _entered = runtime.enter();
-                answer(&host, request)
+                match request {
+                    AnyRequest::Basic(request) => answer(&host, request),
+                    AnyRequest::PatchPolicy(request) => host.patch_policy(request),
+                }
             };
             match tokio::task::spawn_blocking(work).await {
                 Ok(answer) => answer,

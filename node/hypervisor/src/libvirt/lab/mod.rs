@@ -11,6 +11,7 @@ mod events;
 mod hangs;
 mod images;
 mod owner_pause;
+mod policy;
 mod post_copy;
 mod relay;
 mod stays;

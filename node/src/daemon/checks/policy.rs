@@ -1,0 +1,235 @@
+//! One `policy` request: finds the VMs in the inventory, then asks their hosts outside the daemon's loop.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::future::join_all;
+use lifeboat_hypervisor::{
+    VmId,
+    policy::{PolicyChange, StoredPolicy},
+};
+use lifeboat_protocol::{
+    Node,
+    codes::{Code, split},
+    membership::Liveness,
+    message::VmState,
+    problem,
+    view::{NodeView, VmView},
+    vm::RunState,
+};
+use tokio::time::Instant;
+
+use crate::{
+    api::policy::{PolicyAnswer, PolicyInfo, PolicyRequest, WITHIN},
+    drivers::{
+        clock,
+        hypervisor::convert,
+        preflight::{Checker, policies},
+    },
+    legible,
+};
+
+/// VMs in one request to a host. The response must fit in one message.
+const PER_REQUEST: usize = 100;
+
+pub(super) struct PolicyJob {
+    by_host: BTreeMap<String, Vec<Target>>,
+    change: Option<PolicyChange>,
+    /// Hosts whose VMs were asked for and cannot be seen.
+    failures: Vec<String>,
+}
+
+struct Target {
+    id: VmId,
+    name: String,
+    migrating: bool,
+}
+
+impl PolicyJob {
+    /// Fails, before anything is changed, if a value is invalid or a name does not select exactly one VM.
+    pub(super) fn new(node: &Node, request: PolicyRequest) -> Result<Self, String> {
+        let PolicyRequest { vms: names, change } = request;
+        let change = (!change.is_empty()).then(|| PolicyChange::try_from(change)).transpose();
+        let change = change.map_err(|why| legible::name(&why))?;
+        if names.is_empty() && change.is_some() {
+            return Err("name the VMs to change, as in `lifeboat policy web --priority 90`".into());
+        }
+        let (hosts, vms) = (node.nodes_view(clock::now()), node.vms_view(clock::now()));
+        let mut unseen: BTreeMap<&str, String> =
+            hosts.iter().filter_map(|host| Some((&*host.name, why_unseen(host)?))).collect();
+        let chosen = match names.is_empty() {
+            true => vms.iter().filter(|one| one.vm.state != VmState::Arriving).collect(),
+            false => select(&names, &vms).map_err(|wrong| {
+                let hints = unseen.values().map(|why| split(why).map_or(&**why, |(text, _)| text));
+                wrong.iter().map(String::as_str).chain(hints).collect::<Vec<_>>().join("\n")
+            })?,
+        };
+        let moving = vms.iter().filter(|one| is_migrating(one));
+        let moving: BTreeSet<_> = moving.map(|one| one.vm.vm.id).collect();
+        let mut job = Self { by_host: BTreeMap::new(), change, failures: Vec::new() };
+        for one in chosen {
+            let vm = &one.vm.vm;
+            match unseen.get(&*one.host) {
+                None => job.by_host.entry(one.host.clone()).or_default().push(Target {
+                    id: convert::hypervisor_id(vm.id),
+                    name: vm.name.clone(),
+                    migrating: moving.contains(&vm.id),
+                }),
+                Some(_) if names.is_empty() => {}
+                Some(why) => job.failures.push(format!("{}: {why}", vm.name)),
+            }
+        }
+        if names.is_empty() {
+            job.failures.extend(std::mem::take(&mut unseen).into_values());
+        }
+        Ok(job)
+    }
+
+    pub(super) async fn run(self, checker: &Checker) -> PolicyAnswer {
+        let deadline = Instant::now() + WITHIN;
+        let change = self.change.as_ref();
+        let hosts = self.by_host.iter().map(|(host, vms)| async move {
+            match change {
+                Some(change) => write(checker, host, vms, change, deadline).await,
+                None => read(checker, host, vms, deadline).await,
+            }
+        });
+        let mut answer = PolicyAnswer { policies: Vec::new(), failures: self.failures };
+        for outcome in join_all(hosts).await.into_iter().flatten() {
+            match outcome {
+                Ok(policy) => answer.policies.push(policy),
+                Err(why) => answer.failures.push(why),
+            }
+        }
+        answer.policies.sort_by(|a, b| (&a.host, &a.name).cmp(&(&b.host, &b.name)));
+        answer
+    }
+}
+
+async fn read(
+    checker: &Checker,
+    host: &str,
+    vms: &[Target],
+    deadline: Instant,
+) -> Vec<Result<PolicyInfo, String>> {
+    let mut outcomes = Vec::new();
+    for some in vms.chunks(PER_REQUEST) {
+        let ids = some.iter().map(|vm| vm.id).collect();
+        match checker.policies(host, ids, deadline).await {
+            Ok(mut found) => outcomes.extend(
+                some.iter()
+                    .map(|vm| vm.outcome(host, found.remove(&vm.id).ok_or_else(policies::moved))),
+            ),
+            Err(why) => {
+                outcomes.push(Err(format!("cannot read the policies on {host}: {why}")));
+                break;
+            }
+        }
+    }
+    outcomes
+}
+
+async fn write(
+    checker: &Checker,
+    host: &str,
+    vms: &[Target],
+    change: &PolicyChange,
+    deadline: Instant,
+) -> Vec<Result<PolicyInfo, String>> {
+    let each = vms.iter().map(|vm| async move {
+        let stored = match vm.migrating {
+            true => Err(policies::migrating()),
+            false => checker.change_policy(host, vm.id, change.clone(), deadline).await,
+        };
+        vm.outcome(host, stored)
+    });
+    join_all(each).await
+}
+
+impl Target {
+    fn outcome(
+        &self,
+        host: &str,
+        stored: Result<StoredPolicy, String>,
+    ) -> Result<PolicyInfo, String> {
+        let StoredPolicy { policy, pinned, problem, .. } =
+            stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;
+        Ok(PolicyInfo {
+            id: self.id.to_string(),
+            name: self.name.clone(),
+            host: host.to_owned(),
+            migrate: if pinned { "never" } else { "auto" }.to_owned(),
+            priority: policy.priority.min(100),
+            group: policy.group.as_deref().map(legible::name),
+            max_downtime_ms: policy.max_downtime_ms,
+            max_downtime_escalated_ms: policy.max_downtime_escalated_ms,
+            auto_converge: policy.auto_converge,
+            post_copy: policy.post_copy,
+            stop_and_copy: policy.stop_and_copy,
+            problem: problem.as_deref().map(legible::name),
+        })
+    }
+}
+
+/// Why a host cannot be asked about its VMs, if so.
+fn why_unseen(host: &NodeView) -> Option<String> {
+    let name = &host.name;
+    if !matches!(host.liveness, Liveness::Alive | Liveness::Suspected) {
+        Some(problem!(HostUnreachable, "{name} is unreachable; run `lifeboat doctor` there"))
+    } else if host.host.is_some_and(|host| !host.hypervisor_up) {
+        Some(problem!(
+            HypervisorDown,
+            "the hypervisor of {name} is down; run `lifeboat doctor` there"
+        ))
+    } else {
+        let pending = format_args!("{name} has not listed its VMs yet; try again in a few seconds");
+        (!host.vms_told).then(|| Code::VmsUnknown.tag(pending))
+    }
+}
+
+fn is_migrating(one: &VmView) -> bool {
+    !matches!(one.vm.state, VmState::Resting | VmState::Queued | VmState::Failed)
+}
+
+/// The VMs with these names or UUIDs, each once; or what is wrong with the names.
+fn select<'a>(names: &[String], vms: &'a [VmView]) -> Result<Vec<&'a VmView>, Vec<String>> {
+    let (mut chosen, mut wrong) = (BTreeMap::new(), Vec::new());
+    for name in names {
+        match find(name, vms) {
+            Ok(one) => chosen.extend([(one.vm.vm.id, one)]),
+            Err(why) => wrong.push(why),
+        }
+    }
+    if wrong.is_empty() { Ok(chosen.into_values().collect()) } else { Err(wrong) }
+}
+
+fn find<'a>(name: &str, vms: &'a [VmView]) -> Result<&'a VmView, String> {
+    // The inventory holds names in their legible form.
+    let (id, name) = (name.parse().ok().map(convert::vm_id), legible::name(name));
+    let mut found: Vec<&VmView> = vms.iter().filter(|one| Some(one.vm.vm.id) == id).collect();
+    if found.is_empty() {
+        found.extend(vms.iter().filter(|one| one.vm.vm.name == name));
+    }
+    // Of the copies of one VM, an incomplete arrival or a leftover definition is not the one that counts.
+    let rank = |one: &VmView| match (one.vm.state, one.vm.vm.state) {
+        (VmState::Arriving, _) => 0,
+        (_, RunState::ShutOff) => 1,
+        _ => 2,
+    };
+    let is_one_vm = found.iter().all(|one| one.vm.vm.id == found[0].vm.vm.id);
+    let best = found.iter().map(|one| rank(one)).max();
+    found.retain(|one| !is_one_vm || Some(rank(one)) == best);
+    let places =
+        found.iter().map(|one| format!("{} on {}", convert::hypervisor_id(one.vm.vm.id), one.host));
+    let places = places.collect::<Vec<_>>().join(", ");
+    match found[..] {
+        [] => {
+            Err(format!("no host has reported a VM \"{name}\"; `lifeboat vms` lists all known VMs"))
+        }
+        [one] => Ok(one),
+        [one, ..] if is_one_vm && found.iter().any(|one| is_migrating(one)) => Ok(one),
+        _ if is_one_vm => {
+            Err(format!("\"{name}\" is on several hosts: {places}; remove the obsolete copy first"))
+        }
+        _ => Err(format!("several VMs are called \"{name}\": {places}; give the UUID instead")),
+    }
+}
