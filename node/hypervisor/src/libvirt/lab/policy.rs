@@ -32,7 +32,7 @@ fn set_metadata(vm: VmId, definition: &str, element: &str) {
 #[tokio::test]
 #[ignore = "needs the lab"]
 async fn a_policy_changes_in_every_definition_and_keeps_the_rest() {
-    let (mut lab, vm, off) = (Lab::open().await, guest(1), guest(7));
+    let (mut lab, vm, off) = (Lab::open().await, guest(1), guest(12));
     let disk = r#"<disk target="vdb" storage="shared"/>"#;
     set_metadata(vm, "--live", &format!("<policy accept-loss='snapshots'>{disk}</policy>"));
     set_metadata(vm, "--config", "<policy priority='1' owner='me'/>");
