@@ -1,12 +1,18 @@
 //! Runs checks on this host's driver, or has the host concerned run them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{
-    Hypervisor, HypervisorError, VmId,
+    HypervisorError, VmId,
+    policy::{PolicyChange, StoredPolicy},
     preflight::{Assessment, Finding, PROBE_SECONDS, Preflight, Requirements},
 };
+use lifeboat_protocol::problem;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 use tokio::{
@@ -15,7 +21,9 @@ use tokio::{
 };
 
 use super::{
-    Answers, ports,
+    Answers,
+    policies::Policies,
+    ports,
     rpc::{Incoming, Rpc},
 };
 use crate::{config::Config, legible};
@@ -28,15 +36,25 @@ const OPEN_VMS: usize = 16;
 const REQUIREMENTS_LAST: Duration = Duration::from_secs(PROBE_SECONDS * 5 / 6);
 /// Pauses before destinations that are comparing checksums are asked again.
 const COMPARING_PAUSES_MS: [u64; 5] = [250, 500, 1000, 2000, 4000];
+/// How every release begins its response to a request that it does not know.
+const VERSIONS_DISAGREE: &str = "the hosts' lifeboat versions disagree about checks";
 
 /// The part of a hypervisor that checks need.
 pub(crate) trait Driver: Send + Sync + 'static {
     fn checks(&self) -> Option<&dyn Preflight>;
+
+    fn policies(&self) -> Option<&Policies> {
+        None
+    }
 }
 
-impl Driver for Arc<dyn Hypervisor> {
+impl Driver for Policies {
     fn checks(&self) -> Option<&dyn Preflight> {
-        self.preflight()
+        self.hypervisor.preflight()
+    }
+
+    fn policies(&self) -> Option<&Policies> {
+        Some(self)
     }
 }
 
@@ -50,10 +68,14 @@ enum Request {
     Assess(Requirements),
     /// To any host, with the peers that it must reach. Response: a list of [`Finding`].
     Host { peers: Vec<String> },
+    /// To the VMs' host. Response: a [`StoredPolicy`] for each VM that it has, by id.
+    Policies { vms: Vec<VmId> },
+    /// To the VM's host. Response: [`StoredPolicy`].
+    ChangePolicy { vm: VmId, change: PolicyChange },
 }
 
 pub(crate) struct Checker {
-    config: Arc<Config>,
+    config: RwLock<Arc<Config>>,
     driver: Box<dyn Driver>,
     rpc: Rpc,
     driver_calls: Semaphore,
@@ -70,13 +92,22 @@ impl Checker {
         results: UnboundedSender<(VmId, Answers)>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            config,
+            config: RwLock::new(config),
             driver: Box::new(driver),
             rpc: Rpc::new(send),
             driver_calls: Semaphore::new(DRIVER_CALLS),
             open_vms: Semaphore::new(OPEN_VMS),
             results,
         })
+    }
+
+    /// Later checks use the hosts and addresses of `config`.
+    pub(crate) fn reconfigure(&self, config: Arc<Config>) {
+        *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+    }
+
+    fn config(&self) -> Arc<Config> {
+        Arc::clone(&self.config.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Checks a VM of `source` against the hosts `to`.
@@ -87,7 +118,7 @@ impl Checker {
         to: &[String],
         deadline: Instant,
     ) -> Answers {
-        if source == self.config.name {
+        if source == self.config().name {
             return self.own_vm(vm, to, deadline).await;
         }
         match self.call(source, &Request::Vm { vm, to: to.to_vec() }, deadline).await {
@@ -103,12 +134,61 @@ impl Checker {
         peers: Vec<String>,
         deadline: Instant,
     ) -> Result<Vec<Finding>, String> {
-        let mut findings = match host == self.config.name {
+        let mut findings = match host == self.config().name {
             true => self.own_host(&peers, deadline).await?,
             false => self.call(host, &Request::Host { peers }, deadline).await?,
         };
         make_legible(&mut findings);
         Ok(findings)
+    }
+
+    /// Reads the policies of those of `vms` that `host` has.
+    pub(crate) async fn policies(
+        &self,
+        host: &str,
+        vms: Vec<VmId>,
+        deadline: Instant,
+    ) -> Result<BTreeMap<VmId, StoredPolicy>, String> {
+        self.policy_call(host, &Request::Policies { vms }, "try again", deadline).await
+    }
+
+    /// Changes the policy of a VM of `host`, and returns what is stored then.
+    pub(crate) async fn change_policy(
+        &self,
+        host: &str,
+        vm: VmId,
+        change: PolicyChange,
+        deadline: Instant,
+    ) -> Result<StoredPolicy, String> {
+        let advice = "run `lifeboat policy` to see whether the change was stored";
+        self.policy_call(host, &Request::ChangePolicy { vm, change }, advice, deadline).await
+    }
+
+    /// `advice`: what to do if no answer comes.
+    async fn policy_call<T: DeserializeOwned>(
+        &self,
+        host: &str,
+        request: &Request,
+        advice: &str,
+        deadline: Instant,
+    ) -> Result<T, String> {
+        let body = to_json(request)?;
+        let response = match host == self.config().name {
+            true => Ok(self.serve(body, deadline).await.map_err(|why| legible::name(&why))),
+            false => self.rpc.exchange(host, body, deadline).await,
+        };
+        match response {
+            Ok(Ok(response)) => from_json(response),
+            Ok(Err(why)) if why.starts_with(VERSIONS_DISAGREE) => Err(problem!(
+                VersionIncompatible,
+                "{host} runs an older lifeboat; upgrade it, or use `virsh metadata` there"
+            )),
+            Ok(Err(why)) => Err(why),
+            Err(_) => Err(problem!(
+                HostUnreachable,
+                "{host} does not answer: it is unreachable or runs an older lifeboat; {advice}"
+            )),
+        }
     }
 
     /// Takes in a peer's message. Requests are served in the background.
@@ -125,19 +205,28 @@ impl Checker {
     async fn serve(&self, body: Value, deadline: Instant) -> Result<Value, String> {
         match from_json(body)? {
             Request::Vm { vm, mut to } => {
-                to.retain(|host| self.config.node(host).is_some());
+                to.retain(|host| self.config().node(host).is_some());
                 to_json(&self.own_vm(vm, &to, deadline).await)
             }
             Request::Assess(requirements) => {
                 to_json(&self.in_driver(self.preflight()?.assess(requirements), deadline).await?)
             }
             Request::Host { peers } => to_json(&self.own_host(&peers, deadline).await?),
+            Request::Policies { vms } => to_json(&self.own_policies()?.read(&vms).await?),
+            Request::ChangePolicy { vm, change } => {
+                to_json(&self.own_policies()?.change(vm, &change).await?)
+            }
         }
     }
 
+    fn own_policies(&self) -> Result<&Policies, String> {
+        self.driver.policies().ok_or_else(|| "its hypervisor stores no policies".to_owned())
+    }
+
     async fn own_host(&self, peers: &[String], deadline: Instant) -> Result<Vec<Finding>, String> {
+        let config = self.config();
         let mut findings =
-            ports::check(self.config.other_nodes().filter(|node| peers.contains(&node.name))).await;
+            ports::check(config.other_nodes().filter(|node| peers.contains(&node.name))).await;
         if let Some(preflight) = self.driver.checks() {
             findings.extend(
                 self.in_driver(async { Ok(preflight.check_host().await) }, deadline).await?,
@@ -195,7 +284,7 @@ impl Checker {
     ) -> Result<T, String> {
         let in_turn = async {
             let _turn = self.driver_calls.acquire().await;
-            work.await.map_err(|error| format!("on {}, {error}", self.config.name))
+            work.await.map_err(|error| format!("on {}, {error}", self.config().name))
         };
         timeout_at(deadline, in_turn).await.map_err(|_| self.late())?
     }
@@ -203,11 +292,11 @@ impl Checker {
     fn preflight(&self) -> Result<&dyn Preflight, String> {
         self.driver
             .checks()
-            .ok_or_else(|| format!("the hypervisor of {} has no checks", self.config.name))
+            .ok_or_else(|| format!("the hypervisor of {} has no checks", self.config().name))
     }
 
     fn late(&self) -> String {
-        format!("{} did not finish the check in time", self.config.name)
+        format!("{} did not finish the check in time", self.config().name)
     }
 
     fn learn(&self, vm: VmId, answers: &Answers) {
@@ -227,9 +316,8 @@ fn to_json(value: &impl Serialize) -> Result<Value, String> {
 }
 
 fn from_json<T: DeserializeOwned>(value: Value) -> Result<T, String> {
-    serde_json::from_value(value).map_err(|error| {
-        legible::name(&format!("the hosts' lifeboat versions disagree about checks ({error})"))
-    })
+    serde_json::from_value(value)
+        .map_err(|error| legible::name(&format!("{VERSIONS_DISAGREE} ({error})")))
 }
 
 fn legible_answers(answers: Answers) -> Answers {
