@@ -212,6 +212,18 @@ impl Capacity {
         }
     }
 
+    /// Takes the limits of a newly `configured` link, and its first guess unless something has been measured.
+    pub(crate) fn reconfigure(&mut self, configured: Self) {
+        if self.epoch == 0 {
+            *self = configured;
+            return;
+        }
+        (self.ceiling, self.reserve_permille) = (configured.ceiling, configured.reserve_permille);
+        (self.first, self.is_untold) = (configured.first, configured.is_untold);
+        self.value = self.bounded(self.value);
+        self.tried_from = self.tried_from.filter(|proven| *proven < self.value);
+    }
+
     /// The estimate.
     pub fn value(&self) -> BytesPerSec {
         self.value

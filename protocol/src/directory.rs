@@ -1,7 +1,7 @@
 //! Who is who: the nodes, sites and links that the cluster file lists.
 //!
-//! A directory never changes once it is made, and its copies share one memory: a simulated cluster
-//! of thousands holds it once.
+//! A directory never changes once it is made; [`crate::Node::reconfigure`] replaces it. Its copies share
+//! one memory: a simulated cluster of thousands holds it once.
 
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 

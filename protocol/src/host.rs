@@ -62,6 +62,10 @@ impl Host {
 }
 
 impl Host {
+    pub(crate) fn reconfigure(&mut self, local: &Local) {
+        self.local = local.clone();
+    }
+
     /// Returns whether the change affects the schedule.
     pub(crate) fn set_sample(&mut self, sample: HostSample) -> bool {
         let part =

@@ -1,4 +1,4 @@
-//! What never changes while a daemon runs.
+//! This daemon's identity and configuration. Only the directory can change while it runs.
 
 use crate::{
     config::Config,

@@ -1,16 +1,24 @@
 //! Compares this host's member list and shared settings with those of the other hosts.
 
-use lifeboat_protocol::{Directory, Node};
+use std::sync::Arc;
+
+use lifeboat_protocol::{Directory, Node, codes::Code};
+use tracing::warn;
 
 use super::checks::Checks;
-use crate::config::Config;
+use crate::{config::Config, drivers::clock};
 
 /// Gives the protocol and the checks a configuration, at start and after each change.
 pub(super) fn apply(
-    _node: &mut Node,
-    _checks: &mut Checks,
-    _config: &std::sync::Arc<Config>,
-    _directory: Directory,
+    node: &mut Node,
+    checks: &mut Checks,
+    config: &Arc<Config>,
+    directory: Directory,
 ) {
-    _checks.reconfigure(_config);
+    match node.reconfigure(clock::now(), directory, Vec::new()) {
+        Ok(()) => checks.reconfigure(config),
+        Err(why) => {
+            warn!(code = Code::ConfigInvalid.name(), "the member list was not applied: {why}")
+        }
+    }
 }

@@ -45,7 +45,8 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 impl Bandwidth<'_, &mut State> {
     /// Starts or stops issuing when this host becomes a successor or stands down.
     pub(crate) fn update_issuers(&mut self) {
-        for link in self.cluster.stewards().links().collect::<Vec<_>>() {
+        let links = self.cluster.stewards().links().chain(self.state.issuers.keys().copied());
+        for link in links.collect::<Vec<_>>() {
             match (self.cluster.issues(self.local.me, link), self.state.issuers.contains_key(&link))
             {
                 (true, false) => {

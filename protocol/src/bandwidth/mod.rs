@@ -11,6 +11,7 @@ mod interfaces;
 pub(crate) mod issuing;
 pub(crate) mod order;
 pub(crate) mod paths;
+mod reconfigure;
 pub(crate) mod samples;
 pub(crate) mod sender;
 

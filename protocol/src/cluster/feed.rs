@@ -61,6 +61,14 @@ struct Stored {
     from: Daemon,
 }
 
+impl Stored {
+    fn aged(&self, now: Instant) -> Record {
+        let age =
+            Duration::from_millis(self.record.age_ms).saturating_add(now.since(self.stored_at));
+        Record { age_ms: milliseconds(age), ..self.record.clone() }
+    }
+}
+
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Feed {
     by_position: BTreeMap<u64, Stored>,
@@ -100,6 +108,28 @@ impl Feed {
         self.by_position.insert(self.end, Stored { record, stored_at: now, from });
     }
 
+    /// Removes the records of some hosts, and returns them in order, with their senders and their present ages.
+    pub(super) fn take(
+        &mut self,
+        now: Instant,
+        of: impl Fn(NodeId) -> bool,
+    ) -> Vec<(Daemon, Record)> {
+        self.positions.retain(|(host, _), _| !of(*host));
+        let taken = self.by_position.values().filter(|stored| of(stored.record.host));
+        let taken = taken.map(|stored| (stored.from, stored.aged(now))).collect();
+        self.by_position.retain(|_, stored| !of(stored.record.host));
+        taken
+    }
+
+    /// Drops the oldest records beyond `most`.
+    pub(super) fn truncate(&mut self, most: usize) {
+        while self.by_position.len() > most
+            && let Some((_, Stored { record, .. })) = self.by_position.pop_first()
+        {
+            self.positions.remove(&(record.host, record.slot));
+        }
+    }
+
     /// The next page for a reader, with the records of the hosts that it `wants`.
     pub(super) fn page(
         &self,
@@ -119,9 +149,7 @@ impl Feed {
             if bytes > PAGE_BYTES && !page.records.is_empty() {
                 return Page { through: position - 1, more: true, ..page };
             }
-            let age =
-                Duration::from_millis(record.age_ms).saturating_add(now.since(stored.stored_at));
-            page.records.push(Record { age_ms: milliseconds(age), ..record.clone() });
+            page.records.push(stored.aged(now));
         }
         page
     }

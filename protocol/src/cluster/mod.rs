@@ -23,6 +23,7 @@ use self::{
     stewards::Stewards,
 };
 use crate::{
+    directory::NodeEntry,
     effects::Effects,
     ids::{NodeId, SiteId},
     local::Local,
@@ -93,6 +94,22 @@ impl Cluster {
 }
 
 impl Cluster {
+    /// Takes a new directory. Returns the records that were set aside while their hosts were not listed.
+    pub(crate) fn reconfigure(&mut self, now: Instant, local: &Local) -> Vec<Update> {
+        let before = core::mem::replace(&mut self.local, local.clone()).directory;
+        self.stewards.reconfigure(&local.config, &local.directory);
+        self.rooms.clear();
+        for (node, peer) in self.membership.peers() {
+            if let Some(site) = local.directory.site_of(node) {
+                let host = &peer.heartbeat.host;
+                let room = host.takes_arrivals.then_some(host.memory_free);
+                self.rooms.entry(site).or_default().insert(node, room);
+            }
+        }
+        self.peers_are_stale = true;
+        self.replication.reconfigure(now, &local.config, &before, &local.directory)
+    }
+
     /// The number of the replication round that is due, if one is.
     pub(crate) fn due_round(&self, now: Instant) -> Option<u64> {
         self.replication.due_round(now)
@@ -156,13 +173,13 @@ impl Cluster {
             if liveness == Liveness::Dead && !self.membership.is_up(now, node) {
                 self.stewards.announced(node, &[]);
             }
-            let name = self.local.directory.name(node);
+            let Some(NodeEntry { name, .. }) = self.local.directory.node(node) else { continue };
             let text = match liveness {
                 Liveness::Alive if before == Some(Liveness::Suspected) => continue,
-                Liveness::Alive => Status::HostAlive { name: &name }.text(),
+                Liveness::Alive => Status::HostAlive { name }.text(),
                 Liveness::Suspected | Liveness::Unseen => continue,
-                Liveness::Dead => Status::HostUnreachable { name: &name }.text(),
-                Liveness::Left => Status::DaemonStopped { name: &name }.text(),
+                Liveness::Dead => Status::HostUnreachable { name }.text(),
+                Liveness::Left => Status::DaemonStopped { name }.text(),
             };
             fx.notice(NoticeKind::Member, text);
         }

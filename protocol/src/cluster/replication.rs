@@ -36,6 +36,8 @@ const ROUNDS_TO_SPREAD: u32 = 4;
 const WARY_FOR_ROUNDS: u32 = 120;
 /// Pause before the next page of a backlog is requested. With the page size it limits the rate to 1.3 Mbit/s.
 const NEXT_PAGE_AFTER: Duration = Duration::from_millis(100);
+/// Most records kept of hosts that are not listed: a status and an inventory for each of 2,048.
+const UNLISTED_RECORDS: usize = 4096;
 
 /// The round-trip times of links.
 pub(crate) type RoundTrips = Vec<(LinkId, Duration)>;
@@ -56,6 +58,14 @@ pub(crate) struct Update {
     /// When it was written, by this host's clock.
     pub(crate) written_at: Instant,
     pub(crate) report: Replicated,
+}
+
+impl Update {
+    fn new(now: Instant, record: &Record, report: Replicated) -> Self {
+        let age = nanoseconds(Duration::from_millis(record.age_ms));
+        // The default instant means "never".
+        Self { host: record.host, written_at: Instant(now.0.saturating_sub(age).max(1)), report }
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -95,6 +105,8 @@ pub(crate) struct Replication {
     incarnation: Incarnation,
     round: Duration,
     feed: Feed,
+    /// Records of hosts that are not listed here. Peers send a record once, and the host may be added later.
+    unlisted: Feed,
     routes: Routes,
     sessions: Map<NodeId, Session>,
     /// All hosts, by their replicated statuses.
@@ -119,6 +131,10 @@ pub(crate) fn is_batch(bytes: &[u8]) -> bool {
     bytes.first() == Some(&FORMAT)
 }
 
+fn round(config: &Config, directory: &Directory) -> Duration {
+    config.heartbeat * u32::try_from(directory.len().div_ceil(HOSTS_PER_ROUND)).unwrap_or(u32::MAX)
+}
+
 impl Replication {
     pub(crate) fn new(
         (me, site): (NodeId, SiteId),
@@ -126,13 +142,13 @@ impl Replication {
         config: &Config,
         directory: &Directory,
     ) -> Self {
-        let scale = u32::try_from(directory.len().div_ceil(HOSTS_PER_ROUND)).unwrap_or(u32::MAX);
-        let round = config.heartbeat * scale;
+        let round = round(config, directory);
         Self {
             me,
             incarnation,
             round,
             feed: Feed::new(config.planted(Bug::EndlessInventory)),
+            unlisted: Feed::default(),
             routes: Routes::new(me, site, directory.clone(), round * 5 / 2),
             sessions: Map::new(),
             members: Membership::new(me, incarnation, config),
@@ -142,6 +158,35 @@ impl Replication {
             exchange_at: None,
             subscribes: true,
         }
+    }
+
+    /// Takes a new directory, and returns the records of the hosts that it adds.
+    pub(crate) fn reconfigure(
+        &mut self,
+        now: Instant,
+        config: &Config,
+        before: &Directory,
+        directory: &Directory,
+    ) -> Vec<Update> {
+        self.round = round(config, directory);
+        self.routes.reconfigure(directory.clone(), self.round * 5 / 2);
+        // What a peer is sent depends on the sites. If a host has changed its site, everything is offered again.
+        let has_moved = before
+            .nodes()
+            .any(|(node, was)| directory.site_of(node).is_some_and(|site| site != was.site));
+        let is_listed = |host| directory.node(host).is_some();
+        for (from, record) in self.feed.take(now, |host| has_moved || !is_listed(host)) {
+            let feed = if is_listed(record.host) { &mut self.feed } else { &mut self.unlisted };
+            feed.insert(now, from, record);
+        }
+        let mut updates = Vec::new();
+        for (from, record) in self.unlisted.take(now, is_listed) {
+            if let Ok(report) = Replicated::read(&record) {
+                updates.push(Update::new(now, &record, report));
+                self.feed.insert(now, from, record);
+            }
+        }
+        updates
     }
 
     pub(crate) fn members(&self) -> &Membership {
@@ -260,10 +305,10 @@ impl Replication {
         let keeps = self.subscribes || self.is_root();
         let records = records.filter(|_| keeps);
         // Lists of hosts differ while a new host is being added.
-        let is_new = |one: &Record| {
-            one.host != self.me && self.routes.is_listed(one.host) && self.feed.accepts(one)
-        };
-        let read = records.filter(is_new).map(|one| Ok((Replicated::read(&one)?, one)));
+        let (records, unlisted): (Vec<_>, Vec<_>) =
+            records.partition(|one| self.routes.is_listed(one.host));
+        let is_new = |one: &Record| one.host != self.me && self.feed.accepts(one);
+        let read = records.into_iter().filter(is_new).map(|one| Ok((Replicated::read(&one)?, one)));
         let read: Vec<(Replicated, Record)> = read.collect::<Result<_, String>>()?;
 
         let session = self.sessions.entry(from).or_default();
@@ -284,12 +329,13 @@ impl Replication {
 
         let mut updates = Vec::with_capacity(read.len());
         for (report, record) in read {
-            let age = nanoseconds(Duration::from_millis(record.age_ms));
-            // The default instant means "never".
-            let written_at = Instant(now.0.saturating_sub(age).max(1));
-            updates.push(Update { host: record.host, written_at, report });
+            updates.push(Update::new(now, &record, report));
             self.feed.insert(now, (from, batch.incarnation), record);
         }
+        for record in unlisted {
+            self.unlisted.insert(now, (from, batch.incarnation), record);
+        }
+        self.unlisted.truncate(UNLISTED_RECORDS);
         if batch.kind != Kind::Reply {
             outputs.push(self.batch(now, from, Kind::Reply, batch.kind == Kind::Exchange));
         } else if self.routes.answered(now, from) || has_backlog {

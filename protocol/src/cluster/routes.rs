@@ -40,6 +40,21 @@ impl Routes {
         Self { me, site, directory, timeout, by_site: Map::new() }
     }
 
+    /// Keeps the partners that this host may still follow, at their new ranks.
+    pub(super) fn reconfigure(&mut self, directory: Directory, timeout: Duration) {
+        let before = core::mem::replace(&mut self.directory, directory);
+        self.timeout = timeout;
+        for (site, route) in self.by_site.iter_mut() {
+            let Some((rank, at)) = route.partner else { continue };
+            let partner = before.stewards(*site, usize::MAX)[rank];
+            let mut candidates = candidates(&self.directory, *site, self.me).iter();
+            *route = Route {
+                partner: candidates.position(|node| *node == partner).map(|rank| (rank, at)),
+                probed: 0,
+            };
+        }
+    }
+
     /// Starts a round: gives up silent partners, and returns the hosts to probe.
     pub(super) fn probes(&mut self, now: Instant) -> Vec<NodeId> {
         let timeout = self.timeout;

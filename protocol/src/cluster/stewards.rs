@@ -60,6 +60,18 @@ impl Stewards {
         }
     }
 
+    /// Derives the stewards anew. Successors remain.
+    pub(crate) fn reconfigure(&mut self, config: &Config, directory: &Directory) {
+        let before = core::mem::replace(self, Self::new((self.me, self.site), config, directory));
+        (self.root_since, self.is_successor) = (before.root_since, before.is_successor);
+        for node in before.issuers.values().flatten() {
+            if !before.is_steward(*node) && !self.is_steward(*node) {
+                let is_me = *node == self.me;
+                self.set(*node, |link| is_me || before.issuers(link).contains(node));
+            }
+        }
+    }
+
     /// A site's stewards, alive or not.
     pub(crate) fn of(&self, site: SiteId) -> &[NodeId] {
         self.directory.stewards(site, self.per_site)
@@ -93,7 +105,8 @@ impl Stewards {
             return false;
         }
         self.is_successor = is_successor;
-        self.set(self.me, |_| is_successor)
+        // A successor may have become a steward.
+        self.is_steward(self.me) || self.set(self.me, |_| is_successor)
     }
 
     /// Notes the tables in a host's newest heartbeat or status. Returns whether the issuers have changed.

@@ -3,6 +3,7 @@
 use alloc::{
     string::{String, ToString},
     sync::Arc,
+    vec::Vec,
 };
 use core::time::Duration;
 
@@ -126,6 +127,10 @@ impl Node {
                 return self.local.reject(from, Rejection::Malformed { error: &error }, fx);
             }
         };
+        self.take_updates(now, updates, fx);
+    }
+
+    pub(super) fn take_updates(&mut self, now: Instant, updates: Vec<Update>, fx: &mut Effects) {
         for Update { host, written_at, report } in updates {
             match report {
                 Replicated::Inventory(part) => {

@@ -10,6 +10,7 @@ mod api;
 mod inputs;
 mod messages;
 mod pace;
+mod reconfigure;
 mod step;
 mod wiring;
 

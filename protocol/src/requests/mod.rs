@@ -49,6 +49,10 @@ impl Requests {
         }
     }
 
+    pub(crate) fn reconfigure(&mut self, local: &Local) {
+        self.local = local.clone();
+    }
+
     pub(crate) fn evacuations(&self) -> &Evacuations {
         &self.evacuations
     }

@@ -21,6 +21,7 @@ texts! {
     NoDestination => "no destination given: name at least one site",
     DeadlinePast => "the deadline is already past",
     NotListed => "this node is not listed in the cluster file",
+    SiteChanged => "this node is now listed in another site: restart its daemon",
     RecordMismatch => "a journal record does not match its key",
     UnreadableRecord { error: &'a str } => "the journal has an unreadable record: {error}",
     DestinationIsSource { name: &'a str } =>
