@@ -74,6 +74,7 @@ pub mod plan {
 /// What a node knows, for operators, metrics and checkers.
 pub mod view {
     pub use crate::{
+        cluster::agreement::{Difference, settings::Mismatch},
         due::Way,
         inventory::duplicates::runs_twice,
         migration::local_vms::ended_on_its_way,

@@ -100,7 +100,7 @@ pub struct Heartbeat {
     pub number: u64,
     /// The speaker stops on purpose after this.
     pub leaving: bool,
-    /// What it last heard of the others.
+    /// What it last heard of the others. Echoes of node 0 describe its configuration instead.
     pub echoes: Vec<Echo>,
     /// Its host.
     pub host: HostReport,

@@ -76,6 +76,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     decode_as(VERSION, bytes)
 }
 
+/// Decodes the value with which `bytes` begin, and ignores the rest.
+pub(crate) fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let body = bytes.strip_prefix(&[VERSION])?;
+    bincode::serde::decode_from_slice(body, codec()).ok().map(|(value, _)| value)
+}
+
 /// Like [`decode`], with the given version byte.
 pub(crate) fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8]) -> Result<T, DecodeError> {
     if bytes.len() > LIMIT {

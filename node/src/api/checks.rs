@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lifeboat_hypervisor::preflight::{Assessment, FileDecision, Finding};
 use serde::{Deserialize, Serialize};
 
-use crate::api::{PlanInfo, PlannedVmInfo, Terms};
+use crate::api::{PlanInfo, PlannedVmInfo, Terms, peer_data::DifferenceInfo};
 
 /// By destination host: its assessment of one VM, or why there is none.
 type Answers = BTreeMap<String, Result<Assessment, String>>;
@@ -34,6 +34,9 @@ pub(crate) struct CheckedPlan {
     /// By VM id, then by destination host. Absent if the hypervisor has no checks; VMs under way are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) checks: Option<BTreeMap<String, BTreeMap<String, Check>>>,
+    /// Filled in by the command, from the daemon's status.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) differences: Vec<DifferenceInfo>,
 }
 
 /// One VM checked against one destination.
@@ -50,7 +53,7 @@ impl CheckedPlan {
     /// `answers`: by VM id.
     pub(crate) fn new(plan: PlanInfo, mut answers: BTreeMap<String, Answers>) -> Self {
         let of_vm = |vm: &PlannedVmInfo| Some((vm.id.clone(), checks(vm, answers.remove(&vm.id)?)));
-        Self { checks: Some(plan.vms.iter().filter_map(of_vm).collect()), plan }
+        Self { checks: Some(plan.vms.iter().filter_map(of_vm).collect()), plan, ..Self::default() }
     }
 
     /// The VM's checks, by destination.

@@ -25,4 +25,21 @@ pub(crate) struct PeerData {
     pub(crate) daemon_problems: Vec<String>,
     /// The hosts that share no wire version with this one, and the newest version of each.
     pub(crate) incompatible_wire_versions: BTreeMap<String, u8>,
+    /// The hosts whose member lists or shared settings differ from this one's.
+    pub(crate) differences: Vec<DifferenceInfo>,
+    /// A problem for each unlisted key that has lately tried to connect.
+    pub(crate) refused_keys: Vec<String>,
+}
+
+/// Hosts that agree with each other and differ from this one.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DifferenceInfo {
+    pub(crate) hosts: Vec<String>,
+    /// Whether it has outlasted the time in which a change spreads.
+    pub(crate) lasting: bool,
+    /// One clause for each host or setting that differs.
+    pub(crate) details: Vec<String>,
+    /// Whether more may differ.
+    pub(crate) partial: bool,
 }

@@ -11,6 +11,7 @@ use super::args::DoctorArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
+use super::status::differences;
 use crate::api::Terms;
 use crate::api::diagnosis::{Diagnosis, HostHealth};
 use crate::config::{Config, DEFAULT_PATH, HypervisorKind};
@@ -23,7 +24,12 @@ const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/virtqemud-sock", "/run/libvirt
 
 pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), Failure> {
     let request = CheckRequest::Doctor(Terms { from: args.from, to: args.to, deadline_ms: None });
-    let diagnosis = match Daemon::find(&args.client, config)?.check(&request).await {
+    let daemon = Daemon::find(&args.client, config)?;
+    let answer = async {
+        let all = differences::settled(&daemon).await?;
+        Ok(differences::diagnose(daemon.check(&request).await?, &all))
+    };
+    let diagnosis = match answer.await {
         Err(Failure::Client(ClientError::NotRunning(socket))) => {
             // The default configuration says nothing about a daemon at another socket.
             let default = args.client.socket.is_none().then_some(Path::new(DEFAULT_PATH));

@@ -9,6 +9,7 @@ use super::failure::Failure;
 use super::follow::{self, Interrupt};
 use super::output::{ask, can_ask, print, print_json_line, remark};
 use super::plan;
+use super::status::differences;
 use crate::api::checks::CheckedPlan;
 use crate::api::{PlanInfo, Request, Started};
 use crate::render::words;
@@ -37,7 +38,7 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
             )));
         }
     }
-    let interrupt = Interrupt::catch()?;
+    let mut interrupt = Interrupt::catch()?;
     let started: Started = daemon.ask(&Request::Evacuate(args.terms.terms())).await?;
     match &plan {
         Ok(plan) => remarks(plan, &started).iter().for_each(|text| remark(text)),
@@ -58,12 +59,17 @@ pub(super) async fn run(daemon: &Daemon, args: &EvacuateArgs) -> Result<(), Fail
              cancel {id}` ends it."
         ))?;
     }
-    Ok(())
+    let all = tokio::select! {
+        all = differences::settled(daemon) => all?,
+        () = interrupt.came() => differences::current(daemon).await?,
+    };
+    differences::refuse(&all, &format!("evacuation {id} has started but may leave VMs behind"))
 }
 
 async fn show_plan(daemon: &Daemon, args: &EvacuateArgs) -> Result<PlanInfo, Failure> {
     // The quick plan: a slow host must not delay an evacuation.
-    let plan: CheckedPlan = daemon.ask(&Request::Plan(args.terms.terms())).await?;
+    let mut plan: CheckedPlan = daemon.ask(&Request::Plan(args.terms.terms())).await?;
+    plan.differences = differences::current(daemon).await?;
     if args.client.json {
         print_json_line(&json!({ "plan": plan::json(&plan) }))?;
     } else {

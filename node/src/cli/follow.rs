@@ -15,8 +15,9 @@ use super::display::Display;
 use super::failure::Failure;
 use super::output::{print, print_json_line, remark};
 use super::report::summary;
+use super::status::differences;
 use super::tracker::{Tracker, Verdict};
-use crate::api::{EvacuationInfo, Report, Request};
+use crate::api::{EvacuationInfo, Report, Request, peer_data::DifferenceInfo};
 use crate::control::ClientError;
 use crate::render::words;
 
@@ -39,7 +40,7 @@ impl Interrupt {
         Ok(Self { signal })
     }
 
-    async fn came(&mut self) {
+    pub(super) async fn came(&mut self) {
         if self.signal.recv().await.is_none() {
             std::future::pending::<()>().await;
         }
@@ -48,7 +49,7 @@ impl Interrupt {
 
 /// How the following ended.
 enum End {
-    Over { report: Box<Report>, verdict: Verdict },
+    Over { report: Box<Report>, verdict: Verdict, differences: Vec<DifferenceInfo> },
     Interrupted,
 }
 
@@ -70,7 +71,7 @@ pub(super) async fn to_the_end(
             remark(&format!("No longer following: {}", goes_on(id)));
             Ok(())
         }
-        End::Over { report, verdict } => {
+        End::Over { report, verdict, differences } => {
             if json {
                 print_json_line(&json!({ "report": super::report::json(&report) }))?;
             } else {
@@ -85,7 +86,10 @@ pub(super) async fn to_the_end(
             if report.evacuation.state == "done" {
                 remark(&stays_empty(&report.evacuation));
             }
-            conclude(&report.evacuation, verdict)
+            conclude(&report.evacuation, verdict).inspect_err(|_| {
+                differences::problems(&differences).for_each(|text| remark(&format!("! {text}")));
+            })?;
+            differences::refuse(&differences, "VMs may have been left behind")
         }
     }
 }
@@ -172,7 +176,8 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                 }
                 display.progress(&report);
                 if verdict != Verdict::GoesOn {
-                    return Ok(End::Over { report: Box::new(report), verdict });
+                    let differences = differences::settled(daemon).await?;
+                    return Ok(End::Over { report: Box::new(report), verdict, differences });
                 }
             }
             // A daemon that was restarted hears of the evacuation again, too.

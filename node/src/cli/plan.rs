@@ -10,6 +10,7 @@ use super::args::PlanArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
+use super::status::differences;
 use crate::api::checks::{CheckRequest, CheckedPlan};
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
 use crate::control::ClientError;
@@ -20,18 +21,22 @@ use crate::units::format_duration;
 
 /// Asks and prints.
 pub(super) async fn run(daemon: &Daemon, args: &PlanArgs) -> Result<(), Failure> {
-    let plan: CheckedPlan = match daemon.check(&CheckRequest::FullPlan(args.terms.terms())).await {
-        // An older daemon does not know that request.
-        Err(Failure::Client(ClientError::Refused(_))) => {
-            daemon.ask(&Request::Plan(args.terms.terms())).await?
-        }
-        answer => answer?,
-    };
+    let differences = differences::settled(daemon).await?;
+    let mut plan: CheckedPlan =
+        match daemon.check(&CheckRequest::FullPlan(args.terms.terms())).await {
+            // An older daemon does not know that request.
+            Err(Failure::Client(ClientError::Refused(_))) => {
+                daemon.ask(&Request::Plan(args.terms.terms())).await?
+            }
+            answer => answer?,
+        };
+    plan.differences = differences;
     if args.client.json {
         print_json(&json(&plan))
     } else {
         print(&render(&plan, args.terms.deadline))
-    }
+    }?;
+    differences::refuse(&plan.differences, "this plan may be wrong or incomplete")
 }
 
 /// The plan as text, its totals last.
@@ -68,7 +73,8 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     if !unchecked.is_empty() {
         let _ = writeln!(out, "NOT CHECKED, so the destination may still refuse them\n{unchecked}");
     }
-    for problem in unseen_hosts(plan) {
+    for problem in unseen_hosts(plan).into_iter().chain(differences::problems(&checked.differences))
+    {
         let _ = write!(out, "! {problem}\n\n");
     }
     let confirmed = checked.checks.is_some() && unchecked.is_empty();
@@ -79,6 +85,7 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
 /// The plan with its problem codes.
 pub(super) fn json(checked: &CheckedPlan) -> serde_json::Value {
     let mut problems = unseen_hosts(&checked.plan);
+    problems.extend(differences::problems(&checked.differences));
     problems.extend(checked.plan.vms.iter().filter(|vm| vm.late).map(|vm| {
         problem!(DeadlineAtRisk, "{} would be late; shut down or reprioritise VMs", vm.name)
     }));
@@ -200,7 +207,7 @@ mod tests {
     use lifeboat_hypervisor::preflight::{Assessment, Finding};
 
     fn render(plan: &PlanInfo, deadline: Option<Duration>) -> String {
-        super::render(&CheckedPlan { plan: plan.clone(), checks: None }, deadline)
+        super::render(&CheckedPlan { plan: plan.clone(), ..CheckedPlan::default() }, deadline)
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `lifeboat status`: what is wrong, hosts, links, evacuations.
 
+pub(super) mod differences;
+
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
@@ -129,6 +131,8 @@ pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
         ));
     }
     problems.extend(peers.daemon_problems.iter().cloned());
+    problems.extend(differences::problems(&peers.differences));
+    problems.extend(peers.refused_keys.iter().cloned());
     for host in status.hosts.iter().filter(|host| host.name != *own) {
         match host.state.as_str() {
             "alive" => {}
@@ -592,6 +596,7 @@ mod tests {
         let peers = PeerData {
             data_age_ms: [("b1".to_owned(), 120_000)].into(),
             incompatible_wire_versions: [("b1".to_owned(), 13)].into(),
+            ..PeerData::default()
         };
         let [problem] = &problems(&status, &peers)[..] else { panic!("one problem is expected") };
         assert!(

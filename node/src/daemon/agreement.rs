@@ -1,12 +1,29 @@
 //! Compares this host's member list and shared settings with those of the other hosts.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc, time::SystemTime};
 
-use lifeboat_protocol::{Directory, Node, codes::Code};
+use lifeboat_protocol::{
+    Directory, Node,
+    codes::Code,
+    directory::DEFAULT_RESERVE_PERMILLE,
+    view::{Difference, Mismatch},
+};
 use tracing::warn;
 
 use super::checks::Checks;
-use crate::{config::Config, drivers::clock};
+use crate::{
+    api::{EventInfo, peer_data::DifferenceInfo},
+    config::Config,
+    drivers::clock,
+    legible,
+};
+
+/// The start of the setting that holds a host's key.
+const KEY_OF: &str = "key of ";
+/// How long a refused key is shown. A host that keeps trying is refused more often than this.
+const REFUSED_SHOWN_SECS: u64 = 120;
+/// Most refusals shown.
+const REFUSED_SHOWN: usize = 5;
 
 /// Gives the protocol and the checks a configuration, at start and after each change.
 pub(super) fn apply(
@@ -15,10 +32,87 @@ pub(super) fn apply(
     config: &Arc<Config>,
     directory: Directory,
 ) {
-    match node.reconfigure(clock::now(), directory, Vec::new()) {
+    let shared = shared_settings(config, &directory);
+    match node.reconfigure(clock::now(), directory, shared) {
         Ok(()) => checks.reconfigure(config),
         Err(why) => {
             warn!(code = Code::ConfigInvalid.name(), "the member list was not applied: {why}")
         }
     }
+}
+
+/// What must be equal on all hosts besides their names and sites. Hosts compare these texts, so a change of their
+/// form makes two versions differ. A link with defaults equals one that is not configured.
+fn shared_settings(config: &Config, directory: &Directory) -> Vec<(String, String)> {
+    let (timing, hypervisor) = (config.timing, &config.hypervisor);
+    let mut all = vec![
+        ("heartbeat".to_owned(), format!("{}ms", timing.heartbeat.as_millis())),
+        ("dead_after".to_owned(), format!("{}ms", timing.dead_after.as_millis())),
+        ("lease".to_owned(), format!("{}ms", timing.lease.as_millis())),
+        ("copy_storage".to_owned(), hypervisor.copy_storage.to_string()),
+        ("direct".to_owned(), hypervisor.direct.to_string()),
+    ];
+    let keys = config.nodes.iter().map(|it| (format!("{KEY_OF}{}", it.name), it.peer.to_string()));
+    all.extend(keys);
+    for (_, link) in directory.links() {
+        let name = &link.name;
+        if link.to.len() > 1 {
+            all.push((format!("link {name}"), "configured".to_owned()));
+        }
+        if let Some(ceiling) = link.ceiling {
+            let mbit = ceiling.0 as f64 / 125_000.0;
+            all.push((format!("ceiling of link {name}"), format!("{mbit}Mbit/s")));
+        }
+        if link.reserve_permille != DEFAULT_RESERVE_PERMILLE {
+            let percent = f64::from(link.reserve_permille) / 10.0;
+            all.push((format!("reserve of link {name}"), format!("{percent}%")));
+        }
+    }
+    all
+}
+
+/// The hosts that differ from this one.
+pub(super) fn differences(node: &Node) -> Vec<DifferenceInfo> {
+    let me = node.directory().name(node.id());
+    let info = |Difference { hosts, is_lasting, mismatches, is_partial, .. }| {
+        let mut hosts: Vec<String> = hosts.iter().map(|id| node.directory().name(*id)).collect();
+        hosts.sort();
+        let other = hosts.first().map_or("", String::as_str);
+        let details = mismatches.iter().filter_map(|one| describe(one, &me, other));
+        let details = details.map(|text| legible::name(&text)).collect();
+        DifferenceInfo { hosts, lasting: is_lasting, details, partial: is_partial }
+    };
+    node.differences(clock::now()).into_iter().map(info).collect()
+}
+
+/// `None` for the key of a host that only one side lists.
+fn describe(mismatch: &Mismatch, me: &str, them: &str) -> Option<String> {
+    let Mismatch { name, own, other, .. } = mismatch;
+    Some(match (name.strip_prefix("host "), own.as_deref(), other.as_deref()) {
+        (Some(host), Some(own), Some(other)) => {
+            format!("{host} is in site {other} on {them} and in site {own} on {me}")
+        }
+        (Some(host), Some(_), None) => format!("{host} is listed on {me} but not on {them}"),
+        (Some(host), None, _) => format!("{host} is listed on {them} but not on {me}"),
+        (None, None, _) | (None, _, None) if name.starts_with(KEY_OF) => return None,
+        (None, own, other) => {
+            let [own, other] = [own, other].map(|value| value.unwrap_or("not set"));
+            format!("{name} is {other} on {them} and {own} on {me}")
+        }
+    })
+}
+
+/// The newest refusal of each key that has been refused lately and is still not listed.
+pub(super) fn refused_keys(events: &[EventInfo], config: &Config) -> Vec<String> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let recent = events.iter().rev().take_while(|it| it.unix_seconds + REFUSED_SHOWN_SECS >= now);
+    let mut seen = BTreeSet::new();
+    let refused = recent.filter(|event| {
+        let key = || event.text.split([' ', ',', ';']).find_map(|word| word.parse().ok());
+        Code::of(&event.text) == Some(Code::UnknownPeer)
+            && key().is_some_and(|key: libp2p::PeerId| {
+                seen.insert(key) && config.nodes.iter().all(|node| node.peer != key)
+            })
+    });
+    refused.take(REFUSED_SHOWN).map(|event| event.text.clone()).collect()
 }

@@ -13,6 +13,7 @@ use lifeboat_protocol::{
 use tracing::trace;
 
 use super::{
+    agreement,
     checks::{Checks, Purpose},
     events::EventLog,
     ids,
@@ -213,6 +214,8 @@ impl Handler<'_> {
             data_age_ms: ages.collect(),
             daemon_problems: self.problems.clone(),
             incompatible_wire_versions: self.transport.incompatible_peers(),
+            differences: agreement::differences(self.node),
+            refused_keys: agreement::refused_keys(&self.events.past(), self.config),
         }
     }
 

@@ -148,7 +148,9 @@ fn vm_checks(node: &Node, terms: &Terms) -> Vec<VmCheck> {
 }
 
 fn with_checks(node: &Node, plan: Plan, checks: Option<Vec<VmCheck>>) -> CheckedPlan {
-    let Some(checks) = checks else { return CheckedPlan { plan: plan_info(plan), checks: None } };
+    let Some(checks) = checks else {
+        return CheckedPlan { plan: plan_info(plan), ..CheckedPlan::default() };
+    };
     let mut found: BTreeMap<VmId, Answers> =
         checks.into_iter().map(|one| (one.vm, one.answers)).collect();
     let moving = under_way(node);

@@ -29,7 +29,8 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
             let lead = self.cluster.coordinator(now, *link)?;
             let first =
                 slices::issuer_of(*link, 0, self.cluster.stewards().issuers(*link).iter().copied());
-            (first != Some(lead)).then_some((*link, lead))
+            // By another list, even the first may not be the coordinator.
+            (first != Some(lead) || self.cluster.lists_differ(now)).then_some((*link, lead))
         };
         self.state.holders.keys().filter_map(other).collect()
     }

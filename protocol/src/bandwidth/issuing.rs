@@ -19,6 +19,11 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         self.state.issuers.values().map(|issuer| issuer.table()).cloned().collect()
     }
 
+    /// Whether this host issues the tokens of any link.
+    pub(crate) fn is_issuer(&self) -> bool {
+        !self.state.issuers.is_empty() && !self.has_left
+    }
+
     /// This host's tables, reduced to one recipient's entries.
     pub(crate) fn tables_for(&self, to: NodeId, site: SiteId) -> Vec<Table> {
         let mut tables = Vec::new();
@@ -76,6 +81,7 @@ impl Bandwidth<'_, &mut State> {
             let before = issuer.tokens();
             let receivers = self.cluster.stewards().issuers(*link);
             if !has_left {
+                issuer.share_with(self.cluster.announced_issuers(now, *link));
                 issuer.update_claims(now, self.local.me, receivers, self.cluster.membership());
             }
             if issuer.tokens() != before {

@@ -69,6 +69,7 @@ impl Cluster {
             self.rooms.entry(site).or_default().insert(from, room(&heartbeat.host));
         }
         self.peers_are_stale |= self.stewards.announced(from, &heartbeat.tables);
+        self.read_extension(now, now, from, heartbeat);
         let is_news = !was_alive || before.is_none_or(|before| is_news(&before, heartbeat));
         Ok(Received { is_news, round_trip })
     }

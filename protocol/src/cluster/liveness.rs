@@ -123,6 +123,7 @@ impl Cluster {
         let sends =
             self.local.directory.link(link).is_some_and(|entry| entry.from == self.local.site);
         let leads = |node: &NodeId| match self.membership.up_peer(now, *node) {
+            Some(_) if self.declines_to_issue(*node) => false,
             Some(peer) => {
                 !sends
                     || now.since(peer.echoed_at())

@@ -3,10 +3,12 @@
 //! Each host writes its own records: a status and an inventory. [`replication`] copies them along a tree, so that they
 //! cross the WAN once per pair of sites. [`routes`] chooses the tree, and [`feed`] stores the records.
 //! [`heartbeats`] go only to the hosts that need them, and [`stewards`] knows who issues a link's tokens.
+//! [`agreement`] compares the hosts' configurations.
 //!
 //! Invariant: replicated state feeds views, placement and the duplicate-VM guards. It never extends a lease or validates
 //! a commit; those rest on first-hand heartbeats alone.
 
+pub(crate) mod agreement;
 pub(crate) mod audience;
 pub(crate) mod feed;
 pub(crate) mod heartbeats;
@@ -18,6 +20,7 @@ pub(crate) mod stewards;
 use alloc::{string::String, sync::Arc, vec::Vec};
 
 use self::{
+    agreement::Agreement,
     audience::Audience,
     replication::{Replicated, Replication, Update},
     stewards::Stewards,
@@ -46,6 +49,8 @@ pub(crate) struct Cluster {
     replication: Replication,
     stewards: Stewards,
     audience: Audience,
+    /// `None` until [`crate::Node::reconfigure`] is first called.
+    agreement: Option<Agreement>,
     /// The other ends of this host's migrations, and since when.
     partners: Map<NodeId, Instant>,
     /// The free memory of the hosts in `membership` by site; `None` if a host accepts no VMs.
@@ -66,6 +71,7 @@ impl Cluster {
             replication: Replication::new((*me, *site), *incarnation, config, directory),
             stewards: Stewards::new((*me, *site), config, directory),
             audience: Audience::new(config.urgent_spacing),
+            agreement: None,
             partners: Map::new(),
             rooms: Map::new(),
             heartbeat_number: 0,
@@ -154,7 +160,8 @@ impl Cluster {
         if !self.membership.is_up(now, host) {
             self.stewards.announced(host, &status.tables);
         }
-        self.replication.note_status(host, written_at, status);
+        self.replication.note_status(host, written_at, Arc::clone(&status));
+        self.read_extension(now, written_at, host, &status);
     }
 
     pub(crate) fn unsubscribe(&mut self) {

@@ -207,7 +207,7 @@ impl Replication {
     ) {
         let before =
             self.members.peer(host).filter(|it| it.heartbeat.incarnation == status.incarnation);
-        let spread = self.round * ROUNDS_TO_SPREAD;
+        let spread = self.spread();
         let gap = before.map_or(Duration::ZERO, |peer| written_at.since(peer.heard_at));
         // A longer gap is an outage, which says nothing about congestion.
         if (spread..spread * 3).contains(&gap) {
@@ -216,6 +216,11 @@ impl Replication {
         let interval = if written_at < self.wary_until { spread * 2 } else { spread };
         // The feed has dropped outdated versions already.
         let _ = self.members.heard_every(written_at, host, status, interval);
+    }
+
+    /// How long a status may need to reach every host.
+    pub(crate) fn spread(&self) -> Duration {
+        self.round * ROUNDS_TO_SPREAD
     }
 
     /// Whether no better-ranked host of this site answers.

@@ -94,7 +94,11 @@ impl Migrations<'_, &mut State> {
         if departure.phase != Phase::Reserved || self.host.is_stopping() {
             return false;
         }
-        if self.cluster.is_overdue(now, departure.to) {
+        if self.cluster.denies_site(departure.to) {
+            self.release(now, contender.vm.vm, fx);
+            return false;
+        }
+        if self.cluster.is_overdue(now, departure.to) || !self.cluster.confirms_site(departure.to) {
             return false;
         }
         let (link, evacuation) = (departure.link, departure.evacuation);

@@ -40,7 +40,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             for (node, advised) in
                 known.chain(advised.map(|room| (room.node, Some(room.memory_free))))
             {
-                if self.local.directory.site_of(node) != Some(*site) {
+                if self.local.directory.site_of(node) != Some(*site)
+                    || self.cluster.denies_site(node)
+                {
                     continue;
                 }
                 let free = match self

@@ -9,7 +9,10 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
-    cluster::replication::{Replicated, Update, is_batch, validate_batch},
+    cluster::{
+        agreement::details::{is_enquiry, validate_enquiry},
+        replication::{Replicated, Update, is_batch, validate_batch},
+    },
     effects::Effects,
     ids::NodeId,
     membership::Stale,
@@ -32,6 +35,9 @@ impl Node {
         if is_batch(bytes) {
             return validate_batch(bytes);
         }
+        if is_enquiry(bytes) {
+            return validate_enquiry(bytes);
+        }
         wire::decode::<Message>(bytes).map(drop).map_err(|error| error.to_string())
     }
 
@@ -46,6 +52,12 @@ impl Node {
         if is_batch(bytes) {
             self.batch(now, from, bytes, fx);
             return true;
+        }
+        if is_enquiry(bytes) {
+            if let Err(error) = self.cluster.receive_enquiry(from, bytes, fx) {
+                self.local.reject(from, Rejection::Malformed { error: &error }, fx);
+            }
+            return false;
         }
         match wire::decode::<Message>(bytes) {
             Err(error) => {

@@ -1,9 +1,12 @@
-//! Gives a running node a new member list.
+//! Gives a running node a new member list, and tells which hosts have another.
 
 use alloc::{string::String, vec::Vec};
 
 use super::Node;
-use crate::{directory::Directory, effects::Effects, input::Input, texts::Invalid, time::Instant};
+use crate::{
+    cluster::agreement::Difference, directory::Directory, effects::Effects, input::Input,
+    texts::Invalid, time::Instant,
+};
 
 impl Node {
     /// Replaces the hosts, sites and links. Migrations continue, except that a host which is no longer listed counts
@@ -26,7 +29,6 @@ impl Node {
             Some(_) => {}
         }
         let mut fx = Effects::default();
-        drop(shared);
         if directory != self.local.directory {
             let before = core::mem::replace(&mut self.local.directory, directory);
             self.host.reconfigure(&self.local);
@@ -37,8 +39,15 @@ impl Node {
             self.inventory_mut().mark_changed();
             self.pace.reschedule();
         }
+        self.cluster.compare(now, shared);
         self.flush(now, fx);
         self.handle(now, Input::Wake);
         Ok(())
+    }
+
+    /// The reachable hosts whose member lists or shared settings differ from this one's. Hosts of older versions
+    /// are not compared.
+    pub fn differences(&self, now: Instant) -> Vec<Difference> {
+        self.cluster.differences(now)
     }
 }

@@ -121,6 +121,7 @@ impl Node {
             self.cluster.publish(now, &records, has_left, fx);
         }
         self.cluster.exchange(now, fx);
+        self.cluster.ask_for_details(now, fx);
     }
 
     /// Delivers the events that components have emitted.

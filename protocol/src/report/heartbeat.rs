@@ -17,7 +17,7 @@ use crate::{
     cluster::audience::Turn,
     effects::Effects,
     ids::{LinkId, NodeId, SiteId},
-    message::{Addressed, Heartbeat, LinkReport, Message, QueueReport},
+    message::{Addressed, Echo, Heartbeat, LinkReport, Message, QueueReport},
     output::Output,
     time::{Instant, milliseconds},
     tokens::Acceptance,
@@ -30,6 +30,7 @@ struct News {
     accepted: Vec<Acceptance>,
     links: Vec<LinkReport>,
     leads: Vec<(LinkId, NodeId)>,
+    extension: Vec<Echo>,
 }
 
 impl Report<'_> {
@@ -163,6 +164,7 @@ impl Report<'_> {
             accepted,
             links: self.migration.link_reports(now),
             leads: self.bandwidth.substitutes(now),
+            extension: self.cluster.extension(now, self.bandwidth.is_issuer(), true),
         };
         for turn in turns {
             let heartbeat = Message::Addressed(self.compose_for(now, turn, &news));
@@ -175,11 +177,12 @@ impl Report<'_> {
         let site = self.local.directory.site_of(to).unwrap_or(self.local.site);
         let concerned = self.bandwidth.holders().keys().any(|link| self.cluster.issues(to, *link));
         let rare = turn.every >= self.cluster.renewal() || turn.before.is_none();
+        let echo = self.cluster.membership().echo_for(now, to);
         let heartbeat = Heartbeat {
             incarnation: self.local.incarnation,
             number,
             leaving: self.bandwidth.has_left,
-            echoes: self.cluster.membership().echo_for(now, to).into_iter().collect(),
+            echoes: echo.into_iter().chain(news.extension.iter().copied()).collect(),
             host: self.migration.host_report(),
             arriving: self.migration.arrivals().vms(),
             links: news
@@ -224,7 +227,7 @@ impl Report<'_> {
             incarnation: self.local.incarnation,
             number: round,
             leaving: self.bandwidth.has_left,
-            echoes: Vec::new(),
+            echoes: self.cluster.extension(now, self.bandwidth.is_issuer(), false),
             host: self.migration.host_report(),
             arriving: self.migration.arrivals().vms(),
             links: self.migration.link_reports(now),

@@ -372,6 +372,7 @@ impl Report<'_> {
         };
         match host {
             None => Err(Blocker::Unreachable.text()),
+            Some(_) if self.cluster.denies_site(node) => Err(Blocker::OtherSite.text()),
             Some(HostReport { hindrance: Some(it), .. }) => {
                 Err(it.problem(&Blocker::PartFailed { part: it.what(), wrong: it.wrong() }.text()))
             }

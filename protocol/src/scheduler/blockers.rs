@@ -137,6 +137,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
                     Blocker::SameSite.text()
                 }
                 None => Blocker::Unreachable.text(),
+                Some(_) if self.cluster.denies_site(node) => Blocker::OtherSite.text(),
                 Some(host) if !host.takes_arrivals => self.why_not_accepting(node, &host),
                 Some(_) if self.migration.eligibility().blocks(vm.id, node) => {
                     reasons

@@ -54,6 +54,8 @@ texts! {
     DrainedBy { why: &'a str } [HostDrained] => "drained by {why}",
     HypervisorDown [HypervisorDown] =>
         "its hypervisor does not answer; run `lifeboat doctor` there",
+    OtherSite [ConfigDiffers] =>
+        "it says that it is in another site; make the member lists equal, see `lifeboat status`",
     NotAccepting [NotAccepting] => "not accepting VMs; run `lifeboat status` there",
     OneEvacuation { id: &'a str } =>
         "evacuation {id}; to reopen it, run `lifeboat cancel {id}`",

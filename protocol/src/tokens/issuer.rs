@@ -71,6 +71,8 @@ pub struct Issuer {
     others_until: Option<Instant>,
     /// Whether hosts outside the list of receivers may have issued.
     among_successors: bool,
+    /// Hosts that issue by their own member lists, whether or not this one lists or hears them.
+    announced: Vec<NodeId>,
     ledger: Ledger,
     table: Table,
     planted: Planted,
@@ -93,6 +95,7 @@ impl Issuer {
             looked,
             others_until: None,
             among_successors: false,
+            announced: Vec::new(),
             ledger,
             table,
             planted,
@@ -116,6 +119,11 @@ impl Issuer {
     /// The same with what is planted in its node.
     pub(crate) fn with(self, planted: Planted) -> Self {
         Self { planted, ..self }
+    }
+
+    /// From the next [`Self::update_claims`] on, leaves these hosts their slices as if they were up.
+    pub(crate) fn share_with(&mut self, announced: Vec<NodeId>) {
+        self.announced = announced;
     }
 
     /// The table as last made; version 0 means that there is none yet.
@@ -173,22 +181,31 @@ impl Issuer {
             let back = peer.revived && peer.alive_since > looked_at;
             may_have_taken_over |= deaf || back;
         }
+        // An issuer that this one did not know of may not know of it either, and be granting the same slices.
+        let mut has_met_another = false;
+        for node in &self.announced {
+            if !up.contains(node) {
+                up.push(*node);
+                has_met_another |= !self.fallen.0.contains(node) && self.table.entries.is_empty();
+            }
+        }
         self.looked = (now, vouched);
         let stood_still =
             now.since(looked_at) > STOOD_STILL && before.is_some_and(|until| now >= until);
         let was_absent = self.among_successors && now.since(looked_at) > membership.dead_after();
-        let lapsed = stood_still || may_have_taken_over || was_absent;
+        let lapsed = stood_still || may_have_taken_over || was_absent || has_met_another;
         if lapsed && !self.planted.is(Bug::TakenOverAtOnce) {
             self.claims.iter_mut().flatten().for_each(|claim| *claim = Claim::Waiting(now));
         }
         let starts = self.fallen.0.is_empty();
-        if starts || was_absent {
+        if starts || was_absent || has_met_another {
             self.others_until = Some(now + membership.dead_after());
         }
         let knows_us = |node: &NodeId| {
             *node == me || membership.peer(*node).is_some_and(|peer| peer.echoed_since.is_some())
         };
-        let all_know_us = !self.among_successors && receivers.iter().all(knows_us);
+        let all_know_us =
+            !self.among_successors && receivers.iter().chain(&self.announced).all(knows_us);
         self.others_until =
             self.others_until.filter(|until| !all_know_us && now < *until + self.wait);
         let at_once = self.planted.is(Bug::TakenOverAtOnce) && !starts

@@ -24,6 +24,7 @@ mod late_joiner;
 mod load;
 mod lossy;
 mod manifest;
+mod member_lists;
 mod memory;
 mod merge;
 mod never_converges;

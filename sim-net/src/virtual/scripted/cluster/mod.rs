@@ -7,6 +7,7 @@
 mod commands;
 mod faults;
 mod guests;
+mod lists;
 mod queries;
 mod setup;
 

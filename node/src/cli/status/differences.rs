@@ -1,0 +1,89 @@
+//! Hosts whose configurations differ, for all commands that report success or readiness.
+
+use std::time::{Duration, Instant};
+
+use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::{codes::Code, problem};
+use tokio::time::sleep;
+
+use super::super::{connect::Daemon, failure::Failure, output::remark};
+use crate::api::Request;
+use crate::api::diagnosis::{Diagnosis, HostHealth};
+use crate::api::peer_data::{DifferenceInfo, PeerData};
+
+const ASK_EVERY: Duration = Duration::from_millis(500);
+/// After this, differences count even if the configurations are still changing.
+const LONGEST_WAIT: Duration = Duration::from_secs(60);
+/// Most hosts, and most details, in one message.
+const NAMED: usize = 8;
+const FIX: &str = "make the configurations equal, then reload or restart the daemons";
+
+/// The present differences, including those that may be a change on its way.
+pub(in crate::cli) async fn current(daemon: &Daemon) -> Result<Vec<DifferenceInfo>, Failure> {
+    Ok(daemon.ask::<PeerData>(&Request::Status).await?.differences)
+}
+
+/// The differences that remain once a recent change has had the time to spread.
+pub(in crate::cli) async fn settled(daemon: &Daemon) -> Result<Vec<DifferenceInfo>, Failure> {
+    let is_settled = |all: &[DifferenceInfo]| all.is_empty() || all.iter().any(|one| one.lasting);
+    let (started, mut all) = (Instant::now(), current(daemon).await?);
+    if !is_settled(&all) {
+        remark("Configurations differ; waiting for a recent change to reach all hosts.");
+    }
+    while !is_settled(&all) && started.elapsed() < LONGEST_WAIT {
+        sleep(ASK_EVERY).await;
+        all = current(daemon).await?;
+    }
+    Ok(all)
+}
+
+/// Fails if there is a difference. `so` says what follows from it.
+pub(in crate::cli) fn refuse(all: &[DifferenceInfo], so: &str) -> Result<(), Failure> {
+    if all.is_empty() {
+        return Ok(());
+    }
+    let lines: Vec<String> = all.iter().map(describe).collect();
+    Err(Failure::NotDone(problem!(
+        ConfigDiffers,
+        "hosts disagree, so {so}:\n  {}\nTo fix it, {FIX}",
+        lines.join("\n  ")
+    )))
+}
+
+pub(in crate::cli) fn problems(all: &[DifferenceInfo]) -> impl Iterator<Item = String> {
+    all.iter().map(|one| match one.lasting {
+        true => problem!(ConfigDiffers, "{}; {FIX}", describe(one)),
+        false => {
+            problem!(ConfigDiffers, "{}; unless a change is still spreading, {FIX}", describe(one))
+        }
+    })
+}
+
+/// Marks the hosts that differ as not ready, whether or not they take part.
+pub(in crate::cli) fn diagnose(diagnosis: Diagnosis, all: &[DifferenceInfo]) -> Diagnosis {
+    let Diagnosis { mut hosts, vms, .. } = diagnosis;
+    for (one, name) in all.iter().flat_map(|one| one.hosts.iter().map(move |name| (one, name))) {
+        let finding = Finding::blocker(Code::ConfigDiffers.name(), describe(one), FIX);
+        match hosts.iter_mut().find(|host| host.name == *name) {
+            Some(host) => {
+                host.findings.push(finding);
+                host.ready = false;
+            }
+            None => hosts.push(HostHealth::new(name.clone(), vec![finding])),
+        }
+    }
+    Diagnosis::new(hosts, vms)
+}
+
+fn describe(one: &DifferenceInfo) -> String {
+    let some = |all: &[String]| match all.len().saturating_sub(NAMED) {
+        0 => all.join(", "),
+        more => format!("{}, and {more} more", all[..NAMED].join(", ")),
+    };
+    let details = match (one.details.is_empty(), one.partial) {
+        (true, _) => "the details have not arrived yet".to_owned(),
+        (false, true) => format!("{}, among others", some(&one.details)),
+        (false, false) => some(&one.details),
+    };
+    format!("the configuration of {} differs: {details}", some(&one.hosts))
+}
