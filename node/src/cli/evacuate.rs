@@ -9,6 +9,7 @@ use super::failure::Failure;
 use super::follow::{self, Interrupt};
 use super::output::{ask, can_ask, print, print_json_line, remark};
 use super::plan;
+use super::status::differences;
 use crate::api::checks::CheckedPlan;
 use crate::api::steering::Select;
 use crate::api::{PlanInfo, Request, Started};
@@ -42,7 +43,7 @@ pub(super) async fn run(
             )));
         }
     }
-    let interrupt = Interrupt::catch()?;
+    let mut interrupt = Interrupt::catch()?;
     let started: Started =
         daemon.ask(&select.added_to(&Request::Evacuate(args.terms.terms()))).await?;
     match &plan {
@@ -64,7 +65,11 @@ pub(super) async fn run(
              cancel {id}` ends it."
         ))?;
     }
-    Ok(())
+    let all = tokio::select! {
+        all = differences::settled(daemon) => all?,
+        () = interrupt.came() => differences::current(daemon).await?,
+    };
+    differences::refuse(&all, &format!("evacuation {id} has started but may leave VMs behind"))
 }
 
 async fn show_plan(
@@ -73,8 +78,9 @@ async fn show_plan(
     select: &Select,
 ) -> Result<PlanInfo, Failure> {
     // The quick plan: a slow host must not delay an evacuation.
-    let plan: CheckedPlan =
+    let mut plan: CheckedPlan =
         daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?;
+    plan.differences = differences::current(daemon).await?;
     if args.client.json {
         print_json_line(&json!({ "plan": plan::json(&plan) }))?;
     } else {

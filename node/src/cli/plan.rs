@@ -10,6 +10,7 @@ use super::args::PlanArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
+use super::status::differences;
 use crate::api::checks::{CheckRequest, CheckedPlan};
 use crate::api::steering::Select;
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
@@ -22,18 +23,21 @@ use crate::units::format_duration;
 /// Asks and prints.
 pub(super) async fn run(daemon: &Daemon, args: &PlanArgs, select: &Select) -> Result<(), Failure> {
     let request = select.added_to(&CheckRequest::FullPlan(args.terms.terms()));
-    let plan: CheckedPlan = match daemon.check(&request).await {
+    let differences = differences::settled(daemon).await?;
+    let mut plan: CheckedPlan = match daemon.check(&request).await {
         // An older daemon does not know that request.
         Err(Failure::Client(ClientError::Refused(_))) => {
             daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?
         }
         answer => answer?,
     };
+    plan.differences = differences;
     if args.client.json {
         print_json(&json(&plan))
     } else {
         print(&render(&plan, args.terms.deadline))
-    }
+    }?;
+    differences::refuse(&plan.differences, "this plan may be wrong or incomplete")
 }
 
 /// The plan as text, its totals last.
@@ -73,7 +77,8 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     if !unchecked.is_empty() {
         let _ = writeln!(out, "NOT CHECKED, so the destination may still refuse them\n{unchecked}");
     }
-    for problem in unseen_hosts(plan) {
+    for problem in unseen_hosts(plan).into_iter().chain(differences::problems(&checked.differences))
+    {
         let _ = write!(out, "! {problem}\n\n");
     }
     let confirmed = checked.checks.is_some() && unchecked.is_empty();
@@ -84,6 +89,7 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
 /// The plan with its problem codes.
 pub(super) fn json(checked: &CheckedPlan) -> serde_json::Value {
     let mut problems = unseen_hosts(&checked.plan);
+    problems.extend(differences::problems(&checked.differences));
     problems.extend(checked.plan.vms.iter().filter(|vm| vm.late).map(|vm| {
         problem!(DeadlineAtRisk, "{} would be late; shut down or reprioritise VMs", vm.name)
     }));

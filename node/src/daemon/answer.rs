@@ -15,6 +15,7 @@ use serde_json::json;
 use tracing::trace;
 
 use super::{
+    agreement,
     checks::{Checks, Purpose},
     events::EventLog,
     ids,
@@ -237,6 +238,8 @@ impl Handler<'_> {
             selections: select::descriptions(self.node),
             daemon_problems: self.problems.clone(),
             incompatible_wire_versions: self.transport.incompatible_peers(),
+            differences: agreement::differences(self.node),
+            refused_keys: agreement::refused_keys(&self.events.past(), self.config),
         }
     }
 

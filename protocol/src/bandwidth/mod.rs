@@ -11,6 +11,7 @@ mod interfaces;
 pub(crate) mod issuing;
 pub(crate) mod order;
 pub(crate) mod paths;
+mod reconfigure;
 pub(crate) mod samples;
 pub(crate) mod sender;
 mod within_site;
@@ -68,13 +69,9 @@ impl State {
         let capacities = links().map(|(id, link)| {
             (id, Capacity::new(link.initial, link.ceiling, link.reserve_permille, config.tuning()))
         });
-        let within_sites = local.directory.sites().map(|(site, _)| {
-            let capacity = within_site::capacity(BytesPerSec(0), config.tuning());
-            (local.directory.site_link(site), capacity)
-        });
         let outgoing = links().filter(|(_, link)| link.from == local.site);
         Self {
-            capacities: capacities.chain(within_sites).collect(),
+            capacities: capacities.chain(within_site::capacities(local)).collect(),
             samples: Samples::new(config.tuning()),
             reported_round_trips: Map::new(),
             holders: outgoing

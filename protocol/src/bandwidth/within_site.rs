@@ -21,9 +21,15 @@ const UNKNOWN_INTERFACE: BytesPerSec = BytesPerSec::from_bits(1_000_000_000);
 const RESERVE_PERMILLE: u16 = 100;
 
 /// The capacity of an interface of this speed, which is zero if unknown.
-pub(super) fn capacity(interface: BytesPerSec, tuning: Tuning) -> Capacity {
+fn capacity(interface: BytesPerSec, tuning: Tuning) -> Capacity {
     let rate = Some(if interface.0 > 0 { interface } else { UNKNOWN_INTERFACE });
     Capacity::new(rate, rate, RESERVE_PERMILLE, tuning)
+}
+
+/// The networks of all sites, as assumed before a migration uses them.
+pub(super) fn capacities(local: &Local) -> impl Iterator<Item = (LinkId, Capacity)> {
+    let links = local.directory.sites().map(|(site, _)| local.directory.site_link(site));
+    links.map(|link| (link, capacity(BytesPerSec(0), local.config.tuning())))
 }
 
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {

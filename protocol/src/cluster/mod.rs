@@ -3,10 +3,12 @@
 //! Each host writes its own records: a status and an inventory. [`replication`] copies them along a tree, so that they
 //! cross the WAN once per pair of sites. [`routes`] chooses the tree, and [`feed`] stores the records.
 //! [`heartbeats`] go only to the hosts that need them, and [`stewards`] knows who issues a link's tokens.
+//! [`agreement`] compares the hosts' configurations.
 //!
 //! Invariant: replicated state feeds views, placement and the duplicate-VM guards. It never extends a lease or validates
 //! a commit; those rest on first-hand heartbeats alone.
 
+pub(crate) mod agreement;
 pub(crate) mod audience;
 pub(crate) mod feed;
 pub(crate) mod heartbeats;
@@ -18,11 +20,13 @@ pub(crate) mod stewards;
 use alloc::{string::String, sync::Arc, vec::Vec};
 
 use self::{
+    agreement::Agreement,
     audience::Audience,
     replication::{Replicated, Replication, Update},
     stewards::Stewards,
 };
 use crate::{
+    directory::NodeEntry,
     effects::Effects,
     ids::{NodeId, SiteId},
     local::Local,
@@ -45,6 +49,8 @@ pub(crate) struct Cluster {
     replication: Replication,
     stewards: Stewards,
     audience: Audience,
+    /// `None` until [`crate::Node::reconfigure`] is first called.
+    agreement: Option<Agreement>,
     /// The other ends of this host's migrations, and since when.
     partners: Map<NodeId, Instant>,
     /// The free memory of the hosts in `membership` by site; `None` if a host accepts no VMs.
@@ -65,6 +71,7 @@ impl Cluster {
             replication: Replication::new((*me, *site), *incarnation, config, directory),
             stewards: Stewards::new((*me, *site), config, directory),
             audience: Audience::new(config.urgent_spacing),
+            agreement: None,
             partners: Map::new(),
             rooms: Map::new(),
             heartbeat_number: 0,
@@ -93,6 +100,22 @@ impl Cluster {
 }
 
 impl Cluster {
+    /// Takes a new directory. Returns the records that were set aside while their hosts were not listed.
+    pub(crate) fn reconfigure(&mut self, now: Instant, local: &Local) -> Vec<Update> {
+        let before = core::mem::replace(&mut self.local, local.clone()).directory;
+        self.stewards.reconfigure(&local.config, &local.directory);
+        self.rooms.clear();
+        for (node, peer) in self.membership.peers() {
+            if let Some(site) = local.directory.site_of(node) {
+                let host = &peer.heartbeat.host;
+                let room = host.takes_arrivals.then_some(host.memory_free);
+                self.rooms.entry(site).or_default().insert(node, room);
+            }
+        }
+        self.peers_are_stale = true;
+        self.replication.reconfigure(now, &local.config, &before, &local.directory)
+    }
+
     /// The number of the replication round that is due, if one is.
     pub(crate) fn due_round(&self, now: Instant) -> Option<u64> {
         self.replication.due_round(now)
@@ -137,7 +160,8 @@ impl Cluster {
         if !self.membership.is_up(now, host) {
             self.stewards.announced(host, &status.tables);
         }
-        self.replication.note_status(host, written_at, status);
+        self.replication.note_status(host, written_at, Arc::clone(&status));
+        self.read_extension(now, written_at, host, &status);
     }
 
     pub(crate) fn unsubscribe(&mut self) {
@@ -156,13 +180,13 @@ impl Cluster {
             if liveness == Liveness::Dead && !self.membership.is_up(now, node) {
                 self.stewards.announced(node, &[]);
             }
-            let name = self.local.directory.name(node);
+            let Some(NodeEntry { name, .. }) = self.local.directory.node(node) else { continue };
             let text = match liveness {
                 Liveness::Alive if before == Some(Liveness::Suspected) => continue,
-                Liveness::Alive => Status::HostAlive { name: &name }.text(),
+                Liveness::Alive => Status::HostAlive { name }.text(),
                 Liveness::Suspected | Liveness::Unseen => continue,
-                Liveness::Dead => Status::HostUnreachable { name: &name }.text(),
-                Liveness::Left => Status::DaemonStopped { name: &name }.text(),
+                Liveness::Dead => Status::HostUnreachable { name }.text(),
+                Liveness::Left => Status::DaemonStopped { name }.text(),
             };
             fx.notice(NoticeKind::Member, text);
         }

@@ -3,13 +3,17 @@
 use alloc::{
     string::{String, ToString},
     sync::Arc,
+    vec::Vec,
 };
 use core::time::Duration;
 
 use super::Node;
 use crate::{
     amendment::{Frame, is_amendment},
-    cluster::replication::{Replicated, Update, is_batch, validate_batch},
+    cluster::{
+        agreement::details::{is_enquiry, validate_enquiry},
+        replication::{Replicated, Update, is_batch, validate_batch},
+    },
     effects::Effects,
     ids::NodeId,
     membership::Stale,
@@ -35,6 +39,9 @@ impl Node {
         if is_amendment(bytes) {
             return Frame::read(bytes).map(drop);
         }
+        if is_enquiry(bytes) {
+            return validate_enquiry(bytes);
+        }
         wire::decode::<Message>(bytes).map(drop).map_err(|error| error.to_string())
     }
 
@@ -57,6 +64,12 @@ impl Node {
                 Err(error) => self.local.reject(from, Rejection::Malformed { error: &error }, fx),
             }
             return true;
+        }
+        if is_enquiry(bytes) {
+            if let Err(error) = self.cluster.receive_enquiry(from, bytes, fx) {
+                self.local.reject(from, Rejection::Malformed { error: &error }, fx);
+            }
+            return false;
         }
         match wire::decode::<Message>(bytes) {
             Err(error) => {
@@ -138,6 +151,10 @@ impl Node {
                 return self.local.reject(from, Rejection::Malformed { error: &error }, fx);
             }
         };
+        self.take_updates(now, updates, fx);
+    }
+
+    pub(super) fn take_updates(&mut self, now: Instant, updates: Vec<Update>, fx: &mut Effects) {
         for Update { host, written_at, report } in updates {
             match report {
                 Replicated::Inventory(part) => {

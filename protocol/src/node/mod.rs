@@ -10,6 +10,7 @@ mod api;
 mod inputs;
 mod messages;
 mod pace;
+mod reconfigure;
 mod steering;
 mod step;
 mod wiring;
