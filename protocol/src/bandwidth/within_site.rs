@@ -11,8 +11,8 @@ use super::{
     order::{fill_in_setups, to_reserve},
 };
 use crate::{
-    capacity::Capacity, effects::Effects, ids::LinkId, message::Advice, order::Contender,
-    output::Output, time::Instant, tuning::Tuning, units::BytesPerSec,
+    capacity::Capacity, effects::Effects, ids::LinkId, local::Local, message::Advice,
+    order::Contender, output::Output, time::Instant, tuning::Tuning, units::BytesPerSec,
 };
 
 /// Assumed where the speed of the interface is unknown.
