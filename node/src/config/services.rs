@@ -1,16 +1,291 @@
-//! The sections that configure the daemon's services.
+//! `[power]`, `[hook]` and `[monitoring]`: the daemon's optional services.
 
-use super::NodeConfig;
-use super::document::{Problems, Section};
+use std::net::{Ipv6Addr, SocketAddr};
+use std::time::Duration;
+use std::{fmt, path::PathBuf};
+
+use super::check::entries::{required, scalar, texts};
+use super::check::values::{parse_path, parse_site};
+use super::document::{Entry, Problems, Section, Value};
+use super::{Config, ConfigError, NodeConfig, file};
+use crate::units::parse_duration;
+
+/// The sections as comments, for the template.
+pub(super) const EXAMPLE: &str = r#"# Read this host's UPS from Network UPS Tools: ups[@host[:port]], as for upsc.
+# [power]
+# ups = "rack1@localhost"
+# Evacuate this site with nobody present, after this long on battery. Default: never.
+# evacuate_after = "2m"
+# evacuate_to = ["b"]
+
+# Run a program when an evacuation starts or ends, and when a VM arrives or fails. It gets JSON on stdin.
+# [hook]
+# command = ["/usr/local/bin/lifeboat-hook"]
+# timeout = "30s"
+
+# Serve /metrics for Prometheus, and /health. There is no authentication.
+# [monitoring]
+# listen = "127.0.0.1:7421"
+# How often to check that this host's VMs can be evacuated, or "off".
+# readiness_interval = "15m"
+"#;
+
+const UPSD_PORT: u16 = 3493;
+const HOOK_TIMEOUT: Duration = Duration::from_secs(30);
+const READINESS_INTERVAL: Duration = Duration::from_secs(15 * 60);
+
+/// A service that is not configured is `None`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ServiceSettings {
+    pub(crate) ups: Option<UpsAddress>,
+    /// Only together with `ups`.
+    pub(crate) rule: Option<PowerRule>,
+    pub(crate) hook: Option<Hook>,
+    pub(crate) listen: Option<SocketAddr>,
+    /// Only together with `listen`.
+    pub(crate) readiness_interval: Option<Duration>,
+}
+
+/// A UPS and the `upsd` that serves it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct UpsAddress {
+    pub(crate) name: String,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+}
+
+/// Evacuate `from` to `to` after this long on battery.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PowerRule {
+    pub(crate) after: Duration,
+    /// Sites and hosts.
+    pub(crate) from: Vec<String>,
+    pub(crate) to: Vec<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Hook {
+    pub(crate) program: PathBuf,
+    pub(crate) arguments: Vec<String>,
+    pub(crate) timeout: Duration,
+}
 
 /// The sections, unchecked.
 #[derive(Debug)]
-pub(super) struct RawServices {}
+pub(super) struct RawServices {
+    power: Section,
+    hook: Section,
+    monitoring: Section,
+}
 
 impl RawServices {
-    pub(super) fn read(_top: &mut Section, _problems: &mut Problems) -> Self {
-        Self {}
+    pub(super) fn read(top: &mut Section, problems: &mut Problems) -> Self {
+        Self {
+            power: top.table("power", problems),
+            hook: top.table("hook", problems),
+            monitoring: top.table("monitoring", problems),
+        }
     }
 
-    pub(super) fn check(self, _nodes: &[NodeConfig], _problems: &mut Problems) {}
+    pub(super) fn check(self, nodes: &[NodeConfig], problems: &mut Problems) -> ServiceSettings {
+        let (ups, rule) = check_power(self.power, nodes, problems);
+        let (listen, readiness_interval) = check_monitoring(self.monitoring, problems).unzip();
+        let hook = check_hook(self.hook, problems);
+        ServiceSettings {
+            ups,
+            rule,
+            hook,
+            listen,
+            readiness_interval: readiness_interval.flatten(),
+        }
+    }
+}
+
+impl Config {
+    /// Reads the services' settings from [`Config::file`]. A configuration without a file has no services.
+    pub(crate) fn service_settings(&self) -> Result<ServiceSettings, ConfigError> {
+        let text = if self.file.is_file() { file::read(&self.file)? } else { String::new() };
+        let mut problems = Problems::default();
+        let mut settings = Section::parse(&text, &mut problems)
+            .map(|mut top| {
+                RawServices::read(&mut top, &mut problems).check(&self.nodes, &mut problems)
+            })
+            .unwrap_or_default();
+        let invalid = |problems| ConfigError::Invalid { path: self.file.clone(), problems };
+        problems.into_result().map_err(invalid)?;
+        if let Some(rule) = settings.rule.as_mut().filter(|rule| rule.from.is_empty()) {
+            rule.from.push(self.own_node().site.clone());
+        }
+        Ok(settings)
+    }
+}
+
+fn check_power(
+    mut section: Section,
+    nodes: &[NodeConfig],
+    problems: &mut Problems,
+) -> (Option<UpsAddress>, Option<PowerRule>) {
+    let line = section.line;
+    let [ups, after, from, to] =
+        ["ups", "evacuate_after", "evacuate_from", "evacuate_to"].map(|key| section.take(key));
+    section.finish(problems);
+    if after.is_none() && from.is_none() && to.is_none() {
+        return (ups.and_then(|entry| scalar(&entry, problems, &parse_ups)), None);
+    }
+    let ups = required(ups, "ups", "[power]", line, problems, parse_ups);
+    let place = "the evacuation rule in [power]";
+    let after = required(after, "evacuate_after", place, line, problems, parse_time);
+    if to.is_none() {
+        problems.at(line, format!("{place} has no evacuate_to; name the destination site"));
+    }
+    let from = texts(from, problems, |text| match nodes.iter().any(|node| node.name == text) {
+        true => Ok(text.to_owned()),
+        false => parse_site(nodes, text).map_err(|why| format!("it is not a host, and {why}")),
+    });
+    let to = texts(to, problems, |text| parse_site(nodes, text));
+    (ups, after.map(|after| PowerRule { after, from, to }))
+}
+
+fn check_hook(mut section: Section, problems: &mut Problems) -> Option<Hook> {
+    let line = section.line;
+    let [command, timeout] = ["command", "timeout"].map(|key| section.take(key));
+    section.finish(problems);
+    if command.is_none() && timeout.is_some() {
+        problems.at(line, "[hook] has no command; it is required");
+    }
+    let timeout = timeout.and_then(|entry| scalar(&entry, problems, &parse_time));
+    let command = command?;
+    let (line, is_list) = (command.line, matches!(command, Entry { value: Value::List(_), .. }));
+    let words = texts(Some(command), problems, |text| Ok(text.to_owned()));
+    let (program, arguments) = words.split_first()?;
+    let program = match parse_path(program) {
+        Ok(_) if !is_list && program.contains(' ') => {
+            Err("no shell is used, so write a list: [\"/path/to/program\", \"argument\"]".into())
+        }
+        parsed => parsed,
+    }
+    .map_err(|why| problems.at(line, format!("command = \"{program}\": {why}")))
+    .ok()?;
+    Some(Hook { program, arguments: arguments.to_vec(), timeout: timeout.unwrap_or(HOOK_TIMEOUT) })
+}
+
+fn check_monitoring(
+    mut section: Section,
+    problems: &mut Problems,
+) -> Option<(SocketAddr, Option<Duration>)> {
+    let line = section.line;
+    let [listen, interval] = ["listen", "readiness_interval"].map(|key| section.take(key));
+    section.finish(problems);
+    listen.as_ref().or(interval.as_ref())?;
+    let parse_interval = |text: &str| match text.eq_ignore_ascii_case("off") {
+        true => Ok(None),
+        false => parse_time(text).map(Some).map_err(|why| format!("{why}, or \"off\"")),
+    };
+    let interval = interval.and_then(|entry| scalar(&entry, problems, &parse_interval));
+    let listen = required(listen, "listen", "[monitoring]", line, problems, |text| {
+        let address = text.parse::<SocketAddr>().ok().filter(|address| address.port() != 0);
+        address.ok_or("it must be an IP address with a port, such as 127.0.0.1:7421".into())
+    })?;
+    Some((listen, interval.unwrap_or(Some(READINESS_INTERVAL))))
+}
+
+fn parse_time(text: &str) -> Result<Duration, String> {
+    let time = parse_duration(text).map_err(|error| error.to_string())?;
+    match (1..=24 * 3600).contains(&time.as_secs()) {
+        true => Ok(time),
+        false => Err("it must be from 1s to 24h".into()),
+    }
+}
+
+/// `ups[@host[:port]]`, the notation of Network UPS Tools.
+fn parse_ups(text: &str) -> Result<UpsAddress, String> {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+    };
+    let (name, server) = text.split_once('@').unwrap_or((text, "localhost"));
+    let (host, port) = match server.rsplit_once(':').filter(|_| !server.ends_with(']')) {
+        Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)),
+        None => (server, Some(UPSD_PORT)),
+    };
+    let host = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
+        Some(inner) => Some(inner).filter(|inner| inner.parse::<Ipv6Addr>().is_ok()),
+        None => Some(host).filter(|host| is_name(host)),
+    };
+    match host.zip(port).filter(|_| is_name(name)) {
+        Some((host, port)) => Ok(UpsAddress { name: name.into(), host: host.into(), port }),
+        None => Err("it must be ups[@host[:port]] as for upsc, such as rack1@10.0.0.5".into()),
+    }
+}
+
+impl fmt::Display for UpsAddress {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, host, port } = self;
+        let (open, close) = if host.contains(':') { ("[", "]") } else { ("", "") };
+        write!(out, "{name}@{open}{host}{close}")?;
+        if *port == UPSD_PORT { Ok(()) } else { write!(out, ":{port}") }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(sections: &str) -> Result<ServiceSettings, ConfigError> {
+        let mut text = format!("name = 'a1'\n{sections}\n");
+        for (site, port) in [("a", 1), ("b", 2)] {
+            let peer = libp2p::PeerId::random();
+            text += &format!(
+                "[[node]]\nname = '{site}1'\nsite = '{site}'\npeer = '{peer}'\naddress = '127.0.0.1:{port}'\n"
+            );
+        }
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        Config::load(file.path())?.service_settings()
+    }
+
+    #[test]
+    fn the_example_is_off_until_it_is_uncommented() {
+        assert_eq!(load(EXAMPLE).unwrap(), ServiceSettings::default());
+        let lines = EXAMPLE.lines().filter(|line| line.starts_with("# [") || line.contains(" = "));
+        let settings = load(&lines.map(|line| &line[2..]).collect::<Vec<_>>().join("\n")).unwrap();
+        let after = Duration::from_secs(120);
+        let rule = PowerRule { after, from: vec!["a".into()], to: vec!["b".into()] };
+        assert_eq!(settings.rule, Some(rule));
+        assert_eq!(settings.hook.unwrap().timeout, HOOK_TIMEOUT);
+        assert_eq!(settings.readiness_interval, Some(READINESS_INTERVAL));
+    }
+
+    #[test]
+    fn a_ups_is_named_as_for_upsc() {
+        assert_eq!(parse_ups("u").unwrap().to_string(), "u@localhost");
+        for text in ["u@nut.example", "u-1@10.0.0.5:99", "u@[::1]", "u@[::1]:99"] {
+            assert_eq!(parse_ups(text).unwrap().to_string(), text);
+        }
+        for text in ["", "@h", "u@", "u@h:0", "u@h:x", "u@::1", "u v", "u\nLOGOUT"] {
+            assert!(parse_ups(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn errors_name_their_line() {
+        let rule = |rest: &str| format!("[power]\nups = 'u'\n{rest}");
+        for (sections, line, says) in [
+            (rule("evacuate_after = '2m'"), 2, "has no evacuate_to"),
+            (rule("evacuate_to = 'b'"), 2, "has no evacuate_after"),
+            (rule("evacuate_to = 'z'\nevacuate_after = '2m'"), 4, "there are a, b"),
+            (rule("evacuate_to = 'b'\nevacuate_after = '0s'"), 5, "from 1s to 24h"),
+            (rule("evacuate_afte = '2m'"), 4, "did you mean \"evacuate_after\""),
+            ("[power]\nevacuate_to = 'b'\nevacuate_after = '2m'".into(), 2, "has no ups"),
+            ("[hook]\ncommand = 'hook'".into(), 3, "absolute"),
+            ("[hook]\ncommand = '/bin/hook --now'".into(), 3, "write a list"),
+            ("[hook]\ncommand = []".into(), 3, "empty list"),
+            ("[hook]\ntimeout = '5s'".into(), 2, "has no command"),
+            ("[monitoring]\nlisten = 7421".into(), 3, "IP address with a port"),
+            ("[monitoring]\nreadiness_interval = 'off'".into(), 2, "has no listen"),
+        ] {
+            let error = load(&sections).unwrap_err().to_string();
+            assert!(error.contains(&format!(":{line}: ")) && error.contains(says), "{error}");
+            assert!(error.contains("Correct this line"), "{error}");
+        }
+    }
 }

@@ -1,22 +1,59 @@
 //! What runs beside the event loop: power monitoring, the hook and the metrics endpoint.
+//!
+//! Each service is a task that asks the daemon through its control socket, like any other client. A service that is
+//! not configured only waits for a reload.
+
+mod client;
+mod context;
+mod hook;
+mod memo;
+mod monitoring;
+mod observer;
+mod power;
 
 use std::{sync::Arc, time::Duration};
 
-use lifeboat_protocol::{Instant, output::Notice, time::milliseconds};
+use lifeboat_protocol::{Instant, output::Notice, problem, time::milliseconds};
+use tokio::{
+    sync::{mpsc, watch},
+    task::{JoinSet, spawn_blocking},
+};
 
-use crate::{config::Config, drivers::host::power::Power};
+use crate::{
+    config::{Config, services::ServiceSettings},
+    drivers::host::{power::Power, ups::Ups},
+};
+use context::{Context, Topic};
 
+/// Dropping this ends the services.
 pub(super) struct Services {
+    context: Arc<Context>,
+    reloads: watch::Sender<Arc<Config>>,
+    notices: mpsc::UnboundedReceiver<Notice>,
     power: Power,
+    tasks: JoinSet<()>,
 }
 
 impl Services {
-    pub(super) fn start(_config: &Arc<Config>) -> anyhow::Result<Self> {
-        Ok(Self { power: Power::default() })
+    pub(super) fn start(config: &Arc<Config>) -> anyhow::Result<Self> {
+        let (publish, settings) = watch::channel(config.service_settings()?);
+        let (context, notices) = Context::new(config, settings);
+        let (reloads, configs) = watch::channel(Arc::clone(config));
+        let (queue, queued) = hook::Queue::new(Arc::clone(&context));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(reload(Arc::clone(&context), configs, publish));
+        tasks.spawn(power::run(Arc::clone(&context)));
+        tasks.spawn(hook::run(Arc::clone(&context), queued));
+        tasks.spawn(observer::run(Arc::clone(&context), queue));
+        tasks.spawn(monitoring::serve(Arc::clone(&context)));
+        tasks.spawn(monitoring::readiness::run(Arc::clone(&context)));
+        Ok(Self { context, reloads, notices, power: Power::default(), tasks })
     }
 
-    /// Applies a reloaded configuration.
-    pub(super) fn reconfigure(&mut self, _config: &Arc<Config>) {}
+    /// Applies a reloaded configuration. A service whose settings are the same is not disturbed.
+    pub(super) fn reconfigure(&mut self, config: &Arc<Config>) {
+        self.reloads.send_replace(Arc::clone(config));
+    }
 
     /// How long this host can still run. `configured_ms`: `host.runtime`.
     pub(super) fn runtime_left_ms(
@@ -25,17 +62,139 @@ impl Services {
         drained_for: Option<Duration>,
         configured_ms: Option<u64>,
     ) -> Option<u64> {
-        let full = Duration::from_millis(configured_ms?);
-        Some(milliseconds(self.power.left(now, drained_for, full)))
+        let ups = self.context.ups.borrow().clone().unwrap_or_default();
+        let configured = configured_ms.map(Duration::from_millis);
+        runtime_left(&ups, &mut self.power, now, drained_for, configured).map(milliseconds)
     }
 
     /// The next entry for the event log. Cancel safe.
     pub(super) async fn next_notice(&mut self) -> Notice {
-        std::future::pending().await
+        loop {
+            tokio::select! {
+                Some(notice) = self.notices.recv() => return notice,
+                // Losing a service must not stop migrations, but must not go unnoticed either.
+                Some(Err(error)) = self.tasks.join_next() => self.context.raise(
+                    Topic::Crash,
+                    problem!(
+                        CommandFailed,
+                        "power monitoring, the hook or the metrics stopped: {error}; restart the daemon"
+                    ),
+                ),
+            }
+        }
     }
 
     /// Current problems, for `lifeboat status`.
     pub(super) fn problems(&self) -> Vec<String> {
-        Vec::new()
+        self.context.problems()
+    }
+}
+
+/// The UPS's own figure where there is one, otherwise a count-down of the configured runtime.
+fn runtime_left(
+    ups: &Ups,
+    power: &mut Power,
+    now: Instant,
+    drained_for: Option<Duration>,
+    configured: Option<Duration>,
+) -> Option<Duration> {
+    let on_mains = ups.current().is_some_and(|reading| !reading.on_battery);
+    let draining_for = ups.on_battery_for(now).or(drained_for).filter(|_| !on_mains);
+    let estimate = configured.map(|full| power.left(now, draining_for, full));
+    ups.runtime_left(now).or(estimate).filter(|_| !on_mains)
+}
+
+/// Reads the settings again for each new configuration, off the event loop.
+async fn reload(
+    context: Arc<Context>,
+    mut configs: watch::Receiver<Arc<Config>>,
+    publish: watch::Sender<ServiceSettings>,
+) {
+    while configs.changed().await.is_ok() {
+        let config = Arc::clone(&configs.borrow_and_update());
+        let Ok(read) = spawn_blocking(move || config.service_settings()).await else { return };
+        match read {
+            Ok(settings) => {
+                context.clear(Topic::Reload);
+                publish.send_replace(settings);
+            }
+            Err(why) => context.raise(
+                Topic::Reload,
+                problem!(
+                    ConfigInvalid,
+                    "[power], [hook] and [monitoring] keep their old settings: {why}"
+                ),
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lifeboat_protocol::codes;
+
+    use super::*;
+    use crate::drivers::host::ups::{Reading, tests::polled};
+
+    #[test]
+    fn the_runtime_comes_from_the_best_source() {
+        let seconds = Duration::from_secs;
+        let check = |(ups, now): (Ups, Instant), configured: Option<u64>| {
+            let (power, drained_for) = (&mut Power::default(), Some(seconds(20)));
+            runtime_left(&ups, power, now, drained_for, configured.map(seconds))
+                .map(|left| left.as_secs())
+        };
+        assert_eq!(check(polled(""), Some(100)), Some(80), "no UPS");
+        assert_eq!(check(polled("MM-"), Some(100)), None, "on mains");
+        assert_eq!(check(polled("MBB"), Some(100)), Some(600));
+        assert_eq!(check(polled("MB-----"), Some(100)), Some(595), "counts down");
+        assert_eq!(check(polled("MM---"), Some(100)), Some(80), "nothing is known");
+        assert_eq!(check(polled("MM---"), None), None);
+        let (mut ups, now) = polled("M");
+        ups.record(now, Reading { on_battery: true, runtime: None, charge: None });
+        assert_eq!(check((ups, now + seconds(30)), Some(100)), Some(70), "from the loss of mains");
+    }
+
+    #[tokio::test]
+    async fn a_reload_starts_and_stops_each_service() {
+        let directory = tempfile::tempdir_in("/tmp").unwrap();
+        let (file, peer) = (directory.path().join("c.toml"), libp2p::PeerId::random());
+        let write = |sections: &str| {
+            let text = format!(
+                "name = 'a1'\nrun_dir = '{}'\n{sections}\n[[node]]\nname = 'a1'\nsite = 'a'\n\
+                 peer = '{peer}'\naddress = '127.0.0.1:1'",
+                directory.path().display()
+            );
+            std::fs::write(&file, text).unwrap();
+        };
+        write("");
+        let config = Arc::new(Config::load(&file).unwrap());
+        let mut services = Services::start(&config).unwrap();
+        let mut reload = async |sections: &str, expect: &[&str]| {
+            write(sections);
+            services.reconfigure(&config);
+            let began = std::time::Instant::now();
+            loop {
+                let problems = services.problems();
+                let codes = problems.iter().map(|text| codes::split(text).unwrap().1);
+                if codes.eq(expect.iter().copied()) {
+                    break;
+                }
+                assert!(began.elapsed().as_secs() < 60, "{problems:?}");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        // It stands for a port that is taken, and for a server that is not upsd.
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let taken = listener.local_addr().unwrap();
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let faulty = format!(
+            "[power]\nups = 'u@{taken}'\nevacuate_after = '2m'\nevacuate_to = 'a'\n\
+             [hook]\ncommand = '/nonexistent'\n[monitoring]\nlisten = '{taken}'"
+        );
+        let all = ["ups-unavailable", "config-invalid", "hook-failed", "monitoring-failed"];
+        reload(&faulty, &all).await;
+        reload("[hook]\ncommand = 1", &[&all[..], &["config-invalid"]].concat()).await;
+        reload("", &[]).await;
     }
 }

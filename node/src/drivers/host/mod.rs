@@ -2,4 +2,6 @@
 
 pub mod figures;
 pub(super) mod memory_of_others;
+pub(crate) mod nut;
 pub(crate) mod power;
+pub(crate) mod ups;

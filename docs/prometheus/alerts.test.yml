@@ -1,0 +1,30 @@
+# promtool test rules alerts.test.yml
+rule_files: [alerts.yml]
+tests:
+  - interval: 1m
+    # Healthy for ten minutes, then everything goes wrong.
+    input_series:
+      - { series: 'up{job="lifeboat",instance="a3"}', values: 1x10 0x40 }
+      - { series: 'lifeboat_ready{job="lifeboat",instance="a1"}', values: 1x10 0x40 }
+      - { series: 'lifeboat_ups_on_battery{job="lifeboat",instance="a1"}', values: 0x10 1x40 }
+      - { series: 'lifeboat_ups_on_battery{job="lifeboat",instance="a2"}', values: 0x10 1x40 }
+      - { series: 'lifeboat_daemon_problems{job="lifeboat",instance="a1",code="on-battery"}', values: _x11 1x40 }
+      - { series: 'lifeboat_daemon_problems{job="lifeboat",instance="a1",code="hook-failed"}', values: _x11 1x40 }
+      - { series: 'lifeboat_evacuation_slack_seconds{job="lifeboat",instance="a1",evacuation="7"}', values: 60x10 -5x40 }
+      - { series: 'lifeboat_evacuation_late_vms{job="lifeboat",instance="a2",evacuation="7"}', values: 0x10 1x40 }
+      - { series: 'lifeboat_vms_in_doubt{job="lifeboat",instance="a1"}', values: 0x10 1x40 }
+      - { series: 'lifeboat_vms_duplicated{job="lifeboat",instance="a1"}', values: 0x50 }
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 10m
+        exp_samples: []
+      # One alert of each kind, however many hosts report it.
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples:
+          - { labels: '{alertname="LifeboatDown"}', value: 1 }
+          - { labels: '{alertname="LifeboatNotReady"}', value: 1 }
+          - { labels: '{alertname="LifeboatServiceProblem"}', value: 1 }
+          - { labels: '{alertname="LifeboatOnBattery"}', value: 1 }
+          - { labels: '{alertname="LifeboatEvacuationAtRisk"}', value: 1 }
+          - { labels: '{alertname="LifeboatVmInDoubt"}', value: 1 }

@@ -1,0 +1,51 @@
+# Alert rules for Lifeboat. They assume a scrape job named "lifeboat".
+groups:
+  - name: lifeboat
+    rules:
+      - alert: LifeboatDown
+        expr: up{job="lifeboat"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The daemon at {{ $labels.instance }} does not answer. Run `lifeboat doctor` there."
+
+      - alert: LifeboatNotReady
+        expr: lifeboat_ready == 0 or lifeboat_component_up == 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} could not be evacuated. Run `lifeboat doctor` there."
+
+      - alert: LifeboatServiceProblem
+        expr: lifeboat_daemon_problems{code!="on-battery"} > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reports {{ $labels.code }}. Run `lifeboat status` there."
+
+      - alert: LifeboatOnBattery
+        expr: count by (job) (lifeboat_ups_on_battery == 1)
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Hosts on battery: {{ $value }}. Run `lifeboat status`."
+
+      - alert: LifeboatEvacuationAtRisk
+        expr: >
+          count by (job, evacuation) (
+            lifeboat_evacuation_slack_seconds < 0
+            or lifeboat_evacuation_deadline_seconds <= 0
+            or lifeboat_evacuation_late_vms > 0
+            or lifeboat_evacuation_blocked_vms > 0
+          )
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Evacuation {{ $labels.evacuation }} may leave VMs behind. Run `lifeboat report`."
+
+      - alert: LifeboatVmInDoubt
+        expr: max by (job) (lifeboat_vms_in_doubt + lifeboat_vms_duplicated) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A VM's location is uncertain, or it runs twice. Run `lifeboat status`."

@@ -1,0 +1,130 @@
+//! What the services share: their settings, their findings, and the way to report to the operator.
+
+use std::{collections::BTreeMap, future::pending, path::PathBuf, sync::Arc};
+
+use lifeboat_protocol::output::{Notice, NoticeKind};
+use tokio::sync::{mpsc, watch};
+
+use super::{
+    client::Client,
+    monitoring::{Counters, readiness::Readiness},
+};
+use crate::{
+    config::{Config, services::ServiceSettings},
+    drivers::host::ups::Ups,
+    legible,
+};
+
+/// There is at most one current problem of each topic.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Topic {
+    Battery,
+    Ups,
+    Flapping,
+    Rule,
+    Refused,
+    HookProgram,
+    HookRun,
+    HookQueue,
+    Listener,
+    Reload,
+    Crash,
+}
+
+pub(super) struct Context {
+    pub(super) host: String,
+    pub(super) run_dir: PathBuf,
+    pub(super) daemon: Client,
+    pub(super) settings: watch::Receiver<ServiceSettings>,
+    /// `None` if no UPS is configured.
+    pub(super) ups: watch::Sender<Option<Ups>>,
+    pub(super) readiness: watch::Sender<Option<Readiness>>,
+    pub(super) counters: Counters,
+    problems: watch::Sender<BTreeMap<Topic, String>>,
+    notices: mpsc::UnboundedSender<Notice>,
+}
+
+impl Context {
+    pub(super) fn new(
+        config: &Config,
+        settings: watch::Receiver<ServiceSettings>,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<Notice>) {
+        let (notices, receiver) = mpsc::unbounded_channel();
+        let context = Self {
+            host: config.name.clone(),
+            run_dir: config.run_dir.clone(),
+            daemon: Client { socket: config.control_socket() },
+            settings,
+            ups: watch::Sender::default(),
+            readiness: watch::Sender::default(),
+            counters: Counters::default(),
+            problems: watch::Sender::default(),
+            notices,
+        };
+        (Arc::new(context), receiver)
+    }
+
+    /// Runs a service while `part` of the settings is present, and starts it again whenever that part changes.
+    /// `stopped` cleans up in between.
+    pub(super) async fn while_configured<T: Clone + PartialEq, F: Future<Output = ()>>(
+        &self,
+        part: impl Fn(&ServiceSettings) -> Option<T>,
+        service: impl Fn(T) -> F,
+        stopped: impl Fn(),
+    ) {
+        let mut settings = self.settings.clone();
+        loop {
+            let current = part(&settings.borrow_and_update());
+            let running = current.clone().map(&service);
+            let running = async {
+                match running {
+                    Some(running) => running.await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                () = running => return,
+                changed = settings.wait_for(|new| part(new) != current) => if changed.is_err() {
+                    return;
+                },
+            }
+            stopped();
+        }
+    }
+
+    /// Adds an entry to the event log.
+    pub(super) fn event(&self, kind: NoticeKind, text: String) {
+        // The receiver goes only when the daemon stops.
+        let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text });
+    }
+
+    /// Sets a problem for `status`. Returns whether the topic had none.
+    pub(super) fn show(&self, topic: Topic, text: &str) -> bool {
+        let mut is_new = false;
+        self.problems.send_modify(|all| is_new = all.insert(topic, legible::text(text)).is_none());
+        is_new
+    }
+
+    /// Sets a problem, and logs it as an event if the topic had none.
+    pub(super) fn raise(&self, topic: Topic, text: String) {
+        if self.show(topic, &text) {
+            self.event(NoticeKind::Failed, text);
+        }
+    }
+
+    /// Returns whether there was a problem.
+    pub(super) fn clear(&self, topic: Topic) -> bool {
+        self.problems.send_if_modified(|all| all.remove(&topic).is_some())
+    }
+
+    /// Clears a problem, and logs `text` if there was one.
+    pub(super) fn resolve(&self, topic: Topic, text: String) {
+        if self.clear(topic) {
+            self.event(NoticeKind::Member, text);
+        }
+    }
+
+    pub(super) fn problems(&self) -> Vec<String> {
+        self.problems.borrow().values().cloned().collect()
+    }
+}

@@ -1,0 +1,200 @@
+//! Polls the UPS, reports its state, and applies the evacuation rule.
+
+mod rule;
+
+use std::{sync::Arc, time::Duration};
+
+use lifeboat_protocol::{Instant, output::NoticeKind, problem};
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{
+    context::{Context, Topic},
+    memo::Memo,
+};
+use crate::{
+    api::{Request, Started, Terms},
+    config::services::{PowerRule, UpsAddress},
+    drivers::{
+        clock,
+        host::{
+            nut::NutClient,
+            ups::{FLAPPING_WINDOW, Ups},
+        },
+    },
+    units::format_duration,
+};
+use rule::{Decision, LOOK_BACK, Outage};
+
+const POLL_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(context: Arc<Context>) {
+    let stopped = || {
+        context.ups.send_replace(None);
+        for topic in [Topic::Battery, Topic::Ups, Topic::Flapping, Topic::Rule, Topic::Refused] {
+            context.clear(topic);
+        }
+    };
+    let service = |address| poll(&context, address);
+    context.while_configured(|settings| settings.ups.clone(), service, stopped).await;
+}
+
+async fn poll(context: &Context, address: UpsAddress) {
+    let (mut client, mut ups) = (NutClient::new(address.clone()), Ups::default());
+    let mut trigger = Trigger::new(context).await;
+    let name = format!("UPS {address} of {}", context.host);
+    let mut ticks = interval(POLL_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let (reading, now) = (client.read().await, clock::now());
+        match &reading {
+            Ok(reading) => ups.record(now, *reading),
+            Err(_) => ups.record_failure(),
+        }
+        context.ups.send_replace(Some(ups.clone()));
+        let rule = context.settings.borrow().rule.clone();
+        trigger.check_terms(rule.as_ref()).await;
+        let advice = match reading {
+            Ok(_) => {
+                context.resolve(Topic::Ups, format!("{name} can be read again"));
+                trigger.apply(&ups, now, rule.as_ref()).await
+            }
+            Err(why) if ups.is_unavailable() => {
+                let text = problem!(
+                    UpsUnavailable,
+                    "{name} cannot be read, so it starts no evacuation: {why}; check with `upsc \
+                     {address}`"
+                );
+                context.raise(Topic::Ups, text);
+                BY_HAND.to_owned()
+            }
+            Err(_) => continue,
+        };
+        report(context, &name, &ups, now, &advice);
+    }
+}
+
+const BY_HAND: &str = "restore power, or run `lifeboat evacuate`";
+
+fn report(context: &Context, name: &str, ups: &Ups, now: Instant, advice: &str) {
+    if ups.on_battery_for(now).is_some() {
+        let is = if ups.is_unavailable() { "was last seen" } else { "is" };
+        let left = ups.runtime_left(now).map(|left| format!(", {} left", seconds(left)));
+        let left = left.unwrap_or_default();
+        context
+            .raise(Topic::Battery, problem!(OnBattery, "{name} {is} on battery{left}; {advice}"));
+    } else {
+        context.resolve(Topic::Battery, format!("{name} is on mains again"));
+    }
+    if ups.is_flapping(now) {
+        let text = problem!(
+            PowerFlapping,
+            "{name} lost mains repeatedly within {}, and short outages start no evacuation; \
+             decide whether to run `lifeboat evacuate`",
+            seconds(FLAPPING_WINDOW)
+        );
+        context.raise(Topic::Flapping, text);
+    } else {
+        context.resolve(Topic::Flapping, format!("the supply of {name} has stopped flapping"));
+    }
+}
+
+fn seconds(time: Duration) -> String {
+    format_duration(Duration::from_secs(time.as_secs()))
+}
+
+/// Carries out the rule's decisions.
+struct Trigger<'a> {
+    context: &'a Context,
+    memo: Memo,
+    outage: Option<Outage>,
+    saved_at: Instant,
+    /// The rule whose terms were last checked.
+    checked: Option<PowerRule>,
+}
+
+impl<'a> Trigger<'a> {
+    async fn new(context: &'a Context) -> Self {
+        let memo = Memo(context.run_dir.join("outage.json"));
+        let outage = memo.read(LOOK_BACK).await.flatten();
+        Self { context, memo, outage, saved_at: Instant(0), checked: None }
+    }
+
+    /// Reports a rule that can never work when it is configured, not when the power fails.
+    async fn check_terms(&mut self, rule: Option<&PowerRule>) {
+        if self.checked.as_ref() == rule {
+            return;
+        }
+        self.checked = rule.cloned();
+        self.context.clear(Topic::Rule);
+        let Some(rule) = rule else { return };
+        if let Some(site) = rule.to.iter().find(|site| rule.from.contains(site)) {
+            let text = problem!(
+                ConfigInvalid,
+                "the power rule of {} evacuates site {site} to itself; correct evacuate_to",
+                self.context.host
+            );
+            self.context.raise(Topic::Rule, text);
+        }
+    }
+
+    /// Takes a fresh reading into account. Returns what the operator can expect or do.
+    async fn apply(&mut self, ups: &Ups, now: Instant, rule: Option<&PowerRule>) -> String {
+        if ups.on_battery_for(now).is_none() {
+            self.context.clear(Topic::Refused);
+            let is_over = rule.is_none_or(|rule| ups.steady_for() >= rule.after);
+            if is_over && self.outage.take().is_some() {
+                self.memo.write(&self.outage).await;
+            }
+            return String::new();
+        }
+        let Ok(view) = self.context.daemon.view().await else { return BY_HAND.to_owned() };
+        let is_new = self.outage.is_none();
+        let outage = self.outage.get_or_insert_with(|| Outage::begin(&view, ups, now));
+        if is_new || now.since(self.saved_at) > LOOK_BACK / 60 {
+            self.memo.write(outage).await;
+            self.saved_at = now;
+        }
+        let decision = rule.map(|rule| outage.decide(rule, &view, ups.steady_for()));
+        if decision != Some(Decision::Start) {
+            self.context.clear(Topic::Refused);
+        }
+        let Some((rule, decision)) = rule.zip(decision) else { return BY_HAND.to_owned() };
+        match decision {
+            Decision::Wait(time) => format!(
+                "unless mains returns, the evacuation to {} starts in {}",
+                rule.to.join(", "),
+                seconds(time + POLL_EVERY / 2)
+            ),
+            Decision::Running(id) => format!("follow evacuation {id} with `lifeboat report`"),
+            Decision::Cancelled(id) => {
+                format!("evacuation {id} was cancelled, so this outage starts no other; {BY_HAND}")
+            }
+            Decision::Start => self.start(rule, ups).await,
+        }
+    }
+
+    async fn start(&self, rule: &PowerRule, ups: &Ups) -> String {
+        let terms = Terms { from: rule.from.clone(), to: rule.to.clone(), deadline_ms: None };
+        match self.context.daemon.ask(&Request::Evacuate(terms)).await {
+            Ok(Started { id, .. }) => {
+                let text = format!(
+                    "the power rule of {} started evacuation {id} after {} on battery",
+                    self.context.host,
+                    seconds(ups.steady_for())
+                );
+                self.context.event(NoticeKind::Evacuation, text);
+                format!("follow evacuation {id} with `lifeboat report`")
+            }
+            Err(why) => {
+                let text = problem!(
+                    RequestRefused,
+                    "the power rule of {} cannot start its evacuation and keeps trying: {why}",
+                    self.context.host
+                );
+                self.context.raise(Topic::Refused, text);
+                BY_HAND.to_owned()
+            }
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! A client of `upsd`, the server of Network UPS Tools (RFC 9271). It only reads, which needs no login.
+
+use std::{io, net::SocketAddr, time::Duration};
+
+use thiserror::Error;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::ups::Reading;
+use crate::config::services::UpsAddress;
+
+/// Limit for connecting, and for one reading.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const MAX_LINE_BYTES: u64 = 1024;
+
+/// Why there is no reading.
+#[derive(Debug, Error)]
+pub(crate) enum NutError {
+    #[error("upsd is unreachable: {0}")]
+    Io(#[from] io::Error),
+    #[error("upsd did not answer within {} s", TIMEOUT.as_secs())]
+    Timeout,
+    #[error("{} ({})", explain(.0), .0.escape_debug())]
+    Refused(String),
+    #[error("the server's answer is not from upsd: {0:?}")]
+    Garbled(String),
+    #[error("its status {0:?} is neither on mains nor on battery")]
+    Status(String),
+}
+
+fn explain(code: &str) -> &'static str {
+    match code {
+        "DATA-STALE" => "its data is stale",
+        "DRIVER-NOT-CONNECTED" => "its driver is not running",
+        "UNKNOWN-UPS" => "upsd has no UPS of that name",
+        _ => "upsd refused the request",
+    }
+}
+
+pub(crate) struct NutClient {
+    ups: UpsAddress,
+    connection: Option<BufReader<TcpStream>>,
+    /// Tried before the name, because DNS may be down in an outage.
+    last_address: Option<SocketAddr>,
+}
+
+impl NutClient {
+    pub(crate) fn new(ups: UpsAddress) -> Self {
+        Self { ups, connection: None, last_address: None }
+    }
+
+    /// Reads the UPS once. The connection is kept for the next call.
+    pub(crate) async fn read(&mut self) -> Result<Reading, NutError> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => BufReader::new(self.connect().await?),
+        };
+        let reading = timeout(TIMEOUT, read(&mut connection, &self.ups.name)).await;
+        let reading = reading.unwrap_or(Err(NutError::Timeout));
+        if matches!(reading, Ok(_) | Err(NutError::Refused(_) | NutError::Status(_))) {
+            self.connection = Some(connection);
+        }
+        reading
+    }
+
+    async fn connect(&mut self) -> Result<TcpStream, NutError> {
+        if let Some(address) = self.last_address
+            && let Ok(Ok(stream)) = timeout(TIMEOUT, TcpStream::connect(address)).await
+        {
+            return Ok(stream);
+        }
+        let by_name = TcpStream::connect((self.ups.host.as_str(), self.ups.port));
+        let stream = timeout(TIMEOUT, by_name).await.map_err(|_| NutError::Timeout)??;
+        self.last_address = stream.peer_addr().ok();
+        Ok(stream)
+    }
+}
+
+async fn read(connection: &mut BufReader<TcpStream>, ups: &str) -> Result<Reading, NutError> {
+    let status = get(connection, ups, "ups.status").await?.unwrap_or_default();
+    let number = |text: Option<String>| text?.trim().parse::<f64>().ok();
+    let runtime = number(get(connection, ups, "battery.runtime").await?);
+    let charge = number(get(connection, ups, "battery.charge").await?);
+    Ok(Reading {
+        on_battery: is_on_battery(&status).ok_or(NutError::Status(status))?,
+        runtime: runtime
+            .filter(|seconds| *seconds <= f64::from(u32::MAX))
+            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
+        charge: charge.filter(|percent| (0.0..=100.0).contains(percent)).map(|it| it / 100.0),
+    })
+}
+
+/// One variable; `None` if this UPS does not have it.
+async fn get(
+    connection: &mut BufReader<TcpStream>,
+    ups: &str,
+    variable: &str,
+) -> Result<Option<String>, NutError> {
+    connection.write_all(format!("GET VAR {ups} {variable}\n").as_bytes()).await?;
+    let mut line = Vec::new();
+    if connection.take(MAX_LINE_BYTES).read_until(b'\n', &mut line).await? == 0 {
+        return Err(io::Error::other("it closed the connection").into());
+    }
+    parse(&String::from_utf8_lossy(&line), variable)
+}
+
+fn parse(line: &str, variable: &str) -> Result<Option<String>, NutError> {
+    let garbled = || NutError::Garbled(line.chars().take(80).collect());
+    let words: Vec<&str> =
+        line.strip_suffix('\n').ok_or_else(garbled)?.trim_end().splitn(4, ' ').collect();
+    match words[..] {
+        ["ERR", "VAR-NOT-SUPPORTED", ..] => Ok(None),
+        ["ERR", code, ..] => Err(NutError::Refused(code.to_owned())),
+        ["VAR", _, name, value] if name == variable => Ok(Some(value.trim_matches('"').to_owned())),
+        _ => Err(garbled()),
+    }
+}
+
+fn is_on_battery(status: &str) -> Option<bool> {
+    let has = |flag| status.split(' ').any(|one| one == flag);
+    match () {
+        // Forced shutdown: the UPS is about to cut its output.
+        () if has("FSD") => Some(true),
+        // A calibration drains the battery while mains is present.
+        () if has("CAL") => Some(false),
+        () if has("OB") => Some(true),
+        () => (has("OL") || has("BYPASS")).then_some(false),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_outage_counts_as_on_battery() {
+        for (expect, statuses) in [
+            (Some(true), &["OB", "ALARM OB DISCHRG LB", "FSD OL"][..]),
+            (Some(false), &["OL", "OL CHRG LB", "OL DISCHRG", "OB CAL", "BYPASS"]),
+            (None, &["", "WAIT", "OFF", "OBSCURE"]),
+        ] {
+            for status in statuses {
+                assert_eq!(is_on_battery(status), expect, "{status}");
+            }
+        }
+    }
+
+    #[test]
+    fn answers_are_values_or_errors() {
+        let check = |line| parse(line, "ups.status").map_err(|error| error.to_string());
+        assert_eq!(check("VAR u ups.status \"OB LB\"\n"), Ok(Some("OB LB".into())));
+        assert_eq!(check("ERR VAR-NOT-SUPPORTED\n"), Ok(None));
+        assert_eq!(check("ERR DATA-STALE\n"), Err("its data is stale (DATA-STALE)".into()));
+        for line in ["VAR u ups.status \"OB", "VAR u ups.load \"1\"\n", "SSH-2.0\r\n", "\n"] {
+            assert!(check(line).unwrap_err().contains("not from upsd"), "{line}");
+        }
+    }
+}
