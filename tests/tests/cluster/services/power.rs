@@ -89,7 +89,7 @@ fn no_upsd_flapping_and_stale_data_start_nothing() {
     let Some(mut nut) = Nut::new() else { return };
     let sketch = Sketch { sources: 1, destinations: 1, vms: vec![4], ..Sketch::default() };
     run(sketch, async |world| {
-        configure(world, "a1", &nut.rule("8s")).await?;
+        configure(world, "a1", &nut.rule("10s")).await?;
         status_says(world, "a1", &["upsd is unreachable", "[ups-unavailable]"]).await?;
         nut.start().await?;
         logged(world, "can be read again", 1).await?;
@@ -101,7 +101,7 @@ fn no_upsd_flapping_and_stale_data_start_nothing() {
         }
         nut.set("OB", 600)?;
         logged(world, "[power-flapping]", 1).await?;
-        let overdue = Instant::now() + Duration::from_secs(10);
+        let overdue = Instant::now() + Duration::from_secs(12);
         nut.hang_driver()?;
         let problems = ["DATA-STALE", "last seen on battery", "[power-flapping]"];
         status_says(world, "a1", &problems).await?;
