@@ -87,7 +87,12 @@ impl RawServices {
         }
     }
 
-    pub(super) fn check(self, nodes: &[NodeConfig], problems: &mut Problems) -> ServiceSettings {
+    pub(super) fn check(self, nodes: &[NodeConfig], problems: &mut Problems) {
+        self.settings(Some(nodes), problems);
+    }
+
+    /// Without `nodes`, any name passes for a site or a host.
+    fn settings(self, nodes: Option<&[NodeConfig]>, problems: &mut Problems) -> ServiceSettings {
         let (ups, rule) = check_power(self.power, nodes, problems);
         let (listen, readiness_interval) = check_monitoring(self.monitoring, problems).unzip();
         let hook = check_hook(self.hook, problems);
@@ -107,14 +112,18 @@ impl Config {
         let text = if self.file.is_file() { file::read(&self.file)? } else { String::new() };
         let mut problems = Problems::default();
         let mut settings = Section::parse(&text, &mut problems)
-            .map(|mut top| {
-                RawServices::read(&mut top, &mut problems).check(&self.nodes, &mut problems)
-            })
+            .map(|mut top| RawServices::read(&mut top, &mut problems).settings(None, &mut problems))
             .unwrap_or_default();
         let invalid = |problems| ConfigError::Invalid { path: self.file.clone(), problems };
         problems.into_result().map_err(invalid)?;
-        if let Some(rule) = settings.rule.as_mut().filter(|rule| rule.from.is_empty()) {
-            rule.from.push(self.own_node().site.clone());
+        if let Some(rule) = &mut settings.rule {
+            if rule.from.is_empty() {
+                rule.from.push(self.own_node().site.clone());
+            }
+            // A removed host or site must not keep the rule from evacuating the others.
+            let sites = self.sites();
+            rule.from.retain(|name| sites.contains(&&**name) || self.node(name).is_some());
+            rule.to.retain(|name| sites.contains(&&**name));
         }
         Ok(settings)
     }
@@ -122,7 +131,7 @@ impl Config {
 
 fn check_power(
     mut section: Section,
-    nodes: &[NodeConfig],
+    nodes: Option<&[NodeConfig]>,
     problems: &mut Problems,
 ) -> (Option<UpsAddress>, Option<PowerRule>) {
     let line = section.line;
@@ -138,11 +147,13 @@ fn check_power(
     if to.is_none() {
         problems.at(line, format!("{place} has no evacuate_to; name the destination site"));
     }
-    let from = texts(from, problems, |text| match nodes.iter().any(|node| node.name == text) {
+    let site = |text: &str| nodes.map_or(Ok(text.to_owned()), |nodes| parse_site(nodes, text));
+    let is_host = |text: &str| nodes.unwrap_or_default().iter().any(|node| node.name == text);
+    let from = texts(from, problems, |text| match is_host(text) {
         true => Ok(text.to_owned()),
-        false => parse_site(nodes, text).map_err(|why| format!("it is not a host, and {why}")),
+        false => site(text).map_err(|why| format!("it is not a host, and {why}")),
     });
-    let to = texts(to, problems, |text| parse_site(nodes, text));
+    let to = texts(to, problems, site);
     (ups, after.map(|after| PowerRule { after, from, to }))
 }
 
@@ -231,6 +242,11 @@ mod tests {
     use super::*;
 
     fn load(sections: &str) -> Result<ServiceSettings, ConfigError> {
+        load_without("", sections)
+    }
+
+    /// `removed`: a host that leaves the cluster after the file was checked.
+    fn load_without(removed: &str, sections: &str) -> Result<ServiceSettings, ConfigError> {
         let mut text = format!("name = 'a1'\n{sections}\n");
         for (site, port) in [("a", 1), ("b", 2)] {
             let peer = libp2p::PeerId::random();
@@ -240,7 +256,17 @@ mod tests {
         }
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
-        Config::load(file.path())?.service_settings()
+        let mut config = Config::load(file.path())?;
+        config.nodes.retain(|node| node.name != removed);
+        config.service_settings()
+    }
+
+    #[test]
+    fn the_rule_skips_removed_hosts_and_sites() {
+        let power = "[power]\nups = 'u'\nevacuate_after = '2m'\nevacuate_from = ['a1', 'b1']\n\
+                     evacuate_to = ['a', 'b']";
+        let rule = load_without("b1", power).unwrap().rule.unwrap();
+        assert_eq!([rule.from, rule.to], [["a1"], ["a"]]);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::{
     drivers::{clock, host::ups::Ups},
 };
 
-/// Only the newest evacuations have series.
+/// Only this many evacuations have series: the active ones first, then the newest.
 const MAX_EVACUATIONS: usize = 8;
 
 /// The daemon's answers behind one page.
@@ -35,8 +35,10 @@ impl Snapshot {
     pub(super) async fn take(daemon: &Client) -> anyhow::Result<Self> {
         let (view, mut reports) = (daemon.view().await?, Vec::new());
         let all = view.status.evacuations.iter().rev();
-        let current = all.filter(|one| !is_cancelled(one) && one.merged_into.is_none());
-        for one in current.take(MAX_EVACUATIONS).collect::<Vec<_>>() {
+        let mut current: Vec<_> =
+            all.filter(|one| !is_cancelled(one) && one.merged_into.is_none()).collect();
+        current.sort_by_key(|one| one.state != "active");
+        for one in current.into_iter().take(MAX_EVACUATIONS) {
             reports.push(daemon.ask(&Request::Report { id: Some(one.id.clone()) }).await?);
         }
         Ok(Self { view, reports })

@@ -128,14 +128,17 @@ impl<'a> Trigger<'a> {
         self.checked = rule.cloned();
         self.context.clear(Topic::Rule);
         let Some(rule) = rule else { return };
-        if let Some(site) = rule.to.iter().find(|site| rule.from.contains(site)) {
-            let text = problem!(
-                ConfigInvalid,
-                "the power rule of {} evacuates site {site} to itself; correct evacuate_to",
-                self.context.host
-            );
-            self.context.raise(Topic::Rule, text);
-        }
+        let fault = match rule.to.iter().find(|site| rule.from.contains(site)) {
+            Some(site) => format!("evacuates site {site} to itself"),
+            None if rule.from.is_empty() || rule.to.is_empty() => "names only removed hosts".into(),
+            None => return,
+        };
+        let text = problem!(
+            ConfigInvalid,
+            "the power rule of {} {fault}; correct evacuate_from or evacuate_to",
+            self.context.host
+        );
+        self.context.raise(Topic::Rule, text);
     }
 
     /// Takes a fresh reading into account. Returns what the operator can expect or do.
