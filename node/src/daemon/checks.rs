@@ -5,7 +5,7 @@ mod policy;
 use std::{sync::Arc, time::Duration};
 
 use lifeboat_hypervisor::{Hypervisor, VmId};
-use lifeboat_protocol::{Node, departures::Phase};
+use lifeboat_protocol::Node;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
     task::JoinSet,
@@ -27,7 +27,7 @@ use crate::{
         hypervisor::convert,
         preflight::{
             Answers, Checker, Schedule,
-            policies::{Inquiry, Policies},
+            policies::{Attempt, Inquiry, Policies},
             verdicts,
         },
         transport::Transport,
@@ -150,9 +150,8 @@ impl Checks {
             }
             Finished::Inquiry((vm, answer)) => {
                 let departure = node.departures().get(convert::vm_id(vm));
-                let departure = departure.filter(|one| !matches!(one.phase, Phase::Kept { .. }));
                 // Nobody listens once the daemon is stopping.
-                let _ = answer.send(departure.map(|one| one.vm.policy.clone()));
+                let _ = answer.send(departure.and_then(Attempt::of));
             }
             Finished::Survey(survey, Purpose::Doctor, client) => {
                 finish(client, &survey.into_diagnosis(node))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 use lifeboat_sim_net::live::hypervisor::protocol::Request;
 use lifeboat_tests::{Sketch, World, run, until};
 use serde_json::{Value, json};
@@ -84,38 +84,60 @@ fn any_host_shows_and_changes_a_policy() {
     });
 }
 
+/// The VMs that a1 has in these states.
+fn at_a1(world: &World, states: &str) -> anyhow::Result<Vec<String>> {
+    let ended = world.lifeboat("a1", &["vms", "--host", "a1", "--state", states, "--json"])?;
+    ensure!(ended.code == Some(0), "{ended:?}");
+    // Remarks on other hosts may surround the array.
+    let array = ended.text.find("[\n").map_or("[]", |start| &ended.text[start..]);
+    let vms: Vec<Value> =
+        serde_json::Deserializer::from_str(array).into_iter().next().context("no array")??;
+    Ok(vms.iter().filter_map(|vm| vm["name"].as_str().map(str::to_owned)).collect())
+}
+
 #[test]
 fn a_change_during_an_evacuation_reorders_and_pins_the_waiting_vms() {
-    // The smallest leaves first, so vm-6 would be last.
-    let vms = vec![8, 9, 10, 11, 12, 13];
-    let sketch = Sketch { sources: 1, destinations: 1, vms, capacity: 16, ..Sketch::default() };
+    // Equal VMs leave in the order of their numbers.
+    let (vms, dirty_rate) = (vec![8; 9], 0);
+    let sketch =
+        Sketch { sources: 1, destinations: 1, vms, dirty_rate, capacity: 8, ..Sketch::default() };
     run(sketch, async |world| {
-        let id = world.evacuate("a1").await?;
-        world.flowing(1).await?;
-        // The link holds the running migrations, however slow the commands are.
-        world.cut().await?;
-        let at_a1 = |words: &[&str]| world.lifeboat("a1", &[&["policy"], words].concat());
-        let refused = at_a1(&["vm-1", "--priority", "1"])?;
-        ensure!(refused.code == Some(1) && refused.text.contains("is migrating"), "{refused:?}");
-        for words in [["vm-6", "--priority", "90"], ["vm-5", "--migrate", "never"]] {
-            let ended = at_a1(&words)?;
-            ensure!(ended.code == Some(0), "{ended:?}");
+        // At the default initial capacity, most of them would start together.
+        let link = "[[link]]\nfrom = 'a'\nto = ['b']\ninitial = '8Mbit/s'\nceiling = '8Mbit/s'";
+        for host in ["a1", "b1"] {
+            world.set(host, "[hypervisor]", &format!("{link}\n[hypervisor]"))?;
         }
-        world.heal().await?;
-        let arrived = until("five VMs have arrived", WITHIN, async || {
-            Ok(Some(world.report("a1", &id).await?.arrived).filter(|all| all.len() == 5))
+        until("the daemons are back", WITHIN, async || Ok(world.all_vms_listed().await.ok()))
+            .await?;
+        world.evacuate("a1").await?;
+        world.flowing(1).await?;
+        policy(world, "vm-8 --priority 90", 0, "90")?;
+
+        // A VM may start or arrive between the two commands; then the next one is tried.
+        let pin = |vm: &str| world.lifeboat("a1", &["policy", vm, "--migrate", "never"]);
+        until("a migrating VM is refused", WITHIN, async || {
+            let Some(vm) = at_a1(world, "moving")?.pop() else { return Ok(None) };
+            let ended = pin(&vm)?;
+            Ok((ended.code == Some(1) && ended.text.contains("it is migrating")).then_some(()))
         })
         .await?;
-        let start =
-            |name: &str| arrived.iter().find(|one| one.name == name).map(|one| one.start_ms);
-        ensure!(start("vm-6") < start("vm-4") && start("vm-5").is_none(), "{arrived:#?}");
-        let stays = world.lifeboat("a1", &["vms", "vm-5"])?.text;
-        ensure!(stays.contains("[vm-pinned]"), "{stays}");
-        let moved = until("b1 has vm-6", WITHIN, async || {
-            Ok(shown(world, "vm-6").ok().filter(|all| all[0]["host"] == "b1"))
+        until("vm-8 has arrived", WITHIN, async || {
+            Ok(world.find_vms().await?["vm-8"].iter().any(|home| home.host == "b1").then_some(()))
+        })
+        .await?;
+        let waiting = at_a1(world, "queued,reserved")?;
+        ensure!(waiting.contains(&"vm-7".to_owned()), "vm-8 did not overtake: {waiting:?}");
+
+        let pinned = until("a reserved VM is pinned", WITHIN, async || {
+            let Some(vm) = at_a1(world, "reserved")?.pop() else { return Ok(None) };
+            Ok((pin(&vm)?.code == Some(0)).then_some(vm))
+        })
+        .await?;
+        ensure!(!at_a1(world, "reserved,moving")?.contains(&pinned), "{pinned} still leaves");
+        let moved = until("b1 lists vm-8", WITHIN, async || {
+            Ok(shown(world, "vm-8").ok().filter(|all| all[0]["host"] == "b1"))
         });
         assert_eq!(moved.await?[0]["priority"], 90, "the policy travels with the VM");
-        policy(world, "vm-5 --migrate auto", 0, "auto")?;
-        world.all_arrive_intact(WITHIN).await
+        Ok(())
     });
 }

@@ -54,7 +54,7 @@ impl PolicyJob {
             return Err("name the VMs to change, as in `lifeboat policy web --priority 90`".into());
         }
         let (hosts, vms) = (node.nodes_view(clock::now()), node.vms_view(clock::now()));
-        let mut unseen: BTreeMap<&str, String> =
+        let unseen: BTreeMap<&str, String> =
             hosts.iter().filter_map(|host| Some((&*host.name, why_unseen(host)?))).collect();
         let chosen = match names.is_empty() {
             true => vms.iter().filter(|one| one.vm.state != VmState::Arriving).collect(),
@@ -79,7 +79,7 @@ impl PolicyJob {
             }
         }
         if names.is_empty() {
-            job.failures.extend(std::mem::take(&mut unseen).into_values());
+            job.failures.extend(unseen.into_values());
         }
         Ok(job)
     }
@@ -187,7 +187,10 @@ fn why_unseen(host: &NodeView) -> Option<String> {
 }
 
 fn is_migrating(one: &VmView) -> bool {
-    !matches!(one.vm.state, VmState::Resting | VmState::Queued | VmState::Failed)
+    !matches!(
+        one.vm.state,
+        VmState::Resting | VmState::Queued | VmState::Reserved | VmState::Failed
+    )
 }
 
 /// The VMs with these names or UUIDs, each once; or what is wrong with the names.

@@ -1,20 +1,49 @@
 //! Reads and changes the policies of this host's VMs, for any host that asks.
 //!
-//! A migration copies a VM's policy when it starts, and the hypervisor does not know of its first steps. So the
-//! protocol is asked before and after each change.
+//! The protocol copies a VM's policy when it reserves a destination, which the hypervisor does not know of. So the
+//! protocol is asked before each change, and afterwards until it has released a reservation with the earlier policy.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use lifeboat_hypervisor::{
     Hypervisor, HypervisorError, VmId,
     policy::{PolicyChange, StoredPolicy},
 };
-use lifeboat_protocol::{problem, vm::Policy};
-use tokio::sync::{mpsc::UnboundedSender, oneshot};
+use lifeboat_protocol::{
+    departures::{Departure, Phase},
+    problem,
+    vm::{Policy, RunState},
+};
+use tokio::{
+    sync::{mpsc::UnboundedSender, oneshot},
+    time::{Instant, sleep},
+};
 use tracing::info;
 
-/// Asks the daemon's loop for the policy that a VM's outgoing migration goes by, if it has one.
-pub(crate) type Inquiry = (VmId, oneshot::Sender<Option<Policy>>);
+/// How long the protocol may take to learn of a change from the hypervisor's next list.
+const RELEASED_WITHIN: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(20);
+
+/// Asks the daemon's loop for a VM's attempt to leave, if it has one.
+pub(crate) type Inquiry = (VmId, oneshot::Sender<Option<Attempt>>);
+
+pub(crate) struct Attempt {
+    /// The policy that it goes by.
+    policy: Policy,
+    /// Whether it is more than a reservation that can be released.
+    is_migrating: bool,
+}
+
+impl Attempt {
+    /// `None` if the departure has failed.
+    pub(crate) fn of(departure: &Departure) -> Option<Self> {
+        (!matches!(departure.phase, Phase::Kept { .. })).then(|| Self {
+            policy: departure.vm.policy.clone(),
+            // A shut-off VM's definition is sent with the reservation.
+            is_migrating: departure.begun() || departure.vm.state == RunState::ShutOff,
+        })
+    }
+}
 
 pub(crate) struct Policies {
     pub(crate) hypervisor: Arc<dyn Hypervisor>,
@@ -31,7 +60,7 @@ impl Policies {
         vm: VmId,
         change: &PolicyChange,
     ) -> Result<StoredPolicy, String> {
-        if self.migration(vm).await?.is_some() {
+        if self.attempt(vm).await?.is_some_and(|attempt| attempt.is_migrating) {
             return Err(migrating());
         }
         let stored =
@@ -40,16 +69,23 @@ impl Policies {
                 error => error.to_string(),
             })?;
         info!(%vm, change = %serde_json::json!(change), "policy changed");
-        match self.migration(vm).await? {
-            Some(used) if !is_applied(&stored, &used) => Err(problem!(
-                RequestRefused,
-                "it began to migrate with its earlier policy; check the policy afterwards"
-            )),
-            _ => Ok(stored),
+        let deadline = Instant::now() + RELEASED_WITHIN;
+        while let Some(attempt) = self.attempt(vm).await? {
+            if is_applied(&stored, &attempt.policy) {
+                break;
+            }
+            if attempt.is_migrating || Instant::now() >= deadline {
+                return Err(problem!(
+                    RequestRefused,
+                    "it is about to migrate with its earlier policy; check the policy afterwards"
+                ));
+            }
+            sleep(POLL).await;
         }
+        Ok(stored)
     }
 
-    async fn migration(&self, vm: VmId) -> Result<Option<Policy>, String> {
+    async fn attempt(&self, vm: VmId) -> Result<Option<Attempt>, String> {
         let (answer, answered) = oneshot::channel();
         // A failure drops `answer`.
         let _ = self.inquiries.send((vm, answer));

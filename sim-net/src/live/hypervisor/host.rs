@@ -229,7 +229,9 @@ impl Host {
                 Value::Null => serde_json::Map::new(),
                 Value::Object(policy) => policy,
                 _ => {
-                    return Err(Refusal::refused(format!("the policy of VM {vm} is not an object")));
+                    return Err(Refusal::refused(format!(
+                        "the policy of VM {vm} is not an object"
+                    )));
                 }
             };
             for (key, value) in patch {
