@@ -69,7 +69,7 @@ impl Daemon {
         self.call(request, CheckRequest::WITHIN + PATIENCE).await
     }
 
-    async fn call<T: DeserializeOwned>(
+    pub(super) async fn call<T: DeserializeOwned>(
         &self,
         request: &impl Serialize,
         patience: Duration,

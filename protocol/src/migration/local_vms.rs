@@ -63,8 +63,11 @@ impl Migrations<'_, &mut State> {
                 if departure.begun() || !live(vm.state) || !live(departure.vm.state) {
                     // A guest that is paused for its switchover still counts as running.
                     vm.state = departure.vm.state;
-                } else if vm.state != departure.vm.state {
-                    // Its destination already knows which run state it must have there.
+                } else if vm.state != departure.vm.state
+                    || vm.policy != departure.vm.policy
+                    || vm.is_pinned()
+                {
+                    // The reservation was made for another run state or policy.
                     turned.push(vm.id);
                 }
             }
