@@ -164,6 +164,18 @@ impl Migrations<'_, &mut State> {
         }
     }
 
+    /// Releases the attempts that have not started and whose link no longer leads to their destination.
+    pub(crate) fn release_unlinked(&mut self, now: Instant, fx: &mut Effects) {
+        let directory = &self.local.directory;
+        let link_to = |to| directory.link_between(self.local.site, directory.site_of(to)?);
+        let waiting =
+            self.state.departures.all().filter(|one| !one.begun() && one.stage().is_some());
+        let unlinked = waiting.filter(|one| link_to(one.to) != Some(one.link));
+        for vm in unlinked.map(|one| one.id.vm).collect::<alloc::vec::Vec<_>>() {
+            self.release(now, vm, fx);
+        }
+    }
+
     /// Releases every attempt that has not started, including those whose start still waits for the journal.
     pub(crate) fn release_all(&mut self, fx: &mut Effects) {
         for vm in self.state.departures.vms() {

@@ -35,6 +35,7 @@ impl Node {
             self.requests.reconfigure(&self.local);
             let updates = self.cluster.reconfigure(now, &self.local);
             self.bandwidth_mut().reconfigure(now, &before);
+            self.migration_mut().release_unlinked(now, &mut fx);
             self.take_updates(now, updates, &mut fx);
             self.inventory_mut().mark_changed();
             self.pace.reschedule();

@@ -10,6 +10,7 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::settings::Digest;
 use crate::{
     ids::{Incarnation, NodeId, SiteId},
     sorted::Map,
@@ -28,6 +29,7 @@ pub(super) struct Announcement {
     pub(super) issuer: NodeId,
     /// It issues for the links that lead to this site.
     pub(super) site: SiteId,
+    pub(super) digest: Digest,
     /// Its incarnation, and the milliseconds since that started.
     pub(super) stamp: (Incarnation, u64),
 }
@@ -37,17 +39,17 @@ pub(super) struct Announcement {
 pub(super) struct Announcements(Map<NodeId, (Announcement, Instant)>);
 
 impl Announcements {
-    /// Returns whether it adds an issuer.
-    pub(super) fn note(&mut self, now: Instant, one: Announcement) -> bool {
+    /// Returns whether it adds an issuer; `None` if it is not newer than the known one.
+    pub(super) fn note(&mut self, now: Instant, one: Announcement) -> Option<bool> {
         self.0.retain(|_, (_, until)| now.since(*until) < REMEMBERED_FOR);
         let is_new = match self.0.get(&one.issuer) {
-            Some((known, _)) if known.stamp >= one.stamp => return false,
+            Some((known, _)) if known.stamp >= one.stamp => return None,
             Some((_, until)) => *until <= now,
-            None if self.0.len() >= MOST => return false,
+            None if self.0.len() >= MOST => return None,
             None => true,
         };
         self.0.insert(one.issuer, (one, now + LIFETIME));
-        is_new
+        Some(is_new)
     }
 
     /// A host has said itself that it issues nothing.

@@ -96,10 +96,11 @@ impl Cluster {
     pub(crate) fn extension(&self, now: Instant, issues: bool, passes_on: bool) -> Vec<Echo> {
         let Some(agreement) = &self.agreement else { return Vec::new() };
         let stamp = (self.local.incarnation, milliseconds(now.since(self.local.started_at)));
-        let own = Announcement { issuer: self.local.me, site: self.local.site, stamp };
+        let (digest, site) = (agreement.own.digest(), self.local.site);
+        let own = Announcement { issuer: self.local.me, site, digest, stamp };
         let others = self.announced(now).filter(|_| passes_on);
         let issuers = issues.then_some(own).into_iter().chain(others).collect();
-        Extension { digest: agreement.own.digest(), site: self.local.site, issuers }.to_echoes()
+        Extension { digest, site, issuers }.to_echoes()
     }
 
     /// Reads the extension of a heartbeat or status that has just been stored, and was true at `as_of`.
@@ -133,11 +134,14 @@ impl Cluster {
         if !issues {
             agreement.announcements.withdraw(now, from);
         }
-        let mut is_news = !was_disputed;
+        let (mut is_news, mut differs) = (!was_disputed, digest != agreement.own.digest());
         for one in issuers.into_iter().filter(|one| one.issuer != self.local.me) {
-            is_news |= agreement.announcements.note(now, one);
+            if let Some(adds_issuer) = agreement.announcements.note(now, one) {
+                is_news |= adds_issuer;
+                differs |= one.digest != agreement.own.digest();
+            }
         }
-        if digest != agreement.own.digest() {
+        if differs {
             agreement.disputed_until = now + LIFETIME;
         }
         if is_news && self.lists_differ(now) {

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use lifeboat_protocol::{SiteId, units::BytesPerSec};
+use lifeboat_protocol::{Directory, EvacuationId, SiteId, command::Command, units::BytesPerSec};
 
 use super::{
     LIMIT, MIB,
     cluster::{Cluster, Setup},
     finish,
 };
-use crate::random::SplitMix;
+use crate::{random::SplitMix, r#virtual::checks::Check};
 
 const SOURCES: usize = 4;
 
@@ -87,6 +87,10 @@ fn a_steward_and_a_source_join_in_mid_evacuation() {
         let mut world = of_seed(seed, 2 + seed as usize % 4);
         let steward = ranked(&world)[random.below(2) as usize];
         let new = [steward, SOURCES - 1];
+        if seed.is_multiple_of(3) {
+            // Refused by all, it takes every slice before anybody lists it.
+            world.list_all_but(steward, &[]);
+        }
         start_all_but(&mut world, &new);
         world.evacuate(0);
         world.run(Duration::from_millis(random.below(8_000)));
@@ -129,20 +133,59 @@ fn stewards_are_removed_in_mid_evacuation_and_keep_running() {
     }
 }
 
+/// An evacuation in a cluster where some hosts, a2 among them, never list one steward.
+fn with_a_forgotten_steward(seed: u64, start: impl Fn(&mut Cluster, usize, Directory)) -> Cluster {
+    let mut random = SplitMix::named(seed, "lists");
+    let mut world = of_seed(seed, 2 + seed as usize % 4);
+    let forgotten = [ranked(&world)[random.below(2) as usize]];
+    for host in 0..world.hosts.len() {
+        let knows = host == forgotten[0] || host == 0 || host != 1 && random.below(2) == 0;
+        let directory = world.directory_without(if knows { &[] } else { &forgotten });
+        start(&mut world, host, directory);
+    }
+    world.run(seconds(30));
+    world.evacuate(1);
+    world
+}
+
 #[test]
 fn lists_that_stay_different_stop_no_source() {
     for seed in seeds() {
-        let mut random = SplitMix::named(seed, "lists");
-        let mut world = of_seed(seed, 2 + seed as usize % 4);
-        let forgotten = ranked(&world)[random.below(2) as usize];
-        for host in 0..world.hosts.len() {
-            let knows = host == forgotten || host == 0 || host != 1 && random.below(2) == 0;
-            world.list_all_but(host, if knows { &[] } else { std::slice::from_ref(&forgotten) });
+        let mut world = with_a_forgotten_steward(seed, Cluster::give);
+        if seed.is_multiple_of(3) {
+            let steward = ranked(&world)[seed as usize % 2];
+            let directory = world.node(steward).directory().clone();
+            world.run(seconds(10));
+            world.crash(steward);
+            world.run(seconds(seed % 25));
+            world.give(steward, directory);
         }
-        world.run(seconds(30));
-        world.evacuate(1);
         finish(&mut world);
     }
+}
+
+#[test]
+fn without_announcements_the_same_lists_grant_too_much() {
+    let grants_too_much = |seed| {
+        let mut world = with_a_forgotten_steward(seed, Cluster::start_with);
+        world.tolerate(&Check::ALL);
+        world.run(seconds(20));
+        world.violated(Check::Conservation)
+    };
+    assert!((0..8).any(grants_too_much));
+}
+
+#[test]
+fn hosts_that_do_not_compare_work_with_those_that_do() {
+    let mut world = cluster(Setup::new(2, 2));
+    for host in 0..4_usize {
+        let start = if host.is_multiple_of(2) { Cluster::give } else { Cluster::start_with };
+        let directory = world.directory_without(&[]);
+        start(&mut world, host, directory);
+    }
+    world.evacuate(0);
+    finish(&mut world);
+    assert!((0..4).all(|host| differences(&world, host).is_empty()));
 }
 
 #[test]
@@ -163,7 +206,9 @@ fn every_host_names_the_difference_even_the_forgotten_one() {
 fn no_vm_goes_to_a_host_that_denies_its_site() {
     for safe in 1..=3 {
         let mut world = Cluster::unstarted(&Setup::new(2, safe));
-        (0..6).for_each(|_| drop(world.add_vm(0, 256 * MIB, 0)));
+        for _ in 0..6 {
+            world.add_vm(0, 256 * MIB, 0);
+        }
         world.hosts[1].hypervisor.memory *= 8;
         let wrong =
             world.directory_with(|host, site| Some(if host == 1 { "there" } else { site }), |_| {});
@@ -171,8 +216,8 @@ fn no_vm_goes_to_a_host_that_denies_its_site() {
         (1..world.hosts.len()).for_each(|host| world.list_all_but(host, &[]));
         world.run(seconds(10));
         // Only a1 is drained, so a2 would accept its VMs.
-        let command = lifeboat_protocol::command::Command::Evacuate {
-            id: lifeboat_protocol::EvacuationId(1),
+        let command = Command::Evacuate {
+            id: EvacuationId(1),
             from_sites: Vec::new(),
             from_hosts: vec![world.hosts[0].id],
             to: vec![SiteId::of("there")],

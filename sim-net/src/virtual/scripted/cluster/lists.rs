@@ -29,14 +29,24 @@ impl Cluster {
         Directory::new(&hosts, &links).expect("a valid directory")
     }
 
+    pub(crate) fn directory_without(&self, absent: &[usize]) -> Directory {
+        self.directory_with(|host, site| (!absent.contains(&host)).then_some(site), |_| {})
+    }
+
+    /// Starts a daemon that does not compare its directory with others, like one of an older version.
+    pub(crate) fn start_with(&mut self, host: usize, directory: Directory) {
+        self.disturb();
+        let whole = std::mem::replace(&mut self.directory, directory);
+        self.start(host);
+        self.directory = whole;
+    }
+
     /// Gives a daemon a directory, and starts it if it does not run.
     pub(crate) fn give(&mut self, host: usize, directory: Directory) {
-        self.disturb();
         if self.hosts[host].daemon.is_none() {
-            let whole = std::mem::replace(&mut self.directory, directory.clone());
-            self.start(host);
-            self.directory = whole;
+            self.start_with(host, directory.clone());
         }
+        self.disturb();
         let now = self.local(host);
         let node = self.hosts[host].daemon.as_mut().expect("the daemon runs");
         node.reconfigure(now, directory, Vec::new()).expect("it lists itself");
@@ -45,8 +55,6 @@ impl Cluster {
 
     /// The same with all hosts except `absent`.
     pub(crate) fn list_all_but(&mut self, host: usize, absent: &[usize]) {
-        let directory =
-            self.directory_with(|other, site| (!absent.contains(&other)).then_some(site), |_| {});
-        self.give(host, directory);
+        self.give(host, self.directory_without(absent));
     }
 }
