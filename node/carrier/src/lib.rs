@@ -7,6 +7,7 @@
 //! | part | what it is for |
 //! |---|---|
 //! | `port`, `relay` | one port: streams between carriers, and the daemons' libp2p passed through |
+//! | [`membership`] | joins and membership changes, passed through to the daemon |
 //! | `tls` | both ends prove their node keys |
 //! | `wire` | greetings and frames |
 //! | `stripe` | one order of bytes over many streams, without I/O |
@@ -28,6 +29,7 @@ mod control;
 mod endpoint;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+pub mod membership;
 mod moves;
 mod pace;
 mod port;
@@ -67,7 +69,8 @@ pub async fn run(config: CarrierConfig) -> anyhow::Result<()> {
     let hosts = TcpListener::bind(listen).await.with_context(|| cannot_listen(listen))?;
     info!(peer = %identity.peer_id(), %listen, "the carrier is ready");
     let carrier = carrier::Carrier::new(identity, upstream, patience, settings);
-    tokio::join!(port::serve(carrier.clone(), hosts), control::serve(carrier, daemons));
+    let members = membership::socket(&control_socket);
+    tokio::join!(port::serve(carrier.clone(), hosts, members), control::serve(carrier, daemons));
     Ok(())
 }
 

@@ -3,7 +3,13 @@
 //! Invariants: who has not authenticated costs at most one of a bounded number of slots, for at most 10 s;
 //! nothing is read from such a connection before its kind is known.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -12,7 +18,7 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use crate::{carrier::Carrier, moves, relay::relay, socket::ACCEPT_PAUSE};
+use crate::{carrier::Carrier, membership, moves, relay::relay, socket::ACCEPT_PAUSE};
 
 /// The first byte of a TLS ClientHello, and of libp2p's multistream-select greeting.
 const TLS: u8 = 0x16;
@@ -20,9 +26,12 @@ const LIBP2P: u8 = 0x13;
 const PEEK_WITHIN: Duration = Duration::from_secs(10);
 const MAX_UNAUTHENTICATED: usize = 256;
 const MAX_RELAYED: usize = 1024;
+const MAX_MEMBERSHIP: usize = 64;
 
-/// Serves the port for ever.
-pub(crate) async fn serve(carrier: Arc<Carrier>, listener: TcpListener) {
+/// Serves the port for ever. `members` is the daemon's socket for membership connections.
+pub(crate) async fn serve(carrier: Arc<Carrier>, listener: TcpListener, members: PathBuf) {
+    let members: Arc<Path> = members.into();
+    let applicants = Arc::new(Semaphore::new(MAX_MEMBERSHIP));
     let unauthenticated = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
     let relayed = Arc::new(Semaphore::new(MAX_RELAYED));
     loop {
@@ -39,6 +48,7 @@ pub(crate) async fn serve(carrier: Arc<Carrier>, listener: TcpListener) {
             continue;
         };
         let (carrier, relayed) = (carrier.clone(), relayed.clone());
+        let (members, applicants) = (members.clone(), applicants.clone());
         tokio::spawn(async move {
             match first_byte(&stream).await {
                 Ok(TLS) => moves::welcome(&carrier, stream, address, slot).await,
@@ -46,6 +56,12 @@ pub(crate) async fn serve(carrier: Arc<Carrier>, listener: TcpListener) {
                     drop(slot);
                     if let Ok(_slot) = relayed.try_acquire() {
                         relay(stream, carrier.upstream()).await;
+                    }
+                }
+                Ok(membership::TAG) => {
+                    drop(slot);
+                    if let Ok(_slot) = applicants.try_acquire() {
+                        membership::relay(stream, address, &members).await;
                     }
                 }
                 Ok(other) => info!(%address, first_byte = other, "closed: neither TLS nor libp2p"),

@@ -5,7 +5,10 @@ use std::{io, sync::Arc};
 use anyhow::Context;
 use libp2p_identity::{Keypair, PeerId};
 use rustls::{NoKeyLog, client::Resumption, pki_types::ServerName};
-use tokio::net::TcpStream;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 /// Accepts and makes authenticated connections in the name of this node.
@@ -38,10 +41,10 @@ impl Identity {
     }
 
     /// Finds out who has connected.
-    pub(crate) async fn accept(
+    pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
-        stream: TcpStream,
-    ) -> io::Result<(TlsStream<TcpStream>, PeerId)> {
+        stream: S,
+    ) -> io::Result<(TlsStream<S>, PeerId)> {
         let stream = self.acceptor.accept(stream).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let certificate = certificate.ok_or_else(|| io::Error::other("no certificate"))?;

@@ -1,1 +1,45 @@
-//! Control requests that change the member list.
+//! Control requests that change the membership, and their answers.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// The longest life of a token.
+pub(crate) const LONGEST_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
+/// The most joins that one token admits.
+pub(crate) const MOST_USES: u32 = 10_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "kebab-case", deny_unknown_fields)]
+pub(crate) enum MembershipRequest {
+    /// Answered with [`Invitation`].
+    Invite { ttl_ms: u64, uses: u32 },
+    /// Changes nothing. Answered with [`Removal`].
+    PlanRemoval { host: String, force: bool },
+    /// Revokes `peer`, which must be the key of `host`. Answered with [`Removal`] once that is durable.
+    Remove { host: String, peer: String, force: bool },
+    /// Answered with the names of the hosts that have yet to confirm this host's changes.
+    Unconfirmed,
+}
+
+impl MembershipRequest {
+    pub(crate) const OPS: [&str; 4] = ["invite", "plan-removal", "remove", "unconfirmed"];
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Invitation {
+    pub(crate) token: String,
+    pub(crate) inviter: String,
+    pub(crate) expires_unix_seconds: u64,
+    pub(crate) uses: u32,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Removal {
+    pub(crate) host: String,
+    pub(crate) site: String,
+    pub(crate) peer: String,
+    /// The VMs that the host reported last.
+    pub(crate) vms: Vec<String>,
+    pub(crate) already_removed: bool,
+}

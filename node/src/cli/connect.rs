@@ -13,6 +13,7 @@ use super::failure::Failure;
 use super::output::remark;
 use crate::api::Request;
 use crate::api::checks::CheckRequest;
+use crate::api::membership::MembershipRequest;
 use crate::config::{Config, ConfigError, DEFAULT_PATH};
 use crate::control::{ClientError, ControlClient, Reply};
 
@@ -43,6 +44,11 @@ impl Daemon {
         let usual = config.is_none().then(|| PathBuf::from(DEFAULT_SOCKET));
         let socket = Config::salvage_control_socket(file).or(usual.clone());
         let running = socket.filter(|socket| UnixStream::connect(socket).is_ok());
+        // A member of `control_group` may have no access to `state_dir`.
+        let is_state = matches!(&error, ConfigError::Unreadable { path, .. } if path != file);
+        if let Some(socket) = running.clone().filter(|_| is_state) {
+            return Ok(Self { socket });
+        }
         if let (ConfigError::Invalid { .. }, Some(socket)) = (&error, running) {
             remark(&format!(
                 "warning: {}\nThe daemon runs with its earlier settings, and cannot restart until then.",
@@ -64,6 +70,14 @@ impl Daemon {
         request: &CheckRequest,
     ) -> Result<T, Failure> {
         self.call(request, CheckRequest::WITHIN + PATIENCE).await
+    }
+
+    /// The same for a request about the membership.
+    pub(super) async fn membership<T: DeserializeOwned>(
+        &self,
+        request: &MembershipRequest,
+    ) -> Result<T, Failure> {
+        self.call(request, PATIENCE).await
     }
 
     async fn call<T: DeserializeOwned>(

@@ -15,7 +15,7 @@ pub(super) fn run(args: &InitArgs, config: Option<&Path>) -> Result<(), Failure>
     if args.json { print_json(&made) } else { print(&text(&args.name, &made)) }
 }
 
-fn directory(args: &InitArgs, config: Option<&Path>) -> Result<PathBuf, Failure> {
+pub(super) fn directory(args: &InitArgs, config: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(dir) = &args.dir {
         return Ok(dir.clone());
     }
@@ -30,7 +30,7 @@ fn directory(args: &InitArgs, config: Option<&Path>) -> Result<PathBuf, Failure>
     }
 }
 
-fn options(args: &InitArgs) -> Result<InitOptions, Failure> {
+pub(super) fn options(args: &InitArgs) -> Result<InitOptions, Failure> {
     let mut options = InitOptions::new(&args.site, args.address);
     let anywhere: IpAddr = match args.address.ip() {
         local if local.is_loopback() => local,
@@ -74,12 +74,13 @@ fn options(args: &InitArgs) -> Result<InitOptions, Failure> {
 fn text(name: &str, made: &Initialised) -> String {
     format!(
         "wrote {config}\nwrote {key}, the secret key of {name}: never copy it\n\n\
-         The other hosts need this entry in their configurations, and this one needs theirs:\n\n\
-         {entry}\n\
-         Then start the daemon: lifeboat node --config {config}",
+         Start the daemon: lifeboat node --config {config}\n\
+         Then add hosts with `lifeboat invite` here and `lifeboat join` there.\n\n\
+         With static member lists instead, every other host needs this entry:\n\n\
+         {entry}",
         config = made.config_file.display(),
         key = made.key_file.display(),
-        entry = made.node_entry.trim_end().to_owned() + "\n",
+        entry = made.node_entry.trim_end(),
     )
 }
 

@@ -10,10 +10,12 @@ use libp2p::PeerId;
 use serde::{Serialize, Serializer};
 use thiserror::Error;
 
+use super::address::Address;
 use super::check::values::parse_name;
-use super::template::{node_entry, template};
+use super::members::{Key, Member};
+use super::template::{Shared, member_entry, render};
 use super::{
-    Config, DEFAULT_PORT, FILE_NAME, HypervisorKind, KEY_FILE_NAME, LinkConfig, NodeConfig, Problem,
+    DEFAULT_PORT, FILE_NAME, HypervisorKind, KEY_FILE_NAME, LinkConfig, NodeConfig, Problem, Source,
 };
 use crate::identity::{IdentityError, NodeIdentity};
 
@@ -107,6 +109,16 @@ pub enum InitError {
 /// Writes `lifeboat.toml` and `node.key` for the host `name` into `dir`, which is made if needed.
 /// Overwrites nothing, and writes nothing unless the configuration would load.
 pub fn init(dir: &Path, name: &str, options: &InitOptions) -> Result<Initialised, InitError> {
+    init_at(dir, name, Address::Ip(options.address), options)
+}
+
+/// Like [`init`], with `address` in place of [`InitOptions::address`].
+pub(crate) fn init_at(
+    dir: &Path,
+    name: &str,
+    address: Address,
+    options: &InitOptions,
+) -> Result<Initialised, InitError> {
     let config_file = dir.join(FILE_NAME);
     let key_file = dir.join(KEY_FILE_NAME);
     for path in [&config_file, &key_file] {
@@ -114,21 +126,14 @@ pub fn init(dir: &Path, name: &str, options: &InitOptions) -> Result<Initialised
             return Err(InitError::Exists(path.clone()));
         }
     }
-    for name in [name, &options.site] {
-        parse_name(name).map_err(|reason| InitError::BadName { name: name.to_owned(), reason })?;
-    }
+    check_names(name, options)?;
     let failed = |path: &Path, cause| InitError::Io { path: path.to_owned(), cause };
     let identity = NodeIdentity::generate();
-    let own = NodeConfig {
-        name: name.to_owned(),
-        site: options.site.clone(),
-        peer: identity.peer_id(),
-        addresses: vec![options.address],
-    };
+    let own = Member { addresses: vec![address], ..own_member(name, &identity, options) };
     // Checked before anything is made, and written once it is known where it will stand.
-    let text = |key_file: &Path| template(name, key_file, &own, options);
+    let text = |key_file: &Path| render(name, key_file, options, &Shared::new(&own, options));
     let absolute = std::path::absolute(&key_file).map_err(|cause| failed(&key_file, cause))?;
-    Config::check(&config_file, &text(&absolute)).map_err(InitError::Unsound)?;
+    Source::check(&config_file, &text(&absolute), |_, _| Vec::new()).map_err(InitError::Unsound)?;
 
     fs::create_dir_all(dir).map_err(|cause| failed(dir, cause))?;
     let dir = dir.canonicalize().map_err(|cause| failed(dir, cause))?;
@@ -140,7 +145,23 @@ pub fn init(dir: &Path, name: &str, options: &InitOptions) -> Result<Initialised
         let _ = fs::remove_file(&key_file);
         failed(&config_file, cause)
     })?;
-    Ok(Initialised { config_file, key_file, peer: own.peer, node_entry: node_entry(&own) })
+    Ok(Initialised { config_file, key_file, peer: own.peer.0, node_entry: member_entry(&own) })
+}
+
+pub(super) fn check_names(name: &str, options: &InitOptions) -> Result<(), InitError> {
+    for name in [name, &options.site] {
+        parse_name(name).map_err(|reason| InitError::BadName { name: name.to_owned(), reason })?;
+    }
+    Ok(())
+}
+
+pub(super) fn own_member(name: &str, identity: &NodeIdentity, options: &InitOptions) -> Member {
+    Member {
+        name: name.to_owned(),
+        site: options.site.clone(),
+        peer: Key(identity.peer_id()),
+        addresses: vec![Address::Ip(options.address)],
+    }
 }
 
 /// Without lines: there is no file that a person could look into.
@@ -148,7 +169,7 @@ fn list(problems: &[Problem]) -> String {
     problems.iter().map(|problem| format!("  {}", problem.what)).collect::<Vec<_>>().join("\n")
 }
 
-fn write_new(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn write_new(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()
@@ -157,6 +178,7 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::{Config, template};
     use crate::units::{PerMille, Rate};
 
     fn options() -> InitOptions {

@@ -4,12 +4,16 @@
 //! that tie knobs together; whoever holds a `Config` checks nothing again. A file with problems is
 //! refused with all of them at once, each with its line and what is accepted instead.
 
+pub(crate) mod address;
 mod check;
 mod document;
 mod file;
 mod init;
+pub(crate) mod join;
+pub(crate) mod members;
 mod raw;
 pub(crate) mod services;
+mod source;
 mod storage;
 mod template;
 
@@ -24,12 +28,12 @@ use thiserror::Error;
 
 use crate::logging::{LogLevel, LogTarget};
 use crate::units::{ByteSize, PerMille, Rate};
-use document::{Problems, Section};
-use raw::RawConfig;
 
 pub(crate) use check::values::LONGEST_RUN_DIR;
 pub use document::Problem;
+pub(crate) use init::init_at;
 pub use init::{InitError, InitOptions, Initialised, init};
+pub(crate) use source::Source;
 pub use template::template;
 
 /// Where the daemon looks when it is told nothing else.
@@ -68,7 +72,7 @@ pub struct Config {
     pub host: HostConfig,
     /// When a silent node counts as dead.
     pub timing: Timing,
-    /// Every node of every site, this one included.
+    /// Every node of every site, this one included: the entries of the file, with joins and removals applied.
     pub nodes: Vec<NodeConfig>,
     /// The directed paths between sites.
     pub links: Vec<LinkConfig>,
@@ -164,7 +168,7 @@ pub struct NodeConfig {
     pub site: String,
     /// The public name of its key.
     pub peer: PeerId,
-    /// Where it can be reached; at least one.
+    /// Where it can be reached. A DNS name stands for its last known addresses, which may be none.
     pub addresses: Vec<SocketAddr>,
 }
 
@@ -229,9 +233,12 @@ pub struct IdentityMismatch {
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads and checks a file, and applies the membership changes and the addresses that are stored in its
+    /// `state_dir`. Asks no resolver.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        Self::parse(path, &file::read(path)?)
+        let (source, stored) = Source::load(path)?;
+        let resolved = members::store::read_addresses(&source.config.state_dir, source.own().peer);
+        Ok(source.effective(&source.roster(&stored), &resolved))
     }
 
     /// The control socket of an invalid file, if its `run_dir` can still be read.
@@ -240,21 +247,10 @@ impl Config {
         Some(check::values::parse_path(&run_dir).ok()?.join(CONTROL_SOCKET))
     }
 
-    /// Checks a text; `path` only serves messages.
+    /// Checks a text, without anything that is stored; `path` only serves messages.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
-        Self::check(path, text)
-            .map_err(|problems| ConfigError::Invalid { path: path.to_owned(), problems })
-    }
-
-    /// Checks a text that stands, or will stand, in the file `path`: all that is wrong with it.
-    fn check(path: &Path, text: &str) -> Result<Self, Vec<Problem>> {
-        let mut problems = Problems::default();
-        let config = Section::parse(text, &mut problems).and_then(|top| {
-            let raw = RawConfig::read(top, &mut problems);
-            check::check(path, raw, &mut problems)
-        });
-        problems.into_result()?;
-        Ok(config.expect("a file without problems has a configuration"))
+        let source = Source::check(path, text, |_, _| Vec::new());
+        Ok(source.map_err(|problems| source::invalid(path, problems))?.config)
     }
 
     /// This host's own entry among the nodes.

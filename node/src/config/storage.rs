@@ -1,7 +1,6 @@
 //! `[storage]` and `[[mapping]]`: where arriving files may be written, and which names change between sites.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Component, PathBuf};
 
@@ -10,7 +9,7 @@ use lifeboat_hypervisor::preflight::{Mapping, Settings};
 use super::check::entries::{required, scalar, texts};
 use super::check::values::{parse_path, parse_site};
 use super::document::{Entry, Problems, Section, Value};
-use super::{Config, ConfigError, NodeConfig};
+use super::{Config, ConfigError, NodeConfig, Source};
 
 /// Linux limits interface names to `IFNAMSIZ - 1` bytes.
 const MAX_INTERFACE_BYTES: usize = 15;
@@ -65,18 +64,8 @@ impl RawStorage {
 impl Config {
     /// Reads the driver's settings from [`Config::file`]. A configuration without a file gets the defaults.
     pub(crate) fn driver_settings(&self) -> Result<Settings, ConfigError> {
-        let path = self.file.clone();
-        let text = match path.is_file().then(|| fs::read_to_string(&path)).transpose() {
-            Ok(text) => text.unwrap_or_default(),
-            Err(cause) => return Err(ConfigError::Unreadable { path, cause }),
-        };
-        let mut problems = Problems::default();
-        let mut settings = Section::parse(&text, &mut problems)
-            .map(|mut top| {
-                RawStorage::read(&mut top, &mut problems).check(&self.nodes, &mut problems)
-            })
-            .unwrap_or_default();
-        problems.into_result().map_err(|problems| ConfigError::Invalid { path, problems })?;
+        let source = self.file.is_file().then(|| Source::load(&self.file)).transpose()?;
+        let mut settings = source.map(|(source, _)| source.storage).unwrap_or_default();
         settings.site = self.own_node().site.clone();
         settings.addresses = self.own_node().addresses.iter().map(SocketAddr::ip).collect();
         Ok(settings)
@@ -129,7 +118,7 @@ fn parse_network(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
+    use std::{fs, path::Path};
 
     use super::*;
 

@@ -1,26 +1,66 @@
 //! The file that `lifeboat init` writes: every knob with its default and what it is for.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 use std::path::Path;
 
-use super::{HypervisorKind, InitOptions, LinkConfig, NodeConfig};
+use lifeboat_hypervisor::preflight::Mapping;
+
+use super::members::Member;
+use super::{HypervisorKind, InitOptions, LinkConfig, NodeConfig, Timing};
+
+/// The settings that are the same on all hosts. The strings hold TOML tables.
+pub(super) struct Shared {
+    pub(super) copy_storage: bool,
+    pub(super) direct: bool,
+    pub(super) timing: Timing,
+    pub(super) nodes: String,
+    pub(super) links: String,
+    pub(super) mappings: String,
+}
+
+impl Shared {
+    /// The settings of a new cluster.
+    pub(super) fn new(own: &Member, options: &InitOptions) -> Self {
+        let others = options.others.iter().map(|node| member_entry(&node.into()));
+        Self {
+            copy_storage: true,
+            direct: false,
+            timing: Timing::WAN,
+            nodes: std::iter::once(member_entry(own)).chain(others).collect(),
+            links: options.links.iter().map(link_entry).collect(),
+            mappings: String::new(),
+        }
+    }
+}
 
 /// A complete configuration for the host `name`, whose own entry is `own`.
 pub fn template(name: &str, key_file: &Path, own: &NodeConfig, options: &InitOptions) -> String {
+    render(name, key_file, options, &Shared::new(&own.into(), options))
+}
+
+pub(super) fn render(
+    name: &str,
+    key_file: &Path,
+    options: &InitOptions,
+    shared: &Shared,
+) -> String {
     let hypervisor = match &options.hypervisor {
         HypervisorKind::Libvirt { uri } => format!("kind = \"libvirt\"\nuri = {}", quoted(uri)),
         HypervisorKind::Embedded { socket } => {
             format!("kind = \"embedded\"\nsocket = {}", quoted_path(socket))
         }
     };
-    let nodes: String = std::iter::once(own).chain(&options.others).map(node_entry).collect();
-    let links: String = match options.links.is_empty() {
-        true => LINK_EXAMPLE.to_owned(),
-        false => options.links.iter().map(link_entry).collect(),
-    };
+    let Shared { direct, nodes, mappings, .. } = shared;
+    let links = if shared.links.is_empty() { LINK_EXAMPLE } else { &shared.links };
+    let copy_storage = if shared.copy_storage { "\"auto\"" } else { "false" };
+    let presets = [("lan", Timing::LAN), ("slow", Timing::SLOW), ("wan", Timing::WAN)];
+    let preset = presets.iter().find(|(_, timing)| *timing == shared.timing);
+    let (preset, comment) = preset.map_or(("wan", ""), |(name, _)| (name, "# "));
+    let Timing { heartbeat, dead_after, lease } = shared.timing;
+    let [heartbeat, dead_after, lease] =
+        [heartbeat, dead_after, lease].map(humantime::format_duration);
     format!(
-        r#"# lifeboat, one file per host. Everything below [[node]] is the same on all of them.
+        r#"# lifeboat, one file per host. After a change, run `systemctl reload lifeboat`.
 # Values have units: 200Mbit/s, 25MB/s, 1.5GiB, 500ms, 5%. A bare number is refused.
 
 # This host; one of the [[node]] names below.
@@ -47,10 +87,10 @@ target = "terminal"
 {hypervisor}
 # "auto" or true: copy each disk that the destination does not share.
 # false: a VM with such a disk is blocked.
-copy_storage = "auto"
+copy_storage = {copy_storage}
 # Migrate without the carrier (the migration proxy). A fallback: bandwidth shares are approximate,
 # and a link outage aborts the migration.
-direct = false
+direct = {direct}
 
 # Where arriving files may be written, besides libvirt's storage pools.
 # [storage]
@@ -63,7 +103,7 @@ direct = false
 # networks = {{ production = "recovery" }}
 # directories = {{ "/srv/a" = "/srv/b" }}
 
-[host]
+{mappings}[host]
 # How long this host can still run once power fails, such as "20m"; counted from the start of the
 # evacuation that drains it.
 runtime = "unknown"
@@ -76,15 +116,15 @@ memory_reserve = "1GiB"
 
 [timing]
 # lan: fast networks, few hosts. wan: sites apart. slow: long or lossy links, or over 50 hosts.
-preset = "wan"
+preset = "{preset}"
 # Overrides of the preset. dead_after must be at least three heartbeats and equal on all hosts,
 # or a network partition can oversubscribe a link.
 # lease is more than two heartbeats, and 4s at most.
-# heartbeat = "500ms"
-# dead_after = "3s"
-# lease = "4s"
+{comment}heartbeat = "{heartbeat}"
+{comment}dead_after = "{dead_after}"
+{comment}lease = "{lease}"
 
-# Every node of every site, this one included. `lifeboat init` prints a host's entry.
+# This host and the static members. Hosts added with `lifeboat join` need no entry.
 {nodes}{links}"#,
         name = quoted(name),
         key_file = quoted_path(key_file),
@@ -108,10 +148,10 @@ const LINK_EXAMPLE: &str = "\
 ";
 
 /// A node as an entry of the file, ready to paste on the other hosts.
-pub(super) fn node_entry(node: &NodeConfig) -> String {
+pub(super) fn member_entry(node: &Member) -> String {
     let address = match node.addresses.as_slice() {
         [one] => format!("\"{one}\""),
-        many => list(many.iter().map(SocketAddr::to_string)),
+        many => list(many.iter().map(ToString::to_string)),
     };
     format!(
         "[[node]]\nname = {}\nsite = {}\npeer = \"{}\"\naddress = {address}\n\n",
@@ -121,7 +161,16 @@ pub(super) fn node_entry(node: &NodeConfig) -> String {
     )
 }
 
-fn link_entry(link: &LinkConfig) -> String {
+pub(super) fn mapping_entry(site: &str, mapping: &Mapping) -> String {
+    let mut entry = format!("[[mapping]]\nsite = {}\n", quoted(site));
+    let tables = toml::Table::try_from(mapping).expect("it was read from TOML");
+    for (key, pairs) in tables {
+        let _ = writeln!(entry, "{key} = {pairs}");
+    }
+    entry + "\n"
+}
+
+pub(super) fn link_entry(link: &LinkConfig) -> String {
     let mut entry = format!(
         "[[link]]\nfrom = {}\nto = {}\n",
         quoted(&link.from),

@@ -7,9 +7,9 @@ mod agreement;
 mod answer;
 mod checks;
 mod events;
-mod hangup;
 mod ids;
 mod infos;
+mod membership;
 mod report;
 mod services;
 mod start;
@@ -20,7 +20,7 @@ mod watchdog;
 #[cfg(feature = "fuzz")]
 pub(crate) use start::{directory, timers};
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use lifeboat_carrier::{SetShare, Status};
 use lifeboat_hypervisor::HypervisorEvent;
@@ -41,7 +41,7 @@ use crate::{
     drivers::{
         carrier::{self, Carrier, CarrierNews},
         clock,
-        hypervisor::{Asked, Endpoint, GRAIN, HypervisorDriver, Pause, Task, convert},
+        hypervisor::{Asked, GRAIN, HypervisorDriver, Pause, Task, convert},
         journal::{Change, JournalState, JournalWriter},
         preflight,
         transport::{Transport, TransportEvent},
@@ -50,6 +50,7 @@ use crate::{
 use answer::Handler;
 use checks::Checks;
 use events::EventLog;
+use membership::{Membership, News, Peers};
 use services::Services;
 use stopping::Stopping;
 use watchdog::Watchdog;
@@ -73,7 +74,8 @@ struct Daemon {
     carrier: Carrier,
     checks: Checks,
     services: Services,
-    endpoints: BTreeMap<NodeId, Endpoint>,
+    membership: Membership,
+    peers: Peers,
     events: EventLog,
     _control: ControlServer,
 }
@@ -86,6 +88,7 @@ struct Sources {
     transport: tokio::sync::mpsc::Receiver<TransportEvent>,
     journal: tokio::sync::watch::Receiver<JournalState>,
     control: tokio::sync::mpsc::Receiver<Request>,
+    membership: UnboundedReceiver<News>,
 }
 
 impl Daemon {
@@ -102,6 +105,9 @@ impl Daemon {
             self.drain();
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
                 break;
+            }
+            if self.peers.prune(&self.node) {
+                self.transport.set_peers(self.peers.for_transport());
             }
             self.carrier.adjust_timeout(&self.node);
             let deadline = clock::wake_at(self.node.next_deadline());
@@ -123,7 +129,14 @@ impl Daemon {
                     let state = sources.journal.borrow_and_update().clone();
                     self.journal_moved(state);
                 }
-                Some(request) = sources.control.recv() => self.answer(request),
+                Some(news) = sources.membership.recv() => self.membership_news(news),
+                Some(request) = sources.control.recv() => {
+                    // A client that was told of a change must find it applied.
+                    while let Ok(news) = sources.membership.try_recv() {
+                        self.membership_news(news);
+                    }
+                    self.answer(request);
+                }
                 () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
                 _ = housekeeping.tick(), if has_preflight => {
                     self.hypervisor.clean_up(&self.node);
@@ -155,6 +168,9 @@ impl Daemon {
     }
 
     fn answer(&mut self, request: Request) {
+        if Membership::handles(&request) {
+            return self.membership.answer(request, &self.node, &self.config);
+        }
         let mut handler = Handler {
             node: &mut self.node,
             checks: &mut self.checks,
@@ -164,9 +180,26 @@ impl Daemon {
             journal: &self.journal,
             hypervisor: &self.hypervisor,
             carrier: &self.carrier,
-            problems: self.services.problems(),
+            problems: [self.membership.problems(), &self.services.problems()].concat(),
         };
         handler.answer(request);
+    }
+
+    fn membership_news(&mut self, news: News) {
+        match news {
+            News::Notice(kind, text) => self.notice(kind, text),
+            News::Standing(standing) => self.membership.set_standing(standing),
+            News::Config(config, directory) => {
+                self.drain();
+                self.peers.reconfigure(&config, &self.node);
+                self.transport.set_peers(self.peers.for_transport());
+                agreement::apply(&mut self.node, &mut self.checks, &config, directory);
+                self.services.reconfigure(&config);
+                self.carrier.reconfigure(&config);
+                self.hypervisor.reconfigure(&config);
+                self.config = config;
+            }
+        }
     }
 
     fn handle(&mut self, mut input: Input) {
@@ -199,7 +232,9 @@ impl Daemon {
             Output::Broadcast(bytes) => self.transport.broadcast(bytes),
             Output::Send { to, bytes } => {
                 let relay = self.node.may_relay_to(clock::now(), to);
-                self.transport.send_or_relay(&self.node.directory().name(to), bytes, relay);
+                if let Some(host) = self.peers.get(to) {
+                    self.transport.send_or_relay(&host.name, bytes, relay);
+                }
             }
             Output::Persist { sequence, changes } => {
                 let changes = changes.into_iter().map(|change| match change.value {
@@ -223,14 +258,14 @@ impl Daemon {
                 let task = Task::Open {
                     id,
                     name: departure.vm.name.clone(),
-                    to: self.endpoint(to),
+                    to: self.peers.endpoint(to),
                     link: self.link_name(link),
                     streams: self.node.streams(clock::now(), link),
                 };
                 self.hypervisor.submit(id.vm, task);
             }
             Output::BeginMove { id, vm, to, max_downtime_ms } => {
-                let (vm, to) = (Box::new(vm), self.endpoint(to));
+                let (vm, to) = (Box::new(vm), self.peers.endpoint(to));
                 let rate = self.granted_rate(id);
                 let task = Task::Begin { id, vm, to, rate, max_downtime_ms };
                 self.hypervisor.submit(id.vm, task);
@@ -256,7 +291,7 @@ impl Daemon {
             }
             Output::Restore { vm } => self.hypervisor.submit(vm, Task::Restore),
             Output::PrepareArrival { id, vm, definition } => {
-                let from = self.endpoint(id.source);
+                let from = self.peers.endpoint(id.source);
                 let task = Task::Prepare { id, vm: Box::new(vm), definition, from };
                 self.hypervisor.submit(id.vm, task);
             }
@@ -265,10 +300,6 @@ impl Daemon {
             Output::CloseMove { id } => self.hypervisor.submit(id.vm, Task::Close(id)),
             Output::Notice(notice) => self.events.add(notice),
         }
-    }
-
-    fn endpoint(&self, node: NodeId) -> Endpoint {
-        self.endpoints.get(&node).cloned().expect("the protocol names only listed nodes")
     }
 
     fn link_name(&self, link: LinkId) -> String {
@@ -315,16 +346,20 @@ impl Daemon {
             TransportEvent::Received { from, bytes, .. } => {
                 self.handle(Input::Received { from: NodeId::of(&from), bytes });
             }
-            TransportEvent::PeerUp(node) => info!(node, "connected"),
-            TransportEvent::PeerDown(node) => info!(node, "disconnected"),
-            TransportEvent::StrangerRefused { peer, address } => self.notice(
-                NoticeKind::Rejected,
-                problem!(
-                    UnknownPeer,
-                    "rejected unknown peer {peer} at {address}; if the host is yours, add \
-                     its [[node]] entry"
-                ),
-            ),
+            TransportEvent::PeerUp(node) => {
+                info!(node, "connected");
+                self.peers.set_connected(&node, true);
+                if let Some(host) = self.peers.get(NodeId::of(&node)) {
+                    self.membership.connected(host.peer);
+                }
+            }
+            TransportEvent::PeerDown(node) => {
+                info!(node, "disconnected");
+                self.peers.set_connected(&node, false);
+            }
+            TransportEvent::StrangerRefused { peer, address } => {
+                self.notice(NoticeKind::Rejected, self.membership.refused(&peer, &address));
+            }
             TransportEvent::Rejected { from, reason } => {
                 self.notice(
                     NoticeKind::Rejected,

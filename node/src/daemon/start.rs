@@ -1,7 +1,6 @@
 //! Bringing the daemon up.
 
 use std::{
-    collections::BTreeMap,
     fs,
     net::{Ipv4Addr, SocketAddr},
     os::unix::fs::DirBuilderExt,
@@ -23,7 +22,11 @@ use tokio::{
 use tracing::info;
 
 use super::{
-    Daemon, Sources, agreement, checks::Checks, events::EventLog, services::Services,
+    Daemon, Sources, agreement,
+    checks::Checks,
+    events::EventLog,
+    membership::{Membership, Peers},
+    services::Services,
     watchdog::Watchdog,
 };
 use crate::{
@@ -32,9 +35,9 @@ use crate::{
     drivers::{
         carrier::Carrier,
         clock,
-        hypervisor::{self, Endpoint, HypervisorDriver},
+        hypervisor::{self, HypervisorDriver},
         journal::{JournalState, JournalWriter, open_in_time},
-        transport::{self, Limits, Peer},
+        transport::{self, Limits},
     },
     identity::NodeIdentity,
 };
@@ -44,7 +47,8 @@ use crate::{
 /// # Errors
 /// Whatever keeps it from starting: key, journal, sockets, libvirt support. Each says what to do.
 pub async fn run(config: Config) -> anyhow::Result<()> {
-    super::hangup::watch(config.file.clone())?;
+    // First of all, because SIGHUP kills a process that does not handle it.
+    let hangups = signal(SignalKind::hangup())?;
     let config = Arc::new(config);
     let identity = NodeIdentity::load(&config.key_file)?;
     config.verify_identity(identity.peer_id())?;
@@ -54,18 +58,16 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (control, requests) =
         ControlServer::bind(&config.control_socket(), config.control_group.as_deref())?;
     let (journal, incarnation, records) = open_in_time(config.journal_file()).await?;
-    let peers = config
-        .other_nodes()
-        .map(|node| Peer {
-            name: node.name.clone(),
-            peer_id: node.peer,
-            addresses: node.addresses.clone(),
-        })
-        .collect();
+    let peers = Peers::new(&config);
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let (transport, transport_events, bound) =
-        transport::start(identity.keypair(), &config.name, peers, loopback, Limits::default())
-            .await?;
+    let (transport, transport_events, bound) = transport::start(
+        identity.keypair(),
+        &config.name,
+        peers.for_transport(),
+        loopback,
+        Limits::default(),
+    )
+    .await?;
 
     let hypervisor = hypervisor::connect(&config)?;
     let me = NodeId::of(&config.name);
@@ -75,6 +77,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             .map_err(anyhow::Error::msg)
             .with_context(|| config.journal_file().display().to_string())?;
 
+    let (membership, membership_news) = Membership::start(&config, identity, hangups)?;
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound, inputs_sender.clone());
     let mut checks = Checks::new(Arc::clone(&config), Arc::clone(&hypervisor), transport.clone());
@@ -89,9 +92,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         transport: transport_events,
         journal: journal.state(),
         control: requests,
+        membership: membership_news,
     };
     let daemon = Daemon {
-        endpoints: endpoints(&config),
+        membership,
+        peers,
         node,
         transport,
         journal,
@@ -153,14 +158,6 @@ pub(crate) fn directory(config: &Config) -> Result<Directory, String> {
         })
         .collect();
     Directory::with_default_window(&nodes, &links, window)
-}
-
-fn endpoints(config: &Config) -> BTreeMap<NodeId, Endpoint> {
-    let endpoint = |node: &crate::config::NodeConfig| Endpoint {
-        peer: node.peer.to_string(),
-        addresses: node.addresses.clone(),
-    };
-    config.nodes.iter().map(|node| (NodeId::of(&node.name), endpoint(node))).collect()
 }
 
 /// SIGTERM or SIGINT.

@@ -6,5 +6,6 @@ pub(crate) mod clock;
 pub(crate) mod host;
 pub(crate) mod hypervisor;
 pub mod journal;
+pub(crate) mod membership;
 pub(crate) mod preflight;
 pub mod transport;

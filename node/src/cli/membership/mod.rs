@@ -1,5 +1,9 @@
 //! `lifeboat invite`, `join` and `remove`.
 
+mod invite;
+mod join;
+mod remove;
+
 use std::path::Path;
 
 use clap::Subcommand;
@@ -7,14 +11,32 @@ use clap::Subcommand;
 use super::failure::Failure;
 
 #[derive(Debug, Subcommand)]
-pub(super) enum MembershipCommand {}
+pub(super) enum MembershipCommand {
+    /// Print a token with which a new host can join the cluster.
+    #[command(after_long_help = invite::HELP)]
+    Invite(invite::InviteArgs),
+    /// Set this host up as a member of a cluster, with a token from `lifeboat invite`.
+    #[command(after_long_help = join::HELP)]
+    Join(Box<join::JoinArgs>),
+    /// Remove a host from the cluster and revoke its key.
+    #[command(after_long_help = remove::HELP)]
+    Remove(remove::RemoveArgs),
+}
 
 impl MembershipCommand {
     pub(super) fn prints_json(&self) -> bool {
-        match *self {}
+        match self {
+            Self::Invite(args) => args.client.json,
+            Self::Join(args) => args.json,
+            Self::Remove(args) => args.client.json,
+        }
     }
 
-    pub(super) async fn run(self, _config: Option<&Path>) -> Result<(), Failure> {
-        match self {}
+    pub(super) async fn run(self, config: Option<&Path>) -> Result<(), Failure> {
+        match self {
+            Self::Invite(args) => invite::run(&args, config).await,
+            Self::Join(args) => join::run(&args, config).await,
+            Self::Remove(args) => remove::run(&args, config).await,
+        }
     }
 }

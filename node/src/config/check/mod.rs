@@ -20,17 +20,27 @@ use self::topology::{check_links, check_nodes};
 use self::values::{
     parse_address, parse_name, parse_path, parse_rate, parse_run_dir, parse_socket,
 };
+use super::address::Resolved;
 use super::document::{Entry, Problems, Value};
+use super::members::{Key, Member};
 use super::raw::{RawConfig, RawHost, RawHypervisor, RawLog};
 use super::{
     Config, DEFAULT_PORT, HostConfig, HypervisorConfig, HypervisorKind, KEY_FILE_NAME, LogConfig,
+    NodeConfig, Source,
 };
 use crate::units::{ByteSize, parse_duration};
 
-/// All rules. `None` only together with a problem.
-pub(super) fn check(path: &Path, raw: RawConfig, problems: &mut Problems) -> Option<Config> {
+/// All rules. `None` only together with a problem. For `more`, see [`Source::check`].
+pub(super) fn check(
+    path: &Path,
+    raw: RawConfig,
+    more: impl FnOnce(&Path, Key) -> Vec<Member>,
+    problems: &mut Problems,
+) -> Option<Source> {
     let name = required(raw.name, "name", "the file", 1, problems, parse_name);
-    let nodes = check_nodes(raw.nodes, problems);
+    let listed = check_nodes(raw.nodes, problems);
+    let as_node = |member: &Member| member.node(&Resolved::new());
+    let nodes: Vec<NodeConfig> = listed.iter().map(as_node).collect();
     if let Some(name) = &name
         && !nodes.iter().any(|node| node.name == *name)
     {
@@ -43,18 +53,22 @@ pub(super) fn check(path: &Path, raw: RawConfig, problems: &mut Problems) -> Opt
             ),
         );
     }
-    let links = check_links(raw.links, &nodes, problems);
-    raw.storage.check(&nodes, problems);
-    raw.services.check(&nodes, problems);
+    let state_dir = optional(raw.state_dir, problems, parse_path)
+        .unwrap_or_else(|| PathBuf::from("/var/lib/lifeboat"));
+    let own = listed.iter().find(|member| Some(&member.name) == name.as_ref());
+    let more = own.map(|own| more(&state_dir, own.peer)).unwrap_or_default();
+    let known: Vec<NodeConfig> = listed.iter().chain(&more).map(as_node).collect();
+    let links = check_links(raw.links, &known, problems);
+    let storage = raw.storage.check(&known, problems);
+    raw.services.check(&known, problems);
     let directory = path.parent().unwrap_or(Path::new("/"));
     let run_dir = optional(raw.run_dir, problems, parse_run_dir)
         .unwrap_or_else(|| PathBuf::from("/run/lifeboat"));
-    Some(Config {
+    let config = Config {
         file: path.to_owned(),
         key_file: optional(raw.key_file, problems, parse_path)
             .unwrap_or_else(|| directory.join(KEY_FILE_NAME)),
-        state_dir: optional(raw.state_dir, problems, parse_path)
-            .unwrap_or_else(|| PathBuf::from("/var/lib/lifeboat")),
+        state_dir,
         listen: optional(raw.listen, problems, parse_address)
             .unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT))),
         control_group: optional(raw.control_group, problems, parse_name),
@@ -66,7 +80,8 @@ pub(super) fn check(path: &Path, raw: RawConfig, problems: &mut Problems) -> Opt
         name: name?,
         nodes,
         links,
-    })
+    };
+    Some(Source { config, listed, storage })
 }
 
 fn check_log(raw: RawLog, problems: &mut Problems) -> LogConfig {

@@ -1,25 +1,24 @@
 //! The `[[node]]` and `[[link]]` tables: nodes are distinct, and links join known sites.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 
 use libp2p::PeerId;
 
 use super::entries::{missing, optional, required, texts};
-use super::values::{
-    parse_name, parse_peer, parse_rate, parse_reachable, parse_reserve, parse_site,
-};
+use super::values::{parse_name, parse_peer, parse_rate, parse_reserve, parse_site};
+use crate::config::address::Address;
 use crate::config::document::Problems;
+use crate::config::members::{Key, Member};
 use crate::config::raw::{RawLink, RawNode};
 use crate::config::{LinkConfig, NodeConfig};
 use crate::units::PerMille;
 
 const DEFAULT_RESERVE: PerMille = PerMille::new(50).expect("5 % is a share");
 
-pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<NodeConfig> {
+pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<Member> {
     let mut names: BTreeMap<String, usize> = BTreeMap::new();
     let mut peers: BTreeMap<PeerId, usize> = BTreeMap::new();
-    let mut at: BTreeMap<SocketAddr, usize> = BTreeMap::new();
+    let mut at: BTreeMap<Address, usize> = BTreeMap::new();
     let mut spellings = Spellings::default();
     let mut nodes = Vec::new();
     for raw in raw {
@@ -31,7 +30,7 @@ pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<Nod
         if raw.address.is_none() {
             missing("address", place, line, problems);
         }
-        let addresses = texts(raw.address, problems, parse_reachable);
+        let addresses = texts(raw.address, problems, str::parse::<Address>);
 
         for name in name.iter().chain(&site) {
             spellings.check(name, line, problems);
@@ -51,12 +50,12 @@ pub(super) fn check_nodes(raw: Vec<RawNode>, problems: &mut Problems) -> Vec<Nod
             unique(format!("peer {peer}"), peers.insert(peer, line));
         }
         for address in &addresses {
-            unique(format!("address {address}"), at.insert(*address, line));
+            unique(format!("address {address}"), at.insert(address.clone(), line));
         }
         // A name whose other values are wrong is still a node for the rules that follow.
         if let (Some(name), Some(site)) = (name, site) {
-            let peer = peer.unwrap_or_else(PeerId::random);
-            nodes.push(NodeConfig { name, site, peer, addresses });
+            let peer = Key(peer.unwrap_or_else(PeerId::random));
+            nodes.push(Member { name, site, peer, addresses });
         }
     }
     let sites: BTreeSet<&str> = nodes.iter().map(|node| node.site.as_str()).collect();

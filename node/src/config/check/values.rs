@@ -51,9 +51,7 @@ pub(in crate::config) fn parse_site(nodes: &[NodeConfig], text: &str) -> Result<
     sites.dedup();
     match sites.contains(&text) {
         true => Ok(text.to_owned()),
-        false => {
-            Err(format!("no [[node]] is in a site of that name; there are {}", sites.join(", ")))
-        }
+        false => Err(format!("no host is in a site of that name; there are {}", sites.join(", "))),
     }
 }
 
@@ -101,17 +99,7 @@ pub(super) fn parse_address(text: &str) -> Result<SocketAddr, String> {
         Ok(address) => Ok(address),
         Err(_) => Err(format!(
             "it must be an IP address with a port, such as 10.0.0.1:{DEFAULT_PORT} or \
-             [fd00::1]:{DEFAULT_PORT}; host names are not accepted, since DNS may be down \
-             in an emergency"
+             [fd00::1]:{DEFAULT_PORT}; only the address of a [[node]] may be a DNS name"
         )),
-    }
-}
-
-/// Where others reach a host: all addresses of a machine at once are none.
-pub(super) fn parse_reachable(text: &str) -> Result<SocketAddr, String> {
-    let address = parse_address(text)?;
-    match address.ip().is_unspecified() || address.ip().is_multicast() {
-        false => Ok(address),
-        true => Err(format!("{} is not a host address; use one such as 10.0.0.1", address.ip())),
     }
 }

@@ -19,8 +19,15 @@ pub(super) struct Meter {
 
 impl Meter {
     pub(super) fn new(config: &Config) -> Self {
+        let direct = config.hypervisor.direct;
+        let mut meter = Self { direct, hosts: BTreeMap::new(), rates: Rates::default() };
+        meter.add_hosts(config);
+        meter
+    }
+
+    pub(super) fn add_hosts(&mut self, config: &Config) {
         let hosts = config.nodes.iter().map(|node| (node.peer.to_string(), NodeId::of(&node.name)));
-        Self { direct: config.hypervisor.direct, hosts: hosts.collect(), rates: Rates::default() }
+        self.hosts.extend(hosts);
     }
 
     /// Rates are means since the previous call.

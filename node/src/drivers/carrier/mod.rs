@@ -90,6 +90,12 @@ impl Carrier {
         (carrier, receiver)
     }
 
+    /// Applies a changed configuration. A carrier that was started with other settings is replaced once idle.
+    pub(crate) fn reconfigure(&mut self, config: &Arc<Config>) {
+        self.meter.add_hosts(config);
+        self.config = Arc::clone(config);
+    }
+
     pub(crate) fn link(&self) -> CarrierLink {
         self.link.clone()
     }
@@ -231,7 +237,7 @@ impl Carrier {
         let text = problem!(
             UnknownPeer,
             "the carrier rejected unknown peer {peer} at {address}; if the host is \
-             yours, add its [[node]] entry"
+             yours, add it with `lifeboat invite` or a [[node]] entry"
         );
         Some(Event::Notice(NoticeKind::Rejected, text))
     }

@@ -41,7 +41,7 @@ const FLOWS_POLL: Duration = Duration::from_millis(50);
 const CLEANUP_RETRY: Duration = Duration::from_secs(10);
 
 /// Where a node can be reached, and by which key it is known.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Endpoint {
     pub(crate) peer: String,
     pub(crate) addresses: Vec<SocketAddr>,

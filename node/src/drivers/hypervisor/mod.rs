@@ -29,6 +29,7 @@ pub(crate) struct HypervisorDriver {
     hypervisor: Arc<dyn Hypervisor>,
     queues: Queues<Task>,
     cleanups: Cleanups,
+    config: tokio::sync::watch::Sender<Arc<Config>>,
     progress_wanted: UnboundedSender<Asked>,
 }
 
@@ -46,7 +47,8 @@ impl HypervisorDriver {
         tokio::spawn(progress::answer(Arc::clone(&hypervisor), asked, inputs.clone(), unlimited));
         let (sender, events) = unbounded_channel();
         let watched = Arc::clone(&hypervisor);
-        tokio::spawn(watch::inventory(watched, Arc::clone(config), inputs.clone(), sender));
+        let (configure, configs) = tokio::sync::watch::channel(Arc::clone(config));
+        tokio::spawn(watch::inventory(watched, configs, inputs.clone(), sender));
         let queues = actor(Means {
             hypervisor: Arc::clone(&hypervisor),
             carrier,
@@ -55,7 +57,13 @@ impl HypervisorDriver {
             direct: config.hypervisor.direct,
             inputs,
         });
-        (Self { hypervisor, queues, cleanups: Cleanups::default(), progress_wanted }, events)
+        let cleanups = Cleanups::default();
+        (Self { hypervisor, queues, cleanups, config: configure, progress_wanted }, events)
+    }
+
+    /// Applies a changed `[host]` section and member list to the next sample.
+    pub(crate) fn reconfigure(&self, config: &Arc<Config>) {
+        self.config.send_replace(Arc::clone(config));
     }
 
     /// Whether an incoming VM may write to disks that its source can write to as well.

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use lifeboat_hypervisor::{Hypervisor, HypervisorEvent, Vm, VmId};
 use lifeboat_protocol::{Input, input::HostSample, units::BytesPerSec};
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{mpsc::UnboundedSender, watch};
 use tracing::warn;
 
 use super::convert;
@@ -21,16 +21,19 @@ const GATHER: Duration = Duration::from_millis(60);
 /// Reads the hypervisor's list after every event and now and then, for ever.
 pub(super) async fn inventory(
     hypervisor: Arc<dyn Hypervisor>,
-    config: Arc<Config>,
+    configs: watch::Receiver<Arc<Config>>,
     inputs: UnboundedSender<Input>,
     own_events: UnboundedSender<HypervisorEvent>,
 ) {
     let mut events = hypervisor.events();
-    let remote = config.other_nodes().filter(|node| node.site != config.own_node().site);
-    let mut figures = HostFigures::new(config.host.interfaces.clone())
-        .towards(remote.flat_map(|node| node.addresses.clone()));
+    let mut config = Arc::clone(&configs.borrow());
+    let mut figures = host_figures(&config);
     let mut without_effect = WithoutEffect::default();
     loop {
+        let newest = Arc::clone(&configs.borrow());
+        if !Arc::ptr_eq(&newest, &config) {
+            (figures, config) = (host_figures(&newest), newest);
+        }
         let mut told =
             look(&*hypervisor, &config, &mut figures, &mut without_effect, &inputs).await;
         let pause = tokio::time::sleep(LOOK_EVERY);
@@ -52,6 +55,13 @@ pub(super) async fn inventory(
             }
         }
     }
+}
+
+fn host_figures(config: &Config) -> HostFigures {
+    let site = &config.own_node().site;
+    let remote = config.nodes.iter().filter(|node| node.site != *site);
+    HostFigures::new(config.host.interfaces.clone())
+        .towards(remote.flat_map(|node| node.addresses.clone()))
 }
 
 async fn look(

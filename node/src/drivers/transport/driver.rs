@@ -24,7 +24,8 @@ use super::queue::{BoundedQueue, Keep};
 use super::relayed::Relayed;
 use super::versions::{Decoded, HEADER_BYTES};
 use super::{
-    Limits, Outgoing, Shared, TransportError, TransportEvent, listen_error, multiaddr, socket_addr,
+    Limits, Outgoing, Shared, TransportError, TransportEvent, listen_error, multiaddr, others,
+    socket_addr,
 };
 
 /// How often dialling and silence are looked at.
@@ -226,9 +227,27 @@ impl Driver {
         which(&self.shared.counts).fetch_add(more, Ordering::Relaxed);
     }
 
+    /// Applies a new list of peers, if there is one.
+    fn relist(&mut self) {
+        let Some(peers) = self.shared.peers().take() else { return };
+        let (me, before) = (self.peers.me().to_owned(), self.peers.ids().collect::<Vec<_>>());
+        let listed = others(peers, &me, *self.swarm.local_peer_id());
+        let changes = self.peers.relist(listed, Instant::now());
+        self.apply(changes);
+        let allowed = &mut self.swarm.behaviour_mut().allowed;
+        for gone in before.into_iter().filter(|id| self.peers.name(id).is_none()) {
+            allowed.disallow_peer(gone);
+        }
+        for id in self.peers.ids() {
+            allowed.allow_peer(id);
+        }
+    }
+
     fn send_outbox(&mut self) {
         loop {
             let (message, spoilt) = self.shared.outbox().pop(Instant::now());
+            // The message may be for a peer that was listed just before.
+            self.relist();
             self.count(|counts| &counts.outgoing_dropped, spoilt);
             match message {
                 Some(Outgoing::Broadcast(bytes)) => self.publish(bytes),
@@ -515,7 +534,7 @@ impl Driver {
         let address = socket_addr(address).map_or(address.to_string(), |addr| addr.to_string());
         warn!(
             %peer, address, more,
-            "refused a peer that is not listed; if the host is yours, add its [[node]] entry"
+            "refused a peer that is not a member"
         );
         let event = TransportEvent::StrangerRefused { peer: peer.to_string(), address };
         self.tell(Keep::WhileFresh, event);

@@ -183,6 +183,8 @@ struct Shared {
     max_bytes: usize,
     counts: Counts,
     versions: Mutex<Negotiation>,
+    /// A new list of peers, until the driver takes it.
+    peers: Mutex<Option<Vec<Peer>>>,
 }
 
 #[derive(Debug)]
@@ -218,6 +220,12 @@ impl Transport {
     pub(crate) fn send_or_relay(&self, to: &str, bytes: Vec<u8>, relay: bool) {
         let size = bytes.len();
         self.submit(Keep::Longer, size, Outgoing::Direct { to: to.to_owned(), bytes, relay });
+    }
+
+    /// Replaces the list of peers. Those that stay keep their connections, and the others lose them at once.
+    pub(crate) fn set_peers(&self, peers: Vec<Peer>) {
+        *self.shared.peers() = Some(peers);
+        self.shared.filled.notify_one();
     }
 
     /// The recently seen peers that share no wire version with this node, and the newest version of each.
@@ -256,6 +264,10 @@ impl Shared {
         self.outbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn peers(&self) -> std::sync::MutexGuard<'_, Option<Vec<Peer>>> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn versions(&self) -> std::sync::MutexGuard<'_, Negotiation> {
         self.versions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -283,18 +295,13 @@ async fn start_supporting(
     limits: Limits,
     versions: Supported,
 ) -> Result<(Transport, mpsc::Receiver<TransportEvent>, SocketAddr), TransportError> {
-    let own_id = keypair.public().to_peer_id();
-    let others = peers.into_iter().filter(|peer| peer.peer_id != own_id && peer.name != me);
     let pace = Pace {
         silence: limits.silence,
         redial_min: limits.redial_min,
         redial_max: limits.redial_max,
         courtesy: limits.redial_min * 5,
     };
-    let listed = others.map(|peer| {
-        let addresses = peer.addresses.into_iter().map(multiaddr).collect();
-        (peer.name, peer.peer_id, addresses)
-    });
+    let listed = others(peers, me, keypair.public().to_peer_id());
     let table = PeerTable::new(me, listed, pace, Instant::now());
 
     let mut swarm = build_swarm(keypair, &table.ids().collect::<Vec<_>>(), &limits)?;
@@ -306,10 +313,22 @@ async fn start_supporting(
         max_bytes: limits.message_bytes,
         counts: Counts::default(),
         versions: Mutex::new(Negotiation::new(versions)),
+        peers: Mutex::default(),
     });
     let (events, receiver) = mpsc::channel(16);
     tokio::spawn(Driver::new(swarm, table, Arc::clone(&shared), events, limits).run());
     Ok((Transport { shared }, receiver, bound))
+}
+
+/// The peers other than this node, as the peer table takes them.
+fn others(
+    peers: Vec<Peer>,
+    me: &str,
+    own_id: PeerId,
+) -> impl Iterator<Item = (String, PeerId, Vec<Multiaddr>)> {
+    let others = peers.into_iter().filter(move |peer| peer.peer_id != own_id && peer.name != me);
+    others
+        .map(|peer| (peer.name, peer.peer_id, peer.addresses.into_iter().map(multiaddr).collect()))
 }
 
 fn multiaddr(address: SocketAddr) -> Multiaddr {

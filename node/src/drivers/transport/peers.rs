@@ -95,6 +95,25 @@ impl PeerTable {
         table
     }
 
+    /// Replaces the list. A peer that keeps its name and key keeps its connections.
+    pub(super) fn relist(
+        &mut self,
+        peers: impl Iterator<Item = (String, PeerId, Vec<Multiaddr>)>,
+        now: Instant,
+    ) -> Changes {
+        let before = std::mem::replace(self, Self::new(&self.me, peers, self.pace, now));
+        let mut changes = Changes::default();
+        for (id, mut old) in before.peers {
+            match self.peers.get_mut(&id).filter(|new| new.name == old.name) {
+                Some(new) => {
+                    *new = PeerState { addresses: std::mem::take(&mut new.addresses), ..old };
+                }
+                None => old.give_up(&mut changes),
+            }
+        }
+        changes
+    }
+
     /// This node's name.
     pub(super) fn me(&self) -> &str {
         &self.me

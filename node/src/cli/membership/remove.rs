@@ -1,0 +1,105 @@
+//! `lifeboat remove`: revokes a host's key.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::api::membership::{MembershipRequest, Removal};
+use crate::cli::args::ClientArgs;
+use crate::cli::connect::Daemon;
+use crate::cli::failure::Failure;
+use crate::cli::output::{ask, can_ask, print, print_json, remark};
+
+pub(super) const HELP: &str = "\
+Examples:
+  lifeboat remove a2
+  lifeboat remove a2 --yes
+
+The key is revoked on all hosts, even where a [[node]] entry lists it. Hosts that are away learn of \
+it when they return. This cannot be undone: the host can only join again with a new key. Its VMs \
+keep running, and can no longer be evacuated.
+
+Exit status:
+  0  the removal is stored on this host; members that have yet to confirm it are named
+  1  refused because VMs are at risk, declined, or no daemon answers
+  2  invalid arguments, or no such host";
+
+/// How long the other hosts are given to confirm.
+const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct RemoveArgs {
+    /// The name of the host.
+    host: String,
+    /// Do not ask for confirmation.
+    #[arg(long, short)]
+    yes: bool,
+    /// Remove it even if a migration or an evacuation needs it. VMs may be left paused.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+#[derive(Serialize)]
+struct Removed {
+    #[serde(flatten)]
+    removal: Removal,
+    /// The members that have yet to confirm.
+    unconfirmed: Vec<String>,
+}
+
+pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), Failure> {
+    let (daemon, host, force) = (Daemon::find(&args.client, config)?, &args.host, args.force);
+    let plan = MembershipRequest::PlanRemoval { host: host.clone(), force };
+    let removal: Removal = daemon.membership(&plan).await?;
+    if !removal.already_removed {
+        confirm(&removal, args.yes)?;
+    }
+    let request = MembershipRequest::Remove { host: host.clone(), peer: removal.peer, force };
+    let removal: Removal = daemon.membership(&request).await?;
+
+    let deadline = Instant::now() + CONFIRM_WITHIN;
+    let unconfirmed = loop {
+        let names: Vec<String> = daemon.membership(&MembershipRequest::Unconfirmed).await?;
+        if names.is_empty() || Instant::now() >= deadline {
+            break names;
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    };
+    if args.client.json {
+        return print_json(&Removed { removal, unconfirmed });
+    }
+    let already = if removal.already_removed { " already" } else { "" };
+    print(&format!("{host} is{already} removed, and its key is revoked."))?;
+    if unconfirmed.is_empty() {
+        return Ok(());
+    }
+    print(&format!(
+        "Not confirmed yet by {}. They accept the key until they reach a member that knows.",
+        unconfirmed.join(", ")
+    ))
+}
+
+fn confirm(removal: &Removal, yes: bool) -> Result<(), Failure> {
+    let Removal { host, site, vms, .. } = removal;
+    if !vms.is_empty() {
+        let vms = vms.join(", ");
+        remark(&format!("warning: these VMs stay on {host} and can no longer be evacuated: {vms}"));
+    }
+    if yes {
+        return Ok(());
+    }
+    if !can_ask() {
+        return Err(Failure::Usage(format!(
+            "{host} was not removed, because there is no terminal to confirm at; add --yes"
+        )));
+    }
+    match ask(&format!("Remove {host} from site {site} and revoke its key for good?"))? {
+        true => Ok(()),
+        false => Err(Failure::NotDone(format!("{host} was not removed"))),
+    }
+}

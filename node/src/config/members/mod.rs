@@ -1,0 +1,98 @@
+//! The member list: the `[[node]]` entries of the file, amended by signed joins and removals.
+//!
+//! Invariants:
+//! - *convergence*: the list depends on the set of changes, not on the order in which they arrived;
+//! - *revocation is final*: no change brings back a removed key;
+//! - *no heirs*: a removal lists the changes that its key had signed, and no other join of that key counts.
+
+mod change;
+mod roster;
+pub(crate) mod store;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use std::fmt;
+
+use libp2p::PeerId;
+use serde::{Deserialize, Serialize};
+
+use super::NodeConfig;
+use super::address::{Address, Resolved};
+use super::check::values::parse_name;
+pub(crate) use change::{Action, Change, Changes, Hash};
+pub(crate) use roster::{Exclusion, Roster};
+pub(crate) use store::Stored;
+pub(crate) use token::{Secret, Token};
+
+/// The public key of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Key(pub(crate) PeerId);
+
+/// A host, with its addresses as they were written.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) site: String,
+    pub(crate) peer: Key,
+    pub(crate) addresses: Vec<Address>,
+}
+
+impl Member {
+    /// Applies the rules of a `[[node]]` entry to a member that came from another host.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        for name in [&self.name, &self.site] {
+            parse_name(name).map_err(|why| format!("{name:?} cannot be a name: {why}"))?;
+        }
+        if self.name.eq_ignore_ascii_case(&self.site) {
+            return Err(format!("the host and its site are both named {}", self.name));
+        }
+        match self.addresses.is_empty() {
+            true => Err(format!("{} has no address", self.name)),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn node(&self, resolved: &Resolved) -> NodeConfig {
+        let addresses = self.addresses.iter().flat_map(|address| address.known(resolved));
+        NodeConfig {
+            name: self.name.clone(),
+            site: self.site.clone(),
+            peer: self.peer.0,
+            addresses: addresses.copied().collect(),
+        }
+    }
+}
+
+impl From<&NodeConfig> for Member {
+    fn from(node: &NodeConfig) -> Self {
+        Self {
+            name: node.name.clone(),
+            site: node.site.clone(),
+            peer: Key(node.peer),
+            addresses: node.addresses.iter().copied().map(Address::Ip).collect(),
+        }
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+impl TryFrom<String> for Key {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse().map(Self).map_err(|_| format!("{text:?} is not a peer id"))
+    }
+}
+
+impl From<Key> for String {
+    fn from(key: Key) -> Self {
+        key.to_string()
+    }
+}

@@ -1,0 +1,226 @@
+//! Everything that changes the configuration of a running daemon: joins, removals, SIGHUP and DNS.
+//!
+//! The `registry` thread does the work, and sends the event loop each new configuration as [`News`].
+
+mod invitations;
+mod ledger;
+mod network;
+mod peers;
+mod registry;
+mod reload;
+mod removal;
+mod spread;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::{Arc, mpsc},
+    thread,
+};
+
+use anyhow::Context;
+use lifeboat_protocol::{Directory, Node, output::NoticeKind, problem};
+use tokio::{
+    signal::unix::Signal,
+    sync::mpsc::{UnboundedReceiver, unbounded_channel},
+    task::JoinSet,
+};
+
+use super::answer::{finish, refuse, wrong};
+use crate::{
+    api::membership::{LONGEST_TTL, MOST_USES, MembershipRequest, Removal},
+    config::{
+        Config, Source,
+        members::{Key, Member, Stored},
+    },
+    control::{Request, Responder},
+    drivers::{
+        clock,
+        membership::{Endpoint, listen},
+    },
+    identity::NodeIdentity,
+};
+use ledger::Ledger;
+pub(super) use peers::Peers;
+use registry::{Registry, Task, Tasks};
+
+pub(super) enum News {
+    Config(Arc<Config>, Directory),
+    Notice(NoticeKind, String),
+    Standing(Standing),
+}
+
+/// What the event loop needs to know beside the configuration.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Standing {
+    problems: Vec<String>,
+    /// The hosts that are no longer members.
+    former: Vec<Member>,
+}
+
+/// The event loop's handle. No method waits.
+pub(super) struct Membership {
+    tasks: Tasks,
+    standing: Standing,
+    _listeners: JoinSet<()>,
+}
+
+impl Membership {
+    pub(super) fn start(
+        config: &Arc<Config>,
+        identity: NodeIdentity,
+        mut hangups: Signal,
+    ) -> anyhow::Result<(Self, UnboundedReceiver<News>)> {
+        let (source, stored) = match config.file.is_file() {
+            true => Source::load(&config.file)?,
+            false => {
+                let stored = Stored::read(&config.state_dir, Key(identity.peer_id()))?;
+                (Source::from(Config::clone(config)), stored)
+            }
+        };
+        let listener = listen(&config.carrier_socket())
+            .with_context(|| format!("cannot make a socket in {}", config.run_dir.display()))?;
+        let endpoint = Arc::new(Endpoint::new(identity.keypair().clone())?);
+        let ((tasks, queue), (sender, news)) = (mpsc::channel(), unbounded_channel());
+        let tasks = Tasks(tasks);
+
+        let mut listeners = JoinSet::new();
+        listeners.spawn(network::serve(listener, Arc::clone(&endpoint), tasks.clone()));
+        let reloads = tasks.clone();
+        listeners.spawn(async move {
+            while hangups.recv().await.is_some() {
+                reloads.submit(Task::Reload);
+            }
+        });
+        let ledger = Ledger::new(identity, source, stored);
+        let mut registry =
+            Registry::new(ledger, Arc::clone(config), endpoint, tasks.clone(), sender);
+        let standing = registry.start();
+        let runtime = tokio::runtime::Handle::current();
+        let thread = thread::Builder::new().name("membership".to_owned()).spawn(move || {
+            let _context = runtime.enter();
+            registry.run(&queue);
+        });
+        thread.context("cannot start the membership thread")?;
+        Ok((Self { tasks, standing, _listeners: listeners }, news))
+    }
+
+    pub(super) fn set_standing(&mut self, standing: Standing) {
+        self.standing = standing;
+    }
+
+    /// Current problems, for `lifeboat status`.
+    pub(super) fn problems(&self) -> &[String] {
+        &self.standing.problems
+    }
+
+    /// Notes that a member has connected.
+    pub(super) fn connected(&self, peer: libp2p::PeerId) {
+        self.tasks.submit(Task::Seen(Key(peer)));
+    }
+
+    /// Notes that the transport has refused a key, and returns the problem to log.
+    pub(super) fn refused(&self, peer: &str, address: &str) -> String {
+        let key = peer.parse().ok().map(Key);
+        let Some(host) = self.standing.former.iter().find(|host| Some(host.peer) == key) else {
+            return problem!(
+                UnknownPeer,
+                "rejected unknown peer {peer} at {address}; if the host is yours, add it with \
+                 `lifeboat invite` or a [[node]] entry"
+            );
+        };
+        self.tasks.submit(Task::Seen(host.peer));
+        problem!(UnknownPeer, "rejected the former member {}; stop its daemon", host.name)
+    }
+
+    pub(super) fn handles(request: &Request) -> bool {
+        MembershipRequest::OPS.iter().any(|op| request.value["op"] == *op)
+    }
+
+    pub(super) fn answer(&self, request: Request, node: &Node, config: &Config) {
+        let Request { value, responder } = request;
+        match serde_json::from_value(value) {
+            Err(why) => wrong(responder, format!("invalid request: {why}")),
+            Ok(MembershipRequest::Invite { ttl_ms, uses }) => self.invite(ttl_ms, uses, responder),
+            Ok(MembershipRequest::Unconfirmed) => self.tasks.submit(Task::Unconfirmed(responder)),
+            Ok(MembershipRequest::PlanRemoval { host, force }) => {
+                if let Some((removal, _, responder)) =
+                    self.plan_removal(&host, force, node, config, responder)
+                {
+                    finish(responder, &removal);
+                }
+            }
+            Ok(MembershipRequest::Remove { host, peer, force }) => {
+                match self.plan_removal(&host, force, node, config, responder) {
+                    Some((removal, key, responder)) if removal.peer == peer => {
+                        self.tasks.submit(Task::Remove { key, removal, responder });
+                    }
+                    Some((_, _, responder)) => {
+                        refuse(responder, format!("{host} has another key now; try again"));
+                    }
+                    None => {}
+                }
+            }
+        }
+    }
+
+    fn invite(&self, ttl_ms: u64, uses: u32, responder: Responder) {
+        if !(1..=LONGEST_TTL.as_millis()).contains(&ttl_ms.into()) {
+            let days = LONGEST_TTL.as_secs() / 86_400;
+            return wrong(responder, format!("--ttl must be above zero and at most {days} days"));
+        }
+        if !(1..=MOST_USES).contains(&uses) {
+            return wrong(responder, format!("--uses must be from 1 to {MOST_USES}"));
+        }
+        self.tasks.submit(Task::Invite { ttl_ms, uses, responder });
+    }
+
+    /// Answers the client itself if the host cannot be removed.
+    fn plan_removal(
+        &self,
+        name: &str,
+        force: bool,
+        node: &Node,
+        config: &Config,
+        responder: Responder,
+    ) -> Option<(Removal, Key, Responder)> {
+        let former = self.standing.former.iter().find(|host| host.name == name);
+        let (site, key, already_removed) = match (config.node(name), former) {
+            _ if name == config.name => {
+                wrong(responder, format!("{name} is this host; run the command on another member"));
+                return None;
+            }
+            (Some(host), _) => {
+                let danger = removal::danger(node, clock::now(), config, host);
+                if let Some(why) = danger.filter(|_| !force) {
+                    refuse(responder, format!("{name} was not removed: {why}"));
+                    return None;
+                }
+                (&host.site, Key(host.peer), false)
+            }
+            (None, Some(host)) => (&host.site, host.peer, true),
+            (None, None) => {
+                wrong(
+                    responder,
+                    format!("there is no host {name:?}; `lifeboat status` lists them"),
+                );
+                return None;
+            }
+        };
+        let vms = node.vms_view(clock::now()).into_iter().filter(|one| one.host == name);
+        let removal = Removal {
+            host: name.to_owned(),
+            site: site.clone(),
+            peer: key.to_string(),
+            vms: vms.map(|one| crate::legible::text(&one.vm.vm.name)).collect(),
+            already_removed,
+        };
+        Some((removal, key, responder))
+    }
+}
+
+impl Drop for Membership {
+    fn drop(&mut self) {
+        self.tasks.submit(Task::Stop);
+    }
+}

@@ -1,0 +1,430 @@
+//! The thread that changes the configuration in force. It may wait for the disk, so the event loop never does.
+
+use std::{
+    collections::BTreeSet,
+    net::IpAddr,
+    sync::{Arc, mpsc},
+    time::{Duration, Instant},
+};
+
+use lifeboat_protocol::{codes::Code, output::NoticeKind, problem};
+use tokio::sync::{mpsc::UnboundedSender, oneshot};
+use tracing::{debug, error, warn};
+
+use super::{
+    News, Standing,
+    invitations::Invitations,
+    ledger::{Ledger, explain, unix_ms},
+    network, reload,
+    spread::{FANOUT, Spread},
+};
+use crate::{
+    api::membership::{Invitation, Removal},
+    config::{
+        Config, Source,
+        address::Address,
+        join::Welcome,
+        members::{Changes, Hash, Key, Member, Secret, Token, store},
+    },
+    control::Responder,
+    daemon::{
+        answer::{finish, refuse},
+        start::directory,
+    },
+    drivers::membership::{Endpoint, Reply, Request, names::Names},
+};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The tick while a DNS answer is expected.
+const FAST_TICK: Duration = Duration::from_millis(50);
+/// How often the changes are compared with those of a random host, which may have lost its state.
+const COMPARE_EVERY: Duration = Duration::from_secs(120);
+/// More unresolved names are only counted.
+const NAMES_SHOWN: usize = 10;
+
+pub(super) enum Task {
+    Reload,
+    Invite {
+        ttl_ms: u64,
+        uses: u32,
+        responder: Responder,
+    },
+    Remove {
+        key: Key,
+        removal: Removal,
+        responder: Responder,
+    },
+    Unconfirmed(Responder),
+    /// A host has connected or tried to. It may have been away.
+    Seen(Key),
+    Request {
+        from: Key,
+        address: IpAddr,
+        request: Request,
+        reply: oneshot::Sender<Reply>,
+    },
+    /// `digest` is that of this host's changes when the exchange began.
+    Exchanged {
+        with: Key,
+        digest: Hash,
+        result: Result<Changes, String>,
+    },
+    Stop,
+}
+
+#[derive(Clone)]
+pub(super) struct Tasks(pub(super) mpsc::Sender<Task>);
+
+impl Tasks {
+    pub(super) fn submit(&self, task: Task) {
+        // The thread has ended only if the daemon has.
+        let _ = self.0.send(task);
+    }
+}
+
+pub(super) struct Registry {
+    /// The file as it was when the daemon started.
+    started: Source,
+    ledger: Ledger,
+    invitations: Invitations,
+    names: Names,
+    spread: Spread,
+    compared_at: Instant,
+    endpoint: Arc<Endpoint>,
+    tasks: Tasks,
+    news: UnboundedSender<News>,
+    /// What the event loop was told last.
+    config: Arc<Config>,
+    standing: Standing,
+}
+
+impl Registry {
+    /// `config` is the one that the daemon starts with.
+    pub(super) fn new(
+        ledger: Ledger,
+        config: Arc<Config>,
+        endpoint: Arc<Endpoint>,
+        tasks: Tasks,
+        news: UnboundedSender<News>,
+    ) -> Self {
+        Self {
+            started: ledger.source().clone(),
+            invitations: Invitations::open(&config.state_dir, ledger.me()),
+            names: Names::new(store::read_addresses(&config.state_dir, ledger.me())),
+            spread: Spread::default(),
+            compared_at: Instant::now(),
+            standing: Standing::default(),
+            ledger,
+            endpoint,
+            tasks,
+            news,
+            config,
+        }
+    }
+
+    /// Takes up the stored state. Returns what the first client must already see.
+    pub(super) fn start(&mut self) -> Standing {
+        self.changed(FANOUT);
+        self.standing.clone()
+    }
+
+    /// Must run in the context of a tokio runtime.
+    pub(super) fn run(mut self, tasks: &mpsc::Receiver<Task>) {
+        loop {
+            self.maintain(Instant::now());
+            let tick = if self.names.is_waiting(Instant::now()) { FAST_TICK } else { TICK };
+            let Ok(task) = tasks.recv_timeout(tick) else { continue };
+            match task {
+                Task::Stop => return,
+                Task::Reload => self.reload(),
+                Task::Invite { ttl_ms, uses, responder } => match self.invite(ttl_ms, uses) {
+                    Ok(invitation) => finish(responder, &invitation),
+                    Err(why) => refuse(responder, why),
+                },
+                Task::Remove { key, removal, responder } => match self.remove(key) {
+                    Ok(()) => finish(responder, &removal),
+                    Err(why) => refuse(responder, why),
+                },
+                Task::Unconfirmed(responder) => {
+                    let pending = self.spread.pending();
+                    let members = pending.filter_map(|key| self.ledger.roster().member(key));
+                    finish(responder, &members.map(|one| &one.name).collect::<BTreeSet<_>>());
+                }
+                Task::Seen(key) if self.ledger.roster().member(key).is_some() => {
+                    self.spread.hurry(key);
+                }
+                Task::Seen(key) => self.spread.want(key),
+                // A client that has gone needs no answer.
+                Task::Request { from, address, request, reply } => {
+                    _ = reply.send(self.answer(from, address, request));
+                }
+                Task::Exchanged { with, digest, result } => self.exchanged(with, &digest, result),
+            }
+        }
+    }
+
+    fn maintain(&mut self, now: Instant) {
+        if self.names.poll(now) {
+            let (state_dir, resolved) = (&self.config.state_dir, self.names.resolved());
+            if let Err(error) = store::write_addresses(state_dir, self.ledger.me(), resolved) {
+                warn!("{error}; after a restart, DNS is needed to reach the other hosts");
+            }
+            self.publish();
+        }
+        self.report();
+        if now - self.compared_at >= COMPARE_EVERY {
+            self.compared_at = now;
+            self.spread.hurry_some(self.others(), 1);
+        }
+        // Without changes there is nothing to spread: a static cluster makes no membership connections.
+        let spreads = !self.ledger.stored().changes.is_empty() && self.ledger.exclusion().is_none();
+        if !spreads {
+            self.spread.settle_all();
+        }
+        for key in self.spread.take_due(now) {
+            self.start_exchange(key);
+        }
+    }
+
+    fn start_exchange(&self, with: Key) {
+        let roster = self.ledger.roster();
+        let member = roster.member(with).or(roster.former(with).map(|(member, _)| member));
+        let node = member.map(|member| member.node(self.names.resolved()));
+        let (digest, changes) = (self.digest(), self.ledger.changes_for(with));
+        let (endpoint, tasks) = (Arc::clone(&self.endpoint), self.tasks.clone());
+        tokio::spawn(async move {
+            let result = match node {
+                Some(node) => network::exchange(&endpoint, &node, changes).await,
+                None => Err("it is no longer listed".to_owned()),
+            };
+            tasks.submit(Task::Exchanged { with, digest, result });
+        });
+    }
+
+    fn exchanged(&mut self, with: Key, digest: &Hash, result: Result<Changes, String>) {
+        let is_current = *digest == self.digest();
+        let is_member = self.ledger.roster().member(with).is_some();
+        let merged = result.and_then(|theirs| match is_member {
+            true => self.merge(with, theirs),
+            false => Ok(()),
+        });
+        if let Err(why) = &merged {
+            debug!(peer = %with, why, "membership changes were not exchanged");
+        }
+        // A former member is tried again only when it tries to connect.
+        self.spread.finish(with, merged.is_err() || (is_current && !is_member), Instant::now());
+        if is_current && (merged.is_ok() || !is_member) {
+            self.spread.settle(with);
+        }
+    }
+
+    fn answer(&mut self, from: Key, address: IpAddr, request: Request) -> Reply {
+        let refused = match request {
+            Request::Compare(digest) if digest == self.digest() => {
+                self.spread.settle(from);
+                return Reply::Same;
+            }
+            Request::Compare(_) => return Reply::Different,
+            Request::Exchange(changes) => match self.merge(from, changes) {
+                Ok(()) => return Reply::Changes(self.ledger.changes_for(from)),
+                Err(_) if self.ledger.roster().former(from).is_some() => {
+                    return Reply::Changes(self.ledger.changes_for(from));
+                }
+                Err(why) => problem!(
+                    MessageRejected,
+                    "refused the membership changes of peer {from} at {address}: {why}; if this \
+                     repeats, run `lifeboat doctor` there"
+                ),
+            },
+            Request::Join { secret, member } => {
+                // The key is the one that the connection has proved.
+                match self.admit(&secret, Member { peer: from, ..member }, address) {
+                    Ok(welcome) => return Reply::Welcome(Box::new(welcome)),
+                    Err(why) => why,
+                }
+            }
+        };
+        self.notice(NoticeKind::Rejected, refused.clone());
+        Reply::Refused(refused)
+    }
+
+    fn merge(&mut self, from: Key, changes: Changes) -> Result<(), String> {
+        if self.ledger.merge(from, changes)? {
+            self.changed(FANOUT);
+        }
+        Ok(())
+    }
+
+    fn invite(&mut self, ttl_ms: u64, uses: u32) -> Result<Invitation, String> {
+        self.ledger.exclusion().map_or(Ok(()), Err)?;
+        let now_ms = unix_ms();
+        let secret = self.invitations.issue(now_ms, ttl_ms, uses).map_err(not_stored)?;
+        let own = self.ledger.source().own();
+        let mut addresses = own.addresses.clone();
+        // Joins work without DNS, too. Many hosts resolve their own name to a loopback address.
+        let known = self.config.own_node().addresses.iter().filter(|one| !one.ip().is_loopback());
+        addresses.extend(known.copied().map(Address::Ip).filter(|ip| !own.addresses.contains(ip)));
+        let ttl = humantime::format_duration(Duration::from_millis(ttl_ms));
+        self.notice(NoticeKind::Member, format!("issued a join token for {ttl}; uses: {uses}"));
+        Ok(Invitation {
+            token: Token { inviter: own.peer, addresses, secret }.to_string(),
+            inviter: own.name.clone(),
+            expires_unix_seconds: (now_ms + ttl_ms) / 1000,
+            uses,
+        })
+    }
+
+    fn admit(&mut self, secret: &Secret, member: Member, from: IpAddr) -> Result<Welcome, String> {
+        let name: String = member.name.chars().take(64).collect();
+        let refused = format!("refused to let {name} at {from} join");
+        let void = self.ledger.exclusion().map(|_| "the inviter is no longer a member");
+        if let Some(why) = self.invitations.refusal(unix_ms(), secret, member.peer).or(void) {
+            return Err(problem!(
+                TokenRefused,
+                "{refused}: {why}; run `lifeboat invite` on a member for a new token"
+            ));
+        }
+        let failed = |why: String| problem!(RequestRefused, "{refused}: {why}");
+        if self.ledger.is_new(&member).map_err(failed)? {
+            // The token first: after a crash in between, the same key can repeat its join.
+            let key = member.peer;
+            (self.invitations.spend(secret, key).and_then(|()| self.ledger.join(member)))
+                .map_err(|error| failed(not_stored(error)))?;
+            self.changed(usize::MAX);
+            // Its daemon does not run yet.
+            self.spread.settle(key);
+        }
+        let ledger = &self.ledger;
+        Ok(Welcome::new(ledger.source(), ledger.roster(), ledger.stored(), self.names.resolved()))
+    }
+
+    fn remove(&mut self, key: Key) -> Result<(), String> {
+        self.ledger.exclusion().map_or(Ok(()), Err)?;
+        if let Some(member) = self.ledger.roster().member(key).cloned() {
+            self.ledger.remove(&member).map_err(not_stored)?;
+            self.changed(usize::MAX);
+        }
+        Ok(())
+    }
+
+    fn reload(&mut self) {
+        let code = Code::ConfigInvalid.name();
+        let file = self.config.file.display().to_string();
+        let mut source = match Source::reload(&self.config.file, self.ledger.stored()) {
+            Ok(source) => source,
+            Err(why) => return error!(code, "SIGHUP: nothing was changed: {why}"),
+        };
+        let identity = reload::identity_changes(&self.started, &source).join(", ");
+        if !identity.is_empty() {
+            let text = format!(
+                "nothing of {file} was applied; restart the daemon to apply changes of: {identity}"
+            );
+            return self.notice(NoticeKind::Failed, text);
+        }
+        let fixed = reload::keep_fixed(&self.started, &mut source).join(", ");
+        if let Err(why) = self.ledger.set_source(source) {
+            return error!(code, "SIGHUP: nothing was changed: {file}: {why}");
+        }
+        let before = Arc::clone(&self.config);
+        self.changed(FANOUT);
+        if Arc::ptr_eq(&before, &self.config) {
+            // The services' sections are not part of `Config`, and may be all that has changed.
+            self.send_config();
+        }
+        self.notice(NoticeKind::Member, format!("reloaded {file}"));
+        if !fixed.is_empty() {
+            let text = format!("restart the daemon to apply changes of: {fixed}");
+            self.notice(NoticeKind::Failed, text);
+        }
+    }
+
+    /// Acts on a change of the ledger, and passes it on to `fanout` hosts.
+    fn changed(&mut self, fanout: usize) {
+        let roster = self.ledger.roster();
+        let addresses = roster.members().iter().flat_map(|member| &member.addresses);
+        self.names.watch(&addresses.filter_map(Address::name).collect(), Instant::now());
+        self.spread.hurry_some(self.others(), fanout);
+        let before = Arc::clone(&self.config);
+        self.publish();
+        self.report();
+        if self.ledger.exclusion().is_some() {
+            return;
+        }
+        let known: BTreeSet<Key> = before.nodes.iter().map(|node| Key(node.peer)).collect();
+        let roster = self.ledger.roster();
+        for node in before.nodes.iter().filter(|node| roster.member(Key(node.peer)).is_none()) {
+            let former = roster.former(Key(node.peer));
+            let why = former.map_or("its entry was deleted".to_owned(), |(_, why)| explain(why));
+            self.notice(NoticeKind::Member, format!("{} is no longer a member: {why}", node.name));
+            self.spread.hurry(Key(node.peer));
+        }
+        for Member { name, site, peer, .. } in roster.members() {
+            if !known.contains(peer) {
+                self.notice(NoticeKind::Member, format!("{name} joined site {site} as {peer}"));
+            }
+        }
+    }
+
+    fn publish(&mut self) {
+        let config = self.ledger.source().effective(self.ledger.roster(), self.names.resolved());
+        if config != *self.config {
+            self.config = Arc::new(config);
+            self.send_config();
+        }
+    }
+
+    fn send_config(&self) {
+        match directory(&self.config) {
+            Ok(directory) => self.send(News::Config(Arc::clone(&self.config), directory)),
+            Err(why) => {
+                let text = problem!(ConfigInvalid, "the member list cannot be applied: {why}");
+                self.notice(NoticeKind::Alarm, text);
+            }
+        }
+    }
+
+    fn report(&mut self) {
+        let failures = self.names.failures();
+        let unresolved = failures.iter().take(NAMES_SHOWN).map(|(name, why)| {
+            let meanwhile = match self.names.resolved().contains_key(name) {
+                true => "its last known addresses are used",
+                false => "no address of it is known",
+            };
+            problem!(NameUnresolved, "cannot resolve {name} ({why}); {meanwhile}; repair DNS")
+        });
+        let more = failures.len().checked_sub(NAMES_SHOWN).filter(|more| *more > 0);
+        let more = more.map(|more| problem!(NameUnresolved, "{more} more names do not resolve"));
+        let problems: Vec<String> =
+            self.ledger.exclusion().into_iter().chain(unresolved).chain(more).collect();
+        let former = self.ledger.roster().all_former().map(|(member, _)| member);
+        if problems != self.standing.problems || former.clone().ne(&self.standing.former) {
+            for new in problems.iter().filter(|new| !self.standing.problems.contains(new)) {
+                self.notice(NoticeKind::Failed, new.clone());
+            }
+            self.standing = Standing { problems, former: former.cloned().collect() };
+            self.send(News::Standing(self.standing.clone()));
+        }
+    }
+
+    fn others(&self) -> Vec<Key> {
+        let keys = self.ledger.roster().members().iter().map(|member| member.peer);
+        keys.filter(|key| *key != self.ledger.me()).collect()
+    }
+
+    fn digest(&self) -> Hash {
+        self.ledger.stored().changes.digest()
+    }
+
+    fn notice(&self, kind: NoticeKind, text: String) {
+        self.send(News::Notice(kind, text));
+    }
+
+    fn send(&self, news: News) {
+        // The loop has ended only if the daemon has.
+        let _ = self.news.send(news);
+    }
+}
+
+fn not_stored(error: std::io::Error) -> String {
+    format!("{error}; check the disk of state_dir")
+}
