@@ -19,6 +19,11 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         self.state.issuers.values().map(|issuer| issuer.table()).cloned().collect()
     }
 
+    /// Whether this host issues the tokens of any link.
+    pub(crate) fn is_issuer(&self) -> bool {
+        !self.state.issuers.is_empty() && !self.has_left
+    }
+
     /// This host's tables, reduced to one recipient's entries.
     pub(crate) fn tables_for(&self, to: NodeId, site: SiteId) -> Vec<Table> {
         let mut tables = Vec::new();
@@ -45,7 +50,8 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 impl Bandwidth<'_, &mut State> {
     /// Starts or stops issuing when this host becomes a successor or stands down.
     pub(crate) fn update_issuers(&mut self) {
-        for link in self.cluster.stewards().links().collect::<Vec<_>>() {
+        let links = self.cluster.stewards().links().chain(self.state.issuers.keys().copied());
+        for link in links.collect::<Vec<_>>() {
             match (self.cluster.issues(self.local.me, link), self.state.issuers.contains_key(&link))
             {
                 (true, false) => {
@@ -75,6 +81,7 @@ impl Bandwidth<'_, &mut State> {
             let before = issuer.tokens();
             let receivers = self.cluster.stewards().issuers(*link);
             if !has_left {
+                issuer.share_with(self.cluster.announced_issuers(now, *link));
                 issuer.update_claims(now, self.local.me, receivers, self.cluster.membership());
             }
             if issuer.tokens() != before {
