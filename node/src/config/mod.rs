@@ -31,7 +31,6 @@ use crate::units::{ByteSize, PerMille, Rate};
 
 pub(crate) use check::values::LONGEST_RUN_DIR;
 pub use document::Problem;
-pub(crate) use init::init_at;
 pub use init::{InitError, InitOptions, Initialised, init};
 pub(crate) use source::Source;
 pub use template::template;
@@ -237,8 +236,7 @@ impl Config {
     /// `state_dir`. Asks no resolver.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let (source, stored) = Source::load(path)?;
-        let resolved = members::store::read_addresses(&source.config.state_dir, source.own().peer);
-        Ok(source.effective(&source.roster(&stored), &resolved))
+        Ok(source.current(&stored))
     }
 
     /// The control socket of an invalid file, if its `run_dir` can still be read.

@@ -7,7 +7,7 @@ use lifeboat_hypervisor::preflight::Settings;
 
 use super::address::Resolved;
 use super::document::{Problems, Section};
-use super::members::{Key, Member, Roster, Stored};
+use super::members::{Key, Member, Roster, Stored, store};
 use super::raw::RawConfig;
 use super::{Config, ConfigError, Problem, check, file};
 
@@ -31,6 +31,17 @@ impl Source {
         });
         let stored = stored?;
         Ok((source.map_err(|problems| invalid(path, problems))?, stored))
+    }
+
+    /// The source of `config`: its file, or `config` itself if the file does not give it.
+    pub(crate) fn of(config: &Config) -> Result<(Self, Stored), ConfigError> {
+        let loaded = Self::load(&config.file).ok();
+        if let Some(found) = loaded.filter(|(source, stored)| source.current(stored) == *config) {
+            return Ok(found);
+        }
+        let listed = config.nodes.iter().map(Member::from).collect();
+        let source = Self { config: config.clone(), listed, storage: Settings::default() };
+        Ok((source, Stored::read(&config.state_dir, Key(config.own_node().peer))?))
     }
 
     /// Reads a file for a daemon that already has the membership changes.
@@ -64,6 +75,12 @@ impl Source {
         Roster::new(&self.listed, self.own().peer, stored)
     }
 
+    /// Like [`Self::effective`], with the addresses that are stored for DNS names.
+    pub(super) fn current(&self, stored: &Stored) -> Config {
+        let resolved = store::read_addresses(&self.config.state_dir, self.own().peer);
+        self.effective(&self.roster(stored), &resolved)
+    }
+
     /// The configuration in force. A host that is no member is alone, and links lose the sites without hosts.
     pub(crate) fn effective(&self, roster: &Roster, resolved: &Resolved) -> Config {
         let own = self.own();
@@ -79,14 +96,6 @@ impl Source {
             sites.contains(&link.from) && !link.to.is_empty()
         });
         config
-    }
-}
-
-/// For a configuration that has no file.
-impl From<Config> for Source {
-    fn from(config: Config) -> Self {
-        let listed = config.nodes.iter().map(Member::from).collect();
-        Self { config, listed, storage: Settings::default() }
     }
 }
 

@@ -31,7 +31,7 @@ use crate::{
     api::membership::{LONGEST_TTL, MOST_USES, MembershipRequest, Removal},
     config::{
         Config, Source,
-        members::{Key, Member, Stored},
+        members::{Key, Member},
     },
     control::{Request, Responder},
     drivers::{
@@ -71,13 +71,7 @@ impl Membership {
         identity: NodeIdentity,
         mut hangups: Signal,
     ) -> anyhow::Result<(Self, UnboundedReceiver<News>)> {
-        let (source, stored) = match config.file.is_file() {
-            true => Source::load(&config.file)?,
-            false => {
-                let stored = Stored::read(&config.state_dir, Key(identity.peer_id()))?;
-                (Source::from(Config::clone(config)), stored)
-            }
-        };
+        let (source, stored) = Source::of(config)?;
         let listener = listen(&config.carrier_socket())
             .with_context(|| format!("cannot make a socket in {}", config.run_dir.display()))?;
         let endpoint = Arc::new(Endpoint::new(identity.keypair().clone())?);

@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use tokio::{
     net::{UnixListener, UnixStream},
-    sync::oneshot,
+    sync::{Semaphore, oneshot},
     time::timeout,
 };
 use tracing::debug;
@@ -15,37 +15,53 @@ use crate::{
         NodeConfig,
         members::{Changes, Key},
     },
-    drivers::membership::{Connection, Endpoint, LIFETIME, Reply, Request, connect},
+    drivers::membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply, Request, connect},
 };
 
-/// A comparison, and then an exchange.
-const REQUESTS_PER_CONNECTION: usize = 2;
+/// The longest first request of a connection: a join or a comparison.
+const FIRST_REQUEST_BYTES: u64 = 4096;
+/// Sets of changes that are read at a time. Any key can send one, so this bounds the memory that strangers can take.
+const EXCHANGES: usize = 4;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the connections that the carrier passes on. The carrier limits their number.
 pub(super) async fn serve(listener: UnixListener, endpoint: Arc<Endpoint>, tasks: Tasks) {
+    let exchanges = Arc::new(Semaphore::new(EXCHANGES));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
         let (endpoint, tasks) = (Arc::clone(&endpoint), tasks.clone());
+        let exchanges = Arc::clone(&exchanges);
         tokio::spawn(async move {
-            if let Ok(Err(error)) = timeout(LIFETIME, answer(stream, &endpoint, &tasks)).await {
+            let answered = timeout(LIFETIME, answer(stream, &endpoint, &tasks, &exchanges));
+            if let Ok(Err(error)) = answered.await {
                 debug!(%error, "a membership connection ended");
             }
         });
     }
 }
 
-async fn answer(stream: UnixStream, endpoint: &Endpoint, tasks: &Tasks) -> io::Result<()> {
+async fn answer(
+    stream: UnixStream,
+    endpoint: &Endpoint,
+    tasks: &Tasks,
+    exchanges: &Semaphore,
+) -> io::Result<()> {
     let (stream, peer, address) = endpoint.accept(stream).await?;
-    let mut connection = Connection::new(stream);
-    for _ in 0..REQUESTS_PER_CONNECTION {
-        let request = connection.receive().await?;
+    let ask = |request| async move {
         let (reply, replied) = oneshot::channel();
         tasks.submit(Task::Request { from: Key(peer), address: address.ip(), request, reply });
-        connection.send(&replied.await.map_err(io::Error::other)?).await?;
+        replied.await.map_err(io::Error::other)
+    };
+    let mut connection = Connection::new(stream);
+    let reply = ask(connection.receive(FIRST_REQUEST_BYTES).await?).await?;
+    connection.send(&reply).await?;
+    if matches!(reply, Reply::Different) {
+        let _permit = exchanges.acquire().await;
+        let reply = ask(connection.receive(LONGEST_BYTES).await?).await?;
+        connection.send(&reply).await?;
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ use crate::config::{
 };
 
 /// The longest message: about 15,000 changes.
-const LONGEST_BYTES: u64 = 8 << 20;
+pub(crate) const LONGEST_BYTES: u64 = 8 << 20;
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -62,15 +62,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.0.flush().await
     }
 
-    pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> io::Result<T> {
+    pub(crate) async fn receive<T: DeserializeOwned>(&mut self, most_bytes: u64) -> io::Result<T> {
         let mut line = Vec::new();
-        (&mut self.0).take(LONGEST_BYTES).read_until(b'\n', &mut line).await?;
+        (&mut self.0).take(most_bytes).read_until(b'\n', &mut line).await?;
         Ok(serde_json::from_slice(&line)?)
     }
 
     pub(crate) async fn call(&mut self, request: &Request) -> io::Result<Reply> {
         self.send(request).await?;
-        self.receive().await
+        self.receive(LONGEST_BYTES).await
     }
 }
 

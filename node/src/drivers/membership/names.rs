@@ -55,9 +55,10 @@ impl Names {
         &self.failures
     }
 
-    /// Sets the names to resolve, and makes all of them due.
+    /// Sets the names to resolve. New ones are due at once.
     pub(crate) fn watch(&mut self, names: &BTreeSet<&str>, now: Instant) {
-        self.due = names.iter().map(|name| ((*name).to_owned(), now)).collect();
+        let due = |name: &str| self.due.get(name).copied().unwrap_or(now);
+        self.due = names.iter().map(|name| ((*name).to_owned(), due(name))).collect();
         self.failures.retain(|name, _| names.contains(name.as_str()));
     }
 
@@ -76,12 +77,12 @@ impl Names {
                 Err(why) => drop(self.failures.insert(name, why)),
             }
         }
-        for (name, due) in self.due.iter().filter(|(_, due)| **due <= now) {
+        for (name, _) in self.due.iter().filter(|(_, due)| **due <= now) {
             if self.running.len() < MAX_THREADS && !self.running.contains_key(name) {
                 self.running.insert(name.clone(), now);
                 start(self.resolver, name, self.answers.0.clone());
             }
-            if self.running.get(name).is_some_and(|since| now - *since.max(due) >= PATIENCE) {
+            if self.running.get(name).is_some_and(|since| now - *since >= PATIENCE) {
                 self.failures.entry(name.clone()).or_insert_with(|| NO_ANSWER.to_owned());
             }
         }

@@ -1,1 +1,7 @@
-//! Joining, removing and reloading.
+//! Joins, removals and reloads.
+
+mod hosts;
+mod joining;
+mod migrating;
+mod reloading;
+mod removing;
