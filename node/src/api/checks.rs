@@ -26,7 +26,7 @@ impl CheckRequest {
     pub(crate) const WITHIN: std::time::Duration = std::time::Duration::from_secs(45);
 }
 
-/// A [`PlanInfo`] with one more key.
+/// A [`PlanInfo`] with more keys.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CheckedPlan {
     #[serde(flatten)]
@@ -34,6 +34,9 @@ pub(crate) struct CheckedPlan {
     /// By VM id, then by destination host. Absent if the hypervisor has no checks; VMs under way are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) checks: Option<BTreeMap<String, BTreeMap<String, Check>>>,
+    /// The names of the VMs that stay because their policy says so.
+    #[serde(default)]
+    pub(crate) pinned: Vec<String>,
     /// Filled in by the command, from the daemon's status.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) differences: Vec<DifferenceInfo>,

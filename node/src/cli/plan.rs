@@ -12,6 +12,7 @@ use super::failure::Failure;
 use super::output::{print, print_json};
 use super::status::differences;
 use crate::api::checks::{CheckRequest, CheckedPlan};
+use crate::api::steering::Select;
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
 use crate::control::ClientError;
 use crate::render::problems::with_problems;
@@ -20,16 +21,16 @@ use crate::render::words::{self, about, rate, short, size, time, vms};
 use crate::units::format_duration;
 
 /// Asks and prints.
-pub(super) async fn run(daemon: &Daemon, args: &PlanArgs) -> Result<(), Failure> {
+pub(super) async fn run(daemon: &Daemon, args: &PlanArgs, select: &Select) -> Result<(), Failure> {
+    let request = select.added_to(&CheckRequest::FullPlan(args.terms.terms()));
     let differences = differences::settled(daemon).await?;
-    let mut plan: CheckedPlan =
-        match daemon.check(&CheckRequest::FullPlan(args.terms.terms())).await {
-            // An older daemon does not know that request.
-            Err(Failure::Client(ClientError::Refused(_))) => {
-                daemon.ask(&Request::Plan(args.terms.terms())).await?
-            }
-            answer => answer?,
-        };
+    let mut plan: CheckedPlan = match daemon.check(&request).await {
+        // An older daemon does not know that request.
+        Err(Failure::Client(ClientError::Refused(_))) => {
+            daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?
+        }
+        answer => answer?,
+    };
     plan.differences = differences;
     if args.client.json {
         print_json(&json(&plan))
@@ -57,6 +58,9 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
             }
         }
         out.push('\n');
+    }
+    if !checked.pinned.is_empty() {
+        let _ = write!(out, "STAYING, as their policy says: {}\n\n", checked.pinned.join(", "));
     }
     let (mut warnings, mut unchecked) = (String::new(), String::new());
     for (vm, (to, check)) in go.iter().filter_map(|vm| Some((vm, checked.chosen(vm)?))) {

@@ -14,6 +14,7 @@ pub(crate) mod paths;
 mod reconfigure;
 pub(crate) mod samples;
 pub(crate) mod sender;
+mod within_site;
 
 use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
@@ -70,7 +71,7 @@ impl State {
         });
         let outgoing = links().filter(|(_, link)| link.from == local.site);
         Self {
-            capacities: capacities.collect(),
+            capacities: capacities.chain(within_site::capacities(local)).collect(),
             samples: Samples::new(config.tuning()),
             reported_round_trips: Map::new(),
             holders: outgoing
@@ -182,6 +183,15 @@ impl Bandwidth<'_, &mut State> {
                 // The issuer can give the difference to the next only once this is confirmed.
                 fx.urgent();
                 fx.emit(Event::Hurry(from));
+            }
+        }
+    }
+
+    /// Gives each link the ceiling that an operator has set for an evacuation, or else the configured one.
+    pub(crate) fn update_ceilings(&mut self) {
+        for (link, entry) in self.local.directory.links() {
+            if let Some(capacity) = self.state.capacities.get_mut(&link) {
+                capacity.set_ceiling(self.requests.ceiling(link).or(entry.ceiling));
             }
         }
     }

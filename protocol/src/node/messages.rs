@@ -9,6 +9,7 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
+    amendment::{Frame, is_amendment},
     cluster::{
         agreement::details::{is_enquiry, validate_enquiry},
         replication::{Replicated, Update, is_batch, validate_batch},
@@ -35,6 +36,9 @@ impl Node {
         if is_batch(bytes) {
             return validate_batch(bytes);
         }
+        if is_amendment(bytes) {
+            return Frame::read(bytes).map(drop);
+        }
         if is_enquiry(bytes) {
             return validate_enquiry(bytes);
         }
@@ -51,6 +55,14 @@ impl Node {
     ) -> bool {
         if is_batch(bytes) {
             self.batch(now, from, bytes, fx);
+            self.requests.offer_amendments(now, from, fx);
+            return true;
+        }
+        if is_amendment(bytes) {
+            match Frame::read(bytes) {
+                Ok(frame) => self.requests.receive(now, from, frame, fx),
+                Err(error) => self.local.reject(from, Rejection::Malformed { error: &error }, fx),
+            }
             return true;
         }
         if is_enquiry(bytes) {

@@ -24,6 +24,9 @@ impl Node {
         self.compare_inventories(now, fx);
         self.run_migrations(now, fx);
         self.requests.tick(now, fx);
+        if self.cluster.due_round(now).is_some() {
+            self.finish_partial(now, fx);
+        }
         self.apply(now, fx);
         for (evacuation, outcome) in self.migration().unreported_outcomes(now) {
             self.requests.store_outcome(evacuation, outcome, fx);
@@ -85,6 +88,7 @@ impl Node {
         }
         if now >= self.next_schedule() {
             self.pace.scheduled(now);
+            self.bandwidth_mut().update_ceilings();
             let orders = self.bandwidth_mut().estimate(now, fx);
             self.scheduler_mut().place(now, fx);
             self.scheduler_mut().follow_assignments(now, fx);
@@ -96,6 +100,10 @@ impl Node {
             self.bandwidth_mut().issue_as_received(now, fx);
         }
         self.bandwidth_mut().grant(now, fx);
+        let site_link = self.bandwidth().site_link();
+        if self.migration.departures().all().any(|one| one.link == site_link) {
+            self.bandwidth_mut().grant_within_site(now, fx);
+        }
         self.apply(now, fx);
     }
 
@@ -110,7 +118,7 @@ impl Node {
         }
         let turns = self.cluster.due_heartbeats(now, has_left);
         if !turns.is_empty() {
-            let has_work = self.requests.is_drained() || !self.migration.departures().is_empty();
+            let has_work = self.requests.is_source() || !self.migration.departures().is_empty();
             let accepted = self.bandwidth_mut().acceptances(now, has_work);
             self.report().heartbeats(now, &turns, accepted, fx);
         }

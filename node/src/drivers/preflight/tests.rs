@@ -19,7 +19,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{Answers, Checker, checker::Driver, ports, verdicts};
+use super::{Answers, Checker, checker::Driver, frame::Frame, ports, verdicts};
 use crate::config::Config;
 
 const HOSTS: [&str; 3] = ["a1", "b1", "b2"];
@@ -81,8 +81,12 @@ impl Preflight for Mock {
 }
 
 fn config(name: &str) -> Config {
+    config_of(name, &HOSTS)
+}
+
+fn config_of(name: &str, hosts: &[&str]) -> Config {
     let mut text = format!("name = '{name}'\n");
-    for (host, port) in HOSTS.iter().zip(1..) {
+    for (host, port) in hosts.iter().zip(1..) {
         let (site, peer) = (&host[..1], libp2p::PeerId::random());
         text += &format!(
             "[[node]]\nname = '{host}'\nsite = '{site}'\npeer = '{peer}'\naddress = '127.0.0.1:{port}'\n"
@@ -155,6 +159,46 @@ async fn driver_errors_and_host_findings_reach_the_caller() {
     assert!(answers["b1"].as_ref().unwrap_err().starts_with("on a1, there is no VM"));
     let findings = b1.host("b2", Vec::new(), Instant::now() + Duration::from_secs(60)).await;
     assert_eq!(findings, Ok(vec![Finding::warning("old", "b2", "upgrade")]));
+}
+
+#[tokio::test]
+async fn a_changed_host_list_applies_to_the_next_check() {
+    let (b1, _) = cluster(Duration::ZERO, |_, _| false);
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let mut grown = config_of("b1", &["b1", "c1"]);
+    grown.nodes[1].addresses = vec![closed.local_addr().unwrap()];
+    for (config, checked) in [(grown, true), (config("b1"), false)] {
+        b1.reconfigure(Arc::new(config));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let findings = b1.host("b1", vec!["c1".into()], deadline).await.unwrap();
+        assert_eq!(findings.iter().any(|one| one.code == "port-unreachable"), checked);
+    }
+}
+
+#[tokio::test]
+async fn a_policy_change_names_an_older_or_silent_host() {
+    let (network, mut messages) = unbounded_channel();
+    let send = move |to: &str, bytes: Vec<u8>| network.send((to.to_owned(), bytes)).unwrap();
+    let mock = Mock { name: "b1", delay: Duration::ZERO, hashed: AtomicBool::new(false) };
+    let b1 = Checker::new(Arc::new(config("b1")), mock, send, unbounded_channel().0);
+    let receiver = Arc::clone(&b1);
+    tokio::spawn(async move {
+        while let Some((to, bytes)) = messages.recv().await {
+            if let ("a1", Frame::Request { id, .. }) = (&*to, Frame::decode(&bytes).unwrap()) {
+                // The words of the releases without policy requests.
+                let why = "the hosts' lifeboat versions disagree about checks (unknown variant)";
+                let response = Frame::Response { id, body: Err(why.into()) };
+                receiver.receive(&to, &response.encode().unwrap()).unwrap();
+            }
+        }
+    });
+    for (host, says) in [("a1", "[version-incompatible]"), ("b2", "stored [host-unreachable]")] {
+        let change = serde_json::from_str(r#"{"priority": 9}"#).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let why = b1.change_policy(host, VM, change, deadline).await.unwrap_err();
+        assert!(why.starts_with(host) && why.ends_with(says), "{why}");
+    }
 }
 
 #[tokio::test]
