@@ -43,6 +43,11 @@ impl Daemon {
         let usual = config.is_none().then(|| PathBuf::from(DEFAULT_SOCKET));
         let socket = Config::salvage_control_socket(file).or(usual.clone());
         let running = socket.filter(|socket| UnixStream::connect(socket).is_ok());
+        // A member of `control_group` may have no access to `state_dir`.
+        let is_state = matches!(&error, ConfigError::Unreadable { path, .. } if path != file);
+        if let Some(socket) = running.clone().filter(|_| is_state) {
+            return Ok(Self { socket });
+        }
         if let (ConfigError::Invalid { .. }, Some(socket)) = (&error, running) {
             remark(&format!(
                 "warning: {}\nThe daemon runs with its earlier settings, and cannot restart until then.",

@@ -1,0 +1,89 @@
+//! Both ends of membership connections. They carry messages; the registry decides.
+
+use std::{io, sync::Arc, time::Duration};
+
+use tokio::{
+    net::{UnixListener, UnixStream},
+    sync::{Semaphore, oneshot},
+    time::timeout,
+};
+use tracing::debug;
+
+use super::registry::{Task, Tasks};
+use crate::{
+    config::{
+        NodeConfig,
+        members::{Changes, Key},
+    },
+    drivers::membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply, Request, connect},
+};
+
+/// The longest first request of a connection: a join or a comparison.
+const FIRST_REQUEST_BYTES: u64 = 4096;
+/// Sets of changes that are read at a time. Any key can send one, so this bounds the memory that strangers can take.
+const EXCHANGES: usize = 4;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Serves the connections that the carrier passes on. The carrier limits their number.
+pub(super) async fn serve(listener: UnixListener, endpoint: Arc<Endpoint>, tasks: Tasks) {
+    let exchanges = Arc::new(Semaphore::new(EXCHANGES));
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        let (endpoint, tasks) = (Arc::clone(&endpoint), tasks.clone());
+        let exchanges = Arc::clone(&exchanges);
+        tokio::spawn(async move {
+            let answered = timeout(LIFETIME, answer(stream, &endpoint, &tasks, &exchanges));
+            if let Ok(Err(error)) = answered.await {
+                debug!(%error, "a membership connection ended");
+            }
+        });
+    }
+}
+
+async fn answer(
+    stream: UnixStream,
+    endpoint: &Endpoint,
+    tasks: &Tasks,
+    exchanges: &Semaphore,
+) -> io::Result<()> {
+    let (stream, peer, address) = endpoint.accept(stream).await?;
+    let ask = |request| async move {
+        let (reply, replied) = oneshot::channel();
+        tasks.submit(Task::Request { from: Key(peer), address: address.ip(), request, reply });
+        replied.await.map_err(io::Error::other)
+    };
+    let mut connection = Connection::new(stream);
+    let reply = ask(connection.receive(FIRST_REQUEST_BYTES).await?).await?;
+    connection.send(&reply).await?;
+    if matches!(reply, Reply::Different) {
+        let _permit = exchanges.acquire().await;
+        let reply = ask(connection.receive(LONGEST_BYTES).await?).await?;
+        connection.send(&reply).await?;
+    }
+    Ok(())
+}
+
+/// Makes sure that a host has `changes`. Returns its own, unless they are the same.
+pub(super) async fn exchange(
+    endpoint: &Endpoint,
+    node: &NodeConfig,
+    changes: Changes,
+) -> Result<Changes, String> {
+    let (mut connection, _) = connect(endpoint, Key(node.peer), &node.addresses).await?;
+    let replied = timeout(LIFETIME, async {
+        match connection.call(&Request::Compare(changes.digest())).await? {
+            Reply::Different => connection.call(&Request::Exchange(changes)).await,
+            reply => Ok(reply),
+        }
+    });
+    match replied.await.unwrap_or_else(|late| Err(late.into())) {
+        Ok(Reply::Same) => Ok(Changes::default()),
+        Ok(Reply::Changes(theirs)) => Ok(theirs),
+        Ok(Reply::Refused(why)) => Err(why),
+        Ok(Reply::Different | Reply::Welcome(_)) => Err("an unexpected answer".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
