@@ -34,7 +34,14 @@ impl Display {
     pub(super) fn change(&self, change: &Change) -> Result<(), Failure> {
         let now = moment(SystemTime::now());
         match self {
-            Self::Json => print_json_line(&json!({ "time": now, "change": with_code(change) })),
+            Self::Json => {
+                // The same top-level keys as in `events --json`.
+                let change = with_code(change);
+                let (id, name) = (&change["vm_id"], &change["vm"]);
+                print_json_line(
+                    &json!({ "time": now, "vm_id": id, "vm_name": name, "change": change }),
+                )
+            }
             Self::Lines => print(&format!("{now} {}", change.text)),
             Self::Bars(bars) => {
                 bars.println(&format!("{now} {}", change.text)).map_err(Failure::Output)

@@ -1,14 +1,16 @@
 //! `lifeboat events`: what happened, as the host asked has seen it.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use lifeboat_protocol::problem;
+use serde_json::Value;
 
 use super::args::EventsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json_line};
-use crate::api::{EventInfo, Request, Status};
+use crate::api::{EventInfo, Request, Status, VmInfo};
 use crate::render::problems::with_code;
 use crate::render::words::moment;
 
@@ -17,12 +19,13 @@ pub(super) async fn run(daemon: &Daemon, args: &EventsArgs) -> Result<(), Failur
     // A daemon that stands still shows here: the next event may be long in coming.
     let _: Status = daemon.ask(&Request::Status).await?;
     let mut events = daemon.stream(&Request::Events { follow: args.follow }).await?;
+    let mut names = Names::default();
     while let Some(event) = events.next::<EventInfo>().await? {
         if !args.kind.is_empty() && !args.kind.contains(&event.kind) {
             continue;
         }
         if args.client.json {
-            print_json_line(&with_code(&event))?;
+            print_json_line(&json(&event, names.of(daemon, &event).await))?;
         } else {
             print(&line(&event))?;
         }
@@ -37,11 +40,39 @@ pub(super) async fn run(daemon: &Daemon, args: &EventsArgs) -> Result<(), Failur
     Ok(())
 }
 
+/// VM names by id, since events carry only the id. `None`: no host listed that VM.
+#[derive(Default)]
+struct Names(BTreeMap<String, Option<String>>);
+
+impl Names {
+    async fn of(&mut self, daemon: &Daemon, event: &EventInfo) -> Option<&str> {
+        let id = event.vm.as_ref()?;
+        if !self.0.contains_key(id) {
+            // The event is worth printing without a name.
+            let vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await.ok()?;
+            self.0.extend(vms.into_iter().map(|vm| (vm.id, Some(vm.name))));
+        }
+        self.0.entry(id.clone()).or_default().as_deref()
+    }
+}
+
+/// The event, with the keys that it shares with `evacuate --json`.
+fn json(event: &EventInfo, vm_name: Option<&str>) -> Value {
+    let mut value = with_code(event);
+    value["time"] = time(event).into();
+    value["vm_id"] = event.vm.as_deref().into();
+    value["vm_name"] = vm_name.into();
+    value
+}
+
 fn line(event: &EventInfo) -> String {
+    format!("{} {:<10} {}", time(event), event.kind, event.text.replace('\n', "; "))
+}
+
+fn time(event: &EventInfo) -> String {
     let since = Duration::from_secs(event.unix_seconds)
         .saturating_add(Duration::from_millis(event.milliseconds.into()));
-    let time = UNIX_EPOCH.checked_add(since).unwrap_or(UNIX_EPOCH);
-    format!("{} {:<10} {}", moment(time), event.kind, event.text.replace('\n', "; "))
+    moment(UNIX_EPOCH.checked_add(since).unwrap_or(UNIX_EPOCH))
 }
 
 #[cfg(test)]
@@ -59,5 +90,6 @@ mod tests {
             text: "the disk is full\nfree some".to_owned(),
         };
         assert_eq!(line(&event), "2023-11-14T22:13:20.007Z alarm      the disk is full; free some");
+        assert_eq!(json(&event, None)["time"], "2023-11-14T22:13:20.007Z");
     }
 }

@@ -8,6 +8,7 @@ pub mod args;
 mod cancel;
 mod completions;
 mod connect;
+mod demo;
 mod display;
 mod doctor;
 mod evacuate;
@@ -31,7 +32,7 @@ mod web;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{FromArgMatches, Subcommand};
+use clap::{ArgMatches, FromArgMatches, Subcommand};
 
 use args::{Cli, ClientArgs, Command, Tool};
 use connect::Daemon;
@@ -43,7 +44,8 @@ use crate::config::DEFAULT_PATH;
 pub async fn main() -> ExitCode {
     let given = args::command().get_matches();
     if !given.subcommand_name().is_some_and(Tool::has_subcommand) {
-        return run(Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit())).await;
+        let cli = Cli::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
+        return run_with(cli, given.subcommand().map(|(_, matches)| matches)).await;
     }
     let tool = Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
     let json = match &tool {
@@ -65,8 +67,13 @@ pub async fn main() -> ExitCode {
 
 /// Does what the command line says.
 pub async fn run(cli: Cli) -> ExitCode {
+    run_with(cli, None).await
+}
+
+/// `matches`: those of the subcommand, for the flags that [`Cli`] has no field for.
+async fn run_with(cli: Cli, matches: Option<&ArgMatches>) -> ExitCode {
     let json = prints_json(&cli.command);
-    match dispatch(cli).await {
+    match dispatch(cli, matches).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.tell(json),
     }
@@ -87,7 +94,7 @@ fn prints_json(command: &Command) -> bool {
     }
 }
 
-async fn dispatch(cli: Cli) -> Result<(), Failure> {
+async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure> {
     let config = cli.config.as_deref();
     let own = config.unwrap_or(Path::new(DEFAULT_PATH));
     let daemon = |args: &ClientArgs| Daemon::find(args, config);
@@ -99,9 +106,12 @@ async fn dispatch(cli: Cli) -> Result<(), Failure> {
         Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args).await,
         Command::Cancel(args) => cancel::run(&daemon(&args.client)?, &args).await,
         Command::Events(args) => events::run(&daemon(&args.client)?, &args).await,
-        Command::Report(args) => report::run(&daemon(&args.client)?, &args).await,
+        Command::Report(args) => match matches.and_then(args::html_file) {
+            Some(file) => report::html(&daemon(&args.client)?, &args, file).await,
+            None => report::run(&daemon(&args.client)?, &args).await,
+        },
         Command::Web(args) => web::run(daemon(&args.client)?, &args).await,
-        Command::Demo(options) => processes::demo(options).await,
+        Command::Demo(options) => demo::run(options, matches.and_then(args::web_address)).await,
         Command::Man { directory } => man::run(&directory),
         Command::Node { json } => processes::node(own, json).await,
         Command::Carrier { stop: true } => processes::stop_carrier(own).await,

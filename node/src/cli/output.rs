@@ -1,10 +1,12 @@
 //! Printing: what was asked for goes to stdout, what is said about it to stderr.
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::time::SystemTime;
 
 use serde::Serialize;
 
 use super::failure::Failure;
+use crate::render::words::moment;
 
 /// Prints text and a line break.
 pub(super) fn print(text: &str) -> Result<(), Failure> {
@@ -22,9 +24,13 @@ pub(super) fn print_json(value: &impl Serialize) -> Result<(), Failure> {
     print(&serde_json::to_string_pretty(value).map_err(|error| Failure::Output(error.into()))?)
 }
 
-/// Prints one of several values, on a line of its own.
+/// Prints one value of a stream, on a line of its own. An object without a `time` gets the current one.
 pub(super) fn print_json_line(value: &impl Serialize) -> Result<(), Failure> {
-    print(&serde_json::to_string(value).map_err(|error| Failure::Output(error.into()))?)
+    let mut value = serde_json::to_value(value).map_err(|error| Failure::Output(error.into()))?;
+    if let Some(fields) = value.as_object_mut() {
+        fields.entry("time").or_insert_with(|| moment(SystemTime::now()).into());
+    }
+    print(&value.to_string())
 }
 
 /// Whether somebody can be asked.

@@ -1,13 +1,14 @@
 //! `lifeboat report`: how an evacuation went so far, measured against physics.
 
 use std::fmt::Write as _;
+use std::path::Path;
 
 use super::args::ReportArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::follow;
-use super::output::{print, print_json};
-use super::vms;
+use super::output::{print, print_json, remark};
+use super::{vms, web};
 use crate::api::{
     Arrived, DoubleInfo, EvacuationInfo, GoneInfo, Measures, Report, Request, VmInfo,
 };
@@ -26,14 +27,37 @@ pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failur
     if args.client.json { print_json(&json(&report)) } else { print(&render(&report)) }
 }
 
+/// Writes the report as a page. With `--follow` it is written again at the end, whatever the outcome.
+pub(super) async fn html(daemon: &Daemon, args: &ReportArgs, file: &Path) -> Result<(), Failure> {
+    let report: Report = daemon.ask(&Request::Report { id: args.id.clone() }).await?;
+    let id = &report.evacuation.id;
+    web::write_report(daemon, id, file).await?;
+    let mut outcome = Ok(());
+    if args.follow || args.client.json {
+        outcome = run(daemon, &ReportArgs { id: Some(id.clone()), ..args.clone() }).await;
+    }
+    if args.follow
+        && let Err(failure) = web::write_report(daemon, id, file).await
+    {
+        remark(&format!("{} does not show the end of the evacuation.", file.display()));
+        return outcome.and(Err(failure));
+    }
+    remark(&format!("Wrote the report of evacuation {id} to {}.", file.display()));
+    outcome
+}
+
 /// The report with its problem codes.
 pub(super) fn json(report: &Report) -> serde_json::Value {
+    with_problems(report, &problems(report))
+}
+
+pub(super) fn problems(report: &Report) -> Vec<String> {
     let one = &report.evacuation;
     let mut problems = words::unseen_sources(one);
     problems.extend(one.barred_by.iter().map(|by| words::barred(one, by)));
     problems.extend(vm_problems(report));
     problems.extend(words::gone(one.gone.iter().filter(|gone| gone.how != "elsewhere")));
-    with_problems(report, &problems)
+    problems
 }
 
 fn vm_problems(report: &Report) -> Vec<String> {

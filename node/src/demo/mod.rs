@@ -19,7 +19,7 @@ mod watch;
 
 use std::{
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use anyhow::{Context, bail};
 use lifeboat_sim_net::live::{hypervisor::protocol::Definition, wan};
 use tokio::{
     signal::unix::{SignalKind, signal},
+    sync::oneshot,
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
@@ -62,6 +63,7 @@ pub struct Demo {
     options: DemoOptions,
     outputs: Outputs,
     place: Place,
+    viewer: Option<oneshot::Sender<PathBuf>>,
 }
 
 impl Demo {
@@ -73,7 +75,15 @@ impl Demo {
         options.check()?;
         let outputs = Outputs::open(&options)?;
         let place = Place::make(options.keep.as_deref())?;
-        Ok(Self { options, outputs, place })
+        Ok(Self { options, outputs, place, viewer: None })
+    }
+
+    /// Prepares for a dashboard: the evacuation gets a deadline, and the hosts run on after it until a signal.
+    /// Once they have started, the receiver gets the control socket of a daemon that will not be killed.
+    pub(crate) fn with_viewer(&mut self) -> oneshot::Receiver<PathBuf> {
+        let (sender, receiver) = oneshot::channel();
+        self.viewer = Some(sender);
+        receiver
     }
 
     /// Runs the demo; whether every VM arrived once, intact.
@@ -82,17 +92,23 @@ impl Demo {
     /// If the machine has too little memory, a process does not come up, it is interrupted, or
     /// nobody reads the output any more ([`NobodyReads`]). All processes are gone by then.
     pub async fn run(self) -> anyhow::Result<bool> {
-        let Self { options, outputs, mut place } = self;
+        let Self { options, outputs, mut place, viewer } = self;
         let guests = guests::guests(&options);
         let mut system = sysinfo::System::new();
         system.refresh_memory();
         guests::fit(&options, &guests, system.available_memory())?;
+        let (is_viewed, mut interrupted) = (viewer.is_some(), std::pin::pin!(interrupted()));
         let played = tokio::select! {
-            played = play(&options, &guests, outputs, place.path()) => played,
-            signal = interrupted() => {
+            played = play(&options, &guests, outputs, place.path(), viewer) => played,
+            signal = &mut interrupted => {
                 bail!("ended by {}; all processes of the demo are gone", signal?);
             }
         };
+        if is_viewed && played.is_ok() {
+            let _ = writeln!(io::stderr(), "\nThe hosts and the dashboard stay up until Ctrl-C.");
+            interrupted.await?;
+        }
+        let played = played.map(|(all_intact, _cluster)| all_intact);
         let is_wanted = !played.as_ref().is_err_and(|error| error.is::<NobodyReads>());
         if is_wanted && !matches!(played, Ok(true)) {
             place.keep();
@@ -126,13 +142,20 @@ async fn play(
     guests: &[(String, Definition)],
     outputs: Outputs,
     directory: &Path,
-) -> anyhow::Result<bool> {
+    viewer: Option<oneshot::Sender<PathBuf>>,
+) -> anyhow::Result<(bool, Cluster)> {
     let screen = Screen::new();
     screen.say(&announcement(options, guests))?;
     let mut cluster = Cluster::start(layout(options, guests, directory)?).await?;
+    let deadline = viewer.is_some().then(|| deadline(options, guests));
+    if let Some(viewer) = viewer {
+        let b1_is_killed = matches!(&options.kill, Kill::Host { name, .. } if name == "b1");
+        // The demo runs also if the viewer has gone.
+        let _ = viewer.send(cluster.host(if b1_is_killed { "a1" } else { "b1" })?.socket());
+    }
     wait_until_the_link_is_issued(&cluster).await?;
     let before = verdict::before(&cluster).await?;
-    let mut show = Show::start(options, guests, screen, &cluster).await?;
+    let mut show = Show::start(options, guests, screen, &cluster, deadline).await?;
     let ending = show.look_on(&mut cluster).await;
     show.screen.close();
     let is_over = ending?;
@@ -149,7 +172,7 @@ async fn play(
             format_duration(time_limit(options, guests))
         );
     }
-    Ok(record.verdict.all_intact)
+    Ok((record.verdict.all_intact, cluster))
 }
 
 /// Waits as a new issuer does, who cannot know what its former life has granted. Hosts that have
@@ -226,6 +249,11 @@ fn setting(options: &DemoOptions) -> Setting {
     }
 }
 
+/// Twice the ideal time, plus 20 s for the start and the killed daemon.
+fn deadline(options: &DemoOptions, guests: &[(String, Definition)]) -> Duration {
+    Duration::from_secs(guests::bound(options, guests).as_secs() * 2 + 20)
+}
+
 fn time_limit(options: &DemoOptions, guests: &[(String, Definition)]) -> Duration {
     let limit = guests::bound(options, guests) * 5 + GRACE;
     Duration::from_secs(limit.as_secs())
@@ -251,12 +279,13 @@ impl Show {
         guests: &[(String, Definition)],
         screen: Screen,
         cluster: &Cluster,
+        deadline: Option<Duration>,
     ) -> anyhow::Result<Self> {
         let initiator = cluster.hosts()[0].name.clone();
         let picture = Picture::new(setting(options), guests);
         let wan_before = forwarded(cluster).await?;
-        let terms =
-            Terms { from: vec!["a".to_owned()], to: vec!["b".to_owned()], deadline_ms: None };
+        let deadline_ms = deadline.map(|deadline| deadline.as_secs() * 1000);
+        let terms = Terms { from: vec!["a".to_owned()], to: vec!["b".to_owned()], deadline_ms };
         let started = Instant::now();
         let _: Started = cluster.ask(&initiator, &Request::Evacuate(terms)).await?;
         let mut show = Self {
@@ -269,7 +298,8 @@ impl Show {
             limit: time_limit(options, guests),
             wan_before,
         };
-        show.tell(0, format!("on {initiator}: lifeboat evacuate --from a --to b"))?;
+        let flag = deadline.map(|it| format!(" --deadline {}s", it.as_secs())).unwrap_or_default();
+        show.tell(0, format!("on {initiator}: lifeboat evacuate --from a --to b{flag}"))?;
         Ok(show)
     }
 

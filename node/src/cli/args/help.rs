@@ -194,10 +194,11 @@ Examples:
   lifeboat report
   lifeboat report --follow
   lifeboat report 68f3a2c100000007 --json
+  lifeboat report --html evacuation.html
 
 Exit status:
   0  success; with --follow: every VM has arrived, or Ctrl-C was pressed
-  1  none was started yet, or no daemon answers; with --follow: not all have arrived
+  1  none was started yet, no daemon answers, or FILE cannot be written; with --follow: not all have arrived
   2  invalid arguments, an evacuation that does not exist, or an invalid configuration";
 
 pub(super) const WEB_EXAMPLES: &str = "\
@@ -217,6 +218,7 @@ Exit status:
 pub(super) const DEMO_EXAMPLES: &str = "\
 Examples:
   lifeboat demo
+  lifeboat demo --web
   lifeboat demo --hosts 2 --vms 4 --wan 200Mbit/s --kill none
   lifeboat demo --kill b2@10s --svg demo.svg --json demo.json
   lifeboat demo --keep /tmp/demo     and meanwhile, to ask one of its hosts:
@@ -229,7 +231,7 @@ Progress lines lag by up to 250 ms; the final table has exact times.
 
 Exit status:
   0  every VM arrived once, intact
-  1  some did not, the demo failed, Ctrl-C was pressed, or the output was closed
+  1  some did not, the demo failed, Ctrl-C was pressed before its end, or the output was closed
   2  invalid arguments, or a file or directory that cannot be written; nothing was started";
 
 pub(super) const DOCTOR_EXAMPLES: &str = "\

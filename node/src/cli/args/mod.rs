@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, CommandFactory, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgMatches, Args, CommandFactory, Parser, Subcommand, ValueEnum, value_parser};
 
 use crate::api::Terms;
 use crate::demo::DemoOptions;
@@ -66,7 +66,7 @@ pub enum Command {
     /// Show an evacuation's results and timings.
     #[command(after_long_help = help::REPORT_EXAMPLES)]
     Report(ReportArgs),
-    /// Serve a read-only status page.
+    /// Serve a read-only dashboard.
     #[command(after_long_help = help::WEB_EXAMPLES)]
     Web(WebArgs),
     /// Run a local demo: two sites, an evacuation and a daemon crash.
@@ -191,7 +191,7 @@ pub enum HypervisorName {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct WebArgs {
     /// Listen address. The page has no authentication.
-    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7421")]
+    #[arg(long, value_name = "IP:PORT", default_value = WEB_ADDRESS)]
     pub listen: SocketAddr,
     /// The daemon.
     #[command(flatten)]
@@ -368,8 +368,29 @@ pub fn command() -> clap::Command {
         // One that a command has of its own takes the place of the one that all have.
         command = command.mut_subcommand(name, |one| one.arg(hidden.clone()));
     }
-    command
+    // `ReportArgs` and `DemoOptions` are public and exhaustive, so they take no new fields.
+    let html =
+        Arg::new("html").long("html").value_name("FILE").value_parser(value_parser!(PathBuf));
+    let html = html.help("Write the report to this file, as a self-contained HTML page");
+    let web = Arg::new("web").long("web").value_name("IP:PORT").num_args(0..=1);
+    let web = web.default_missing_value(WEB_ADDRESS).value_parser(value_parser!(SocketAddr));
+    let web = web.help(format!(
+        "Serve the dashboard, and keep it up afterwards until Ctrl-C [default address: {WEB_ADDRESS}]"
+    ));
+    command.mut_subcommand("report", |one| one.arg(html)).mut_subcommand("demo", |one| one.arg(web))
 }
+
+/// `--html` in the matches of `report`.
+pub(super) fn html_file(matches: &ArgMatches) -> Option<&PathBuf> {
+    matches.get_one("html")
+}
+
+/// `--web` in the matches of `demo`.
+pub(super) fn web_address(matches: &ArgMatches) -> Option<SocketAddr> {
+    matches.get_one("web").copied()
+}
+
+const WEB_ADDRESS: &str = "127.0.0.1:7421";
 
 /// Commands that read no configuration.
 const WITHOUT_CONFIG: [&str; 5] =

@@ -1,28 +1,37 @@
-//! `lifeboat web`: the state of the cluster as a page for a browser, to look at and no more.
+//! The dashboard: served by `lifeboat web` and `demo --web`, and written to a file by `report --html`.
 //!
-//! A process apart from the daemon: whatever is asked here, the daemon is asked like by any other command, and the
-//! page can be on while daemons die and come back.
+//! It is a client of the daemon like any other command, so it stays up while the daemon restarts.
+//!
+//! Invariant: it sends the daemon no request that starts, changes or ends an evacuation.
+
+mod history;
+mod html;
+mod outlook;
+mod readiness;
+mod snapshot;
 
 use std::{
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use axum::{
-    Json, Router,
+    Router,
+    body::Bytes,
     extract::{Request as HttpRequest, State},
     http::{StatusCode, header, uri::Authority},
     middleware::{self, Next},
     response::{Html, IntoResponse, Response},
     routing::get,
 };
-use serde::Serialize;
 use serde_json::json;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
     sync::Mutex,
+    time::sleep,
 };
 
 use super::{
@@ -30,94 +39,139 @@ use super::{
     connect::Daemon,
     failure::Failure,
     output::{print_json_line, remark},
-    status::problems,
 };
-use crate::api::{Report, Request, VmInfo, peer_data::FullStatus};
+use crate::api::Request;
 use crate::render::problems::with_codes;
+use history::History;
+use readiness::Readiness;
+use snapshot::Snapshot;
 
-const PAGE: &str = include_str!("page.html");
-/// Nothing from elsewhere, and nobody else's frame around it.
-const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; \
-                      connect-src 'self'; frame-ancestors 'none'";
+/// A snapshot is reused for four times as long as it took, within these limits. This bounds the daemon's load,
+/// however many browsers poll.
+const REUSE_MIN: Duration = Duration::from_millis(500);
+const REUSE_MAX: Duration = Duration::from_secs(3);
+/// The pause between two readings of the links.
+const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a picture is shown to all who ask.
-const SHOWN_FOR: Duration = Duration::from_millis(500);
-
-/// What all browsers look through. The daemon is asked one thing at a time, however many look: it has a place for
-/// those who give orders.
-#[derive(Debug, Clone)]
-struct Window {
+/// What all requests share.
+#[derive(Debug)]
+struct Shared {
     daemon: Daemon,
-    last: Arc<Mutex<Option<(Instant, Picture)>>>,
+    started: Instant,
+    history: Mutex<History>,
+    readiness: Readiness,
+    /// The last `state.json`, and until when it is served.
+    cached: Mutex<Option<(Instant, Bytes)>>,
 }
 
-/// What the page shows.
-#[derive(Debug, Serialize)]
-struct Picture {
-    /// What is wrong, as `lifeboat status` says it.
-    problems: Vec<String>,
-    status: FullStatus,
-    vms: Vec<VmInfo>,
-    /// As `lifeboat report` shows it, if there was any evacuation.
-    report: Option<Report>,
+/// A bound port.
+pub(super) struct Server {
+    listener: TcpListener,
+    pub(super) url: String,
 }
 
-/// Serves the page until it is told to end.
-pub(super) async fn run(daemon: Daemon, args: &WebArgs) -> Result<(), Failure> {
-    let cannot = |error| {
-        let listen = args.listen;
-        Failure::NotDone(format!("cannot listen on {listen}: {error}; choose another --listen"))
-    };
-    let listener = TcpListener::bind(args.listen).await.map_err(cannot)?;
-    let address = format!("http://{}/", listener.local_addr().map_err(cannot)?);
-    if args.client.json {
-        print_json_line(&json!({ "address": address }))?;
-    } else {
-        remark(&format!("The page is at {address} until this command ends (Ctrl-C)."));
+impl Server {
+    /// `flag`: the option that chooses the address.
+    pub(super) async fn bind(address: SocketAddr, flag: &str) -> Result<Self, Failure> {
+        let cannot = |error| {
+            Failure::NotDone(format!("cannot listen on {address}: {error}; choose another {flag}"))
+        };
+        let listener = TcpListener::bind(address).await.map_err(cannot)?;
+        Ok(Self { url: format!("http://{}/", listener.local_addr().map_err(cannot)?), listener })
     }
-    let mut terminated = signal(SignalKind::terminate()).map_err(Failure::Output)?;
-    let ended = async move {
+
+    /// Serves the daemon's view until the future is dropped.
+    pub(super) async fn serve(self, daemon: Daemon) -> Result<(), Failure> {
+        let shared = Arc::new(Shared {
+            daemon,
+            started: Instant::now(),
+            history: Mutex::default(),
+            readiness: Readiness::default(),
+            cached: Mutex::default(),
+        });
+        let policy = format!("{}; connect-src 'self'; frame-ancestors 'none'", html::POLICY);
+        let page = ([(header::CONTENT_SECURITY_POLICY, policy)], Html(html::document(None)));
+        let router = Router::new()
+            .route("/", get(page))
+            .route("/state.json", get(state))
+            .layer(middleware::from_fn(refuse_names))
+            .with_state(Arc::clone(&shared));
         tokio::select! {
-            _ = tokio::signal::ctrl_c() => {}
-            _ = terminated.recv() => {}
+            served = axum::serve(self.listener, router) => served.map_err(Failure::Output),
+            () = shared.record_links() => Ok(()),
         }
-    };
-    // What is being answered is of no use to anybody any more.
+    }
+}
+
+/// Serves the page until Ctrl-C or SIGTERM.
+pub(super) async fn run(daemon: Daemon, args: &WebArgs) -> Result<(), Failure> {
+    let server = Server::bind(args.listen, "--listen").await?;
+    let mut terminated = signal(SignalKind::terminate()).map_err(Failure::Output)?;
+    if args.client.json {
+        print_json_line(&json!({ "address": server.url }))?;
+    } else {
+        remark(&format!("The page is at {} until this command ends (Ctrl-C).", server.url));
+    }
     tokio::select! {
-        served = axum::serve(listener, router(daemon)) => served.map_err(Failure::Output),
-        () = ended => Ok(()),
+        served = server.serve(daemon) => served,
+        _ = tokio::signal::ctrl_c() => Ok(()),
+        _ = terminated.recv() => Ok(()),
     }
 }
 
-fn router(daemon: Daemon) -> Router {
-    Router::new()
-        .route("/", get(async || ([(header::CONTENT_SECURITY_POLICY, POLICY)], Html(PAGE))))
-        .route("/state.json", get(state))
-        .layer(middleware::from_fn(refuse_names))
-        .with_state(Window { daemon, last: Arc::default() })
+/// Writes the page of one evacuation, with its data, to a file.
+pub(super) async fn write_report(daemon: &Daemon, id: &str, file: &Path) -> Result<(), Failure> {
+    let state = with_codes(&Snapshot::take(daemon, Some(id)).await?);
+    std::fs::write(file, html::document(Some(&state))).map_err(|error| {
+        let file = file.display();
+        Failure::NotDone(format!("cannot write {file}: {error}; give --html a writable file"))
+    })
 }
 
-async fn state(State(window): State<Window>) -> Response {
-    let mut last = window.last.lock().await;
-    if let Some((at, picture)) = &*last
-        && at.elapsed() < SHOWN_FOR
-    {
-        return Json(with_codes(picture)).into_response();
+impl Shared {
+    fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
     }
-    match picture(&window.daemon).await {
-        Ok(picture) => Json(with_codes(&last.insert((Instant::now(), picture)).1)).into_response(),
+
+    /// Runs also while no browser is open, so that the chart is complete when one opens.
+    async fn record_links(&self) {
+        loop {
+            // A failure leaves a gap in the chart. `state.json` reports the cause.
+            if let Ok(status) = self.daemon.ask(&Request::Status).await {
+                self.history.lock().await.record(self.now_ms(), &status);
+            }
+            sleep(SAMPLE_EVERY).await;
+        }
+    }
+
+    async fn state(&self) -> Result<Bytes, Failure> {
+        let mut cached = self.cached.lock().await;
+        let began = Instant::now();
+        if let Some((_, body)) = cached.as_ref().filter(|(until, _)| began < *until) {
+            return Ok(body.clone());
+        }
+        let now_ms = self.now_ms();
+        let snapshot = Snapshot::take(&self.daemon, None).await?;
+        let mut state = with_codes(&snapshot);
+        state["link_history"] = self.history.lock().await.json(now_ms);
+        state["readiness"] = if snapshot.peacetime {
+            self.readiness.poll(&self.daemon, &snapshot.problems)
+        } else {
+            self.readiness.forget();
+            json!(null)
+        };
+        let body = Bytes::from(state.to_string());
+        let until = Instant::now() + (began.elapsed() * 4).clamp(REUSE_MIN, REUSE_MAX);
+        *cached = Some((until, body.clone()));
+        Ok(body)
+    }
+}
+
+async fn state(State(shared): State<Arc<Shared>>) -> Response {
+    match shared.state().await {
+        Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
         Err(failure) => (StatusCode::SERVICE_UNAVAILABLE, failure.message()).into_response(),
     }
-}
-
-async fn picture(daemon: &Daemon) -> Result<Picture, Failure> {
-    let full: FullStatus = daemon.ask(&Request::Status).await?;
-    let vms = daemon.ask(&Request::Vms).await?;
-    let report = match full.status.evacuations.is_empty() {
-        true => None,
-        false => Some(daemon.ask(&Request::Report { id: None }).await?),
-    };
-    Ok(Picture { problems: problems(&full.status, &full.peers), status: full, vms, report })
 }
 
 /// Lets in only who asks for an address or `localhost`: a page from elsewhere, whose name was made to mean this

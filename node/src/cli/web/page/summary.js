@@ -1,0 +1,99 @@
+// The top of the page: the verdict, the figures behind it, VMs at risk and problems.
+
+import { bar, byId, html, note, put } from "./dom.js";
+import { count, duration, optional, parseProblem, size } from "./format.js";
+
+const RISKS_SHOWN = 5;
+const PROBLEMS_SHOWN = 100;
+
+/** @param {string} label @param {string} value @param {string} hint */
+export const tile = (label, value, hint, look = "") => html("div", { class: `tile ${look}` },
+  html("dt", {}, label), html("dd", { class: "value" }, value), html("dd", { class: "note" }, hint));
+
+/** @param {Evacuation} one */
+export const route = one => `${one.from.join(", ")} → ${one.to.join(", ")}`;
+
+/** @param {State} state @param {Outlook} outlook @param {EvacuationReport} report @returns {Summary} */
+export function evacuationSummary(state, outlook, report) {
+  const { evacuation: one, measures } = report;
+  const { vms_arrived: arrived, vms_remaining: remaining, vms_total: total, at_risk: risks } = outlook;
+  const active = one.state === "active";
+  const tiles = [
+    tile("VMs out", count(arrived), `of ${count(total)}`),
+    tile(active ? "Remaining" : "Not moved", count(remaining), active ? `${size(one.bytes_left)} to send` : ""),
+    tile("At risk", count(risks.length), "", risks.length ? "bad" : ""),
+  ];
+  if (!active && measures) {
+    tiles.push(
+      tile("Total time", duration(measures.total_ms),
+        optional(one.deadline_ms, ms => `deadline ${duration(ms)}`, "no deadline")),
+      tile("Longest downtime", optional(measures.max_downtime_ms, duration, "unknown"),
+        measures.pauses_not_known ? `unknown for ${count(measures.pauses_not_known)}` : ""),
+      tile("Sent", optional(measures.bytes_sent, size, "unknown"),
+        measures.vms_not_counted ? `unknown for ${count(measures.vms_not_counted)}` : ""));
+  }
+  const arrivedIds = new Set(report.arrived.map(vm => vm.id));
+  const unsafe = risks.filter(risk => arrivedIds.has(risk.id)).length;
+  const scope = outlook.partial ? "Partial evacuation" : "Evacuation";
+  const drained = one.state === "done" && !outlook.partial ? ` · drained until lifeboat cancel ${one.id}` : "";
+  return {
+    ...outlook,
+    subject: `${scope} ${one.id} · ${route(one)} · ${one.state} · started ${duration(one.age_ms)} ago${drained}`,
+    progress: bar([(arrived - unsafe) / total, "good"], [risks.length / total, "bad"]),
+    tiles,
+    race: active ? race(outlook, one) : [],
+    risksTitle: "VMs at risk",
+    risks,
+    noRisks: "None known.",
+    problems: [...state.problems, ...outlook.problems].map(parseProblem),
+  };
+}
+
+/** The time needed, the deadline and the battery on one scale. @param {Outlook} outlook @param {Evacuation} one */
+function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline }) {
+  const longest = Math.max(needed ?? 0, deadline ?? 0, battery?.left_ms ?? 0);
+  /** @param {string} label @param {number | null} ms @param {string} text @param {string} look */
+  const line = (label, ms, text, look) => html("div", { class: ms === null ? "unset" : look },
+    html("dt", {}, label), html("dd", {}, bar([(ms ?? 0) / longest, look])), html("dd", { class: "value" }, text));
+  /** @param {number | null} ms */
+  const limit = ms => ms !== null && (ms === 0 || ms < (needed ?? 0)) ? "bad" : "limit";
+  const power = battery?.left_ms ?? null;
+  return [
+    line("Time needed", needed, optional(needed, duration, "unknown"), "busy"),
+    line("Deadline", deadline, deadline === 0 ? "passed" : optional(deadline, duration, "none"), limit(deadline)),
+    line(battery ? `Battery (${battery.host})` : "Battery", power, optional(power, duration, "unknown"), limit(power)),
+  ];
+}
+
+/** @param {Problem} problem */
+function problemItem({ what, step, code, warning }) {
+  const parts = step.split(/`((?:lifeboat|virsh|systemctl|journalctl) [^`]*)`/);
+  return html("li", { class: warning ? "warning" : "bad" },
+    html("p", {}, what, " ", code && html("small", {}, code)),
+    step && html("p", { class: "step" }, html("b", {}, "Next: "),
+      ...parts.map((part, at) => at % 2 ? html("code", {}, part) : part)));
+}
+
+/** @param {Summary} summary @param {boolean} stale */
+export function showSummary(summary, stale) {
+  const { level, headline, detail, risks, problems } = summary;
+  byId("verdict").className = `card ${stale ? "neutral" : level}`;
+  put("headline", stale ? "No current data" : headline);
+  put("detail", stale ? `Last known: ${headline}. ${detail}` : detail);
+  document.title = `${byId("headline").textContent} · lifeboat`;
+  put("subject", summary.subject);
+  put("progress", summary.progress);
+  put("tiles", ...summary.tiles);
+  put("race", ...summary.race);
+
+  put("risks-title", summary.risksTitle, risks.length > 0 && ` (${count(risks.length)})`);
+  const items = risks.slice(0, RISKS_SHOWN).map(({ name, why }) =>
+    html("li", { class: "bad" }, html("b", {}, name), " ", why));
+  put("risks", items.length ? html("ul", {}, ...items) : note(summary.noRisks),
+    risks.length > RISKS_SHOWN && html("button", { value: "risk" }, `Show all ${count(risks.length)}`));
+
+  put("problems-title", "Problems", problems.length > 0 && ` (${count(problems.length)})`);
+  put("problems",
+    problems.length ? html("ul", {}, ...problems.slice(0, PROBLEMS_SHOWN).map(problemItem)) : note("None reported."),
+    problems.length > PROBLEMS_SHOWN && note("lifeboat status and lifeboat doctor list the others."));
+}

@@ -1,0 +1,88 @@
+// The parts of state.json that the page reads. Used only by the type check in tests/browser/run.
+
+type Level = "bad" | "warning" | "neutral" | "good";
+type Child = Node | string | number | false | null | undefined;
+
+interface State {
+  time: string;
+  problems: string[];
+  status: {
+    node: string; site: string; hosts: Host[]; links: Link[]; evacuations: Evacuation[];
+    data_age_ms?: Record<string, number>;
+  };
+  vms: Vm[];
+  report: EvacuationReport | null;
+  other_reports: EvacuationReport[];
+  outlooks: Outlook[];
+  /** These two are absent from the HTML report. */
+  link_history?: Sample[];
+  readiness?: Readiness | null;
+}
+
+interface Host {
+  name: string; site: string; state: string; hypervisor_up: boolean; takes_arrivals: boolean;
+  lacks: string | null; memory_free_bytes: number; memory_total_bytes: number; runtime_left_ms: number | null;
+  nic_sent_bytes_per_sec: number; nic_received_bytes_per_sec: number; vms_left: number; vms_stuck: number;
+}
+
+interface Link {
+  name: string; capacity_bytes_per_sec: number; capacity_assumed: boolean; arrived_bytes_per_sec: number;
+  senders: { host: string; tokens: number }[];
+}
+
+interface Evacuation {
+  id: string; from: string[]; to: string[]; state: string; merged_into: string | null; partial?: boolean;
+  age_ms: number; counted_from_ms: number; deadline_ms: number | null; deadline_left_ms: number | null;
+  vms_arrived: number; bytes_left: number;
+}
+
+interface Vm {
+  id: string; name: string; host: string; heard: boolean; run_state: string; state: string; priority: number;
+  group: string | null; memory_bytes: number; remaining_bytes: number; reasons: string[];
+}
+
+interface Arrival {
+  id: string; name: string; from: string; to: string; start_ms: number; end_ms: number; ran: boolean;
+  downtime_ms: number | null; bytes_sent: number | null; attempts: number;
+}
+
+interface EvacuationReport {
+  evacuation: Evacuation; links: Link[]; arrived: Arrival[]; waiting: Vm[];
+  measures: {
+    total_ms: number; max_downtime_ms: number | null; pauses_not_known: number; bytes_sent: number | null;
+    vms_not_counted: number;
+  } | null;
+}
+
+interface Outlook {
+  evacuation: string; level: Level; headline: string; detail: string; current: boolean; partial: boolean;
+  vms_arrived: number; vms_remaining: number; vms_total: number; time_left_ms: number | null;
+  battery: { host: string; left_ms: number } | null;
+  at_risk: { id: string; name: string; why: string }[];
+  problems: string[];
+}
+
+interface Sample {
+  age_ms: number; duration_ms: number; senders: { link: string; host: string; sent_bytes_per_sec: number }[];
+}
+
+interface Finding { code: string; blocks: boolean; problem: string; fix: string }
+interface Checked { name: string; ready: boolean; findings: Finding[] }
+interface Diagnosis { ready: boolean; hosts: Checked[]; vms: (Checked & { id: string })[] }
+interface Readiness { age_ms: number | null; error: string | null; diagnosis: Diagnosis | null }
+
+/** The top of the page, for an evacuation or for readiness. */
+interface Summary {
+  level: Level; headline: string; detail: string; subject: string;
+  progress?: Element; tiles: Element[]; race: Element[];
+  risksTitle: string; risks: { name: string; why: string }[]; noRisks: string;
+  problems: Problem[];
+}
+
+interface Problem { what: string; step: string; code: string; warning?: boolean }
+
+/** One VM in the table. */
+interface Row {
+  name: string; id: string; kind: string; label: string; host: string; group: string; detail: string;
+  priority?: number; memory?: number; progress?: number;
+}
