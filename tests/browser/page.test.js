@@ -90,8 +90,8 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows(row("vm-6"), "vm-6 moving a3 → b1 50 – 2 GiB 1 GiB to send");
     await shows(row("vm-1"), "vm-1 arrived a1 → b1 90 shop 2 GiB at 20s, took 20s, downtime 80ms");
     await shows("#hosts", /a1 a alive no arrivals 20m .* b1 b alive accepted/);
-    await shows("#link-legend", "a3 current capacity");
-    assert.deepEqual([await count("#vms tbody tr"), await count("#timeline rect"), await count("#link-chart path")], [12, 6, 1]);
+    await shows("#link-legend", "a1 a2 a3 current capacity");
+    assert.deepEqual([await count("#vms tbody tr"), await count("#timeline rect"), await count("#link-chart path")], [12, 6, 3]);
     await check("evacuating");
 
     const background = () => page.evaluate(() => getComputedStyle(document.body).backgroundColor);
@@ -128,6 +128,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await page.click("#kinds [value=risk]");
     assert.equal(await count("#vms tbody tr"), 2);
     await page.click("#tabs :text('done')");
+    await shows("#detail", /Not included, and still running at the source: 7\.$/);
     await shows("#subject", /^Partial evacuation 68f3a2c100000008 .* ago$/);
   });
 

@@ -99,3 +99,35 @@ fn it_shows_what_the_daemon_knows_and_outlives_it() {
         Ok(())
     });
 }
+
+#[test]
+fn following_writes_the_html_report_and_both_json_streams_name_vms_alike() {
+    let sketch = Sketch { sources: 1, destinations: 1, vms: vec![16], ..Sketch::default() };
+    run(sketch, async |world| {
+        let evacuated =
+            world.lifeboat("a1", &["evacuate", "--from", "a", "--to", "b", "--yes", "--json"])?;
+        let events = world.lifeboat("a1", &["events", "--json"])?;
+        let id = world.status("a1").await?.evacuations[0].id.clone();
+        let vm = world.report("a1", &id).await?.arrived.pop().context("nothing arrived")?;
+        for (stream, key, value) in [
+            (&evacuated, "vm_name", &vm.name),
+            (&events, "vm_name", &vm.name),
+            (&events, "vm_id", &vm.id),
+        ] {
+            let lines = stream.text.lines().filter(|line| line.starts_with('{'));
+            let lines: Vec<Value> = lines.map(serde_json::from_str).collect::<Result<_, _>>()?;
+            let has_time = |line: &Value| line["time"].as_str().is_some_and(|it| it.ends_with('Z'));
+            ensure!(lines.iter().all(has_time), "{stream:?}");
+            ensure!(lines.iter().any(|line| line[key] == **value), "{key}: {stream:?}");
+        }
+
+        let file = world.host_directory("a1").join("report.html");
+        let path = file.to_str().context("the path is not UTF-8")?;
+        let followed = world.lifeboat("a1", &["report", "--follow", "--html", path])?;
+        ensure!(followed.code == Some(0), "{followed:?}");
+        ensure!(std::fs::read_to_string(&file)?.contains(r#""headline":"1 of 1 VM arrived""#));
+        let refused = world.lifeboat("a1", &["report", "--html", &format!("{path}/x")])?;
+        ensure!(refused.code == Some(1) && refused.text.contains("cannot write"), "{refused:?}");
+        Ok(())
+    });
+}

@@ -48,6 +48,9 @@ pub(super) struct Outlook {
 struct Battery {
     host: String,
     left_ms: u64,
+    /// When the last of these hosts runs out, if all have a known runtime.
+    #[serde(skip)]
+    last_ms: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -112,12 +115,15 @@ impl Outlook {
         if at_risk > 0 {
             return verdict(Level::Bad, "At risk", format!("{} may not make it.", vms(at_risk)));
         }
-        if let (Some(needed), Some(left)) = (self.time_left_ms, one.deadline_left_ms)
-            && needed > left
-        {
-            let late = time(needed - left);
-            let detail = format!("At the current rate it ends {late} after the deadline.");
-            return verdict(Level::Bad, "At risk", detail);
+        let last_battery = self.battery.as_ref().and_then(|battery| battery.last_ms);
+        for (left, limit) in [(one.deadline_left_ms, "deadline"), (last_battery, "last battery")] {
+            if let (Some(needed), Some(left)) = (self.time_left_ms, left)
+                && needed > left
+            {
+                let late = time(needed - left);
+                let detail = format!("At the current rate it ends {late} after the {limit}.");
+                return verdict(Level::Bad, "At risk", detail);
+            }
         }
         if let Some(doubt) = doubt {
             return verdict(Level::Warning, "Cannot tell", doubt);
@@ -208,9 +214,11 @@ fn battery(report: &Report, hosts: &[HostInfo]) -> Option<Battery> {
     let senders: BTreeSet<&String> = waiting(report).map(|vm| &vm.host).collect();
     let hosts = hosts.iter().filter(|host| senders.contains(&host.name));
     let heard = hosts.filter(|host| !report.evacuation.silent.contains(&host.name));
-    let (left_ms, host) =
-        heard.filter_map(|host| Some((host.runtime_left_ms?, &host.name))).min()?;
-    Some(Battery { host: host.clone(), left_ms })
+    let known = heard.filter_map(|host| Some((host.runtime_left_ms?, &host.name)));
+    let known: BTreeSet<(u64, &String)> = known.collect();
+    let (&(left_ms, host), &(last_ms, _)) = (known.first()?, known.last()?);
+    let last_ms = (known.len() == senders.len()).then_some(last_ms);
+    Some(Battery { host: host.clone(), left_ms, last_ms })
 }
 
 /// Each VM once, with its worst reason, worst first.
@@ -310,7 +318,12 @@ mod tests {
             Level::Good,
             "15s before the battery of a1",
         );
-        check(|_, a1| a1.runtime_left_ms = Some(5_000), Level::Warning, "Tight");
+        check(|_, a1| a1.runtime_left_ms = Some(4_000), Level::Bad, "6.0s after the last battery");
+        let one_weak_host = |report: &mut Report, a1: &mut HostInfo| {
+            a1.runtime_left_ms = Some(4_000);
+            report.waiting.push(samples::vm("mail", "a2", "queued"));
+        };
+        check(one_weak_host, Level::Warning, "Tight");
         check(|it, _| it.evacuation.remaining_ms = None, Level::Neutral, "no estimate");
         check(|it, _| it.evacuation.deadline_left_ms = None, Level::Neutral, "No deadline");
         check(|it, _| it.evacuation.remaining_ms = Some(80_000), Level::Bad, "20s after");

@@ -69,11 +69,11 @@ function measuredUse(history, { links }, { now, end }) {
   })).filter(({ from, to }) => to > 0 && from < end);
 }
 
-/** Spreads the bytes of each finished migration evenly over its duration.
- * @param {Arrival[]} arrived @param {Scale} scale @returns {Slice[]} */
-function averagedUse(arrived, { end }) {
+/** Spreads the bytes of each finished migration evenly over its duration, for the time that was not recorded.
+ * @param {Arrival[]} arrived @param {Scale} scale @param {number} until @returns {Slice[]} */
+function averagedUse(arrived, { end }, until) {
   const step = end / INTERVALS;
-  return Array.from({ length: INTERVALS }, (_, at) => {
+  return Array.from({ length: Math.min(INTERVALS, Math.floor(until / step)) }, (_, at) => {
     const [from, to] = [at * step, (at + 1) * step];
     /** @type {Map<string, number>} */
     const rates = new Map();
@@ -89,11 +89,11 @@ function averagedUse(arrived, { end }) {
 /** @param {Sample[]} history @param {EvacuationReport} report @param {Scale} scale @param {Map<string, string>} colours */
 function showLinkUse(history, report, scale, colours) {
   const measured = measuredUse(history, report, scale);
-  const isMeasured = measured.some(slice => slice.rates.length);
-  const slices = isMeasured ? measured : averagedUse(report.arrived, scale);
+  const recordedFrom = measured.some(slice => slice.rates.length) ? measured[0].from : Infinity;
+  const slices = [...averagedUse(report.arrived, scale, recordedFrom), ...measured];
   const capacity = report.links.reduce((sum, link) => sum + link.capacity_bytes_per_sec, 0);
   const peak = Math.max(...slices.map(({ rates }) => rates.reduce((sum, [, value]) => sum + value, 0)));
-  const [height, top] = [140, 1.12 * Math.max(capacity, peak, 1)];
+  const [height, top] = [150, 1.12 * Math.max(capacity, peak, 1)];
   /** @param {number} value */
   const y = value => height * (1 - value / top);
 
@@ -126,8 +126,8 @@ function showLinkUse(history, report, scale, colours) {
     capacity > 0 && full === capacity && html("span", {}, html("i", { class: "capacity" }),
       report.links.some(link => link.capacity_assumed) ? "assumed capacity" : "current capacity"));
   const uncounted = report.arrived.some(vm => vm.bytes_sent === null) ? "; some are not known" : "";
-  put("link-note", !isMeasured ? `Averages of finished migrations${uncounted}`
-    : measured[0].from > 5000 ? `Recorded from ${duration(measured[0].from)} on`
+  put("link-note", recordedFrom === Infinity ? `Averages of finished migrations${uncounted}`
+    : recordedFrom > 5000 ? `Before ${duration(recordedFrom)}: averages of finished migrations${uncounted}`
     : report.links.map(link => link.name).join(", "));
 }
 
@@ -177,7 +177,7 @@ function showTimeline(report, scale, colours) {
     }
     top += rowEnds.length * lane;
   }
-  const height = Math.max(top, 136);
+  const height = Math.max(top, 146);
   put("timeline", !lanes.length ? note("No migration has started.") :
     svg("svg", { width: scale.width, height, role: "img", "aria-label": "Migrations per source host" },
       [svg("g", {}, timeAxis(scale, height, false)), svg("g", {}, parts)]));

@@ -24,8 +24,9 @@ let chosenTab = "";
 
 const isStale = () => !embedded && (failure !== "" || Date.now() - receivedAt > STALE_MS);
 
-function showFreshness() {
-  const [stale, age] = [isStale(), duration(Math.floor((Date.now() - receivedAt) / 1000) * 1000)];
+/** @param {boolean} stale */
+function showFreshness(stale) {
+  const age = duration(Math.floor((Date.now() - receivedAt) / 1000) * 1000);
   document.body.classList.toggle("stale", stale);
   byId("stale").hidden = !stale;
   put("stale-age", latest ? `This data is ${age} old.` : "No data.");
@@ -35,8 +36,8 @@ function showFreshness() {
     : !latest ? "Connecting" : stale ? "Stale" : "Live");
 }
 
-/** @param {State} state */
-function showState(state) {
+/** @param {State} state @param {boolean} stale */
+function showState(state, stale) {
   const { status, vms, outlooks, readiness } = state;
   const reports = new Map([state.report ?? [], state.other_reports].flat().map(one => [one.evacuation.id, one]));
   const [first] = outlooks;
@@ -54,19 +55,20 @@ function showState(state) {
   byId("main").hidden = false;
   byId("charts").hidden = !report;
   if (outlook && report) {
-    showSummary(evacuationSummary(state, outlook, report), isStale());
+    showSummary(evacuationSummary(state, outlook, report), stale);
     showCharts(state, report);
     showVms(evacuationRows(vms, outlook, report));
   } else if (readiness) {
-    showSummary(readinessSummary(state, readiness), isStale());
+    showSummary(readinessSummary(state, readiness), stale);
     showVms(readinessRows(vms, readiness.diagnosis));
   }
   showCluster(status);
 }
 
 function show() {
-  showFreshness();
-  if (latest) showState(latest);
+  const stale = isStale();
+  showFreshness(stale);
+  if (latest) showState(latest, stale);
 }
 
 async function poll() {
@@ -84,6 +86,10 @@ async function poll() {
   }
   try {
     show();
+  } catch (error) {
+    failure = `This page cannot show the answer (${error}). Reload it.`;
+    showFreshness(true);
+    throw error;
   } finally {
     // A large cluster is polled less often, so that the page stays responsive.
     setTimeout(poll, Math.min(Math.max(POLL_MS, Date.now() - began), STALE_MS / 3));
@@ -99,5 +105,8 @@ show();
 if (!embedded) {
   poll();
   // A request that hangs must not leave an old verdict standing.
-  setInterval(() => isStale() && !document.body.classList.contains("stale") ? show() : showFreshness(), POLL_MS);
+  setInterval(() => {
+    if (document.body.classList.contains("stale")) showFreshness(true);
+    else if (isStale()) show();
+  }, POLL_MS);
 }

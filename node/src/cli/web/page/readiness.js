@@ -63,7 +63,7 @@ export function readinessSummary(state, readiness) {
       share("Hosts ready", diagnosis?.hosts),
       tile("Shortest battery", optional(weakest?.runtime_left_ms, duration, "unknown"), weakest?.name ?? ""),
       tile("Last check", optional(age, ms => ms < 60_000 ? "just now" : `${Math.floor(ms / 60_000)}m ago`),
-        "lifeboat doctor checks now"),
+        "as by lifeboat doctor"),
     ],
     race: [],
     risksTitle: "VMs not ready",

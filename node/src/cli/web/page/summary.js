@@ -34,10 +34,15 @@ export function evacuationSummary(state, outlook, report) {
   }
   const arrivedIds = new Set(report.arrived.map(vm => vm.id));
   const unsafe = risks.filter(risk => arrivedIds.has(risk.id)).length;
+  // Pinned and unselected VMs are not in the counts. A verdict must not suggest that the sources end up empty.
+  const [sources, counted] = [new Set(one.sources), new Set(report.waiting.map(vm => vm.id))];
+  const others = !active && one.state !== "done" ? 0 : state.vms.filter(vm =>
+    sources.has(vm.host) && vm.run_state === "running" && !counted.has(vm.id) && !arrivedIds.has(vm.id)).length;
   const scope = outlook.partial ? "Partial evacuation" : "Evacuation";
   const drained = one.state === "done" && !outlook.partial ? ` · drained until lifeboat cancel ${one.id}` : "";
   return {
     ...outlook,
+    detail: outlook.detail + (others ? ` Not included, and still running at the source: ${count(others)}.` : ""),
     subject: `${scope} ${one.id} · ${route(one)} · ${one.state} · started ${duration(one.age_ms)} ago${drained}`,
     progress: bar([(arrived - unsafe) / total, "good"], [risks.length / total, "bad"]),
     tiles,

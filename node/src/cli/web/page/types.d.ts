@@ -33,7 +33,7 @@ interface Link {
 interface Evacuation {
   id: string; from: string[]; to: string[]; state: string; merged_into: string | null; partial?: boolean;
   age_ms: number; counted_from_ms: number; deadline_ms: number | null; deadline_left_ms: number | null;
-  vms_arrived: number; bytes_left: number;
+  sources: string[]; vms_arrived: number; bytes_left: number;
 }
 
 interface Vm {
