@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{codes::Code, problem};
 use serde::Serialize;
 
 use crate::api::{HostInfo, Report, Status, VmInfo};
@@ -83,6 +83,13 @@ impl Outlook {
         let is_recent = one.age_ms + one.counted_from_ms <= last_ms + IN_FRONT_MS;
         let mut own = report::problems(report);
         own.retain(|text| !problems.iter().any(|known| known.ends_with(text)));
+        if active && one.deadline_left_ms == Some(0) {
+            own.push(problem!(
+                DeadlineMissed,
+                "the deadline has passed, and the evacuation continues; see `lifeboat report {}`",
+                one.id
+            ));
+        }
         let mut outlook = Self {
             evacuation: one.id.clone(),
             level: Level::Neutral,
