@@ -8,7 +8,7 @@
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
-use super::{Migrations, State, in_doubt::RevokeReason};
+use super::{Migrations, State, in_doubt::RevokeReason, starts::attempt_policy};
 use crate::{
     departures::Departure,
     effects::Effects,
@@ -64,7 +64,7 @@ impl Migrations<'_, &mut State> {
                     // A guest that is paused for its switchover still counts as running.
                     vm.state = departure.vm.state;
                 } else if vm.state != departure.vm.state
-                    || vm.policy != departure.vm.policy
+                    || attempt_policy(&vm, self.state.retries.get(&vm.id)) != departure.vm.policy
                     || vm.is_pinned()
                 {
                     // The reservation was made for another run state or policy.

@@ -2,7 +2,7 @@
 
 use core::{ops::Deref, time::Duration};
 
-use super::{Migrations, State};
+use super::{Migrations, State, results::Retry};
 use crate::{
     allocation::ENOUGH_PERMILLE,
     departures::{Departure, GivingUp, Phase, Remedy},
@@ -16,12 +16,19 @@ use crate::{
     time::Instant,
     tuning::{Constant, Name},
     units::BytesPerSec,
-    vm::{RunState, Vm},
+    vm::{Policy, RunState, Vm},
 };
 
 /// The lowest weight of a running migration. With less it might not get enough to stay alive beside a switchover, which
 /// weighs a hundred times as much; with more it slows that switchover.
 pub(crate) const LIGHTEST: Constant<u16> = Name::Lightest.of(10);
+
+/// The policy of a VM's next attempt.
+pub(super) fn attempt_policy(vm: &Vm, retry: Option<&Retry>) -> Policy {
+    // A hypervisor that cannot do post-copy says so at once; any other reason may pass.
+    let post_copy = vm.policy.post_copy && retry.is_none_or(|retry| retry.failed_post_copies < 2);
+    Policy { post_copy, ..vm.policy.clone() }
+}
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// Whether a guest's measured dirty rate exceeds what it could ever be sent at.
@@ -68,8 +75,7 @@ impl Migrations<'_, &mut State> {
             && vm.policy.auto_converge
             && self.cannot_converge(now, &vm, to, link);
         let remedy = if slows { Remedy::SlowDown } else { remedy };
-        // A hypervisor that cannot do it says so at once; any other reason may pass.
-        vm.policy.post_copy &= retry.is_none_or(|retry| retry.failed_post_copies < 2);
+        vm.policy = attempt_policy(&vm, retry);
         let departure =
             Departure { attempts, remedy, ..Departure::new(now, id, (to, link), evacuation, vm) };
         if offline {

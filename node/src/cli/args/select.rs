@@ -18,9 +18,8 @@ pub(super) fn add_flags(command: Command) -> Command {
     }))
 }
 
-/// The selection on a command line; empty for commands that take none.
+/// The selection in the matches of a command that has these flags.
 pub(in crate::cli) fn selection(given: &ArgMatches) -> Select {
-    let Some(("plan" | "evacuate", given)) = given.subcommand() else { return Select::default() };
     let [vms, groups, exclude] =
         FLAGS.map(|(flag, _)| given.get_many(flag).into_iter().flatten().cloned().collect());
     Select { vms, groups, exclude }
