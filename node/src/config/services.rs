@@ -25,7 +25,7 @@ pub(super) const EXAMPLE: &str = r#"# Read this host's UPS from Network UPS Tool
 
 # Serve /metrics for Prometheus, and /health. There is no authentication.
 # [monitoring]
-# listen = "127.0.0.1:7421"
+# listen = "127.0.0.1:7422"
 # How often to check that this host's VMs can be evacuated, or "off".
 # readiness_interval = "15m"
 "#;
@@ -195,7 +195,7 @@ fn check_monitoring(
     let interval = interval.and_then(|entry| scalar(&entry, problems, &parse_interval));
     let listen = required(listen, "listen", "[monitoring]", line, problems, |text| {
         let address = text.parse::<SocketAddr>().ok().filter(|address| address.port() != 0);
-        address.ok_or("it must be an IP address with a port, such as 127.0.0.1:7421".into())
+        address.ok_or("it must be an IP address with a port, such as 127.0.0.1:7422".into())
     })?;
     Some((listen, interval.unwrap_or(Some(READINESS_INTERVAL))))
 }

@@ -57,6 +57,7 @@ pub(super) fn render(
     let preset = presets.iter().find(|(_, timing)| *timing == shared.timing);
     let (preset, comment) = preset.map_or(("wan", ""), |(name, _)| (name, "# "));
     let Timing { heartbeat, dead_after, lease } = shared.timing;
+    let services = super::services::EXAMPLE;
     let [heartbeat, dead_after, lease] =
         [heartbeat, dead_after, lease].map(humantime::format_duration);
     format!(
@@ -105,7 +106,7 @@ direct = {direct}
 
 {mappings}[host]
 # How long this host can still run once power fails, such as "20m"; counted from the start of the
-# evacuation that drains it.
+# evacuation that drains it. A UPS in [power] replaces it.
 runtime = "unknown"
 # Network interface speed. Default: as reported by the kernel.
 # nic = "1Gbit/s"
@@ -114,6 +115,7 @@ runtime = "unknown"
 # Memory kept free of incoming VMs.
 memory_reserve = "1GiB"
 
+{services}
 [timing]
 # lan: fast networks, few hosts. wan: sites apart. slow: long or lossy links, or over 50 hosts.
 preset = "{preset}"

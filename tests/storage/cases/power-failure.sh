@@ -1,0 +1,75 @@
+#!/bin/bash
+# Four hosts are set up with one command each. The UPS goes on battery, the site evacuates by itself, and a restore
+# returns just those VMs. Then a host is drained within its site.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1,a2 B=b1,b2
+image a1 "$IMAGES/web.qcow2" 16M
+boot_guest a1 web 1 --disk "$IMAGES/web.qcow2"
+boot a2 db
+boot a2 ups-monitor
+boot b1 resident
+
+lifeboat_at a1 init a1 --site A --address "$(address a1):7420"
+start_daemon a1
+eventually is_ready a1
+token=$(lifeboat_at a1 invite --uses 3)
+for host in a2 b1 b2; do
+    site=${host:0:1}
+    lifeboat_at "$host" join "$token" --site "${site^}" --name "$host"
+    start_daemon "$host"
+done
+knows_all() { lifeboat_at "$1" status --json | jq -e '(.hosts | length) == 4 and .problems == []'; }
+for host in "${HOSTS[@]}"; do eventually knows_all "$host"; done
+eventually lifeboat_at b2 policy ups-monitor --migrate never
+
+# Debian's NUT on a1, which both hosts of the site read.
+nut=$WORK/nut
+mkdir "$nut"
+printf 'pollinterval = 1\n[rack]\ndriver = dummy-ups\nport = rack.seq\n' >"$nut/ups.conf"
+echo "LISTEN $(address a1) 3493" >"$nut/upsd.conf"
+: >"$nut/upsd.users"
+ups() { # STATUS
+    printf 'ups.status: %s\nbattery.runtime: 900\n' "$1" >"$nut/new"
+    mv "$nut/new" "$nut/rack.seq"
+}
+ups OL
+start_nut() { lab spawn a1 "$1" -- env NUT_CONFPATH="$nut" NUT_STATEPATH="$nut" NUT_ALTPIDPATH="$nut" "/lib/nut/$1" -F -u root "${@:2}"; }
+start_nut dummy-ups -a rack
+eventually test -S "$nut/dummy-ups-rack"
+start_nut upsd
+
+for host in a1 a2; do
+    printf '[power]\nups = "rack@%s"\nevacuate_after = "3s"\nevacuate_to = ["B"]\n' "$(address a1)" >>"$(config "$host")"
+done
+for host in "${HOSTS[@]}"; do
+    printf '[monitoring]\nlisten = "127.0.0.1:7422"\n' >>"$(config "$host")"
+    lab kill "$host" lifeboat HUP
+done
+lab spawn b1 web -- "$LB" web
+get() { # HOST PORT/PATH
+    on "$1" python3 -c 'import sys, urllib.request as r
+print(r.build_opener(r.ProxyHandler({})).open("http://127.0.0.1:" + sys.argv[1]).read().decode())' "$2"
+}
+metric() { get "$1" 7422/metrics | grep -E "^lifeboat_$2(\{[^}]*\})? $3(\.0)?$"; } # HOST NAME VALUE
+page_says() { get b1 7421/state.json | jq -e "$1"; }
+for host in a1 a2; do eventually metric "$host" ups_up 1; done
+expect_equal "evacuations on mains" "$(lifeboat status --json | jq '.evacuations | length')" 0
+
+ups OB
+eventually metric a2 ups_on_battery 1
+eventually metric b2 evacuation_arrived_vms 2
+eventually page_says '.outlooks[0] | .level == "good" and .headline == "2 of 2 VMs arrived"'
+lifeboat report --follow
+expect_equal "evacuations" "$(lifeboat status --json | jq '.evacuations | length')" 1
+expect_equal "VMs left at the site" "$(vms_at a1)$(vms_at a2)" ups-monitor
+
+ups OL
+eventually metric a2 ups_on_battery 0
+lifeboat_at b2 restore --yes
+eventually expect_only_at a1 web running
+eventually expect_only_at a2 db running
+expect_only_at b1 resident running
+
+lifeboat evacuate --from a1 --to A --yes
+eventually expect_only_at a2 web running
+expect_guest_well web 1
