@@ -22,7 +22,8 @@ const WITHIN: Duration = Duration::from_secs(60);
 /// The path of an installed program. `None` skips the test, and happens only in the quick suite.
 fn installed(name: &str) -> Option<PathBuf> {
     let path = env::var("PATH").unwrap_or_default();
-    let path = format!("{path}:/usr/sbin:/sbin:/lib/nut:/usr/lib/nut:/usr/libexec/nut");
+    // In Debian, /sbin/upsd is a script that follows the settings of the system's own server.
+    let path = format!("/lib/nut:/usr/lib/nut:/usr/libexec/nut:{path}:/usr/sbin:/sbin");
     let found = env::split_paths(&path).map(|it| it.join(name)).find(|it| it.is_file());
     if found.is_none() {
         let why = format!("{name} is not installed; run tests/lab/install");
