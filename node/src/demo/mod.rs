@@ -79,7 +79,7 @@ impl Demo {
     }
 
     /// Prepares for a dashboard: the evacuation gets a deadline, and the hosts run on after it until a signal.
-    /// Once they have started, the receiver gets the control socket of a daemon that will not be killed.
+    /// Once it has started, the receiver gets the control socket of a daemon that will not be killed.
     pub(crate) fn with_viewer(&mut self) -> oneshot::Receiver<PathBuf> {
         let (sender, receiver) = oneshot::channel();
         self.viewer = Some(sender);
@@ -148,14 +148,14 @@ async fn play(
     screen.say(&announcement(options, guests))?;
     let mut cluster = Cluster::start(layout(options, guests, directory)?).await?;
     let deadline = viewer.is_some().then(|| deadline(options, guests));
+    wait_until_the_link_is_issued(&cluster).await?;
+    let before = verdict::before(&cluster).await?;
+    let mut show = Show::start(options, guests, screen, &cluster, deadline).await?;
     if let Some(viewer) = viewer {
         let b1_is_killed = matches!(&options.kill, Kill::Host { name, .. } if name == "b1");
         // The demo runs also if the viewer has gone.
         let _ = viewer.send(cluster.host(if b1_is_killed { "a1" } else { "b1" })?.socket());
     }
-    wait_until_the_link_is_issued(&cluster).await?;
-    let before = verdict::before(&cluster).await?;
-    let mut show = Show::start(options, guests, screen, &cluster, deadline).await?;
     let ending = show.look_on(&mut cluster).await;
     show.screen.close();
     let is_over = ending?;

@@ -6,11 +6,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::api::Status;
+use crate::api::peer_data::FullStatus;
 
 const MAX_SAMPLES: usize = 240;
 /// A reading stands for the time since the previous one, up to this long. A longer pause stays a gap.
 const MAX_READING_MS: u64 = 3_000;
+/// A host's rate is out of date if its data is this much older than the median host's.
+const OVERDUE_MS: u64 = 1_500;
 
 /// The latest period in which an evacuation was active. Times are on the caller's monotonic clock.
 #[derive(Debug, Default)]
@@ -32,7 +34,7 @@ struct Sample {
 }
 
 impl History {
-    pub(super) fn record(&mut self, now_ms: u64, status: &Status) {
+    pub(super) fn record(&mut self, now_ms: u64, FullStatus { status, peers }: &FullStatus) {
         let active = status.evacuations.iter().any(|one| one.state == "active");
         let from_ms = self.last_reading_ms.max(now_ms.saturating_sub(MAX_READING_MS));
         if active && !self.active {
@@ -43,9 +45,15 @@ impl History {
             return;
         }
         let measured_ms = now_ms - from_ms;
+        // The daemon repeats the last rate of a host that has failed, until it counts as unreachable.
+        let mut ages: Vec<u64> = peers.data_age_ms.values().copied().collect();
+        ages.sort_unstable();
+        let limit_ms = ages.get(ages.len().saturating_sub(1) / 2).unwrap_or(&0) + OVERDUE_MS;
+        let is_overdue = |host| peers.data_age_ms.get(host).is_some_and(|age| *age > limit_ms);
         let mut sent = BTreeMap::new();
         for link in &status.links {
-            for sender in link.senders.iter().filter(|sender| sender.sent_bytes_per_sec > 0) {
+            let sending = link.senders.iter().filter(|sender| sender.sent_bytes_per_sec > 0);
+            for sender in sending.filter(|sender| !is_overdue(&sender.host)) {
                 let amount = u128::from(sender.sent_bytes_per_sec) * u128::from(measured_ms);
                 sent.insert((link.name.clone(), sender.host.clone()), amount);
             }
@@ -92,13 +100,13 @@ mod tests {
     use super::*;
     use crate::{api::SenderInfo, render::samples};
 
-    fn sending(state: &str, sent_bytes_per_sec: u64) -> Status {
+    fn sending(state: &str, sent_bytes_per_sec: u64) -> FullStatus {
         let mut status = samples::status();
         status.evacuations.push(samples::evacuation());
         status.evacuations[0].state = state.to_owned();
         let (host, held_back) = ("a1".to_owned(), "link".to_owned());
         status.links[0].senders.push(SenderInfo { host, tokens: 1, sent_bytes_per_sec, held_back });
-        status
+        FullStatus { status, peers: Default::default() }
     }
 
     /// Age, duration and rate of each sample.
@@ -121,6 +129,16 @@ mod tests {
         assert!((MAX_SAMPLES / 4..=MAX_SAMPLES).contains(&samples.len()), "{}", samples.len());
         assert_eq!(samples.iter().map(|sample| sample[1]).sum::<u64>(), 86_400_000);
         assert_eq!(samples[0][2], 200);
+    }
+
+    #[test]
+    fn the_last_rate_of_a_failed_host_is_not_charted() {
+        for (age_ms, charted) in [(1_000, 1), (4_000, 0)] {
+            let (mut history, mut full) = (History::default(), sending("active", 5));
+            full.peers.data_age_ms = [("a1".to_owned(), age_ms), ("b1".to_owned(), 0)].into();
+            history.record(1_000, &full);
+            assert_eq!(history.json(1_000)[0]["senders"].as_array().unwrap().len(), charted);
+        }
     }
 
     #[test]

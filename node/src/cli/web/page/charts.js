@@ -178,7 +178,7 @@ function showTimeline(report, scale, colours) {
     top += rowEnds.length * lane;
   }
   const height = Math.max(top, 146);
-  put("timeline", !lanes.length ? note("No migration has started.") :
+  put("timeline", !lanes.length ? note("None has finished or is in progress.") :
     svg("svg", { width: scale.width, height, role: "img", "aria-label": "Migrations per source host" },
       [svg("g", {}, timeAxis(scale, height, false)), svg("g", {}, parts)]));
   put("timeline-axis", lanes.length > 0 && svg("svg", { width: scale.width, height: 24 }, timeAxis(scale, 4)));

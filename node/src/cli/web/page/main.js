@@ -30,7 +30,7 @@ function showFreshness(stale) {
   document.body.classList.toggle("stale", stale);
   byId("stale").hidden = !stale;
   put("stale-age", latest ? `This data is ${age} old.` : "No data.");
-  put("stale-why", failure || "Waiting for an answer from lifeboat web.");
+  put("stale-why", failure ? `Cause: ${failure}` : "Waiting for an answer from lifeboat web.");
   byId("freshness").className = embedded || !latest ? "neutral" : stale ? "bad" : "good";
   put("freshness", embedded ? `Report of ${embedded.time.slice(0, 19).replace("T", " ")} UTC`
     : !latest ? "Connecting" : stale ? "Stale" : "Live");

@@ -39,7 +39,7 @@ export function evacuationSummary(state, outlook, report) {
   const others = !active && one.state !== "done" ? 0 : state.vms.filter(vm =>
     sources.has(vm.host) && vm.run_state === "running" && !counted.has(vm.id) && !arrivedIds.has(vm.id)).length;
   const scope = outlook.partial ? "Partial evacuation" : "Evacuation";
-  const drained = one.state === "done" && !outlook.partial ? ` · drained until lifeboat cancel ${one.id}` : "";
+  const drained = one.state === "done" && !outlook.partial ? ` · still drained; to reopen: lifeboat cancel ${one.id}` : "";
   return {
     ...outlook,
     detail: outlook.detail + (others ? ` Not included, and still running at the source: ${count(others)}.` : ""),
@@ -65,7 +65,7 @@ function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline })
   const power = battery?.left_ms ?? null;
   return [
     line("Time needed", needed, optional(needed, duration, "unknown"), "busy"),
-    line("Deadline", deadline, deadline === 0 ? "passed" : optional(deadline, duration, "none"), limit(deadline)),
+    line("Until deadline", deadline, deadline === 0 ? "passed" : optional(deadline, duration, "none"), limit(deadline)),
     line(battery ? `Battery (${battery.host})` : "Battery", power, optional(power, duration, "unknown"), limit(power)),
   ];
 }
