@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lifeboat_tests::{Sketch, World, run, until};
+use lifeboat_tests::{Sketch, World, run, run_program, until};
 
 const WITHIN: Duration = Duration::from_secs(60);
 const TERMS: [&str; 4] = ["--from", "a", "--to", "b"];
@@ -16,8 +16,9 @@ fn sketch() -> Sketch {
 async fn shows(world: &World, host: &str, texts: &[&str]) -> anyhow::Result<()> {
     until(&format!("{host} shows {texts:?}"), WITHIN, async || {
         let status = world.lifeboat(host, &["status"])?;
-        ensure!(status.code == Some(0), "{status:?}");
-        Ok(texts.iter().all(|text| status.text.contains(text)).then_some(()))
+        let says_all = texts.iter().all(|text| status.text.contains(text));
+        ensure!(!says_all || status.code == Some(0), "{status:?}");
+        Ok(says_all.then_some(()))
     })
     .await
 }
@@ -55,16 +56,18 @@ fn settings_are_named_and_a_passing_difference_fails_nothing() {
         let changed = "[timing]\ndead_after = \"4s\"\n\n[[link]]\nfrom = \"a\"\nto = [\"b\"]\n\
                        ceiling = \"150Mbit/s\"\n\n[host]\n";
         world.set("a2", "[host]\n", changed)?;
+        shows(world, "a1", &["[config-differs]"]).await?;
+        let config = world.cluster().host("a1")?.config().display().to_string();
+        let plan = std::thread::spawn(move || {
+            run_program(&[&["plan", "--config", &config], &TERMS[..]].concat())
+        });
+        world.set("a2", changed, "[host]\n")?;
+        let plan = plan.join().expect("the thread does not panic")?;
+        ensure!(plan.code == Some(0) && !plan.text.contains("config-differs"), "{plan:?}");
+
+        world.set("a2", "[host]\n", changed)?;
         let timing = "dead_after is 4000ms on a2 and 3000ms on a1";
         let ceiling = "ceiling of link a>b is 150Mbit/s on a2 and not set on a1";
-        shows(world, "a1", &[timing, ceiling]).await?;
-
-        for host in ["a1", "b1"] {
-            world.set(host, "[host]\n", changed)?;
-        }
-        world.all_vms_listed().await?;
-        let plan = world.lifeboat("a2", &[&["plan"], &TERMS[..]].concat())?;
-        ensure!(plan.code == Some(0) && !plan.text.contains("config-differs"), "{plan:?}");
-        Ok(())
+        shows(world, "a1", &[timing, ceiling]).await
     });
 }
