@@ -107,9 +107,6 @@ impl Daemon {
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
                 break;
             }
-            if self.peers.prune(&self.node) {
-                self.transport.set_peers(self.peers.for_transport());
-            }
             self.carrier.adjust_timeout(&self.node);
             let deadline = clock::wake_at(self.node.next_deadline());
             tokio::select! {
@@ -192,13 +189,24 @@ impl Daemon {
             News::Standing(standing) => self.membership.set_standing(standing),
             News::Config(config, directory) => {
                 self.drain();
-                self.peers.reconfigure(&config, &self.node);
+                self.peers = Peers::new(&config);
                 self.transport.set_peers(self.peers.for_transport());
                 agreement::apply(&mut self.node, &mut self.checks, &config, directory);
                 self.services.reconfigure(&config);
                 self.carrier.reconfigure(&config);
                 self.hypervisor.reconfigure(&config);
                 self.config = config;
+                self.abort_to_former_members();
+            }
+        }
+    }
+
+    /// Such a migration can never be committed. One in its switchover or in post-copy is left to the protocol.
+    fn abort_to_former_members(&mut self) {
+        for one in self.node.departures().all() {
+            let runs_here = one.begun() && !one.guest_is_paused() && !one.is_post_copy();
+            if runs_here && self.peers.get(one.to).is_none() {
+                self.hypervisor.submit(one.id.vm, Task::Abort { id: one.id, post_copy: false });
             }
         }
     }
@@ -346,15 +354,11 @@ impl Daemon {
             }
             TransportEvent::PeerUp(node) => {
                 info!(node, "connected");
-                self.peers.set_connected(&node, true);
                 if let Some(host) = self.peers.get(NodeId::of(&node)) {
                     self.membership.connected(host.peer);
                 }
             }
-            TransportEvent::PeerDown(node) => {
-                info!(node, "disconnected");
-                self.peers.set_connected(&node, false);
-            }
+            TransportEvent::PeerDown(node) => info!(node, "disconnected"),
             TransportEvent::StrangerRefused { peer, address } => {
                 self.notice(NoticeKind::Rejected, self.membership.refused(&peer, &address));
             }

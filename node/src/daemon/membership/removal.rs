@@ -10,7 +10,7 @@ use lifeboat_protocol::{
 use crate::config::{Config, NodeConfig};
 
 /// Whether this host has a migration open with `other`.
-pub(super) fn migrates_with(node: &Node, other: NodeId) -> bool {
+fn migrates_with(node: &Node, other: NodeId) -> bool {
     node.departures().all().any(|departure| departure.to == other)
         || node.arrivals().all().any(|arrival| arrival.id.source == other)
 }

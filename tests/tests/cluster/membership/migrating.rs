@@ -36,11 +36,26 @@ fn a_migration_outlives_a_join_a_removal_and_a_reload() {
             kill_process(daemon, Signal::HUP)?;
             world.told(&host.name, "member", &["reloaded"]).await?;
         }
-        says(&world.lifeboat("a1", &["remove", "b1", "--yes", "--force"])?, 0, "b1 is removed");
-        world.told("b1", "failed", &["[host-removed]"]).await?;
         world.all_arrive_intact(Duration::from_secs(90)).await?;
+        world.done("b1", &id, Duration::from_secs(20)).await?;
         let flows = world.flows().await?;
         ensure!(flows.iter().map(|one| &one.id).eq([&flow.id]), "it was restarted: {flows:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_forced_removal_aborts_the_migration_and_the_vm_goes_elsewhere() {
+    let sketch =
+        Sketch { sources: 1, destinations: 2, vms: vec![16], capacity: 20, ..Sketch::default() };
+    run(sketch, async |world| {
+        world.evacuate("a1").await?;
+        let removed = world.flowing(1 << 20).await?.to;
+        says(&world.lifeboat("a1", &["remove", &removed, "--yes", "--force"])?, 0, "is removed");
+        world.all_arrive_intact(Duration::from_secs(90)).await?;
+        let flows = world.flows().await?;
+        ensure!(flows.iter().any(|flow| flow.to != removed), "{flows:?}");
+        world.told(&removed, "failed", &["[host-removed]"]).await?;
         Ok(())
     });
 }
