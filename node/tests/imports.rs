@@ -18,7 +18,8 @@ const RULES: &[(&str, &str)] = &[
     ("cli/", "api control config render"),
     ("demo/", "api control config render lifeboat_sim_net"),
     // The launchers.
-    ("cli/processes.rs", "daemon demo drivers::carrier::process lifeboat_carrier lifeboat_sim_net"),
+    ("cli/processes.rs", "daemon drivers::carrier::process lifeboat_carrier lifeboat_sim_net"),
+    ("cli/demo.rs", "demo"),
     ("cli/args/", "demo::DemoOptions"),
     // Findings are plain data, sent as the hypervisor reports them.
     ("api/checks.rs", "lifeboat_hypervisor::preflight"),

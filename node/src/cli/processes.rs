@@ -2,7 +2,6 @@
 //! demo.
 
 use std::{
-    io,
     path::{Path, PathBuf},
     process,
 };
@@ -16,7 +15,6 @@ use super::{failure::Failure, output::print};
 use crate::{
     config::Config,
     daemon,
-    demo::{self, DemoOptions},
     drivers::carrier::process::{self as carrier_process, End},
     lifeline,
     logging::{self, LogLevel, LogTarget},
@@ -128,22 +126,6 @@ pub(super) async fn wan_emulator(file: PathBuf) -> Result<(), Failure> {
     lifeline::hang_on();
     let _log = logging::init(LogLevel::Warn, LogTarget::Terminal)?;
     Ok(lifeboat_sim_net::live::wan::run(read(&file)?).await?)
-}
-
-/// Runs the demo.
-///
-/// # Errors
-/// If it could not be played, or not every VM arrived once, intact.
-pub(super) async fn demo(options: DemoOptions) -> Result<(), Failure> {
-    let demo = demo::Demo::new(options).map_err(|wrong| Failure::Usage(format!("{wrong:#}")))?;
-    match demo.run().await {
-        Ok(true) => Ok(()),
-        Ok(false) => Err(Failure::NotDone("not every VM arrived once, intact".to_owned())),
-        Err(error) if error.is::<demo::NobodyReads>() => {
-            Err(Failure::Output(io::ErrorKind::BrokenPipe.into()))
-        }
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// What a person wrote by hand: a mistake in it is wrong usage.

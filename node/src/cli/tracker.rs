@@ -32,6 +32,8 @@ const UNCERTAIN: &str = "unknown";
 pub(super) struct Change {
     /// The VM concerned.
     pub(super) vm: Option<String>,
+    /// Its UUID.
+    pub(super) vm_id: Option<String>,
     /// Its new state.
     pub(super) state: Option<String>,
     /// All of it in words.
@@ -138,6 +140,7 @@ impl Tracker {
         });
         news.map(|gone| Change {
             vm: Some(gone.name.clone()),
+            vm_id: Some(gone.id.clone()),
             state: Some("resting".to_owned()),
             text: format!("{} runs on {}", gone.name, gone.host),
         })
@@ -288,6 +291,7 @@ impl Tracker {
                 };
             changes.push(Change {
                 vm: Some(one.name.clone()),
+                vm_id: Some(one.id.clone()),
                 state: Some(state.to_owned()),
                 text,
             });
@@ -469,7 +473,7 @@ fn is_left_over(vm: &VmInfo) -> bool {
 }
 
 fn said(text: String) -> Change {
-    Change { vm: None, state: None, text }
+    Change { vm: None, vm_id: None, state: None, text }
 }
 
 fn is_under_way(vm: &VmInfo) -> bool {
@@ -506,7 +510,8 @@ fn changed(before: Option<&VmInfo>, vm: &VmInfo, failures: u32) -> Option<Change
         "switching" => Some(format!("{name} switches over")),
         _ => None,
     }?;
-    Some(Change { vm: Some(name.clone()), state: Some(vm.state.clone()), text })
+    let vm_id = Some(vm.id.clone());
+    Some(Change { vm: Some(name.clone()), vm_id, state: Some(vm.state.clone()), text })
 }
 
 #[cfg(test)]

@@ -107,14 +107,12 @@ impl<'a> Reporter<'a> {
             let known = had_to_leave.as_ref();
             view.state == State::Active || known.is_none_or(|known| known.contains(&one.vm.vm.id))
         };
+        let has_arrived: BTreeSet<&str> = arrived.iter().map(|one| one.id.as_str()).collect();
         let waiting: Vec<VmInfo> = vms
             .iter()
             .filter(|one| sources.contains(&one.host) && one.vm.state != VmState::Arriving)
             .filter(|one| !is_left_over(one, &vms) && !is_known_better(one, &vms))
-            .filter(|one| {
-                let id = one.vm.vm.id.to_string();
-                arrived.iter().all(|arrived| arrived.id != id)
-            })
+            .filter(|one| !has_arrived.contains(one.vm.vm.id.to_string().as_str()))
             .filter(concerns)
             .filter(|one| self.node.selects(view.id, NodeId::of(&one.host), &one.vm.vm))
             .cloned()

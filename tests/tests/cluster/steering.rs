@@ -54,6 +54,22 @@ fn a_restore_returns_only_what_its_evacuation_moved() {
 }
 
 #[test]
+fn an_evacuation_succeeds_without_a_pinned_vm() {
+    run(
+        Sketch { vms: vec![8; 2], sources: 1, destinations: 1, ..Sketch::default() },
+        async |world| {
+            lifeboat(world, "a1", "policy vm-2 --migrate never", 0)?;
+            shows(world, "b1", "plan --from a --to b", "STAYING, as their policy says: vm-2")
+                .await?;
+            lifeboat(world, "b1", "evacuate --from a --to b --vm vm-2 --yes", 2)?;
+            lifeboat(world, "b1", "evacuate --from a --to b --yes", 0)?;
+            ensure!(hosts(world).await? == ["b1", "a1"], "{:?}", hosts(world).await?);
+            Ok(())
+        },
+    );
+}
+
+#[test]
 fn a_host_is_drained_within_its_site_and_restored() {
     run(Sketch { vms: vec![8; 3], destinations: 1, ..Sketch::default() }, async |world| {
         lifeboat(world, "b1", "evacuate --from a1 --to a --yes", 0)?;

@@ -111,6 +111,7 @@ fn following_writes_the_html_report_and_both_json_streams_name_vms_alike() {
         let vm = world.report("a1", &id).await?.arrived.pop().context("nothing arrived")?;
         for (stream, key, value) in [
             (&evacuated, "vm_name", &vm.name),
+            (&evacuated, "vm_id", &vm.id),
             (&events, "vm_name", &vm.name),
             (&events, "vm_id", &vm.id),
         ] {
