@@ -360,7 +360,9 @@ impl Daemon {
             }
             TransportEvent::PeerDown(node) => info!(node, "disconnected"),
             TransportEvent::StrangerRefused { peer, address } => {
-                self.notice(NoticeKind::Rejected, self.membership.refused(&peer, &address));
+                if let Some(text) = self.membership.refused(&peer, &address) {
+                    self.notice(NoticeKind::Rejected, text);
+                }
             }
             TransportEvent::Rejected { from, reason } => {
                 self.notice(

@@ -19,7 +19,7 @@ use std::{
 };
 
 use anyhow::Context;
-use lifeboat_protocol::{Directory, Node, output::NoticeKind, problem};
+use lifeboat_protocol::{Directory, Node, codes::Code, output::NoticeKind, problem};
 use tokio::{
     signal::unix::Signal,
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
@@ -113,18 +113,21 @@ impl Membership {
         self.tasks.submit(Task::Seen(Key(peer)));
     }
 
-    /// Notes that the transport has refused a key, and returns the problem to log.
-    pub(super) fn refused(&self, peer: &str, address: &str) -> String {
+    /// Notes that the transport has refused a key, and returns the problem to log. A removed host refuses all keys.
+    pub(super) fn refused(&self, peer: &str, address: &str) -> Option<String> {
+        if self.problems().iter().any(|text| Code::of(text) == Some(Code::HostRemoved)) {
+            return None;
+        }
         let key = peer.parse().ok().map(Key);
         let Some(host) = self.standing.former.iter().find(|host| Some(host.peer) == key) else {
-            return problem!(
+            return Some(problem!(
                 UnknownPeer,
                 "rejected unknown peer {peer} at {address}; if the host is yours, add it with \
                  `lifeboat invite` or a [[node]] entry"
-            );
+            ));
         };
         self.tasks.submit(Task::Seen(host.peer));
-        problem!(UnknownPeer, "rejected the former member {}; stop its daemon", host.name)
+        Some(problem!(UnknownPeer, "rejected the former member {}; stop its daemon", host.name))
     }
 
     pub(super) fn handles(request: &Request) -> bool {
