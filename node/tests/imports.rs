@@ -30,6 +30,8 @@ const RULES: &[(&str, &str)] = &[
     ("cli/status.rs", "lifeboat_protocol::wire"),
     // `doctor` also works without a daemon.
     ("cli/doctor.rs", "drivers::preflight::ports lifeboat_hypervisor::preflight"),
+    // `join` runs before this host has a daemon.
+    ("cli/membership/join.rs", "drivers::membership"),
     // Chooses the problem code when the daemon cannot start.
     ("cli/failure.rs", "drivers::journal::JournalError"),
     ("daemon/mod.rs", "compat::daemon"),

@@ -1,17 +1,49 @@
 //! `lifeboat init`: the first configuration and the key of a host.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+
+use clap::{ArgMatches, Command};
 
 use super::args::{HypervisorName, InitArgs};
 use super::failure::Failure;
 use super::output::{print, print_json};
+use crate::config::address::Address;
 use crate::config::{self, DEFAULT_PATH, FILE_NAME, HypervisorKind, InitOptions, Initialised};
 
-/// Writes both files and says what to do next.
-pub(super) fn run(args: &InitArgs, config: Option<&Path>) -> Result<(), Failure> {
-    let options = options(args)?;
-    let made = config::init(&directory(args, config)?, &args.name, &options)?;
+/// Lets `--address` take a DNS name. [`InitArgs`] can hold only an IP address, so it gets the one to listen on.
+pub(super) fn accept_names(command: Command) -> Command {
+    let parse = |text: &str| -> Result<SocketAddr, String> {
+        let address = Address::with_default_port(text)?;
+        Ok(match &address {
+            Address::Ip(address) => *address,
+            Address::Name(name) if name.starts_with("localhost:") => {
+                (Ipv4Addr::LOCALHOST, address.port()).into()
+            }
+            Address::Name(_) => (Ipv4Addr::UNSPECIFIED, address.port()).into(),
+        })
+    };
+    command.mut_arg("address", |arg| {
+        arg.value_parser(parse).value_name("HOST:PORT").help(
+            "The IP address or DNS name that other hosts connect to. The default port is 7420",
+        )
+    })
+}
+
+/// The `--address` of `lifeboat init`, as it was given.
+pub(super) fn address(given: &ArgMatches) -> Option<Address> {
+    let text = given.get_raw("address")?.next()?.to_str()?;
+    Address::with_default_port(text).ok()
+}
+
+/// Writes both files and says what to do next. `address` replaces that of `args`.
+pub(super) fn run(
+    args: &InitArgs,
+    address: Option<Address>,
+    config: Option<&Path>,
+) -> Result<(), Failure> {
+    let (options, address) = (options(args)?, address.unwrap_or(Address::Ip(args.address)));
+    let made = config::init_at(&directory(args, config)?, &args.name, address, &options)?;
     if args.json { print_json(&made) } else { print(&text(&args.name, &made)) }
 }
 

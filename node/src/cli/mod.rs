@@ -110,7 +110,7 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     let daemon = |args: &ClientArgs| Daemon::find(args, config);
     let select = || matches.map(args::select::selection).unwrap_or_default();
     match cli.command {
-        Command::Init(args) => init::run(&args, config),
+        Command::Init(args) => init::run(&args, matches.and_then(init::address), config),
         Command::Status(args) => status::run(&daemon(&args.client)?, &args).await,
         Command::Vms(args) => vms::run(&daemon(&args.client)?, &args).await,
         Command::Plan(args) => plan::run(&daemon(&args.client)?, &args, &select()).await,

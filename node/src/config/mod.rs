@@ -31,6 +31,7 @@ use crate::units::{ByteSize, PerMille, Rate};
 
 pub(crate) use check::values::LONGEST_RUN_DIR;
 pub use document::Problem;
+pub(crate) use init::init_at;
 pub use init::{InitError, InitOptions, Initialised, init};
 pub(crate) use source::Source;
 pub use template::template;

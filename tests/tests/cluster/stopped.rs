@@ -229,7 +229,7 @@ fn a_typo_in_the_file_neither_hides_nor_ends_a_running_daemon() {
         kill_process(pid, Signal::HUP).expect("it runs");
         until(logged, || fs::read_to_string(lone.path("log")).expect("a log").contains(logged));
     };
-    hang_up("restart the daemon to apply changes");
+    hang_up("reloaded");
     let sound = fs::read_to_string(lone.path("lifeboat.toml")).expect("a configuration");
     for (typo, what) in [("colour = 1", "unknown key"), ("[[node", "not valid TOML")] {
         fs::write(lone.path("lifeboat.toml"), format!("{sound}\n{typo}\n")).expect("written");

@@ -27,8 +27,8 @@ Examples:
   lifeboat init t1 --site a --address 127.0.0.1:7501 --dir /tmp/t1 --run-dir /tmp/t1/run \\
       --state-dir /tmp/t1/state --hypervisor embedded
 
-Every host needs the [[node]] entries of all the others: this command prints the entry of this \
-host, ready to be pasted into their configurations.
+Run it on the first host, and add the others with `lifeboat invite` and `lifeboat join`. For static \
+member lists, run it on every host and add the [[node]] entry that it prints to all other files.
 
 The embedded hypervisor needs nothing installed: `lifeboat embedded-hypervisor --help` shows how it \
 is run, and docs/getting-started.md, \"Trying it without libvirt\", a whole example.
@@ -52,7 +52,7 @@ hosts. A restarted daemon adopts the running carrier and the migrations in progr
 Signals:
   SIGTERM, SIGINT  notify the other hosts and exit. The carrier keeps running. Outgoing migrations wait for the next daemon \
 while their VMs keep running. To stop the carrier: `lifeboat carrier --stop`.
-  SIGHUP           check the configuration file and log the result. Changes need a restart.
+  SIGHUP           reload the configuration file. The log names the changes that need a restart.
   SIGKILL          safe: the state is in the journal.
 
 Environment:

@@ -370,6 +370,7 @@ pub fn command() -> clap::Command {
     for name in ["plan", "evacuate"] {
         command = command.mut_subcommand(name, select::add_flags);
     }
+    command = command.mut_subcommand("init", super::init::accept_names);
     for name in WITHOUT_CONFIG {
         // One that a command has of its own takes the place of the one that all have.
         command = command.mut_subcommand(name, |one| one.arg(hidden.clone()));
@@ -471,7 +472,7 @@ mod tests {
         check("cancel --yes", "--declare-dead");
         check("vms --state lost", "resting");
         check("events --kind noise", "alarm");
-        check("init a1 --site a --address here", "IP address");
+        check("init a1 --site a --address 10.0.0.256", "IP address or a DNS name");
         check("init a1 --address 10.0.0.1", "--site");
         check("sink", "sink");
     }

@@ -19,6 +19,10 @@ pub(crate) async fn check(peers: impl Iterator<Item = &NodeConfig>) -> Vec<Findi
 }
 
 async fn check_peer(peer: &NodeConfig) -> Option<Finding> {
+    if peer.addresses.is_empty() {
+        let what = format!("the DNS name of {} has never been resolved here", peer.name);
+        return Some(Finding::blocker(Code::NameUnresolved.name(), what, "repair DNS"));
+    }
     let errors = join_all(peer.addresses.iter().copied().map(connect_error)).await;
     let errors: Vec<String> = errors.into_iter().collect::<Option<_>>()?;
     let name = &peer.name;

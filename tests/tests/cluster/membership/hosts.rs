@@ -50,7 +50,11 @@ impl Hosts {
 
     /// Returns the host's `[[node]]` entry. The site is the first letter of the name.
     pub(super) fn init(&self, host: &str) -> String {
-        let (site, address) = (&host[..1], free_port().unwrap());
+        self.init_at(host, &free_port().unwrap().to_string())
+    }
+
+    pub(super) fn init_at(&self, host: &str, address: &str) -> String {
+        let site = &host[..1];
         let made =
             self.set_up(host, &format!("init {host} --site {site} --address {address} --json"));
         json_of(&made)["node_entry"].as_str().unwrap().to_owned()

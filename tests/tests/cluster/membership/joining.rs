@@ -10,7 +10,8 @@ use super::hosts::{Hosts, json_of, says};
 #[test]
 fn hosts_join_with_one_command_each_and_receive_a_vm() {
     let mut hosts = Hosts::new();
-    hosts.init("a1");
+    let first = format!("localhost:{}", free_port().unwrap().port());
+    assert!(hosts.init_at("a1", &first).contains(&first));
     hosts.edit("a1", "# dead_after = \"3s\"", "dead_after = \"4500ms\"");
     hosts.edit("a1", "copy_storage = \"auto\"", "copy_storage = false");
     let vm = json!({"uuid": "00000000-0000-0000-0000-000000000001", "name": "web",
