@@ -28,6 +28,7 @@ const RULES: &[(&str, &str)] = &[
     ("api/measure.rs", "lifeboat_protocol::vm::precopy_time"),
     ("render/words.rs", "lifeboat_protocol::view lifeboat_protocol::node::foresight"),
     ("cli/status.rs", "lifeboat_protocol::wire"),
+    ("cli/status/differences.rs", "lifeboat_hypervisor::preflight::Finding"),
     // `doctor` also works without a daemon.
     ("cli/doctor.rs", "drivers::preflight::ports lifeboat_hypervisor::preflight"),
     // `join` runs before this host has a daemon.
