@@ -70,9 +70,7 @@ impl Row<'_> {
                 .field("dirty_rate")
                 .map_or(Ok(nothing()), |text| parsed("dirty_rate", text))?,
             working_set: self.size("working_set")?,
-            priority: self
-                .field("priority")
-                .map_or(Ok(priority()), |text| parsed("priority", text))?,
+            priority: self.field("priority").map_or(Ok(priority()), parse_priority)?,
             group: self.field("group").map(str::to_owned),
             disk: self.size("disk")?.unwrap_or_default(),
             state: self.field("state").map_or(Ok(VmState::Running), state)?,
@@ -110,6 +108,13 @@ fn ungrouped(number: &str) -> String {
     let is_grouped =
         (1..=3).contains(&groups[0].len()) && groups[1..].iter().all(|group| group.len() == 3);
     if is_grouped { groups.concat() } else { number.to_owned() }
+}
+
+/// Spreadsheets and data frames write whole numbers as `90.0` or `9E+01` too.
+fn parse_priority(text: &str) -> Result<u8, String> {
+    let number = text.parse::<f64>().ok();
+    let priority = (0..=100).find(|whole| Some(f64::from(*whole)) == number);
+    priority.ok_or_else(|| format!("priority: {text:?} is not a whole number from 0 to 100"))
 }
 
 fn state(text: &str) -> Result<VmState, String> {
@@ -163,6 +168,7 @@ mod tests {
             "name,host,memory,\nweb,a1,4GiB\n",
             "name,host,memory\nweb,a1,4GiB,\n",
             "VMs of site a, May\n\nname,notes,host,memory\nweb,x;y,a1,4GiB\n",
+            "name,host,memory,priority\nweb,a1,4GiB,50.0\n",
             "VM name;Host;Memory (GiB)\nweb;a1;4\n",
             "VM;Powerstate;Memory;Host\nweb;poweredOn;4.096;a1\n",
             "VM,Powerstate,Template,Memory,Host\r\nweb,poweredOn,False,\"4,096\",a1\r\nbase,poweredOff,True,1,a1\r\n",
@@ -185,6 +191,7 @@ mod tests {
             let (at, what) = read(text).unwrap_err();
             assert!(at == line && what.contains(expect), "{text:?}: line {at}: {what}");
         };
+        check("name,host,memory,priority\nweb,a1,1GiB,N/A\n", 2, "\"N/A\" is not a whole number");
         check("name,host\n", 1, "\"memory\" is missing");
         check("name,host,memory\nweb,a1,1GiB,x\n", 2, "4 fields for 3 columns");
         check("name,host,memory,state\nweb,a1,1GiB,on fire\n", 2, "accepted are running");
