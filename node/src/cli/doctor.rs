@@ -14,6 +14,7 @@ use super::output::{print, print_json};
 use super::status::differences;
 use crate::api::Terms;
 use crate::api::diagnosis::{Diagnosis, HostHealth};
+use crate::api::peer_data::DifferenceInfo;
 use crate::config::{Config, DEFAULT_PATH, HypervisorKind};
 use crate::control::ClientError;
 use crate::identity::NodeIdentity;
@@ -27,7 +28,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
     let daemon = Daemon::find(&args.client, config)?;
     let answer = async {
         let all = differences::settled(&daemon).await?;
-        Ok(differences::diagnose(daemon.check(&request).await?, &all))
+        Ok(with_differences(daemon.check(&request).await?, &all))
     };
     let diagnosis = match answer.await {
         Err(Failure::Client(ClientError::NotRunning(socket))) => {
@@ -50,6 +51,26 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
             "not ready to evacuate; apply the fixes and run `lifeboat doctor` again"
         ))),
     }
+}
+
+/// Marks the hosts that differ as not ready, whether or not they take part.
+fn with_differences(diagnosis: Diagnosis, all: &[DifferenceInfo]) -> Diagnosis {
+    let Diagnosis { mut hosts, vms, .. } = diagnosis;
+    for (one, name) in all.iter().flat_map(|one| one.hosts.iter().map(move |name| (one, name))) {
+        let finding = Finding::blocker(
+            Code::ConfigDiffers.name(),
+            differences::describe(one),
+            differences::FIX,
+        );
+        match hosts.iter_mut().find(|host| host.name == *name) {
+            Some(host) => {
+                host.findings.push(finding);
+                host.ready = false;
+            }
+            None => hosts.push(HostHealth::new(name.clone(), vec![finding])),
+        }
+    }
+    Diagnosis::new(hosts, vms)
 }
 
 /// Looks for what could keep the daemon from starting or working.

@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use lifeboat_hypervisor::preflight::Finding;
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::problem;
 use tokio::time::sleep;
 
 use super::super::{connect::Daemon, failure::Failure, output::remark};
 use crate::api::Request;
-use crate::api::diagnosis::{Diagnosis, HostHealth};
 use crate::api::peer_data::{DifferenceInfo, PeerData};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -16,7 +14,8 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 /// Most hosts, and most details, in one message.
 const NAMED: usize = 8;
-const FIX: &str = "make the configurations equal, then reload or restart the daemons";
+pub(in crate::cli) const FIX: &str =
+    "make the configurations equal, then reload or restart the daemons";
 
 /// The present differences, including those that may be a change on its way.
 pub(in crate::cli) async fn current(daemon: &Daemon) -> Result<Vec<DifferenceInfo>, Failure> {
@@ -59,23 +58,7 @@ pub(in crate::cli) fn problems(all: &[DifferenceInfo]) -> impl Iterator<Item = S
     })
 }
 
-/// Marks the hosts that differ as not ready, whether or not they take part.
-pub(in crate::cli) fn diagnose(diagnosis: Diagnosis, all: &[DifferenceInfo]) -> Diagnosis {
-    let Diagnosis { mut hosts, vms, .. } = diagnosis;
-    for (one, name) in all.iter().flat_map(|one| one.hosts.iter().map(move |name| (one, name))) {
-        let finding = Finding::blocker(Code::ConfigDiffers.name(), describe(one), FIX);
-        match hosts.iter_mut().find(|host| host.name == *name) {
-            Some(host) => {
-                host.findings.push(finding);
-                host.ready = false;
-            }
-            None => hosts.push(HostHealth::new(name.clone(), vec![finding])),
-        }
-    }
-    Diagnosis::new(hosts, vms)
-}
-
-fn describe(one: &DifferenceInfo) -> String {
+pub(in crate::cli) fn describe(one: &DifferenceInfo) -> String {
     let some = |all: &[String]| match all.len().saturating_sub(NAMED) {
         0 => all.join(", "),
         more => format!("{}, and {more} more", all[..NAMED].join(", ")),

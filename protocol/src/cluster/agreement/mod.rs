@@ -172,7 +172,9 @@ impl Cluster {
         bytes: &[u8],
         fx: &mut Effects,
     ) -> Result<(), String> {
-        let Some(Agreement { own, details, .. }) = &mut self.agreement else { return Ok(()) };
+        let Some(Agreement { own, details, .. }) = &mut self.agreement else {
+            return details::validate_enquiry(bytes);
+        };
         details.receive(own, from, bytes, &mut fx.now)
     }
 }

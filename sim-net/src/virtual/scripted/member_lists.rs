@@ -127,9 +127,11 @@ fn stewards_are_removed_in_mid_evacuation_and_keep_running() {
         let others = all_but(&world, &removed);
         spread(&mut world, &mut random, others.clone(), &removed);
         finish(&mut world);
-        world.run(seconds(40));
-        let issued = others.iter().map(|host| world.node(*host).issued(world.link));
-        assert_eq!(issued.sum::<u16>(), 1000, "the remaining hosts issue the whole link");
+        world.run(seconds(30));
+        // Lost heartbeats may make an issuer wait anew at any time.
+        world.run_until(seconds(20), "the remaining hosts issue the whole link", |world| {
+            others.iter().map(|host| world.node(*host).issued(world.link)).sum::<u16>() == 1000
+        });
     }
 }
 
