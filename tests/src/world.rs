@@ -58,7 +58,25 @@ impl World {
             world.births.insert(birth.definition.name.clone(), birth);
         }
         world.all_vms_listed().await?;
+        world.all_hosts_known().await?;
         Ok(world)
+    }
+
+    /// Waits until every daemon has the inventory of every host, also of those without VMs.
+    ///
+    /// # Errors
+    /// If that does not happen within 20 s.
+    pub async fn all_hosts_known(&self) -> anyhow::Result<()> {
+        until("all daemons know all hosts", Duration::from_secs(20), async || {
+            for host in self.cluster.hosts() {
+                let hosts = self.status(&host.name).await?.hosts;
+                if !hosts.iter().all(|other| other.state == "alive" && other.vms_told) {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(()))
+        })
+        .await
     }
 
     /// Waits until every daemon lists every VM: what an evacuation sees from its first moment on.

@@ -130,6 +130,7 @@ impl World {
             next_stamp: 1,
             clock_outside: None,
             tracer: None,
+            compares_settings: true,
             #[cfg(test)]
             recorded: None,
             scenario: scenario.clone(),

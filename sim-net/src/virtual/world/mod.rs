@@ -148,6 +148,8 @@ pub struct World {
     pub(super) clock_outside: Option<Box<dyn Fn() -> u64>>,
     /// From when on everything that daemons say and want is told, and to whom.
     pub(crate) tracer: Option<Tracer>,
+    /// Whether a daemon that starts compares its member list with the others, as older releases do not.
+    pub(super) compares_settings: bool,
     /// Outputs other than unicast messages, with their hosts, if a test records them.
     #[cfg(test)]
     pub(super) recorded: Option<Vec<(usize, lifeboat_protocol::Output)>>,

@@ -120,6 +120,9 @@ impl World {
         self.checks.replayed(now, &one.name, &node, &journal, make);
         if self.scenario.hosts.len() > MOST_FULL_VIEWS {
             node.skip_cluster_view();
+        } else if self.compares_settings {
+            node.reconfigure(one.local(now), self.directory.clone(), Vec::new())
+                .expect("it was made with this directory");
         }
         // What the carrier was told to expect and the journal does not know is not expected any more.
         one.hypervisor.prepared.retain(|vm, id| {

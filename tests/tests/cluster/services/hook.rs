@@ -38,6 +38,7 @@ fn it_runs_once_for_each_event_and_holds_up_nothing() {
             let memo = world.host_directory(host).join("run/hook.json");
             until("the hook is set up", WITHIN, async || Ok(memo.exists().then_some(()))).await?;
         }
+        world.all_hosts_known().await?;
         let id = world.evacuate("a1").await?;
         let at_b1 = runs(world, "b1", 3).await?;
         ensure!(events(&at_b1) == ["evacuation_started", "vm_arrived", "vm_arrived"], "{at_b1:?}");

@@ -37,8 +37,9 @@ impl Cluster {
     pub(crate) fn start_with(&mut self, host: usize, directory: Directory) {
         self.disturb();
         let whole = std::mem::replace(&mut self.directory, directory);
+        self.compares_settings = false;
         self.start(host);
-        self.directory = whole;
+        (self.directory, self.compares_settings) = (whole, true);
     }
 
     /// Gives a daemon a directory, and starts it if it does not run.
