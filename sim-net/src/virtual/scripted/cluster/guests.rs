@@ -88,6 +88,8 @@ impl Cluster {
 
     /// The process of a VM dies. Its definition stays.
     pub(crate) fn kill_process(&mut self, host: usize, vm: VmId) {
+        // Idle time counts from a fault.
+        self.disturbed_at = self.now;
         let place = self.hosts[host].hypervisor.place(vm).expect("the host has a copy");
         self.turn(host, vm, place, Place::ShutOff);
         let Some(index) = self.migration_of(vm) else { return };
