@@ -85,7 +85,6 @@ impl Failure {
 
     pub(super) fn code(&self) -> Code {
         match self {
-            Self::Usage(text) => Code::of(text).unwrap_or(Code::Usage),
             Self::NotDone(text) => Code::of(text).unwrap_or(Code::CommandFailed),
             Self::Client(ClientError::Refused(text)) => {
                 Code::of(text).unwrap_or(Code::RequestRefused)

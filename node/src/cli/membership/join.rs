@@ -17,6 +17,7 @@ use crate::config::address::Address;
 use crate::config::join::Applicant;
 use crate::config::members::{Key, Member, Token};
 use crate::config::{DEFAULT_PATH, DEFAULT_PORT, InitError};
+use crate::control::ClientError;
 use crate::drivers::membership::{Endpoint, LIFETIME, Reply, Request, connect, names};
 use crate::legible;
 
@@ -157,7 +158,7 @@ fn read_token(given: &str) -> Result<Token, Failure> {
         text = io::read_to_string(io::Read::take(io::stdin(), 1 << 16))
             .map_err(|error| Failure::Usage(format!("cannot read the token: {error}")))?;
     }
-    text.parse().map_err(|why| Failure::Usage(problem!(TokenRefused, "{why}")))
+    text.parse().map_err(|why| ClientError::Wrong(problem!(TokenRefused, "{why}")).into())
 }
 
 fn hostname() -> Result<String, Failure> {

@@ -48,10 +48,12 @@ pub(crate) const SLOW: &[&str] = &[
     "source-daemon-restarted",
     "cut-while-paused",
     "libvirtd-killed-at-the-handover",
+    "source-carrier-killed",
     "destination-carrier-killed",
     "aborted-and-started-again",
     "outrun",
     "journals-lost-in-post-copy",
+    "without-a-carrier",
     "paused-and-shut-off",
 ];
 
