@@ -21,8 +21,8 @@ use crate::{
     Patience,
     clock::now_ns,
     control::{
-        AcceptMove, Channel, CloseReason, Event, LinkStatus, OpenMove, PeerStatus, SetMove,
-        SetShare, Status,
+        AcceptMove, Channel, CloseReason, Event, LinkStatus, OpenMove, PeerStatus, Report, Savings,
+        SetMove, SetShare, Status, Usage,
     },
     endpoint,
     moves::{Move, Plan, Side, Surroundings},
@@ -77,6 +77,7 @@ pub(crate) struct Carrier {
     received: Mutex<BTreeMap<PeerId, Arc<AtomicU64>>>,
     upstream: Mutex<Option<SocketAddr>>,
     around: Surroundings,
+    cache_limit: AtomicU64,
     settings: BTreeMap<String, String>,
 }
 
@@ -110,6 +111,7 @@ impl Carrier {
             received: Mutex::default(),
             upstream: Mutex::new(upstream),
             around,
+            cache_limit: AtomicU64::new(0),
             settings,
         })
     }
@@ -224,7 +226,27 @@ impl Carrier {
         self.link(&link).set_share(Share { rate_bytes_per_sec, valid_until_ns });
     }
 
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn deduplicate(&self, move_id: &str) -> Result<(), OrderError> {
+        self.find(move_id).map(drop).ok_or_else(|| OrderError::NoSuchMove(move_id.to_owned()))
+    }
+
+    pub(crate) fn set_cache_limit(&self, bytes: u64) {
+        self.cache_limit.store(bytes, Relaxed);
+    }
+
+    pub(crate) fn report(&self) -> Report {
+        let status = self.status();
+        let outgoing = status.moves.iter().filter(|one| one.link.is_some());
+        let savings = outgoing.map(|one| {
+            let savings = Savings { compressed_bytes: one.saved_bytes(), ..Savings::default() };
+            (one.move_id.clone(), savings)
+        });
+        let cache_limit_bytes = self.cache_limit.load(Relaxed);
+        let usage = Usage { cache_bytes: 0, cache_limit_bytes, savings: savings.collect() };
+        Report { status, usage }
+    }
+
+    fn status(&self) -> Status {
         let link_status = |(name, link): (&String, &Arc<Link>)| {
             let Share { rate_bytes_per_sec, valid_until_ns } = link.share();
             LinkStatus {

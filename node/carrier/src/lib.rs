@@ -52,7 +52,8 @@ pub use clock::now_ns;
 pub use config::{CarrierConfig, Patience};
 pub use control::{
     AcceptMove, Channel, Client, ClientError, CloseReason, Compress, Event, Events, GuestState,
-    LimitedBy, LinkStatus, MoveState, MoveStatus, OpenMove, PeerStatus, SetMove, SetShare, Status,
+    LimitedBy, LinkStatus, MoveState, MoveStatus, OpenMove, PeerStatus, Savings, SetMove, SetShare,
+    Status, Usage,
 };
 
 /// Runs a carrier until its process ends; needs a multi-threaded tokio runtime to be fast.

@@ -25,6 +25,7 @@ use tokio::{
 };
 
 use super::{
+    Usage,
     line::{Line, Lines},
     message::{
         AcceptMove, Envelope, Event, OpenMove, Outcome, Reply, Request, SetMove, SetShare, Status,
@@ -125,6 +126,18 @@ impl Client {
         self.order(Request::CloseMove { move_id: move_id.to_owned() }).await
     }
 
+    /// Lets an open outgoing migration use the destination's page cache. Without this call its pages are neither
+    /// looked up there nor stored. A carrier of an earlier release refuses.
+    pub async fn deduplicate(&self, move_id: &str) -> Result<(), ClientError> {
+        self.order(Request::Deduplicate { move_id: move_id.to_owned() }).await
+    }
+
+    /// Bounds the memory of this host's page cache, and frees at once what is beyond. 0, the initial value, drops
+    /// the cache. A migration that starts while it is 0 is not deduplicated. A carrier of an earlier release refuses.
+    pub async fn set_cache_limit(&self, bytes: u64) -> Result<(), ClientError> {
+        self.order(Request::SetCacheLimit { bytes }).await
+    }
+
     /// Sets a link's share; it acts at once.
     pub async fn set_share(&self, request: SetShare) -> Result<(), ClientError> {
         self.order(Request::SetShare(request)).await
@@ -137,8 +150,13 @@ impl Client {
 
     /// Everything the carrier knows: what a restarted daemon adopts.
     pub async fn status(&self) -> Result<Status, ClientError> {
+        Ok(self.status_and_usage().await?.0)
+    }
+
+    /// [`Self::status`], with the savings and the page cache at the same moment.
+    pub async fn status_and_usage(&self) -> Result<(Status, Usage), ClientError> {
         match self.request(Request::Status).await? {
-            Outcome::Status(status) => Ok(*status),
+            Outcome::Status(report) => Ok((report.status, report.usage)),
             Outcome::Error(why) => Err(ClientError::Refused(why)),
             Outcome::Ok(()) => Err(ClientError::Disconnected),
         }

@@ -57,6 +57,8 @@ pub(crate) fn fuzz_seeds() -> Vec<Vec<u8>> {
             valid_until_ns: u64::MAX,
         }),
         Request::SetUpstream { address: Some(([127, 0, 0, 1], 4000).into()) },
+        Request::Deduplicate { move_id: move_id() },
+        Request::SetCacheLimit { bytes: 1 << 30 },
         Request::Status,
         Request::Subscribe,
     ];
@@ -70,7 +72,8 @@ pub(crate) fn fuzz_seeds() -> Vec<Vec<u8>> {
         }],
         ..Status::default()
     };
-    let replies = [Outcome::Ok(()), Outcome::Status(Box::new(status)), Outcome::Error("no".into())];
+    let report = super::Report { status, usage: super::Usage::default() };
+    let replies = [Outcome::Ok(()), Outcome::Status(Box::new(report)), Outcome::Error("no".into())];
     let event = Event::MoveState { move_id: move_id(), state: MoveState::Held };
     let mut lines: Vec<String> = Vec::new();
     for (id, request) in (1..).zip(requests) {

@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::Report;
+
 /// A channel of a move: what one UNIX socket of the hypervisor carries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -137,6 +139,8 @@ pub(crate) enum Request {
     AcceptMove(AcceptMove),
     SetMove(SetMove),
     CloseMove { move_id: String },
+    Deduplicate { move_id: String },
+    SetCacheLimit { bytes: u64 },
     SetShare(SetShare),
     SetUpstream { address: Option<SocketAddr> },
     Status,
@@ -164,7 +168,7 @@ pub(crate) struct Reply {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
     Ok(()),
-    Status(Box<Status>),
+    Status(Box<Report>),
     Error(String),
 }
 

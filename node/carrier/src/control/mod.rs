@@ -10,6 +10,7 @@ mod client;
 mod fuzz;
 mod line;
 mod message;
+mod savings;
 mod server;
 
 pub use client::{Client, ClientError, Events};
@@ -21,4 +22,6 @@ pub use message::{
     AcceptMove, Channel, CloseReason, Compress, Event, GuestState, LimitedBy, LinkStatus,
     MoveState, MoveStatus, OpenMove, PeerStatus, SetMove, SetShare, Status,
 };
+pub(crate) use savings::Report;
+pub use savings::{Savings, Usage};
 pub(crate) use server::{listen, serve};

@@ -143,6 +143,11 @@ fn answer(carrier: &Arc<Carrier>, asked: Asked) -> (Reply, bool) {
         Request::AcceptMove(request) => carrier.accept_move(request),
         Request::SetMove(request) => carrier.set_move(&request),
         Request::CloseMove { move_id } => carrier.close_move(&move_id),
+        Request::Deduplicate { move_id } => carrier.deduplicate(&move_id),
+        Request::SetCacheLimit { bytes } => {
+            carrier.set_cache_limit(bytes);
+            Ok(())
+        }
         Request::SetShare(request) => {
             carrier.set_share(request);
             Ok(())
@@ -153,7 +158,7 @@ fn answer(carrier: &Arc<Carrier>, asked: Asked) -> (Reply, bool) {
         }
         Request::Subscribe => Ok(()),
         Request::Status => {
-            let outcome = Outcome::Status(Box::new(carrier.status()));
+            let outcome = Outcome::Status(Box::new(carrier.report()));
             return (Reply { id: Some(id), outcome }, false);
         }
     };
