@@ -11,18 +11,23 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use libp2p_identity::PeerId;
 use thiserror::Error;
-use tokio::{net::UnixListener, sync::broadcast};
+use tokio::{
+    net::UnixListener,
+    sync::broadcast,
+    time::{Instant, sleep},
+};
 
 use crate::{
     Patience,
     clock::now_ns,
     control::{
-        AcceptMove, Channel, CloseReason, Event, LinkStatus, OpenMove, PeerStatus, Report, Savings,
-        SetMove, SetShare, Status, Usage,
+        AcceptMove, Channel, CloseReason, Event, LinkStatus, OpenMove, PeerStatus, Report, SetMove,
+        SetShare, Status, Usage,
     },
     endpoint,
     moves::{Move, Plan, Side, Surroundings},
@@ -38,6 +43,8 @@ const MAX_MOVES: usize = 1024;
 const EVENTS_KEPT: usize = 1024;
 /// How long a closed move stays in the status: 10 min.
 const KEEP_CLOSED_NS: u64 = 600_000_000_000;
+/// How long the cache stays after the last incoming move is forgotten.
+const CACHE_EXPIRES: Duration = Duration::from_secs(300);
 
 /// Why an order was not carried out; nothing has changed then.
 #[derive(Debug, Error)]
@@ -77,7 +84,6 @@ pub(crate) struct Carrier {
     received: Mutex<BTreeMap<PeerId, Arc<AtomicU64>>>,
     upstream: Mutex<Option<SocketAddr>>,
     around: Surroundings,
-    cache_limit: AtomicU64,
     settings: BTreeMap<String, String>,
 }
 
@@ -103,6 +109,7 @@ impl Carrier {
             attended: Arc::default(),
             asked_ns: Arc::default(),
             startup: Arc::default(),
+            cache: Arc::default(),
         };
         Arc::new(Self {
             identity,
@@ -111,7 +118,6 @@ impl Carrier {
             received: Mutex::default(),
             upstream: Mutex::new(upstream),
             around,
-            cache_limit: AtomicU64::new(0),
             settings,
         })
     }
@@ -227,22 +233,40 @@ impl Carrier {
     }
 
     pub(crate) fn deduplicate(&self, move_id: &str) -> Result<(), OrderError> {
-        self.find(move_id).map(drop).ok_or_else(|| OrderError::NoSuchMove(move_id.to_owned()))
+        let mv = self.find(move_id).ok_or_else(|| OrderError::NoSuchMove(move_id.to_owned()))?;
+        mv.allow_deduplication();
+        Ok(())
     }
 
     pub(crate) fn set_cache_limit(&self, bytes: u64) {
-        self.cache_limit.store(bytes, Relaxed);
+        let cache = self.around.cache.clone();
+        cache.set_limit(bytes);
+        tokio::task::spawn_blocking(move || cache.shrink_to(cache.limit_bytes()));
+    }
+
+    /// Empties the cache whenever no migration has come in for a while, in case no daemon does.
+    pub(crate) async fn expire_cache(&self) {
+        let mut last_incoming = Instant::now();
+        loop {
+            sleep(CACHE_EXPIRES / 10).await;
+            // Closed moves count while they are remembered, so that a short one is not missed.
+            if self.remembered_moves().values().any(|mv| !mv.is_source()) {
+                last_incoming = Instant::now();
+            } else if last_incoming.elapsed() >= CACHE_EXPIRES {
+                let cache = self.around.cache.clone();
+                tokio::task::spawn_blocking(move || cache.shrink_to(0));
+            }
+        }
     }
 
     pub(crate) fn report(&self) -> Report {
         let status = self.status();
-        let outgoing = status.moves.iter().filter(|one| one.link.is_some());
-        let savings = outgoing.map(|one| {
-            let savings = Savings { compressed_bytes: one.saved_bytes(), ..Savings::default() };
-            (one.move_id.clone(), savings)
-        });
-        let cache_limit_bytes = self.cache_limit.load(Relaxed);
-        let usage = Usage { cache_bytes: 0, cache_limit_bytes, savings: savings.collect() };
+        let savings = |(id, mv): (&String, &Arc<Move>)| Some((id.clone(), mv.savings()?));
+        let usage = Usage {
+            cache_bytes: self.around.cache.held_bytes(),
+            cache_limit_bytes: self.around.cache.limit_bytes(),
+            savings: lock(&self.moves).iter().filter_map(savings).collect(),
+        };
         Report { status, usage }
     }
 

@@ -12,7 +12,9 @@
 //! | `wire` | greetings and frames |
 //! | `stripe` | one order of bytes over many streams, without I/O |
 //! | `pace` | the budget of each link |
-//! | `squeeze` | compression when it pays |
+//! | `dedup` | pages that the destination already has, without I/O |
+//! | `squeeze`, `speed` | compression when it pays |
+//! | `decode` | from frames back to bytes |
 //! | `moves` | the moves: tasks around all this |
 //! | `endpoint`, `selinux` | the hypervisor's sockets: links, credentials and labels |
 //! | `control` | the daemon's orders |
@@ -26,6 +28,8 @@ mod carrier;
 mod clock;
 mod config;
 mod control;
+mod decode;
+mod dedup;
 mod endpoint;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
@@ -36,6 +40,7 @@ mod port;
 mod relay;
 mod selinux;
 mod socket;
+mod speed;
 mod squeeze;
 mod stripe;
 mod tls;
@@ -71,7 +76,11 @@ pub async fn run(config: CarrierConfig) -> anyhow::Result<()> {
     info!(peer = %identity.peer_id(), %listen, "the carrier is ready");
     let carrier = carrier::Carrier::new(identity, upstream, patience, settings);
     let members = membership::socket(&control_socket);
-    tokio::join!(port::serve(carrier.clone(), hosts, members), control::serve(carrier, daemons));
+    tokio::join!(
+        port::serve(carrier.clone(), hosts, members),
+        control::serve(carrier.clone(), daemons),
+        carrier.expire_cache()
+    );
     Ok(())
 }
 

@@ -132,7 +132,7 @@ impl Client {
         self.order(Request::Deduplicate { move_id: move_id.to_owned() }).await
     }
 
-    /// Bounds the memory of this host's page cache, and frees at once what is beyond. 0, the initial value, drops
+    /// Bounds the memory of this host's page cache, and starts to free what is beyond. 0, the initial value, drops
     /// the cache. A migration that starts while it is 0 is not deduplicated. A carrier of an earlier release refuses.
     pub async fn set_cache_limit(&self, bytes: u64) -> Result<(), ClientError> {
         self.order(Request::SetCacheLimit { bytes }).await

@@ -10,7 +10,7 @@ use tokio::{sync::Notify, task::AbortHandle};
 use super::life::Guest;
 use crate::{
     stripe::{Credit, INITIAL_CREDIT, Inbound, Outbound, Pool, ReadyFrame},
-    wire::{Frame, Kind, LaneKey, blank_frame, sequenced_frame},
+    wire::{Form, Frame, Kind, LaneKey, sequenced_frame},
 };
 
 /// The most substreams of a move at a time.
@@ -53,6 +53,9 @@ pub(super) enum End {
 pub(super) struct Substream {
     /// Blocks that wait for the local socket.
     pub(super) inbox: VecDeque<Frame>,
+    /// Replies that wait for the reader, and the offers that have none yet.
+    pub(super) replies: Vec<Vec<u8>>,
+    pub(super) unanswered: usize,
     pub(super) end: Option<End>,
     pub(super) credit: Credit,
     /// Raw bytes that may have been sent, and that have been.
@@ -71,6 +74,7 @@ pub(super) struct Due {
     pub(super) credits: BTreeMap<u32, u64>,
     pub(super) ping: Option<Guest>,
     pub(super) pong: Option<u64>,
+    pub(super) window: bool,
 }
 
 /// The state of a move's data path.
@@ -97,6 +101,8 @@ impl Core {
         self.substreams_made = self.substreams_made.max(number.wrapping_add(1));
         let substream = Substream {
             inbox: VecDeque::new(),
+            replies: Vec::new(),
+            unanswered: 0,
             end: None,
             credit: Credit::open(&mut self.pool),
             send_limit: INITIAL_CREDIT,
@@ -118,10 +124,8 @@ impl Core {
     }
 
     /// Queues a frame without bytes of a substream.
-    pub(super) fn push_signal(&mut self, kind: Kind, substream: u32, name: &str) {
-        let mut frame = blank_frame(0);
-        frame.extend_from_slice(name.as_bytes());
-        self.outbound.push(sequenced_frame(kind, substream, 0, false, frame), 0, true);
+    pub(super) fn push_signal(&mut self, kind: Kind, substream: u32, payload: &[u8]) {
+        self.outbound.push(sequenced_frame(kind, substream, 0, Form::Raw, &[payload]), 0, true);
     }
 
     /// Wakes all who read from local sockets.

@@ -36,8 +36,17 @@ impl Move {
     pub(super) fn deliver(self: &Arc<Self>, frame: Frame) -> Result<(), Violation> {
         let header = frame.header;
         match header.kind {
-            Kind::Open | Kind::Data | Kind::Fin | Kind::Reset => {
+            Kind::Open
+            | Kind::Data
+            | Kind::Offer
+            | Kind::Reply
+            | Kind::Patch
+            | Kind::Fin
+            | Kind::Reset => {
                 let mut core = self.core();
+                if self.ended().is_some() {
+                    return Ok(());
+                }
                 core.inbound.accept(frame)?;
                 let mut allowed = true;
                 while let Some(frame) = core.inbound.pop() {
@@ -70,6 +79,7 @@ impl Move {
                 self.core().due.pong = Some(header.number);
                 self.control.notify_one();
             }
+            Kind::Window => self.core().pool.set_window(header.number),
             Kind::Pong => self.note_rtt(header.number),
             Kind::Close => {
                 let said = serde_json::from_slice(&frame.payload);
@@ -116,18 +126,36 @@ impl Move {
         let number = frame.header.substream;
         match frame.header.kind {
             Kind::Open => return self.open_substream(core, number, &frame.payload),
-            Kind::Data => {
+            // A destination must not probe its source's cache.
+            Kind::Offer if self.is_source() => return false,
+            Kind::Data | Kind::Offer | Kind::Patch => {
                 if let Some(substream) = core.substreams.get_mut(&number) {
-                    if !substream.credit.receive(u64::from(frame.header.raw_len)) {
+                    if !substream.credit.admit(&frame.header) {
                         return false;
                     }
                     substream.inbox.push_back(frame);
                     substream.writer.notify_one();
                 }
             }
-            Kind::Fin => end_substream(core, number, End::Fin),
+            Kind::Reply => {
+                if let Some(substream) = core.substreams.get_mut(&number) {
+                    let Some(unanswered) = substream.unanswered.checked_sub(1) else {
+                        return false;
+                    };
+                    substream.unanswered = unanswered;
+                    substream.replies.push(frame.payload);
+                    substream.reader.notify_one();
+                }
+            }
+            Kind::Fin => {
+                let substream = core.substreams.get(&number);
+                if substream.is_some_and(|substream| !substream.credit.admits_end()) {
+                    return false;
+                }
+                end_substream(core, number, End::Fin);
+            }
             Kind::Reset => end_substream(core, number, End::Reset),
-            Kind::Ack | Kind::Credit | Kind::Ping | Kind::Pong | Kind::Close => {
+            Kind::Ack | Kind::Credit | Kind::Window | Kind::Ping | Kind::Pong | Kind::Close => {
                 unreachable!("only sequenced frames are put in order")
             }
         }
@@ -147,12 +175,12 @@ impl Move {
             }
             Some(_) => {
                 warn!(move_id = %self.id, "refused: too many connections at a time");
-                core.push_signal(Kind::Reset, number, "");
+                core.push_signal(Kind::Reset, number, &[]);
             }
             None => {
                 let channel = String::from_utf8_lossy(channel);
                 warn!(move_id = %self.id, ?channel, "refused: the migration has no such channel");
-                core.push_signal(Kind::Reset, number, "");
+                core.push_signal(Kind::Reset, number, &[]);
             }
         }
         true

@@ -33,7 +33,8 @@ use crate::{
     socket::Tuning,
     tls,
     wire::{
-        Answer, Hello, LaneKey, Refusal, VERSION, read_message, write_confirmation, write_message,
+        Answer, FIRST_VERSION, Hello, LaneKey, Refusal, VERSION, read_message, write_confirmation,
+        write_message,
     },
 };
 
@@ -144,13 +145,13 @@ async fn try_once(
     generation: u64,
     reached: &AtomicBool,
 ) -> Result<Agreed, Failed> {
-    let greet = async {
+    let greet = async |version| {
         let stream = TcpStream::connect(address).await?;
         reached.store(true, Relaxed);
         let tuning = Tuning::of(&stream)?;
         let mut stream = tls::connect(connector, stream).await?;
         let hello = Hello {
-            version: VERSION,
+            version,
             move_id: mv.id.clone(),
             session: mv.session,
             lane: key,
@@ -159,7 +160,8 @@ async fn try_once(
         };
         write_message(&mut stream, &hello).await?;
         match read_message(&mut stream).await? {
-            Answer::Welcome { session, next } => {
+            Answer::Welcome { session, next, features } => {
+                mv.features.get_or_init(|| features);
                 if *mv.peer_session.get_or_init(|| session) == session {
                     Ok(Agreed { stream, tuning, next, generation })
                 } else {
@@ -169,7 +171,15 @@ async fn try_once(
             Answer::Refused(refusal) => Err(Failed::Refused(refusal)),
         }
     };
-    timeout(TRY_WITHIN, greet).await.map_err(io::Error::from)?
+    let attempt =
+        async |version| timeout(TRY_WITHIN, greet(version)).await.map_err(io::Error::from)?;
+    if !matches!(mv.features.get(), Some(None)) {
+        match attempt(VERSION).await {
+            Err(Failed::Refused(Refusal::Version)) => {}
+            outcome => return outcome,
+        }
+    }
+    attempt(FIRST_VERSION).await
 }
 
 impl Failed {

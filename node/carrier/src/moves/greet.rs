@@ -9,7 +9,6 @@ use tokio::{
     sync::OwnedSemaphorePermit,
     time::timeout,
 };
-use tokio_rustls::TlsStream;
 use tracing::{debug, info};
 
 use super::{lane::Agreed, moving::Move};
@@ -17,9 +16,10 @@ use crate::{
     carrier::Carrier,
     control::{CloseReason, Event},
     socket::Tuning,
+    tls::{Stream, buffered},
     wire::{
-        Answer, Hello, LaneKey, MAX_STREAMS, Refusal, VERSION, read_confirmation, read_message,
-        write_message,
+        Answer, FIRST_VERSION, Features, Hello, LaneKey, MAX_STREAMS, Refusal, VERSION,
+        read_confirmation, read_message, write_message,
     },
 };
 
@@ -47,7 +47,7 @@ pub(crate) async fn welcome(
 
 async fn greet(carrier: &Carrier, stream: TcpStream, address: SocketAddr) -> io::Result<()> {
     let tuning = Tuning::of(&stream)?;
-    let (mut stream, peer) = carrier.identity().accept(stream).await?;
+    let (mut stream, peer) = carrier.identity().accept(buffered(stream)).await?;
     let stranger = !carrier.expects(&peer);
     if stranger {
         info!(%peer, %address, "connection refused: no migration is expected from this peer");
@@ -63,7 +63,9 @@ async fn greet(carrier: &Carrier, stream: TcpStream, address: SocketAddr) -> io:
         }
     };
     let next = mv.core().inbound.next();
-    write_message(&mut stream, &Answer::Welcome { session: mv.session, next }).await?;
+    let cache = mv.around.cache.limit_bytes() > 0;
+    let features = (hello.version > FIRST_VERSION).then_some(Features { cache });
+    write_message(&mut stream, &Answer::Welcome { session: mv.session, next, features }).await?;
     if let Err(error) = read_confirmation(&mut stream).await {
         debug!(%peer, move_id = mv.id, %error, "the source chose another connection");
         return Ok(());
@@ -74,7 +76,7 @@ async fn greet(carrier: &Carrier, stream: TcpStream, address: SocketAddr) -> io:
 }
 
 fn check(carrier: &Carrier, peer: &PeerId, hello: &Hello) -> Result<Arc<Move>, Refusal> {
-    if hello.version != VERSION {
+    if !(FIRST_VERSION..=VERSION).contains(&hello.version) {
         return Err(Refusal::Version);
     }
     let found = carrier.find(&hello.move_id).filter(|mv| mv.comes_from(peer));
@@ -95,7 +97,7 @@ fn check(carrier: &Carrier, peer: &PeerId, hello: &Hello) -> Result<Arc<Move>, R
 }
 
 /// Says no, and waits for the peer to hang up: closing first could take the answer back.
-async fn refuse(mut stream: TlsStream<TcpStream>, refusal: Refusal) -> io::Result<()> {
+async fn refuse(mut stream: Stream, refusal: Refusal) -> io::Result<()> {
     write_message(&mut stream, &Answer::Refused(refusal)).await?;
     stream.shutdown().await?;
     let drained = timeout(CLOSE_WITHIN, stream.read(&mut [0; 64])).await;

@@ -10,11 +10,9 @@ use std::{
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf},
-    net::TcpStream,
     sync::{Notify, watch},
     time::{sleep, timeout},
 };
-use tokio_rustls::TlsStream;
 use tracing::{debug, warn};
 
 use super::{
@@ -27,6 +25,7 @@ use crate::{
     pace::Share,
     socket::Tuning,
     stripe::ReadyFrame,
+    tls::Stream,
     wire::{Frame, Header, Kind, LaneKey, control_frame, wire_length},
 };
 
@@ -39,7 +38,7 @@ const FAREWELL: Duration = Duration::from_secs(1);
 
 /// A connection on which both ends have agreed.
 pub(super) struct Agreed {
-    pub(super) stream: TlsStream<TcpStream>,
+    pub(super) stream: Stream,
     pub(super) tuning: Tuning,
     /// All sequence numbers below this one have arrived at the peer.
     pub(super) next: u64,
@@ -116,12 +115,7 @@ impl Move {
     }
 }
 
-async fn read_lane(
-    mv: Arc<Move>,
-    key: LaneKey,
-    id: u64,
-    mut reader: ReadHalf<TlsStream<TcpStream>>,
-) {
+async fn read_lane(mv: Arc<Move>, key: LaneKey, id: u64, mut reader: ReadHalf<Stream>) {
     let error = loop {
         let frame = match read_frame(&mv, key, &mut reader).await {
             Ok(frame) => frame,
@@ -147,14 +141,12 @@ where
     reader.read_exact(&mut bytes).await?;
     let header = Header::decode(&bytes)
         .map_err(|malformed| io::Error::new(io::ErrorKind::InvalidData, malformed))?;
-    let mut payload = vec![0; header.wire_len as usize];
-    let mut filled = 0;
-    while filled < payload.len() {
-        let read = reader.read(&mut payload[filled..]).await?;
-        if read == 0 {
+    let mut payload = Vec::with_capacity(header.wire_len as usize);
+    let mut rest = reader.take(header.wire_len.into());
+    while rest.limit() > 0 {
+        if rest.read_buf(&mut payload).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        filled += read;
         mv.note_life(key, 0);
     }
     mv.note_life(key, wire_length(bytes.len() + payload.len()));
@@ -166,7 +158,7 @@ async fn write_data(
     (key, id): (LaneKey, u64),
     wake: Arc<Notify>,
     tuning: Tuning,
-    mut writer: WriteHalf<TlsStream<TcpStream>>,
+    mut writer: WriteHalf<Stream>,
 ) {
     let mut share = mv.link.watch_share();
     let write = async {
@@ -246,7 +238,7 @@ where
     }
 }
 
-async fn write_control(mv: Arc<Move>, id: u64, mut writer: WriteHalf<TlsStream<TcpStream>>) {
+async fn write_control(mv: Arc<Move>, id: u64, mut writer: WriteHalf<Stream>) {
     let mut ended = mv.ended.subscribe();
     while mv.ended().is_none() {
         let batch = mv.control_batch(id);
@@ -308,6 +300,9 @@ impl Move {
         let mut batch = Vec::new();
         if let Some(guest) = core.due.ping.take() {
             batch.extend(control_frame(Kind::Ping, guest as u32, now_ns(), &[]));
+        }
+        if std::mem::take(&mut core.due.window) {
+            batch.extend(control_frame(Kind::Window, 0, core.pool.window(), &[]));
         }
         if let Some(number) = core.due.pong.take() {
             batch.extend(control_frame(Kind::Pong, 0, number, &[]));

@@ -1,8 +1,8 @@
 //! Moves: the byte streams of one VM's migration, from the sockets of one hypervisor to those of another.
 //!
 //! ```text
-//! local socket -> block -> (compress) -> order -> [budget] -> lanes ===> lanes -> order -> local socket
-//!    local.rs              squeeze        stripe     pace     lane.rs              stripe    local.rs
+//! local socket -> deduplicate, compress -> order -> [budget] -> lanes ===> lanes -> order -> decode -> local socket
+//!                        send.rs           stripe     pace     lane.rs              stripe   receive.rs
 //! ```
 //!
 //! Both ends run the same machine; only the source dials ([`dial`]), pings and is held to a share.
@@ -14,6 +14,7 @@
 //!   silence ends the move within [`crate::Patience::paused`] ([`watch`]);
 //! - *ended is ended*: an ended move closes its local sockets at once and never opens one again.
 
+mod bottleneck;
 mod core;
 mod deliver;
 mod dial;
@@ -23,9 +24,12 @@ mod lane;
 mod life;
 mod local;
 mod moving;
+mod receive;
+mod send;
 mod startup;
 mod status;
 mod watch;
+mod windows;
 
 pub(crate) use greet::welcome;
 pub(crate) use moving::{Move, Plan, Side, Surroundings};

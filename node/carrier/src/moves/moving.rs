@@ -25,30 +25,14 @@ use crate::{
     Patience,
     clock::now_ns,
     control::{Channel, CloseReason, Compress, Event, GuestState, MoveState},
+    dedup::Cache,
     pace::{Head, Link, Queue, Share},
     socket::remove_socket,
-    stripe::{MAX_FRAMES, MAX_WINDOW},
-    wire::{LaneKey, MAX_BLOCK, wire_length},
+    wire::{Features, LaneKey, wire_length},
 };
 
-/// The round trip that windows are sized for when the link's is shorter or not known.
-const LEAST_RTT: Duration = Duration::from_millis(50);
-/// The window holds so many round trips of the share: one on its way, one for the acknowledgement's delay, one
-/// for a stream that lost a packet.
-const WINDOW_RTTS: u128 = 3;
-const LEAST_WINDOW: usize = 256 * 1024;
-/// The least of a move that others outweigh, while the path is full: two blocks or so on each of some streams.
-const LEAST_LIGHT_WINDOW: usize = 64 * 1024;
 /// What may make a round trip longer on a short path that is not full: two busy hosts.
 const QUEUED: Duration = Duration::from_millis(10);
-/// How much may be read from the hypervisor ahead of the budget: 20 ms of the share, within these bounds.
-const AHEAD_NS: u64 = 20_000_000;
-const LEAST_AHEAD: usize = 16 * 1024;
-const MOST_AHEAD: usize = 1024 * 1024;
-/// The size of a block: 5 ms of the share, or more where compression will shrink it, within these bounds.
-const BLOCK_NS: u64 = 5_000_000;
-const SQUEEZED_BLOCK_NS: u64 = 20_000_000;
-const LEAST_BLOCK: usize = 4 * 1024;
 /// A daemon that has asked for nothing for so long stands still: it asks several times a second.
 const STANDS_STILL: Duration = Duration::from_millis(1500);
 
@@ -62,6 +46,7 @@ pub(crate) struct Surroundings {
     /// When a daemon last asked for anything; 0 before the first.
     pub(crate) asked_ns: Arc<AtomicU64>,
     pub(crate) startup: Arc<StartupLimits>,
+    pub(crate) cache: Arc<Cache>,
 }
 
 /// What only one end of a move has.
@@ -110,6 +95,8 @@ pub(super) struct Counters {
     pub(super) wire_received: AtomicU64,
     pub(super) compress_in: AtomicU64,
     pub(super) compress_out: AtomicU64,
+    pub(super) deduplicated: AtomicU64,
+    pub(super) zeros: AtomicU64,
 }
 
 /// What was heard, and when, on the clock of [`now_ns`].
@@ -137,6 +124,9 @@ pub(crate) struct Move {
     /// When the move began on this host's clock: no other carrier process has the same.
     pub(super) session: u64,
     pub(super) peer_session: OnceLock<u64>,
+    /// From the destination's first answer; `None` if it speaks only the first version.
+    pub(super) features: OnceLock<Option<Features>>,
+    may_deduplicate: AtomicBool,
     core: Mutex<Core>,
     pub(super) ended: watch::Sender<Option<Ended>>,
     /// The control lane has something to send.
@@ -189,6 +179,8 @@ impl Move {
             weight: weight.into(),
             session: now_ns(),
             peer_session: OnceLock::new(),
+            features: OnceLock::new(),
+            may_deduplicate: AtomicBool::new(false),
             core: Mutex::default(),
             ended: watch::Sender::new(None),
             control: Notify::new(),
@@ -223,6 +215,9 @@ impl Move {
         {
             let mut core = self.core();
             core.substreams.clear();
+            // A closed move is remembered for minutes, and its windows may be large.
+            core.outbound.free();
+            core.inbound.free();
             core.lanes.retain(|key, _| *key == LaneKey::Control);
         }
         let queue: Arc<dyn Queue> = self.clone();
@@ -283,6 +278,7 @@ impl Move {
     /// The daemon says how the guest is; the peer learns it at once.
     pub(crate) fn set_guest(&self, guest: GuestState) {
         *self.guest.lock().expect("nothing panics under this lock") = guest;
+        self.core().wake_readers();
         self.ping();
     }
 
@@ -371,43 +367,22 @@ impl Move {
         self.link.share()
     }
 
-    /// How much may be unacknowledged, in bytes. Where not the share but the path is what limits, moves have
-    /// of it what they keep on their way: there the windows keep to the weights.
-    fn window(&self) -> usize {
-        // What waits on a full path is no reason to keep more waiting there: a guest's last pages wait behind it.
-        let most = Duration::from_nanos(self.heard.least_rtt_ns.load(Relaxed)).saturating_mul(2);
-        let rtt = self.rtt().unwrap_or(LEAST_RTT).min(most).max(LEAST_RTT);
-        let share = u128::from(self.share().rate_bytes_per_sec);
-        let bytes = WINDOW_RTTS * share * rtt.as_nanos() / 1_000_000_000;
-        let whole = usize::try_from(bytes).unwrap_or(MAX_WINDOW).clamp(LEAST_WINDOW, MAX_WINDOW);
-        let (weight, heaviest) = (self.weight.load(Relaxed), self.link.heaviest());
-        if weight >= heaviest || !self.path_queues() {
-            return whole;
-        }
-        (whole / heaviest as usize * weight as usize).max(LEAST_LIGHT_WINDOW)
+    pub(super) fn weight(&self) -> u32 {
+        self.weight.load(Relaxed)
     }
 
-    fn window_full(&self, core: &Core) -> bool {
-        core.outbound.held_bytes() >= self.window() || core.outbound.held_frames() >= MAX_FRAMES
+    /// At the source: what the destination can do beyond the first version, once that is known.
+    pub(super) fn features(&self) -> Option<Features> {
+        self.features.get().copied().flatten()
     }
 
-    /// How many bytes may now be read from the local socket of a substream: `None` if it is gone, 0 if its
-    /// reader has to wait to be woken.
-    pub(super) fn may_read(&self, substream: u32) -> Option<usize> {
-        let rate = self.share().rate_bytes_per_sec;
-        let core = self.core();
-        let found = core.substreams.get(&substream)?;
-        let ahead = part_of(rate, AHEAD_NS).clamp(LEAST_AHEAD, MOST_AHEAD);
-        if core.outbound.ready_bytes() >= ahead || self.window_full(&core) {
-            return Some(0);
-        }
-        let block_ns = match self.compress() {
-            Compress::Never => BLOCK_NS,
-            Compress::Always | Compress::Auto => SQUEEZED_BLOCK_NS,
-        };
-        let block = part_of(rate, block_ns).clamp(LEAST_BLOCK, MAX_BLOCK);
-        let credit = found.send_limit.saturating_sub(found.sent);
-        Some(block.min(usize::try_from(credit).unwrap_or(block)))
+    /// Lets the move use the destination's cache.
+    pub(crate) fn allow_deduplication(&self) {
+        self.may_deduplicate.store(true, Relaxed);
+    }
+
+    pub(super) fn deduplicates(&self) -> bool {
+        self.may_deduplicate.load(Relaxed) && self.features().is_some_and(|has| has.cache)
     }
 
     /// The replies of a destination are small, and go as they are.
@@ -417,12 +392,6 @@ impl Move {
             Side::Destination { .. } => Compress::Never,
         }
     }
-}
-
-/// How much a rate carries in `ns`, saturating.
-fn part_of(rate_bytes_per_sec: u64, ns: u64) -> usize {
-    let bytes = u128::from(rate_bytes_per_sec) * u128::from(ns) / 1_000_000_000;
-    usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
 impl Queue for Move {

@@ -8,10 +8,21 @@ use super::{
 };
 use crate::{
     clock::now_ns,
-    control::{GuestState, MoveStatus},
+    control::{GuestState, MoveStatus, Savings},
 };
 
 impl Move {
+    /// What an outgoing move has kept off the wire.
+    pub(crate) fn savings(&self) -> Option<Savings> {
+        let counters = &self.counters;
+        let compressed = counters.compress_out.load(Relaxed);
+        self.is_source().then(|| Savings {
+            zero_bytes: counters.zeros.load(Relaxed),
+            deduplicated_bytes: counters.deduplicated.load(Relaxed),
+            compressed_bytes: counters.compress_in.load(Relaxed).saturating_sub(compressed),
+        })
+    }
+
     /// The state of the move and its counters.
     pub(crate) fn status(&self) -> MoveStatus {
         let (acked_bytes, streams_up, substreams) = {

@@ -48,6 +48,8 @@ struct Watch {
     any: Silence,
     control: Silence,
     since_ping: Duration,
+    /// The bytes read from the hypervisor until the last ping.
+    read_at_ping: u64,
     idle: Duration,
     orphaned: Duration,
     /// How long nothing may have been sent for want of a share or of a daemon.
@@ -66,6 +68,7 @@ pub(super) async fn keep_watch(mv: Arc<Move>) {
         any: Silence::default(),
         control: Silence::default(),
         since_ping: PING_EVERY,
+        read_at_ping: 0,
         idle: Duration::ZERO,
         orphaned: Duration::ZERO,
         barred: Duration::ZERO,
@@ -99,7 +102,9 @@ impl Watch {
         if mv.is_source() {
             self.since_ping += elapsed;
             if self.since_ping >= PING_EVERY {
-                self.since_ping = Duration::ZERO;
+                let read = mv.counters.local_in.load(Relaxed);
+                let before = std::mem::replace(&mut self.read_at_ping, read);
+                mv.fit_windows(read - before, std::mem::take(&mut self.since_ping));
                 mv.ping();
             }
             self.doubt_control(mv, elapsed);

@@ -1,6 +1,6 @@
 //! Whose turn it is: deficit round robin between the moves of a link.
 
-/// What the heaviest move may send in one turn: a full frame and some.
+/// What the heaviest move may send in one turn: a frame of the usual size and some.
 const QUANTUM: u64 = 68 * 1024;
 /// The least a turn gives, so that every frame is reached within about a hundred rounds.
 const LEAST_QUANTUM: u64 = 1024;

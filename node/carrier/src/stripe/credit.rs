@@ -4,19 +4,40 @@
 //! move draw on one pool, and each always keeps a floor: so memory is bounded, and one that is never drained
 //! does not stop the others.
 
+use std::collections::VecDeque;
+
+use crate::{
+    Channel,
+    wire::{Header, Kind},
+};
+
 /// What every substream begins with, in raw bytes.
 pub(crate) const INITIAL_CREDIT: u64 = 256 * 1024;
 /// What every substream may always have outstanding.
 const FLOOR: u64 = 64 * 1024;
-/// The most that one substream may have outstanding.
-const CEILING: u64 = crate::Channel::WINDOW_BYTES;
-/// The most that all substreams of a move together may have outstanding beyond their floors.
-const POOL: u64 = 2 * CEILING;
 
-/// What all substreams of a move have outstanding.
-#[derive(Debug, Default)]
+/// What all substreams of a move have outstanding: beyond their floors, at most two windows.
+#[derive(Debug)]
 pub(crate) struct Pool {
     outstanding: u64,
+    window: u64,
+}
+
+impl Default for Pool {
+    fn default() -> Self {
+        Self { outstanding: 0, window: Channel::WINDOW_BYTES }
+    }
+}
+
+impl Pool {
+    /// The most that one substream may have outstanding.
+    pub(crate) fn window(&self) -> u64 {
+        self.window
+    }
+
+    pub(crate) fn set_window(&mut self, bytes: u64) {
+        self.window = bytes.clamp(Channel::WINDOW_BYTES, Channel::MAX_WINDOW_BYTES);
+    }
 }
 
 /// The receiving side's account of one substream, in raw bytes since it began.
@@ -25,17 +46,36 @@ pub(crate) struct Credit {
     limit: u64,
     received: u64,
     consumed: u64,
+    /// The sizes of the offered blocks whose patches have not arrived.
+    offered: VecDeque<u32>,
 }
 
 impl Credit {
     /// The account of a new substream.
     pub(crate) fn open(pool: &mut Pool) -> Self {
         pool.outstanding += INITIAL_CREDIT;
-        Self { limit: INITIAL_CREDIT, received: 0, consumed: 0 }
+        Self { limit: INITIAL_CREDIT, received: 0, consumed: 0, offered: VecDeque::new() }
     }
 
-    /// Notes bytes that arrived; says whether the peer was allowed to send them (state is unchanged if not).
-    pub(crate) fn receive(&mut self, bytes: u64) -> bool {
+    /// Notes a `Data`, `Offer` or `Patch` frame; says whether the peer was allowed to send it. An offer takes the
+    /// credit for its whole block, which covers the patch.
+    pub(crate) fn admit(&mut self, header: &Header) -> bool {
+        match header.kind {
+            Kind::Patch => self.offered.pop_front().is_some_and(|size| header.raw_len <= size),
+            Kind::Offer => {
+                self.offered.push_back(header.raw_len);
+                self.receive(header.raw_len.into())
+            }
+            _ => self.receive(header.raw_len.into()),
+        }
+    }
+
+    /// Whether the stream may end here: no offered block is incomplete.
+    pub(crate) fn admits_end(&self) -> bool {
+        self.offered.is_empty()
+    }
+
+    fn receive(&mut self, bytes: u64) -> bool {
         let allowed = self.received + bytes <= self.limit;
         if allowed {
             self.received += bytes;
@@ -47,10 +87,10 @@ impl Credit {
     pub(crate) fn consume(&mut self, bytes: u64, pool: &mut Pool) -> Option<u64> {
         self.consumed += bytes;
         pool.outstanding -= bytes;
-        let window = (2 * self.consumed).clamp(INITIAL_CREDIT, CEILING);
+        let window = (2 * self.consumed).clamp(INITIAL_CREDIT, pool.window);
         let wanted = (self.consumed + window).saturating_sub(self.limit);
         let floor = (self.consumed + FLOOR).saturating_sub(self.limit);
-        let grant = wanted.min(POOL.saturating_sub(pool.outstanding)).max(floor);
+        let grant = wanted.min((2 * pool.window).saturating_sub(pool.outstanding)).max(floor);
         self.limit += grant;
         pool.outstanding += grant;
         (grant > 0).then_some(self.limit)
@@ -71,6 +111,9 @@ impl Credit {
 mod tests {
     use super::*;
 
+    const CEILING: u64 = Channel::WINDOW_BYTES;
+    const POOL: u64 = 2 * CEILING;
+
     #[test]
     fn draining_earns_credit_up_to_the_ceiling() {
         let mut pool = Pool::default();
@@ -80,6 +123,12 @@ mod tests {
             credit.consume(65_536, &mut pool);
         }
         assert_eq!(credit.limit() - credit.consumed, CEILING);
+        pool.set_window(u64::MAX);
+        for _ in 0..3_000 {
+            assert!(credit.receive(65_536));
+            credit.consume(65_536, &mut pool);
+        }
+        assert_eq!(credit.limit() - credit.consumed, Channel::MAX_WINDOW_BYTES);
         credit.close(&mut pool);
         assert_eq!(pool.outstanding, 0);
     }

@@ -45,6 +45,11 @@ impl Inbound {
         Ok(())
     }
 
+    /// Drops the frames ahead of a gap, when the move has ended.
+    pub(crate) fn free(&mut self) {
+        *self = Self { next: self.next, ..Self::default() };
+    }
+
     /// The next frame in order, if it is here.
     pub(crate) fn pop(&mut self) -> Option<Frame> {
         let frame = self.ahead.remove(&self.next)?;
@@ -57,12 +62,12 @@ impl Inbound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::{Header, Kind};
+    use crate::wire::{Form, Header, Kind};
 
     fn frame(number: u64, length: u32) -> Frame {
         let header = Header {
             kind: Kind::Data,
-            compressed: false,
+            form: Form::Raw,
             substream: 0,
             number,
             wire_len: length,

@@ -20,15 +20,23 @@ pub(crate) use outbound::{Outbound, ReadyFrame};
 use crate::Channel;
 
 impl Channel {
-    /// The most uncompressed bytes in flight on one connection of a channel: 200 ms at 480 Mbit/s.
+    /// The uncompressed bytes that one connection of a channel may always have in flight: 200 ms at 480 Mbit/s.
+    ///
+    /// With a peer of an earlier release this is also the most.
+    pub const WINDOW_BYTES: u64 = 12 * 1024 * 1024;
+
+    /// What that window grows to if the bandwidth-delay product needs it: 200 ms at 10 Gbit/s.
     ///
     /// A guest's memory uses one connection, so a migration sends at most this much per round trip.
-    /// The carrier's other windows derive from it, and a peer rejects data beyond its own windows.
-    pub const WINDOW_BYTES: u64 = 12 * 1024 * 1024;
+    pub const MAX_WINDOW_BYTES: u64 = 256 * 1024 * 1024;
 }
 
-/// The most bytes that a sender keeps unacknowledged, and a receiver ahead of a gap: one full
-/// connection, and room for the others.
-pub(crate) const MAX_WINDOW: usize = Channel::WINDOW_BYTES as usize / 3 * 4;
+/// The most bytes that a sender keeps unacknowledged: one connection's window, and room for the others.
+pub(crate) const fn sequence_window(connection_bytes: u64) -> usize {
+    connection_bytes as usize / 3 * 4
+}
+
+/// The most bytes that a receiver keeps ahead of a gap.
+const MAX_WINDOW: usize = sequence_window(Channel::MAX_WINDOW_BYTES);
 /// The most frames that a sender keeps unacknowledged.
 pub(crate) const MAX_FRAMES: usize = 16 * 1024;

@@ -125,6 +125,14 @@ impl Outbound {
         }
     }
 
+    /// Drops the bytes of all frames, when the move has ended. Late acknowledgements still count.
+    pub(crate) fn free(&mut self) {
+        self.entries.iter_mut().for_each(|entry| (entry.frame, entry.lane) = Default::default());
+        self.ready.clear();
+        self.urgent.clear();
+        (self.held_bytes, self.ready_bytes) = (0, 0);
+    }
+
     /// The connection that has the lowest number that is not acknowledged.
     pub(crate) fn base_lane(&self) -> Option<u64> {
         self.entries.front().and_then(|entry| entry.lane)

@@ -5,16 +5,22 @@
 //! | kind | form | zero   | substream | number | wire length | raw length | payload ...
 //! ```
 //!
-//! `number` is the sequence number of the sequenced kinds (`Open`, `Data`, `Fin`, `Reset`) and the value of the
+//! `number` is the sequence number of the sequenced kinds and the value of the
 //! others. Sequenced frames may arrive on any stream, in any order and more than once. Decoding never panics;
 //! whatever breaks a bound is [`Malformed`], and the stream it came on is closed.
 
 use thiserror::Error;
 
+use crate::dedup::{ENTRY_BYTES, MAX_REPLY_BYTES, PAGE, PAGE_SET_BYTES};
+
 /// Bytes of a header.
 pub(crate) const HEADER: usize = 24;
 /// The largest block of a substream's bytes in one frame, before compression.
-pub(crate) const MAX_BLOCK: usize = 64 * 1024;
+pub(crate) const MAX_BLOCK: usize = 256 * 1024;
+/// The same in the first version of the protocol, and on all but fast links.
+pub(crate) const USUAL_BLOCK: usize = 64 * 1024;
+/// What a zstd stream adds at most to a block of the usual size.
+const MAX_GROWTH: usize = 512;
 /// The longest name of a channel, in bytes.
 pub(crate) const MAX_CHANNEL_NAME: usize = 64;
 /// The longest reason in a `Close`, in bytes.
@@ -44,12 +50,22 @@ pub(crate) enum Kind {
     Pong = 8,
     /// The move ends; the payload says why.
     Close = 9,
+    /// The pages of a coming block of `raw length` bytes. Sequenced.
+    Offer = 10,
+    /// Which pages of the oldest unanswered offer are cached. Sequenced.
+    Reply = 11,
+    /// The oldest offered block, without some cached pages. Sequenced.
+    Patch = 12,
+    /// The sender needs a credit of `number` raw bytes to fill the link.
+    Window = 13,
 }
 
 impl Kind {
     fn from_byte(byte: u8) -> Option<Self> {
-        use Kind::{Ack, Close, Credit, Data, Fin, Open, Ping, Pong, Reset};
-        [Open, Data, Fin, Reset, Ack, Credit, Ping, Pong, Close]
+        use Kind::{
+            Ack, Close, Credit, Data, Fin, Offer, Open, Patch, Ping, Pong, Reply, Reset, Window,
+        };
+        [Open, Data, Fin, Reset, Ack, Credit, Ping, Pong, Close, Offer, Reply, Patch, Window]
             .into_iter()
             .find(|&kind| kind as u8 == byte)
     }
@@ -59,17 +75,35 @@ impl Kind {
             Self::Open => MAX_CHANNEL_NAME,
             Self::Data => MAX_BLOCK,
             Self::Close => MAX_REASON,
-            Self::Fin | Self::Reset | Self::Ack | Self::Credit | Self::Ping | Self::Pong => 0,
+            Self::Offer => MAX_BLOCK / PAGE * ENTRY_BYTES,
+            Self::Reply => MAX_REPLY_BYTES,
+            Self::Patch => PAGE_SET_BYTES + MAX_BLOCK,
+            Self::Window
+            | Self::Fin
+            | Self::Reset
+            | Self::Ack
+            | Self::Credit
+            | Self::Ping
+            | Self::Pong => 0,
         }
     }
+}
+
+/// How the bytes in a payload are compressed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    Raw = 0,
+    /// As one zstd frame, which is shorter than they are.
+    Block = 1,
+    /// As the next part of the substream's zstd stream.
+    Stream = 2,
 }
 
 /// The fixed part of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) kind: Kind,
-    /// The payload is compressed with zstd.
-    pub(crate) compressed: bool,
+    pub(crate) form: Form,
     pub(crate) substream: u32,
     pub(crate) number: u64,
     pub(crate) wire_len: u32,
@@ -105,7 +139,7 @@ impl Header {
     pub(crate) fn encode(&self) -> [u8; HEADER] {
         let mut bytes = [0; HEADER];
         bytes[0] = self.kind as u8;
-        bytes[1] = u8::from(self.compressed);
+        bytes[1] = self.form as u8;
         bytes[4..8].copy_from_slice(&self.substream.to_be_bytes());
         bytes[8..16].copy_from_slice(&self.number.to_be_bytes());
         bytes[16..20].copy_from_slice(&self.wire_len.to_be_bytes());
@@ -120,12 +154,11 @@ impl Header {
             u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
         };
         let kind = Kind::from_byte(kind).ok_or(Malformed::Kind(kind))?;
-        if form > 1 || zero != [0, 0] {
-            return Err(Malformed::Reserved);
-        }
+        let form = [Form::Raw, Form::Block, Form::Stream].get(usize::from(form)).copied();
+        let form = form.filter(|_| zero == [0, 0]).ok_or(Malformed::Reserved)?;
         let header = Self {
             kind,
-            compressed: form == 1,
+            form,
             substream: word(4),
             number: u64::from(word(8)) << 32 | u64::from(word(12)),
             wire_len: word(16),
@@ -140,11 +173,18 @@ impl Header {
 
     fn lengths_fit(&self) -> bool {
         let (wire, raw) = (self.wire_len as usize, self.raw_len as usize);
-        let raw_fits = match (self.kind, self.compressed) {
-            (Kind::Data, true) => wire > 0 && wire < raw && raw <= MAX_BLOCK,
-            (Kind::Data, false) => wire > 0 && wire == raw,
-            (_, true) => false,
-            (_, false) => raw == 0,
+        let bytes_fit = |wire: usize| match self.form {
+            Form::Raw => wire == raw,
+            Form::Block => (1..raw).contains(&wire),
+            Form::Stream => (1..=raw + MAX_GROWTH).contains(&wire),
+        };
+        let raw_fits = match (self.kind, self.form) {
+            _ if raw > MAX_BLOCK => false,
+            (Kind::Data, _) => raw > 0 && bytes_fit(wire),
+            (Kind::Patch, _) => wire.checked_sub(PAGE_SET_BYTES).is_some_and(bytes_fit),
+            (_, Form::Block | Form::Stream) => false,
+            (Kind::Offer, Form::Raw) => raw >= PAGE,
+            (_, Form::Raw) => raw == 0,
         };
         raw_fits && wire <= self.kind.longest_payload()
     }
@@ -157,25 +197,18 @@ pub(crate) struct Frame {
     pub(crate) payload: Vec<u8>,
 }
 
-/// An encoded sequenced frame; `block` begins with [`HEADER`] spare bytes, which are filled in here and, with the
-/// sequence number, by [`stamp`].
+/// An encoded sequenced frame with a payload of these parts. [`stamp`] adds its number.
 pub(crate) fn sequenced_frame(
     kind: Kind,
     substream: u32,
     raw_len: usize,
-    compressed: bool,
-    mut block: Vec<u8>,
+    form: Form,
+    payload: &[&[u8]],
 ) -> Vec<u8> {
-    let wire_len = (block.len() - HEADER) as u32;
+    let wire_len = payload.iter().map(|part| part.len() as u32).sum();
     let raw_len = raw_len as u32;
-    let header = Header { kind, compressed, substream, number: 0, wire_len, raw_len };
-    block[..HEADER].copy_from_slice(&header.encode());
-    block
-}
-
-/// Room for a frame with a payload of `length` bytes.
-pub(crate) fn blank_frame(length: usize) -> Vec<u8> {
-    vec![0; HEADER + length]
+    let header = Header { kind, form, substream, number: 0, wire_len, raw_len }.encode();
+    [&[&header[..]], payload].concat().concat()
 }
 
 /// Writes the sequence number into an encoded frame.
@@ -186,7 +219,7 @@ pub(crate) fn stamp(frame: &mut [u8], number: u64) {
 /// An encoded frame of a kind that is not sequenced.
 pub(crate) fn control_frame(kind: Kind, substream: u32, number: u64, payload: &[u8]) -> Vec<u8> {
     let wire_len = payload.len() as u32;
-    let header = Header { kind, compressed: false, substream, number, wire_len, raw_len: 0 };
+    let header = Header { kind, form: Form::Raw, substream, number, wire_len, raw_len: 0 };
     [&header.encode()[..], payload].concat()
 }
 
@@ -200,7 +233,8 @@ mod tests {
     use super::*;
 
     fn data(wire_len: u32, raw_len: u32, compressed: bool) -> Header {
-        Header { kind: Kind::Data, compressed, substream: 7, number: 1 << 40, wire_len, raw_len }
+        let form = if compressed { Form::Block } else { Form::Raw };
+        Header { kind: Kind::Data, form, substream: 7, number: 1 << 40, wire_len, raw_len }
     }
 
     #[test]
@@ -212,9 +246,13 @@ mod tests {
 
     #[test]
     fn lengths_are_bounded() {
-        for (wire_len, raw_len, compressed) in
-            [(0, 0, false), (65_537, 65_537, false), (5, 6, false), (6, 6, true), (5, 65_537, true)]
-        {
+        for (wire_len, raw_len, compressed) in [
+            (0, 0, false),
+            (262_145, 262_145, false),
+            (5, 6, false),
+            (6, 6, true),
+            (5, 262_145, true),
+        ] {
             let header = data(wire_len, raw_len, compressed);
             assert!(Header::decode(&header.encode()).is_err(), "{header:?}");
         }
@@ -231,10 +269,10 @@ mod tests {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 *byte = (state >> 56) as u8;
             }
-            bytes[0] %= 12;
-            bytes[1] %= 3;
+            bytes[0] %= 16;
+            bytes[1] %= 4;
             if let Ok(header) = Header::decode(&bytes) {
-                assert!(header.wire_len as usize <= MAX_BLOCK);
+                assert!(header.wire_len as usize <= PAGE_SET_BYTES + MAX_BLOCK);
             }
         }
     }

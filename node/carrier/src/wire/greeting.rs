@@ -11,8 +11,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::control::CloseReason;
 
-/// Of the protocol between carriers.
-pub(crate) const VERSION: u32 = 1;
+/// Of the protocol between carriers. Version 2 adds deduplication, larger blocks and larger windows.
+pub(crate) const VERSION: u32 = 2;
+/// A destination also accepts this one, and a source falls back to it when refused.
+pub(crate) const FIRST_VERSION: u32 = 1;
 /// The most data streams of a move.
 pub(crate) const MAX_STREAMS: u16 = 64;
 /// The longest greeting, in bytes.
@@ -53,9 +55,20 @@ pub(crate) enum Answer {
         session: u64,
         /// As in [`Hello`].
         next: u64,
+        /// Only in the answer to version 2.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        features: Option<Features>,
     },
     /// It cannot.
     Refused(Refusal),
+}
+
+/// What a destination offers. Unknown keys are ignored, so that later releases can add some.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Features {
+    /// It keeps a page cache.
+    pub(crate) cache: bool,
 }
 
 /// Why a stream is refused.

@@ -101,7 +101,8 @@ async fn greetings_are_checked() {
         assert!(answer.contains(expected), "{answer}");
     }
     let mut first = connect(host, &key).await;
-    assert!(greet(&mut first, &hello(MOVE, 5)).await.contains("welcome"));
+    let welcome = greet(&mut first, &hello(MOVE, 5)).await;
+    assert!(welcome.contains("welcome") && !welcome.contains("features"), "{welcome}");
     first.write_all(&[1]).await.expect("confirmed");
     first.flush().await.expect("confirmed");
     crate::world::until("the stream is up", || async {
@@ -139,27 +140,29 @@ async fn broken_frames_close_their_stream_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bytes_on_a_substream_beyond_its_credit_end_the_move() {
-    let key = Keypair::generate_ed25519();
-    let mut world = expecting(&key).await;
-    let _memory = world.hypervisor("memory");
-    let mut stream = connect(&world.destination, &key).await;
-    assert!(greet(&mut stream, &hello(MOVE, 1)).await.contains("welcome"));
-    let mut bytes = vec![1];
-    let mut frame = |kind: u8, number: u64, raw: u32, payload: &[u8]| {
-        bytes.extend([kind, 0, 0, 0, 0, 0, 0, 0]);
-        bytes.extend(number.to_be_bytes());
-        bytes.extend((payload.len() as u32).to_be_bytes());
-        bytes.extend(raw.to_be_bytes());
-        bytes.extend(payload);
-    };
-    frame(1, 0, 0, b"memory");
-    for number in 1..40 {
-        frame(2, number, 65_536, &[0; 65_536]);
+async fn frames_that_a_substream_does_not_allow_end_the_move() {
+    let (data, offer) = ((2, 65_536, vec![0; 65_536]), (10, 65_536, vec![0; 8]));
+    let (patch, reply, fin) = ((12, 0, vec![0; 8]), (11, 0, vec![]), (3, 0, vec![]));
+    let beyond_credit = [vec![data; 40], vec![offer.clone(); 40]];
+    for frames in beyond_credit.into_iter().chain([vec![patch], vec![reply], vec![offer, fin]]) {
+        let key = Keypair::generate_ed25519();
+        let mut world = expecting(&key).await;
+        let _memory = world.hypervisor("memory");
+        let mut stream = connect(&world.destination, &key).await;
+        assert!(greet(&mut stream, &hello(MOVE, 1)).await.contains("welcome"));
+        let mut bytes = vec![1];
+        let frames = [(1_u8, 0_u32, b"memory".to_vec())].into_iter().chain(frames);
+        for (number, (kind, raw, payload)) in (0_u64..).zip(frames) {
+            bytes.extend([kind, 0, 0, 0, 0, 0, 0, 0]);
+            bytes.extend(number.to_be_bytes());
+            bytes.extend((payload.len() as u32).to_be_bytes());
+            bytes.extend(raw.to_be_bytes());
+            bytes.extend(payload);
+        }
+        let _ = stream.write_all(&bytes).await;
+        let _ = stream.flush().await;
+        assert_eq!(closed(&mut world.to_events).await, CloseReason::Protocol);
     }
-    let _ = stream.write_all(&bytes).await;
-    let _ = stream.flush().await;
-    assert_eq!(closed(&mut world.to_events).await, CloseReason::Protocol);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,8 @@
 //! Two carriers on loopback, each in a runtime of its own, with a link in between that can be cut.
 
 mod adoption;
+mod dedup;
+mod first_version;
 mod hostile;
 mod measure;
 mod outage;

@@ -105,8 +105,9 @@ async fn compression_pays_on_a_thin_link_and_noise_goes_raw() {
     let (_, heard) = tokio::join!(say(near, &bytes), hear(far));
     assert!(heard == bytes);
     let after = world.move_status(&world.from, MOVE).await.expect("the move");
-    let raw = after.compress_in_bytes - status.compress_in_bytes;
-    assert_eq!(after.compress_out_bytes - status.compress_out_bytes, raw);
+    let tried = after.compress_in_bytes - status.compress_in_bytes;
+    let wire = after.wire_sent_bytes - status.wire_sent_bytes;
+    assert!(tried < 200_000 && (4_000_000..4_020_000).contains(&wire), "{after:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

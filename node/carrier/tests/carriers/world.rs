@@ -169,6 +169,12 @@ impl World {
         Self { source, destination, from, to, from_events, to_events, address, compress, streams }
     }
 
+    /// Another host becomes the source.
+    pub(crate) async fn replace_source(&mut self) {
+        self.source = Host::start(self.source.patience);
+        self.from = self.source.client().await;
+    }
+
     pub(crate) fn open_request(&self, move_id: &str, channels: &[&str], weight: u32) -> OpenMove {
         OpenMove {
             move_id: move_id.to_owned(),

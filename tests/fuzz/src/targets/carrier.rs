@@ -10,7 +10,15 @@ pub(super) const FRAMES: Target = Target {
     run: fuzz::frames,
     seeds: || vec![fuzz::seeds().frames],
     longest: 4096,
-    share_permille: 140,
+    share_permille: 100,
+};
+/// What a hypervisor sends through deduplication.
+pub(super) const PAGES: Target = Target {
+    name: "carrier_pages",
+    run: fuzz::pages,
+    seeds: fuzz::page_seeds,
+    longest: 512,
+    share_permille: 40,
 };
 /// The first words on a stream.
 pub(super) const GREETING: Target = Target {

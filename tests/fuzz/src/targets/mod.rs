@@ -41,6 +41,7 @@ pub const TARGETS: &[Target] = &[
     journal_file::TARGET,
     control::TARGET,
     carrier::FRAMES,
+    carrier::PAGES,
     carrier::GREETING,
     carrier::CONTROL,
     config::TARGET,
