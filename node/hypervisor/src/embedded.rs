@@ -37,7 +37,7 @@ use tokio::{sync::mpsc, task::AbortHandle, time::timeout};
 use crate::{
     Channel, Copy, HostCapacity, Hypervisor, HypervisorError, HypervisorEvent, MigrationOrder,
     Policy, Progress, RunState, Vm, VmId,
-    policy::{self, MIGRATE, PolicyChange, StoredPolicy},
+    policy::{self, DEDUPLICATE, MIGRATE, PolicyChange, StoredPolicy},
     preflight::Finding,
 };
 
@@ -382,27 +382,28 @@ pub(crate) fn vm(described: Description) -> Option<Vm> {
     })
 }
 
-/// A definition's policy, without `migrate`.
+/// A definition's policy, without `migrate` and `deduplicate`.
 fn parse(mut policy: Value) -> Result<Policy, String> {
     if let Some(attributes) = policy.as_object_mut() {
         attributes.remove(MIGRATE);
+        attributes.remove(DEDUPLICATE);
     }
     let policy: Option<Policy> = serde_json::from_value(policy).map_err(|why| why.to_string())?;
     Ok(policy.unwrap_or_default())
 }
 
-fn migrate(policy: &Value) -> Option<String> {
-    let value = policy.get(MIGRATE).filter(|value| !value.is_null())?;
+fn attribute(policy: &Value, name: &str) -> Option<String> {
+    let value = policy.get(name).filter(|value| !value.is_null())?;
     Some(value.as_str().map_or_else(|| value.to_string(), str::to_owned))
 }
 
 fn stored(policy: Value) -> StoredPolicy {
-    let migrate = migrate(&policy);
-    StoredPolicy::new(parse(policy), migrate.as_deref())
+    let [migrate, deduplicate] = [MIGRATE, DEDUPLICATE].map(|name| attribute(&policy, name));
+    StoredPolicy::new(parse(policy), migrate.as_deref(), deduplicate.as_deref())
 }
 
 fn pin(definition: &Definition) -> Option<Finding> {
-    policy::obstacle(&migrate(&definition.policy)?)
+    policy::obstacle(&attribute(&definition.policy, MIGRATE)?)
 }
 
 /// The pin may be newer than the list that the caller goes by.

@@ -7,6 +7,8 @@ use crate::{Policy, preflight::Finding};
 
 /// The attribute that pins a VM to its host. It is not a field of [`Policy`].
 pub(crate) const MIGRATE: &str = "migrate";
+/// The attribute that opts a VM out of deduplication. It is not a field of [`Policy`] either.
+pub(crate) const DEDUPLICATE: &str = "deduplicate";
 /// The longest downtime that QEMU accepts.
 const MAX_DOWNTIME_MS: u64 = 2_000_000;
 /// Longest name of a group, in characters.
@@ -20,18 +22,35 @@ pub struct StoredPolicy {
     pub policy: Policy,
     /// Whether the `migrate` attribute keeps the VM on its host. An invalid value does.
     pub pinned: bool,
+    /// Whether the VM's data may be looked up in a destination's page cache, and stored there. False if any attribute
+    /// is invalid, since that may be a misspelt opt-out, and if an earlier release sent this.
+    #[serde(default)]
+    pub deduplicate: bool,
     /// What is invalid, and what follows from that.
     pub problem: Option<String>,
 }
 
 impl StoredPolicy {
-    pub(crate) fn new(policy: Result<Policy, String>, migrate: Option<&str>) -> Self {
+    pub(crate) fn new(
+        policy: Result<Policy, String>,
+        migrate: Option<&str>,
+        deduplicate: Option<&str>,
+    ) -> Self {
         let obstacle = migrate.and_then(obstacle);
         let pinned = obstacle.is_some();
         let invalid = obstacle.filter(|_| migrate != Some("never")).map(|one| one.problem);
-        let problems = invalid.into_iter().chain(policy.clone().err());
+        let deduplicate = match deduplicate {
+            None | Some("yes" | "true") => Ok(true),
+            Some("no" | "false") => Ok(false),
+            Some(value) => Err(format!(
+                "deduplicate={value:?} is neither yes nor no, so it is not deduplicated"
+            )),
+        };
+        let problems =
+            [invalid, deduplicate.clone().err(), policy.clone().err()].into_iter().flatten();
         let problem = problems.reduce(|one, other| format!("{one}; {other}"));
-        Self { policy: policy.unwrap_or_default(), pinned, problem }
+        let deduplicate = deduplicate == Ok(true) && problem.is_none();
+        Self { policy: policy.unwrap_or_default(), pinned, deduplicate, problem }
     }
 }
 
@@ -57,8 +76,8 @@ pub(crate) fn obstacle(migrate: &str) -> Option<Finding> {
 
 /// Valid new values for some attributes of a policy.
 ///
-/// It is made from a JSON object whose keys are `migrate` and the fields of [`Policy`]. Null removes an attribute, so
-/// that its default applies.
+/// It is made from a JSON object whose keys are `migrate`, `deduplicate` and the fields of [`Policy`]. Null removes an
+/// attribute, so that its default applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
 pub struct PolicyChange(Map<String, Value>);
@@ -67,6 +86,17 @@ impl PolicyChange {
     /// The attributes that change, with their new values.
     pub fn attributes(&self) -> &Map<String, Value> {
         &self.0
+    }
+
+    /// Whether it opts the VM out of deduplication.
+    pub fn forbids_deduplication(&self) -> bool {
+        self.0.get(DEDUPLICATE) == Some(&Value::Bool(false))
+    }
+
+    /// The same change for a release that does not know `deduplicate`, if that is only reset along with others.
+    pub fn for_earlier_release(&self) -> Option<Self> {
+        let mut others = self.0.clone();
+        (others.remove(DEDUPLICATE)?.is_null() && !others.is_empty()).then_some(Self(others))
     }
 }
 
@@ -85,7 +115,7 @@ impl TryFrom<Map<String, Value>> for PolicyChange {
                     value.as_u64().is_some_and(|ms| (1..=MAX_DOWNTIME_MS).contains(&ms)),
                     format!("1 ms to {} s", MAX_DOWNTIME_MS / 1000),
                 ),
-                "auto_converge" | "post_copy" | "stop_and_copy" => {
+                "auto_converge" | "post_copy" | "stop_and_copy" | DEDUPLICATE => {
                     (value.is_boolean(), "true or false".to_owned())
                 }
                 MIGRATE => (*value == "never" || *value == "auto", "never or auto".to_owned()),
@@ -95,8 +125,8 @@ impl TryFrom<Map<String, Value>> for PolicyChange {
                 let name = name.replace('_', "-");
                 return Err(format!("{value} is not a valid {name}; expected {expected}"));
             }
-            // Earlier releases take the whole policy for invalid if it has this attribute.
-            if name == MIGRATE && *value == "auto" {
+            // Earlier releases take the whole policy for invalid if it has one of these attributes.
+            if (name == MIGRATE && *value == "auto") || (name == DEDUPLICATE && *value == true) {
                 *value = Value::Null;
             }
         }
@@ -129,12 +159,49 @@ mod tests {
             json!({ "max_downtime_escalated_ms": 2_000_001 }),
             json!({ "post_copy": "yes" }),
             json!({ "migrate": "no" }),
+            json!({ "deduplicate": "no" }),
             json!({ "accept_loss": null }),
         ] {
             assert!(change(wrong.clone()).is_err(), "{wrong}");
         }
         let valid = change(json!({ "priority": 0, "group": null, "migrate": "auto" })).unwrap();
         assert_eq!(json!(valid), json!({ "priority": 0, "group": null, "migrate": null }));
+        for (given, stored) in [(true, Value::Null), (false, json!(false))] {
+            let valid = change(json!({ "deduplicate": given })).unwrap();
+            assert_eq!(valid.forbids_deduplication(), !given);
+            assert_eq!(json!(valid), json!({ "deduplicate": stored }));
+        }
+    }
+
+    #[test]
+    fn only_a_valid_policy_allows_deduplication() {
+        for (value, allowed, is_valid) in [
+            (None, true, true),
+            (Some("yes"), true, true),
+            (Some("no"), false, true),
+            (Some("false"), false, true),
+            (Some("Yes"), false, false),
+            (Some(""), false, false),
+        ] {
+            let stored = StoredPolicy::new(Ok(Policy::default()), None, value);
+            assert_eq!((stored.deduplicate, stored.problem.is_none()), (allowed, is_valid));
+            assert!(!StoredPolicy::new(Err("dedup".into()), None, value).deduplicate);
+        }
+    }
+
+    #[test]
+    fn earlier_releases_are_understood_and_can_still_be_reset() {
+        let earlier = json!({ "policy": {}, "pinned": false, "problem": null });
+        assert!(!serde_json::from_value::<StoredPolicy>(earlier).unwrap().deduplicate);
+        for (change, expect) in [
+            (json!({ "deduplicate": null, "group": null }), json!({ "group": null })),
+            (json!({ "deduplicate": false, "group": null }), Value::Null),
+            (json!({ "deduplicate": null }), Value::Null),
+            (json!({ "group": null }), Value::Null),
+        ] {
+            let change: PolicyChange = serde_json::from_value(change).unwrap();
+            assert_eq!(json!(change.for_earlier_release()), expect);
+        }
     }
 
     #[test]
@@ -143,9 +210,9 @@ mod tests {
             [("auto", ""), ("never", "vm-pinned"), ("Never", "vm-obstacle"), ("", "vm-obstacle")]
         {
             assert_eq!(obstacle(migrate).map(|one| one.code).unwrap_or_default(), code);
-            let valid = StoredPolicy::new(Ok(Policy::default()), Some(migrate));
+            let valid = StoredPolicy::new(Ok(Policy::default()), Some(migrate), None);
             assert_eq!(valid.problem.is_some(), code == "vm-obstacle");
-            let invalid = StoredPolicy::new(Err("priority".into()), Some(migrate));
+            let invalid = StoredPolicy::new(Err("priority".into()), Some(migrate), None);
             assert_eq!([valid.pinned, invalid.pinned], [migrate != "auto"; 2]);
         }
     }

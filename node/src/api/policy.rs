@@ -44,6 +44,9 @@ pub(crate) struct PolicyInfo {
     pub(crate) auto_converge: bool,
     pub(crate) post_copy: bool,
     pub(crate) stop_and_copy: bool,
+    /// An earlier release sends no value, and does not deduplicate.
+    #[serde(default)]
+    pub(crate) deduplicate: bool,
     /// What is invalid in the stored policy.
     pub(crate) problem: Option<String>,
 }

@@ -63,6 +63,10 @@ pub(super) struct PolicyArgs {
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     stop_and_copy: Option<bool>,
+    /// Whether pages that the destination already has from any VM are left out, and its own are cached there.
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    deduplicate: Option<bool>,
     /// Return attributes to their defaults; separate several with commas.
     #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
     reset: Vec<Reset>,
@@ -82,6 +86,7 @@ enum Reset {
     AutoConverge,
     PostCopy,
     StopAndCopy,
+    Deduplicate,
     All,
 }
 
@@ -94,7 +99,7 @@ impl PolicyArgs {
     /// The attributes to change. With `--reset all`, the other flags give the new policy.
     fn change(&self) -> Result<Map<String, Value>, Failure> {
         let migrate = self.migrate.as_deref().map(str::to_lowercase);
-        let attributes: [(Reset, &str, Value); 8] = [
+        let attributes: [(Reset, &str, Value); 9] = [
             (Reset::Priority, "priority", self.priority.into()),
             (Reset::Group, "group", self.group.clone().into()),
             (Reset::Migrate, "migrate", migrate.into()),
@@ -107,6 +112,7 @@ impl PolicyArgs {
             (Reset::AutoConverge, "auto_converge", self.auto_converge.into()),
             (Reset::PostCopy, "post_copy", self.post_copy.into()),
             (Reset::StopAndCopy, "stop_and_copy", self.stop_and_copy.into()),
+            (Reset::Deduplicate, "deduplicate", self.deduplicate.into()),
         ];
         let mut change = Map::new();
         for (attribute, key, value) in attributes {
@@ -165,6 +171,7 @@ fn render(policies: &[PolicyInfo]) -> String {
         "group",
         ">downtime",
         ">escalated",
+        "deduplicate",
         "~allows",
     ]);
     let time = |milliseconds| format_duration(Duration::from_millis(milliseconds));
@@ -183,6 +190,7 @@ fn render(policies: &[PolicyInfo]) -> String {
             one.group.as_deref().map_or("-".to_owned(), short),
             time(one.max_downtime_ms),
             time(one.max_downtime_escalated_ms),
+            if one.deduplicate { "yes" } else { "no" }.to_owned(),
             if remedies.is_empty() { "-".to_owned() } else { remedies.join(", ") },
         ]));
     }

@@ -46,13 +46,13 @@ fn any_host_shows_and_changes_a_policy() {
     let sketch = Sketch { destinations: 1, vms: vec![8, 8], policy: policies, ..Sketch::default() };
     run(sketch, async |world| {
         let flags = "--group <R&D> --max-downtime 500ms --max-downtime-escalated 2s \
-                     --auto-converge no --post-copy yes --migrate never";
+                     --auto-converge no --post-copy yes --migrate never --deduplicate no";
         let stored = shown(world, &format!("vm-1 {flags}"))?;
         let expect = json!([{
             "id": "5afe0000-0000-4000-8000-000000000001", "name": "vm-1", "host": "a1",
             "migrate": "never", "priority": 70, "group": "<R&D>", "max_downtime_ms": 500,
             "max_downtime_escalated_ms": 2000, "auto_converge": false, "post_copy": true,
-            "stop_and_copy": true, "problem": null,
+            "stop_and_copy": true, "deduplicate": false, "problem": null,
         }]);
         assert_eq!(stored, expect);
         let all = shown(world, "")?;
@@ -60,6 +60,10 @@ fn any_host_shows_and_changes_a_policy() {
         let reset = shown(world, "vm-1 vm-2 --reset priority,migrate")?;
         assert_eq!((&reset[0]["migrate"], &reset[0]["group"]), (&json!("auto"), &json!("<R&D>")));
         assert_eq!((&reset[0]["priority"], &reset[1]["priority"]), (&json!(50), &json!(50)));
+        assert_eq!(
+            (&reset[0]["deduplicate"], &reset[1]["deduplicate"]),
+            (&json!(false), &json!(true))
+        );
 
         let twin = define(world, "b1", "vm-2", 1, json!({ "migrate": "nevr", "x": 1 })).await?;
         for (words, says) in [
@@ -73,7 +77,12 @@ fn any_host_shows_and_changes_a_policy() {
             policy(world, words, 2, says)?;
         }
         assert_eq!(shown(world, "vm-1")?[0], reset[0], "a refused command changes nothing");
-        assert_eq!(shown(world, &twin)?[0]["migrate"], "never");
+        assert_eq!(shown(world, "vm-1 --deduplicate yes")?[0]["deduplicate"], true);
+        let invalid = shown(world, &twin)?;
+        assert_eq!(
+            (&invalid[0]["migrate"], &invalid[0]["deduplicate"]),
+            (&json!("never"), &json!(false))
+        );
         policy(world, &format!("{twin} --priority 1"), 1, "stored, but the policy is invalid")?;
 
         world.cluster_mut().kill_node("a1")?;

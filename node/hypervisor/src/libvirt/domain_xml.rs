@@ -6,7 +6,8 @@
 //! <metadata>
 //!   <lifeboat:policy xmlns:lifeboat="urn:lifeboat:domain:1" priority="90" group="web"
 //!                    max-downtime-ms="300" max-downtime-escalated-ms="5000"
-//!                    auto-converge="yes" post-copy="no" stop-and-copy="no" migrate="auto"/>
+//!                    auto-converge="yes" post-copy="no" stop-and-copy="no" migrate="auto"
+//!                    deduplicate="yes"/>
 //! </metadata>
 //! ```
 
@@ -182,6 +183,8 @@ pub(super) fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
             "accept-loss" => {}
             // Read with the obstacles, so that an error here does not unpin the VM.
             "migrate" => {}
+            // Read with the stored policy.
+            "deduplicate" => {}
             _ => return Err(format!("{name}: no such attribute")),
         }
     }

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     Copy, HypervisorError, HypervisorEvent, Policy, VmId,
-    policy::{PolicyChange, StoredPolicy},
+    policy::{DEDUPLICATE, PolicyChange, StoredPolicy},
     preflight::Finding,
 };
 
@@ -87,10 +87,14 @@ pub(super) fn pin(domain: &Domain) -> Result<Option<Finding>, Failure> {
 }
 
 fn stored(domain: &Domain) -> Result<StoredPolicy, Failure> {
-    let element = read(domain, sys::VIR_DOMAIN_AFFECT_CURRENT)?;
-    let element = element.as_deref().unwrap_or(EMPTY);
+    stored_in(read(domain, sys::VIR_DOMAIN_AFFECT_CURRENT)?.as_deref().unwrap_or(EMPTY))
+}
+
+fn stored_in(element: &str) -> Result<StoredPolicy, Failure> {
     let policy = parse(element).map_err(|problem| format!("{problem}, so the defaults apply"));
-    Ok(StoredPolicy::new(policy, obstacles::migrate(xml::parse(element)?.root_element())))
+    let document = xml::parse(element)?;
+    let root = document.root_element();
+    Ok(StoredPolicy::new(policy, obstacles::migrate(root), root.attribute(DEDUPLICATE)))
 }
 
 fn parse(element: &str) -> Result<Policy, String> {
@@ -191,6 +195,26 @@ mod tests {
         let expect = format!("<policy  {kept}  post-copy=\"yes\" priority=\"9\">{disk}</policy>");
         assert_eq!(after.unwrap(), expect);
         assert!(edit("<other/>", json!({ "priority": 9 })).is_err());
+    }
+
+    #[test]
+    fn an_opt_out_is_stored_read_and_removed() {
+        let before = "<policy priority='9'/>";
+        let opted_out = edit(before, json!({ "deduplicate": false })).unwrap();
+        assert_eq!(opted_out, "<policy priority='9' deduplicate=\"no\"/>");
+        let opted_in = edit(&opted_out, json!({ "deduplicate": true })).unwrap();
+        assert_eq!(opted_in, "<policy priority='9' />");
+        for (element, deduplicate, priority) in [
+            (before, true, 9),
+            (&opted_out, false, 9),
+            ("<policy priority='9' deduplicate='never'/>", false, 9),
+            ("<policy priority='9' dedup='no'/>", false, 50),
+            ("<policy xmlns:l='x' l:deduplicate='no'/>", false, 50),
+            ("<polcy deduplicate='yes'/>", false, 50),
+        ] {
+            let stored = stored_in(element).unwrap();
+            assert_eq!((stored.deduplicate, stored.policy.priority), (deduplicate, priority));
+        }
     }
 
     #[test]

@@ -136,10 +136,17 @@ async fn write(
     deadline: Instant,
 ) -> Vec<Result<PolicyInfo, String>> {
     let each = vms.iter().map(|vm| async move {
-        let stored = match vm.migrating {
+        let store = |change| checker.change_policy(host, vm.id, change, deadline);
+        let mut stored = match vm.migrating {
             true => Err(policies::migrating()),
-            false => checker.change_policy(host, vm.id, change.clone(), deadline).await,
+            false => store(change.clone()).await,
         };
+        // `--reset all` must keep working on a host of an earlier release.
+        if stored.as_ref().is_err_and(|why| Code::of(why) == Some(Code::VersionIncompatible))
+            && let Some(change) = change.for_earlier_release()
+        {
+            stored = store(change).await;
+        }
         vm.outcome(host, stored)
     });
     join_all(each).await
@@ -151,7 +158,7 @@ impl Target {
         host: &str,
         stored: Result<StoredPolicy, String>,
     ) -> Result<PolicyInfo, String> {
-        let StoredPolicy { policy, pinned, problem, .. } =
+        let StoredPolicy { policy, pinned, deduplicate, problem, .. } =
             stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;
         Ok(PolicyInfo {
             id: self.id.to_string(),
@@ -165,6 +172,7 @@ impl Target {
             auto_converge: policy.auto_converge,
             post_copy: policy.post_copy,
             stop_and_copy: policy.stop_and_copy,
+            deduplicate,
             problem: problem.as_deref().map(legible::name),
         })
     }

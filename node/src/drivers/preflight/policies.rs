@@ -71,7 +71,9 @@ impl Policies {
         info!(%vm, change = %serde_json::json!(change), "policy changed");
         let deadline = Instant::now() + RELEASED_WITHIN;
         while let Some(attempt) = self.attempt(vm).await? {
-            if is_applied(&stored, &attempt.policy) {
+            // `deduplicate` is read when the migration starts, which may have been just before the change.
+            let is_too_late = attempt.is_migrating && change.forbids_deduplication();
+            if is_applied(&stored, &attempt.policy) && !is_too_late {
                 break;
             }
             if attempt.is_migrating || Instant::now() >= deadline {
