@@ -6,6 +6,7 @@
 
 pub(crate) mod address;
 mod check;
+mod deduplication;
 mod document;
 mod file;
 mod init;
@@ -30,6 +31,7 @@ use crate::logging::{LogLevel, LogTarget};
 use crate::units::{ByteSize, PerMille, Rate};
 
 pub(crate) use check::values::LONGEST_RUN_DIR;
+pub(crate) use deduplication::CacheSize;
 pub use document::Problem;
 pub(crate) use init::init_at;
 pub use init::{InitError, InitOptions, Initialised, init};

@@ -1,5 +1,6 @@
 //! The configuration file as it was written: known keys, any values.
 
+use super::CacheSize;
 use super::document::{Entry, Problems, Section};
 use super::services::RawServices;
 use super::storage::RawStorage;
@@ -93,6 +94,8 @@ impl RawConfig {
             nodes: read_all(top.tables("node", problems), problems, RawNode::read),
             links: read_all(top.tables("link", problems), problems, RawLink::read),
         };
+        // Only checked here: the cache reads the file itself.
+        CacheSize::read(&mut top, problems);
         top.finish(problems);
         raw
     }

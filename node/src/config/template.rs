@@ -57,6 +57,7 @@ pub(super) fn render(
     let preset = presets.iter().find(|(_, timing)| *timing == shared.timing);
     let (preset, comment) = preset.map_or(("wan", ""), |(name, _)| (name, "# "));
     let Timing { heartbeat, dead_after, lease } = shared.timing;
+    let deduplication = super::deduplication::EXAMPLE;
     let services = super::services::EXAMPLE;
     let [heartbeat, dead_after, lease] =
         [heartbeat, dead_after, lease].map(humantime::format_duration);
@@ -115,6 +116,7 @@ runtime = "unknown"
 # Memory kept free of incoming VMs.
 memory_reserve = "1GiB"
 
+{deduplication}
 {services}
 [timing]
 # lan: fast networks, few hosts. wan: sites apart. slow: long or lossy links, or over 50 hosts.

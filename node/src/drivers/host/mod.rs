@@ -3,5 +3,6 @@
 pub mod figures;
 pub(super) mod memory_of_others;
 pub(crate) mod nut;
+pub(crate) mod page_cache;
 pub(crate) mod power;
 pub(crate) mod ups;

@@ -26,12 +26,12 @@ use lifeboat_protocol::{
 };
 use tokio::{
     sync::mpsc::UnboundedSender,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::{cleanup::Ticket, convert, queues::Queues};
-use crate::drivers::carrier::CarrierLink;
+use crate::drivers::{carrier::CarrierLink, host::page_cache::CacheLink};
 
 /// How long a destination may take until the memory of a guest flows that is to go ahead of it.
 const FLOWS_WITHIN: Duration = Duration::from_secs(30);
@@ -39,6 +39,8 @@ const FLOWS_WITHIN: Duration = Duration::from_secs(30);
 const FLOWS_POLL: Duration = Duration::from_millis(50);
 /// Pause before a failed clean-up is tried again.
 const CLEANUP_RETRY: Duration = Duration::from_secs(10);
+/// How long a migration waits for its VM's policy before it starts without deduplication.
+const POLICY_WITHIN: Duration = Duration::from_secs(2);
 
 /// Where a node can be reached, and by which key it is known.
 #[derive(Debug, Clone, Default)]
@@ -74,6 +76,7 @@ pub(crate) enum Task {
 pub(super) struct Means {
     pub(super) hypervisor: Arc<dyn Hypervisor>,
     pub(super) carrier: CarrierLink,
+    pub(super) page_cache: CacheLink,
     pub(super) moves_dir: PathBuf,
     pub(super) copy_storage: bool,
     pub(super) direct: bool,
@@ -270,7 +273,33 @@ impl Means {
             shut_off: vm.state == RunState::ShutOff,
             direct: direct.map(|address| Direct { host: in_uri(address), rate }),
         };
+        self.deduplicate(id).await;
         self.hypervisor.begin(order).await.map_err(|error| error.to_string())
+    }
+
+    /// Turns deduplication on if the configuration and the VM's policy allow it. This cannot be done when the move is
+    /// opened, because the policy of a reserved VM may still change.
+    async fn deduplicate(&self, id: MoveId) {
+        if self.page_cache.is_off() {
+            return;
+        }
+        let vm = convert::hypervisor_id(id.vm);
+        let stored = match timeout(POLICY_WITHIN, self.hypervisor.policies(&[vm])).await {
+            Ok(Ok(mut policies)) => policies.remove(&vm).ok_or("the VM is not here".to_owned()),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err(format!("no answer within {} s", POLICY_WITHIN.as_secs())),
+        };
+        match stored {
+            Ok(stored) if stored.deduplicate => {
+                let order = async { self.carrier.client()?.deduplicate(&id.to_string()).await };
+                // A carrier of an earlier release refuses. One that is lost fails the migration by itself.
+                if let Err(error) = order.await {
+                    debug!(%vm, %error, "not deduplicated");
+                }
+            }
+            Ok(stored) => info!(%vm, problem = stored.problem, "not deduplicated, by its policy"),
+            Err(error) => warn!(%vm, error, "not deduplicated: its policy cannot be read"),
+        }
     }
 
     async fn prepare(
@@ -348,6 +377,8 @@ impl Means {
         from: Endpoint,
         channels: Vec<Channel>,
     ) -> Result<(), String> {
+        // The first arrival needs a cache, and any arrival may need the cache's memory.
+        self.page_cache.apply().await;
         let channels = self.carried(channels);
         if channels.is_empty() {
             return Ok(());

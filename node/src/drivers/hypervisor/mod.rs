@@ -15,7 +15,7 @@ use lifeboat_hypervisor::{Hypervisor, HypervisorEvent};
 use lifeboat_protocol::{Incarnation, Input, Node, VmId};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::carrier::CarrierLink;
+use super::{carrier::CarrierLink, host::page_cache::PageCache};
 use crate::config::Config;
 pub(crate) use act::{Endpoint, Task};
 use act::{Means, actor};
@@ -29,6 +29,7 @@ pub(crate) struct HypervisorDriver {
     hypervisor: Arc<dyn Hypervisor>,
     queues: Queues<Task>,
     cleanups: Cleanups,
+    page_cache: PageCache,
     config: tokio::sync::watch::Sender<Arc<Config>>,
     progress_wanted: UnboundedSender<Asked>,
 }
@@ -48,22 +49,30 @@ impl HypervisorDriver {
         let (sender, events) = unbounded_channel();
         let watched = Arc::clone(&hypervisor);
         let (configure, configs) = tokio::sync::watch::channel(Arc::clone(config));
-        tokio::spawn(watch::inventory(watched, configs, inputs.clone(), sender));
+        let page_cache = PageCache::start(configs.clone(), carrier.clone());
+        tokio::spawn(watch::inventory(watched, configs, page_cache.link(), inputs.clone(), sender));
         let queues = actor(Means {
             hypervisor: Arc::clone(&hypervisor),
             carrier,
+            page_cache: page_cache.link(),
             moves_dir: config.moves_dir(),
             copy_storage: config.hypervisor.copy_storage,
             direct: config.hypervisor.direct,
             inputs,
         });
         let cleanups = Cleanups::default();
-        (Self { hypervisor, queues, cleanups, config: configure, progress_wanted }, events)
+        let config = configure;
+        (Self { hypervisor, queues, cleanups, page_cache, config, progress_wanted }, events)
     }
 
-    /// Applies a changed `[host]` section and member list to the next sample.
+    /// Applies a changed `[host]` section and member list to the next sample, and `[deduplication]` at once.
     pub(crate) fn reconfigure(&self, config: &Arc<Config>) {
         self.config.send_replace(Arc::clone(config));
+    }
+
+    /// The carrier's page cache, which shares the host's memory with the VMs.
+    pub(crate) fn page_cache(&mut self) -> &mut PageCache {
+        &mut self.page_cache
     }
 
     /// Whether an incoming VM may write to disks that its source can write to as well.

@@ -10,7 +10,9 @@ use tracing::warn;
 use super::convert;
 use crate::{
     config::{Config, HypervisorKind},
-    drivers::host::{figures::HostFigures, memory_of_others::memory_of_others},
+    drivers::host::{
+        figures::HostFigures, memory_of_others::memory_of_others, page_cache::CacheLink,
+    },
 };
 
 /// How often everything is looked at although nothing was reported.
@@ -19,9 +21,12 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 const GATHER: Duration = Duration::from_millis(60);
 
 /// Reads the hypervisor's list after every event and now and then, for ever.
+///
+/// The samples count the page cache as free memory; the event loop charges for it.
 pub(super) async fn inventory(
     hypervisor: Arc<dyn Hypervisor>,
     configs: watch::Receiver<Arc<Config>>,
+    page_cache: CacheLink,
     inputs: UnboundedSender<Input>,
     own_events: UnboundedSender<HypervisorEvent>,
 ) {
@@ -29,13 +34,15 @@ pub(super) async fn inventory(
     let mut config = Arc::clone(&configs.borrow());
     let mut figures = host_figures(&config);
     let mut without_effect = WithoutEffect::default();
+    page_cache.adopt(&config.carrier_socket()).await;
     loop {
         let newest = Arc::clone(&configs.borrow());
         if !Arc::ptr_eq(&newest, &config) {
             (figures, config) = (host_figures(&newest), newest);
         }
         let mut told =
-            look(&*hypervisor, &config, &mut figures, &mut without_effect, &inputs).await;
+            look(&*hypervisor, &config, &page_cache, &mut figures, &mut without_effect, &inputs)
+                .await;
         let pause = tokio::time::sleep(LOOK_EVERY);
         tokio::pin!(pause);
         loop {
@@ -67,6 +74,7 @@ fn host_figures(config: &Config) -> HostFigures {
 async fn look(
     hypervisor: &dyn Hypervisor,
     config: &Config,
+    page_cache: &CacheLink,
     figures: &mut HostFigures,
     without_effect: &mut WithoutEffect,
     inputs: &UnboundedSender<Input>,
@@ -82,13 +90,14 @@ async fn look(
         Err(error) => return inputs.send(Input::HypervisorDown(error.to_string())).is_ok(),
     };
     let figures = figures.sample();
+    let cache_bytes = page_cache.held_bytes();
     // What the embedded hypervisor has to give is set apart from its host's memory.
     let others = match config.hypervisor.kind {
         HypervisorKind::Libvirt { .. } => {
             let (total, available) = (figures.memory_total.0, figures.memory_available.0);
             // It reads a file of every process.
             let others = tokio::task::spawn_blocking(move || memory_of_others(total, available));
-            others.await.unwrap_or(0)
+            others.await.unwrap_or(0).saturating_sub(cache_bytes)
         }
         HypervisorKind::Embedded { .. } => 0,
     };
