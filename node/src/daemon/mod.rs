@@ -217,6 +217,7 @@ impl Daemon {
             let emptied_for = self.node.emptied_for(now);
             sample.runtime_left_ms =
                 self.services.runtime_left_ms(now, emptied_for, sample.runtime_left_ms);
+            self.hypervisor.page_cache().charge(&self.node, now, sample);
         }
         // Definitions hold passwords.
         let is_secret = matches!(input, Input::Departure(_, DepartureEvent::Definition(_)));
@@ -227,6 +228,7 @@ impl Daemon {
     }
 
     fn drain(&mut self) {
+        self.hypervisor.page_cache().follow(&self.node);
         while let Some(output) = self.node.poll_output() {
             self.perform(output);
         }

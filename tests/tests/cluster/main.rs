@@ -23,6 +23,7 @@ mod membership;
 mod never_converges;
 mod no_room;
 mod other_version;
+mod page_cache;
 mod paused_and_shut_off;
 mod policy;
 mod port_taken;
