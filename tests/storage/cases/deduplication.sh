@@ -1,0 +1,26 @@
+#!/bin/bash
+# Four VMs on two hosts have the same 32 MiB on their disks. It crosses the link once, and again for the VM that opted out.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1,a2 B=b1
+image a1 "$IMAGES/first.raw" 64M 32
+common=$(host_path a1 "$IMAGES/first.raw")
+clone() { qemu-img convert -f raw -O "${2##*.}" "$common" "$(host_path "$1" "$IMAGES/$2")"; }
+clone a1 private.qcow2
+clone a2 running.qcow2
+clone a2 off.qcow2
+boot a1 first --disk "$IMAGES/first.raw,format=raw"
+boot a1 private --disk "$IMAGES/private.qcow2"
+boot a2 running --disk "$IMAGES/running.qcow2"
+define a2 off --disk "$IMAGES/off.qcow2"
+configure 100
+start_lifeboat
+lifeboat policy first --priority 100
+lifeboat policy private --deduplicate no
+remember a1
+remember a2
+evacuate_all
+lifeboat report
+echo "sent $(sent_mib) MiB"
+expect_below "MiB sent for four disks of 32" "$(sent_mib)" 85
+expect_below "MiB of the two disks that must be sent" 64 "$(sent_mib)"
+expect_arrived b1 first private running off
