@@ -1,0 +1,32 @@
+# shellcheck shell=bash
+# Certificates for `virsh migrate --tls`.
+
+# One key pair serves every host, as server and as client.
+enable_tls() {
+    local host pki=$WORK/pki
+    mkdir "$pki"
+    certify "$pki/ca" --generate-self-signed <<<$'cn = lab\nca\ncert_signing_key'
+    {
+        printf '%s\n' 'cn = host' tls_www_server tls_www_client signing_key
+        for host in "${HOSTS[@]}"; do printf 'dns_name = %s\nip_address = %s\n' "$host" "$(address "$host")"; done
+    } | certify "$pki/server" --generate-certificate \
+        --load-ca-certificate "$pki/ca-cert.pem" --load-ca-privkey "$pki/ca-key.pem"
+    cp "$pki"/{server,client}-cert.pem
+    cp "$pki"/{server,client}-key.pem
+    chown -R libvirt-qemu "$pki"
+    for host in "${HOSTS[@]}"; do
+        echo "migrate_tls_x509_cert_dir = \"$pki\"" >>"$(host_path "$host" /etc/libvirt/qemu.conf)"
+        lab libvirtd "$host" stop
+        eventually test -e "$(host_path "$host" /spawn/libvirtd.exit)"
+        lab libvirtd "$host" start
+    done
+}
+
+# Reads a certtool template, and writes PREFIX-key.pem and PREFIX-cert.pem.
+certify() { # PREFIX OPTION...
+    cat >"$1.template"
+    {
+        certtool --generate-privkey --key-type ecdsa --outfile "$1-key.pem" &&
+            certtool "${@:2}" --load-privkey "$1-key.pem" --template "$1.template" --outfile "$1-cert.pem"
+    } >"$1.log" 2>&1 || fail "certtool failed: $(<"$1.log")"
+}
