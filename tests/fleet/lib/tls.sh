@@ -7,7 +7,7 @@ enable_tls() {
     mkdir "$pki"
     certify "$pki/ca" --generate-self-signed <<<$'cn = lab\nca\ncert_signing_key'
     {
-        printf '%s\n' 'cn = host' tls_www_server tls_www_client signing_key
+        printf '%s\n' 'cn = host' tls_www_server tls_www_client signing_key encryption_key
         for host in "${HOSTS[@]}"; do printf 'dns_name = %s\nip_address = %s\n' "$host" "$(address "$host")"; done
     } | certify "$pki/server" --generate-certificate \
         --load-ca-certificate "$pki/ca-cert.pem" --load-ca-privkey "$pki/ca-key.pem"
@@ -26,7 +26,7 @@ enable_tls() {
 certify() { # PREFIX OPTION...
     cat >"$1.template"
     {
-        certtool --generate-privkey --key-type ecdsa --outfile "$1-key.pem" &&
+        certtool --generate-privkey --key-type rsa --bits 2048 --outfile "$1-key.pem" &&
             certtool "${@:2}" --load-privkey "$1-key.pem" --template "$1.template" --outfile "$1-cert.pem"
     } >"$1.log" 2>&1 || fail "certtool failed: $(<"$1.log")"
 }
