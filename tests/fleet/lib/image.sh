@@ -32,6 +32,7 @@ configure_services() { # ROOT
     echo 'local all all trust' >"$root/etc/postgresql/17/main/pg_hba.conf"
     echo 'server { listen 80; root /srv/www; }' >"$root/etc/nginx/sites-available/default"
     install "$FLEET/guest/workload" "$root/usr/local/bin"
+    gcc -O2 -o "$root/usr/local/bin/heartbeat" "$FLEET/guest/heartbeat.c"
     cat >"$units/workload.service" <<UNIT
 [Unit]
 After=postgresql.service nginx.service
