@@ -65,6 +65,7 @@ impl Squeezer {
             Compress::Auto => Form::Block,
         };
         if form == Form::Raw {
+            self.speed.skip(block.len());
             self.learn_ratio(1, 1);
         }
         form

@@ -216,7 +216,7 @@ impl Sender<'_> {
         }
         let pages = if self.offers_pages() { &found.pages[..] } else { &[] };
         let began = Instant::now();
-        let Some(offer) = self.backlog.push(bytes, pages) else { return };
+        let Some(offer) = self.backlog.push(bytes, pages) else { return self.hashing.skip(length) };
         self.hashing.learn(pages.len() * PAGE, began.elapsed());
         let mut core = self.mv.core();
         if let Some(substream) = core.substreams.get_mut(&self.number) {
