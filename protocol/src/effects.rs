@@ -7,6 +7,7 @@ use crate::{
     journal::{Change, Key, Value, change},
     message::{Direct, Message},
     output::{Notice, NoticeKind, Output},
+    savings::Measured,
     vm::Outcome,
     wire,
 };
@@ -40,6 +41,8 @@ pub(crate) enum Event {
     Arrived(MoveId),
     /// A migration from this host is complete.
     Completed(EvacuationId, Outcome),
+    /// What it saved.
+    Measured(EvacuationId, VmId, Measured),
     /// A start that waits for the journal must not happen.
     Withdraw(MoveId),
 }

@@ -24,6 +24,8 @@ pub(crate) struct Host {
     local: Local,
     sample: HostSample,
     vms: Map<VmId, Vm>,
+    /// Upper bounds of the guests' memory that is not zero, in bytes.
+    touched: Map<VmId, u64>,
     hypervisor_down: Option<String>,
     journal_failed: Option<String>,
     carrier_failed: Option<String>,
@@ -36,6 +38,7 @@ impl Host {
             local: local.clone(),
             sample: HostSample::default(),
             vms: Map::new(),
+            touched: Map::new(),
             hypervisor_down: Some(NOT_ANSWERED_YET.into()),
             journal_failed: None,
             carrier_failed: None,
@@ -49,6 +52,10 @@ impl Host {
 
     pub(crate) fn vms(&self) -> &Map<VmId, Vm> {
         &self.vms
+    }
+
+    pub(crate) fn touched(&self, vm: VmId) -> Option<u64> {
+        self.touched.get(&vm).copied()
     }
 
     /// Why the hypervisor does not answer, if so.
@@ -78,6 +85,20 @@ impl Host {
     pub(crate) fn set_vms(&mut self, vms: Map<VmId, Vm>) -> bool {
         let was_down = self.hypervisor_down.take().is_some();
         mem::replace(&mut self.vms, vms) != self.vms || was_down
+    }
+
+    /// Stores the guests' touched memory, except for the VMs that `keep` their figure. Each change sends the inventory
+    /// again, so figures are rounded up by at most a sixteenth, and fall only by a quarter or more.
+    pub(crate) fn set_touched(&mut self, new: Map<VmId, u64>, keeps: impl Fn(VmId) -> bool) {
+        self.touched.retain(|vm, _| keeps(*vm) || new.contains_key(vm));
+        for (vm, bytes) in new.into_iter().filter(|(vm, _)| !keeps(*vm)) {
+            let step = 1 << (bytes / 16).max(1).ilog2();
+            let rounded = bytes.div_ceil(step).saturating_mul(step);
+            let known = self.touched.entry(vm).or_insert(rounded);
+            if !(*known / 4 * 3..=*known).contains(&bytes) {
+                *known = rounded;
+            }
+        }
     }
 
     /// Removes a VM that has left, ahead of the hypervisor's next list.

@@ -57,6 +57,7 @@ pub mod planted;
 pub mod preflight;
 mod report;
 mod requests;
+pub mod savings;
 mod scheduler;
 pub mod selection;
 pub mod sorted;

@@ -5,6 +5,7 @@
 //! writer, or asks for something that is safe to ask twice.
 
 pub(crate) mod grants;
+pub(crate) mod packed;
 mod told;
 
 use alloc::{string::String, vec::Vec};
@@ -100,7 +101,8 @@ pub struct Heartbeat {
     pub number: u64,
     /// The speaker stops on purpose after this.
     pub leaving: bool,
-    /// What it last heard of the others. Echoes of node 0 describe its configuration instead.
+    /// What it last heard of the others. Echoes of node 0 describe its configuration instead, and those of node 1 its
+    /// running migrations.
     pub echoes: Vec<Echo>,
     /// Its host.
     pub host: HostReport,
@@ -362,7 +364,8 @@ pub struct Inventory {
     pub parts: u16,
     /// The VMs of this part.
     pub vms: Vec<InventoryVm>,
-    /// Moves completed for the evacuations that are not over yet.
+    /// Moves completed for the evacuations that are not over yet. Entries without host names are
+    /// [supplements](crate::savings).
     pub outcomes: Vec<(EvacuationId, Outcome)>,
 }
 

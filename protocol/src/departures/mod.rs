@@ -15,6 +15,7 @@
 
 mod disks;
 mod foresee;
+mod meter;
 pub(crate) mod patience;
 mod pause_limit;
 mod post_copy;
@@ -26,9 +27,9 @@ mod waits;
 use alloc::string::String;
 use core::time::Duration;
 
-use self::patience::Patience;
 pub(crate) use self::post_copy::Remedy;
 pub use self::stall::DESTINATION_STARTS_WITHIN;
+use self::{meter::Meter, patience::Patience};
 use crate::{
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
     journal::{Decided, DepartureRecord},
@@ -145,6 +146,7 @@ pub struct Departure {
     pub(crate) heard_at: Instant,
     /// What compression has kept off the wire.
     pub(crate) bytes_saved: u64,
+    pub(crate) meter: Meter,
     /// Its part of its host's share, against those of the others; zero before that was first said.
     pub weight: u16,
     pub(crate) escalated: u8,
@@ -159,7 +161,7 @@ pub struct Departure {
     /// Bytes that the guest is likely to have rewritten in this pass, where the hypervisor does not count
     /// them.
     pub(crate) rewritten: u64,
-    /// What flowed between the last two words of its progress, bytes per second; zero while unknown.
+    /// What the hypervisor sent between the last two words of its progress, bytes per second; zero while unknown.
     pub(crate) rate: BytesPerSec,
     /// When the last word of its progress came.
     pub(crate) progressed_at: Instant,
@@ -357,6 +359,7 @@ impl Departure {
         if progress.pass != self.progress.pass {
             self.pass_began = now;
         }
+        self.meter.progressed(&self.progress, &progress);
         self.carried(now, progress.wire);
         let (before, since) = (self.progress.sent, now.since(self.progressed_at));
         // What the carriers say to each other is no progress: the hypervisor's own count is.

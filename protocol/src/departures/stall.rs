@@ -78,11 +78,12 @@ impl Departure {
         }
         // What its host had to spare before it flowed says nothing of it.
         let since = self.flows_since.zip(spares_since).map(|(flows, spares)| flows.max(spares));
+        let twice = BytesPerSec(self.wire_rate().0.saturating_mul(2));
         let slow = since.is_some_and(|since| now.since(since) >= SLOW_FOR)
-            && (self.limit.is_some() || self.rate.0.saturating_mul(2) < granted.0);
+            && (self.limit.is_some() || twice < granted);
         self.limit = match () {
             () if self.stands_still(now) => Some(SHOWS_LIFE),
-            () if slow => Some(BytesPerSec(self.rate.0.saturating_mul(2)).max(SHOWS_LIFE)),
+            () if slow => Some(twice.max(SHOWS_LIFE)),
             () => None,
         };
     }

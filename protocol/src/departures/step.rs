@@ -427,6 +427,7 @@ impl Departure {
             renewed_at: now,
             heard_at: now,
             bytes_saved: 0,
+            meter: Default::default(),
             weight: 0,
             escalated: 0,
             patience: Patience::default(),

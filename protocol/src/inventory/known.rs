@@ -6,6 +6,7 @@ use crate::{
     arrivals::memory_needed,
     ids::{Incarnation, VmId},
     message::{Inventory, InventoryVm, VmState},
+    savings::Supplement,
     sorted::{Map, Set},
     time::Instant,
     vm::RunState,
@@ -34,6 +35,8 @@ pub struct KnownInventory {
     pub(crate) largest: u64,
     /// Memory of all of them, bytes.
     pub(crate) memory: u64,
+    /// Upper bounds of their memory that is not zero, in bytes, where that is less than all.
+    pub(crate) touched: Map<VmId, u64>,
     /// VMs that have arrived here from that host, and when. An inventory written earlier may still be on its way.
     pub(super) departed: Map<VmId, Instant>,
 }
@@ -63,6 +66,12 @@ impl KnownInventory {
         self.live = self.vms().filter(is_live).map(|one| one.vm.id).collect();
         self.largest = self.vms().map(|one| memory_needed(&one.vm)).max().unwrap_or(0);
         self.memory = self.vms().map(|one| one.vm.memory).fold(0, u64::saturating_add);
+        let outcomes = self.complete.iter().flat_map(|part| &part.outcomes);
+        let touched = outcomes.filter_map(|(id, one)| match Supplement::from_outcome(*id, one)? {
+            Supplement::Touched(vm, bytes) => Some((vm, bytes)),
+            Supplement::Measured(..) => None,
+        });
+        self.touched = touched.collect();
         self.told_at = as_of;
     }
 

@@ -48,6 +48,7 @@ use crate::{
     planted::Bug,
     preflight::Eligibility,
     requests::Requests,
+    savings::Savings,
     sorted::Map,
     time::Instant,
     tuning::{Constant, Name},
@@ -203,6 +204,12 @@ impl Migrations<'_, &mut State> {
                 self.state.setup = Some(self.state.setup.map_or(setup, mean));
             }
             self.departure_ended(now, id.vm, ended, fx);
+        }
+    }
+
+    pub(crate) fn count_savings(&mut self, id: MoveId, savings: Savings) {
+        if let Some(departure) = self.state.departures.by_id(id) {
+            departure.meter.count(savings);
         }
     }
 

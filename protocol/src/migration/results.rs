@@ -12,6 +12,7 @@ use crate::{
     ids::{EvacuationId, NodeId, VmId},
     journal::{Decided, Key, Value},
     output::NoticeKind,
+    savings::{self, Measured},
     sorted::Map,
     texts::{Blocker, Cause, NextStep, Transfer},
     time::{Instant, milliseconds, nanoseconds},
@@ -139,6 +140,12 @@ impl Migrations<'_, &mut State> {
                     fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
                 }
                 fx.emit(Event::Completed(departure.evacuation, outcome));
+                let (touched, savings) = (self.host.touched(vm), departure.meter.savings());
+                if touched.is_some() || savings.is_some() {
+                    let content = savings::content(&departure.vm, touched);
+                    let measured = Measured { start_ms: departure.start_ms, content, savings };
+                    fx.emit(Event::Measured(departure.evacuation, vm, measured));
+                }
                 fx.urgent();
             }
             Ended::Failed(reason) => self.departure_failed(now, vm, reason, fx),

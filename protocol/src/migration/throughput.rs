@@ -55,7 +55,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             most.0 > 0 && rate >= most.permille(tuning.of(EXHAUSTED_PERMILLE))
         };
         let gains_speed = |one: &Departure| one.gains_speed(now, tuning, round_trip);
-        let slowed = |one: &Departure| one.rate.0 > 0 && !is_all_of(one.rate, reach);
+        let slowed = |one: &Departure| one.rate.0 > 0 && !is_all_of(one.wire_rate(), reach);
         let excused =
             moving().any(gains_speed) && !moving().any(|one| !gains_speed(one) && slowed(one));
         let exhausted = self.most_sent(now, link).is_some_and(|most| is_all_of(sample.sent, most));

@@ -11,6 +11,7 @@ mod inputs;
 mod messages;
 mod pace;
 mod reconfigure;
+mod savings;
 mod steering;
 mod step;
 mod wiring;

@@ -155,6 +155,9 @@ impl Node {
                 Event::Completed(evacuation, outcome) => {
                     self.requests.completed(evacuation, outcome)
                 }
+                Event::Measured(evacuation, vm, measured) => {
+                    self.requests.store_measured(evacuation, vm, measured, fx)
+                }
                 Event::Withdraw(id) => self.outbox.withdraw(id),
             }
         }

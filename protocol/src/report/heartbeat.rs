@@ -19,6 +19,7 @@ use crate::{
     ids::{LinkId, NodeId, SiteId},
     message::{Addressed, Echo, Heartbeat, LinkReport, Message, QueueReport},
     output::Output,
+    savings::Transfer,
     time::{Instant, milliseconds},
     tokens::Acceptance,
     wire,
@@ -223,11 +224,13 @@ impl Report<'_> {
     pub(crate) fn status(&self, now: Instant, round: u64) -> Heartbeat {
         let mut tables = self.bandwidth.tables();
         tables.iter_mut().for_each(|table| table.entries.clear());
+        let mut echoes = self.cluster.extension(now, self.bandwidth.is_issuer(), false);
+        echoes.extend(Transfer::to_echoes(&self.transfers_of(self.local.me)));
         Heartbeat {
             incarnation: self.local.incarnation,
             number: round,
             leaving: self.bandwidth.has_left,
-            echoes: self.cluster.extension(now, self.bandwidth.is_issuer(), false),
+            echoes,
             host: self.migration.host_report(),
             arriving: self.migration.arrivals().vms(),
             links: self.migration.link_reports(now),

@@ -8,6 +8,7 @@ use crate::{
     ids::{EvacuationId, NodeId},
     inventory::known::KnownInventory,
     message::{InventoryVm, VmState},
+    savings::Supplement,
     time::Instant,
     vm::{Outcome, Vm},
 };
@@ -139,6 +140,7 @@ impl Report<'_> {
     }
 
     /// The outcomes of migrations from this host, and of those to it whose source is unreachable or has restarted.
+    /// The supplements are among them.
     pub(crate) fn outcomes_to_publish(&self, now: Instant) -> Vec<(EvacuationId, Outcome)> {
         let own = self.local.directory.name(self.local.me);
         let tells_it = |name: &str, ended_at: Instant| {
@@ -151,6 +153,17 @@ impl Report<'_> {
                 one.from == own || one.to == own && !tells_it(&one.from, ended_at)
             })
         });
-        told.map(|((evacuation, _), one)| (*evacuation, one.clone())).collect()
+        let mut all = Vec::new();
+        for (&(evacuation, vm), one) in told {
+            // An outcome must not overtake its figures.
+            let measured = self.requests.measured(evacuation, vm);
+            all.extend(measured.map(|it| Supplement::Measured(evacuation, vm, it).to_outcome()));
+            all.push((evacuation, one.clone()));
+        }
+        all.extend(self.host.vms().values().filter_map(|vm| {
+            let touched = self.host.touched(vm.id).filter(|touched| *touched < vm.memory)?;
+            Some(Supplement::Touched(vm.id, touched).to_outcome())
+        }));
+        all
     }
 }

@@ -8,7 +8,9 @@ mod partial;
 pub(crate) mod plan;
 pub(crate) mod progress;
 pub(crate) mod publisher;
+mod ratio;
 pub(crate) mod views;
+mod volumes;
 
 use crate::{
     bandwidth::Bandwidth, cluster::Cluster, host::Host, inventory::Inventories, local::Local,

@@ -1,12 +1,13 @@
 //! What would happen: the order of all VMs, and when each would start and end.
 //!
 //! The order and the destinations are those that the real schedule would choose from this node's data. They are
-//! simulated one VM at a time at the estimated capacity. Every blocked VM is listed with all its reasons.
+//! simulated one VM at a time at the estimated capacity, with the bytes that each is expected to put on the wire.
+//! Every blocked VM is listed with all its reasons.
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::time::Duration;
 
-use super::Report;
+use super::{Report, volumes::Volume};
 use crate::{
     arrivals::{memory_needed, too_little},
     ids::{EvacuationId, GroupId, LinkId, NodeId, SiteId, VmId},
@@ -17,7 +18,7 @@ use crate::{
     preflight::{Bookings, Verdict, Verdicts},
     scheduler::{blockers::Refusals, packing::places},
     selection::Selection,
-    sorted::Map,
+    sorted::{Map, Set},
     texts::{Blocker, Status, list},
     time::{Instant, milliseconds},
     units::BytesPerSec,
@@ -87,7 +88,7 @@ pub struct Plan {
     pub guessed: Vec<(String, BytesPerSec)>,
     /// Milliseconds until the last one has left.
     pub total_ms: u64,
-    /// Bytes that must cross.
+    /// Bytes that are expected to cross.
     pub bytes: u64,
 }
 
@@ -231,6 +232,7 @@ impl Report<'_> {
             terms.from_sites.contains(&site) || terms.from_hosts.contains(&node)
         };
         let mut listed: BTreeMap<VmId, Vec<Candidate>> = BTreeMap::new();
+        let (mut sources, mut under_way) = (Vec::new(), Set::new());
         for (source, entry) in self.local.directory.nodes() {
             if !covers(source, entry.site) {
                 continue;
@@ -239,6 +241,9 @@ impl Report<'_> {
                 plan.silent.push(entry.name.clone());
                 continue;
             }
+            sources.push(source);
+            let covering = self.requests.evacuations().covering(source, entry.site);
+            under_way.extend(covering.map(|known| known.record.id));
             let host = match self.cluster.observed().peer(source) {
                 Some(peer) if source != self.local.me => peer.heartbeat.host,
                 _ => self.migration.host_report(),
@@ -300,9 +305,12 @@ impl Report<'_> {
                 }
             }
         }
+        let going = candidates.iter().filter(|one| one.link.is_some());
+        let going: Vec<_> = going.map(|it| (it.source, &it.one)).collect();
+        let volumes = self.volumes(&sources, &under_way, &going);
         let within_sites = terms.to.iter().map(|site| self.local.directory.site_link(*site));
         for link in self.local.directory.links().map(|(link, _)| link).chain(within_sites) {
-            self.walk(now, link, terms, &candidates, &mut plan);
+            self.walk(now, link, terms, &candidates, &volumes, &mut plan);
         }
         plan.vms.sort_by_key(|planned| (planned.start_ms, planned.finish_ms, planned.vm.id));
         for candidate in candidates.iter().filter(|candidate| candidate.link.is_none()) {
@@ -543,6 +551,7 @@ impl Report<'_> {
         link: LinkId,
         terms: &Terms,
         candidates: &[Candidate],
+        volumes: &Map<VmId, Volume>,
         plan: &mut Plan,
     ) {
         let usable = self.bandwidth.usable(link);
@@ -598,15 +607,19 @@ impl Report<'_> {
         let tuning = self.local.config.tuning();
         let is_guess = self.bandwidth.capacities().get(&link).is_none_or(|one| one.is_guess());
         let mut ends = Ends::default();
-        for contender in common_order(tuning, usable, remaining, heads.collect(), usize::MAX) {
+        let order = common_order(tuning, usable, remaining, heads.collect(), usize::MAX);
+        for mut contender in order {
             let Some(candidate) = candidates.iter().find(|one| one.one.vm.id == contender.vm.vm)
             else {
                 continue;
             };
             let vm = &candidate.one.vm;
+            // The schedule orders VMs by their full sizes, but they take the time of their wire bytes.
+            let volume = volumes[&vm.id];
+            contender.vm.bytes = volume.wire;
             let head = &contender.vm;
             let rate = contender.alone_at(usable);
-            let copy = precopy_time(head.bytes, rate.0, head.dirty_rate);
+            let copy = precopy_time(head.bytes, rate.0, head.dirty_rate).max(volume.at_least);
             // Set-up overlaps with the one before; the switchover costs two round trips.
             let pause = Pause::of(tuning, vm, rate, round_trip);
             let (start, end) = ends.add(&contender, usable, copy);

@@ -14,6 +14,7 @@ use crate::{
     inventory::known::is_certain,
     membership::Liveness,
     message::{InventoryVm, VmState},
+    savings::Savings,
     sorted::{Map, Set},
     time::{Instant, milliseconds},
     units::BytesPerSec,
@@ -78,7 +79,7 @@ pub struct EvacuationView {
     /// Whether every drained host is empty, and every VM's location is known. A host may become unreachable after it
     /// has reported being empty.
     pub done: bool,
-    /// Time until it ends at the present rate; `None` while a migration does not converge, or a VM still has to leave
+    /// Time until it ends at the present rate and with the savings seen so far; `None` while a migration does not converge, or a VM still has to leave
     /// an unreachable host.
     pub remaining: Option<Duration>,
 }
@@ -218,9 +219,42 @@ impl Report<'_> {
             links.iter().filter(|link| link.arrived >= link.usable.permille(FLOWS_PERMILLE));
         let rate = flows.fold(0_u64, |sum, link| sum.saturating_add(link.arrived.0));
         if rate > 0 && goes > 0 && !endless && view.not_heard == 0 {
-            view.remaining = Some(BytesPerSec(rate).time_for(goes));
+            let rate = BytesPerSec(rate);
+            let is_listed = view.distant.is_empty();
+            let expected = is_listed.then(|| self.time_left(now, record, &movers, rate)).flatten();
+            view.remaining = Some(expected.unwrap_or_else(|| rate.time_for(goes)));
         }
         view
+    }
+
+    /// How long the VMs that can go will take at a rate on the wire. `None` if no inventory lists any yet.
+    fn time_left(
+        &self,
+        now: Instant,
+        record: &Record,
+        movers: &Set<EvacuationId>,
+        rate: BytesPerSec,
+    ) -> Option<Duration> {
+        let mut sources = Vec::new();
+        let mut listed = Vec::new();
+        for (node, entry) in self.local.directory.nodes() {
+            if record.covers(node, entry.site) && self.cluster.is_up(now, node) {
+                sources.push(node);
+                listed.extend(self.inventory_of(now, node).into_iter().map(|one| (node, one)));
+            }
+        }
+        let goes = |(node, one): &(NodeId, &InventoryVm)| {
+            let can_go = match one.state {
+                VmState::Reserved | VmState::Moving | VmState::Switching => true,
+                VmState::Queued | VmState::Failed => one.reasons.is_empty(),
+                _ => false,
+            };
+            can_go && self.requests.selects(record.id, *node, &one.vm)
+        };
+        let vms: Vec<_> = listed.iter().map(|(node, one)| (*node, one)).filter(goes).collect();
+        let volumes = self.volumes(&sources, movers, &vms);
+        let wire = volumes.values().map(|one| one.wire).fold(0, u64::saturating_add);
+        volumes.values().map(|one| one.at_least).max().map(|least| rate.time_for(wire).max(least))
     }
 
     /// Bytes of the VMs that must leave a host, as of its last report.
@@ -344,11 +378,12 @@ impl Report<'_> {
         known.map(|known| known.started_at).min()
     }
 
-    /// The outcome of each VM's last migration in these evacuations, with times from the start of the first of them.
-    fn outcomes_of(&self, movers: &Set<EvacuationId>) -> Map<VmId, Outcome> {
+    /// The outcome of each VM's last migration in these evacuations, with times from the start of the first of
+    /// them, and the evacuation that it belongs to.
+    fn outcomes_of(&self, movers: &Set<EvacuationId>) -> Map<VmId, (EvacuationId, Outcome)> {
         let started = |id| self.requests.evacuations().get(id).map(|known| known.started_at);
         let first = self.first_start(movers);
-        let mut last: Map<VmId, Outcome> = Map::new();
+        let mut last: Map<VmId, (EvacuationId, Outcome)> = Map::new();
         for ((by, vm), outcome) in
             self.requests.outcomes().iter().filter(|((by, _), _)| movers.contains(by))
         {
@@ -356,8 +391,8 @@ impl Report<'_> {
                 started(*by).zip(first).map_or(0, |(at, first)| milliseconds(at.since(first)));
             let (start_ms, end_ms) =
                 (outcome.start_ms.saturating_add(later), outcome.end_ms.saturating_add(later));
-            if last.get(vm).is_none_or(|before| before.end_ms < end_ms) {
-                last.insert(*vm, Outcome { start_ms, end_ms, ..outcome.clone() });
+            if last.get(vm).is_none_or(|(_, before)| before.end_ms < end_ms) {
+                last.insert(*vm, (*by, Outcome { start_ms, end_ms, ..outcome.clone() }));
             }
         }
         last
@@ -365,9 +400,16 @@ impl Report<'_> {
 
     /// Completed migrations of an evacuation, and of those that migrated VMs for it, ordered by end time.
     pub(crate) fn outcomes_view(&self, evacuation: EvacuationId) -> Vec<Outcome> {
-        let mut outcomes: Vec<Outcome> =
-            self.outcomes_of(&self.manifest.merged_with(evacuation)).into_values().collect();
+        let all = self.outcomes_of(&self.manifest.merged_with(evacuation));
+        let mut outcomes: Vec<Outcome> = all.into_values().map(|(_, outcome)| outcome).collect();
         outcomes.sort_by_key(|outcome| (outcome.end_ms, outcome.vm));
         outcomes
+    }
+
+    /// The savings of those migrations, as far as they were counted.
+    pub(crate) fn savings_view(&self, evacuation: EvacuationId) -> Map<VmId, Savings> {
+        let all = self.outcomes_of(&self.manifest.merged_with(evacuation)).into_iter();
+        all.filter_map(|(vm, (by, _))| Some((vm, self.requests.measured(by, vm)?.savings?)))
+            .collect()
     }
 }

@@ -17,6 +17,7 @@ use crate::{
     message::Heartbeat,
     output::{NoticeKind, Output},
     planted::Bug,
+    savings::{Measured, Supplement},
     sorted::{ByNode, Map, Set},
     texts::{Change, Status},
     time::{Instant, milliseconds},
@@ -35,6 +36,7 @@ pub(crate) struct Requests {
     evacuations: Evacuations,
     amendments: Amendments,
     outcomes: Map<(EvacuationId, VmId), Outcome>,
+    measured: Map<(EvacuationId, VmId), Measured>,
     known_by: ByNode<Set<EvacuationId>>,
     /// When the active evacuations, and when all, were last journalled.
     saved_at: Instant,
@@ -48,6 +50,7 @@ impl Requests {
             evacuations: Evacuations::default(),
             amendments: Amendments::default(),
             outcomes: Map::new(),
+            measured: Map::new(),
             known_by: ByNode::default(),
             saved_at: local.started_at,
             all_saved_at: local.started_at,
@@ -77,7 +80,14 @@ impl Requests {
                 self.learn(now, &record);
             }
             (Key::Outcome(evacuation, vm), Value::Outcome(outcome)) => {
-                self.outcomes.insert((evacuation, vm), outcome);
+                match Supplement::from_outcome(evacuation, &outcome) {
+                    Some(Supplement::Measured(evacuation, vm, measured)) => {
+                        self.measured.insert((evacuation, vm), measured);
+                    }
+                    _ => {
+                        self.outcomes.insert((evacuation, vm), outcome);
+                    }
+                }
             }
             _ => return false,
         }
@@ -162,6 +172,7 @@ impl Requests {
                 fx.erase(&Key::Outcome(evacuation, vm));
                 self.outcomes.remove(&(evacuation, vm));
             }
+            self.forget_measured(id, fx);
         }
         self.cancel_opposite(now, fx);
         if now.since(self.saved_at) < KEEP_EVERY {

@@ -9,6 +9,7 @@ use crate::{
     evacuation::Known,
     ids::{EvacuationId, NodeId, VmId},
     journal::{Key, Value},
+    savings::{Measured, Supplement},
     vm::Outcome,
 };
 
@@ -33,6 +34,11 @@ impl Requests {
         told: &Outcome,
         fx: &mut Effects,
     ) {
+        if let Some(Supplement::Measured(evacuation, vm, measured)) =
+            Supplement::from_outcome(evacuation, told)
+        {
+            return self.store_measured(evacuation, vm, measured, fx);
+        }
         // Each is repeated with every status.
         let is_known = self.outcomes.get(&(evacuation, told.vm)) == Some(told);
         if is_known || self.evacuations.get(evacuation).is_none() {
@@ -66,6 +72,39 @@ impl Requests {
             fx.persist(&Key::Outcome(evacuation, vm), &Value::Outcome(outcome.clone()));
             self.outcomes.insert((evacuation, vm), outcome);
         }
+    }
+
+    /// Keeps the figures of a VM's latest migration. They may arrive before its outcome.
+    pub(crate) fn store_measured(
+        &mut self,
+        evacuation: EvacuationId,
+        vm: VmId,
+        measured: Measured,
+        fx: &mut Effects,
+    ) {
+        let known = self.measured.get(&(evacuation, vm));
+        let is_new = known.is_none_or(|known| known.start_ms < measured.start_ms);
+        if is_new && self.evacuations.get(evacuation).is_some() {
+            let (under, stored) = Supplement::Measured(evacuation, vm, measured).to_outcome();
+            fx.persist(&Key::Outcome(under, vm), &Value::Outcome(stored));
+            self.measured.insert((evacuation, vm), measured);
+        }
+    }
+
+    pub(super) fn forget_measured(&mut self, id: EvacuationId, fx: &mut Effects) {
+        self.measured.retain(|&(evacuation, vm), measured| {
+            if evacuation == id {
+                let (under, _) = Supplement::Measured(id, vm, *measured).to_outcome();
+                fx.erase(&Key::Outcome(under, vm));
+            }
+            evacuation != id
+        });
+    }
+
+    /// The figures that belong to a VM's outcome, if its source had any.
+    pub(crate) fn measured(&self, evacuation: EvacuationId, vm: VmId) -> Option<Measured> {
+        let measured = *self.measured.get(&(evacuation, vm))?;
+        (self.outcomes.get(&(evacuation, vm))?.start_ms == measured.start_ms).then_some(measured)
     }
 
     /// The last migration of a VM that an evacuation moved. `None` if a later evacuation found it running.

@@ -1,8 +1,4 @@
 //! What a heartbeat or status says about its author's configuration.
-//!
-//! Wire version 13 has no field for this, and its decoders reject trailing bytes. They do ignore echoes of other
-//! nodes, so the encoded [`Extension`] travels in echoes of the reserved node 0, 24 bytes in each. Older hosts also
-//! replicate it unchanged.
 
 use alloc::vec::Vec;
 
@@ -10,9 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{announcements::Announcement, settings::Digest};
 use crate::{
-    ids::{Incarnation, NodeId, SiteId},
-    message::Echo,
-    wire,
+    ids::{NodeId, SiteId},
+    message::{Echo, packed},
 };
 
 const RESERVED: NodeId = NodeId(0);
@@ -29,23 +24,12 @@ pub(super) struct Extension {
 
 impl Extension {
     pub(super) fn to_echoes(&self) -> Vec<Echo> {
-        let mut bytes = wire::encode(self);
-        bytes.resize(bytes.len().next_multiple_of(24), 0);
-        let words: Vec<u64> = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
-        let echo = |&[first, number, held_us]: &[u64; 3]| Echo {
-            node: RESERVED,
-            incarnation: Incarnation(first),
-            number,
-            held_us,
-        };
-        words.as_chunks().0.iter().map(echo).collect()
+        packed::pack(RESERVED, self)
     }
 
     /// `None` if there is none, or it is malformed.
     pub(super) fn from_echoes(echoes: &[Echo]) -> Option<Self> {
-        let parts = echoes.iter().filter(|echo| echo.node == RESERVED);
-        let words = parts.flat_map(|echo| [echo.incarnation.0, echo.number, echo.held_us]);
-        wire::decode_start(&words.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
+        packed::unpack(RESERVED, echoes)
     }
 }
 
