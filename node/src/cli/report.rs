@@ -9,6 +9,7 @@ use super::failure::Failure;
 use super::follow;
 use super::output::{print, print_json, remark};
 use super::{vms, web};
+use crate::api::savings::{FullReport, Saved, SavingsInfo};
 use crate::api::{
     Arrived, DoubleInfo, EvacuationInfo, GoneInfo, Measures, Report, Request, VmInfo,
 };
@@ -18,13 +19,13 @@ use crate::render::words::{self, known, maybe_time, percent, rate_in_both, short
 
 /// Asks and prints, or follows.
 pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failure> {
-    let report: Report = daemon.ask(&Request::Report { id: args.id.clone() }).await?;
+    let full: FullReport = daemon.ask(&Request::Report { id: args.id.clone() }).await?;
     if args.follow {
         let interrupt = follow::Interrupt::catch()?;
-        return follow::to_the_end(daemon, &report.evacuation.id, args.client.json, interrupt)
+        return follow::to_the_end(daemon, &full.report.evacuation.id, args.client.json, interrupt)
             .await;
     }
-    if args.client.json { print_json(&json(&report)) } else { print(&render(&report)) }
+    if args.client.json { print_json(&json(&full)) } else { print(&render(&full)) }
 }
 
 /// Writes the report as a page. With `--follow` it is written again at the end, whatever the outcome.
@@ -47,8 +48,8 @@ pub(super) async fn html(daemon: &Daemon, args: &ReportArgs, file: &Path) -> Res
 }
 
 /// The report with its problem codes.
-pub(super) fn json(report: &Report) -> serde_json::Value {
-    with_problems(report, &problems(report))
+pub(super) fn json(full: &FullReport) -> serde_json::Value {
+    with_problems(full, &problems(&full.report))
 }
 
 pub(super) fn problems(report: &Report) -> Vec<String> {
@@ -69,10 +70,14 @@ fn vm_problems(report: &Report) -> Vec<String> {
         .collect()
 }
 
-fn render(report: &Report) -> String {
+fn render(full: &FullReport) -> String {
+    let FullReport { report, savings } = full;
     let mut out = heading(&report.evacuation);
     if !report.arrived.is_empty() {
         let _ = write!(out, "\n\nARRIVED\n{}", table_of_arrivals(&report.arrived));
+    }
+    if !savings.vms.is_empty() {
+        let _ = write!(out, "\n\nBYTES SAVED\n{}", table_of_savings(&report.arrived, savings));
     }
     if !report.waiting.is_empty() {
         let stays = has_ended(&report.evacuation) && report.goes_on.is_empty();
@@ -93,7 +98,7 @@ fn render(report: &Report) -> String {
     for text in words::gone(report.evacuation.gone.iter()) {
         let _ = write!(out, "\n\n{text}");
     }
-    let _ = write!(out, "\n\n{}", summary(report));
+    let _ = write!(out, "\n\n{}", summary(full));
     out
 }
 
@@ -163,8 +168,29 @@ fn table_of_arrivals(arrived: &[Arrived]) -> String {
     text(made)
 }
 
+fn table_of_savings(arrived: &[Arrived], savings: &SavingsInfo) -> String {
+    let mut made = table(&["vm", ">zero pages", ">deduplication", ">compression"]);
+    for one in arrived.iter().filter(|one| one.bytes_needed > 0) {
+        let [zeros, deduplicated, compressed] =
+            by_cause(savings.vms.get(&one.id), one.bytes_saved).map(|(_, it)| known(it.map(size)));
+        made.add_row(row([short(&one.name), zeros, deduplicated, compressed]));
+    }
+    text(made)
+}
+
+/// The three savings, as far as they are known. Earlier releases counted only compression, as `bytes_saved`.
+fn by_cause(saved: Option<&Saved>, bytes_saved: u64) -> [(&'static str, Option<u64>); 3] {
+    let compressed =
+        saved.map(|it| it.compressed_bytes).max(Some(bytes_saved).filter(|it| *it > 0));
+    [
+        ("zero pages", saved.map(|it| it.zero_bytes)),
+        ("deduplication", saved.map(|it| it.deduplicated_bytes)),
+        ("compression", compressed),
+    ]
+}
+
 /// What it came to.
-pub(super) fn summary(report: &Report) -> String {
+pub(super) fn summary(FullReport { report, savings }: &FullReport) -> String {
     let one = &report.evacuation;
     let mut out = how_many(report);
     out.push_str(&missed_deadline(report));
@@ -211,7 +237,9 @@ pub(super) fn summary(report: &Report) -> String {
     }
     match &report.measures {
         Some(measures) => {
-            let _ = write!(out, "\n\n{}", table_of_measures(measures));
+            let not_counted = savings.not_counted(&report.arrived);
+            let table = table_of_measures(measures, savings.total.as_ref(), not_counted);
+            let _ = write!(out, "\n\n{table}");
         }
         None => out.push_str("; there is nothing to measure yet"),
     }
@@ -295,26 +323,42 @@ fn has_ended(one: &EvacuationInfo) -> bool {
     !matches!(one.state.as_str(), "active" | "done")
 }
 
-fn table_of_measures(measures: &Measures) -> String {
-    let bound = |took: u64, bound: u64| {
-        let saved = measures.bytes_saved > 0
-            || measures.bytes_sent.is_some_and(|sent| sent < measures.bytes_needed);
-        let why = match (took < bound, saved) {
-            (false, _) => "",
-            (true, true) => "; compression or zero pages saved time",
-            (true, false) => "; the link capacity is underestimated",
-        };
-        format!("{} if every byte were sent{why}", time(bound))
+/// Why an evacuation was faster than the bound: the savings that matter, largest first, or else the link.
+fn why_faster(measures: &Measures, saved: Option<&Saved>, not_counted: usize) -> String {
+    let mut causes = by_cause(saved, measures.bytes_saved);
+    causes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    // A saving matters if it exceeds a twentieth of what was sent.
+    let scale = measures.bytes_sent.unwrap_or(measures.bytes_needed);
+    let matter = causes.iter().filter(|(_, bytes)| bytes.is_some_and(|it| it > scale / 20));
+    let mut names: Vec<&str> = matter.map(|(name, _)| *name).collect();
+    let counted = causes.iter().filter_map(|(_, bytes)| *bytes).fold(scale, u64::saturating_add);
+    let is_unexplained = not_counted > 0 && counted < measures.bytes_needed;
+    match names.pop() {
+        _ if is_unexplained => "fewer bytes had to be sent".to_owned(),
+        None => "the link capacity is underestimated".to_owned(),
+        Some(only) if names.is_empty() => format!("{only} saved time"),
+        Some(last) => format!("{} and {last} saved time", names.join(", ")),
+    }
+}
+
+/// `not_counted`: how many VMs are missing from `saved`.
+fn table_of_measures(measures: &Measures, saved: Option<&Saved>, not_counted: usize) -> String {
+    let why = why_faster(measures, saved, not_counted);
+    let bound = |took: u64, bound: u64| match took < bound {
+        false => format!("{} if every byte were sent", time(bound)),
+        true => format!("{} if every byte were sent; {why}", time(bound)),
     };
     let score = match measures.score < 1.0 {
-        false => {
-            "sqrt(total / its ideal x mean per VM / its ideal); 1.00 is every byte sent \
-             once at link capacity"
-        }
-        true => {
-            "below 1.00 because compression or zero pages saved bytes, or the capacity is \
-             underestimated"
-        }
+        false => "sqrt(total / its ideal x mean per VM / its ideal); 1.00 is every byte sent \
+                  once at link capacity"
+            .to_owned(),
+        true => format!("below 1.00 because {why}"),
+    };
+    let [zeros, deduplicated, compressed] =
+        by_cause(saved, measures.bytes_saved).map(|(_, bytes)| known(bytes.map(size)));
+    let partly = match not_counted {
+        count @ 1.. if saved.is_some() => format!("not known for {}", words::vms(count)),
+        _ => String::new(),
     };
     let mut made = table(&["measure", ">value", "~"]);
     for (name, value, note) in [
@@ -332,7 +376,9 @@ fn table_of_measures(measures: &Measures) -> String {
         ("mean downtime", maybe_time(measures.mean_downtime_ms), String::new()),
         ("longest downtime", maybe_time(measures.max_downtime_ms), pauses_not_known(measures)),
         ("bytes sent", known(measures.bytes_sent.map(size)), against_needed(measures)),
-        ("compression saved", size(measures.bytes_saved), String::new()),
+        ("zero pages saved", zeros, partly.clone()),
+        ("deduplication saved", deduplicated, partly),
+        ("compression saved", compressed, String::new()),
         (
             "link use",
             known(measures.link_use_permille.map(|use_of| percent(use_of, 1000))),
@@ -345,7 +391,7 @@ fn table_of_measures(measures: &Measures) -> String {
                 }
             ),
         ),
-        ("score", format!("{:.2}", measures.score), score.to_owned()),
+        ("score", format!("{:.2}", measures.score), score),
     ] {
         made.add_row(row([name.to_owned(), value, note]));
     }
@@ -378,6 +424,46 @@ fn against_needed(measures: &Measures) -> String {
 mod tests {
     use super::*;
     use crate::{api::MovedBy, render::samples};
+
+    /// As an older daemon sends it.
+    fn without_savings(report: &Report) -> FullReport {
+        serde_json::from_value(serde_json::json!(report)).unwrap()
+    }
+
+    fn render(report: &Report) -> String {
+        super::render(&without_savings(report))
+    }
+
+    fn summary(report: &Report) -> String {
+        super::summary(&without_savings(report))
+    }
+
+    fn squeezed(text: &str) -> String {
+        text.split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn savings_are_shown_in_total_and_by_vm_and_never_as_false_zeros() {
+        let arrived = |name: &str| Arrived { id: name.to_owned(), ..samples::arrived(name) };
+        let (arrived, measures) = (vec![arrived("db"), arrived("web")], Some(samples::measures()));
+        let mut full = without_savings(&Report { arrived, measures, ..samples::report() });
+        let text = squeezed(&super::render(&full));
+        let unknown =
+            "zero pages saved unknown deduplication saved unknown compression saved unknown";
+        assert!(text.contains(unknown) && !text.contains("BYTES SAVED"), "{text}");
+        assert!(json(&full)["savings"]["total"].is_null());
+
+        let saved = Saved { zero_bytes: 3 << 30, deduplicated_bytes: 2 << 20, compressed_bytes: 0 };
+        full.savings = SavingsInfo::new([("db".to_owned(), saved)].into());
+        let text = squeezed(&super::render(&full));
+        for expect in [
+            "COMPRESSION db 3 GiB 2 MiB 0 B web unknown unknown unknown",
+            "zero pages saved 3 GiB not known for 1 VM deduplication saved 2 MiB not known for 1 VM",
+        ] {
+            assert!(text.contains(expect), "{text}");
+        }
+        assert_eq!(json(&full)["savings"]["vms"]["db"]["deduplicated_bytes"], 2 << 20);
+    }
 
     #[test]
     fn a_report_is_complete() {
@@ -573,17 +659,21 @@ mod tests {
 
     #[test]
     fn what_is_not_known_is_not_called_nothing() {
-        let text = table_of_measures(&Measures {
-            max_downtime_ms: None,
-            mean_downtime_ms: None,
-            pauses_not_known: 2,
-            bytes_needed: 0,
-            bytes_sent: None,
-            vms_not_counted: 1,
-            link_use_permille: None,
-            ..samples::measures()
-        });
-        let squeezed = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let text = table_of_measures(
+            &Measures {
+                max_downtime_ms: None,
+                mean_downtime_ms: None,
+                pauses_not_known: 2,
+                bytes_needed: 0,
+                bytes_sent: None,
+                vms_not_counted: 1,
+                link_use_permille: None,
+                ..samples::measures()
+            },
+            None,
+            1,
+        );
+        let squeezed = squeezed(&text);
         for expect in [
             "mean downtime unknown longest downtime unknown not known for 2 VMs, and may",
             "bytes sent unknown not known for 1 VM",
@@ -595,11 +685,30 @@ mod tests {
 
     #[test]
     fn a_score_below_physics_is_explained() {
-        let text = table_of_measures(&Measures { score: 0.8, ..samples::measures() });
-        assert!(text.contains("0.80") && text.contains("because compression"), "{text}");
-        let beaten = Measures { total_ms: 1_000, bytes_saved: 1 << 29, ..samples::measures() };
-        let text = table_of_measures(&beaten);
-        assert!(text.contains("were sent; compression or zero pages"), "{text}");
+        let check = |sent, saved: Option<[u64; 3]>, bytes_saved, why: &str| {
+            let saved = saved.map(|[zero_bytes, deduplicated_bytes, compressed_bytes]| Saved {
+                zero_bytes,
+                deduplicated_bytes,
+                compressed_bytes,
+            });
+            let measures = Measures {
+                total_ms: 1_000,
+                score: 0.8,
+                bytes_needed: 1000,
+                bytes_sent: Some(sent),
+                bytes_saved,
+                ..samples::measures()
+            };
+            let text =
+                squeezed(&table_of_measures(&measures, saved.as_ref(), saved.is_none().into()));
+            assert!(text.contains(&format!("were sent; {why}")), "{text}");
+            assert!(text.contains(&format!("0.80 below 1.00 because {why}")), "{text}");
+        };
+        check(100, Some([899, 0, 1]), 1, "zero pages saved time");
+        check(100, Some([200, 600, 100]), 100, "deduplication, zero pages and compression saved");
+        check(1000, Some([0, 0, 1]), 1, "the link capacity is underestimated");
+        check(100, None, 900, "compression saved time");
+        check(100, None, 50, "fewer bytes had to be sent");
     }
 
     #[test]

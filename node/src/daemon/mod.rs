@@ -23,7 +23,7 @@ pub(crate) use start::{directory, timers};
 
 use std::{sync::Arc, time::Duration};
 
-use lifeboat_carrier::{SetShare, Status};
+use lifeboat_carrier::{SetShare, Status, Usage};
 use lifeboat_hypervisor::HypervisorEvent;
 use lifeboat_protocol::{
     Input, LinkId, MoveId, Node, NodeId, Output,
@@ -32,16 +32,18 @@ use lifeboat_protocol::{
     message::Stage,
     output::{Notice, NoticeKind},
     problem,
+    savings::Savings,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, error::TryRecvError};
 use tracing::{info, trace};
 
 use crate::{
-    config::Config,
+    config::{Config, HypervisorKind},
     control::{ControlServer, Request},
     drivers::{
         carrier::{self, Carrier, CarrierNews},
         clock,
+        host::touched_memory,
         hypervisor::{Asked, GRAIN, HypervisorDriver, Pause, Task, convert},
         journal::{Change, JournalState, JournalWriter},
         preflight,
@@ -102,6 +104,10 @@ impl Daemon {
         }
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut touched = match self.config.hypervisor.kind {
+            HypervisorKind::Libvirt { .. } => Some(touched_memory::watch()),
+            HypervisorKind::Embedded { .. } => None,
+        };
         loop {
             self.drain();
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
@@ -139,6 +145,9 @@ impl Daemon {
                 _ = housekeeping.tick(), if has_preflight => {
                     self.hypervisor.clean_up(&self.node);
                     self.checks.start_due(&self.node);
+                }
+                Some(touched) = async { touched.as_mut()?.recv().await } => {
+                    self.node.set_touched_memory(touched);
                 }
                 Some(finished) = self.checks.next() => self.checks.apply(&mut self.node, finished),
                 notice = self.services.next_notice() => self.events.add(notice),
@@ -451,13 +460,31 @@ impl Daemon {
                 carrier::Event::PostCopy(id, to) => self.node.found_post_copy(clock::now(), id, to),
             }
         }
-        if let CarrierNews::Status(status) = news {
-            self.poll_progress(status);
+        match news {
+            CarrierNews::Status(status, usage) => self.poll_progress(status, usage),
+            CarrierNews::LastCount(id, status, usage) => {
+                if let Some(wire) = self.count(*id, status, usage) {
+                    self.handle(Input::Departure(*id, DepartureEvent::Sent(wire)));
+                }
+            }
+            _ => {}
         }
     }
 
+    /// Passes on what the carrier has saved in a migration, and returns its wire bytes. `None` if it does not carry it.
+    fn count(&mut self, id: MoveId, status: &Status, usage: &Usage) -> Option<u64> {
+        let (name, direct) = (id.to_string(), self.config.hypervisor.direct);
+        let counted = status.moves.iter().find(|one| !direct && one.move_id == name)?;
+        if let Some(it) = usage.savings.get(&name) {
+            let savings = Savings::new(it.zero_bytes, it.deduplicated_bytes, it.compressed_bytes);
+            self.node.count_savings(id, savings);
+        }
+        self.handle(Input::Departure(id, DepartureEvent::Saved(counted.saved_bytes())));
+        Some(counted.wire_sent_bytes)
+    }
+
     /// Passes on the carrier's counters for each outgoing migration, and asks the hypervisor for its own.
-    fn poll_progress(&mut self, status: &Status) {
+    fn poll_progress(&mut self, status: &Status, usage: &Usage) {
         let direct = self.config.hypervisor.direct;
         let under_way = self.node.departures().all().filter(|departure| departure.begun());
         let under_way = under_way.map(|one| {
@@ -465,12 +492,7 @@ impl Daemon {
             (one.id, one.guest_is_paused(), one.is_post_copy(), pause)
         });
         for (id, is_paused, post_copy, pause) in under_way.collect::<Vec<_>>() {
-            let name = id.to_string();
-            let counted = status.moves.iter().find(|one| !direct && one.move_id == name);
-            let wire = counted.map_or(0, |one| one.wire_sent_bytes);
-            if let Some(one) = counted {
-                self.handle(Input::Departure(id, DepartureEvent::Saved(one.saved_bytes())));
-            }
+            let wire = self.count(id, status, usage).unwrap_or(0);
             if is_paused {
                 // Its hypervisor may answer nothing now.
                 self.handle(Input::Departure(id, DepartureEvent::Sent(wire)));

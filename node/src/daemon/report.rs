@@ -7,6 +7,7 @@ use lifeboat_protocol::{
     EvacuationId, LinkId, Node, NodeId, VmId,
     evacuation::State,
     message::VmState,
+    savings::Savings,
     view::{EvacuationView, LinkView, NodeView, VmView},
     vm::{Outcome, RunState},
 };
@@ -15,6 +16,7 @@ use super::infos::{
     arrived, fallen_info, gone_info, late_info, link_info, milliseconds, moved_info, state_name,
     vm_info,
 };
+use crate::api::savings::{FullReport, Saved, SavingsInfo};
 use crate::api::{Arrived, DoubleInfo, EvacuationInfo, MovedBy, Report, VmInfo, measure};
 use crate::{config::Config, drivers::clock};
 
@@ -86,7 +88,7 @@ impl<'a> Reporter<'a> {
         }
     }
 
-    pub(super) fn report(&self, id: Option<&str>) -> Result<Report, String> {
+    pub(super) fn report(&self, id: Option<&str>) -> Result<FullReport, String> {
         let now = clock::now();
         let views = self.node.evacuations_view(now);
         let all = views.clone();
@@ -157,8 +159,9 @@ impl<'a> Reporter<'a> {
         };
         let moved_by = self.moved_by(&all, &view, &sources, had_to_leave.as_ref());
         let late = self.node.late_view(now, view.id).into_iter().map(late_info).collect();
+        let savings = self.savings(view.id);
         let evacuation = self.evacuation_info(view);
-        Ok(Report {
+        let report = Report {
             evacuation,
             links,
             arrived,
@@ -169,7 +172,16 @@ impl<'a> Reporter<'a> {
             goes_on,
             moved_by,
             measures,
-        })
+        };
+        Ok(FullReport { report, savings })
+    }
+
+    fn savings(&self, id: EvacuationId) -> SavingsInfo {
+        let vms = self.node.savings_view(id).into_iter().map(|(vm, savings)| {
+            let Savings { zero_bytes, deduplicated_bytes, compressed_bytes, .. } = savings;
+            (vm.to_string(), Saved { zero_bytes, deduplicated_bytes, compressed_bytes })
+        });
+        SavingsInfo::new(vms.collect())
     }
 
     /// What other evacuations have moved away from its hosts since it was started.

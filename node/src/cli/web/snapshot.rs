@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::outlook::Outlook;
-use crate::api::{Report, Request, VmInfo, peer_data::FullStatus};
+use crate::api::{Report, Request, VmInfo, peer_data::FullStatus, savings::FullReport};
 use crate::cli::{connect::Daemon, failure::Failure, status::problems};
 use crate::control::ClientError;
 use crate::render::words::moment;
@@ -21,9 +21,9 @@ pub(super) struct Snapshot {
     status: Value,
     vms: Vec<VmInfo>,
     /// What `lifeboat report` shows, if there was any evacuation.
-    report: Option<Report>,
+    report: Option<FullReport>,
     /// Of the other evacuations that are active or drain a host.
-    other_reports: Vec<Report>,
+    other_reports: Vec<FullReport>,
     /// One per report, most urgent first.
     outlooks: Vec<Outlook>,
     /// Whether no evacuation is active or drains a host.
@@ -46,23 +46,23 @@ impl Snapshot {
             .iter()
             .filter(|one| one.state == "active" || (one.state == "done" && !is_partial(&one.id)));
         let peacetime = in_force.clone().next().is_none();
-        let mut reports: Vec<Report> = Vec::new();
+        let mut reports: Vec<FullReport> = Vec::new();
         if only.is_some() || !evacuations.is_empty() {
             reports.push(daemon.ask(&Request::Report { id: only.map(str::to_owned) }).await?);
         }
         for one in in_force.filter(|one| only.is_none() && one.merged_into.is_none()) {
-            if one.id != reports[0].evacuation.id {
+            if one.id != reports[0].report.evacuation.id {
                 reports.push(daemon.ask(&Request::Report { id: Some(one.id.clone()) }).await?);
             }
         }
         let mut vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
         if only.is_some() {
-            let ids = vm_ids(&reports[0]);
+            let ids = vm_ids(&reports[0].report);
             vms.retain(|vm| ids.contains(&vm.id));
         }
         let problems = problems(&full.status, &full.peers);
         let mut outlooks = Vec::new();
-        for report in &reports {
+        for FullReport { report, .. } in &reports {
             let one = &report.evacuation;
             let outlook = Outlook::new(report, &full.status, &problems, is_partial(&one.id));
             outlooks.push(((!outlook.current, one.state != "active", outlook.level), outlook));

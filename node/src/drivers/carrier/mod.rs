@@ -45,7 +45,7 @@ pub(crate) struct Carrier {
     link: CarrierLink,
     supervisor: JoinHandle<()>,
     patience: Patience,
-    inputs: UnboundedSender<Input>,
+    news: UnboundedSender<CarrierNews>,
     shares: BTreeMap<LinkId, watch::Sender<Option<SetShare>>>,
     meter: Meter,
     replacement: Replacement,
@@ -61,7 +61,6 @@ impl Carrier {
     pub(crate) fn start(
         config: Arc<Config>,
         upstream: SocketAddr,
-        inputs: UnboundedSender<Input>,
     ) -> (Self, UnboundedReceiver<CarrierNews>) {
         let (link, patience) = (CarrierLink::default(), Patience::default());
         let (news, receiver) = unbounded_channel();
@@ -71,14 +70,14 @@ impl Carrier {
             log: config.carrier_log(),
             upstream,
             link: link.clone(),
-            news,
+            news: news.clone(),
             patience: patience.clone(),
         };
         let carrier = Self {
             link,
             supervisor: tokio::spawn(supervisor.run()),
             patience,
-            inputs,
+            news,
             shares: BTreeMap::new(),
             meter: Meter::new(&config),
             replacement: Replacement::default(),
@@ -144,19 +143,13 @@ impl Carrier {
         if self.config.hypervisor.direct {
             return;
         }
-        let (carrier, inputs) = (self.link.clone(), self.inputs.clone());
+        let (carrier, news) = (self.link.clone(), self.news.clone());
         tokio::spawn(async move {
             let Ok(client) = carrier.client() else { return };
             // A carrier that does not answer is noticed by those who need it.
-            let Ok(status) = client.status().await else { return };
-            let name = id.to_string();
-            if let Some(one) = status.moves.iter().find(|one| one.move_id == name) {
-                let sent = DepartureEvent::Sent(one.wire_sent_bytes);
-                for event in [DepartureEvent::Saved(one.saved_bytes()), sent] {
-                    // The loop has ended only if the daemon has.
-                    let _ = inputs.send(Input::Departure(id, event));
-                }
-            }
+            let Ok((status, usage)) = client.status_and_usage().await else { return };
+            // The loop has ended only if the daemon has.
+            let _ = news.send(CarrierNews::LastCount(id, Box::new(status), usage));
         });
     }
 
@@ -203,7 +196,8 @@ impl Carrier {
                 events.extend(known.map(|id| closed(id, reason)));
             }
             CarrierNews::Stranger { peer, address } => events.extend(self.refused(peer, address)),
-            CarrierNews::Status(status) => {
+            CarrierNews::LastCount(..) => {}
+            CarrierNews::Status(status, _) => {
                 if !std::mem::replace(&mut self.adopted, true) {
                     self.adopt(status, node, &mut events);
                 }

@@ -14,7 +14,8 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_carrier::{Client, ClientError, CloseReason, Event, MoveState, Status};
+use lifeboat_carrier::{Client, ClientError, CloseReason, Event, MoveState, Status, Usage};
+use lifeboat_protocol::MoveId;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
@@ -45,7 +46,9 @@ pub(crate) enum CarrierNews {
     /// It could not be started, and why; told once until it could.
     NotStarted(String),
     /// Its counters, about four times a second.
-    Status(Box<Status>),
+    Status(Box<Status>, Usage),
+    /// The same, asked for at the end of a migration.
+    LastCount(MoveId, Box<Status>, Usage),
     /// A move ended at its own will.
     Closed {
         /// Which.
@@ -223,8 +226,8 @@ impl Supervisor {
                     Some(event) => self.tell(event),
                     None => return Unanswered::Failed(ClientError::Disconnected),
                 },
-                _ = ticks.tick() => match answered(&self.patience, client.process(), || client.status()).await {
-                    Ok(status) => { let _ = self.news.send(CarrierNews::Status(Box::new(status))); }
+                _ = ticks.tick() => match answered(&self.patience, client.process(), || client.status_and_usage()).await {
+                    Ok((status, usage)) => { let _ = self.news.send(CarrierNews::Status(Box::new(status), usage)); }
                     Err(reason) => return reason,
                 },
             }

@@ -45,7 +45,7 @@ pub(super) struct LastPages {
     pub(super) share: u64,
     /// As of [`Flow::rate`].
     pub(super) flows: Option<u64>,
-    /// Bytes of the hypervisor in a thousand on the wire.
+    /// Bytes of rewritten pages in a thousand on the wire.
     pub(super) squeezed: u64,
     pub(super) pass: u32,
     pub(super) pause: Pause,

@@ -63,24 +63,38 @@ struct Limit {
     counted: (u64, u64),
     /// Bytes of the hypervisor in a thousand on the wire.
     squeezed: u64,
+    /// The pass in which they were last compared, and the one in which the bytes behind `squeezed` began.
+    passes: (u32, u32),
     flow: Flow,
 }
 
 impl Limit {
-    const NONE: Self =
-        Self { set: None, pause_ms: 0, counted: (0, 0), squeezed: 1000, flow: Flow::NONE };
+    const NONE: Self = Self {
+        set: None,
+        pause_ms: 0,
+        counted: (0, 0),
+        squeezed: 1000,
+        passes: (0, 0),
+        flow: Flow::NONE,
+    };
 
     /// Of a move that began with some limit, or got one from a former life of this daemon: it has to be raised.
     const NOT_KNOWN: Self = Self { set: Some(0), ..Self::NONE };
 
     /// What the hypervisor may send where `most` may go on the wire.
-    fn for_share(&mut self, most: u64, sent: u64, wire: u64) -> u64 {
+    fn for_share(&mut self, most: u64, sent: u64, wire: u64, pass: u32) -> u64 {
         let new = (sent.saturating_sub(self.counted.0), wire.saturating_sub(self.counted.1));
         if new.1 >= COMPARED_EVERY {
             self.squeezed = (new.0.saturating_mul(1000) / new.1).max(1000);
-            self.counted = (sent, wire);
+            (self.counted, self.passes) = ((sent, wire), (pass, self.passes.0));
         }
         most.saturating_mul(self.squeezed) / 1000
+    }
+
+    /// As `squeezed`, if that was measured on rewritten pages alone. The first pass says nothing about those: the
+    /// destination may have had most of it.
+    fn squeezed_when_rewritten(&self) -> u64 {
+        if self.passes.1 > 1 { self.squeezed } else { 1000 }
     }
 
     /// What a hypervisor that measures has to be told to be the longest pause, if that is another one now. It begins the
@@ -131,7 +145,7 @@ pub(super) async fn answer(
                     Some(life) if life == id.incarnation => Limit::NONE,
                     _ => Limit::NOT_KNOWN,
                 });
-                let most = limit.for_share(most, found.sent, wire);
+                let most = limit.for_share(most, found.sent, wire, found.pass);
                 let flows = limit.flow.rate(Instant::now(), found.sent);
                 let pause_ms = match found.switchover_bandwidth {
                     None => limit.pause_for(most, share, pause).filter(|_| !post_copy),
@@ -141,7 +155,7 @@ pub(super) async fn answer(
                         let last = LastPages {
                             share,
                             flows,
-                            squeezed: limit.squeezed,
+                            squeezed: limit.squeezed_when_rewritten(),
                             pass: found.pass,
                             pause,
                         };
@@ -231,9 +245,22 @@ mod tests {
     fn what_is_compressed_may_be_sent_faster() {
         const MIB: u64 = 1 << 20;
         let mut limit = Limit::NONE;
-        assert_eq!(limit.for_share(1000, 0, 0), 1000);
-        assert_eq!(limit.for_share(1000, 4 * MIB, MIB), 4000);
-        assert_eq!(limit.for_share(1000, 5 * MIB, 2 * MIB), 1000);
-        assert_eq!(limit.for_share(1000, 9 * MIB, 2 * MIB + 10), 1000, "too little to tell");
+        assert_eq!(limit.for_share(1000, 0, 0, 1), 1000);
+        assert_eq!(limit.for_share(1000, 4 * MIB, MIB, 1), 4000);
+        assert_eq!(limit.for_share(1000, 5 * MIB, 2 * MIB, 1), 1000);
+        assert_eq!(limit.for_share(1000, 9 * MIB, 2 * MIB + 10, 1), 1000, "too little to tell");
+    }
+
+    #[test]
+    fn a_pause_does_not_count_on_the_savings_of_the_first_pass() {
+        const MIB: u64 = 1 << 20;
+        let mut limit = Limit::NONE;
+        let mut after = |sent, wire, pass| {
+            (limit.for_share(1000, sent * MIB, wire * MIB, pass), limit.squeezed_when_rewritten())
+        };
+        assert_eq!(after(20, 1, 1), (20_000, 1000));
+        assert_eq!(after(40, 2, 3), (20_000, 1000), "most of that may be of the first pass");
+        assert_eq!(after(43, 3, 3), (3000, 3000));
+        assert_eq!(after(44, 4, 4), (1000, 1000));
     }
 }

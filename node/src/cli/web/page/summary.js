@@ -31,6 +31,12 @@ export function evacuationSummary(state, outlook, report) {
         measures.pauses_not_known ? `unknown for ${count(measures.pauses_not_known)}` : ""),
       tile("Sent", optional(measures.bytes_sent, size, "unknown"),
         measures.vms_not_counted ? `unknown for ${count(measures.vms_not_counted)}` : ""));
+    const saved = report.savings?.total;
+    if (saved) {
+      const { zero_bytes: zeros, deduplicated_bytes: deduplicated, compressed_bytes: compressed } = saved;
+      tiles.push(tile("Saved", size(zeros + deduplicated + compressed),
+        `zero pages ${size(zeros)}, deduplication ${size(deduplicated)}, compression ${size(compressed)}`));
+    }
   }
   const arrivedIds = new Set(report.arrived.map(vm => vm.id));
   const unsafe = risks.filter(risk => arrivedIds.has(risk.id)).length;

@@ -46,12 +46,15 @@ interface Arrival {
   downtime_ms: number | null; bytes_sent: number | null; attempts: number;
 }
 
+interface Saved { zero_bytes: number; deduplicated_bytes: number; compressed_bytes: number }
+
 interface EvacuationReport {
   evacuation: Evacuation; links: Link[]; arrived: Arrival[]; waiting: Vm[];
   measures: {
     total_ms: number; max_downtime_ms: number | null; pauses_not_known: number; bytes_sent: number | null;
     vms_not_counted: number;
   } | null;
+  savings?: { total: Saved | null; vms: Record<string, Saved> };
 }
 
 interface Outlook {

@@ -15,7 +15,10 @@ use super::{
     readiness::Readiness,
 };
 use crate::{
-    api::{EvacuationInfo, HostInfo, LinkInfo, Report, Request, SenderInfo},
+    api::{
+        EvacuationInfo, HostInfo, LinkInfo, Report, Request, SenderInfo,
+        savings::{FullReport, Saved},
+    },
     drivers::{clock, host::ups::Ups},
 };
 
@@ -25,7 +28,7 @@ const MAX_EVACUATIONS: usize = 8;
 /// The daemon's answers behind one page.
 pub(super) struct Snapshot {
     view: View,
-    reports: Vec<Report>,
+    reports: Vec<FullReport>,
 }
 
 /// A gauge of each `T`: name, help and value.
@@ -175,8 +178,20 @@ fn evacuations(page: &mut Page, Snapshot { view, reports }: &Snapshot) {
         }),
     ];
     for (name, help, value) in columns {
-        let values = reports.iter().filter_map(|it| Some((&*it.evacuation.id, value(it)?)));
+        let all = reports.iter().map(|full| &full.report);
+        let values = all.filter_map(|it| Some((&*it.evacuation.id, value(it)?)));
         page.gauges(&format!("evacuation_{name}"), help, "evacuation", values);
+    }
+    let savings: [Column<Saved>; 3] = [
+        ("zero", "Zeros that were not sent", &|it| Some(it.zero_bytes as f64)),
+        ("deduplicated", "Data that destinations had", &|it| Some(it.deduplicated_bytes as f64)),
+        ("compressed", "Data that compression removed", &|it| Some(it.compressed_bytes as f64)),
+    ];
+    for (name, help, value) in savings {
+        let values = reports.iter().filter_map(|FullReport { report, savings }| {
+            Some((&*report.evacuation.id, value(&savings.total?)?))
+        });
+        page.gauges(&format!("evacuation_saved_{name}_bytes"), help, "evacuation", values);
     }
 }
 

@@ -1,0 +1,51 @@
+//! What `report` says about savings beyond [`Report`], whose public type cannot gain fields.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::api::{Arrived, Report};
+
+/// The daemon's answer to a report request.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FullReport {
+    #[serde(flatten)]
+    pub(crate) report: Report,
+    /// An older daemon sends none.
+    #[serde(default)]
+    pub(crate) savings: SavingsInfo,
+}
+
+/// The savings of the VMs that have arrived.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SavingsInfo {
+    /// The sum of `vms`; `None` if that is empty.
+    pub(crate) total: Option<Saved>,
+    /// By VM id. A VM is absent if no carrier counted its savings.
+    pub(crate) vms: BTreeMap<String, Saved>,
+}
+
+/// Bytes that did not cross the link. No byte counts twice.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Saved {
+    pub(crate) zero_bytes: u64,
+    pub(crate) deduplicated_bytes: u64,
+    pub(crate) compressed_bytes: u64,
+}
+
+impl SavingsInfo {
+    pub(crate) fn new(vms: BTreeMap<String, Saved>) -> Self {
+        let total = vms.values().copied().reduce(|sum, one| Saved {
+            zero_bytes: sum.zero_bytes.saturating_add(one.zero_bytes),
+            deduplicated_bytes: sum.deduplicated_bytes.saturating_add(one.deduplicated_bytes),
+            compressed_bytes: sum.compressed_bytes.saturating_add(one.compressed_bytes),
+        });
+        Self { total, vms }
+    }
+
+    /// How many VMs had data to send, and are missing from the total.
+    pub(crate) fn not_counted(&self, arrived: &[Arrived]) -> usize {
+        arrived.iter().filter(|one| one.bytes_needed > 0 && !self.vms.contains_key(&one.id)).count()
+    }
+}
