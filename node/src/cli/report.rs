@@ -324,7 +324,7 @@ fn has_ended(one: &EvacuationInfo) -> bool {
 }
 
 /// Why an evacuation was faster than the bound: the savings that matter, largest first, or else the link.
-fn why_faster(measures: &Measures, saved: Option<&Saved>, not_counted: usize) -> String {
+fn why_faster(measures: &Measures, saved: Option<&Saved>) -> String {
     let mut causes = by_cause(saved, measures.bytes_saved);
     causes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     // A saving matters if it exceeds a twentieth of what was sent.
@@ -332,7 +332,8 @@ fn why_faster(measures: &Measures, saved: Option<&Saved>, not_counted: usize) ->
     let matter = causes.iter().filter(|(_, bytes)| bytes.is_some_and(|it| it > scale / 20));
     let mut names: Vec<&str> = matter.map(|(name, _)| *name).collect();
     let counted = causes.iter().filter_map(|(_, bytes)| *bytes).fold(scale, u64::saturating_add);
-    let is_unexplained = not_counted > 0 && counted < measures.bytes_needed;
+    // Older releases and direct migrations skip zero pages without counting them.
+    let is_unexplained = counted < measures.bytes_needed / 10 * 9;
     match names.pop() {
         _ if is_unexplained => "fewer bytes had to be sent".to_owned(),
         None => "the link capacity is underestimated".to_owned(),
@@ -343,7 +344,7 @@ fn why_faster(measures: &Measures, saved: Option<&Saved>, not_counted: usize) ->
 
 /// `not_counted`: how many VMs are missing from `saved`.
 fn table_of_measures(measures: &Measures, saved: Option<&Saved>, not_counted: usize) -> String {
-    let why = why_faster(measures, saved, not_counted);
+    let why = why_faster(measures, saved);
     let bound = |took: u64, bound: u64| match took < bound {
         false => format!("{} if every byte were sent", time(bound)),
         true => format!("{} if every byte were sent; {why}", time(bound)),
@@ -708,6 +709,7 @@ mod tests {
         check(100, Some([200, 600, 100]), 100, "deduplication, zero pages and compression saved");
         check(1000, Some([0, 0, 1]), 1, "the link capacity is underestimated");
         check(100, None, 900, "compression saved time");
+        check(100, Some([0, 0, 4]), 4, "fewer bytes had to be sent");
         check(100, None, 50, "fewer bytes had to be sent");
     }
 
