@@ -18,7 +18,7 @@ use super::report::summary;
 use super::status::differences;
 use super::tracker::{Tracker, Verdict};
 use crate::api::peer_data::{DifferenceInfo, FullStatus};
-use crate::api::{EvacuationInfo, Report, Request};
+use crate::api::{EvacuationInfo, Request, savings::FullReport};
 use crate::control::ClientError;
 use crate::render::words;
 
@@ -50,7 +50,7 @@ impl Interrupt {
 
 /// How the following ended.
 enum End {
-    Over { report: Box<Report>, verdict: Verdict, differences: Vec<DifferenceInfo> },
+    Over { full: Box<FullReport>, verdict: Verdict, differences: Vec<DifferenceInfo> },
     Interrupted,
 }
 
@@ -72,14 +72,12 @@ pub(super) async fn to_the_end(
             remark(&format!("No longer following: {}", goes_on(id)));
             Ok(())
         }
-        End::Over { report, verdict, differences } => {
+        End::Over { full, verdict, differences } => {
+            let report = &full.report;
             if json {
-                print_json_line(&json!({ "report": super::report::json(&report) }))?;
+                print_json_line(&json!({ "report": super::report::json(&full) }))?;
             } else {
-                print(&format!(
-                    "\n{}\n\n`lifeboat report {id}` lists every VM.",
-                    summary(&report)
-                ))?;
+                print(&format!("\n{}\n\n`lifeboat report {id}` lists every VM.", summary(&full)))?;
             }
             if let Verdict::DoneWithout(removed) = &verdict {
                 removed.iter().for_each(|text| remark(text));
@@ -169,19 +167,19 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
     let mut tracker = Tracker::default();
     let mut lost_at: Option<Instant> = None;
     loop {
-        match daemon.ask::<Report>(&Request::Report { id: Some(id.to_owned()) }).await {
-            Ok(report) => {
+        match daemon.ask::<FullReport>(&Request::Report { id: Some(id.to_owned()) }).await {
+            Ok(full) => {
                 if lost_at.take().is_some() {
                     display.remark("Reconnected to the daemon.")?;
                 }
-                let (changes, verdict) = tracker.take(Instant::now(), &report);
+                let (changes, verdict) = tracker.take(Instant::now(), &full.report);
                 for change in &changes {
                     display.change(change)?;
                 }
-                display.progress(&report);
+                display.progress(&full.report);
                 if verdict != Verdict::GoesOn {
                     let differences = differences::settled(daemon).await?;
-                    return Ok(End::Over { report: Box::new(report), verdict, differences });
+                    return Ok(End::Over { full: Box::new(full), verdict, differences });
                 }
             }
             // A daemon that was restarted hears of the evacuation again, too.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use lifeboat::api::Request;
 use lifeboat_tests::{Sketch, run, tell};
 
 #[test]
@@ -16,6 +17,11 @@ fn all_arrive_once_and_intact() {
         ensure!(report.arrived.len() == 6, "{:?}", report.arrived);
         ensure!(report.arrived.iter().all(|one| one.attempts == 1), "{:?}", report.arrived);
         let measures = report.measures.context("there are arrivals")?;
+        let full: serde_json::Value =
+            world.cluster().ask("b1", &Request::Report { id: None }).await?;
+        let savings = &full["savings"];
+        ensure!(savings["vms"].as_object().is_some_and(|vms| vms.len() == 6), "{savings}");
+        ensure!(savings["total"]["compressed_bytes"] == measures.bytes_saved, "{savings}");
         let ratio = |value: u64, bound: u64| {
             Duration::from_millis(value).as_secs_f64() / Duration::from_millis(bound).as_secs_f64()
         };

@@ -19,7 +19,7 @@ pub(crate) fn memory_of_others(total: u64, available: u64) -> u64 {
 }
 
 /// The last number of the line that begins with this word.
-fn figure(text: &str, name: &str) -> u64 {
+pub(super) fn figure(text: &str, name: &str) -> u64 {
     let line = text.lines().find(|line| line.split_whitespace().next() == Some(name));
     let mut numbers =
         line.into_iter().flat_map(str::split_whitespace).filter_map(|word| word.parse().ok());

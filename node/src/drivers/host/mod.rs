@@ -5,4 +5,5 @@ pub(super) mod memory_of_others;
 pub(crate) mod nut;
 pub(crate) mod page_cache;
 pub(crate) mod power;
+pub(crate) mod touched_memory;
 pub(crate) mod ups;

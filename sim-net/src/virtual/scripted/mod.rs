@@ -35,6 +35,7 @@ mod partial;
 mod persons_word;
 mod post_copy;
 mod preflight;
+mod savings;
 mod shown;
 mod silent_destination;
 mod switchover_cut;
