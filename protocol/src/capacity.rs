@@ -13,6 +13,8 @@
 //! for several VMs is tried with one more by the same rule: [`crate::capacity::width`].
 
 mod constants;
+mod memory;
+mod search;
 mod steps;
 pub(crate) mod width;
 pub(crate) mod yielding;
@@ -21,6 +23,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 
 pub(crate) use self::constants::*;
+pub use self::memory::Memory;
 use self::{
     width::{Verdict, Width},
     yielding::Yielding,
@@ -147,6 +150,10 @@ pub struct Capacity {
     first: BytesPerSec,
     /// Whether no first guess is configured.
     is_untold: bool,
+    /// The result of the last measurement on request.
+    measured: Option<BytesPerSec>,
+    /// Until when streams may still be gaining speed after a leap. No round begins before.
+    ramps_until: Instant,
     /// Since when nothing has been sent.
     idle_since: Option<Instant>,
     probe_from: Instant,
@@ -196,6 +203,8 @@ impl Capacity {
             seen: BytesPerSec(0),
             first,
             is_untold: initial.is_none(),
+            measured: None,
+            ramps_until: Instant::default(),
             idle_since: None,
             probe_from: Instant::default(),
             delivers: false,
@@ -351,22 +360,28 @@ impl Capacity {
         let shortest = self.shortest_round(round_trip);
         // One that began when messages were very late does not last for as long as they took.
         self.round_ends = self.round_ends.min(now + shortest);
-        if now + (shortest - shortest / tuning.of(UNSETTLED_PART)) >= self.round_ends {
-            let by = |reason| senders.iter().filter(move |one| one.held_back == reason);
-            let tokens = |one: &SenderReport| u64::from(one.tokens);
-            // Who has nothing to spare has a host that carries no more. Shares are rounded up to a token.
-            let has_none = |one: &&SenderReport| self.spare(one) <= 1 + tokens(one) / 20;
-            let all_used = by(HeldBack::Source).filter(has_none).map(tokens);
-            let sample = Round {
-                arrived: arrived.0,
-                sent: all,
-                tokens: senders.iter().map(tokens).sum(),
-                used_up: by(HeldBack::Tokens).map(tokens).chain(all_used).sum(),
-                blocked: by(HeldBack::Link).map(tokens).sum(),
-                spare: by(HeldBack::Source).map(|one| self.spare(one)).sum(),
-                was_followed: false,
-            };
-            let was_followed = self.follows(&sample, outlook.divided);
+        let by = |reason| senders.iter().filter(move |one| one.held_back == reason);
+        let tokens = |one: &SenderReport| u64::from(one.tokens);
+        // Who has nothing to spare has a host that carries no more. Shares are rounded up to a token.
+        let has_none = |one: &&SenderReport| self.spare(one) <= 1 + tokens(one) / 20;
+        let all_used = by(HeldBack::Source).filter(has_none).map(tokens);
+        let sample = Round {
+            arrived: arrived.0,
+            sent: all,
+            tokens: senders.iter().map(tokens).sum(),
+            used_up: by(HeldBack::Tokens).map(tokens).chain(all_used).sum(),
+            blocked: by(HeldBack::Link).map(tokens).sum(),
+            spare: by(HeldBack::Source).map(|one| self.spare(one)).sum(),
+            was_followed: false,
+        };
+        let was_followed = self.follows(&sample, outlook.divided);
+        let wants_more = was_followed && Self::could_use_more(senders);
+        if wants_more && self.leap(now, round_trip, arrived, outlook) {
+            return true;
+        }
+        if now < self.ramps_until {
+            self.restart_sampling(now, round_trip);
+        } else if now + (shortest - shortest / tuning.of(UNSETTLED_PART)) >= self.round_ends {
             self.sums.add(&Round { was_followed, ..sample });
             self.samples += 1;
         }
@@ -457,9 +472,7 @@ impl Capacity {
                 // Nobody is left to follow it.
                 return self.withdraw(now, probe);
             }
-            let doubted = self.seen.max(self.first).permille(tuning.of(DOUBTED_TO_PERMILLE));
-            return now.since(since) >= tuning.of(DOUBTED_AFTER)
-                && self.set(self.value.max(doubted));
+            return now.since(since) >= tuning.of(DOUBTED_AFTER) && self.doubt();
         }
         self.idle_since = None;
 
@@ -536,10 +549,15 @@ impl Capacity {
 
     /// Forgets what was measured lately, and the rounds before: it was not the whole.
     pub fn start_round(&mut self, now: Instant, round_trip: Duration) {
-        (self.sums, self.samples) = (Round::default(), 0);
         self.round = Round::default();
         self.recent.clear();
         self.full_rounds = 0;
+        self.restart_sampling(now, round_trip);
+    }
+
+    /// Begins the present round again.
+    fn restart_sampling(&mut self, now: Instant, round_trip: Duration) {
+        (self.sums, self.samples) = (Round::default(), 0);
         self.round_ends = now + self.shortest_round(round_trip);
     }
 
@@ -587,7 +605,10 @@ impl Capacity {
     }
 
     fn set(&mut self, value: BytesPerSec) -> bool {
-        let value = self.bounded(value.min(self.highest_plausible().max(self.value)));
+        self.replace(self.bounded(value.min(self.highest_plausible().max(self.value))))
+    }
+
+    fn replace(&mut self, value: BytesPerSec) -> bool {
         if value == self.value {
             return false;
         }

@@ -9,6 +9,7 @@ pub(crate) mod cut_off;
 pub(crate) mod estimator;
 mod interfaces;
 pub(crate) mod issuing;
+mod memory;
 pub(crate) mod order;
 pub(crate) mod paths;
 mod reconfigure;

@@ -8,7 +8,7 @@ use crate::{
     ids::{LinkId, NodeId},
     sorted::Map,
     time::Instant,
-    tuning::{Constant, Name},
+    tuning::{Constant, Name, Tuning},
     units::BytesPerSec,
 };
 
@@ -27,6 +27,11 @@ pub(crate) const FIRST_ROUND_TRIP: Constant<Duration> =
 
 /// Upper bound of a round-trip time that another host reports.
 const LONGEST_ROUND_TRIP: Duration = Duration::from_secs(30);
+
+/// The streams that keep a path of this rate and round-trip time full.
+pub(crate) fn streams_for(tuning: Tuning, rate: BytesPerSec, round_trip: Duration) -> u16 {
+    rate.bytes_in(round_trip).div_ceil(tuning.of(STREAM_WINDOW)).clamp(2, MOST_STREAMS) as u16
+}
 
 impl<S: Deref<Target = State>> Bandwidth<'_, S> {
     /// A link's estimated capacity less its reserve.
@@ -98,9 +103,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 
     /// See [`crate::Node::streams`].
     pub(crate) fn streams(&self, now: Instant, link: LinkId) -> u16 {
-        let usable = self.usable(link);
-        let pipe = usable.bytes_in(self.round_trip(now, link));
-        pipe.div_ceil(self.local.config.tuning().of(STREAM_WINDOW)).clamp(2, MOST_STREAMS) as u16
+        streams_for(self.local.config.tuning(), self.usable(link), self.round_trip(now, link))
     }
 
     /// The most that one migration's streams carry over a link: their windows per round trip. Zero if unknown.

@@ -98,6 +98,15 @@ impl Capacity {
         self.set(arrives.max(probe.before).min(self.value))
     }
 
+    /// The link has been idle for long, so what kept its estimate low may have passed.
+    pub(super) fn doubt(&mut self) -> bool {
+        if !self.was_full {
+            self.step_permille = self.tuning.of(LARGEST_STEP_PERMILLE);
+        }
+        let doubted = self.seen.max(self.assumed()).permille(self.tuning.of(DOUBTED_TO_PERMILLE));
+        self.set(self.value.max(doubted))
+    }
+
     /// How many VMs at a time to try on a link that is full for several, if there is one more.
     fn one_more(
         &self,

@@ -450,3 +450,140 @@ fn few_tokens_do_not_raise_the_estimate_to_a_multiple_of_what_was_delivered() {
         assert!(capacity.usable().0 <= 2 * line, "round {round}: {capacity:?}");
     }
 }
+
+/// A link that is sampled four times a second, as by a carrier. Each sample shows the share of the one before.
+struct Sampled {
+    capacity: Capacity,
+    line: u64,
+    samples: u64,
+    allowed: u64,
+    /// Usable rate from which on a further VM would start.
+    second_vm_from: u64,
+}
+
+impl Sampled {
+    fn new(capacity: Capacity, line: u64) -> Self {
+        Self { allowed: capacity.usable().0, capacity, line, samples: 0, second_vm_from: u64::MAX }
+    }
+
+    /// The estimate after each of so many samples.
+    fn run(&mut self, samples: usize) -> Vec<u64> {
+        (0..samples).map(|_| self.sample(true)).collect()
+    }
+
+    fn idle(&mut self, seconds: u64) {
+        for _ in 0..seconds * 4 {
+            self.sample(false);
+        }
+    }
+
+    fn sample(&mut self, sends: bool) -> u64 {
+        self.samples += 1;
+        let allowed = core::mem::replace(&mut self.allowed, self.capacity.usable().0);
+        let sent = BytesPerSec(if sends { allowed.min(self.line) } else { 0 });
+        let held_back = if allowed > self.line { HeldBack::Link } else { HeldBack::Tokens };
+        let senders = [SenderReport { sent, held_back, tokens: 1000 }];
+        let under_way = |divided: BytesPerSec, _| 1 + usize::from(divided.0 >= self.second_vm_from);
+        let outlook = outlook_of(LINK_TOKENS, false, under_way);
+        let (now, senders) = (Instant(self.samples * 250_000_000), &senders[..usize::from(sends)]);
+        self.capacity.learn(now, Duration::from_millis(10), sent, senders, &outlook);
+        self.capacity.value().0
+    }
+}
+
+fn unknown() -> Capacity {
+    Capacity::new(None, None, 50, Tuning::default())
+}
+
+fn recalled(estimate: u64) -> Capacity {
+    let mut capacity = unknown();
+    capacity.recall(Memory::new(BytesPerSec(estimate), Some(BytesPerSec(estimate))));
+    capacity
+}
+
+fn is_near(estimate: u64, line: u64) -> bool {
+    (line * 9 / 10..=line * 12 / 10).contains(&estimate)
+}
+
+#[test]
+fn an_unknown_link_of_any_speed_is_found_in_a_few_samples_and_overshot_briefly() {
+    for megabits in [20, 100, 130, 800, 1000, 5000, 10_000, 40_000] {
+        let line = megabits * 125_000;
+        let course = Sampled::new(unknown(), line).run(40);
+        assert!(course[..6].iter().any(|estimate| *estimate >= line), "{megabits}: {course:?}");
+        let beyond = course.iter().filter(|estimate| **estimate > line * 5 / 4).count();
+        assert!(beyond <= 6, "{megabits}: {course:?}");
+        assert!(course[16..].iter().all(|one| is_near(*one, line)), "{megabits}: {course:?}");
+    }
+}
+
+#[test]
+fn a_queue_a_known_rate_and_a_further_vm_each_prevent_a_leap() {
+    let line = 1_250_000_000;
+    let leaps = |link: &mut Sampled| link.run(2)[1] > DEFAULT_INITIAL.0 * 2;
+    assert!(leaps(&mut Sampled::new(unknown(), line)));
+    let mut queued = unknown();
+    queued.heard_round_trip(Instant(0), Duration::from_millis(10));
+    queued.heard_round_trip(Instant(0), Duration::from_millis(40));
+    assert!(!leaps(&mut Sampled::new(queued, line)));
+    assert!(!leaps(&mut Sampled::new(believed(DEFAULT_INITIAL.0), line)));
+    assert!(!leaps(&mut Sampled::new(recalled(DEFAULT_INITIAL.0), line)));
+    let second_vm_from = DEFAULT_INITIAL.0 * 3;
+    assert!(!leaps(&mut Sampled { second_vm_from, ..Sampled::new(unknown(), line) }));
+}
+
+#[test]
+fn a_leap_stops_at_the_ceiling() {
+    let ceiling = BytesPerSec(60_000_000);
+    let capacity = Capacity::new(None, Some(ceiling), 50, Tuning::default());
+    assert_eq!(Sampled::new(capacity, 1_250_000_000).run(20).into_iter().max(), Some(ceiling.0));
+}
+
+#[test]
+fn a_wrong_memory_is_corrected_within_seconds_and_does_not_return() {
+    for (memory, line) in [(1_250_000_000, 12_500_000), (250_000, 125_000_000)] {
+        let mut link = Sampled::new(recalled(memory), line);
+        let course = link.run(40);
+        assert!(course[20..].iter().all(|one| is_near(*one, line)), "{course:?}");
+        link.idle(60);
+        assert!(is_near(link.capacity.value().0, line), "{:?}", link.capacity);
+    }
+}
+
+#[test]
+fn a_measurement_replaces_what_was_learned_and_lasts_on_an_idle_link() {
+    let mut link = Sampled::new(unknown(), 125_000_000);
+    link.run(40);
+    let mut other = link.capacity.clone();
+    link.capacity.take_measurement(BytesPerSec(1_000_000));
+    link.idle(60);
+    assert_eq!(link.capacity.value().0, 1_000_000);
+    assert!(other.adopt(&link.capacity.gossip(crate::ids::LinkId(1))));
+    let mut restarted = Sampled::new(unknown(), 0);
+    restarted.capacity.recall(link.capacity.memory().unwrap());
+    restarted.idle(60);
+    assert_eq!(restarted.capacity.value().0, 1_000_000);
+}
+
+#[test]
+fn a_memory_ranks_above_the_first_guess_and_below_the_ceiling_and_running_hosts() {
+    let configured = || {
+        Capacity::new(
+            Some(BytesPerSec(1_000_000)),
+            Some(BytesPerSec(9_000_000)),
+            50,
+            Tuning::default(),
+        )
+    };
+    assert_eq!(configured().memory(), None);
+    for (memory, expect) in [(5_000_000, 5_000_000), (u64::MAX, 9_000_000), (0, LEAST.value)] {
+        let mut capacity = configured();
+        capacity.recall(Memory::new(BytesPerSec(memory), Some(BytesPerSec(memory))));
+        assert_eq!(capacity.value().0, expect);
+        assert!(capacity.assumed().0 <= 1_000_000, "no pause is planned from a memory");
+    }
+    let (link, mut running) = (crate::ids::LinkId(1), unknown());
+    running.take_measurement(BytesPerSec(2_000_000));
+    let mut restarted = recalled(50_000_000);
+    assert!(!running.adopt(&restarted.gossip(link)) && restarted.adopt(&running.gossip(link)));
+}

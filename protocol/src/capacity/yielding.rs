@@ -86,6 +86,12 @@ impl Yielding {
         self.from.is_some()
     }
 
+    /// Whether the last message was delayed by a queue, or other traffic is being given way to.
+    pub(super) fn sees_queue(&self, tuning: Tuning) -> bool {
+        let delay = self.last.zip(self.bare).map(|(last, bare)| last.saturating_sub(bare));
+        self.gives_way() || delay.is_some_and(|delay| delay > tuning.of(QUEUE))
+    }
+
     /// The link itself carries no more than the estimate: nothing is given up.
     pub(super) fn forget(&mut self) {
         (self.from, self.tried_from, self.confirmed, self.crowded_rounds) = (None, None, None, 0);

@@ -8,7 +8,7 @@ use lifeboat_protocol::{
 };
 
 use super::supervisor::is_open;
-use crate::config::Config;
+use crate::{config::Config, drivers::preflight::measure};
 
 pub(super) struct Meter {
     direct: bool,
@@ -42,7 +42,7 @@ impl Meter {
             held_back: HeldBack::Idle,
             round_trip: None,
         };
-        for link in &status.links {
+        for link in status.links.iter().filter(|link| link.link != measure::SHARE) {
             let id = LinkId::of(&link.link);
             let sample = samples.entry(id).or_insert_with(|| empty(id));
             if direct {
@@ -51,7 +51,7 @@ impl Meter {
             let name = format!("sent {}", link.link);
             sample.sent =
                 BytesPerSec(self.rates.per_second(name, status.at_ns, link.wire_sent_bytes));
-            sample.held_back = held_back(link.limited_by);
+            sample.held_back = held_back(link.limited_by, sample.sent.0, link.rate_bytes_per_sec);
             let round_trip = status
                 .moves
                 .iter()
@@ -80,11 +80,18 @@ impl Meter {
 /// hiccups of a busy machine take as much. With more, what the queues of a full link still swallow passes
 /// for what it carries, and the estimate rises far beyond that.
 const HICCUPS_MS: u64 = 100;
+/// A carrier that has enough to send leaves less than one part in so many of its share.
+const UNUSED_PART: u64 = 20;
 
 /// What held a link back. The share did only if it was used up nearly all of the time: who is stopped by
 /// streams now and then, and uses up the rest, does not get all of its share onto the link.
-fn held_back(limited: LimitedBy) -> HeldBack {
+///
+/// `limited` covers a second, and so includes the idle time before a migration. That time is ignored if the rate `sent`
+/// since the last sample has used up the `share`.
+fn held_back(limited: LimitedBy, sent: u64, share: u64) -> HeldBack {
     let LimitedBy { tokens_ms, link_ms, source_ms } = limited;
+    let is_used_up = share > 0 && sent >= share - share / UNUSED_PART;
+    let source_ms = if is_used_up && link_ms <= HICCUPS_MS { 0 } else { source_ms };
     if tokens_ms + link_ms + source_ms == 0 {
         HeldBack::Idle
     } else if link_ms + source_ms <= HICCUPS_MS {
@@ -120,11 +127,22 @@ mod tests {
 
     #[test]
     fn a_link_that_takes_less_than_the_share_is_the_limit_before_it_is_most_of_the_time() {
-        let limited =
-            |tokens_ms, link_ms, source_ms| held_back(LimitedBy { tokens_ms, link_ms, source_ms });
+        let limited = |tokens_ms, link_ms, source_ms| {
+            held_back(LimitedBy { tokens_ms, link_ms, source_ms }, 700, 1000)
+        };
         assert_eq!(limited(0, 0, 0), HeldBack::Idle);
         assert_eq!(limited(930, 40, 20), HeldBack::Tokens);
         assert_eq!(limited(780, 180, 0), HeldBack::Link);
         assert_eq!(limited(700, 100, 180), HeldBack::Source);
+    }
+
+    #[test]
+    fn the_idle_time_before_a_migration_does_not_hide_a_used_up_share() {
+        let limited = |link_ms, sent| {
+            held_back(LimitedBy { tokens_ms: 300, link_ms, source_ms: 450 }, sent, 1000)
+        };
+        assert_eq!(limited(0, 990), HeldBack::Tokens);
+        assert_eq!(limited(0, 900), HeldBack::Source);
+        assert_eq!(limited(200, 990), HeldBack::Source);
     }
 }

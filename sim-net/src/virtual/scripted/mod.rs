@@ -21,6 +21,7 @@ mod issuer_killed_and_restarted;
 mod journal_replay;
 mod large;
 mod late_joiner;
+mod link_memory;
 mod load;
 mod lossy;
 mod manifest;
