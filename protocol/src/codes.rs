@@ -146,6 +146,8 @@ catalogue! {
     CarrierOutdated = "carrier-outdated",
     /// Destination hosts cannot reach each other.
     SiteSplit = "site-split",
+    /// A link's capacity is only assumed, or could not be measured.
+    LinkUnmeasured = "link-unmeasured",
     /// An unlisted key connected.
     UnknownPeer = "unknown-peer",
     /// A peer's message was invalid or stale.

@@ -18,10 +18,36 @@ pub(crate) enum CheckRequest {
     FullPlan(Terms),
     /// Empty lists select this site and all others. Answer: [`super::diagnosis::Diagnosis`].
     Doctor(Terms),
+    /// Loads a link for a few seconds. Answer: [`LinkMeasurement`].
+    MeasureLink(MeasureLink),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct MeasureLink {
+    /// The name of a link that leaves this host's site.
+    pub(crate) link: String,
+    /// The sites whose hosts may receive; empty for all behind the link.
+    #[serde(default)]
+    pub(crate) to: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LinkMeasurement {
+    /// The host that sent.
+    pub(crate) from: String,
+    /// The host that received.
+    pub(crate) to: String,
+    pub(crate) bytes_per_sec: u64,
+    /// Of the idle link.
+    pub(crate) round_trip_us: u64,
+    /// Whether the link's ceiling was the limit.
+    pub(crate) at_ceiling: bool,
+    /// The reachable hosts that have not stored the result, each with the reason.
+    pub(crate) not_stored: BTreeMap<String, String>,
 }
 
 impl CheckRequest {
-    pub(crate) const OPS: [&str; 2] = ["full_plan", "doctor"];
+    pub(crate) const OPS: [&str; 3] = ["full_plan", "doctor", "measure_link"];
     /// How long the daemon waits for the checks.
     pub(crate) const WITHIN: std::time::Duration = std::time::Duration::from_secs(45);
 }

@@ -1,11 +1,11 @@
-//! The result of `lifeboat doctor`: each problem of a host or a VM, with its fix.
+//! The result of `lifeboat doctor`: each problem of a host, a VM or a link, with its fix.
 
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 
-use super::checks::CheckedPlan;
-use crate::api::{HostInfo, PlanInfo, PlannedVmInfo};
+use super::checks::{CheckedPlan, LinkMeasurement};
+use crate::api::{HostInfo, LinkInfo, PlanInfo, PlannedVmInfo};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Diagnosis {
@@ -13,6 +13,20 @@ pub(crate) struct Diagnosis {
     pub(crate) ready: bool,
     pub(crate) hosts: Vec<HostHealth>,
     pub(crate) vms: Vec<VmHealth>,
+    /// The links from the sources to the destinations. They do not count for `ready`.
+    #[serde(default)]
+    pub(crate) links: Vec<LinkHealth>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct LinkHealth {
+    pub(crate) name: String,
+    pub(crate) capacity_bytes_per_sec: u64,
+    /// Whether nobody has measured the capacity or configured a ceiling.
+    pub(crate) capacity_assumed: bool,
+    /// Of this run of `doctor --measure`.
+    pub(crate) measurement: Option<LinkMeasurement>,
+    pub(crate) findings: Vec<Finding>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,6 +52,7 @@ impl Diagnosis {
             ready: hosts.iter().all(|host| host.ready) && vms.iter().all(|vm| vm.ready),
             hosts,
             vms,
+            links: Vec::new(),
         }
     }
 }
@@ -81,6 +96,58 @@ impl HostHealth {
             ));
         }
         Self::new(name, findings)
+    }
+}
+
+impl LinkHealth {
+    /// `is_direct`: migrations bypass the carriers, so the capacity has to be configured.
+    pub(crate) fn of(link: LinkInfo, from_site: &str, is_direct: bool) -> Self {
+        let fix = match is_direct {
+            true => "set its `ceiling`".to_owned(),
+            false => format!("run `lifeboat doctor --measure` on a host of site {from_site}"),
+        };
+        let problem = "its capacity is not measured, so the times of a plan may be far off";
+        let finding = Finding::warning(Code::LinkUnmeasured.name(), problem, fix);
+        Self {
+            findings: link.capacity_assumed.then_some(finding).into_iter().collect(),
+            name: link.name,
+            capacity_bytes_per_sec: link.capacity_bytes_per_sec,
+            capacity_assumed: link.capacity_assumed,
+            measurement: None,
+        }
+    }
+
+    /// Takes the outcome of a measurement in place of the earlier findings.
+    pub(crate) fn measured(&mut self, outcome: Result<LinkMeasurement, String>) {
+        let finding = |why: &str| {
+            let (text, code) =
+                lifeboat_protocol::codes::split(why).unwrap_or((why, Code::LinkUnmeasured.name()));
+            let (problem, fix) = text.rsplit_once("; ").unwrap_or((text, "measure again"));
+            Finding::blocker(code, problem, fix)
+        };
+        match outcome {
+            Ok(result) => {
+                (self.capacity_bytes_per_sec, self.capacity_assumed) =
+                    (result.bytes_per_sec, false);
+                let not_stored = result.not_stored.iter().map(|(host, why)| {
+                    let mut finding = finding(why);
+                    finding.problem =
+                        format!("{host} has not stored the result: {}", finding.problem);
+                    finding
+                });
+                self.findings = not_stored.collect();
+                self.measurement = Some(result);
+            }
+            Err(why) => {
+                let mut finding = finding(&why);
+                finding.problem = format!("not measured: {}", finding.problem);
+                self.findings = vec![finding];
+            }
+        }
+    }
+
+    pub(crate) fn passes(&self) -> bool {
+        passes(&self.findings)
     }
 }
 

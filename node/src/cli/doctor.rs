@@ -1,4 +1,4 @@
-//! `lifeboat doctor`: whether hosts and VMs are ready for an evacuation.
+//! `lifeboat doctor`: whether hosts and VMs are ready for an evacuation, and what the links carry.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -10,25 +10,34 @@ use tokio::net::UnixStream;
 use super::args::DoctorArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
-use super::output::{print, print_json};
+use super::output::{print, print_json, remark};
 use super::status::differences;
 use crate::api::Terms;
-use crate::api::diagnosis::{Diagnosis, HostHealth};
+use crate::api::diagnosis::{Diagnosis, HostHealth, LinkHealth};
 use crate::api::peer_data::DifferenceInfo;
 use crate::config::{Config, DEFAULT_PATH, HypervisorKind};
 use crate::control::ClientError;
 use crate::identity::NodeIdentity;
-use crate::{api::checks::CheckRequest, drivers::preflight::ports};
+use crate::render::words::rate;
+use crate::{
+    api::checks::{CheckRequest, MeasureLink},
+    drivers::preflight::ports,
+};
 
 /// Where `qemu:///system` is served, by the modular and the monolithic daemon.
 const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/virtqemud-sock", "/run/libvirt/libvirt-sock"];
 
 pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), Failure> {
-    let request = CheckRequest::Doctor(Terms { from: args.from, to: args.to, deadline_ms: None });
+    let request =
+        CheckRequest::Doctor(Terms { from: args.from, to: args.to.clone(), deadline_ms: None });
     let daemon = Daemon::find(&args.client, config)?;
     let answer = async {
         let all = differences::settled(&daemon).await?;
-        Ok(with_differences(daemon.check(&request).await?, &all))
+        let mut diagnosis = with_differences(daemon.check(&request).await?, &all);
+        if args.measure {
+            measure(&daemon, &mut diagnosis.links, &args.to).await?;
+        }
+        Ok(diagnosis)
     };
     let diagnosis = match answer.await {
         Err(Failure::Client(ClientError::NotRunning(socket))) => {
@@ -44,18 +53,47 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         answer => answer?,
     };
     if args.client.json { print_json(&diagnosis) } else { print(&render(&diagnosis)) }?;
-    match diagnosis.ready {
-        true => Ok(()),
-        false => Err(Failure::NotDone(problem!(
+    if !diagnosis.ready {
+        return Err(Failure::NotDone(problem!(
             NotReady,
             "not ready to evacuate; apply the fixes and run `lifeboat doctor` again"
+        )));
+    }
+    if args.measure && diagnosis.links.is_empty() {
+        return Err(Failure::NotDone(problem!(
+            LinkUnmeasured,
+            "the daemon reports no link to measure; if lifeboat was upgraded, restart the daemon"
+        )));
+    }
+    match diagnosis.links.iter().all(LinkHealth::passes) {
+        true => Ok(()),
+        false => Err(Failure::NotDone(problem!(
+            LinkUnmeasured,
+            "not every link was measured and stored; apply the fixes and run `lifeboat doctor \
+             --measure` again"
         ))),
     }
 }
 
+/// Measures one link after the other, since they may share this site's uplink.
+async fn measure(daemon: &Daemon, links: &mut [LinkHealth], to: &[String]) -> Result<(), Failure> {
+    for link in links {
+        remark(&format!(
+            "Measuring link {}. This fills it for a few seconds and slows other traffic.",
+            link.name
+        ));
+        let request = MeasureLink { link: link.name.clone(), to: to.to_vec() };
+        link.measured(match daemon.check(&CheckRequest::MeasureLink(request)).await {
+            Err(Failure::Client(ClientError::Refused(why))) => Err(why),
+            answer => Ok(answer?),
+        });
+    }
+    Ok(())
+}
+
 /// Marks the hosts that differ as not ready, whether or not they take part.
 fn with_differences(diagnosis: Diagnosis, all: &[DifferenceInfo]) -> Diagnosis {
-    let Diagnosis { mut hosts, vms, .. } = diagnosis;
+    let Diagnosis { mut hosts, vms, links, .. } = diagnosis;
     for (one, name) in all.iter().flat_map(|one| one.hosts.iter().map(move |name| (one, name))) {
         let finding = Finding::blocker(
             Code::ConfigDiffers.name(),
@@ -70,7 +108,7 @@ fn with_differences(diagnosis: Diagnosis, all: &[DifferenceInfo]) -> Diagnosis {
             None => hosts.push(HostHealth::new(name.clone(), vec![finding])),
         }
     }
-    Diagnosis::new(hosts, vms)
+    Diagnosis { links, ..Diagnosis::new(hosts, vms) }
 }
 
 /// Looks for what could keep the daemon from starting or working.
@@ -142,17 +180,28 @@ async fn check_hypervisor(kind: &HypervisorKind) -> Option<Finding> {
 }
 
 fn render(diagnosis: &Diagnosis) -> String {
-    let Diagnosis { hosts, vms, .. } = diagnosis;
+    let Diagnosis { hosts, vms, links, .. } = diagnosis;
     let mut out = String::from("HOSTS\n");
     for host in hosts {
-        entry(&mut out, &host.name, host.ready, &host.findings);
+        entry(&mut out, &host.name, readiness(host.ready), &host.findings);
     }
     if !vms.is_empty() {
         out.push_str("\nVMS\n");
     }
     for vm in vms {
         let to = vm.to.as_ref().map(|to| format!(", to {to}")).unwrap_or_default();
-        entry(&mut out, &format!("{} on {}{to}", vm.name, vm.from), vm.ready, &vm.findings);
+        entry(
+            &mut out,
+            &format!("{} on {}{to}", vm.name, vm.from),
+            readiness(vm.ready),
+            &vm.findings,
+        );
+    }
+    if !links.is_empty() {
+        out.push_str("\nLINKS\n");
+    }
+    for link in links {
+        entry(&mut out, &link.name, &capacity(link), &link.findings);
     }
     let ready_hosts = hosts.iter().filter(|host| host.ready).count();
     let ready_vms = vms.iter().filter(|vm| vm.ready).count();
@@ -163,8 +212,27 @@ fn render(diagnosis: &Diagnosis) -> String {
     )
 }
 
-fn entry(out: &mut String, title: &str, ready: bool, findings: &[Finding]) {
-    let _ = writeln!(out, "{title}: {}", if ready { "ready" } else { "NOT READY" });
+fn readiness(ready: bool) -> &'static str {
+    if ready { "ready" } else { "NOT READY" }
+}
+
+fn capacity(link: &LinkHealth) -> String {
+    let rate = rate(link.capacity_bytes_per_sec);
+    match &link.measurement {
+        Some(one) => format!(
+            "{rate}{}, round trip {:.1} ms, measured from {} to {}",
+            if one.at_ceiling { " (its ceiling)" } else { "" },
+            one.round_trip_us as f64 / 1000.0,
+            one.from,
+            one.to
+        ),
+        None if link.capacity_assumed => format!("{rate} assumed"),
+        None => rate,
+    }
+}
+
+fn entry(out: &mut String, title: &str, state: &str, findings: &[Finding]) {
+    let _ = writeln!(out, "{title}: {state}");
     for Finding { code, blocks, problem, fix, .. } in findings {
         let level = if *blocks { "problem" } else { "warning" };
         let _ = writeln!(

@@ -1,5 +1,7 @@
-//! Runs destination checks and policy requests beside the daemon's loop and brings their results back into it.
+//! Runs destination checks, policy requests and link measurements beside the daemon's loop, and brings their results
+//! back into it.
 
+mod links;
 mod policy;
 
 use std::{sync::Arc, time::Duration};
@@ -13,20 +15,21 @@ use tokio::{
 };
 use tracing::debug;
 
-use self::policy::PolicyJob;
+use self::{links::Links, policy::PolicyJob};
 use super::{
     answer::{finish, wrong},
     survey::Survey,
 };
 use crate::{
-    api::checks::CheckRequest,
+    api::checks::{CheckRequest, MeasureLink},
     config::Config,
     control::Responder,
     drivers::{
+        carrier::CarrierLink,
         clock,
         hypervisor::convert,
         preflight::{
-            Answers, Checker, Schedule,
+            Answers, Checker, Schedule, ThisHost, measure,
             policies::{Attempt, Inquiry, Policies},
             verdicts,
         },
@@ -51,6 +54,7 @@ pub(super) enum Finished {
     Vm(VmId, Answers),
     Survey(Survey, Purpose, Responder),
     Inquiry(Inquiry),
+    Link(Option<measure::Inquiry>),
 }
 
 pub(super) struct Checks {
@@ -59,20 +63,33 @@ pub(super) struct Checks {
     results: UnboundedReceiver<(VmId, Answers)>,
     inquiries: UnboundedReceiver<Inquiry>,
     surveys: JoinSet<Finished>,
+    links: Links,
 }
 
 impl Checks {
+    /// Also gives `node` the links' stored capacities.
     pub(super) fn new(
         config: Arc<Config>,
         hypervisor: Arc<dyn Hypervisor>,
         transport: Transport,
+        carrier: CarrierLink,
+        node: &mut Node,
     ) -> Self {
         let (sender, results) = unbounded_channel();
         let (inquire, inquiries) = unbounded_channel();
-        let driver = Policies { hypervisor, inquiries: inquire };
+        let links = Links::start(&config, carrier, node);
+        let policies = Policies { hypervisor, inquiries: inquire };
+        let driver = ThisHost { policies, measurer: links.measurer() };
         let checker =
             Checker::new(config, driver, move |to, bytes| transport.send(to, bytes), sender);
-        Self { checker, schedule: Schedule::default(), results, inquiries, surveys: JoinSet::new() }
+        Self {
+            checker,
+            schedule: Schedule::default(),
+            results,
+            inquiries,
+            surveys: JoinSet::new(),
+            links,
+        }
     }
 
     /// Applies a changed configuration.
@@ -96,6 +113,16 @@ impl Checks {
             }
             Err(why) => wrong(responder, why),
         }
+    }
+
+    /// Answers once the link is measured.
+    pub(super) fn measure_link(&self, node: &Node, request: &MeasureLink, responder: Responder) {
+        self.links.measure(node, Arc::clone(&self.checker), request, responder);
+    }
+
+    /// Stores the links' capacities, for a daemon that stops.
+    pub(super) async fn flush(&mut self, node: &Node) {
+        self.links.flush(node).await;
     }
 
     pub(super) fn receive(&self, from: &str, bytes: &[u8]) -> std::io::Result<()> {
@@ -137,6 +164,7 @@ impl Checks {
             result = self.results.recv() => result.map(|(vm, answers)| Finished::Vm(vm, answers)),
             Some(inquiry) = self.inquiries.recv() => Some(Finished::Inquiry(inquiry)),
             Some(survey) = self.surveys.join_next() => survey.ok(),
+            inquiry = self.links.next() => Some(Finished::Link(inquiry)),
         }
     }
 
@@ -153,8 +181,10 @@ impl Checks {
                 // Nobody listens once the daemon is stopping.
                 let _ = answer.send(departure.and_then(Attempt::of));
             }
+            Finished::Link(inquiry) => self.links.apply(node, inquiry),
             Finished::Survey(survey, Purpose::Doctor, client) => {
-                finish(client, &survey.into_diagnosis(node))
+                let is_direct = self.checker.config().hypervisor.direct;
+                finish(client, &survey.into_diagnosis(node, is_direct))
             }
             Finished::Survey(survey, _, client) => finish(client, &survey.into_plan(node)),
         }

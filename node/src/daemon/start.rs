@@ -80,7 +80,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (membership, membership_news) = Membership::start(&config, identity, hangups)?;
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound);
-    let mut checks = Checks::new(Arc::clone(&config), Arc::clone(&hypervisor), transport.clone());
+    let mut checks = Checks::new(
+        Arc::clone(&config),
+        Arc::clone(&hypervisor),
+        transport.clone(),
+        carrier.link(),
+        &mut node,
+    );
     agreement::apply(&mut node, &mut checks, &config, directory);
     let (hypervisor, hypervisor_events) =
         HypervisorDriver::start(hypervisor, &config, incarnation, carrier.link(), inputs_sender);

@@ -20,13 +20,13 @@ use lifeboat_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    infos::{host_info, plan_info},
+    infos::{host_info, link_info, plan_info},
     steering::select,
 };
 use crate::{
     api::{
         checks::CheckedPlan,
-        diagnosis::{Diagnosis, HostHealth, VmHealth},
+        diagnosis::{Diagnosis, HostHealth, LinkHealth, VmHealth},
     },
     drivers::{
         clock,
@@ -114,8 +114,8 @@ impl Survey {
         CheckedPlan { pinned, ..with_checks(node, self.plan(node), self.vms) }
     }
 
-    pub(super) fn into_diagnosis(self, node: &Node) -> Diagnosis {
-        let plan = self.plan(node);
+    pub(super) fn into_diagnosis(self, node: &Node, is_direct: bool) -> Diagnosis {
+        let (plan, links) = (self.plan(node), self.links(node, is_direct));
         let obstacles: Vec<Vec<String>> =
             plan.vms.iter().map(|one| one.vm.obstacles.clone()).collect();
         let checked = with_checks(node, plan, self.vms);
@@ -136,7 +136,25 @@ impl Survey {
             .iter()
             .zip(&obstacles)
             .map(|(vm, obstacles)| VmHealth::of(vm, obstacles, &checked));
-        Diagnosis::new(hosts.collect(), vms.collect())
+        Diagnosis { links, ..Diagnosis::new(hosts.collect(), vms.collect()) }
+    }
+
+    /// The links that the terms would use, by name.
+    fn links(&self, node: &Node, is_direct: bool) -> Vec<LinkHealth> {
+        let (directory, terms) = (node.directory(), &self.terms);
+        let is_source = |site: SiteId| {
+            terms.from_sites.contains(&site)
+                || terms.from_hosts.iter().any(|host| directory.site_of(*host) == Some(site))
+        };
+        let mut views = node.links_view(clock::now());
+        views.sort_by(|one, other| one.name.cmp(&other.name));
+        let used = views.into_iter().filter_map(|view| {
+            let link = directory.link(view.id)?;
+            let is_used = is_source(link.from) && link.to.iter().any(|to| terms.to.contains(to));
+            let from = directory.site_name(link.from);
+            is_used.then(|| LinkHealth::of(link_info(view), &from, is_direct))
+        });
+        used.collect()
     }
 
     fn plan(&self, node: &Node) -> Plan {

@@ -240,15 +240,20 @@ pub(super) const DOCTOR_EXAMPLES: &str = "\
 Examples:
   lifeboat doctor
   lifeboat doctor --from a1 --to b
+  lifeboat doctor --measure --to b
   lifeboat doctor --json | jq '.vms[] | select(.ready | not)'
 
 Each source and destination host checks its hypervisor set-up, and each source connects to the port of \
 each destination. Every VM is checked as in `lifeboat plan`. Nothing is moved. If the daemon is \
 down, this host's configuration, key, hypervisor socket and the peers' ports are still checked.
 
+With --measure, this host sends random data over each link, up to the link's ceiling. That slows other \
+traffic meanwhile. All hosts remember the result, and plans and evacuations start from it. A measurement \
+is refused during an evacuation, and stops when one begins.
+
 Exit status:
   0  everything is ready; there may be warnings
-  1  a host has a problem, a VM could not be evacuated, or something could not be checked
+  1  a host has a problem, a VM could not be evacuated, or something could not be checked or measured
   2  invalid arguments, a site or host that does not exist, or an invalid file given with --config";
 
 pub(super) const VALIDATE_EXAMPLES: &str = "\

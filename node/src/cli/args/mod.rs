@@ -287,6 +287,9 @@ pub(super) struct DoctorArgs {
     /// Sites that the machines would go to [default: all other sites].
     #[arg(long, value_name = "SITE", value_delimiter = ',', num_args = 1.., value_parser = name)]
     pub(super) to: Vec<String>,
+    /// Also measure the links from this host's site. Fills each link for about 5 seconds.
+    #[arg(long, conflicts_with = "from")]
+    pub(super) measure: bool,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }

@@ -22,6 +22,7 @@ use tokio::{
 
 use super::{
     Answers,
+    measure::{self, Measurer},
     policies::Policies,
     ports,
     rpc::{Incoming, Rpc},
@@ -38,23 +39,44 @@ const REQUIREMENTS_LAST: Duration = Duration::from_secs(PROBE_SECONDS * 5 / 6);
 const COMPARING_PAUSES_MS: [u64; 5] = [250, 500, 1000, 2000, 4000];
 /// How every release begins its response to a request that it does not know.
 const VERSIONS_DISAGREE: &str = "the hosts' lifeboat versions disagree about checks";
+const UPGRADE_FOR_POLICIES: &str = "upgrade it, or use `virsh metadata` there";
 
-/// The part of a hypervisor that checks need.
+/// What an operator should do about a host that does not answer, and about one that does not know the request.
+struct Advice {
+    silent: &'static str,
+    older: &'static str,
+}
+
+/// The parts of this host that requests need.
 pub(crate) trait Driver: Send + Sync + 'static {
     fn checks(&self) -> Option<&dyn Preflight>;
 
     fn policies(&self) -> Option<&Policies> {
         None
     }
+
+    fn measurer(&self) -> Option<&Measurer> {
+        None
+    }
 }
 
-impl Driver for Policies {
+/// The [`Driver`] of a real daemon.
+pub(crate) struct ThisHost {
+    pub(crate) policies: Policies,
+    pub(crate) measurer: Arc<Measurer>,
+}
+
+impl Driver for ThisHost {
     fn checks(&self) -> Option<&dyn Preflight> {
-        self.hypervisor.preflight()
+        self.policies.hypervisor.preflight()
     }
 
     fn policies(&self) -> Option<&Policies> {
-        Some(self)
+        Some(&self.policies)
+    }
+
+    fn measurer(&self) -> Option<&Measurer> {
+        Some(&self.measurer)
     }
 }
 
@@ -72,6 +94,8 @@ enum Request {
     Policies { vms: Vec<VmId> },
     /// To the VM's host. Response: [`StoredPolicy`].
     ChangePolicy { vm: VmId, change: PolicyChange },
+    /// From a host that measures a link.
+    Link(measure::Request),
 }
 
 pub(crate) struct Checker {
@@ -106,7 +130,7 @@ impl Checker {
         *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
     }
 
-    fn config(&self) -> Arc<Config> {
+    pub(crate) fn config(&self) -> Arc<Config> {
         Arc::clone(&self.config.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -149,7 +173,8 @@ impl Checker {
         vms: Vec<VmId>,
         deadline: Instant,
     ) -> Result<BTreeMap<VmId, StoredPolicy>, String> {
-        self.policy_call(host, &Request::Policies { vms }, "try again", deadline).await
+        let advice = Advice { silent: "try again", older: UPGRADE_FOR_POLICIES };
+        self.command(host, &Request::Policies { vms }, advice, deadline).await
     }
 
     /// Changes the policy of a VM of `host`, and returns what is stored then.
@@ -160,33 +185,44 @@ impl Checker {
         change: PolicyChange,
         deadline: Instant,
     ) -> Result<StoredPolicy, String> {
-        let advice = "run `lifeboat policy` to see whether the change was stored";
-        self.policy_call(host, &Request::ChangePolicy { vm, change }, advice, deadline).await
+        let silent = "run `lifeboat policy` to see whether the change was stored";
+        let advice = Advice { silent, older: UPGRADE_FOR_POLICIES };
+        self.command(host, &Request::ChangePolicy { vm, change }, advice, deadline).await
     }
 
-    /// `advice`: what to do if no answer comes.
-    async fn policy_call<T: DeserializeOwned>(
+    /// One step of a measurement on another host.
+    pub(super) async fn link_call<T: DeserializeOwned>(
+        &self,
+        host: &str,
+        request: measure::Request,
+        deadline: Instant,
+    ) -> Result<T, String> {
+        let advice = Advice { silent: "check its daemon and the link", older: "upgrade it" };
+        self.command(host, &Request::Link(request), advice, deadline).await
+    }
+
+    /// A call whose failures are worded for the operator, with a problem code.
+    async fn command<T: DeserializeOwned>(
         &self,
         host: &str,
         request: &Request,
-        advice: &str,
+        Advice { silent, older }: Advice,
         deadline: Instant,
     ) -> Result<T, String> {
         let body = to_json(request)?;
         let response = match host == self.config().name {
-            true => Ok(self.serve(body, deadline).await.map_err(|why| legible::name(&why))),
+            true => Ok(self.serve(host, body, deadline).await.map_err(|why| legible::name(&why))),
             false => self.rpc.exchange(host, body, deadline).await,
         };
         match response {
             Ok(Ok(response)) => from_json(response),
-            Ok(Err(why)) if why.starts_with(VERSIONS_DISAGREE) => Err(problem!(
-                VersionIncompatible,
-                "{host} runs an older lifeboat; upgrade it, or use `virsh metadata` there"
-            )),
+            Ok(Err(why)) if why.starts_with(VERSIONS_DISAGREE) => {
+                Err(problem!(VersionIncompatible, "{host} runs an older lifeboat; {older}"))
+            }
             Ok(Err(why)) => Err(why),
             Err(_) => Err(problem!(
                 HostUnreachable,
-                "{host} does not answer: it is unreachable or runs an older lifeboat; {advice}"
+                "{host} does not answer: it is unreachable or runs an older lifeboat; {silent}"
             )),
         }
     }
@@ -195,14 +231,14 @@ impl Checker {
     pub(crate) fn receive(self: &Arc<Self>, from: &str, bytes: &[u8]) -> std::io::Result<()> {
         if let Some(Incoming { id, deadline, body }) = self.rpc.receive(from, bytes)? {
             let (this, from) = (Arc::clone(self), from.to_owned());
-            tokio::spawn(
-                async move { this.rpc.respond(&from, id, this.serve(body, deadline).await) },
-            );
+            tokio::spawn(async move {
+                this.rpc.respond(&from, id, this.serve(&from, body, deadline).await)
+            });
         }
         Ok(())
     }
 
-    async fn serve(&self, body: Value, deadline: Instant) -> Result<Value, String> {
+    async fn serve(&self, from: &str, body: Value, deadline: Instant) -> Result<Value, String> {
         match from_json(body)? {
             Request::Vm { vm, mut to } => {
                 to.retain(|host| self.config().node(host).is_some());
@@ -215,6 +251,10 @@ impl Checker {
             Request::Policies { vms } => to_json(&self.own_policies()?.read(&vms).await?),
             Request::ChangePolicy { vm, change } => {
                 to_json(&self.own_policies()?.change(vm, &change).await?)
+            }
+            Request::Link(request) => {
+                let measurer = self.driver.measurer().ok_or("it measures no links")?;
+                measurer.serve(&self.config(), from, request).await
             }
         }
     }

@@ -2,10 +2,12 @@
 //!
 //! Any daemon can ask a source host to check one of its VMs. The source describes the VM and asks the destinations.
 //! Nothing is sent unless a command or an evacuation needs it, every check has a deadline, and a check that did not
-//! finish is reported as such. Requests to read and change a VM's policy travel the same way.
+//! finish is reported as such. Requests to read and change a VM's policy, and to measure a link, travel the
+//! same way.
 
 mod checker;
 mod frame;
+pub(crate) mod measure;
 pub(crate) mod policies;
 pub(crate) mod ports;
 mod rpc;
@@ -21,7 +23,11 @@ use lifeboat_protocol::{
     preflight::{FileCopy, Verdict},
 };
 
-pub(crate) use {checker::Checker, frame::is_frame, schedule::Schedule};
+pub(crate) use {
+    checker::{Checker, ThisHost},
+    frame::is_frame,
+    schedule::Schedule,
+};
 
 /// By destination host: its assessment of one VM, or why there is none.
 pub(crate) type Answers = BTreeMap<String, Result<Assessment, String>>;

@@ -1,0 +1,245 @@
+//! The source of a measurement: sends, raises its share as the link follows, and computes the result.
+
+use std::{convert::Infallible, path::Path, time::Duration};
+
+use futures::future::join_all;
+use lifeboat_carrier::{
+    Channel, ClientError, Compress, MoveState, OpenMove, SetMove, SetShare, now_ns,
+};
+use lifeboat_protocol::{Node, problem, time::nanoseconds, units::BytesPerSec};
+use tokio::{
+    io::AsyncWriteExt,
+    net::UnixStream,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{
+    Count, LONGEST, Measurement, Measurer, Request, SHARE, busy, carrier_failed, channel,
+    interrupted,
+};
+use crate::{config::Config, drivers::preflight::Checker};
+
+/// Size of the random block that is sent over and over. The move is not compressed or deduplicated, and TLS hides
+/// the repetition from the network.
+pub(super) const BLOCK_BYTES: usize = 256 * 1024;
+/// Interval at which the share is renewed, and at which an evacuation is noticed.
+const TICK: Duration = Duration::from_millis(100);
+/// How long a share outlives a daemon that dies.
+const LEASE: Duration = Duration::from_secs(1);
+/// The share starts low, because the kernel buffers in proportion to it and a thin link has to drain that afterwards.
+const FIRST_SHARE: BytesPerSec = BytesPerSec::from_bits(10_000_000);
+/// The share is this multiple of the best rate so far. It passes 10 Gbit/s after seven ticks.
+const HEADROOM: u64 = 3;
+/// Time for TCP to reach the link's rate, and again for counting: this, or [`PHASE_ROUND_TRIPS`].
+const SHORTEST_PHASE: Duration = Duration::from_secs(2);
+const LONGEST_PHASE: Duration = Duration::from_secs(8);
+const PHASE_ROUND_TRIPS: u32 = 20;
+/// A result from this part of the ceiling on, in thousandths, counts as the ceiling: a carrier stays a little below
+/// its share.
+const AT_CEILING_PERMILLE: u64 = 950;
+/// How long a host may take to answer, and the carriers to connect.
+const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+
+/// What to measure.
+pub(crate) struct Route {
+    pub(crate) link: String,
+    /// The host that receives.
+    pub(crate) to: String,
+    pub(crate) ceiling: Option<BytesPerSec>,
+}
+
+/// One measurement in progress.
+struct Run<'a> {
+    measurer: &'a Measurer,
+    checker: &'a Checker,
+    config: &'a Config,
+    route: &'a Route,
+    id: String,
+}
+
+impl Measurer {
+    /// Measures a link. It stops early, with an error, when `cancelled` resolves.
+    pub(crate) async fn measure(
+        &self,
+        checker: &Checker,
+        route: &Route,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<Measurement, String> {
+        let config = checker.config();
+        let _turn = self.sending.try_lock().map_err(|_| busy(&config.name))?;
+        self.refuse_during_evacuation().await?;
+        let id = format!("{SHARE}-{:016x}", getrandom::u64().map_err(|error| error.to_string())?);
+        let run = Run { measurer: self, checker, config: &config, route, id };
+        let result = tokio::select! {
+            result = timeout(LONGEST, run.measure()) => result.unwrap_or_else(|_| Err(interrupted())),
+            () = cancelled => Err(interrupted()),
+        };
+        // This also ends the destination's move. If it fails, the share expires.
+        let _ = async { self.carrier.client()?.close_move(&run.id).await }.await;
+        result
+    }
+
+    /// Gives a result to this host and to `others`. Returns the hosts that have not stored it, each with the reason.
+    pub(crate) async fn announce(
+        &self,
+        checker: &Checker,
+        result: &Measurement,
+        others: &[String],
+    ) -> Vec<(String, String)> {
+        let (config, deadline) = (checker.config(), Instant::now() + ANSWER_WITHIN);
+        let request = || Request::Adopt(result.clone());
+        let own = self.serve(&config, &config.name, request()).await.map(drop);
+        let told = others.iter().map(|host| checker.link_call(host, request(), deadline));
+        let all = others.iter().zip(join_all(told).await).chain([(&config.name, own)]);
+        all.filter_map(|(host, told)| Some((host.clone(), told.err()?))).collect()
+    }
+}
+
+impl Run<'_> {
+    async fn measure(&self) -> Result<Measurement, String> {
+        self.ask::<()>(Request::Accept { id: self.id.clone() }).await?;
+        let channel = channel(self.config, "link-out.sock");
+        let socket = channel.path.clone();
+        self.open(channel).await?;
+        let round_trip = self.idle_round_trip().await?;
+        let rate = tokio::select! {
+            rate = self.count(round_trip) => rate?,
+            Err(why) = self.pace(round_trip) => return Err(why),
+            Err(_) = send(&socket) => return Err(interrupted()),
+        };
+        Ok(Measurement {
+            link: self.route.link.clone(),
+            bytes_per_sec: capped(rate, self.route.ceiling).0,
+            round_trip_us: nanoseconds(round_trip) / 1000,
+        })
+    }
+
+    async fn open(&self, channel: Channel) -> Result<(), String> {
+        let to = self.config.node(&self.route.to).ok_or_else(interrupted)?;
+        let order = OpenMove {
+            move_id: self.id.clone(),
+            link: SHARE.to_owned(),
+            peer_id: to.peer.to_string(),
+            addresses: to.addresses.clone(),
+            streams: Node::streams_for(FIRST_SHARE, Duration::ZERO),
+            channels: vec![channel],
+            weight: 1,
+            compress: Compress::Never,
+        };
+        let opened = async { self.measurer.carrier.client()?.open_move(order).await };
+        opened.await.map_err(|error| carrier_failed(self.config, error))
+    }
+
+    /// Waits until the carriers are connected. Returns their round trip before any data is sent.
+    async fn idle_round_trip(&self) -> Result<Duration, String> {
+        let deadline = Instant::now() + ANSWER_WITHIN;
+        while Instant::now() < deadline {
+            self.grant(FIRST_SHARE, Duration::ZERO).await?;
+            let Ok((_, status)) = self.measurer.status_of(self.config, &self.id).await else {
+                break;
+            };
+            if let (MoveState::Flowing, Some(micros)) = (status.state, status.rtt_us) {
+                return Ok(Duration::from_micros(micros));
+            }
+            sleep(TICK).await;
+        }
+        let to = &self.route.to;
+        Err(problem!(
+            PortUnreachable,
+            "the carrier cannot connect to {to}; open its TCP port in the firewalls"
+        ))
+    }
+
+    /// The rate at which data arrives once TCP has had the time to find it.
+    async fn count(&self, round_trip: Duration) -> Result<BytesPerSec, String> {
+        let phase = (round_trip * PHASE_ROUND_TRIPS).clamp(SHORTEST_PHASE, LONGEST_PHASE);
+        let rate = rate_between(self.count_after(phase).await?, self.count_after(phase).await?);
+        if rate.0 == 0 { Err(interrupted()) } else { Ok(rate) }
+    }
+
+    async fn count_after(&self, phase: Duration) -> Result<Count, String> {
+        sleep(phase).await;
+        self.ask(Request::Count { id: self.id.clone() }).await
+    }
+
+    /// Keeps the share above what the link takes, until an evacuation begins or the destination falls silent.
+    async fn pace(&self, round_trip: Duration) -> Result<Infallible, String> {
+        let (mut share, mut last) = (FIRST_SHARE, None);
+        loop {
+            self.measurer.refuse_during_evacuation().await?;
+            let (at_ns, status) = self.measurer.status_of(self.config, &self.id).await?;
+            // A count that includes an outage is too low.
+            let silence = Duration::from_millis(status.silent_ms.unwrap_or(0));
+            if silence > SHORTEST_PHASE + round_trip {
+                return Err(interrupted());
+            }
+            let sent = Count { at_ns, bytes: status.wire_sent_bytes };
+            if let Some(before) = last.replace(sent) {
+                share = share.max(rate_between(before, sent).permille(HEADROOM * 1000));
+            }
+            self.grant(share, round_trip).await?;
+            sleep(TICK).await;
+        }
+    }
+
+    async fn grant(&self, share: BytesPerSec, round_trip: Duration) -> Result<(), String> {
+        let share = share.limited_by(self.route.ceiling);
+        let granted = async {
+            let carrier = self.measurer.carrier.client()?;
+            let valid_until_ns = now_ns() + nanoseconds(LEASE);
+            let link = SHARE.to_owned();
+            carrier
+                .set_share(SetShare { link, rate_bytes_per_sec: share.0, valid_until_ns })
+                .await?;
+            let (move_id, streams) = (self.id.clone(), Some(Node::streams_for(share, round_trip)));
+            // It is refused if the move has ended, which the next status shows.
+            let _ = carrier.set_move(SetMove { move_id, streams, ..SetMove::default() }).await;
+            Ok::<_, ClientError>(())
+        };
+        granted.await.map_err(|error| carrier_failed(self.config, error))
+    }
+
+    async fn ask<T: serde::de::DeserializeOwned>(&self, request: Request) -> Result<T, String> {
+        self.checker.link_call(&self.route.to, request, Instant::now() + ANSWER_WITHIN).await
+    }
+}
+
+async fn send(socket: &Path) -> std::io::Result<Infallible> {
+    let mut block = vec![0; BLOCK_BYTES];
+    getrandom::fill(&mut block).map_err(|error| std::io::Error::other(error.to_string()))?;
+    let mut stream = UnixStream::connect(socket).await?;
+    loop {
+        stream.write_all(&block).await?;
+    }
+}
+
+fn rate_between(earlier: Count, later: Count) -> BytesPerSec {
+    let elapsed = Duration::from_nanos(later.at_ns.saturating_sub(earlier.at_ns));
+    let bytes = if elapsed.is_zero() { 0 } else { later.bytes.saturating_sub(earlier.bytes) };
+    BytesPerSec::measured(bytes, elapsed)
+}
+
+fn capped(rate: BytesPerSec, ceiling: Option<BytesPerSec>) -> BytesPerSec {
+    ceiling.filter(|ceiling| rate >= ceiling.permille(AT_CEILING_PERMILLE)).unwrap_or(rate)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_near_the_ceiling_is_the_ceiling() {
+        let result =
+            |rate, ceiling: Option<u64>| capped(BytesPerSec(rate), ceiling.map(BytesPerSec)).0;
+        assert_eq!([940, 960, 1012].map(|rate| result(rate, Some(1000))), [940, 1000, 1000]);
+        assert_eq!(result(960, None), 960);
+    }
+
+    #[test]
+    fn counts_that_run_backwards_give_no_rate() {
+        let count = |at_ns, bytes| Count { at_ns, bytes };
+        assert_eq!(rate_between(count(1_000_000_000, 50), count(3_000_000_000, 250)).0, 100);
+        assert_eq!(rate_between(count(1, 250), count(2, 50)).0, 0);
+        assert_eq!(rate_between(count(2, 50), count(1, 250)).0, 0);
+    }
+}
