@@ -375,8 +375,10 @@ impl Capacity {
             was_followed: false,
         };
         let was_followed = self.follows(&sample, outlook.divided);
-        let wants_more = was_followed && Self::could_use_more(senders);
-        if wants_more && self.leap(now, round_trip, arrived, outlook) {
+        // Receivers' reports differ in age and can add up to more than was sent, so both ends must confirm a leap.
+        let confirmed = Round { arrived: arrived.0.min(all), ..sample };
+        let wants_more = self.follows(&confirmed, outlook.divided) && Self::could_use_more(senders);
+        if wants_more && self.leap(now, round_trip, BytesPerSec(confirmed.arrived), outlook) {
             return true;
         }
         if now < self.ramps_until {

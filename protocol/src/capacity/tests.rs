@@ -533,6 +533,17 @@ fn a_queue_a_known_rate_and_a_further_vm_each_prevent_a_leap() {
 }
 
 #[test]
+fn arrivals_beyond_what_was_sent_cause_no_leap() {
+    let mut capacity = unknown();
+    let usable = capacity.usable();
+    let sender =
+        SenderReport { sent: usable.permille(500), held_back: HeldBack::Tokens, tokens: 1000 };
+    let outlook = outlook_of(LINK_TOKENS, false, |_, _| 1);
+    capacity.learn(Instant(0), Duration::from_millis(10), usable, &[sender], &outlook);
+    assert!(capacity.value().0 <= DEFAULT_INITIAL.0 * 2, "{capacity:?}");
+}
+
+#[test]
 fn a_leap_stops_at_the_ceiling() {
     let ceiling = BytesPerSec(60_000_000);
     let capacity = Capacity::new(None, Some(ceiling), 50, Tuning::default());
