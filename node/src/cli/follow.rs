@@ -24,6 +24,8 @@ use crate::render::words;
 
 /// How often is looked.
 const EVERY: Duration = Duration::from_millis(500);
+/// The same while the last VM is about to arrive, so that the command ends with it.
+const NEAR_THE_END: Duration = Duration::from_millis(100);
 /// For how long a lost daemon is looked for.
 const SEARCH: Duration = Duration::from_secs(60);
 
@@ -167,6 +169,7 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
     let mut tracker = Tracker::default();
     let mut lost_at: Option<Instant> = None;
     loop {
+        let mut pause = EVERY;
         match daemon.ask::<FullReport>(&Request::Report { id: Some(id.to_owned()) }).await {
             Ok(full) => {
                 if lost_at.take().is_some() {
@@ -177,6 +180,9 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                     display.change(change)?;
                 }
                 display.progress(&full.report);
+                if full.report.evacuation.remaining_ms.is_some_and(|left| left < 3_000) {
+                    pause = NEAR_THE_END;
+                }
                 if verdict != Verdict::GoesOn {
                     let differences = differences::settled(daemon).await?;
                     return Ok(End::Over { full: Box::new(full), verdict, differences });
@@ -198,7 +204,7 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                 }
             }
         }
-        sleep(EVERY).await;
+        sleep(pause).await;
     }
 }
 

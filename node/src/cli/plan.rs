@@ -182,7 +182,8 @@ fn totals(plan: &PlanInfo, go: usize, confirmed: bool, deadline: Option<Duration
         let rate = rate(*bytes_per_sec);
         let _ = write!(
             out,
-            " Link {link} is not measured yet: times assume {rate} and may be far off."
+            " Link {link} is not measured yet: times assume {rate} and may be far off; \
+             `lifeboat doctor --measure` measures it."
         );
     }
     let late_for = |what: &str| {
@@ -268,8 +269,8 @@ mod tests {
             "a4 [hypervisor-down]\n",
             "a5 a6 a7 [vms-unknown]",
             "2 of 3 VMs can migrate, if the destinations accept them: 2 GiB in about 3m 20s. \
-             Link a>b is not measured yet: times assume 100 Mbit/s and may be far off. 1 \
-             VM would miss the deadline of 1m.",
+             Link a>b is not measured yet: times assume 100 Mbit/s and may be far off; \
+             `lifeboat doctor --measure` measures it. 1 VM would miss the deadline of 1m.",
         ] {
             assert!(text.contains(expect), "{text}\n{expect}");
         }

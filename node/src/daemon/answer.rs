@@ -78,6 +78,9 @@ impl Handler<'_> {
                 Ok(CheckRequest::Doctor(terms)) => {
                     self.survey(responder, terms, select, Purpose::Doctor)
                 }
+                Ok(CheckRequest::MeasureLink(request)) => {
+                    self.checks.measure_link(self.node, &request, responder)
+                }
                 Err(why) => refuse(responder, format!("invalid request: {why}")),
             };
         }

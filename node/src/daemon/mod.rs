@@ -172,6 +172,7 @@ impl Daemon {
             }
         }
         self.carrier.detach().await;
+        self.checks.flush(&self.node).await;
     }
 
     fn answer(&mut self, request: Request) {
@@ -286,7 +287,9 @@ impl Daemon {
             }
             Output::BeginMove { id, vm, to, max_downtime_ms } => {
                 let (vm, to) = (Box::new(vm), self.peers.endpoint(to));
-                let rate = self.granted_rate(id);
+                let link = self.node.departures().get(id.vm).map(|one| one.link);
+                let trusted = link.map_or(0, |link| self.node.trusted_rate(clock::now(), link).0);
+                let rate = self.granted_rate(id).min(trusted.max(GRAIN));
                 let task = Task::Begin { id, vm, to, rate, max_downtime_ms };
                 self.hypervisor.submit(id.vm, task);
             }

@@ -8,6 +8,7 @@
 
 mod api;
 mod inputs;
+mod links;
 mod messages;
 mod pace;
 mod reconfigure;

@@ -561,8 +561,8 @@ impl Report<'_> {
             *bytes = bytes.saturating_add(candidate.one.remaining);
         }
         let remaining = bytes_of.values().copied().fold(0, u64::saturating_add);
-        let guess =
-            self.bandwidth.capacities().get(&link).filter(|one| one.is_guess() && remaining > 0);
+        let is_used = candidates.iter().any(|it| it.link == Some(link) && it.one.vm.bytes() > 0);
+        let guess = self.bandwidth.capacities().get(&link).filter(|one| one.is_guess() && is_used);
         if let Some((capacity, entry)) = guess.zip(self.local.directory.link(link)) {
             plan.guessed.push((entry.name.clone(), capacity.value()));
         }

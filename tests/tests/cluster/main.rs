@@ -19,6 +19,7 @@ mod initiator_killed;
 mod initiator_lost;
 mod issuer_killed;
 mod late_joiner;
+mod measured_link;
 mod membership;
 mod never_converges;
 mod no_room;
