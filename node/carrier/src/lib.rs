@@ -60,6 +60,7 @@ pub use control::{
     LimitedBy, LinkStatus, MoveState, MoveStatus, OpenMove, PeerStatus, Savings, SetMove, SetShare,
     Status, Usage,
 };
+pub use moves::attainable_window_bytes;
 
 /// Runs a carrier until its process ends; needs a multi-threaded tokio runtime to be fast.
 ///

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use lifeboat_carrier::Channel;
+use lifeboat_carrier::attainable_window_bytes;
 use lifeboat_protocol::{
     Config as Timers, Directory, Node, NodeId,
     directory::{DEFAULT_WINDOW, LinkSpec},
@@ -150,7 +150,7 @@ pub(crate) fn directory(config: &Config) -> Result<Directory, String> {
     // Without the carriers nobody measures what a link carries: what is configured as the most has to do.
     let configured =
         |link: &LinkConfig| link.initial.or(link.ceiling.filter(|_| config.hypervisor.direct));
-    let window = if config.hypervisor.direct { DEFAULT_WINDOW } else { Channel::MAX_WINDOW_BYTES };
+    let window = if config.hypervisor.direct { DEFAULT_WINDOW } else { attainable_window_bytes() };
     let links: Vec<LinkSpec> = config
         .links
         .iter()
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn configured_and_implied_links_have_the_same_window() {
-        for (direct, window) in [(false, Channel::MAX_WINDOW_BYTES), (true, DEFAULT_WINDOW)] {
+        for (direct, window) in [(false, attainable_window_bytes()), (true, DEFAULT_WINDOW)] {
             let mut text = format!(
                 "name = 'a1'\nhypervisor.direct = {direct}\n[[link]]\nfrom = 'a'\nto = 'b'\n"
             );

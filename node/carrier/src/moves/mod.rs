@@ -33,3 +33,4 @@ mod windows;
 
 pub(crate) use greet::welcome;
 pub(crate) use moving::{Move, Plan, Side, Surroundings};
+pub use windows::attainable_window_bytes;

@@ -41,7 +41,7 @@ const STREAMS_EVERY: Duration = Duration::from_secs(1);
 /// So much of the last second no stream took anything, where the streams are too few: in milliseconds.
 const BLOCKED_MS: u64 = 500;
 /// The most data streams that a move is given without being asked to.
-const MOST_STREAMS: u16 = 16;
+pub(super) const MOST_STREAMS: u16 = 16;
 
 /// What the watch remembers from tick to tick.
 struct Watch {

@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use super::{core::Core, moving::Move};
+use super::{core::Core, moving::Move, watch::MOST_STREAMS};
 use crate::{
     Channel,
     control::Compress,
@@ -116,6 +116,19 @@ impl Move {
     }
 }
 
+/// The bytes that one migration can have in flight on this host, given the kernel's limit on TCP send buffers.
+pub fn attainable_window_bytes() -> u64 {
+    attainable_window(&std::fs::read_to_string("/proc/sys/net/ipv4/tcp_wmem").unwrap_or_default())
+}
+
+/// About half of a send buffer holds data.
+fn attainable_window(tcp_wmem: &str) -> u64 {
+    const LINUX_DEFAULT: u64 = 4 << 20;
+    let most = tcp_wmem.split_whitespace().nth(2).and_then(|bytes| bytes.parse().ok());
+    let all = most.unwrap_or(LINUX_DEFAULT).saturating_mul(MOST_STREAMS.into()) / 2;
+    all.min(Channel::MAX_WINDOW_BYTES)
+}
+
 /// It grows at once and shrinks slowly, since reads come in bursts on a long link.
 fn next_window(before: u64, read: u64, period: Duration, rtt: Duration) -> u64 {
     let needed = u128::from(read) * (rtt * CREDIT_RTTS).as_nanos() / period.as_nanos().max(1);
@@ -131,6 +144,14 @@ fn part_of(rate_bytes_per_sec: u64, time: Duration) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_kernels_buffers_limit_the_window() {
+        for (tcp_wmem, mib) in [("", 32), ("4096\t16384\t16777216\n", 128), ("1 1 2000000000", 256)]
+        {
+            assert_eq!(attainable_window(tcp_wmem), mib << 20);
+        }
+    }
 
     #[test]
     fn the_window_grows_until_it_no_longer_limits_a_long_fast_link() {
