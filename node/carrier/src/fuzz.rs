@@ -149,7 +149,7 @@ fn transfer(stream: &[u8], size: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
     cache.set_limit(3 * PAGE as u64);
     let (mut finder, mut backlog, mut decoder) =
         (Finder::default(), Backlog::default(), Decoder::default());
-    let mut squeezer = Squeezer::new(Compress::Always).expect("zstd starts");
+    let mut squeezer = Squeezer::new(Compress::Always);
     let (mut frames, mut decoded) = (Vec::new(), Vec::new());
     let mut deliver = |encoded: Vec<u8>| {
         let (header, payload) = encoded.split_first_chunk().expect("a frame has a header");

@@ -7,11 +7,7 @@ use std::{io, time::Instant};
 
 use zstd::stream::raw::{self, DParameter, InBuffer, Operation, OutBuffer};
 
-use crate::{
-    control::Compress,
-    speed::Speed,
-    wire::{Form, USUAL_BLOCK},
-};
+use crate::{control::Compress, speed::Speed, wire::Form};
 
 const BLOCK_LEVEL: i32 = 1;
 const STREAM_LEVEL: i32 = 3;
@@ -26,7 +22,7 @@ const MAX_WINDOW_LOG: u32 = 23;
 /// The compressor of one direction of one substream, with what it has learned.
 pub(crate) struct Squeezer {
     mode: Compress,
-    blocks: zstd::bulk::Compressor<'static>,
+    blocks: Option<zstd::bulk::Compressor<'static>>,
     /// `None` after an error: the peer's decoder would lack part of its history.
     stream: Option<raw::Encoder<'static>>,
     speed: Speed,
@@ -34,14 +30,14 @@ pub(crate) struct Squeezer {
 }
 
 impl Squeezer {
-    pub(crate) fn new(mode: Compress) -> io::Result<Self> {
-        Ok(Self {
+    pub(crate) fn new(mode: Compress) -> Self {
+        Self {
             mode,
-            blocks: zstd::bulk::Compressor::new(BLOCK_LEVEL)?,
-            stream: Some(raw::Encoder::new(STREAM_LEVEL)?),
+            blocks: zstd::bulk::Compressor::new(BLOCK_LEVEL).ok(),
+            stream: raw::Encoder::new(STREAM_LEVEL).ok(),
             speed: Speed::assume(FIRST_GUESS_BYTES_PER_SEC),
             output_permille: 1000,
-        })
+        }
     }
 
     /// The form to try for a block at this share. `may_stream`: the peer knows [`Form::Stream`].
@@ -57,11 +53,7 @@ impl Squeezer {
             Compress::Never => Form::Raw,
             Compress::Always => Form::Block,
             Compress::Auto if !keeps_up(BLOCK_HEADROOM) || looks_random(block) => Form::Raw,
-            Compress::Auto
-                if may_stream && block.len() <= USUAL_BLOCK && keeps_up(STREAM_HEADROOM) =>
-            {
-                Form::Stream
-            }
+            Compress::Auto if may_stream && keeps_up(STREAM_HEADROOM) => Form::Stream,
             Compress::Auto => Form::Block,
         };
         if form == Form::Raw {
@@ -76,14 +68,14 @@ impl Squeezer {
         self.output_permille
     }
 
-    /// Compresses a block; `None` if it has to go as it is. Takes a fraction of a millisecond: not for the runtime's
-    /// threads.
+    /// Compresses a block; `None` if it has to go as it is.
     pub(crate) fn squeeze(&mut self, block: &[u8], form: Form) -> Option<Vec<u8>> {
         let began = Instant::now();
         let packed = match form {
             Form::Raw => return None,
             Form::Block => {
-                self.blocks.compress(block).ok().filter(|packed| packed.len() < block.len())
+                let packed = self.blocks.as_mut()?.compress(block).ok();
+                packed.filter(|packed| packed.len() < block.len())
             }
             Form::Stream => self.continue_stream(block),
         };
@@ -189,7 +181,7 @@ mod tests {
     }
 
     fn squeezer() -> Squeezer {
-        Squeezer::new(Compress::Auto).expect("zstd starts")
+        Squeezer::new(Compress::Auto)
     }
 
     #[test]

@@ -121,6 +121,10 @@ impl Backlog {
         self.bytes_since_hit < PATIENCE_BYTES
     }
 
+    pub(crate) fn is_mostly_cached(&self) -> bool {
+        self.cached_permille > 500
+    }
+
     /// What all blocks will probably take on the wire, if compression leaves this much of each.
     pub(crate) fn expected_bytes(&self, compressed_permille: usize) -> usize {
         let missing = self.waiting_bytes / 1000 * (1000 - self.cached_permille);

@@ -11,6 +11,7 @@ use std::{
 use tokio::{
     net::unix::OwnedReadHalf,
     sync::Notify,
+    task::{consume_budget, yield_now},
     time::{Instant, timeout},
 };
 use tokio_util::bytes::BufMut;
@@ -22,7 +23,7 @@ use crate::{
     dedup::{Backlog, Block, Finder, Invalid, PAGE},
     speed::Speed,
     squeeze::Squeezer,
-    wire::{Form, Kind, sequenced_frame},
+    wire::{Form, Kind, MAX_BLOCK, sequenced_frame},
 };
 
 /// How long the start of a page waits for its rest. The stream may be waiting for an answer to it.
@@ -37,8 +38,6 @@ const FIRST_GUESS_BYTES_PER_SEC: u64 = 1_000_000_000;
 pub(super) async fn send(mv: &Arc<Move>, number: u32, socket: OwnedReadHalf) -> Outcome {
     let wake = mv.core().substreams.get(&number).map(|substream| substream.reader.clone());
     let Some(wake) = wake else { return Outcome::Broken };
-    let squeezer =
-        Squeezer::new(mv.compress()).inspect_err(|error| warn!(%error, "no compression"));
     let sender = Sender {
         mv,
         number,
@@ -47,7 +46,7 @@ pub(super) async fn send(mv: &Arc<Move>, number: u32, socket: OwnedReadHalf) -> 
         finder: Finder::default(),
         partial: Vec::new(),
         backlog: Backlog::default(),
-        squeezer: squeezer.ok(),
+        squeezer: Squeezer::new(mv.compress()),
         hashing: Speed::assume(FIRST_GUESS_BYTES_PER_SEC),
         bottleneck: Bottleneck::new(Instant::now()),
         burst_bytes: 0,
@@ -65,7 +64,7 @@ struct Sender<'a> {
     /// The start of a page, read and not yet in the backlog.
     partial: Vec<u8>,
     backlog: Backlog,
-    squeezer: Option<Squeezer>,
+    squeezer: Squeezer,
     hashing: Speed,
     bottleneck: Bottleneck,
     /// Read since the socket and the backlog were last both empty.
@@ -90,13 +89,14 @@ impl Sender<'_> {
                 }
             }
             let may_read = self.may_read(&allowed);
-            if may_read && self.try_read(allowed.block_bytes) {
+            if may_read && self.try_read(self.block_bytes(&allowed)) {
                 // Reading without waiting does not yield by itself.
-                tokio::task::consume_budget().await;
+                consume_budget().await;
             } else if allowed.may_queue && self.backlog.has_ready() {
-                if self.send_block().await.is_none() {
+                if self.send_block().is_none() {
                     return Outcome::Broken;
                 }
+                yield_now().await;
             } else if let Some(outcome) = self.ended.filter(|_| self.is_drained()) {
                 return self.finish(outcome);
             } else if may_read {
@@ -130,12 +130,18 @@ impl Sender<'_> {
 
     fn may_read(&self, allowed: &Allowance) -> bool {
         let has_room = if self.waits_for_replies() && self.finder.has_pages() {
-            let compressed = self.squeezer.as_ref().map_or(1000, Squeezer::output_permille);
-            self.backlog.expected_bytes(compressed) < allowed.backlog_bytes
+            self.backlog.expected_bytes(self.squeezer.output_permille()) < allowed.backlog_bytes
         } else {
             allowed.may_queue && self.is_drained()
         };
-        self.ended.is_none() && allowed.block_bytes > 0 && has_room
+        self.ended.is_none() && allowed.credit_bytes > 0 && has_room
+    }
+
+    /// Blocks that will mostly be left out are larger, since each costs three frames.
+    fn block_bytes(&self, allowed: &Allowance) -> usize {
+        let is_mostly_cached = self.waits_for_replies() && self.backlog.is_mostly_cached();
+        let block = allowed.block_bytes * if is_mostly_cached { 4 } else { 1 };
+        block.min(MAX_BLOCK).min(allowed.credit_bytes)
     }
 
     fn take_replies(&mut self) -> Result<(), Invalid> {
@@ -232,10 +238,10 @@ impl Sender<'_> {
     }
 
     /// Queues the next ready block; `None` if the substream is gone.
-    async fn send_block(&mut self) -> Option<()> {
+    fn send_block(&mut self) -> Option<()> {
         let block = self.backlog.pop()?;
         let (raw_len, saved) = (block.bytes.len(), block.saved_bytes());
-        let frame = self.encode(block).await;
+        let frame = self.encode(&block);
         self.mv.counters.deduplicated.fetch_add(saved as u64, Relaxed);
         let mut core = self.mv.core();
         core.substreams.get(&self.number)?;
@@ -245,26 +251,18 @@ impl Sender<'_> {
         Some(())
     }
 
-    /// The frame of a block. It is compressed where that pays, off the runtime's threads.
-    async fn encode(&mut self, block: Block) -> Vec<u8> {
+    /// The frame of a block, compressed where that pays. That takes under a millisecond, which on a busy host is less
+    /// than a handover to another thread and back.
+    fn encode(&mut self, block: &Block) -> Vec<u8> {
         let (rate, may_stream) = (self.mv.share().rate_bytes_per_sec, self.mv.features().is_some());
-        let choose = |squeezer: &mut Squeezer| squeezer.choose(&block.bytes, rate, may_stream);
-        let (form, number) = (self.squeezer.as_mut().map_or(Form::Raw, choose), self.number);
-        let Some(mut worker) = self.squeezer.take_if(|_| form != Form::Raw) else {
-            return block.frame(number, None);
-        };
-        let before = block.bytes.len();
-        let work = move || {
-            let packed = worker.squeeze(&block.bytes, form);
-            let frame = block.frame(number, packed.as_deref().map(|packed| (form, packed)));
-            (worker, frame, packed.map_or(before, |packed| packed.len()))
-        };
-        let (worker, frame, after) =
-            tokio::task::spawn_blocking(work).await.expect("compression does not panic");
-        self.squeezer = Some(worker);
-        self.mv.counters.compress_in.fetch_add(before as u64, Relaxed);
-        self.mv.counters.compress_out.fetch_add(after as u64, Relaxed);
-        frame
+        let form = self.squeezer.choose(&block.bytes, rate, may_stream);
+        let packed = self.squeezer.squeeze(&block.bytes, form);
+        if form != Form::Raw {
+            let after = packed.as_ref().unwrap_or(&block.bytes).len();
+            self.mv.counters.compress_in.fetch_add(block.bytes.len() as u64, Relaxed);
+            self.mv.counters.compress_out.fetch_add(after as u64, Relaxed);
+        }
+        block.frame(self.number, packed.as_deref().map(|packed| (form, packed)))
     }
 
     fn finish(&self, outcome: Outcome) -> Outcome {

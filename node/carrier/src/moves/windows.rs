@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use super::{core::Core, moving::Move, watch::MOST_STREAMS};
 use crate::{
     Channel,
-    control::Compress,
+    control::{Compress, GuestState},
     stripe::{MAX_FRAMES, sequence_window},
     wire::{MAX_BLOCK, USUAL_BLOCK},
 };
@@ -24,8 +24,10 @@ const CREDIT_RTTS: u32 = 4;
 const AHEAD: Duration = Duration::from_millis(20);
 const LEAST_AHEAD: usize = 16 * 1024;
 const MOST_AHEAD: usize = 4 * MAX_BLOCK;
-/// What a reply takes beyond the round trip: its offer waits in the queue and in the kernel.
-const OFFER_QUEUED: Duration = Duration::from_millis(40);
+/// How far offers run ahead beyond the round trip. A long lead keeps the link busy through runs of cached pages.
+const OFFERS_LEAD: Duration = Duration::from_millis(250);
+/// The same near the switchover, where the lead adds to the downtime: little more than an offer waits in queues.
+const OFFERS_LAST_LEAD: Duration = Duration::from_millis(60);
 /// The size of a block: 5 ms of the share, or more where compression will shrink it, up to the usual size.
 const BLOCK: Duration = Duration::from_millis(5);
 const SQUEEZED_BLOCK: Duration = Duration::from_millis(20);
@@ -36,8 +38,10 @@ const LARGE_BLOCK: Duration = Duration::from_millis(1);
 /// What the sender of one substream may do now.
 #[derive(Debug)]
 pub(super) struct Allowance {
-    /// The most to read at once; 0 if it has to wait.
+    /// The size of a block on the wire.
     pub(super) block_bytes: usize,
+    /// The most that may be read; 0 if it has to wait.
+    pub(super) credit_bytes: usize,
     /// Whether another block may be queued.
     pub(super) may_queue: bool,
     /// Whether nothing of the move waits for the link.
@@ -50,6 +54,8 @@ impl Move {
     /// `None` if the substream is gone. Its reader is woken when this may have changed.
     pub(super) fn allowance(&self, substream: u32) -> Option<Allowance> {
         let rate = self.share().rate_bytes_per_sec;
+        let lead =
+            if self.guest_state() == GuestState::Runs { OFFERS_LEAD } else { OFFERS_LAST_LEAD };
         let core = self.core();
         let found = core.substreams.get(&substream)?;
         let credit = usize::try_from(found.send_limit.saturating_sub(found.sent));
@@ -57,14 +63,11 @@ impl Move {
         let ready = core.outbound.ready_bytes();
         let ahead = part_of(rate, AHEAD).clamp(LEAST_AHEAD, MOST_AHEAD);
         Some(Allowance {
-            block_bytes: if has_frames {
-                self.block(rate).min(credit.unwrap_or(usize::MAX))
-            } else {
-                0
-            },
+            block_bytes: self.block(rate),
+            credit_bytes: if has_frames { credit.unwrap_or(usize::MAX) } else { 0 },
             may_queue: ready < ahead && !self.window_full(&core),
             is_link_idle: ready == 0,
-            backlog_bytes: part_of(rate, self.path_rtt() + OFFER_QUEUED).max(LEAST_AHEAD),
+            backlog_bytes: part_of(rate, self.path_rtt() + lead).max(LEAST_AHEAD),
         })
     }
 

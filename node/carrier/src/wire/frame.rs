@@ -17,10 +17,10 @@ use crate::dedup::{ENTRY_BYTES, MAX_REPLY_BYTES, PAGE, PAGE_SET_BYTES};
 pub(crate) const HEADER: usize = 24;
 /// The largest block of a substream's bytes in one frame, before compression.
 pub(crate) const MAX_BLOCK: usize = 256 * 1024;
-/// The same in the first version of the protocol, and on all but fast links.
+/// The same in the first version of the protocol, and wherever a larger one would delay other frames.
 pub(crate) const USUAL_BLOCK: usize = 64 * 1024;
-/// What a zstd stream adds at most to a block of the usual size.
-const MAX_GROWTH: usize = 512;
+/// What a zstd stream adds at most to a block.
+const MAX_GROWTH: usize = 1024;
 /// The longest name of a channel, in bytes.
 pub(crate) const MAX_CHANNEL_NAME: usize = 64;
 /// The longest reason in a `Close`, in bytes.
@@ -73,11 +73,11 @@ impl Kind {
     fn longest_payload(self) -> usize {
         match self {
             Self::Open => MAX_CHANNEL_NAME,
-            Self::Data => MAX_BLOCK,
+            Self::Data => MAX_BLOCK + MAX_GROWTH,
             Self::Close => MAX_REASON,
             Self::Offer => MAX_BLOCK / PAGE * ENTRY_BYTES,
             Self::Reply => MAX_REPLY_BYTES,
-            Self::Patch => PAGE_SET_BYTES + MAX_BLOCK,
+            Self::Patch => PAGE_SET_BYTES + MAX_BLOCK + MAX_GROWTH,
             Self::Window
             | Self::Fin
             | Self::Reset
@@ -272,7 +272,7 @@ mod tests {
             bytes[0] %= 16;
             bytes[1] %= 4;
             if let Ok(header) = Header::decode(&bytes) {
-                assert!(header.wire_len as usize <= PAGE_SET_BYTES + MAX_BLOCK);
+                assert!(header.wire_len as usize <= PAGE_SET_BYTES + MAX_BLOCK + MAX_GROWTH);
             }
         }
     }
