@@ -23,7 +23,7 @@ for expected in 'running > 30' 'off > 30' 'private == 0'; do
     uuid=$(virsh_at b1 domuuid "${expected%% *}")
     expect_json report ".savings.vms[\"$uuid\"].deduplicated_bytes / 1048576 ${expected#* }"
 done
-expect_json report '.savings.total.zero_bytes / 1048576 > 60'
+expect_json report '.savings.total.zero_bytes / 1048576 | . > 60 and . < 200'
 expect_below "MiB sent for four disks of 32" "$(sent_mib)" 85
 expect_below "MiB of the two disks that must be sent" 64 "$(sent_mib)"
 expect_arrived b1 first private running off

@@ -37,7 +37,9 @@ pub(super) enum Format {
     /// QEMU's migration stream.
     Memory(Ram),
     /// What an NBD client sends.
-    Disk,
+    Disk {
+        has_written: bool,
+    },
     /// The hypervisor crate's file transfer.
     Files,
 }
@@ -49,7 +51,7 @@ impl Format {
             Self::Undecided => {
                 *self = match bytes.split_at(4) {
                     (b"QEVM", _) => Self::Memory(Ram::default()),
-                    (_, b"IHAVEOPT") => Self::Disk,
+                    (_, b"IHAVEOPT") => Self::Disk { has_written: false },
                     (_, rest) if rest.starts_with(br#"{"Ok":"#) => Self::Files,
                     _ => Self::Unknown,
                 };
@@ -57,7 +59,7 @@ impl Format {
             }
             Self::Unknown => Parsed::Header(Body { before: usize::MAX, ..Body::default() }),
             Self::Memory(ram) => ram.parse(bytes),
-            Self::Disk => nbd_request(bytes),
+            Self::Disk { has_written } => nbd_request(bytes, has_written),
             Self::Files => file_chunk(bytes),
         }
     }
@@ -65,7 +67,7 @@ impl Format {
     /// Whether more pages may follow that are worth offering.
     pub(super) fn has_pages(&self) -> bool {
         match self {
-            Self::Undecided | Self::Disk | Self::Files => true,
+            Self::Undecided | Self::Disk { .. } | Self::Files => true,
             Self::Memory(ram) => !ram.is_resending,
             Self::Unknown => false,
         }
@@ -143,7 +145,7 @@ impl Ram {
 
 /// A request of the NBD protocol, with the compact or the extended header: magic, flags, command, cookie, offset,
 /// length.
-fn nbd_request(bytes: &[u8]) -> Parsed {
+fn nbd_request(bytes: &[u8], has_written: &mut bool) -> Parsed {
     const WRITE: u64 = 1;
     const WRITE_ZEROES: u64 = 6;
     let header_len = match bytes {
@@ -161,11 +163,13 @@ fn nbd_request(bytes: &[u8]) -> Parsed {
     let (offset, length) = (number(16, 24), number(24, header_len));
     match (number(6, 8), usize::try_from(length)) {
         (WRITE, Ok(length)) => {
+            *has_written = true;
             let before = length.min((offset.wrapping_neg() % PAGE as u64) as usize);
             let aligned = length - before;
             Parsed::Header(Body { before, pages: aligned / PAGE, after: aligned % PAGE })
         }
-        (WRITE_ZEROES, _) => Parsed::Zeros(length),
+        // QEMU first zeroes the whole disk, which saves nothing, and then each hole again.
+        (WRITE_ZEROES, _) if *has_written => Parsed::Zeros(length),
         _ => Parsed::Header(Body::default()),
     }
 }

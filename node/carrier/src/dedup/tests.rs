@@ -81,7 +81,7 @@ fn disk(kinds: &[u8]) -> Stream {
         stream.add(index.to_be_bytes()).add((index * 8192 - 512).to_be_bytes());
         stream.add(&5120_u64.to_be_bytes()[8 - length_bytes..]);
         if kind == 0 {
-            stream.zero_bytes += 5120;
+            stream.zero_bytes += if stream.pages.is_empty() { 0 } else { 5120 };
         } else {
             stream.add([kind; 512]).add_page(kind);
             stream.add([kind; 512]);
