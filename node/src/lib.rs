@@ -14,6 +14,7 @@ mod documents;
 mod drivers;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod gate;
 pub mod identity;
 mod legible;
 pub mod lifeline;

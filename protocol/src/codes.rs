@@ -172,6 +172,22 @@ catalogue! {
     MonitoringFailed = "monitoring-failed",
     /// A peer uses a wire version that this host cannot read.
     VersionIncompatible = "version-incompatible",
+    /// A VM cannot be protected, or its protection cannot be removed.
+    ProtectFailed = "protect-failed",
+    /// A replication round failed; the previous recovery point still holds.
+    ReplicationFailed = "replication-failed",
+    /// A recovery point is older than two intervals and a minute.
+    ReplicaOverdue = "replica-overdue",
+    /// A replica's files were changed or removed, or differed from their disk.
+    ReplicaDamaged = "replica-damaged",
+    /// A lost VM cannot be recovered.
+    RecoveryFailed = "recovery-failed",
+    /// After a boot, a VM waits for another site to say that it has not recovered it.
+    VmHeld = "vm-held",
+    /// Another host has recovered the VM, so it must not start here.
+    VmFenced = "vm-fenced",
+    /// libvirt's hook is not installed, so a host that boots would start recovered VMs.
+    GateMissing = "gate-missing",
     /// An argument is invalid.
     Usage = "usage",
     /// The configuration is missing or invalid.

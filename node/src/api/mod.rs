@@ -10,6 +10,7 @@ pub(crate) mod measure;
 pub(crate) mod membership;
 pub(crate) mod peer_data;
 pub(crate) mod policy;
+pub(crate) mod replicas;
 pub(crate) mod savings;
 pub(crate) mod steering;
 

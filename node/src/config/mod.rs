@@ -13,6 +13,7 @@ mod init;
 pub(crate) mod join;
 pub(crate) mod members;
 mod raw;
+mod replication;
 pub(crate) mod services;
 mod source;
 mod storage;
@@ -32,6 +33,7 @@ use crate::units::{ByteSize, PerMille, Rate};
 
 pub(crate) use check::values::LONGEST_RUN_DIR;
 pub(crate) use deduplication::CacheSize;
+pub(crate) use replication::Replication;
 pub use document::Problem;
 pub(crate) use init::init_at;
 pub use init::{InitError, InitOptions, Initialised, init};

@@ -96,6 +96,7 @@ impl RawConfig {
         };
         // Only checked here: the cache reads the file itself.
         CacheSize::read(&mut top, problems);
+        super::Replication::read(&mut top, problems);
         top.finish(problems);
         raw
     }

@@ -58,6 +58,7 @@ pub(super) fn render(
     let (preset, comment) = preset.map_or(("wan", ""), |(name, _)| (name, "# "));
     let Timing { heartbeat, dead_after, lease } = shared.timing;
     let deduplication = super::deduplication::EXAMPLE;
+    let replication = super::replication::EXAMPLE;
     let services = super::services::EXAMPLE;
     let [heartbeat, dead_after, lease] =
         [heartbeat, dead_after, lease].map(humantime::format_duration);
@@ -117,6 +118,7 @@ runtime = "unknown"
 memory_reserve = "1GiB"
 
 {deduplication}
+{replication}
 {services}
 [timing]
 # lan: fast networks, few hosts. wan: sites apart. slow: long or lossy links, or over 50 hosts.

@@ -1,0 +1,170 @@
+//! Control requests about standby replicas and recovery.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+/// Answered by the daemon's standby component.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+pub(crate) enum ReplicaRequest {
+    /// Answer: [`Changed`], once the settings are stored. A replication round of each VM is then due.
+    Protect(Protect),
+    /// Answer: [`Changed`], once the replicas are deleted.
+    Unprotect(Chosen),
+    /// Answer: [`Replicas`], within 4 s.
+    Replicas {
+        /// Asks no other host: lists the VMs that this host protects, and the replicas that it holds.
+        #[serde(default)]
+        local: bool,
+    },
+    /// Answer: [`Recoveries`].
+    Recover(Recover),
+}
+
+impl ReplicaRequest {
+    pub(crate) const OPS: [&str; 4] = ["protect", "unprotect", "replicas", "recover"];
+    /// How long the daemon may take to answer.
+    pub(crate) const WITHIN: Duration = Duration::from_secs(3600);
+}
+
+/// The VMs that match any entry. At least one entry is required.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Chosen {
+    /// Names or UUIDs.
+    pub(crate) vms: Vec<String>,
+    pub(crate) groups: Vec<String>,
+    /// Sites or hosts.
+    pub(crate) from: Vec<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Protect {
+    #[serde(flatten)]
+    pub(crate) chosen: Chosen,
+    /// A site or a host. A VM that is protected already needs none.
+    pub(crate) to: Option<String>,
+    /// The interval between recovery points. Default: as before, or 5 minutes.
+    pub(crate) every_s: Option<u64>,
+    /// The next round compares all contents, and repairs what differs.
+    pub(crate) verify: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Changed {
+    /// The VMs that are now protected, or no longer.
+    pub(crate) replicas: Vec<ReplicaInfo>,
+    /// Why others were not changed.
+    pub(crate) failures: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Replicas {
+    pub(crate) replicas: Vec<ReplicaInfo>,
+    /// Hosts that were not asked or did not answer, so the list may be incomplete.
+    pub(crate) unreachable: Vec<String>,
+}
+
+/// One protected VM, or a replica whose source did not report it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct ReplicaInfo {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    /// The host that has the VM, or had it at the last round.
+    pub(crate) host: String,
+    pub(crate) replica_host: String,
+    pub(crate) every_s: u64,
+    pub(crate) state: ReplicaState,
+    /// The age of the recovery point; null until there is one.
+    pub(crate) age_s: Option<u64>,
+    /// Whether the recovery point is older than two intervals and a minute. Without one: whether the first round
+    /// has failed.
+    pub(crate) overdue: bool,
+    /// Whether the guest agent had frozen the file systems for the recovery point.
+    pub(crate) quiesced: bool,
+    /// An estimate of the bytes that have changed since, or that the first round has still to go through.
+    pub(crate) pending_bytes: Option<u64>,
+    /// Whether the round that the last `protect` asked for is still to complete.
+    pub(crate) requested: bool,
+    /// The last complete round.
+    pub(crate) last_round: Option<RoundInfo>,
+    /// Why the last round failed, or what is wrong with the replica. A `protect` request clears it.
+    pub(crate) problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReplicaState {
+    /// The next round is not due yet.
+    #[default]
+    Idle,
+    /// A round is due, and waits for its turn, a retry, the replica's host or the end of an evacuation.
+    Waiting,
+    Replicating,
+    /// The VM's host was not asked, is unreachable, or no longer protects it.
+    Detached,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct RoundInfo {
+    /// Disk data that differed and was sent, before compression.
+    pub(crate) sent_bytes: u64,
+    pub(crate) duration_ms: u64,
+    /// Whether some disk was compared in full, because no dirty bitmap could be trusted or `verify` was set.
+    pub(crate) compared: bool,
+    /// Only after `verify`: bytes that differed although no write to them was known. They were repaired.
+    pub(crate) repaired_bytes: Option<u64>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Recover {
+    /// The lost sites or hosts.
+    pub(crate) from: Vec<String>,
+    /// Sites or hosts that may start VMs. Default: all reachable hosts.
+    pub(crate) to: Vec<String>,
+    /// Names or UUIDs. Default: all VMs that the lost hosts had.
+    pub(crate) vms: Vec<String>,
+    /// The operator's confirmation. Without it nothing is changed, and the answer is a plan.
+    pub(crate) source_is_off: bool,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Recoveries {
+    /// The hosts that `from` stands for.
+    pub(crate) lost_hosts: Vec<String>,
+    /// In the order of recovery.
+    pub(crate) vms: Vec<RecoveryInfo>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct RecoveryInfo {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) from: String,
+    pub(crate) to: Option<String>,
+    pub(crate) priority: u8,
+    /// The age of the recovery point that its disks come from. Null if they are all on shared storage, or blocked.
+    pub(crate) data_age_s: Option<u64>,
+    pub(crate) quiesced: bool,
+    /// False for a VM that was shut off: it is only defined.
+    pub(crate) starts: bool,
+    pub(crate) outcome: RecoveryOutcome,
+    /// Why it is `elsewhere`, `blocked` or `failed`.
+    pub(crate) reasons: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RecoveryOutcome {
+    /// It would be recovered.
+    Planned,
+    Recovered,
+    /// A reachable host has it, so there is nothing to recover. A VM that was asked for by name is `blocked` instead.
+    Elsewhere,
+    Blocked,
+    Failed,
+}

@@ -1,0 +1,94 @@
+//! `[replication]`: the bandwidth of standby replicas, and what a host does if it boots alone.
+
+use super::check::entries::scalar;
+use super::document::{Problems, Section};
+use super::{Config, ConfigError, file};
+use crate::units::Rate;
+
+/// The section as comments, for the template.
+pub(super) const EXAMPLE: &str = r#"# Standby replicas. The ceiling holds for all replication on one link together. Default: half of the link.
+# After a boot, VMs that another site could have recovered wait until it answers. "start" ends that wait after 30s.
+# [replication]
+# ceiling = "50Mbit/s"
+# boot_without_peers = "hold"
+"#;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Replication {
+    pub(crate) ceiling: Option<Rate>,
+    /// Whether held VMs start although no other site has answered.
+    pub(crate) starts_without_peers: bool,
+}
+
+impl Replication {
+    pub(super) fn read(top: &mut Section, problems: &mut Problems) -> Self {
+        let mut section = top.table("replication", problems);
+        let ceiling = section.take("ceiling").and_then(|entry| scalar(&entry, problems, &rate));
+        let starts =
+            section.take("boot_without_peers").and_then(|entry| scalar(&entry, problems, &starts));
+        section.finish(problems);
+        Self { ceiling, starts_without_peers: starts.unwrap_or(false) }
+    }
+}
+
+fn rate(text: &str) -> Result<Rate, String> {
+    match text.parse::<Rate>() {
+        Ok(rate) if rate.bytes_per_sec() == 0 => {
+            Err("it must be greater than zero; `lifeboat unprotect` ends replication".into())
+        }
+        rate => rate.map_err(|error| error.to_string()),
+    }
+}
+
+fn starts(text: &str) -> Result<bool, String> {
+    match text {
+        "hold" => Ok(false),
+        "start" => Ok(true),
+        _ => Err("it must be \"hold\" or \"start\"".into()),
+    }
+}
+
+impl Config {
+    /// Reads the section from [`Config::file`].
+    pub(crate) fn replication(&self) -> Result<Replication, ConfigError> {
+        let mut problems = Problems::default();
+        let top = Section::parse(&file::read(&self.file)?, &mut problems);
+        let read = top.map(|mut top| Replication::read(&mut top, &mut problems));
+        let invalid = |problems| ConfigError::Invalid { path: self.file.clone(), problems };
+        problems.into_result().map_err(invalid)?;
+        Ok(read.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn load(section: &str) -> Result<Replication, ConfigError> {
+        let (file, peer) = (tempfile::NamedTempFile::new().unwrap(), libp2p::PeerId::random());
+        let text = format!(
+            "name = 'a1'\n{section}\n[[node]]\nname = 'a1'\nsite = 'a'\npeer = '{peer}'\naddress = '10.0.0.1:1'"
+        );
+        std::fs::write(&file, text).unwrap();
+        Config::load(file.path())?.replication()
+    }
+
+    #[test]
+    fn held_vms_wait_unless_the_file_says_otherwise() {
+        assert_eq!(load("").unwrap(), Replication::default());
+        let set = load("[replication]\nceiling = '8Mbit/s'\nboot_without_peers = 'start'").unwrap();
+        assert_eq!(set.ceiling.map(|rate| rate.bytes_per_sec()), Some(1_000_000));
+        assert!(set.starts_without_peers);
+    }
+
+    #[test]
+    fn errors_name_their_line_and_what_is_accepted() {
+        for (entry, says) in [
+            ("ceiling = '0Mbit/s'", "greater than zero"),
+            ("boot_without_peers = 'yes'", "\"hold\" or \"start\""),
+        ] {
+            let error = load(&format!("[replication]\n{entry}")).unwrap_err().to_string();
+            assert!(error.contains(":3: ") && error.contains(says), "{error}");
+        }
+    }
+}
