@@ -5,7 +5,7 @@ use core::mem;
 
 use crate::{
     effects::Effects,
-    ids::VmId,
+    ids::{NodeId, VmId},
     input::HostSample,
     local::Local,
     message::{Hindrance, HostReport},
@@ -26,6 +26,8 @@ pub(crate) struct Host {
     vms: Map<VmId, Vm>,
     /// Upper bounds of the guests' memory that is not zero, in bytes.
     touched: Map<VmId, u64>,
+    /// The host of each protected VM's replica.
+    replicas: Map<VmId, NodeId>,
     hypervisor_down: Option<String>,
     journal_failed: Option<String>,
     carrier_failed: Option<String>,
@@ -39,6 +41,7 @@ impl Host {
             sample: HostSample::default(),
             vms: Map::new(),
             touched: Map::new(),
+            replicas: Map::new(),
             hypervisor_down: Some(NOT_ANSWERED_YET.into()),
             journal_failed: None,
             carrier_failed: None,
@@ -56,6 +59,10 @@ impl Host {
 
     pub(crate) fn touched(&self, vm: VmId) -> Option<u64> {
         self.touched.get(&vm).copied()
+    }
+
+    pub(crate) fn replica_of(&self, vm: VmId) -> Option<NodeId> {
+        self.replicas.get(&vm).copied()
     }
 
     /// Why the hypervisor does not answer, if so.
@@ -99,6 +106,10 @@ impl Host {
                 *known = rounded;
             }
         }
+    }
+
+    pub(crate) fn set_replicas(&mut self, replicas: Map<VmId, NodeId>) {
+        self.replicas = replicas;
     }
 
     /// Removes a VM that has left, ahead of the hypervisor's next list.

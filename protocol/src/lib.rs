@@ -55,6 +55,7 @@ pub mod output;
 pub mod pause;
 pub mod planted;
 pub mod preflight;
+pub mod replication;
 mod report;
 mod requests;
 pub mod savings;

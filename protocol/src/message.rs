@@ -101,8 +101,8 @@ pub struct Heartbeat {
     pub number: u64,
     /// The speaker stops on purpose after this.
     pub leaving: bool,
-    /// What it last heard of the others. Echoes of node 0 describe its configuration instead, and those of node 1 its
-    /// running migrations.
+    /// What it last heard of the others. Echoes of node 0 describe its configuration instead, those of node 1 its
+    /// running migrations, and those of node 2 the links that it wants to replicate over.
     pub echoes: Vec<Echo>,
     /// Its host.
     pub host: HostReport,

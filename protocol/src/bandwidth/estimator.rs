@@ -136,6 +136,10 @@ impl Bandwidth<'_, &mut State> {
             }
             let round_trip = self.round_trip(now, link);
             let order = self.order(now, link);
+            if order.is_empty() && !self.replication_targets(now, link).is_empty() {
+                // Only replication arrives, so the link counts as idle.
+                arrived = 0;
+            }
             // A host whose daemon is dead does not report what it receives.
             complete &= order.iter().all(|one| {
                 let waits = matches!(one.vm.stage, Stage::Queued | Stage::Reserved);

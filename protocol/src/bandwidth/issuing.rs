@@ -10,7 +10,7 @@ use crate::{
     time::Instant,
     tokens::{
         Entry, Table,
-        issuer::{Issuer, Target},
+        issuer::{Bound, Issuer, Target},
     },
 };
 
@@ -110,7 +110,7 @@ impl Bandwidth<'_, &mut State> {
         }
     }
 
-    /// Grants each sender its part of this host's tokens.
+    /// Grants each sender its part of this host's tokens. Without `targets`, replication gets its part.
     pub(super) fn grant_by(
         &mut self,
         now: Instant,
@@ -118,10 +118,21 @@ impl Bandwidth<'_, &mut State> {
         targets: &[Target],
         fx: &mut Effects,
     ) {
+        let (targets, bound) = match targets {
+            [] => (&self.replication_targets(now, link)[..], Bound::Targets),
+            _ => (targets, Bound::Link),
+        };
         let receivers = self.cluster.stewards().issuers(link);
         let Some(issuer) = self.state.issuers.get_mut(&link) else { return };
         let before = issuer.table().entries.clone();
-        issuer.issue(now, self.local.me, receivers, self.cluster.membership(), targets);
+        issuer.issue_within(
+            now,
+            self.local.me,
+            receivers,
+            self.cluster.membership(),
+            targets,
+            bound,
+        );
         self.hurry_granted(&before, link, fx);
     }
 

@@ -13,6 +13,7 @@ mod memory;
 pub(crate) mod order;
 pub(crate) mod paths;
 mod reconfigure;
+mod replication;
 pub(crate) mod samples;
 pub(crate) mod sender;
 mod within_site;
@@ -21,8 +22,8 @@ use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
 use self::{
-    allocations::ReceivedAllocation, assignments::Turns, cut_off::CutOffSenders, samples::Samples,
-    sender::Assignment,
+    allocations::ReceivedAllocation, assignments::Turns, cut_off::CutOffSenders,
+    replication::Demands, samples::Samples, sender::Assignment,
 };
 use crate::{
     capacity::Capacity,
@@ -62,6 +63,7 @@ pub(crate) struct State {
     own_allocations: Map<LinkId, Vec<Target>>,
     received_allocations: Map<LinkId, ReceivedAllocation>,
     cut_off: CutOffSenders,
+    demands: Demands,
 }
 
 impl State {
@@ -87,6 +89,7 @@ impl State {
             own_allocations: Map::new(),
             received_allocations: Map::new(),
             cut_off: CutOffSenders::new(),
+            demands: Demands::default(),
         }
     }
 }
@@ -146,7 +149,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 }
 
 impl Bandwidth<'_, &mut State> {
-    /// Takes the estimates, confirmations and tables from a heartbeat.
+    /// Takes the demand, estimates, confirmations and tables from a heartbeat.
     pub(crate) fn take_heartbeat(
         &mut self,
         now: Instant,
@@ -154,6 +157,7 @@ impl Bandwidth<'_, &mut State> {
         heartbeat: &Heartbeat,
         fx: &mut Effects,
     ) {
+        self.take_demand(from, heartbeat, fx);
         for gossip in &heartbeat.capacities {
             if let Some(capacity) = self.state.capacities.get_mut(&gossip.link) {
                 fx.reschedule_if(capacity.adopt(gossip));

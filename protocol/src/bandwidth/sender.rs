@@ -14,7 +14,7 @@ use crate::{
     output::Output,
     time::Instant,
     tokens::Acceptance,
-    units::{BytesPerSec, LINK_TOKENS},
+    units::LINK_TOKENS,
 };
 
 /// How long an assignment is followed. It exceeds both the time to detect a dead issuer and the heartbeat interval of
@@ -71,8 +71,8 @@ impl Bandwidth<'_, &mut State> {
         for (link, holder) in &self.state.holders {
             let tokens = holder.usable(now);
             let until = holder.usable_until(now).unwrap_or(now);
-            let capacity = self.usable(*link);
-            let rate = if tokens == 0 { BytesPerSec(0) } else { capacity.share(tokens) };
+            let rate = self.usable(*link).share(tokens);
+            let rate = self.replication_limit(*link).map_or(rate, |limit| rate.min(limit));
             let before = self.state.granted.insert(*link, (rate, until));
             let silent = rate.0 == 0 && before.is_none_or(|(rate, _)| rate.0 == 0);
             if before != Some((rate, until)) && !silent {

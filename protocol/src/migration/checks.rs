@@ -33,7 +33,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         };
         let mut vms: Vec<&Vm> = self.host.vms().values().filter(waits).collect();
         vms.sort_by_key(|vm| rank(vm));
-        let due = vms.into_iter().map(|vm| (vm.id, self.state.eligibility.due(now, vm.id, &hosts)));
+        let ask = |vm| self.state.eligibility.due(now, vm, &hosts, self.host.replica_of(vm));
+        let due = vms.into_iter().map(|vm| (vm.id, ask(vm.id)));
         due.filter(|(_, hosts)| !hosts.is_empty()).collect()
     }
 

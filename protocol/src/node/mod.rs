@@ -12,6 +12,7 @@ mod links;
 mod messages;
 mod pace;
 mod reconfigure;
+mod replication;
 mod savings;
 mod steering;
 mod step;
@@ -62,6 +63,7 @@ pub struct Node {
     migration: migration::State,
     manifest: manifest::State,
     scheduler: scheduler::State,
+    replication: crate::replication::State,
     publisher: Publisher,
     warnings: DeadlineWarnings,
     pace: Pace,
@@ -94,6 +96,7 @@ impl Node {
             migration: migration::State::default(),
             manifest: manifest::State::default(),
             scheduler: scheduler::State::default(),
+            replication: crate::replication::State::default(),
             publisher: Publisher::default(),
             warnings: DeadlineWarnings::default(),
             pace: Pace::new(now, local.config.division_spacing),

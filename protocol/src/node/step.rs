@@ -92,6 +92,11 @@ impl Node {
             let orders = self.bandwidth_mut().estimate(now, fx);
             self.scheduler_mut().place(now, fx);
             self.scheduler_mut().follow_assignments(now, fx);
+            let links = self.replication_mut().schedule(now);
+            if self.bandwidth_mut().ask_to_replicate(now, &links) {
+                self.cluster.review_peers();
+                fx.urgent();
+            }
             let mut warnings = mem::take(&mut self.warnings);
             warnings.update(now, &self.report(), fx);
             self.warnings = warnings;

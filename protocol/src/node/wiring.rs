@@ -7,6 +7,7 @@ use crate::{
     inventory::{self, Inventories},
     manifest::{self, Manifests},
     migration::{self, Migrations},
+    replication::{self, Replication},
     report::Report,
     scheduler::{self, Scheduler},
 };
@@ -68,6 +69,17 @@ macro_rules! wire {
             requests: &$node.requests,
         }
     };
+    (replication, $node:ident, $state:expr) => {
+        Replication {
+            bandwidth: wire!(bandwidth, $node, &$node.bandwidth),
+            migration: wire!(migration, $node, &$node.migration),
+            scheduler: wire!(scheduler, $node, &$node.scheduler, &$node.migration),
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            cluster: &$node.cluster,
+        }
+    };
 }
 
 impl Node {
@@ -107,6 +119,14 @@ impl Node {
         &mut self,
     ) -> Scheduler<'_, &mut scheduler::State, &mut migration::State> {
         wire!(scheduler, self, &mut self.scheduler, &mut self.migration)
+    }
+
+    pub(super) fn replication(&self) -> Replication<'_> {
+        wire!(replication, self, &self.replication)
+    }
+
+    pub(super) fn replication_mut(&mut self) -> Replication<'_, &mut replication::State> {
+        wire!(replication, self, &mut self.replication)
     }
 
     pub(super) fn report(&self) -> Report<'_> {

@@ -113,11 +113,17 @@ impl Eligibility {
         self.checks.iter().map(|(key, check)| (*key, check.verdict.clone())).collect()
     }
 
-    /// Which of `hosts` to ask about a VM now; empty if no check is due.
-    pub(crate) fn due(&self, now: Instant, vm: VmId, hosts: &[NodeId]) -> Vec<NodeId> {
+    /// Which of `hosts` to ask about a VM now; empty if no check is due. The host of its `replica` is always among them.
+    pub(crate) fn due(
+        &self,
+        now: Instant,
+        vm: VmId,
+        hosts: &[NodeId],
+        replica: Option<NodeId>,
+    ) -> Vec<NodeId> {
         let passing = hosts.iter().filter(|to| self.passes(vm, **to)).count();
         let is_due = |to: NodeId| match self.checks.get(&(vm, to)) {
-            None => passing < FAN_OUT,
+            None => passing < FAN_OUT || replica == Some(to),
             Some(check) if check.outdated => true,
             Some(check) if passing == 0 || check.verdict.provisional => {
                 now.since(check.at) >= RECHECK_STUCK
@@ -131,7 +137,7 @@ impl Eligibility {
         let mut hosts = hosts.to_vec();
         hosts.sort_by_key(|to| {
             let checked_at = self.checks.get(&(vm, *to)).map(|check| check.at);
-            (!is_due(*to), checked_at, mixed(vm.spread(), to.0))
+            (replica != Some(*to), !is_due(*to), checked_at, mixed(vm.spread(), to.0))
         });
         hosts.truncate(FAN_OUT);
         hosts
@@ -159,13 +165,16 @@ mod tests {
         eligibility.enable();
         let blocked = Verdict { blockers: ["no".into()].into(), ..Verdict::default() };
         for verdict in [blocked, Verdict::default()] {
-            let round = eligibility.due(now, vm, &hosts);
+            let round = eligibility.due(now, vm, &hosts, None);
             assert_eq!(round.len(), FAN_OUT);
             round.into_iter().for_each(|to| eligibility.record(now, vm, to, verdict.clone()));
         }
         assert_eq!(eligibility.verdicts().len(), 2 * FAN_OUT);
-        assert_eq!(eligibility.due(now, vm, &hosts), []);
+        assert_eq!(eligibility.due(now, vm, &hosts, None), []);
+        let unasked =
+            hosts.iter().copied().rfind(|to| !eligibility.checks.contains_key(&(vm, *to)));
+        assert_eq!(eligibility.due(now, vm, &hosts, unasked).first().copied(), unasked);
         eligibility.outdate(vm);
-        assert_eq!(eligibility.due(now, vm, &hosts).len(), FAN_OUT);
+        assert_eq!(eligibility.due(now, vm, &hosts, None).len(), FAN_OUT);
     }
 }

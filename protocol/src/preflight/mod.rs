@@ -28,6 +28,8 @@ pub struct Verdict {
     pub fingerprint: u64,
     /// Whether a later check can say more.
     pub provisional: bool,
+    /// Whether the destination holds the VM's replica.
+    pub has_replica: bool,
 }
 
 /// A file that a migration would create at the destination.

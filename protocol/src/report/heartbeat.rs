@@ -2,8 +2,8 @@
 //!
 //! A host sends to
 //! - the stewards of its own site: rarely, and more often while it receives VMs;
-//! - the issuers of the links that lead away, while it has VMs to send: often to the link's coordinator, less often to
-//!   the others, which renew its leases, and rarely while it waits;
+//! - the issuers of the links that lead away, while it has VMs to send or to replicate: often to the link's coordinator,
+//!   less often to the others, which renew its leases, and rarely while it waits;
 //! - the other ends of its migrations;
 //! - as an issuer, the other issuers of its links; as a successor, all hosts that could be one.
 //!
@@ -32,6 +32,7 @@ struct News {
     links: Vec<LinkReport>,
     leads: Vec<(LinkId, NodeId)>,
     extension: Vec<Echo>,
+    demand: Vec<Echo>,
 }
 
 impl Report<'_> {
@@ -104,6 +105,7 @@ impl Report<'_> {
             let waits = leaves.as_ref().is_some_and(|sites| towards(sites)) && self.has_vms();
             let departs = self.migration.departures().all().any(|one| one.link == *link);
             let takes_part = departs
+                || self.bandwidth.replicates(*link)
                 || flows(*link)
                 || self.bandwidth.usable_tokens(now, *link) > 0
                 || waits && self.bandwidth.is_assigned(now, *link);
@@ -160,10 +162,18 @@ impl Report<'_> {
         accepted: Vec<Acceptance>,
         fx: &mut Effects,
     ) {
+        let queue = self.scheduler.queue_report(now);
+        // Replication does not fill a link, so the coordinator must not estimate from it.
+        let mut links = self.migration.link_reports(now);
+        links.retain(|LinkReport { link, .. }| {
+            !self.bandwidth.has_replicated(now, *link)
+                || queue.head.iter().any(|vm| vm.link == *link)
+        });
         let news = News {
-            queue: self.scheduler.queue_report(now),
+            queue,
             accepted,
-            links: self.migration.link_reports(now),
+            links,
+            demand: self.bandwidth.demand_echoes(),
             leads: self.bandwidth.substitutes(now),
             extension: self.cluster.extension(now, self.bandwidth.is_issuer(), true),
         };
@@ -179,11 +189,12 @@ impl Report<'_> {
         let concerned = self.bandwidth.holders().keys().any(|link| self.cluster.issues(to, *link));
         let rare = turn.every >= self.cluster.renewal() || turn.before.is_none();
         let echo = self.cluster.membership().echo_for(now, to);
+        let packed = news.extension.iter().chain(news.demand.iter().filter(|_| concerned));
         let heartbeat = Heartbeat {
             incarnation: self.local.incarnation,
             number,
             leaving: self.bandwidth.has_left,
-            echoes: echo.into_iter().chain(news.extension.iter().copied()).collect(),
+            echoes: echo.into_iter().chain(packed.copied()).collect(),
             host: self.migration.host_report(),
             arriving: self.migration.arrivals().vms(),
             links: news
@@ -226,6 +237,7 @@ impl Report<'_> {
         tables.iter_mut().for_each(|table| table.entries.clear());
         let mut echoes = self.cluster.extension(now, self.bandwidth.is_issuer(), false);
         echoes.extend(Transfer::to_echoes(&self.transfers_of(self.local.me)));
+        echoes.extend(self.bandwidth.demand_echoes());
         Heartbeat {
             incarnation: self.local.incarnation,
             number: round,

@@ -512,6 +512,7 @@ impl Report<'_> {
         let best = open.into_iter().rev().max_by_key(|(node, site, _, room)| {
             (
                 home == Some(*node),
+                verdict(*node).is_some_and(|it| it.has_replica),
                 place == Some(node),
                 verdict(*node).is_some(),
                 with_group == Some(*site),

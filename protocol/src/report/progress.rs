@@ -214,7 +214,8 @@ impl Report<'_> {
             && self.manifest.is_accounted_for(record.id)
             && (view.vms_left, view.stuck, view.unknown) == (0, 0, 0)
             && [&view.silent, &view.distant, &view.hypervisor_down].iter().all(|it| it.is_empty());
-        let links = self.links_view(now);
+        let (mut links, replicated) = (self.links_view(now), self.bandwidth.replicated_links(now));
+        links.retain(|link| !replicated.contains(&link.id));
         let flows =
             links.iter().filter(|link| link.arrived >= link.usable.permille(FLOWS_PERMILLE));
         let rate = flows.fold(0_u64, |sum, link| sum.saturating_add(link.arrived.0));

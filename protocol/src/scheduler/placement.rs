@@ -65,6 +65,8 @@ pub(crate) struct Job<'a> {
     pub(crate) is_overdue: bool,
     /// The host that it returns to, which it prefers to all others.
     pub(crate) home: Option<NodeId>,
+    /// The host of its replica, which it prefers next.
+    pub(crate) replica: Option<NodeId>,
 }
 
 /// What is known about one VM at one host, worst first.
@@ -187,8 +189,14 @@ struct Rule<F> {
 impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
     fn place_all(&self, mut all: Destinations, jobs: &[Job]) -> Placement {
         let mut placement = Placement { is_scarce: self.packed.is_some(), ..Placement::default() };
-        for job in jobs {
-            let Some((index, finish)) = self.best(&all, job) else { continue };
+        let earmarks: Vec<_> = jobs.iter().map(|job| self.earmark(&all, job)).collect();
+        let mut earmarked = alloc::vec![0; all.hosts.len()];
+        earmarks.iter().flatten().for_each(|(host, memory)| earmarked[*host] += memory);
+        for (job, earmark) in jobs.iter().zip(earmarks) {
+            if let Some((host, memory)) = earmark {
+                earmarked[host] -= memory;
+            }
+            let Some((index, finish)) = self.best(&all, &earmarked, job) else { continue };
             let (host, bytes) = (&mut all.hosts[index], job.vm.bytes());
             host.free -= self.needs(job, host);
             host.backlog = host.backlog.saturating_add(bytes);
@@ -211,8 +219,18 @@ impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
         if has_it { 0 } else { memory_needed(job.vm) }
     }
 
-    /// The index of the best host for a VM, and its predicted finish there.
-    fn best(&self, all: &Destinations, job: &Job) -> Option<(usize, Duration)> {
+    /// The index of the host of a VM's replica and the memory that the VM needs there, if it can go there.
+    fn earmark(&self, all: &Destinations, job: &Job) -> Option<(usize, u64)> {
+        let replica = job.replica?;
+        let (index, host) = all.hosts.iter().enumerate().find(|(_, host)| host.node == replica)?;
+        let needs = self.needs(job, host);
+        ((self.fit)(job.vm.id, replica) >= Fit::Unchecked && needs <= host.free)
+            .then_some((index, needs))
+    }
+
+    /// The index of the best host for a VM, and its predicted finish there. `earmarked` is the memory of each host that
+    /// later VMs need to reach their replicas.
+    fn best(&self, all: &Destinations, earmarked: &[u64], job: &Job) -> Option<(usize, Duration)> {
         let vm = job.vm;
         let packed = match &self.packed {
             Some(packed) => Some(*packed.get(&vm.id)?),
@@ -229,7 +247,9 @@ impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
             let preferences = (
                 link.works,
                 job.home == Some(host.node),
+                job.replica == Some(host.node),
                 packed == Some(host.node),
+                host.free - self.needs(job, host) >= earmarked[index],
                 fit == Fit::Passed || is_reserved,
                 group_site == Some(&host.site),
             );

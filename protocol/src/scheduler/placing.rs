@@ -42,9 +42,10 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let refused = retry.and_then(|one| Some((one.refused.get(&to)?.0, one.failures)));
         match refused.filter(|(until, _)| *until > now) {
             _ if self.migration.eligibility().blocks(vm, to) => Fit::Blocked,
-            // Where memory is scarce, another host would have to take it from some other VM.
+            // Where memory is scarce, another host would have to take it from some other VM. Without the replica it
+            // would need a full copy.
             Some((until, failures))
-                if self.state.placement.is_scarce()
+                if (self.state.placement.is_scarce() || self.host.replica_of(vm) == Some(to))
                     && until <= now + REFUSED_FOR
                     && failures < PATIENT_FOR =>
             {
@@ -118,7 +119,8 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let job = |vm: &'a Vm, link: Option<LinkId>| {
             let reservation = arriving.get(&vm.id).copied().map(Current::Reservation);
             let current = reservation.or(link.map(Current::Link)).unwrap_or(Current::Nothing);
-            Job { vm, current, is_overdue: false, home: self.requests.home_of(vm) }
+            let (home, replica) = (self.requests.home_of(vm), self.host.replica_of(vm.id));
+            Job { vm, current, is_overdue: false, home, replica }
         };
         let waiting = self.waiting(now).into_iter();
         let waiting =
@@ -131,6 +133,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
                         vm: &one.vm,
                         current: Current::Reservation(one.to),
                         home: self.requests.home_of(&one.vm),
+                        replica: self.host.replica_of(one.vm.id),
                         is_overdue: now.since(one.began_at)
                             >= self.local.config.tuning().of(MARGIN),
                     },
@@ -248,12 +251,15 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
         }
     }
 
-    /// Aborts a migration that has been better off on another link for long enough. Groups stay together.
+    /// Aborts a migration that has been better off on another link for long enough. Groups stay together, and a VM
+    /// stays with its replica.
     fn leave_slow_link(&mut self, now: Instant, targets: &[Target], fx: &mut Effects) {
         let margin = self.local.config.tuning().of(MARGIN);
         let may_switch = |one: &&Departure| {
             let flows = one.phase == Phase::Moving && one.flows_since.is_some() && !one.ahead;
-            flows && one.giving_up.is_none() && one.vm.policy.group().is_none()
+            let is_bound =
+                one.vm.policy.group().is_some() || self.host.replica_of(one.vm.id) == Some(one.to);
+            flows && one.giving_up.is_none() && !is_bound
         };
         let delays = self.migration.departures().all().filter(may_switch).map(|one| {
             (one.id.vm, self.restart(now, one, targets).and_then(|it| it.delay(margin)))

@@ -55,6 +55,14 @@ pub struct Target {
     pub tokens: u16,
 }
 
+/// What all grants together must not exceed, including those that are being revoked.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Bound {
+    Link,
+    /// The sum of the targets.
+    Targets,
+}
+
 /// The issuer's state for one link.
 #[derive(Debug, Clone, Hash)]
 pub struct Issuer {
@@ -250,6 +258,19 @@ impl Issuer {
         membership: &Membership,
         targets: &[Target],
     ) -> bool {
+        self.issue_within(now, me, receivers, membership, targets, Bound::Link)
+    }
+
+    /// As [`Self::issue`], with a `bound` on what is out while tokens change hands.
+    pub(crate) fn issue_within(
+        &mut self,
+        now: Instant,
+        me: NodeId,
+        receivers: &[NodeId],
+        membership: &Membership,
+        targets: &[Target],
+        bound: Bound,
+    ) -> bool {
         self.ledger.expire(now);
         let heard = receivers
             .iter()
@@ -276,7 +297,10 @@ impl Issuer {
             lives.for_each(|(sender, life)| self.ledger.lives(sender, life));
             self.ledger.forget_former();
         }
-        let mut room = self.ledger.room(own);
+        let mut room = self.ledger.room(match bound {
+            Bound::Link => own,
+            Bound::Targets => wanted.iter().sum(),
+        });
         let version = self.table.version + 1;
         let mut entries = Vec::with_capacity(targets.len());
         for (target, want) in targets.iter().zip(wanted) {

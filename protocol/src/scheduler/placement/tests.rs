@@ -5,6 +5,7 @@ const GB: u64 = 1_000_000_000;
 /// Host 1 is behind a link of 1 GB/s, and host 2 behind one of 0.1 GB/s.
 const FAST: NodeId = NodeId(1);
 const SLOW: NodeId = NodeId(2);
+const PROTECTED: &str = "protected";
 
 fn destinations(free_gb: [u64; 2]) -> Destinations {
     let link = |rate| Link { rate: BytesPerSec(rate), hoped_rate: None, backlog: 0, works: true };
@@ -36,7 +37,10 @@ fn place(
     current: Current,
     fit: impl Fn(NodeId) -> Fit,
 ) -> Vec<Option<NodeId>> {
-    let jobs = vms.iter().map(|vm| Job { vm, current, is_overdue: false, home: None }).collect();
+    // The VMs that are named so have a replica at the slow host.
+    let replica = |vm: &Vm| (vm.name == PROTECTED).then_some(SLOW);
+    let job = |vm| Job { vm, current, is_overdue: false, home: None, replica: replica(vm) };
+    let jobs = vms.iter().map(job).collect();
     let placement = Placement::new(all, jobs, |_, to| fit(to), (MARGIN.value, WORTH_SAVING.value));
     vms.iter().map(|vm| placement.of(vm.id).map(|(to, _)| to)).collect()
 }
@@ -79,6 +83,30 @@ fn a_reservation_is_kept_unless_the_margin_is_saved() {
 #[test]
 fn a_small_vm_leaves_the_memory_behind_the_fast_link_to_a_large_one() {
     assert_eq!(fresh(destinations([21, 999]), &vms(&[2, 20])), [Some(SLOW), Some(FAST)]);
+}
+
+#[test]
+fn a_vm_goes_to_its_replica_unless_that_host_is_full_or_blocked() {
+    let mut one = vms(&[2]);
+    one[0].name = PROTECTED.into();
+    let with = |fit: Fit| {
+        let fit = |to| if to == SLOW { fit } else { Fit::Passed };
+        place(destinations([9, 9]), &one, Current::Reservation(FAST), fit)[0]
+    };
+    assert_eq!([Fit::Passed, Fit::Unchecked].map(with), [Some(SLOW); 2]);
+    assert_eq!([Fit::Refused, Fit::Blocked].map(with), [Some(FAST); 2]);
+    assert_eq!(fresh(destinations([9, 1]), &one), [Some(FAST)]);
+}
+
+#[test]
+fn earlier_vms_leave_a_protected_one_the_memory_beside_its_replica() {
+    let mut all = vms(&[2, 3]);
+    let mut hosts = destinations([99, 4]);
+    hosts.links.get_mut(&LinkId(1)).unwrap().backlog = 999 * GB;
+    all.iter_mut().for_each(|vm| vm.policy.priority -= vm.id.0[0]);
+    assert_eq!(fresh(hosts.clone(), &all), [Some(SLOW), Some(FAST)]);
+    all[1].name = PROTECTED.into();
+    assert_eq!(fresh(hosts, &all), [Some(FAST), Some(SLOW)]);
 }
 
 #[test]
