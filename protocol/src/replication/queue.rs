@@ -47,10 +47,6 @@ struct Entry {
 }
 
 impl Entry {
-    fn due_at(&self) -> Instant {
-        self.given_at + self.job.due_in
-    }
-
     fn failed_at(&self) -> Option<Instant> {
         self.history.ended_at.filter(|_| self.history.failures > 0)
     }
@@ -63,7 +59,7 @@ impl Entry {
 
     /// Lowest goes first. A failure sends a job to the end of the queue.
     fn rank(&self, now: Instant) -> (Reverse<Duration>, Option<Instant>) {
-        let overdue = self.job.overdue.saturating_add(now.since(self.due_at()));
+        let overdue = self.job.overdue.saturating_add(now.since(self.given_at));
         let waited = self.failed_at().map_or(overdue, |at| overdue.min(now.since(at)));
         (Reverse(waited), self.history.ended_at)
     }
@@ -94,7 +90,7 @@ impl Queue {
     /// The jobs that are due, and neither run nor back off.
     pub(super) fn waiting(&self, now: Instant) -> impl Iterator<Item = &Job> {
         let waits = move |entry: &&Entry| {
-            entry.due_at() <= now && !entry.backs_off(now) && !self.is_running(entry.job.vm)
+            entry.job.due_in.is_zero() && !entry.backs_off(now) && !self.is_running(entry.job.vm)
         };
         self.entries.values().filter(waits).map(|entry| &entry.job)
     }

@@ -24,14 +24,28 @@ use crate::{
     vm::{Vm, precopy_time},
 };
 
-/// Failures after which a VM no longer waits for a host that has refused it.
-const PATIENT_FOR: u32 = 3;
+/// Where memory is scarce, another host would have to take it from some other VM.
+const PATIENCE_IF_SCARCE: u32 = 3;
+
+/// Another host would need a full copy of the disks. With more, the link could be idle for over 10 s.
+const PATIENCE_FOR_REPLICA: u32 = 2;
 
 fn has_started(head: &HeadVm) -> bool {
     matches!(head.stage, Stage::Moving | Stage::Switching)
 }
 
 impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_, S, M> {
+    /// Failures after which a VM no longer waits for a host that has refused it.
+    fn patience(&self, vm: VmId, to: NodeId) -> u32 {
+        if self.state.placement.is_scarce() {
+            PATIENCE_IF_SCARCE
+        } else if self.host.replica_of(vm) == Some(to) {
+            PATIENCE_FOR_REPLICA
+        } else {
+            0
+        }
+    }
+
     fn fit(&self, now: Instant, vm: VmId, to: NodeId) -> Fit {
         let own = self.host.vms().get(&vm);
         if own.is_some_and(|vm| !self.requests.allows(now, vm, to)) {
@@ -42,12 +56,8 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let refused = retry.and_then(|one| Some((one.refused.get(&to)?.0, one.failures)));
         match refused.filter(|(until, _)| *until > now) {
             _ if self.migration.eligibility().blocks(vm, to) => Fit::Blocked,
-            // Where memory is scarce, another host would have to take it from some other VM. Without the replica it
-            // would need a full copy.
             Some((until, failures))
-                if (self.state.placement.is_scarce() || self.host.replica_of(vm) == Some(to))
-                    && until <= now + REFUSED_FOR
-                    && failures < PATIENT_FOR =>
+                if until <= now + REFUSED_FOR && failures < self.patience(vm, to) =>
             {
                 Fit::Unchecked
             }
