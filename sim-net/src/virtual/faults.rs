@@ -77,6 +77,7 @@ impl World {
                 self.hosts[host].carrier.rights.clear();
                 self.lose_guests_with_carrier(host);
                 self.break_moves(host, |_| true, "the carrier died");
+                self.break_rounds(host);
             }
             FaultKind::HypervisorDown { host, lasting } => {
                 let host = self.host_named(&host);

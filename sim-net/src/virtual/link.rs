@@ -33,6 +33,8 @@ pub(crate) struct Link {
     pub(crate) queue: LinkQueue,
     /// Bytes that evacuations put on it.
     pub(crate) carried: f64,
+    /// Bytes that replication put on it.
+    pub(crate) replicated: f64,
     /// Moves that have begun over it.
     pub(crate) begun: u64,
     /// Since when nothing flows although VMs wait for it.
@@ -62,6 +64,7 @@ impl Link {
             production_held_up: 0.0,
             queue: LinkQueue::default(),
             carried: 0.0,
+            replicated: 0.0,
             begun: 0,
             idle_since: None,
             on_its_way: VecDeque::new(),

@@ -31,6 +31,7 @@ mod moves;
 mod network;
 mod operator;
 mod post_copy;
+mod replicas;
 pub mod report;
 pub mod rivals;
 pub mod scenario;

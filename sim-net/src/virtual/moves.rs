@@ -128,7 +128,7 @@ impl Move {
     }
 }
 
-/// What one move asks of its link in a step.
+/// What one move, or one replication round, asks of its link in a step.
 pub(crate) struct Demand {
     pub(crate) index: usize,
     pub(crate) rate: f64,
@@ -167,9 +167,7 @@ impl World {
                 tracked.began = Some(self.now);
             }
         }
-        if !std::mem::replace(&mut self.flows, true) {
-            self.events.push(self.now + STEP, Event::Flow);
-        }
+        self.keep_flowing();
         self.moves.push(Move {
             id,
             from,
@@ -178,7 +176,7 @@ impl World {
             stage: Stage::Opening { until: self.now + setup },
             post_copy: PostCopy::Off,
             hung: None,
-            remaining: vm.bytes() as f64,
+            remaining: self.bytes_to(&vm, to),
             sent: 0.0,
             weight: 100,
             streams,
@@ -280,6 +278,13 @@ impl World {
         self.tell_soon(host, Input::Departure(id, event));
     }
 
+    /// Schedules the next step of the fluids, unless it is on its way.
+    pub(crate) fn keep_flowing(&mut self) {
+        if !std::mem::replace(&mut self.flows, true) {
+            self.events.push(self.now + STEP, Event::Flow);
+        }
+    }
+
     /// One step of the fluids and of everything that hangs on them.
     pub(crate) fn flow(&mut self) {
         self.copy_bytes();
@@ -293,7 +298,8 @@ impl World {
             }
         }
         let lasts = |link: &Link| !link.on_its_way.is_empty();
-        self.flows = !self.moves.is_empty() || self.links.iter().any(lasts);
+        self.flows =
+            !self.moves.is_empty() || self.replicas.are_running() || self.links.iter().any(lasts);
         if self.flows {
             self.events.push(self.now + STEP, Event::Flow);
         }
@@ -312,8 +318,10 @@ impl World {
         for link in 0..self.links.len() {
             let here = rest.partition_point(|demand| self.moves[demand.index].link <= link);
             let (ours, others) = rest.split_at_mut(here);
-            self.squeeze(link, ours);
+            let mut rounds = self.round_demands(link, ours);
+            self.squeeze(link, ours, &mut rounds);
             self.carry(link, ours);
+            self.carry_rounds(link, &rounds);
             rest = others;
         }
     }
@@ -406,11 +414,12 @@ impl World {
     }
 
     /// What the link itself lets through.
-    fn squeeze(&mut self, link: usize, demands: &mut [Demand]) {
+    fn squeeze(&mut self, link: usize, migrations: &mut [Demand], rounds: &mut [Demand]) {
         let seconds = STEP as f64 / SECOND as f64;
         let one = &mut self.links[link];
-        let asked: f64 = demands.iter().map(|demand| demand.rate).sum();
-        let reach = one.reach(demands.iter().map(|demand| demand.reach).sum());
+        let demands = || migrations.iter().chain(&*rounds);
+        let asked: f64 = demands().map(|demand| demand.rate).sum();
+        let reach = one.reach(demands().map(|demand| demand.reach).sum());
         let control = one.queue.step(self.now, one.capacity);
         let left = (one.left_by_production(one.capacity) - control).max(0.0);
         let ours = asked.min(reach).min(left);
@@ -422,7 +431,7 @@ impl World {
             one.queue.offer(one.offered(asked, reach) + control + one.production, one.capacity);
         }
         let through = ours / asked.max(1.0);
-        for demand in demands {
+        for demand in migrations.iter_mut().chain(rounds) {
             demand.rate *= through.min(1.0);
         }
     }

@@ -83,14 +83,18 @@ impl World {
         if daemons && (calm || self.scenario.faults.is_empty()) {
             self.note_forgotten();
         }
-        let rests =
-            !open && story_over && all_joined && self.moves.is_empty() && !self.somebody_waits();
+        let rests = !open
+            && story_over
+            && all_joined
+            && self.moves.is_empty()
+            && !self.somebody_waits()
+            && !self.awaits_rounds();
         self.rest_since = if rests { self.rest_since.or(Some(self.now)) } else { None };
         self.watch_liveness();
     }
 
     /// Whether a VM has still to go, or to come to rest.
-    fn somebody_waits(&self) -> bool {
+    pub(crate) fn somebody_waits(&self) -> bool {
         self.vms.keys().filter(|vm| !self.died_with_host.contains(vm)).any(|vm| {
             // Where no host has room for it, nothing more will happen.
             let rests = |host| !self.is_emptied(host) || self.room_for(*vm, host).is_none();

@@ -68,7 +68,8 @@ impl World {
             let is_wanted = self.works(one.from) && self.is_emptied(one.from);
             one.link == link && one.flows() && self.path(one.from, one.to) && is_wanted
         });
-        let flowing = flowing.map(|one| self.sender(link, one.from, one.to, one.vm.bytes()));
+        let flowing = flowing
+            .map(|one| self.sender(link, one.from, one.to, self.bytes_to(&one.vm, one.to) as u64));
         let sources =
             (0..self.hosts.len()).filter(|host| self.works(*host) && self.is_emptied(*host));
         let waiting = sources.flat_map(|from| {
@@ -88,7 +89,10 @@ impl World {
     }
 
     fn waiting_sender(&self, link: usize, from: usize, guest: &Guest) -> Option<Sender> {
-        if !self.is_waiting(guest) || self.follows_its_group(guest, from, link) {
+        if !self.is_waiting(guest)
+            || self.follows_its_group(guest, from, link)
+            || self.follows_its_replica(guest.vm.id, from, link)
+        {
             return None;
         }
         // A guest that could not converge on what the others leave does better to wait for them.
@@ -108,6 +112,8 @@ impl World {
         });
         let to =
             behind.min_by(|one, other| self.hosts[*one].nic.total_cmp(&self.hosts[*other].nic))?;
+        let replica = self.replicas.all.iter().find(|one| one.vm == guest.vm.id);
+        let bytes = replica.map_or(bytes, |one| self.bytes_to(&guest.vm, one.at) as u64);
         Some(self.sender(link, from, to, bytes))
     }
 

@@ -54,6 +54,7 @@ impl World {
                         chosen.is_none_or(|chosen| chosen.link == self.links[link].id)
                     })
                     && !self.follows_its_group(guest, host, link)
+                    && !self.follows_its_replica(*vm, host, link)
                     && self
                         .room_for(*vm, host)
                         .is_some_and(|to| self.link_of(host, to) == Some(link))

@@ -3,7 +3,8 @@
 //! Safety: [`conservation`], [`excess`], [`runs_twice`], [`lost`], [`post_copy`], [`declared_dead`],
 //! [`intact`], [`reservation`],
 //! [`evacuated`], [`reported_done`], [`cancelled`], [`replay`], [`bounded`]. Liveness, once the story is calm:
-//! [`leaves`], [`idle`], [`throughput`], [`tokens_again`], [`starves`], [`priority`], [`oversubscribed`].
+//! [`leaves`], [`idle`], [`throughput`], [`tokens_again`], [`starves`], [`priority`], [`oversubscribed`],
+//! [`replication`].
 //!
 //! A check only looks: it changes nothing of the world, and draws nothing.
 
@@ -22,6 +23,7 @@ mod oversubscribed;
 mod post_copy;
 mod priority;
 mod replay;
+mod replication;
 mod reported_done;
 mod reservation;
 mod runs_twice;
@@ -146,6 +148,7 @@ pub(crate) struct Checks {
     starves: starves::Memory,
     priority: priority::Memory,
     throughput: throughput::Memory,
+    replication: replication::Memory,
     oversubscribed: BTreeMap<usize, oversubscribed::Memory>,
     /// Longest time that a link was idle while VMs waited for it, nanoseconds.
     pub(crate) longest_idle: u64,
@@ -203,6 +206,7 @@ impl World {
         self.check_priorities();
         self.check_throughput();
         self.check_oversubscribed();
+        self.check_replication();
     }
 
     /// What must hold when the time is over.

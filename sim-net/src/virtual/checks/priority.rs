@@ -81,6 +81,9 @@ impl World {
         }
         self.rooms_for(guest.vm.id, from).any(|to| {
             let Some(link) = self.link_of(from, to) else { return false };
+            if self.follows_its_replica(guest.vm.id, from, link) {
+                return false;
+            }
             let capacity = self.free_capacity(link);
             let is_taken = |end: usize| {
                 self.hosts[end].nic < capacity

@@ -7,6 +7,7 @@ mod defaults;
 mod fault;
 mod inventory;
 mod operator;
+mod protection;
 mod read;
 mod spans;
 mod spec;
@@ -16,6 +17,7 @@ pub use fault::{Fault, FaultKind};
 #[cfg(feature = "fuzz")]
 pub(crate) use inventory::read as read_inventory;
 pub use operator::Operator;
+pub use protection::Protection;
 pub use read::{ScenarioError, parse, parse_spec, read, read_spec};
 pub use spec::Spec;
 pub use trigger::{End, Mishap, Moment, Trigger};

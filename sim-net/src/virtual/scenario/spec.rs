@@ -2,10 +2,11 @@
 //!
 //! Callers build [`Scenario`] and its parts with struct literals, so these cannot gain fields. New keys go here.
 
+use lifeboat_units::Rate;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 
-use super::{Operator, Scenario, Trigger};
+use super::{Operator, Protection, Scenario, Trigger};
 use crate::r#virtual::{clock, nanoseconds};
 
 /// A [`Scenario`] and the keys that it has no fields for.
@@ -24,6 +25,12 @@ pub struct Spec {
     /// Who declares hosts dead. Default: nobody.
     #[serde(skip_serializing_if = "Operator::is_absent")]
     pub operator: Operator,
+    /// Protected VMs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub protect: Vec<Protection>,
+    /// The limit of all replication on a link. Default: half of its estimated capacity.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replication_ceiling: Option<Rate>,
     /// What was left out of the inventory, for the user.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -36,9 +43,12 @@ struct Extra {
     post_copy: Vec<String>,
     trigger: Vec<Trigger>,
     operator: Operator,
+    protect: Vec<Protection>,
+    replication_ceiling: Option<Rate>,
 }
 
-const EXTRA_KEYS: [&str; 3] = ["post_copy", "trigger", "operator"];
+const EXTRA_KEYS: [&str; 5] =
+    ["post_copy", "trigger", "operator", "protect", "replication_ceiling"];
 
 impl From<Scenario> for Spec {
     fn from(scenario: Scenario) -> Self {
@@ -60,6 +70,8 @@ impl Spec {
             post_copy: extra.post_copy,
             triggers: extra.trigger,
             operator: extra.operator,
+            protect: extra.protect,
+            replication_ceiling: extra.replication_ceiling,
             notes: Vec::new(),
         })
     }
@@ -73,6 +85,16 @@ impl Spec {
                 Some(_) => continue,
             };
             return Err(("post_copy", format!("post_copy names \"{name}\", but {why}")));
+        }
+        for (index, one) in self.protect.iter().enumerate() {
+            let is_repeated = self.protect[..index].iter().any(|other| other.vm == one.vm);
+            let repeated = is_repeated.then(|| "it is protected already".to_owned());
+            if let Some(why) = one.problem(&self.scenario).or(repeated) {
+                return Err(("protect", format!("protect names \"{}\", but {why}", one.vm)));
+            }
+        }
+        if self.replication_ceiling.is_some_and(|rate| rate.bytes_per_sec() == 0) {
+            return Err(("replication_ceiling", "replication_ceiling must be above zero".into()));
         }
         let mut spans = self.triggers.iter().flat_map(|one| [one.after, one.lasting]);
         if spans.any(|span| nanoseconds(span) > clock::LONGEST) {

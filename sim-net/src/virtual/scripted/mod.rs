@@ -36,6 +36,7 @@ mod partial;
 mod persons_word;
 mod post_copy;
 mod preflight;
+mod replication;
 mod savings;
 mod shown;
 mod silent_destination;

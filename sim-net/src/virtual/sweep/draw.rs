@@ -14,6 +14,7 @@ use super::{
     large::{grow_sites, lose_stewards},
     operator::draw_operator,
     post_copy::draw_post_copy,
+    protection::draw_protection,
     rare::draw_rare,
 };
 use crate::{
@@ -55,6 +56,7 @@ pub fn draw_spec(seed: u64) -> Spec {
     let mut spec = Spec::from(draw(seed));
     draw_post_copy(seed, &mut spec);
     draw_operator(seed, &mut spec);
+    draw_protection(seed, &mut spec);
     spec
 }
 

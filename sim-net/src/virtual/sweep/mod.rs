@@ -4,6 +4,7 @@ mod draw;
 mod large;
 mod operator;
 mod post_copy;
+mod protection;
 mod rare;
 mod shrink;
 

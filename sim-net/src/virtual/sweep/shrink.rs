@@ -24,6 +24,7 @@ pub fn shrink_spec(spec: &Spec, runs: usize) -> Spec {
         thin(&mut best, name, &mut left, |one| &mut one.scenario.faults);
         thin(&mut best, name, &mut left, |one| &mut one.triggers);
         thin(&mut best, name, &mut left, |one| &mut one.post_copy);
+        thin(&mut best, name, &mut left, |one| &mut one.protect);
         thin(&mut best, name, &mut left, |one| &mut one.scenario.vms);
         thin(&mut best, name, &mut left, |one| &mut one.scenario.evacuations);
         thin(&mut best, name, &mut left, |one| &mut one.scenario.links);
@@ -42,7 +43,8 @@ pub fn shrink_spec(spec: &Spec, runs: usize) -> Spec {
 /// One thing made plain.
 type Simpler = fn(&mut Spec);
 
-const SIMPLER: [Simpler; 10] = [
+const SIMPLER: [Simpler; 11] = [
+    |one| one.replication_ceiling = None,
     |one| one.operator.declares_dead_after = None,
     |one| one.operator.errs_every = None,
     |one| one.scenario.network.loss_permille = 0,

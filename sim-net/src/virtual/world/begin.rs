@@ -24,6 +24,7 @@ use crate::{
         moves, nanoseconds,
         network::Network,
         operator::Operator,
+        replicas::Replicas,
         scenario::{self, FaultKind, Scenario, Spec, VmState},
         trace_hash::TraceHash,
         triggers::Triggers,
@@ -102,6 +103,9 @@ impl World {
                 scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Replay { .. })),
             ),
             moves: Vec::new(),
+            replicas: Replicas::with_ceiling(
+                spec.replication_ceiling.map(|rate| BytesPerSec(rate.bytes_per_sec())),
+            ),
             flows: false,
             vms: BTreeMap::new(),
             paused: BTreeMap::new(),
@@ -139,6 +143,7 @@ impl World {
         for vm in &scenario.vms {
             world.place_vm(vm.clone(), spec.post_copy.contains(&vm.name));
         }
+        spec.protect.iter().for_each(|one| world.protect(one));
         world.tell_the_story();
         Ok(world)
     }

@@ -23,6 +23,7 @@ use super::{
     nanoseconds,
     network::Network,
     operator::Operator,
+    replicas::Replicas,
     rivals::Engine,
     scenario::{self, Scenario},
     trace_hash::TraceHash,
@@ -111,6 +112,7 @@ pub struct World {
     pub(crate) whole_since: Vec<Option<u64>>,
     pub(crate) network: Network,
     pub(crate) moves: Vec<Move>,
+    pub(crate) replicas: Replicas,
     /// Whether the next step of the fluids is on its way.
     pub(crate) flows: bool,
     pub(crate) vms: BTreeMap<VmId, Tracked>,
@@ -360,6 +362,7 @@ impl World {
             }
             Event::Sample => {
                 self.sample();
+                self.drive_replication();
                 self.events.push(self.now + moves::SAMPLE, Event::Sample);
             }
             Event::Figures => {

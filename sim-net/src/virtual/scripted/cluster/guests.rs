@@ -50,9 +50,10 @@ impl Cluster {
         let world = &mut self.world;
         let guest = world.hosts[host].hypervisor.guests.get_mut(&vm).expect("its home has it");
         edit(&mut guest.vm);
-        // The priority check reads the scenario.
+        // The checks read the scenario.
         let spec = &mut world.scenario.vms[number];
         (spec.priority, spec.group) = (guest.vm.policy.priority, guest.vm.policy.group.clone());
+        spec.disk = ByteSize(guest.vm.disk);
         world.vms.get_mut(&vm).expect("every VM is tracked").spec = spec.clone();
         world.changed(host);
     }
