@@ -18,7 +18,7 @@ hosts share the WAN links and migrate their virtual machines to other sites.
 
 %install
 mkdir -p "%{buildroot}"
-cp -a "%{_sourcedir}/usr" "%{buildroot}/"
+cp -a "%{_sourcedir}/usr" "%{_sourcedir}/etc" "%{buildroot}/"
 
 %post
 if [ -d /run/systemd/system ]; then
@@ -38,6 +38,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 
 %files
 %defattr(-,root,root,-)
+/etc/libvirt/hooks/qemu.d/lifeboat
 /usr/bin/lifeboat
 /usr/lib/systemd/system/lifeboat.service
 /usr/share/bash-completion/completions/lifeboat

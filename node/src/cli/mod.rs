@@ -25,6 +25,7 @@ mod policy;
 mod processes;
 mod report;
 mod restore;
+mod standby;
 mod status;
 mod tracker;
 mod validate;
@@ -52,6 +53,7 @@ pub async fn main() -> ExitCode {
     let tool = Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
     let json = match &tool {
         Tool::Membership(command) => command.prints_json(),
+        Tool::Standby(command) => command.prints_json(),
         Tool::Doctor(args) => args.client.json,
         Tool::Restore(args) => args.client.json,
         Tool::Adjust(args) => args.client.json,
@@ -62,6 +64,7 @@ pub async fn main() -> ExitCode {
     let done = match tool {
         Tool::Doctor(args) => doctor::run(args, config).await,
         Tool::Membership(command) => command.run(config).await,
+        Tool::Standby(command) => command.run(config).await,
         Tool::Restore(args) => {
             async { restore::run(&Daemon::find(&args.client, config)?, &args).await }.await
         }

@@ -3,6 +3,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::SystemTime;
 
+use lifeboat_protocol::problem;
 use serde::Serialize;
 
 use super::failure::Failure;
@@ -45,11 +46,30 @@ pub(super) fn can_redraw() -> bool {
 
 /// Asks a question; only yes is yes.
 pub(super) fn ask(question: &str) -> Result<bool, Failure> {
+    Ok(matches!(prompt(&format!("{question} [y/N]"))?.as_str(), "y" | "yes"))
+}
+
+/// Fails unless the answer is yes. For commands that have `--yes`.
+pub(super) fn confirm(question: &str) -> Result<(), Failure> {
+    if !can_ask() {
+        let why = "no terminal to confirm on, so nothing was changed; add --yes";
+        return Err(Failure::Usage(why.to_owned()));
+    }
+    match ask(question)? {
+        true => Ok(()),
+        false => {
+            Err(Failure::NotDone(problem!(NotConfirmed, "not confirmed; nothing was changed")))
+        }
+    }
+}
+
+/// Reads an answer, trimmed and in lower case.
+pub(super) fn prompt(text: &str) -> Result<String, Failure> {
     let mut err = io::stderr().lock();
-    write!(err, "{question} [y/N] ").and_then(|()| err.flush()).map_err(Failure::Output)?;
+    write!(err, "{text} ").and_then(|()| err.flush()).map_err(Failure::Output)?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer).map_err(|error| {
         Failure::NotDone(format!("the answer cannot be read ({error}); nothing was done"))
     })?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+    Ok(answer.trim().to_lowercase())
 }

@@ -9,7 +9,7 @@ use super::{
     connect::Daemon,
     failure::Failure,
     follow::{self, Interrupt},
-    output::{ask, can_ask, print, print_json_line},
+    output::{confirm, print, print_json_line},
 };
 use crate::{
     api::steering::{Restore, SteeringRequest},
@@ -64,7 +64,9 @@ pub(super) async fn run(daemon: &Daemon, args: &RestoreArgs) -> Result<(), Failu
         return Ok(());
     }
     if !plan.vms.is_empty() || !plan.cancels.is_empty() {
-        confirm(args)?;
+        if !args.yes {
+            confirm("\nRestore?")?;
+        }
         start(daemon, args, &plan.of).await?;
     }
     match plan.missing.as_slice() {
@@ -76,17 +78,6 @@ pub(super) async fn run(daemon: &Daemon, args: &RestoreArgs) -> Result<(), Failu
             plan.of
         ))),
     }
-}
-
-fn confirm(args: &RestoreArgs) -> Result<(), Failure> {
-    if !args.yes && !can_ask() {
-        let why = "no terminal to confirm on, so nothing was changed; add --yes";
-        return Err(Failure::Usage(why.to_owned()));
-    }
-    if args.yes || ask("\nRestore?")? {
-        return Ok(());
-    }
-    Err(Failure::NotDone(problem!(NotConfirmed, "not confirmed; nothing was changed")))
 }
 
 async fn start(daemon: &Daemon, args: &RestoreArgs, of: &str) -> Result<(), Failure> {

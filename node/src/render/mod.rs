@@ -2,6 +2,7 @@
 
 pub(crate) mod bars;
 pub(crate) mod problems;
+pub(crate) mod replicas;
 #[cfg(test)]
 pub(crate) mod samples;
 pub(crate) mod table;

@@ -108,6 +108,8 @@ pub(super) enum Tool {
     Restore(super::restore::RestoreArgs),
     Adjust(super::adjust::AdjustArgs),
     Policy(super::policy::PolicyArgs),
+    #[command(flatten)]
+    Standby(super::standby::StandbyCommand),
     /// Check that hosts and virtual machines are ready to be evacuated, and say what to fix.
     #[command(after_long_help = help::DOCTOR_EXAMPLES)]
     Doctor(DoctorArgs),

@@ -7,7 +7,7 @@ use crate::api::LONGEST_DEADLINE;
 use crate::config::DEFAULT_PORT;
 use crate::units::parse_duration;
 
-pub(super) fn name(text: &str) -> Result<String, String> {
+pub(in crate::cli) fn name(text: &str) -> Result<String, String> {
     match text.trim() {
         "" => Err("a name is missing; separate several with a comma or a space".to_owned()),
         name => Ok(name.to_owned()),

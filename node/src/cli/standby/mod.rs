@@ -1,0 +1,118 @@
+//! The commands for standby replicas, recovery and the start gate.
+
+mod gate;
+mod list;
+mod protect;
+mod recover;
+mod unprotect;
+mod wait;
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use lifeboat_protocol::codes::{Code, split};
+use serde::de::DeserializeOwned;
+
+use super::{
+    args::{ClientArgs, values::name},
+    connect::Daemon,
+    failure::Failure,
+};
+use crate::{
+    api::replicas::{Chosen, ReplicaRequest},
+    control::ClientError,
+    legible,
+};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum StandbyCommand {
+    Protect(protect::ProtectArgs),
+    Unprotect(unprotect::UnprotectArgs),
+    Replicas(list::ReplicasArgs),
+    Recover(recover::RecoverArgs),
+    Unfence(gate::UnfenceArgs),
+    LibvirtHook(gate::HookArgs),
+}
+
+impl StandbyCommand {
+    pub(super) fn prints_json(&self) -> bool {
+        match self {
+            Self::Protect(args) => args.client.json,
+            Self::Unprotect(args) => args.client.json,
+            Self::Replicas(args) => args.client.json,
+            Self::Recover(args) => args.client.json,
+            Self::Unfence(args) => args.json,
+            Self::LibvirtHook(_) => false,
+        }
+    }
+
+    pub(super) async fn run(self, config: Option<&Path>) -> Result<(), Failure> {
+        let daemon = |client: &ClientArgs| Daemon::find(client, config);
+        match self {
+            Self::Protect(args) => protect::run(&daemon(&args.client)?, &args).await,
+            Self::Unprotect(args) => unprotect::run(&daemon(&args.client)?, &args).await,
+            Self::Replicas(args) => list::run(&daemon(&args.client)?, &args).await,
+            Self::Recover(args) => recover::run(&daemon(&args.client)?, &args).await,
+            Self::Unfence(args) => gate::unfence(&args, config),
+            Self::LibvirtHook(args) => gate::hook(&args, config),
+        }
+    }
+}
+
+// A flag takes one word, so that VM names can follow it.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = true)]
+struct ChosenArgs {
+    /// VMs, by name or UUID.
+    #[arg(value_name = "VM", value_parser = name)]
+    vms: Vec<String>,
+    /// Also the VMs of this group. May be repeated.
+    #[arg(long, value_delimiter = ',', value_parser = name)]
+    group: Vec<String>,
+    /// Also the VMs of this site or host. May be repeated.
+    #[arg(long, value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
+    from: Vec<String>,
+}
+
+impl ChosenArgs {
+    fn chosen(&self) -> Chosen {
+        Chosen { vms: self.vms.clone(), groups: self.group.clone(), from: self.from.clone() }
+    }
+}
+
+async fn request<T: DeserializeOwned>(
+    daemon: &Daemon,
+    request: &ReplicaRequest,
+) -> Result<T, Failure> {
+    let answer = match request {
+        ReplicaRequest::Replicas { .. } => daemon.ask(request).await,
+        _ => daemon.call(request, ReplicaRequest::WITHIN).await,
+    };
+    answer.map_err(|failure| match failure {
+        Failure::Client(ClientError::Refused(why)) if is_unknown_op(&why) => {
+            let why = "the running daemon is too old for this command; restart it to upgrade it";
+            ClientError::Refused(why.to_owned()).into()
+        }
+        Failure::Client(ClientError::Refused(why)) => {
+            ClientError::Refused(legible::text(&why)).into()
+        }
+        Failure::Client(ClientError::Wrong(why)) => ClientError::Wrong(legible::text(&why)).into(),
+        other => other,
+    })
+}
+
+fn is_unknown_op(refusal: &str) -> bool {
+    refusal.starts_with("invalid request: unknown variant")
+}
+
+/// Fails with a line for each problem, if there is any. `code` is for those that have none.
+fn fail_with(problems: &[String], code: Code) -> Result<(), Failure> {
+    let line = |text: &String| match split(text) {
+        Some(_) => legible::name(text),
+        None => code.tag(legible::name(text)),
+    };
+    match problems {
+        [] => Ok(()),
+        _ => Err(Failure::NotDone(problems.iter().map(line).collect::<Vec<_>>().join("\nerror: "))),
+    }
+}

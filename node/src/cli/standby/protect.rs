@@ -1,0 +1,132 @@
+//! `lifeboat protect`: keeps standby replicas of VMs at another site.
+
+use clap::Args;
+use lifeboat_protocol::{codes::Code, problem};
+
+use super::{ChosenArgs, fail_with, request, wait};
+use crate::{
+    api::replicas::{Changed, Protect, ReplicaInfo, ReplicaRequest},
+    cli::{
+        args::{ClientArgs, values::name},
+        connect::Daemon,
+        failure::Failure,
+        output::{print, print_json},
+    },
+    legible,
+    render::{
+        replicas::{span, title},
+        words::{size, time},
+    },
+    units::parse_duration,
+};
+
+const HELP: &str = "\
+Examples:
+  lifeboat protect web db --to b --wait
+  lifeboat protect --group shop --to b2 --every 1m
+  lifeboat protect --from a --to b
+  lifeboat protect db --verify
+
+The first round copies the VM's disks to a host that could run it; later rounds send what has changed. \
+An evacuation then sends only the last changes, and `lifeboat recover` can start the VM if its host is lost. \
+A VM has no recovery point until its first round completes.
+
+For a VM that is protected already, this changes the given settings and starts a round. \
+Replication continues if this command is interrupted.
+
+Exit status:
+  0  every VM is protected; with --wait its round is complete; with --verify its replica matched
+  1  a VM was not protected, its round failed, its replica differed, or no daemon answers
+  2  invalid arguments or configuration; nothing was changed";
+
+/// A year.
+const LONGEST_INTERVAL_S: u64 = 365 * 86_400;
+
+/// Keep standby replicas of VMs at another site.
+#[derive(Debug, Args)]
+#[command(after_long_help = HELP)]
+pub(in crate::cli) struct ProtectArgs {
+    #[command(flatten)]
+    chosen: ChosenArgs,
+    /// Where the replicas are kept. Not needed for a VM that is protected already.
+    #[arg(long, value_name = "SITE|HOST", value_parser = name)]
+    to: Option<String>,
+    /// The interval between recovery points, at least 1s [default: as before, or 5m].
+    #[arg(long, value_name = "DURATION", value_parser = interval_s, allow_hyphen_values = true)]
+    every: Option<u64>,
+    /// Wait until each VM has a new recovery point.
+    #[arg(long)]
+    wait: bool,
+    /// Compare each replica with its disks in full, and repair it. Implies --wait.
+    #[arg(long)]
+    verify: bool,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+fn interval_s(text: &str) -> Result<u64, String> {
+    let interval = parse_duration(text).map_err(|error| error.to_string())?;
+    match (interval.as_secs(), interval.subsec_nanos()) {
+        (seconds @ 1..=LONGEST_INTERVAL_S, 0) => Ok(seconds),
+        _ => Err("it must be whole seconds, from 1s to a year".to_owned()),
+    }
+}
+
+pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failure> {
+    let (chosen, to) = (args.chosen.chosen(), args.to.clone());
+    let protect = Protect { chosen, to, every_s: args.every, verify: args.verify };
+    let mut changed: Changed = request(daemon, &ReplicaRequest::Protect(protect)).await?;
+    if changed.replicas.is_empty() && changed.failures.is_empty() {
+        changed.failures.push("no VM matches, so none was protected; see `lifeboat vms`".into());
+    }
+    let say = |text: &str| if args.client.json { Ok(()) } else { print(&legible::name(text)) };
+    for ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
+        say(&format!("{name} on {host} replicates to {replica_host} every {}.", span(*every_s)))?;
+    }
+    if args.wait || args.verify {
+        let (all, mut of_contents) = (std::mem::take(&mut changed.replicas), Vec::new());
+        for (one, round) in wait::for_rounds(daemon, all).await {
+            match round.map(|()| if args.verify { verdict(&one) } else { Ok(completed(&one)) }) {
+                Ok(Ok(text)) => say(&text)?,
+                Ok(Err(problem)) => of_contents.push(problem),
+                Err(problem) => changed.failures.push(problem),
+            }
+            changed.replicas.push(one);
+        }
+        // The last problem gives the command its code.
+        of_contents.sort_by_key(|text| Code::of(text) == Some(Code::ReplicaDamaged));
+        changed.failures.append(&mut of_contents);
+    } else if changed.replicas.iter().any(|one| one.age_s.is_none()) {
+        say(
+            "There is no recovery point until the first round completes; see `lifeboat replicas`.",
+        )?;
+    }
+    if args.client.json {
+        print_json(&changed)?;
+    }
+    fail_with(&changed.failures, Code::ProtectFailed)
+}
+
+fn completed(one: &ReplicaInfo) -> String {
+    let figures = one
+        .last_round
+        .map(|round| format!(": {} sent in {}", size(round.sent_bytes), time(round.duration_ms)));
+    format!("{} has a new recovery point{}.", one.name, figures.unwrap_or_default())
+}
+
+fn verdict(one: &ReplicaInfo) -> Result<String, String> {
+    let replica = title(one);
+    match one.last_round.and_then(|round| round.repaired_bytes) {
+        Some(0) => Ok(format!("The {replica} matched its disks.")),
+        Some(bytes) => Err(problem!(
+            ReplicaDamaged,
+            "the {replica} differed in {}, and has been repaired; find out what wrote to it",
+            size(bytes)
+        )),
+        None => Err(problem!(
+            ReplicationFailed,
+            "the {replica} has a new recovery point, but no result of a comparison; run \
+             `lifeboat protect --verify` again"
+        )),
+    }
+}

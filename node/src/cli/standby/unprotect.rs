@@ -1,0 +1,98 @@
+//! `lifeboat unprotect`: ends replication and deletes the replicas.
+
+use clap::Args;
+use lifeboat_protocol::codes::Code;
+
+use super::{ChosenArgs, fail_with, request};
+use crate::{
+    api::{
+        Request, Status, VmInfo,
+        replicas::{Changed, Chosen, ReplicaInfo, ReplicaRequest, ReplicaState, Replicas},
+    },
+    cli::{
+        args::ClientArgs,
+        connect::Daemon,
+        failure::Failure,
+        output::{confirm, print, print_json, remark},
+    },
+    legible,
+    render::replicas::title,
+};
+
+const HELP: &str = "\
+Examples:
+  lifeboat unprotect web db
+  lifeboat unprotect --group shop
+  lifeboat unprotect --from a1 --yes
+
+The VMs and their own disks stay as they are. It asks for confirmation only if a replica is `detached`: \
+no reachable host protects its VM, so it may be the VM's last copy.
+
+Exit status:
+  0  the replicas are deleted
+  1  a replica was not deleted, the prompt was declined, or no daemon answers
+  2  invalid arguments or configuration, or no terminal to confirm on and no --yes; nothing was changed";
+
+/// Stop replicating VMs, and delete their replicas.
+#[derive(Debug, Args)]
+#[command(after_long_help = HELP)]
+pub(in crate::cli) struct UnprotectArgs {
+    #[command(flatten)]
+    chosen: ChosenArgs,
+    /// Delete detached replicas without asking.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Failure> {
+    let chosen = args.chosen.chosen();
+    if !args.yes {
+        let detached = detached(daemon, &chosen).await?;
+        for one in &detached {
+            remark(&format!("warning: the {} is detached, and may be the last copy", title(one)));
+        }
+        if !detached.is_empty() {
+            confirm("Delete anyway?")?;
+        }
+    }
+    let changed: Changed = request(daemon, &ReplicaRequest::Unprotect(chosen)).await?;
+    if args.client.json {
+        print_json(&changed)?;
+    } else if changed.replicas.is_empty() && changed.failures.is_empty() {
+        print("No protected VM matches, so nothing was deleted.")?;
+    } else {
+        changed
+            .replicas
+            .iter()
+            .try_for_each(|one| print(&format!("Deleted the {}.", title(one))))?;
+    }
+    fail_with(&changed.failures, Code::ProtectFailed)
+}
+
+/// The detached replicas that may be chosen. One whose group or site is no longer known counts as chosen.
+async fn detached(daemon: &Daemon, chosen: &Chosen) -> Result<Vec<ReplicaInfo>, Failure> {
+    let Replicas { mut replicas, .. } =
+        request(daemon, &ReplicaRequest::Replicas { local: false }).await?;
+    replicas.retain(|one| one.state == ReplicaState::Detached);
+    if replicas.is_empty() {
+        return Ok(replicas);
+    }
+    let hosts = daemon.ask::<Status>(&Request::Status).await?.hosts;
+    let vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
+    let uuid = |text: &str| text.replace('-', "").to_lowercase();
+    replicas.retain(|one| {
+        let site = hosts.iter().find(|host| host.name == one.host).map(|host| &host.site);
+        let group = vms.iter().find(|vm| vm.id == one.id).map(|vm| vm.group.as_ref());
+        let by_name = |vm: &String| {
+            legible::name(vm) == legible::name(&one.name) || uuid(vm) == uuid(&one.id)
+        };
+        let by_group = |name: &String| group.is_none_or(|it| it == Some(&legible::name(name)));
+        let by_place = |name: &String| *name == one.host || site.is_none_or(|site| site == name);
+        chosen.vms.iter().any(by_name)
+            || chosen.groups.iter().any(by_group)
+            || chosen.from.iter().any(by_place)
+    });
+    Ok(replicas)
+}

@@ -1,0 +1,133 @@
+//! Waits for the replication rounds that `protect` has asked for.
+
+use std::time::{Duration, Instant};
+
+use indicatif::{ProgressBar, ProgressStyle};
+use lifeboat_protocol::{
+    codes::{Code, split},
+    problem,
+};
+
+use super::request;
+use crate::{
+    api::replicas::{ReplicaInfo, ReplicaRequest, ReplicaState, Replicas},
+    cli::{connect::Daemon, output::remark},
+    legible,
+    render::{
+        replicas::state_name,
+        words::{short, size},
+    },
+};
+
+const ASK_EVERY: Duration = Duration::from_millis(500);
+/// Outlasts the restart of a daemon.
+const UNREPORTED_AT_MOST: Duration = Duration::from_secs(60);
+/// The interval between progress lines, without a terminal.
+const LINE_EVERY: Duration = Duration::from_secs(10);
+/// Most VMs in one progress line.
+const NAMED: usize = 3;
+
+/// One VM's round.
+struct Round {
+    /// As last reported, or as it was when the round ended.
+    info: ReplicaInfo,
+    reported_at: Instant,
+    end: Option<Result<(), String>>,
+}
+
+impl Round {
+    /// `listed`: the replicas, or why they are unknown.
+    fn update(&mut self, now: Instant, listed: Result<&[ReplicaInfo], &str>) {
+        // Only the source knows whether the round is complete.
+        let by_source =
+            |one: &&ReplicaInfo| one.id == self.info.id && one.state != ReplicaState::Detached;
+        if let Some(one) = listed.unwrap_or_default().iter().find(by_source) {
+            (self.info, self.reported_at, self.end) = (one.clone(), now, end_of(one));
+        } else if now - self.reported_at >= UNREPORTED_AT_MOST {
+            let ReplicaInfo { name, host, .. } = &self.info;
+            let why = match listed {
+                Ok(_) => format!("{host} is unreachable or no longer protects it"),
+                Err(why) => why.to_owned(),
+            };
+            self.end = Some(Err(problem!(
+                ReplicationFailed,
+                "stopped waiting for {name}: {why}; see `lifeboat replicas`"
+            )));
+            self.info.state = ReplicaState::Detached;
+        }
+    }
+}
+
+fn end_of(one: &ReplicaInfo) -> Option<Result<(), String>> {
+    if !one.requested && one.age_s.is_some() {
+        return Some(Ok(()));
+    }
+    let problem = one.problem.as_deref()?;
+    let (why, code) = split(problem).unwrap_or((problem, Code::ReplicationFailed.name()));
+    Some(Err(format!(
+        "the round of {} failed: {why}; it stays protected, and the daemon retries [{code}]",
+        one.name
+    )))
+}
+
+/// Each replica's final state, and the problem if its round did not complete.
+pub(super) async fn for_rounds(
+    daemon: &Daemon,
+    all: Vec<ReplicaInfo>,
+) -> Vec<(ReplicaInfo, Result<(), String>)> {
+    let mut next_line = Instant::now();
+    let mut rounds: Vec<Round> =
+        all.into_iter().map(|info| Round { info, reported_at: next_line, end: None }).collect();
+    let style = ProgressStyle::with_template("{wide_msg}").expect("the template is valid");
+    let bar = ProgressBar::no_length().with_style(style);
+    while !rounds.is_empty() {
+        let answer = request::<Replicas>(daemon, &ReplicaRequest::Replicas { local: false }).await;
+        let (now, answer) = (Instant::now(), answer.map_err(|failure| failure.to_string()));
+        for round in rounds.iter_mut().filter(|round| round.end.is_none()) {
+            round.update(now, answer.as_ref().map(|it| &it.replicas[..]).map_err(String::as_str));
+        }
+        let Some(line) = progress(&rounds, now) else { break };
+        if bar.is_hidden() && now >= next_line {
+            remark(&line);
+            next_line = now + LINE_EVERY;
+        }
+        bar.set_message(line);
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+    bar.finish_and_clear();
+    rounds.into_iter().filter_map(|round| Some((round.info, round.end?))).collect()
+}
+
+/// `None` once all rounds have ended.
+fn progress(rounds: &[Round], now: Instant) -> Option<String> {
+    let mut open: Vec<&Round> = rounds.iter().filter(|round| round.end.is_none()).collect();
+    open.sort_by_key(|round| round.info.state != ReplicaState::Replicating);
+    let each = open.iter().take(NAMED).map(|Round { info, reported_at, .. }| {
+        let state = if *reported_at == now { state_name(info.state) } else { "not reported" };
+        let left = info.pending_bytes.map(|bytes| format!(", {} left", size(bytes)));
+        format!("{} {state}{}", short(&legible::name(&info.name)), left.unwrap_or_default())
+    });
+    let each = each.collect::<Vec<_>>().join("; ");
+    (!open.is_empty()).then(|| format!("Waiting for {} of {}: {each}", open.len(), rounds.len()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_vm_that_its_source_does_not_report_fails_after_a_while_and_never_succeeds() {
+        let info = ReplicaInfo { requested: true, age_s: Some(9), ..ReplicaInfo::default() };
+        let detached =
+            [ReplicaInfo { requested: false, state: ReplicaState::Detached, ..info.clone() }];
+        for listed in [Ok(&detached[..]), Ok(&[]), Err("no daemon answers")] {
+            let (start, half) = (Instant::now(), UNREPORTED_AT_MOST / 2);
+            let mut round = Round { info: info.clone(), reported_at: start, end: None };
+            round.update(start + half, Ok(std::slice::from_ref(&info)));
+            round.update(start + half * 2, listed);
+            assert_eq!(round.end, None);
+            round.update(start + half * 3, listed);
+            assert!(round.end.unwrap().unwrap_err().starts_with("stopped waiting"));
+        }
+    }
+}

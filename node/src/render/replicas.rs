@@ -1,0 +1,117 @@
+//! Standby replicas as a table, and their problems.
+
+use comfy_table::Cell;
+use lifeboat_protocol::codes::{Code, split};
+
+use super::{
+    table::{Mood, cell, table, text},
+    words::{short, size, time},
+};
+use crate::{
+    api::replicas::{ReplicaInfo, ReplicaState},
+    legible,
+};
+
+/// What is wrong with a replica.
+#[derive(Debug)]
+pub(crate) struct Trouble {
+    pub(crate) code: String,
+    pub(crate) what: String,
+    pub(crate) fix: String,
+}
+
+impl Trouble {
+    /// Being overdue is named in place of its cause's code, unless the replica is damaged.
+    pub(crate) fn of(one: &ReplicaInfo) -> Option<Self> {
+        let problem = one.problem.as_deref().map(legible::name);
+        let (cause, code) = match problem.as_deref() {
+            Some(text) => {
+                split(text).map_or((Some(text), None), |(text, code)| (Some(text), Some(code)))
+            }
+            None => (None, None),
+        };
+        let late = one.overdue.then(|| match one.age_s {
+            Some(age) => format!("the recovery point is {} old", span(age)),
+            None => "there is no recovery point yet".to_owned(),
+        });
+        let code = match (one.overdue, code) {
+            (_, Some(code)) if code == Code::ReplicaDamaged.name() => code,
+            (true, _) => Code::ReplicaOverdue.name(),
+            (false, code) => code.unwrap_or(Code::ReplicationFailed.name()),
+        };
+        let (cause, step) = match cause.and_then(|text| text.rsplit_once("; ")) {
+            Some((cause, step)) => (Some(cause), Some(step.to_owned())),
+            None => (cause, None),
+        };
+        let parts: Vec<&str> = late.as_deref().into_iter().chain(cause).collect();
+        (!parts.is_empty()).then(|| Self {
+            code: code.to_owned(),
+            what: parts.join(": "),
+            fix: step.unwrap_or_else(|| usual_fix(one)),
+        })
+    }
+}
+
+fn usual_fix(one: &ReplicaInfo) -> String {
+    let (host, holder) = (legible::name(&one.host), legible::name(&one.replica_host));
+    match one.state {
+        ReplicaState::Detached => format!(
+            "if {host} is lost, run `lifeboat recover --from {host}`, and if the replica is no \
+             longer needed, `lifeboat unprotect`"
+        ),
+        _ if one.problem.is_some() => "correct this, and the daemon retries by itself".to_owned(),
+        _ => format!("check {holder} and the link to it, or choose a longer interval"),
+    }
+}
+
+/// One problem for each replica that is overdue or failing.
+pub(crate) fn problems(all: &[ReplicaInfo]) -> impl Iterator<Item = String> {
+    all.iter().filter_map(|one| {
+        let Trouble { code, what, fix } = Trouble::of(one)?;
+        Some(format!("{}: {what}; {fix} [{code}]", title(one)))
+    })
+}
+
+pub(crate) fn title(one: &ReplicaInfo) -> String {
+    legible::name(&format!("replica of {} on {}", one.name, one.replica_host))
+}
+
+/// Whole seconds.
+pub(crate) fn span(seconds: u64) -> String {
+    match seconds {
+        0..60 => format!("{seconds}s"),
+        _ => time(seconds.saturating_mul(1000)),
+    }
+}
+
+pub(crate) fn state_name(state: ReplicaState) -> &'static str {
+    match state {
+        ReplicaState::Idle => "idle",
+        ReplicaState::Waiting => "waiting",
+        ReplicaState::Replicating => "replicating",
+        ReplicaState::Detached => "detached",
+    }
+}
+
+pub(crate) fn replica_table<'a>(all: impl IntoIterator<Item = &'a ReplicaInfo>) -> String {
+    let mut made =
+        table(&["vm", "host", "replica host", ">age", "?>interval", "?>pending", "state"]);
+    for one in all {
+        let (remark, mood) = match (one.overdue, &one.problem, one.state) {
+            (true, ..) => (", overdue", Mood::Bad),
+            (_, Some(_), _) => (", failing", Mood::Warning),
+            (.., ReplicaState::Detached) => ("", Mood::Warning),
+            _ => ("", Mood::Plain),
+        };
+        made.add_row(vec![
+            Cell::new(short(&legible::name(&one.name))),
+            Cell::new(legible::name(&one.host)),
+            Cell::new(legible::name(&one.replica_host)),
+            Cell::new(one.age_s.map_or("none".to_owned(), span)),
+            Cell::new(span(one.every_s)),
+            Cell::new(one.pending_bytes.map_or("-".to_owned(), size)),
+            cell(format!("{}{remark}", state_name(one.state)), mood),
+        ]);
+    }
+    text(made)
+}
