@@ -14,6 +14,9 @@ tests:
       - { series: 'lifeboat_evacuation_late_vms{job="lifeboat",instance="a2",evacuation="7"}', values: 0x10 1x40 }
       - { series: 'lifeboat_vms_in_doubt{job="lifeboat",instance="a1"}', values: 0x10 1x40 }
       - { series: 'lifeboat_vms_duplicated{job="lifeboat",instance="a1"}', values: 0x50 }
+      - { series: 'lifeboat_replica_overdue{job="lifeboat",instance="a1",vm="web",uuid="1"}', values: 0x10 1x40 }
+      - { series: 'lifeboat_replica_overdue{job="lifeboat",instance="a1",vm="db",uuid="2"}', values: 0x10 1x40 }
+      - { series: 'lifeboat_replica_overdue{job="lifeboat",instance="a2",vm="mail",uuid="3"}', values: 0x50 }
     promql_expr_test:
       - expr: ALERTS
         eval_time: 10m
@@ -28,3 +31,4 @@ tests:
           - { labels: '{alertname="LifeboatOnBattery"}', value: 1 }
           - { labels: '{alertname="LifeboatEvacuationAtRisk"}', value: 1 }
           - { labels: '{alertname="LifeboatVmInDoubt"}', value: 1 }
+          - { labels: '{alertname="LifeboatReplicaOverdue"}', value: 1 }

@@ -49,3 +49,10 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A VM's location is uncertain, or it runs twice. Run `lifeboat status`."
+
+      - alert: LifeboatReplicaOverdue
+        expr: count by (job, instance) (lifeboat_replica_overdue == 1)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Overdue replicas of the VMs at {{ $labels.instance }}: {{ $value }}. Run `lifeboat replicas`."

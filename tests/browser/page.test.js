@@ -52,7 +52,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
   });
 
   test("peacetime shows readiness, checked once and not on every refresh", async t => {
-    const { daemon, shows, check } = await dashboard(t, peacetime());
+    const { page, daemon, shows, check } = await dashboard(t, peacetime());
     await shows("#headline", "Ready to evacuate");
     await shows("#tiles", /VMs ready 12 of 12 Hosts ready 4 of 4 Shortest battery 20m a1/);
     await shows(row("vm-1"), "vm-1 ready a1 90 shop 2 GiB");
@@ -60,7 +60,31 @@ describe("the dashboard", { concurrency: 3 }, () => {
     daemon.cluster.status.hosts[3].state = "dead";
     await shows("#headline", "Needs attention");
     await shows("#problems", "b1 is unreachable host-unreachable Next: run lifeboat doctor there");
-    assert.deepEqual(daemon.ops.filter(op => !["status", "vms"].includes(op)), ["doctor"]);
+    assert.deepEqual(daemon.ops.filter(op => !["status", "vms", "replicas"].includes(op)), ["doctor"]);
+    assert.ok(await page.locator("#standby").isHidden(), "this daemon rejects `replicas`");
+  });
+
+  test("replicas show their ages as text, overdue ones first, and the time of an evacuation", async t => {
+    const name = "<img src=x onerror=alert(1)>";
+    const replica = fields => ({
+      id: "1", name: "db", host: "a1", replica_host: "b1", every_s: 300, state: "idle", age_s: 42, overdue: false,
+      quiesced: true, pending_bytes: 2 ** 20, requested: false, ...fields,
+    });
+    const late = replica({ id: "2", name, state: "waiting", age_s: 3600, overdue: true, problem: `${name} is full` });
+    const { shows, count, check } = await dashboard(t, {
+      ...peacetime(),
+      replicas: { replicas: [replica(), late], unreachable: [] },
+      evacuation_times: [{
+        site: "a", to: ["b"], duration_ms: 200_000, bytes: 2 ** 30, vms: 12, blocked_vms: 0, capacity_assumed: true,
+        unknown_hosts: [],
+      }],
+    });
+    await shows("#replicas tbody", `${name} a1 b1 1h 5m 1 MiB waiting, overdue ${name} is full db a1 b1 42s 5m 1 MiB idle`);
+    await shows("#standby-notes", "Evacuating site a would take about 3m 20s now, for 1 GiB. The link's capacity is only assumed.");
+    await shows("#headline", "Needs attention");
+    await shows("#problems", /the recovery point is 1h old.* replica-overdue/);
+    assert.equal(await count("img"), 0);
+    await check("replicas");
   });
 
   test("peacetime names what is not ready, with the fix", async t => {

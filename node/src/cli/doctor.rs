@@ -1,5 +1,7 @@
 //! `lifeboat doctor`: whether hosts and VMs are ready for an evacuation, and what the links carry.
 
+mod standby;
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -11,14 +13,19 @@ use super::args::DoctorArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json, remark};
+use super::standby::{
+    gate,
+    overview::{Overview, PATIENT},
+};
 use super::status::differences;
 use crate::api::Terms;
 use crate::api::diagnosis::{Diagnosis, HostHealth, LinkHealth};
 use crate::api::peer_data::DifferenceInfo;
 use crate::config::{Config, DEFAULT_PATH, HypervisorKind};
 use crate::control::ClientError;
+use crate::gate::HOOK;
 use crate::identity::NodeIdentity;
-use crate::render::words::rate;
+use crate::render::{problems::with_keys, words::rate};
 use crate::{
     api::checks::{CheckRequest, MeasureLink},
     drivers::preflight::ports,
@@ -26,6 +33,8 @@ use crate::{
 
 /// Where `qemu:///system` is served, by the modular and the monolithic daemon.
 const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/virtqemud-sock", "/run/libvirt/libvirt-sock"];
+/// This host, if its configuration cannot be read.
+const UNNAMED: &str = "this host";
 
 pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), Failure> {
     let request =
@@ -39,7 +48,8 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         }
         Ok(diagnosis)
     };
-    let diagnosis = match answer.await {
+    let (answer, overview) = tokio::join!(answer, Overview::take(&daemon, PATIENT));
+    let mut diagnosis = match answer {
         Err(Failure::Client(ClientError::NotRunning(socket))) => {
             // The default configuration says nothing about a daemon at another socket.
             let default = args.client.socket.is_none().then_some(Path::new(DEFAULT_PATH));
@@ -52,7 +62,13 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         }
         answer => answer?,
     };
-    if args.client.json { print_json(&diagnosis) } else { print(&render(&diagnosis)) }?;
+    if let Some(gate) = gate::of_client(&args.client, config) {
+        warn_of_own_host(&mut diagnosis, config, standby::of_gate(&gate, Path::new(HOOK)));
+    }
+    match args.client.json {
+        true => print_json(&with_keys(serde_json::json!(diagnosis), &standby::json(&overview))),
+        false => print(&render(&diagnosis, &overview)),
+    }?;
     if !diagnosis.ready {
         return Err(Failure::NotDone(problem!(
             NotReady,
@@ -111,9 +127,21 @@ fn with_differences(diagnosis: Diagnosis, all: &[DifferenceInfo]) -> Diagnosis {
     Diagnosis { links, ..Diagnosis::new(hosts, vms) }
 }
 
+fn warn_of_own_host(diagnosis: &mut Diagnosis, config: Option<&Path>, warnings: Vec<Finding>) {
+    if warnings.is_empty() {
+        return;
+    }
+    let config = Config::load(config.unwrap_or(Path::new(DEFAULT_PATH)));
+    let name = config.map_or(UNNAMED.to_owned(), |config| config.name);
+    match diagnosis.hosts.iter_mut().find(|host| host.name == name) {
+        Some(host) => host.findings.extend(warnings),
+        None => diagnosis.hosts.push(HostHealth::new(name, warnings)),
+    }
+}
+
 /// Looks for what could keep the daemon from starting or working.
 async fn without_daemon(socket: &Path, config: Option<&Path>) -> HostHealth {
-    let mut name = "this host".to_owned();
+    let mut name = UNNAMED.to_owned();
     let mut findings = vec![Finding::blocker(
         Code::DaemonDown.name(),
         format!(
@@ -179,7 +207,7 @@ async fn check_hypervisor(kind: &HypervisorKind) -> Option<Finding> {
     Some(Finding::blocker(Code::HypervisorDown.name(), problem, fix))
 }
 
-fn render(diagnosis: &Diagnosis) -> String {
+fn render(diagnosis: &Diagnosis, overview: &Overview) -> String {
     let Diagnosis { hosts, vms, links, .. } = diagnosis;
     let mut out = String::from("HOSTS\n");
     for host in hosts {
@@ -203,6 +231,7 @@ fn render(diagnosis: &Diagnosis) -> String {
     for link in links {
         entry(&mut out, &link.name, &capacity(link), &link.findings);
     }
+    out.push_str(&standby::section(overview));
     let ready_hosts = hosts.iter().filter(|host| host.ready).count();
     let ready_vms = vms.iter().filter(|vm| vm.ready).count();
     format!(

@@ -114,7 +114,10 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     let select = || matches.map(args::select::selection).unwrap_or_default();
     match cli.command {
         Command::Init(args) => init::run(&args, matches.and_then(init::address), config),
-        Command::Status(args) => status::run(&daemon(&args.client)?, &args).await,
+        Command::Status(args) => {
+            let gate = standby::gate::of_client(&args.client, config);
+            status::run(&daemon(&args.client)?, gate, &args).await
+        }
         Command::Vms(args) => vms::run(&daemon(&args.client)?, &args).await,
         Command::Plan(args) => plan::run(&daemon(&args.client)?, &args, &select()).await,
         Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args, &select()).await,

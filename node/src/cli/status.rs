@@ -1,6 +1,7 @@
 //! `lifeboat status`: what is wrong, hosts, links, evacuations.
 
 pub(super) mod differences;
+mod standby;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -15,12 +16,14 @@ use super::output::{print, print_json};
 use crate::api::peer_data::{FullStatus, PeerData};
 use crate::api::steering::mark_partial;
 use crate::api::{EvacuationInfo, HostInfo, LinkInfo, Request, Status};
-use crate::render::problems::with_problems;
+use crate::gate::Gate;
+use crate::render::problems::{with_keys, with_problems};
 use crate::render::table::{Mood, Sheet, cell, row, table, text};
 use crate::render::words::{
     ended, endless, fallen, lost, maybe_time, percent, rate, rate_in_both, runs_twice, size,
     state_label, time, time_left, uncertain, unseen_sources, vms,
 };
+use standby::Standby;
 
 /// Evacuations that ended are shown for so long after they were started: an hour.
 const SHOWN_FOR_MS: u64 = 3_600_000;
@@ -30,22 +33,27 @@ const SHOWN_FOR_MS: u64 = 3_600_000;
 const UNCERTAIN_SHOWN: usize = 8;
 
 /// Asks and prints.
-pub(super) async fn run(daemon: &Daemon, args: &StatusArgs) -> Result<(), Failure> {
+pub(super) async fn run(
+    daemon: &Daemon,
+    gate: Option<Gate>,
+    args: &StatusArgs,
+) -> Result<(), Failure> {
     let full: FullStatus = daemon.ask(&Request::Status).await?;
-    let FullStatus { status, peers } = &full;
-    match args.client.json {
-        true => print_json(&mark_partial(
-            with_problems(&full, &problems(status, peers)),
-            &peers.selections,
-        )),
-        false => print(&render(status, peers, args.all)),
+    let (FullStatus { status, peers }, standby) = (&full, Standby::take(daemon, gate).await);
+    if !args.client.json {
+        return print(&render(status, peers, &standby, args.all));
     }
+    let problems = [problems(status, peers), standby.problems.clone()].concat();
+    print_json(&with_keys(
+        mark_partial(with_problems(&full, &problems), &peers.selections),
+        &standby,
+    ))
 }
 
 /// All of it; of the evacuations that ended long ago only if `all`.
-fn render(status: &Status, peers: &PeerData, all: bool) -> String {
+fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> String {
     let mut out = String::new();
-    let problems = problems(status, peers);
+    let problems = [problems(status, peers), standby.problems.clone()].concat();
     if !problems.is_empty() {
         out.push_str("PROBLEMS\n");
         for problem in problems {
@@ -59,6 +67,7 @@ fn render(status: &Status, peers: &PeerData, all: bool) -> String {
     if !status.links.is_empty() {
         let _ = write!(out, "\nLINKS\n{}\n", links(&status.links));
     }
+    out.push_str(&standby.section());
     out.push_str(&evacuations(&status.evacuations, peers, all));
     out
 }
@@ -419,6 +428,10 @@ mod tests {
     use crate::api::{DoubleInfo, IssuerInfo, SenderInfo, VmInfo};
     use crate::render::samples::{self, evacuation, host, link, status, vm};
     use crate::render::table::text_within;
+
+    fn render(status: &Status, peers: &PeerData, all: bool) -> String {
+        super::render(status, peers, &Standby::default(), all)
+    }
 
     #[test]
     fn where_all_is_well_there_are_no_problems() {

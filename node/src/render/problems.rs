@@ -18,6 +18,14 @@ pub(crate) fn with_problems(answer: &impl Serialize, problems: &[String]) -> Val
     value
 }
 
+/// An object with the keys of a struct added.
+pub(crate) fn with_keys(mut value: Value, more: &impl Serialize) -> Value {
+    if let (Some(fields), Value::Object(more)) = (value.as_object_mut(), json!(more)) {
+        fields.extend(more);
+    }
+    value
+}
+
 /// An event with the `code` of its `text`.
 pub(crate) fn with_code(event: &impl Serialize) -> Value {
     let mut value = json!(event);

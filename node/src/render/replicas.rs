@@ -1,18 +1,23 @@
 //! Standby replicas as a table, and their problems.
 
+use std::fmt;
+
 use comfy_table::Cell;
 use lifeboat_protocol::codes::{Code, split};
 
 use super::{
     table::{Mood, cell, table, text},
-    words::{short, size, time},
+    words::{short, size, time, vms},
 };
 use crate::{
-    api::replicas::{ReplicaInfo, ReplicaState},
+    api::{
+        estimates::EvacuationTime,
+        replicas::{ReplicaInfo, ReplicaState},
+    },
     legible,
 };
 
-/// What is wrong with a replica.
+/// What is wrong with a replica or a held VM.
 #[derive(Debug)]
 pub(crate) struct Trouble {
     pub(crate) code: String,
@@ -52,6 +57,12 @@ impl Trouble {
     }
 }
 
+impl fmt::Display for Trouble {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        write!(out, "{}; {} [{}]", self.what, self.fix, self.code)
+    }
+}
+
 fn usual_fix(one: &ReplicaInfo) -> String {
     let (host, holder) = (legible::name(&one.host), legible::name(&one.replica_host));
     match one.state {
@@ -66,10 +77,30 @@ fn usual_fix(one: &ReplicaInfo) -> String {
 
 /// One problem for each replica that is overdue or failing.
 pub(crate) fn problems(all: &[ReplicaInfo]) -> impl Iterator<Item = String> {
-    all.iter().filter_map(|one| {
-        let Trouble { code, what, fix } = Trouble::of(one)?;
-        Some(format!("{}: {what}; {fix} [{code}]", title(one)))
-    })
+    all.iter().filter_map(|one| Some(format!("{}: {}", title(one), Trouble::of(one)?)))
+}
+
+pub(crate) fn evacuation_time(one: &EvacuationTime) -> String {
+    let site = &one.site;
+    let Some(duration) = one.duration_ms.map(time) else {
+        let to = one.to.join(",");
+        return format!(
+            "No VM could leave site {site} now; see `lifeboat plan --from {site} --to {to}`."
+        );
+    };
+    let (count, bytes) = (vms(one.vms), size(one.bytes));
+    let mut out =
+        format!("Evacuating site {site} would take about {duration} now: {count}, {bytes}.");
+    if one.capacity_assumed {
+        out += " The link's capacity is only assumed; see `lifeboat doctor --measure`.";
+    }
+    if one.blocked_vms > 0 {
+        out += &format!(" Blocked, and not counted: {}.", vms(one.blocked_vms));
+    }
+    if !one.unknown_hosts.is_empty() {
+        out += &format!(" The VMs of {} are unknown.", one.unknown_hosts.join(", "));
+    }
+    out
 }
 
 pub(crate) fn title(one: &ReplicaInfo) -> String {

@@ -247,6 +247,8 @@ Each source and destination host checks its hypervisor set-up, and each source c
 each destination. Every VM is checked as in `lifeboat plan`. Nothing is moved. If the daemon is \
 down, this host's configuration, key, hypervisor socket and the peers' ports are still checked.
 
+Overdue or failing replicas, held VMs and a missing libvirt hook are warnings: an evacuation works without replicas.
+
 With --measure, this host sends random data over each link, up to the link's ceiling. That slows other \
 traffic meanwhile. All hosts remember the result, and plans and evacuations start from it. A measurement \
 is refused during an evacuation, and stops when one begins.

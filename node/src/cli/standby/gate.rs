@@ -14,13 +14,14 @@ use serde_json::json;
 use super::fail_with;
 use crate::{
     cli::{
-        args::values::name,
+        args::{ClientArgs, values::name},
         failure::Failure,
         output::{confirm, print, print_json, remark},
     },
     config::{Config, DEFAULT_PATH},
     gate::{Gate, Refusal},
     legible,
+    render::replicas::Trouble,
 };
 
 const UNFENCE_HELP: &str = "\
@@ -64,12 +65,16 @@ pub(in crate::cli) struct HookArgs {
     extra: Vec<String>,
 }
 
-/// This host's gate.
-pub(super) fn open(config: Option<&Path>) -> Gate {
-    match Config::load(config.unwrap_or(Path::new(DEFAULT_PATH))) {
-        Ok(config) => Gate::new(&config.state_dir, &config.run_dir),
-        Err(_) => Gate::new(Path::new("/var/lib/lifeboat"), Path::new("/run/lifeboat")),
-    }
+/// This host's gate. An error elsewhere in the configuration must not open it.
+fn open(config: Option<&Path>) -> Gate {
+    let [state_dir, run_dir] =
+        Config::salvage_directories(config.unwrap_or(Path::new(DEFAULT_PATH)));
+    Gate::new(&state_dir, &run_dir)
+}
+
+/// The gate of a command's daemon. The default configuration says nothing about a daemon at another socket.
+pub(in crate::cli) fn of_client(client: &ClientArgs, config: Option<&Path>) -> Option<Gate> {
+    (config.is_some() || client.socket.is_none()).then(|| open(config))
 }
 
 /// Prints nothing to stdout, which libvirt may take for the VM's definition.
@@ -81,26 +86,38 @@ pub(super) fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), Failure
     if (&*args.operation, &*args.suboperation) != ("prepare", "begin") {
         return Ok(());
     }
-    let (vm, unfence) = (legible::name(&args.name), unfence_command(&args.name));
-    Err(Failure::NotDone(match open(config).ask(&args.name) {
+    let vm = &args.name;
+    Err(Failure::NotDone(match open(config).ask(vm) {
         Ok(None) => return Ok(()),
-        Ok(Some(Refusal::Held)) => problem!(
-            VmHeld,
-            "lifeboat holds {vm}, because another site may have recovered it while this host was \
-             off; it starts by itself once another site answers, or, if it runs nowhere else, run \
-             `{unfence}`"
-        ),
-        Ok(Some(Refusal::Fenced)) => problem!(
-            VmFenced,
-            "another host has recovered {vm}, so it must not start here; use it there, or, if it \
-             runs nowhere else, run `{unfence}`"
-        ),
+        Ok(Some(refusal)) => refusal_trouble(vm, refusal).to_string(),
         Err(error) => problem!(
             VmHeld,
-            "lifeboat cannot tell whether another site has recovered {vm}: {error}; check run_dir \
-             and recoverable.json in state_dir, or, if it runs nowhere else, run `{unfence}`"
+            "lifeboat cannot tell whether another site has recovered {}: {error}; check run_dir \
+             and recoverable.json in state_dir, or, if it runs nowhere else, run `{}`",
+            legible::name(vm),
+            unfence_command(vm)
         ),
     }))
+}
+
+pub(in crate::cli) fn refusal_trouble(vm: &str, refusal: Refusal) -> Trouble {
+    let (code, why, remedy) = match refusal {
+        Refusal::Held => (
+            Code::VmHeld,
+            "is held, because another site may have recovered it while this host was off",
+            "it starts by itself once another site answers",
+        ),
+        Refusal::Fenced => (
+            Code::VmFenced,
+            "must not start here, because another host has recovered it",
+            "use it there",
+        ),
+    };
+    Trouble {
+        code: code.name().to_owned(),
+        what: format!("{} {why}", legible::name(vm)),
+        fix: format!("{remedy}, or, if it runs nowhere else, run `{}`", unfence_command(vm)),
+    }
 }
 
 /// A command that is safe to paste into a shell.

@@ -3,7 +3,10 @@
 use clap::Args;
 use lifeboat_protocol::problem;
 
-use super::request;
+use super::{
+    overview::{PATIENT, evacuation_times},
+    request,
+};
 use crate::{
     api::replicas::{ReplicaRequest, Replicas},
     cli::{
@@ -15,7 +18,7 @@ use crate::{
     legible,
     render::{
         problems::with_problems,
-        replicas::{problems, replica_table},
+        replicas::{evacuation_time, problems, replica_table},
     },
 };
 
@@ -25,13 +28,14 @@ Examples:
   lifeboat replicas --json | jq -r '.replicas[] | select(.overdue) | .name'
 
 AGE is the age of the recovery point: a recovery would lose the writes since. A replica is overdue after two \
-intervals and a minute. PENDING estimates what the next round has to go through.
+intervals and a minute. PENDING estimates what the next round has to go through. The evacuation times are those of a plan \
+without destination checks.
 
 States:
   idle         the next round is not due yet
   waiting      a round waits for its turn, a retry, the replica's host or the end of an evacuation
   replicating  a round is in progress
-  detached     the VM's host is unreachable, or no longer protects it
+  detached     the VM's host did not answer, or no longer protects it
 
 Exit status:
   0  the list was printed, even if replicas are overdue
@@ -56,8 +60,11 @@ pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Fail
             legible::name(&all.unreachable.join(", "))
         ));
     }
+    let times = evacuation_times(daemon, PATIENT).await;
     if args.client.json {
-        return print_json(&with_problems(&all, &problems));
+        let mut value = with_problems(&all, &problems);
+        value["evacuation_times"] = serde_json::json!(times);
+        return print_json(&value);
     }
     let mut parts = vec![match all.replicas.is_empty() {
         true => "No replicas. To create one: `lifeboat protect VM --to SITE`.".to_owned(),
@@ -65,6 +72,9 @@ pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Fail
     }];
     if !problems.is_empty() {
         parts.push(format!("! {}", problems.join("\n! ")));
+    }
+    if !times.is_empty() {
+        parts.push(times.iter().map(evacuation_time).collect::<Vec<_>>().join("\n"));
     }
     print(&parts.join("\n\n"))
 }

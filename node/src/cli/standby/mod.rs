@@ -1,7 +1,8 @@
 //! The commands for standby replicas, recovery and the start gate.
 
-mod gate;
+pub(super) mod gate;
 mod list;
+pub(super) mod overview;
 mod protect;
 mod recover;
 mod unprotect;

@@ -7,7 +7,7 @@ pub(super) const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
 /// ES modules, each after those that it imports. They are joined into one, so their top-level names must differ.
-const SCRIPTS: [&str; 8] = [
+const SCRIPTS: [&str; 9] = [
     include_str!("page/format.js"),
     include_str!("page/dom.js"),
     include_str!("page/summary.js"),
@@ -15,6 +15,7 @@ const SCRIPTS: [&str; 8] = [
     include_str!("page/charts.js"),
     include_str!("page/vms.js"),
     include_str!("page/cluster.js"),
+    include_str!("page/standby.js"),
     include_str!("page/main.js"),
 ];
 

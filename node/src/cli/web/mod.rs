@@ -9,6 +9,7 @@ mod html;
 mod outlook;
 mod readiness;
 mod snapshot;
+mod standby;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -45,6 +46,7 @@ use crate::render::problems::with_codes;
 use history::History;
 use readiness::Readiness;
 use snapshot::Snapshot;
+use standby::Standby;
 
 /// A snapshot is reused for four times as long as it took, within these limits. This bounds the daemon's load,
 /// however many browsers poll.
@@ -60,6 +62,7 @@ struct Shared {
     started: Instant,
     history: Mutex<History>,
     readiness: Readiness,
+    standby: Standby,
     /// The last `state.json`, and until when it is served.
     cached: Mutex<Option<(Instant, Bytes)>>,
 }
@@ -87,6 +90,7 @@ impl Server {
             started: Instant::now(),
             history: Mutex::default(),
             readiness: Readiness::default(),
+            standby: Standby::default(),
             cached: Mutex::default(),
         });
         let policy = format!("{}; connect-src 'self'; frame-ancestors 'none'", html::POLICY);
@@ -160,6 +164,10 @@ impl Shared {
             self.readiness.forget();
             json!(null)
         };
+        let standby = self.standby.poll(&self.daemon);
+        state["standby"] = json!(standby.as_deref());
+        let of_replicas = standby.map(|it| it.problems()).unwrap_or_default();
+        state["problems"] = json!([snapshot.problems, of_replicas].concat());
         let body = Bytes::from(state.to_string());
         let until = Instant::now() + (began.elapsed() * 4).clamp(REUSE_MIN, REUSE_MAX);
         *cached = Some((until, body.clone()));

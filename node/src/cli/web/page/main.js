@@ -5,6 +5,7 @@ import { showCluster } from "./cluster.js";
 import { byId, html, onButton, put, toggle } from "./dom.js";
 import { duration } from "./format.js";
 import { readinessSummary } from "./readiness.js";
+import { showStandby } from "./standby.js";
 import { evacuationSummary, route, showSummary } from "./summary.js";
 import { evacuationRows, readinessRows, showVms } from "./vms.js";
 
@@ -62,6 +63,7 @@ function showState(state, stale) {
     showSummary(readinessSummary(state, readiness), stale);
     showVms(readinessRows(vms, readiness.diagnosis));
   }
+  showStandby(state.standby);
   showCluster(status);
 }
 

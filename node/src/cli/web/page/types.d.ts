@@ -14,9 +14,22 @@ interface State {
   report: EvacuationReport | null;
   other_reports: EvacuationReport[];
   outlooks: Outlook[];
-  /** These two are absent from the HTML report. */
+  /** These three are absent from the HTML report. */
   link_history?: Sample[];
   readiness?: Readiness | null;
+  standby?: Standby | null;
+}
+
+interface Standby { replicas: Replica[]; replicas_unknown_on: string[]; evacuation_times: EvacuationTime[] }
+
+interface Replica {
+  name: string; host: string; replica_host: string; every_s: number; state: string; age_s: number | null;
+  overdue: boolean; pending_bytes: number | null; problem: string | null;
+}
+
+interface EvacuationTime {
+  site: string; duration_ms: number | null; bytes: number; blocked_vms: number; capacity_assumed: boolean;
+  unknown_hosts: string[];
 }
 
 interface Host {

@@ -40,10 +40,21 @@ impl Page {
         label: &'static str,
         values: impl IntoIterator<Item = (&'a str, f64)>,
     ) {
-        let family = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
+        self.gauges_by(name, help, [label], values.into_iter().map(|(key, value)| ([key], value)));
+    }
+
+    /// A gauge with several labels.
+    pub(super) fn gauges_by<'a, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: [&'static str; N],
+        values: impl IntoIterator<Item = ([&'a str; N], f64)>,
+    ) {
+        let family = Family::<Vec<(&str, String)>, Gauge<f64, AtomicU64>>::default();
         let mut is_empty = true;
-        for (key, value) in values {
-            family.get_or_create(&[(label, key.to_owned())]).set(value);
+        for (keys, value) in values {
+            family.get_or_create(&labels.into_iter().zip(keys.map(str::to_owned)).collect()).set(value);
             is_empty = false;
         }
         if !is_empty {

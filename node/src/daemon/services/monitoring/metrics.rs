@@ -1,6 +1,6 @@
 //! The metrics. `docs/monitoring.md` lists them.
 //!
-//! Invariant: no label names a VM or a host, so the number of series does not grow with the cluster.
+//! Invariant: the number of series does not grow with the cluster. Only this host's replicas have series of their own.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use super::{
     },
     exposition::Page,
     readiness::Readiness,
+    standby::Standby,
 };
 use crate::{
     api::{
@@ -58,11 +59,12 @@ impl Snapshot {
     }
 }
 
-pub(super) fn render(context: &Context, snapshot: &Snapshot) -> String {
+pub(super) fn render(context: &Context, snapshot: &Snapshot, standby: &Standby) -> String {
     let mut page = Page::new();
     cluster(&mut page, snapshot);
     links(&mut page, &snapshot.view);
     evacuations(&mut page, snapshot);
+    standby.render(&mut page);
     if let Some(ups) = &*context.ups.borrow() {
         battery(&mut page, ups);
     }

@@ -4,6 +4,7 @@ mod exposition;
 mod listener;
 mod metrics;
 pub(super) mod readiness;
+mod standby;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -27,6 +28,7 @@ use tokio::{
 use super::context::{Context, Topic};
 use listener::Bounded;
 use metrics::Snapshot;
+use standby::Standby;
 
 const BIND_AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// A snapshot is reused for this long, so that clients cannot load the event loop.
@@ -43,9 +45,12 @@ pub(super) struct Counters {
 
 struct Endpoint {
     context: Arc<Context>,
-    /// With the time until which it is reused.
-    last: Mutex<Option<(Instant, Arc<Snapshot>)>>,
+    snapshot: Reused<Snapshot>,
+    standby: Reused<Standby>,
 }
+
+/// The last answer, with the time until which it is reused.
+struct Reused<T>(Mutex<Option<(Instant, Arc<T>)>>);
 
 pub(super) async fn serve(context: Arc<Context>) {
     let stopped = || {
@@ -56,7 +61,11 @@ pub(super) async fn serve(context: Arc<Context>) {
 }
 
 async fn listen(context: &Arc<Context>, address: SocketAddr) {
-    let endpoint = Endpoint { context: Arc::clone(context), last: Mutex::default() };
+    let endpoint = Endpoint {
+        context: Arc::clone(context),
+        snapshot: Reused(Mutex::default()),
+        standby: Reused(Mutex::default()),
+    };
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/health", get(health))
@@ -82,25 +91,32 @@ async fn listen(context: &Arc<Context>, address: SocketAddr) {
     }
 }
 
-impl Endpoint {
-    async fn snapshot(&self) -> anyhow::Result<Arc<Snapshot>> {
-        let mut last = self.last.lock().await;
+impl<T> Reused<T> {
+    async fn get(&self, take: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<Arc<T>> {
+        let mut last = self.0.lock().await;
         let began = Instant::now();
-        if let Some((_, snapshot)) = last.as_ref().filter(|(until, _)| began < *until) {
-            return Ok(Arc::clone(snapshot));
+        if let Some((_, answer)) = last.as_ref().filter(|(until, _)| began < *until) {
+            return Ok(Arc::clone(answer));
         }
-        let snapshot = Arc::new(Snapshot::take(&self.context.daemon).await?);
+        let answer = Arc::new(take.await?);
         // In a large cluster, snapshots take at most a tenth of the time.
         let until = began + REUSED_FOR.max(began.elapsed() * 10);
-        *last = Some((until, Arc::clone(&snapshot)));
-        Ok(snapshot)
+        *last = Some((until, Arc::clone(&answer)));
+        Ok(answer)
+    }
+}
+
+impl Endpoint {
+    async fn snapshot(&self) -> anyhow::Result<Arc<Snapshot>> {
+        self.snapshot.get(Snapshot::take(&self.context.daemon)).await
     }
 }
 
 async fn metrics(State(endpoint): State<Arc<Endpoint>>) -> Response {
-    match endpoint.snapshot().await {
-        Ok(snapshot) => {
-            let text = metrics::render(&endpoint.context, &snapshot);
+    let standby = endpoint.standby.get(async { Ok(Standby::take(&endpoint.context.daemon).await) });
+    match tokio::try_join!(endpoint.snapshot(), standby) {
+        Ok((snapshot, standby)) => {
+            let text = metrics::render(&endpoint.context, &snapshot, &standby);
             ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response()
         }
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),

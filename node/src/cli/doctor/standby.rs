@@ -1,0 +1,108 @@
+//! What `doctor` finds about replicas and the start gate.
+//!
+//! These findings are warnings, because an evacuation works without replicas.
+
+use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt, path::Path};
+
+use lifeboat_protocol::codes::Code;
+use serde_json::{Value, json};
+
+use super::{Finding, entry};
+use crate::{
+    api::replicas::ReplicaInfo,
+    cli::standby::{gate::refusal_trouble, overview::Overview},
+    gate::Gate,
+    render::replicas::{Trouble, evacuation_time, span, title},
+};
+
+fn warning(Trouble { code, what, fix }: Trouble) -> Finding {
+    Finding::warning(&code, what, fix)
+}
+
+fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
+    Trouble::of(one).map(warning).into_iter().collect()
+}
+
+/// `hook`: where libvirt looks for the gate's script.
+pub(super) fn of_gate(gate: &Gate, hook: &Path) -> Vec<Finding> {
+    let is_installed =
+        fs::metadata(hook).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o100 != 0);
+    let hook = hook.display();
+    let set_up = match gate.recoverable() {
+        Ok(vms) if vms.is_empty() || is_installed => None,
+        Ok(_) => Some(Finding::warning(
+            Code::GateMissing.name(),
+            format!(
+                "{hook} is not an executable file, so after a boot this host would start VMs that \
+                 another site has recovered"
+            ),
+            format!(
+                "reinstall the package, or in the source tree run `install -D -m 755 \
+                 node/packaging/libvirt-hook {hook}`; then restart libvirtd or virtqemud"
+            ),
+        )),
+        // A member of `control_group` may have no access to `state_dir`.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
+        Err(error) => Some(Finding::warning(
+            Code::VmHeld.name(),
+            format!("recoverable.json cannot be read, so a boot would hold every VM: {error}"),
+            "check the disk of state_dir, and restart the daemon to write the file again",
+        )),
+    };
+    let refused = gate.refused().into_iter().map(|(vm, why)| warning(refusal_trouble(&vm, why)));
+    set_up.into_iter().chain(refused).collect()
+}
+
+/// The overview, with `findings` in each replica.
+pub(super) fn json(overview: &Overview) -> Value {
+    let mut value = json!(overview);
+    for (at, one) in overview.replicas.iter().enumerate() {
+        value["replicas"][at]["findings"] = json!(of_replica(one));
+    }
+    value
+}
+
+/// Empty without replicas.
+pub(super) fn section(overview: &Overview) -> String {
+    if overview.replicas.is_empty() {
+        return String::new();
+    }
+    let mut out = String::from("\nREPLICAS\n");
+    for one in &overview.replicas {
+        let age = one.age_s.map(|age| format!("{} old", span(age)));
+        entry(
+            &mut out,
+            &title(one),
+            age.as_deref().unwrap_or("no recovery point"),
+            &of_replica(one),
+        );
+    }
+    out.extend(overview.evacuation_times.iter().map(|one| evacuation_time(one) + "\n"));
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hook_is_needed_once_a_vm_can_be_recovered() {
+        let directory = tempfile::tempdir().unwrap();
+        let (gate, hook) =
+            (Gate::new(directory.path(), directory.path()), directory.path().join("hook"));
+        let codes = || of_gate(&gate, &hook).into_iter().map(|it| it.code).collect::<Vec<_>>();
+        assert!(codes().is_empty());
+        gate.set_recoverable(&["web".to_owned()].into()).unwrap();
+        assert_eq!(codes(), ["gate-missing"]);
+        fs::write(&hook, "").unwrap();
+        assert_eq!(codes(), ["gate-missing"]);
+        fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
+        assert!(codes().is_empty());
+        gate.ask("web").unwrap();
+        assert_eq!(codes(), ["vm-held"]);
+        gate.set_fenced(&["web".to_owned()].into()).unwrap();
+        assert_eq!(codes(), ["vm-fenced"]);
+        gate.release("web").unwrap();
+        assert!(codes().is_empty());
+    }
+}
