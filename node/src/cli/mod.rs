@@ -25,6 +25,7 @@ mod policy;
 mod processes;
 mod report;
 mod restore;
+mod standby;
 mod status;
 mod tracker;
 mod validate;
@@ -52,6 +53,7 @@ pub async fn main() -> ExitCode {
     let tool = Tool::from_arg_matches(&given).unwrap_or_else(|error| error.exit());
     let json = match &tool {
         Tool::Membership(command) => command.prints_json(),
+        Tool::Standby(command) => command.prints_json(),
         Tool::Doctor(args) => args.client.json,
         Tool::Restore(args) => args.client.json,
         Tool::Adjust(args) => args.client.json,
@@ -62,6 +64,7 @@ pub async fn main() -> ExitCode {
     let done = match tool {
         Tool::Doctor(args) => doctor::run(args, config).await,
         Tool::Membership(command) => command.run(config).await,
+        Tool::Standby(command) => command.run(config).await,
         Tool::Restore(args) => {
             async { restore::run(&Daemon::find(&args.client, config)?, &args).await }.await
         }
@@ -111,7 +114,10 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     let select = || matches.map(args::select::selection).unwrap_or_default();
     match cli.command {
         Command::Init(args) => init::run(&args, matches.and_then(init::address), config),
-        Command::Status(args) => status::run(&daemon(&args.client)?, &args).await,
+        Command::Status(args) => {
+            let gate = standby::gate::of_client(&args.client, config);
+            status::run(&daemon(&args.client)?, gate, &args).await
+        }
         Command::Vms(args) => vms::run(&daemon(&args.client)?, &args).await,
         Command::Plan(args) => plan::run(&daemon(&args.client)?, &args, &select()).await,
         Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args, &select()).await,
