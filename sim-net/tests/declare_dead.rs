@@ -65,3 +65,21 @@ fn declaring_a_live_host_dead_is_refused_and_harmless() {
     assert!(marks["a live host was declared dead"] > 5, "{marks:?}");
     assert_eq!(marks["a live host was declared dead"], marks["a message or command was refused"]);
 }
+
+/// The source's libvirt dies at the handover, so its guest runs on, and then the host loses power.
+#[test]
+fn a_copy_that_is_older_than_its_guests_last_run_resumes_only_on_disks_of_its_own() {
+    let faults = r#"trigger = [
+        { on = "handover", end = "source", kind = "hypervisor_down", lasting = "5s" },
+        { on = "handover", after = "5ms", end = "source", kind = "power_off" },
+    ]"#;
+    let local = r#"vm = [{ name = "web", host = "a1", memory = "1GiB", disk = "1GiB" }]"#;
+    for (vm, mark, left) in [
+        (QUIET, "an outdated copy was destroyed", &[][..]),
+        (local, "a guest went back to its switchover", &[(1, Place::Running)]),
+    ] {
+        let (world, ended, places) = run(&[vm, faults, OPERATOR]);
+        assert_eq!((ended, &places[..]), (Ended::Done, left), "{}", world.describe());
+        assert!(world.stats().marks.contains_key(mark), "{:?}", world.stats().marks);
+    }
+}

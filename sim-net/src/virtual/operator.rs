@@ -80,7 +80,36 @@ impl World {
         for (console, host) in self.open_pairs() {
             if self.operator.declares_from(host).is_some_and(|from| self.now >= from) {
                 self.mark("a dead host was declared dead");
+                self.settle_outdated_copies(console, host);
                 self.declare(console, host);
+            }
+        }
+    }
+
+    /// Follows the runbook for a complete copy whose guest ran on at its source, and then died with that host.
+    ///
+    /// With copied disks, the copy is the newest state that is left. With shared disks the daemon must refuse to
+    /// resume it, and the operator destroys it.
+    fn settle_outdated_copies(&mut self, console: usize, dead: usize) {
+        let source = self.hosts[dead].id;
+        let Some(node) = self.hosts[console].awake(self.now) else { return };
+        let incoming = node.arrivals().all().filter(|one| one.id.source == source);
+        let outdated: Vec<_> = incoming
+            .filter(|one| self.died_with_host.contains(&one.id.vm))
+            .filter(|one| self.hosts[console].hypervisor.place(one.id.vm) == Some(Place::Arrived))
+            .map(|one| {
+                let is_refused = node.resume_refused(source, |vm| vm == one.id.vm).is_some();
+                (one.id.vm, one.vm.disk > 0, is_refused)
+            })
+            .collect();
+        for (vm, has_copied_disks, is_refused) in outdated {
+            if has_copied_disks {
+                self.mark("a guest went back to its switchover");
+                let stamp = self.hosts[console].hypervisor.guests[&vm].stamp;
+                self.vms.get_mut(&vm).expect("every VM is tracked").stamp = stamp;
+            } else if is_refused {
+                self.mark("an outdated copy was destroyed");
+                self.remove(console, vm);
             }
         }
     }
