@@ -27,6 +27,7 @@ pub mod fuzz;
 pub mod libvirt;
 pub mod policy;
 pub mod preflight;
+pub mod standby;
 
 use std::{
     collections::BTreeMap,
@@ -144,6 +145,11 @@ pub trait Hypervisor: Send + Sync + 'static {
 
     /// The driver's destination checks and file handling, if it has any.
     fn preflight(&self) -> Option<&dyn preflight::Preflight> {
+        None
+    }
+
+    /// The driver's replicas and recovery, if it has any.
+    fn standby(&self) -> Option<&dyn standby::Standby> {
         None
     }
 

@@ -20,6 +20,8 @@ pub const FILES_CHANNEL: &str = "files";
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
+    /// This host's name.
+    pub host: String,
     /// This host's site.
     pub site: String,
     /// This host's cluster addresses. A console that listens on one moves to the destination's first.
@@ -33,6 +35,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
+            host: String::new(),
             site: String::new(),
             addresses: Vec::new(),
             directories: vec!["/var/lib/libvirt/images".into(), "/var/lib/libvirt/boot".into()],
@@ -133,13 +136,24 @@ pub struct FileDecision {
     pub bytes: u64,
     /// The destination file system that a copy takes space from: a key of [`Assessment::free_bytes`].
     pub filesystem: Option<u64>,
+    /// Whether the copy starts from a [replica](crate::standby), so that `bytes` is what that lacks.
+    #[serde(default)]
+    pub replica: bool,
 }
 
 impl FileDecision {
     /// A decision about a read-only file that keeps its path and takes no space.
     pub fn new(source: &str, disposition: Disposition) -> Self {
         let (source, destination) = (source.to_owned(), source.to_owned());
-        Self { source, destination, disposition, writable: false, bytes: 0, filesystem: None }
+        Self {
+            source,
+            destination,
+            disposition,
+            writable: false,
+            bytes: 0,
+            filesystem: None,
+            replica: false,
+        }
     }
 }
 
@@ -161,6 +175,11 @@ impl Assessment {
     /// Whether nothing prevents the migration.
     pub fn passes(&self) -> bool {
         !self.findings.iter().any(|finding| finding.blocks)
+    }
+
+    /// Whether the destination has a replica that the migration would use.
+    pub fn uses_replica(&self) -> bool {
+        self.files.iter().any(|file| file.replica)
     }
 
     /// Whether a later check can say more, once the source has [learned](Preflight::learn) this one.

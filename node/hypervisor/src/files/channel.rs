@@ -3,6 +3,8 @@
 use std::{
     io::{self, Read, Write},
     os::unix::net::UnixStream,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
 };
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -10,11 +12,28 @@ use serde::{Serialize, de::DeserializeOwned};
 /// Room for a definition with hundreds of snapshots.
 const LONGEST_MESSAGE: u32 = 16 << 20;
 
-pub(crate) struct FileChannel(UnixStream);
+/// How long a peer may take to notice an error.
+const DRAIN_SILENCE: Duration = Duration::from_secs(5);
+
+pub(crate) struct FileChannel {
+    stream: UnixStream,
+    closed: AtomicBool,
+    peer_failed: AtomicBool,
+}
 
 impl FileChannel {
     pub(crate) fn new(stream: UnixStream) -> Self {
-        Self(stream)
+        Self { stream, closed: AtomicBool::default(), peer_failed: AtomicBool::default() }
+    }
+
+    /// Whether the connection ended without a reason from the peer.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.closed.load(Relaxed) && !self.peer_failed.load(Relaxed)
+    }
+
+    /// Whether no error so far came from the connection or the peer.
+    pub(crate) fn is_intact(&self) -> bool {
+        !self.closed.load(Relaxed) && !self.peer_failed.load(Relaxed)
     }
 
     pub(crate) fn send(&self, message: &impl Serialize) -> io::Result<()> {
@@ -27,14 +46,27 @@ impl FileChannel {
         let _ = self.send_frame::<()>(&Err(reason));
     }
 
+    /// As [`Self::fail`], and waits until the peer has closed the channel, so that the reason reaches it.
+    pub(crate) fn fail_and_drain(&self, reason: &str) {
+        self.fail(reason);
+        self.wait_for_close();
+    }
+
+    /// Discards what the peer still sends.
+    pub(crate) fn wait_for_close(&self) {
+        // It ends with an error or with silence.
+        let _ = self.stream.set_read_timeout(Some(DRAIN_SILENCE));
+        let _ = io::copy(&mut &self.stream, &mut io::sink());
+    }
+
     fn send_frame<T: Serialize>(&self, frame: &Result<T, &str>) -> io::Result<()> {
         let body = serde_json::to_vec(frame)?;
         let length = u32::try_from(body.len()).map_err(io::Error::other)?;
         self.send_bytes(&[&length.to_be_bytes()[..], &body].concat())
     }
 
-    pub(super) fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
-        (&self.0).write_all(bytes).map_err(|_| self.closing_reason())
+    pub(crate) fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
+        (&self.stream).write_all(bytes).map_err(|_| self.closing_reason())
     }
 
     pub(crate) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
@@ -49,17 +81,23 @@ impl FileChannel {
         }
         let mut body = vec![0; length as usize];
         self.receive_bytes(&mut body)?;
-        serde_json::from_slice::<Result<T, String>>(&body)?.map_err(io::Error::other)
+        serde_json::from_slice::<Result<T, String>>(&body)?.map_err(|reason| {
+            self.peer_failed.store(true, Relaxed);
+            io::Error::other(reason)
+        })
     }
 
-    pub(super) fn receive_bytes(&self, bytes: &mut [u8]) -> io::Result<()> {
-        (&self.0).read_exact(bytes).map_err(|_| closed())
+    pub(crate) fn receive_bytes(&self, bytes: &mut [u8]) -> io::Result<()> {
+        (&self.stream).read_exact(bytes).map_err(|_| {
+            self.closed.store(true, Relaxed);
+            closed()
+        })
     }
 
     /// Fails if the peer has closed the channel or spoken out of turn, which it does only to report an error.
     pub(crate) fn check_open(&self) -> io::Result<()> {
         use rustix::net::{RecvFlags, recv};
-        match recv(&self.0, &mut [0u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
+        match recv(&self.stream, &mut [0u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
             Err(rustix::io::Errno::AGAIN) => Ok(()),
             _ => Err(self.closing_reason()),
         }

@@ -1,4 +1,4 @@
-//! Reads qcow2 headers, and has `qemu-img` write them.
+//! Reads qcow2 headers, and has `qemu-img` change images.
 //!
 //! Headers are read directly because a check walks the chains of all VMs of a host. The layout is that of QEMU's
 //! `docs/interop/qcow2.rst`.
@@ -6,7 +6,7 @@
 use std::{
     fs::File,
     io,
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -130,16 +130,93 @@ pub(crate) fn set_backing(path: &Path, name: &str, format: &str) -> io::Result<(
     qemu_img(&["rebase", "-u", "-f", "qcow2", "-b", name, "-F", format], path)
 }
 
+/// Makes an image's header name no backing file.
+pub(crate) fn clear_backing(path: &Path) -> io::Result<()> {
+    match Qcow2::read(&File::open(path)?)?.and_then(|header| header.backing_file) {
+        Some(_) => qemu_img(&["rebase", "-u", "-f", "qcow2", "-b", ""], path),
+        None => Ok(()),
+    }
+}
+
+/// Makes `path` an empty image on top of another. `fine` lets it allocate single blocks of 4 KiB.
+pub(crate) fn create_overlay(
+    path: &Path,
+    size: u64,
+    backing: &Path,
+    format: &str,
+    fine: bool,
+) -> io::Result<()> {
+    // `qemu-img` would make it readable by all.
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    let clusters = if fine { ",cluster_size=128k,extended_l2=on" } else { "" };
+    let (options, backing) = (format!("size={size}{clusters}"), backing.to_string_lossy());
+    qemu_img(&["create", "-f", "qcow2", "-u", "-b", &backing, "-F", format, "-o", &options], path)
+}
+
+/// Writes an overlay's data to its backing image, durably. The overlay stays as it is.
+pub(crate) fn commit(overlay: &Path) -> io::Result<()> {
+    qemu_img(&["commit", "-f", "qcow2", "-t", "writeback", "-d"], overlay)
+}
+
+/// Sets the size that a guest sees.
+pub(crate) fn resize(path: &Path, format: &str, size: u64) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    match format {
+        "qcow2" if Qcow2::read(&file)?.is_some_and(|header| header.virtual_size == size) => Ok(()),
+        "qcow2" => {
+            run(&["resize", "-f", "qcow2", "--shrink"], path, &[&size.to_string()]).map(drop)
+        }
+        _ if file.metadata()?.len() == size => Ok(()),
+        _ => file.set_len(size),
+    }
+}
+
+/// Whether an image's metadata is consistent. Leaked clusters do no harm.
+pub(crate) fn is_sound(path: &Path, format: &str) -> bool {
+    format != "qcow2" || qemu_img(&["check", "-f", "qcow2", "-r", "leaks"], path).is_ok()
+}
+
+/// Removes all dirty bitmaps of a qcow2 image, and adds an empty one that records writes from now on.
+pub(crate) fn reset_bitmaps(path: &Path, new: Option<&str>) -> io::Result<()> {
+    bitmaps(path)?.iter().try_for_each(|name| change_bitmap(path, "--remove", name))?;
+    new.map_or(Ok(()), |name| change_bitmap(path, "--add", name))
+}
+
+/// Does nothing if the image has no such bitmap.
+pub(crate) fn remove_bitmap(path: &Path, name: &str) -> io::Result<()> {
+    match bitmaps(path)?.iter().any(|present| present == name) {
+        true => change_bitmap(path, "--remove", name),
+        false => Ok(()),
+    }
+}
+
+fn change_bitmap(path: &Path, operation: &str, name: &str) -> io::Result<()> {
+    run(&["bitmap", "-f", "qcow2", operation], path, &[name]).map(drop)
+}
+
+fn bitmaps(path: &Path) -> io::Result<Vec<String>> {
+    let info = run(&["info", "-f", "qcow2", "-U", "--output=json"], path, &[])?;
+    let info: serde_json::Value = serde_json::from_slice(&info)?;
+    let all = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();
+    Ok(all.filter_map(|bitmap| bitmap["name"].as_str().map(String::from)).collect())
+}
+
 pub(crate) fn has_qemu_img() -> bool {
     let search = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin".into());
     std::env::split_paths(&search).any(|directory| directory.join("qemu-img").exists())
 }
 
 fn qemu_img(arguments: &[&str], path: &Path) -> io::Result<()> {
-    let output = Command::new("qemu-img").args(arguments).arg("--").arg(path).output();
+    run(arguments, path, &[]).map(drop)
+}
+
+/// Returns what it prints.
+fn run(arguments: &[&str], path: &Path, operands: &[&str]) -> io::Result<Vec<u8>> {
+    let mut command = Command::new("qemu-img");
+    let output = command.args(arguments).arg("--").arg(path).args(operands).output();
     let output = output.map_err(super::at(Path::new("qemu-img")))?;
     if output.status.success() {
-        return Ok(());
+        return Ok(output.stdout);
     }
     Err(io::Error::other(String::from_utf8_lossy(&output.stderr).trim()))
 }

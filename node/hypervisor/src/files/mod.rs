@@ -3,11 +3,14 @@
 //! Everything here blocks for as long as the storage does, so it runs on threads that nothing else waits for.
 
 pub(crate) mod access;
+pub(crate) mod blocks;
 pub(crate) mod channel;
 mod chunks;
 pub(crate) mod copy;
 pub(crate) mod digests;
+pub(crate) mod export;
 pub(crate) mod image;
+pub(crate) mod nbd;
 pub(crate) mod paths;
 pub(crate) mod provenance;
 pub(crate) mod sharing;

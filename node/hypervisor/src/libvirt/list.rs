@@ -267,7 +267,7 @@ async fn local_disk(inner: &Arc<Inner>, vm: &Vm, definition: blake3::Hash) -> u6
 }
 
 impl Listed {
-    fn vm(&self, vm: VmId) -> Option<Vm> {
+    pub(super) fn vm(&self, vm: VmId) -> Option<Vm> {
         self.tables().vms.get(&vm).cloned()
     }
 

@@ -59,6 +59,7 @@ mod raw;
 mod snapshots;
 mod sockets;
 mod source;
+mod standby;
 mod state;
 mod switchover;
 mod teardown;
@@ -160,6 +161,7 @@ struct Inner {
     digests: Digests,
     probes: Probes,
     estimates: Estimates,
+    standby: standby::State,
     unresumed: Unresumed,
     /// How often libvirt has been connected to.
     connections: AtomicU64,
@@ -196,6 +198,7 @@ impl LibvirtHypervisor {
             digests: Digests::default(),
             probes: Probes::default(),
             estimates: Estimates::default(),
+            standby: standby::State::open(&config),
             unresumed: Unresumed::new(config.run_directory.join("lifeboat-unresumed")),
             connections: AtomicU64::default(),
             link: Link::new(config.uri.clone()),
@@ -254,6 +257,7 @@ impl Inner {
         let vm = match event {
             DomainEvent::Lifecycle { vm, event, detail } => {
                 let part = self.moves.lifecycle(vm, event, detail);
+                self.standby.definitions.outdate(vm);
                 let meaning = events::meaning(vm, event, detail, part);
                 if meaning == Some(HypervisorEvent::Arrived(vm)) {
                     self.unresumed.mark(vm);
@@ -301,6 +305,10 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     fn preflight(&self) -> Option<&dyn Preflight> {
+        Some(self)
+    }
+
+    fn standby(&self) -> Option<&dyn crate::standby::Standby> {
         Some(self)
     }
 

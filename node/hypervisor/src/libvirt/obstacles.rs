@@ -3,7 +3,7 @@
 
 use roxmltree::Node;
 
-use super::{domain_xml::NAMESPACE, xml::Query};
+use super::{domain_xml::NAMESPACE, standby::overlay, xml::Query};
 use crate::{RunState, policy, preflight::Finding};
 
 const SHUT_DOWN: &str = "detach it, or shut the VM down so that it is moved as files";
@@ -54,7 +54,10 @@ pub(super) fn find<'a>(
     if domain.first("devices/disk/transient").is_some() {
         add("transient-disk", "it has a transient disk", SHUT_DOWN);
     }
-    if domain.first("devices/disk/mirror").is_some() {
+    // The merge of Lifeboat's own overlay ends by itself, and a migration waits for it.
+    let has_job =
+        |disk: &Node<'a, 'a>| disk.first("mirror").is_some() && overlay::of_disk(*disk).is_none();
+    if domain.all("devices/disk").iter().any(has_job) {
         add(
             "block-job",
             "a block copy or commit is running on its disk",

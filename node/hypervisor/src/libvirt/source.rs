@@ -22,6 +22,7 @@ use super::{
     offline, owner_pause,
     process::Process,
     raw, sockets,
+    standby::handover,
     state::{self, Side},
     switchover::{self, Terms},
     transfer::{
@@ -57,6 +58,7 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
     let vm = order.vm;
     metadata::refuse_if_pinned(&inner, vm, BEGIN).await?;
     conclude(Arc::clone(&inner), vm, Absence::Unexplained).await?;
+    let turn = handover::give_way(&inner, vm).await;
     if order.shut_off {
         return offline::begin(inner, order).await;
     }
@@ -77,6 +79,7 @@ async fn start(inner: Arc<Inner>, order: MigrationOrder) -> Result<(), Hyperviso
         inner.outgoing.start(vm, false).ok_or_else(busy)
     });
     let transfer = prepared.inspect_err(|_| inner.moves.stays(vm, attempt))?;
+    drop(turn);
     inner.moves.allows(vm, terms.limit_ms);
     inner.moves.set_tentative(vm, terms != otherwise);
     let offer = Offer { terms, otherwise, driver: Arc::downgrade(&inner) };

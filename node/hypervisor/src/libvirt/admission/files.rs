@@ -44,6 +44,14 @@ impl Action {
     pub(in crate::libvirt) fn placement(&self) -> Option<&Placement> {
         if let Self::Copy(placement) = self { Some(placement) } else { None }
     }
+
+    /// Where this host has the item, or will, unless it is shared.
+    pub(in crate::libvirt) fn path(&self) -> Option<&Path> {
+        match self {
+            Self::Identical(path) | Self::Copy(Placement { path, .. }) => Some(path),
+            Self::Shared | Self::Comparing | Self::Blocked => None,
+        }
+    }
 }
 
 /// Where a copy goes.
@@ -55,6 +63,8 @@ pub(in crate::libvirt) struct Placement {
     /// `None` for a block device, which is written in place.
     pub(in crate::libvirt) filesystem: Option<Filesystem>,
     pub(in crate::libvirt) occupant: Option<Occupant>,
+    /// The replica that the copy starts from.
+    pub(in crate::libvirt) replica: Option<PathBuf>,
 }
 
 /// What the decisions about one VM's items are based on.
@@ -216,6 +226,7 @@ impl Destination<'_> {
             bytes: theirs.allocated.max(1),
             filesystem: Some(filesystem),
             occupant,
+            replica: None,
         }))
     }
 
@@ -247,6 +258,7 @@ impl Destination<'_> {
             && !matches!(origin, Some(Origin::Pending { .. }));
         let files = theirs.kind == Kind::File && own.kind == Kind::File;
         related
+            && !(item.writable && self.manifest.is_round())
             && at_rest
             && files
             && (own.size == theirs.size || matches!(origin, Some(Origin::CopyOf { .. })))
@@ -371,6 +383,7 @@ impl Destination<'_> {
                     bytes: theirs.size,
                     filesystem: None,
                     occupant: None,
+                    replica: None,
                 }))
             }
             _ => Err(Finding::blocker(
@@ -416,7 +429,7 @@ fn unknown(item: &Item, why: &str) -> Finding {
     )
 }
 
-pub(super) fn in_use(path: &Path, user: &str) -> Finding {
+pub(in crate::libvirt) fn in_use(path: &Path, user: &str) -> Finding {
     let problem = format!("{} at the destination is used by {user}", path.display());
     Finding::blocker(
         "file-in-use",

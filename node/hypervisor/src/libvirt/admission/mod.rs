@@ -23,8 +23,8 @@ use virt::{connect::Connect, error::ErrorNumber, sys};
 
 use self::{allowed::Allowed, files::Destination, rewrite::Rewrite};
 pub(super) use self::{
-    files::{Action, Placement},
-    occupant::Occupant,
+    files::{Action, Placement, in_use},
+    occupant::{Occupant, overlays_beside},
 };
 use super::{
     Inner,
@@ -36,6 +36,7 @@ use super::{
         residents::{Resident, Use},
     },
     raw,
+    standby::{admit, replica},
     transfer::arrival::Arrival,
     xml,
 };
@@ -90,6 +91,7 @@ pub(super) fn decide(
     };
     let mut actions: Vec<Action> =
         manifest.items.iter().map(|item| destination.decide(item, &mut findings)).collect();
+    admit::use_replica(inner, manifest, &mapping, &mut actions, &mut findings);
     let mirrors_holes =
         connection.lib_version()?.min(manifest.libvirt_version) >= MIRRORS_HOLES_SINCE;
     if !mirrors_holes {
@@ -146,6 +148,7 @@ pub(super) fn decide(
             writable: item.writable,
             bytes: placement.map_or(0, |placement| placement.bytes),
             filesystem: placement.and_then(|placement| Some(placement.filesystem?.id)),
+            replica: placement.is_some_and(|placement| placement.replica.is_some()),
         });
     }
     for finding in findings {
@@ -156,7 +159,7 @@ pub(super) fn decide(
     Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories })
 }
 
-/// Everything that the other VMs of this host have in their chains.
+/// Everything that the other VMs of this host, and other replicas, have in their chains.
 pub(super) fn uses(
     inner: &Inner,
     connection: &Connect,
@@ -164,7 +167,7 @@ pub(super) fn uses(
     pools: &[Pool],
 ) -> Result<Vec<Use>, Failure> {
     let residents = Resident::all_but(vm, connection, &inner.config.run_directory, pools)?;
-    Ok(residents.into_iter().flat_map(Resident::uses).collect())
+    Ok(residents.into_iter().flat_map(Resident::uses).chain(replica::uses(inner, vm)).collect())
 }
 
 /// The configured mapping, and the directories of pools that have the same name and another path here.

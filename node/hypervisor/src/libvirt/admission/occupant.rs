@@ -14,7 +14,10 @@ use crate::{
         provenance::Origin,
         status::{Filesystem, Stamp},
     },
-    libvirt::needs::{Item, Kind, Local, Role},
+    libvirt::{
+        needs::{Item, Kind, Local, Role},
+        standby::replica,
+    },
     preflight::Finding,
 };
 
@@ -77,8 +80,9 @@ pub(super) fn check(
     Ok(Occupant { stamp: own.stamp, bytes: own.allocated, own: is_own, delete_first: false })
 }
 
-/// The images in the same directory that have this backing file, whether or not a VM uses them.
-fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
+/// The images in the same directory that have this backing file, whether or not a VM uses them. Replicas say
+/// themselves what they need.
+pub(in crate::libvirt) fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
     let backing = |image: &Path| {
         Qcow2::read(&access::open(image).ok()?).ok()??.backing_path(image)?.canonicalize().ok()
     };
@@ -86,6 +90,7 @@ fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
         .into_iter()
         .flatten()
         .flatten()
+        .filter(|entry| !entry.file_name().to_string_lossy().contains(replica::MARK))
         .map(|entry| entry.path());
     files.filter(move |file| file.is_file() && backing(file).as_deref() == Some(path))
 }

@@ -170,6 +170,28 @@ pub(in crate::libvirt) fn name_volume_by_path(
     })
 }
 
+/// Makes the second image of a disk's chain its first.
+pub(in crate::libvirt) fn drop_top_image(text: &str, target: &str) -> Result<String, Failure> {
+    let edited = edit_disk(text, target, |disk| {
+        let below = disk.first("backingStore")?;
+        Some(vec![
+            (disk.attribute_node("type")?.range_value(), escape(below.attribute("type")?).into()),
+            (
+                disk.first("driver")?.attribute_node("type")?.range_value(),
+                escape(below.attribute_at("format", "type")?).into(),
+            ),
+            (disk.first("source")?.range(), xml::source_text(below.first("source")?).into()),
+            (below.range(), below.first("backingStore").map_or("", xml::source_text).into()),
+        ])
+    })?;
+    match edited == text {
+        true => {
+            Err(Failure::Refused(format!("its definition gives no backing image for {target}")))
+        }
+        false => Ok(edited),
+    }
+}
+
 fn edit_disk(
     text: &str,
     target: &str,

@@ -42,6 +42,7 @@ pub(super) fn check(
         let mut reclaimable = free;
         for occupant in placements
             .iter_mut()
+            .filter(|own| own.replica.is_none())
             .filter_map(|own| own.occupant.as_mut())
             .filter(|occupant| occupant.own)
         {
@@ -76,7 +77,8 @@ pub(super) fn check(
 /// Reserves the whole size of a sparse raw image whose mirror will fill its holes.
 pub(super) fn count_holes(item: &Item, action: &mut Action) -> Option<Finding> {
     let Action::Copy(placement) = action else { return None };
-    let local = item.local().filter(|local| item.needs_mirror() && local.is_sparse_raw())?;
+    let is_mirrored = item.needs_mirror() && placement.replica.is_none();
+    let local = item.local().filter(|local| is_mirrored && local.is_sparse_raw())?;
     placement.bytes = local.size;
     Some(Finding::warning(
         "holes-filled",

@@ -103,6 +103,7 @@ impl Hosts {
             libvirt_version: 0,
             addresses: Vec::new(),
             mappings: BTreeMap::new(),
+            protection: None,
         };
         let directories = [self.path("b")];
         let destination = Destination {

@@ -22,7 +22,8 @@ use crate::{
         Inner, Storage,
         admission::machine,
         calls::Failure,
-        raw, snapshots,
+        snapshots,
+        standby::{bitmaps, handover},
         xml::{self, Query},
     },
     preflight::Finding,
@@ -51,6 +52,7 @@ pub(in crate::libvirt) fn manifest(
         libvirt_version: connection.lib_version()?,
         addresses: inner.settings.addresses.clone(),
         mappings: inner.settings.mappings.clone(),
+        protection: handover::travelling(inner, vm),
         name,
     };
     let (mut policy, mut findings, mut survey) =
@@ -83,7 +85,7 @@ pub(in crate::libvirt) fn manifest(
             )),
         }
     }
-    if raw::checkpoints(domain)? > 0 {
+    if bitmaps::foreign_checkpoints(domain)? > 0 {
         findings.push(match policy.may_lose_checkpoints {
             true => accepted("checkpoints-lost", "its backup checkpoints"),
             false => Finding::blocker(

@@ -15,6 +15,8 @@ use crate::{
 
 /// How long measured sizes are used while a VM's definition stays the same.
 const FRESH_FOR: Duration = Duration::from_secs(30);
+/// The least that a replica is taken to lack, since the guest may write at any time.
+const SMALLEST_DELTA: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(in crate::libvirt) struct Estimates(Mutex<BTreeMap<VmId, Estimate>>);
@@ -29,6 +31,10 @@ struct Estimate {
     answers: BTreeMap<String, bool>,
     /// The items whose checksums destinations wait for.
     compared: Vec<String>,
+    /// What the VM's replica lacks of each item that it has.
+    pending: BTreeMap<String, u64>,
+    /// Whether the destinations that answered last would not use a replica.
+    lacks_replica: bool,
 }
 
 impl Estimates {
@@ -60,7 +66,12 @@ impl Estimates {
 
     pub(in crate::libvirt) fn learn(&self, vm: VmId, assessments: &[Assessment]) {
         let (mut answers, mut compared) = (BTreeMap::new(), Vec::new());
-        for file in assessments.iter().flat_map(|assessment| &assessment.files) {
+        // Placement prefers the replica's host.
+        let is_preferred =
+            |assessment: &Assessment| assessment.uses_replica() && assessment.passes();
+        let lacks_replica = !assessments.iter().any(is_preferred);
+        let likely = assessments.iter().filter(|it| lacks_replica || is_preferred(it));
+        for file in likely.flat_map(|assessment| &assessment.files) {
             if file.disposition != Disposition::Blocked {
                 *answers.entry(file.source.clone()).or_default() |=
                     file.disposition == Disposition::Copy;
@@ -71,8 +82,21 @@ impl Estimates {
         }
         if let Some(estimate) = self.table().get_mut(&vm) {
             estimate.answers.extend(answers);
-            estimate.compared = compared;
+            (estimate.compared, estimate.lacks_replica) = (compared, lacks_replica);
         }
+    }
+
+    /// A round has ended, so the replica's host has all files that the VM only reads.
+    pub(in crate::libvirt) fn learn_from_round(&self, vm: VmId, assessment: &Assessment) {
+        let mut assessment = assessment.clone();
+        for file in assessment.files.iter_mut().filter(|file| !file.writable) {
+            file.disposition = Disposition::Identical;
+        }
+        self.learn(vm, &[assessment]);
+    }
+
+    pub(in crate::libvirt) fn set_pending(&self, vm: VmId, pending: BTreeMap<String, u64>) {
+        self.table().entry(vm).or_default().pending = pending;
     }
 
     pub(in crate::libvirt) fn compared(&self, vm: VmId) -> Vec<String> {
@@ -82,10 +106,16 @@ impl Estimates {
     /// `None` until the VM has been measured.
     pub(in crate::libvirt) fn bytes(&self, vm: VmId) -> Option<u64> {
         let table = self.table();
-        let Estimate { items, answers, .. } = table.get(&vm)?;
+        let Estimate { items, answers, pending, lacks_replica, .. } = table.get(&vm)?;
         let copied =
             items.as_ref()?.iter().filter(|(name, _, likely)| *answers.get(name).unwrap_or(likely));
-        Some(copied.map(|(_, bytes, _)| *bytes).fold(0, u64::saturating_add))
+        let lacking =
+            |name| pending.get(name).filter(|_| !lacks_replica).map_or(u64::MAX, |it| *it);
+        Some(
+            copied
+                .map(|(name, bytes, _)| lacking(name).max(SMALLEST_DELTA).min(*bytes))
+                .fold(0, u64::saturating_add),
+        )
     }
 
     pub(in crate::libvirt) fn keep(&self, present: &BTreeSet<VmId>) {

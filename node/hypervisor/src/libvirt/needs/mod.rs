@@ -21,6 +21,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::standby::protection::{Purpose, Travelling};
 use crate::{
     VmId,
     files::{access::Access, digests::Digest, image::Qcow2, status::Stamp},
@@ -64,11 +65,29 @@ pub(super) struct Manifest {
     pub(super) libvirt_version: u32,
     pub(super) addresses: Vec<IpAddr>,
     pub(super) mappings: BTreeMap<String, Mapping>,
+    #[serde(default)]
+    pub(super) protection: Option<Travelling>,
 }
 
 impl Manifest {
     pub(super) fn definitions(&self) -> impl Iterator<Item = &str> {
         self.live_xml.iter().chain(&self.persistent_xml).map(String::as_str)
+    }
+
+    /// `None` for a VM that is not protected.
+    pub(super) fn purpose(&self) -> Option<Purpose> {
+        self.protection.as_ref().map(|protection| protection.purpose)
+    }
+
+    pub(super) fn is_round(&self) -> bool {
+        self.purpose() == Some(Purpose::Round)
+    }
+
+    /// The images below an item, from the top.
+    pub(super) fn backing_chain<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = &'a Item> {
+        let below =
+            |above: &&Item| self.items.iter().find(|it| Some(&it.name) == above.backing.as_ref());
+        std::iter::successors(below(&item), below).take(self.items.len())
     }
 }
 
@@ -110,6 +129,11 @@ impl Item {
 
     pub(super) fn header(&self) -> Option<&Qcow2> {
         self.local()?.header.as_ref()
+    }
+
+    /// The size that a guest sees.
+    pub(super) fn virtual_size(&self) -> Option<u64> {
+        Some(self.header().map_or(self.local()?.size, |header| header.virtual_size))
     }
 
     /// Whether only QEMU can copy it. Other changing files are copied as they are, and the migration stream

@@ -7,6 +7,7 @@ use std::{
     fs,
     hash::BuildHasher,
     io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -23,6 +24,7 @@ use crate::{
         admission::Action,
         needs::{Manifest, residents::Use},
         snapshots::Snapshot,
+        standby::{handover::Inherited, overlay},
     },
 };
 
@@ -37,6 +39,8 @@ pub(in crate::libvirt) struct Arrival {
     pub(super) is_independent: bool,
     /// To be given to libvirt once the guest is here.
     pub(super) snapshots: Vec<Snapshot>,
+    #[serde(default)]
+    pub(super) inherited: Option<Inherited>,
 }
 
 /// A path that no other arrival may write.
@@ -59,6 +63,9 @@ pub(super) struct Placed {
     pub(super) aside: Option<PathBuf>,
     /// Its stamp, if that file is the VM's own earlier copy.
     pub(super) earlier_copy: Option<Stamp>,
+    /// Whether it is only another name of the VM's replica.
+    #[serde(default)]
+    pub(super) is_link: bool,
 }
 
 /// Why a VM is not here after all.
@@ -85,11 +92,17 @@ impl Arrival {
                 item.writable || action.placement().is_some_and(|to| to.occupant.is_some());
             Some(Claim { path: path.clone(), writable, space, placed: None })
         });
+        let overlays = manifest.items.iter().zip(actions).filter_map(|(item, action)| {
+            let to = action.placement().filter(|to| item.changing && to.replica.is_some())?;
+            Some(Claim { path: overlay::path(&to.path), writable: true, space: None, placed: None })
+        });
+        let protection = manifest.protection.clone();
         Self {
+            inherited: protection.map(|protection| Inherited { protection, lineage: None }),
             vm: manifest.vm,
             name: manifest.name.clone(),
             attempt: std::hash::RandomState::new().hash_one(manifest.vm),
-            claims: claims.collect(),
+            claims: claims.chain(overlays).collect(),
             is_independent: manifest.items.iter().zip(actions).all(|(item, action)| {
                 !item.writable || matches!(action, Action::Copy(_) | Action::Identical(_))
             }),
@@ -172,6 +185,9 @@ impl Arrival {
         for (path, placed) in self.placed() {
             if provenance.get(path) == Some(self.pending()) {
                 match absence {
+                    _ if placed.is_link && path.metadata()?.nlink() > 1 => {
+                        fs::remove_file(path).map_err(at(path))?
+                    }
                     Absence::KeptBySource if placed.origin.is_none() => {
                         fs::remove_file(path).map_err(at(path))?
                     }
@@ -205,7 +221,7 @@ impl Arrival {
 }
 
 /// `PATH.lifeboat-LABEL-TIME`.
-pub(super) fn dated(path: &Path, label: &str) -> PathBuf {
+pub(in crate::libvirt) fn dated(path: &Path, label: &str) -> PathBuf {
     let seconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     paths::sibling(path, "", &format!(".lifeboat-{label}-{seconds}"))
 }

@@ -12,7 +12,8 @@ use crate::{
         Inner,
         calls::{self, Failure},
         domain::{self, copy_here},
-        needs, snapshots,
+        needs, raw, snapshots,
+        standby::{handover, upkeep},
     },
 };
 
@@ -41,7 +42,9 @@ pub(in crate::libvirt) async fn conclude(
             _ => domain.as_ref(),
         };
         departure(inner, vm, domain)?;
-        arrival(inner, vm, domain, absence)
+        arrival(inner, vm, domain, absence)?;
+        upkeep::settle_soon(inner, vm);
+        Ok(())
     };
     inner.on_storage_once(vm, "clean up after a migration", work).await
 }
@@ -57,6 +60,7 @@ fn arrival(
         Some(domain) => {
             snapshots::attach(domain, &record.snapshots)?;
             record.commit(&inner.provenance)?;
+            handover::arrived(inner, vm, domain, record.inherited.as_ref())?;
         }
         None => record.roll_back(&inner.provenance, absence)?,
     }
@@ -69,6 +73,7 @@ fn departure(inner: &Inner, vm: VmId, domain: Option<&Domain>) -> Result<(), Fai
     match domain {
         Some(domain) => snapshots::attach(domain, &record.detached_snapshots)?,
         None => {
+            handover::departed(inner, vm, record.handover.as_ref())?;
             for path in record.files.iter().filter(|path| path.exists()) {
                 let noted = Stamp::read(path)
                     .and_then(|stamp| inner.provenance.set(path, stamp, Origin::LeftBy(vm)));
@@ -89,7 +94,16 @@ pub(in crate::libvirt) fn undefine(
     domain: &Domain,
 ) -> Result<(), Failure> {
     let keep_save = match inner.departures.get(vm) {
-        Some(record) => record.shares_save,
+        Some(mut record) => {
+            let migrated = (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_MIGRATED);
+            if let Some(handover) = &mut record.handover
+                && raw::state(domain)? == migrated
+            {
+                handover.note_complete();
+                inner.departures.put(vm, &record)?;
+            }
+            record.shares_save
+        }
         // The rollback removes it, if it is a copy.
         None if inner.incoming.has(vm) => true,
         None => return domain::undefine(domain, 0),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::libvirt::snapshots::Snapshot;
+use crate::libvirt::{snapshots::Snapshot, standby::handover::Handover};
 
 /// Written once the destination has accepted everything that the VM has.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -15,4 +15,7 @@ pub(in crate::libvirt) struct Departure {
     pub(super) detached_snapshots: Vec<Snapshot>,
     /// Whether the destination uses the very same managed save file.
     pub(super) shares_save: bool,
+    /// Set if the disks went to the VM's replica.
+    #[serde(default)]
+    pub(super) handover: Option<Handover>,
 }

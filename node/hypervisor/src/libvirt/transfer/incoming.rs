@@ -64,7 +64,7 @@ impl Incoming {
     }
 
     /// Held from a decision until its reservation is recorded.
-    pub(super) fn admit_alone(&self) -> MutexGuard<'_, ()> {
+    pub(in crate::libvirt) fn admit_alone(&self) -> MutexGuard<'_, ()> {
         lock(&self.admitting)
     }
 

@@ -9,7 +9,7 @@ use std::{
 use rustix::net::{Shutdown, shutdown};
 
 #[derive(Default)]
-pub(super) struct Interrupt(Mutex<State>);
+pub(in crate::libvirt) struct Interrupt(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -19,24 +19,24 @@ struct State {
 
 impl Interrupt {
     /// Fails if it has been triggered already.
-    pub(super) fn watch(&self, socket: &impl AsFd) -> io::Result<()> {
+    pub(in crate::libvirt) fn watch(&self, socket: &impl AsFd) -> io::Result<()> {
         self.state().sockets.push(socket.as_fd().try_clone_to_owned()?);
         self.check()
     }
 
-    pub(super) fn trigger(&self, reason: &'static str) {
+    pub(in crate::libvirt) fn trigger(&self, reason: &'static str) {
         self.state().reason.get_or_insert(reason);
         self.close_sockets();
     }
 
-    pub(super) fn close_sockets(&self) {
+    pub(in crate::libvirt) fn close_sockets(&self) {
         for socket in self.state().sockets.drain(..) {
             // The peer may have closed it first.
             let _ = shutdown(socket, Shutdown::Both);
         }
     }
 
-    pub(super) fn check(&self) -> io::Result<()> {
+    pub(in crate::libvirt) fn check(&self) -> io::Result<()> {
         self.state().reason.map_or(Ok(()), |reason| Err(io::Error::other(reason)))
     }
 

@@ -6,6 +6,7 @@
 //!                          <-     Compare(names), and the offer is repeated; or Accept
 //!                          <-     Send(item), for each file that QEMU does not mirror
 //!   the file               ->
+//!                          <-     Replicate, if it has a replica: a round of `standby` follows
 //!                          <-     Done
 //!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM
 //!                          <-     ()
@@ -19,11 +20,11 @@ pub(super) mod conclude;
 mod convergence;
 pub(super) mod departure;
 pub(super) mod incoming;
-mod interrupt;
+pub(super) mod interrupt;
 pub(super) mod outgoing;
-mod receive;
+pub(super) mod receive;
 pub(super) mod send;
-mod staging;
+pub(super) mod staging;
 
 use serde::{Deserialize, Serialize};
 
@@ -44,8 +45,8 @@ enum Answer {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Acceptance {
-    assessment: Assessment,
+pub(super) struct Acceptance {
+    pub(super) assessment: Assessment,
     rewrite: Rewrite,
     mirrors_holes: bool,
 }
@@ -56,6 +57,8 @@ enum Request {
     Send(usize),
     /// Another VM has brought a file of this name meanwhile. The source gives up unless its own is equal.
     Verify(usize, Digest),
+    /// Sent only to a source whose manifest has a protection.
+    Replicate,
     Done,
 }
 

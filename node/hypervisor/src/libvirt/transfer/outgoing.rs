@@ -27,7 +27,7 @@ pub(in crate::libvirt) struct Transfer {
     pub(in crate::libvirt) shut_off: bool,
     /// Whether its mirrors write synchronously.
     pub(in crate::libvirt) synchronous: bool,
-    interrupt: Interrupt,
+    interrupt: Arc<Interrupt>,
     state: Mutex<State>,
 }
 
@@ -64,12 +64,8 @@ impl Outgoing {
             return None;
         }
         let synchronous = lock(&self.fast_writers).contains(&vm);
-        let transfer = Transfer {
-            shut_off,
-            synchronous,
-            interrupt: Interrupt::default(),
-            state: Mutex::default(),
-        };
+        let transfer =
+            Transfer { shut_off, synchronous, interrupt: Arc::default(), state: Mutex::default() };
         Some(Arc::clone(transfers.entry(vm).or_insert(Arc::new(transfer))))
     }
 
@@ -120,6 +116,12 @@ impl Outgoing {
 }
 
 impl Transfer {
+    /// For a replication round, which libvirt does not follow up.
+    pub(in crate::libvirt) fn for_round(interrupt: &Arc<Interrupt>) -> Self {
+        let interrupt = Arc::clone(interrupt);
+        Self { shut_off: false, synchronous: false, interrupt, state: Mutex::default() }
+    }
+
     pub(in crate::libvirt) fn stage(&self) -> Stage {
         lock(&self.state).stage
     }
@@ -161,7 +163,13 @@ impl Transfer {
             (file_bytes, mirror_bytes, memory_bytes);
     }
 
-    pub(super) fn advance(&self, step: Step) {
+    /// At least so many bytes of files are still to go through.
+    pub(in crate::libvirt) fn expect_files(&self, bytes: u64) {
+        let mut state = lock(&self.state);
+        state.file_bytes_left = state.file_bytes_left.max(bytes);
+    }
+
+    pub(in crate::libvirt) fn advance(&self, step: Step) {
         let mut state = lock(&self.state);
         let (sent, done) = match step {
             Step::Sent(bytes) => (bytes, bytes),
@@ -174,7 +182,7 @@ impl Transfer {
         state.file_bytes_left = state.file_bytes_left.saturating_sub(done);
     }
 
-    pub(super) fn wait_for_destination(&self) {
+    pub(in crate::libvirt) fn wait_for_destination(&self) {
         lock(&self.state).copying = false;
     }
 

@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::OpenOptionsExt,
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -22,18 +22,19 @@ use crate::{
         channel::FileChannel,
         copy,
         digests::Digest,
-        if_present, paths,
+        if_present, image, paths,
         provenance::Origin,
         status::{self, Stamp},
     },
     libvirt::{
         DEFINE, Inner,
-        admission::{self, Decision, Occupant, Placement},
+        admission::{self, Action, Decision, Occupant, Placement},
         calls::{self, Failure},
         domain_xml, link,
         needs::{self, Item, Local, Manifest, pools::Pool},
         owner::Owner,
         snapshots,
+        standby::{overlay, update::Update},
     },
     preflight::Disposition,
 };
@@ -50,9 +51,24 @@ struct Receiver<'a> {
 
 /// A file that is ready to be renamed into place.
 struct Ready<'a> {
-    to: &'a Placement,
+    path: PathBuf,
+    occupant: Option<&'a Occupant>,
     staged: Staged,
     origin: Option<Origin>,
+    /// Whether it is another name of the VM's replica.
+    is_link: bool,
+}
+
+impl<'a> Ready<'a> {
+    fn new(to: &'a Placement, staged: Staged, origin: Option<Origin>) -> Self {
+        Self {
+            path: to.path.clone(),
+            occupant: to.occupant.as_ref(),
+            staged,
+            origin,
+            is_link: false,
+        }
+    }
 }
 
 pub(super) fn run(
@@ -62,9 +78,44 @@ pub(super) fn run(
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
     let connection = link::open(&inner.config.uri)?;
-    let (manifest, decision) = admit(inner, &connection, vm, channel)?;
+    let (manifest, decision) = admit(inner, &connection, vm, channel, false)?;
+    let (turns, waits) = (&inner.standby.turns, || channel.check_open().is_ok());
+    let turn = turns.take_while(vm, "the VM is migrating", &Arc::default(), waits);
+    let _turn = turn.ok_or_else(|| io::Error::other("the migration ended while it waited"))?;
     let qemu = qemu.map(|owner| (owner.user, owner.group));
     Receiver { inner, channel, connection, manifest, decision, qemu }.receive()
+}
+
+/// The same up to the update of the VM's replica. Nothing is reserved, and no file of the VM's own is put in place.
+pub(in crate::libvirt) fn run_round(
+    inner: &Arc<Inner>,
+    vm: VmId,
+    channel: &FileChannel,
+    qemu: Option<Owner>,
+) -> Result<(), Failure> {
+    let connection = link::open(&inner.config.uri)?;
+    let (manifest, mut decision) = admit(inner, &connection, vm, channel, true)?;
+    for (item, action) in manifest.items.iter().zip(&mut decision.actions) {
+        if let Action::Copy(to) = action
+            && let Some(occupant) = to.occupant.take_if(|_| !item.writable)
+        {
+            if !occupant.own {
+                let path = to.path.display();
+                return Err(Failure::Refused(format!(
+                    "an incomplete copy is at {path}; move it away"
+                )));
+            }
+            check_unchanged(&to.path, &occupant)?;
+            fs::remove_file(&to.path).map_err(at(&to.path))?;
+        }
+    }
+    let qemu = qemu.map(|owner| (owner.user, owner.group));
+    let receiver = Receiver { inner, channel, connection, manifest, decision, qemu };
+    receiver.obtain_all()?;
+    // The source reads this before it closes the channel.
+    channel.send(&Request::Done)?;
+    channel.wait_for_close();
+    Ok(())
 }
 
 fn admit(
@@ -72,10 +123,11 @@ fn admit(
     connection: &Connect,
     vm: VmId,
     channel: &FileChannel,
+    is_round: bool,
 ) -> Result<(Manifest, Decision), Failure> {
     loop {
         let Offer::V1(manifest) = channel.receive()?;
-        if manifest.vm != vm {
+        if manifest.vm != vm || manifest.is_round() != is_round {
             return Err(Failure::Refused(
                 "the offer is for another VM than the reservation".into(),
             ));
@@ -100,7 +152,9 @@ fn admit(
             channel.send(&Answer::Compare(compared.map(|file| file.source).collect()))?;
             continue;
         }
-        inner.incoming.records.put(vm, &Arrival::new(&manifest, &decision.actions))?;
+        if !is_round {
+            inner.incoming.records.put(vm, &Arrival::new(&manifest, &decision.actions))?;
+        }
         drop(alone);
         channel.send(&Answer::Accept(Box::new(Acceptance {
             assessment,
@@ -113,6 +167,32 @@ fn admit(
 
 impl Receiver<'_> {
     fn receive(&self) -> Result<(), Failure> {
+        let (mut ready, lineage) = self.obtain_all()?;
+        let replicated = self.manifest.items.iter().zip(&self.decision.actions);
+        for (item, to) in replicated.filter_map(|(item, action)| Some((item, action.placement()?)))
+        {
+            ready.extend(self.stage_replica(item, to).map_err(at(&to.path))?);
+        }
+        self.channel.send(&Request::Done)?;
+
+        let finish: Finish = self.channel.receive()?;
+        self.place(ready, &finish, lineage)?;
+        for directory in &self.decision.directories {
+            staging::create_directory(directory, None, None).map_err(at(directory))?;
+        }
+        self.refresh_pools()?;
+        if let Some(definition) = &finish.definition {
+            self.define(definition, &finish)?;
+        }
+        Ok(self.channel.send(&())?)
+    }
+
+    /// Copies files, and then updates the replica if one is used. Returns its new lineage too.
+    fn obtain_all(&self) -> Result<(Vec<Ready<'_>>, Option<u64>), Failure> {
+        let Self { inner, connection, channel, manifest, decision, qemu } = self;
+        let update = Update { inner, connection, channel, manifest, decision, qemu: *qemu };
+        let update = (manifest.is_round() || decision.assessment.uses_replica()).then_some(update);
+        update.as_ref().map(Update::announce).transpose()?;
         let items = self.manifest.items.iter().zip(&self.decision.actions).enumerate();
         let mut copies: Vec<_> = items
             .filter_map(|(index, (item, action))| {
@@ -132,29 +212,47 @@ impl Receiver<'_> {
                     to.path.display()
                 )));
             }
-            if let Some(occupant) = to.occupant.as_ref().filter(|occupant| occupant.delete_first) {
+            if let Some(occupant) =
+                to.occupant.as_ref().filter(|it| it.delete_first && !manifest.is_round())
+            {
                 check_unchanged(&to.path, occupant)?;
                 if_present(fs::remove_file(&to.path)).map_err(at(&to.path))?;
             }
         }
+        copies.retain(|(_, item, _, to)| {
+            to.replica.is_none() && !(item.writable && manifest.is_round())
+        });
         // Two names may lead to one file.
         copies.dedup_by_key(|(_, _, _, to)| &to.path);
         let mut ready = Vec::new();
         for (index, item, local, to) in copies {
             ready.extend(self.obtain(index, item, local, to).map_err(at(&to.path))?);
         }
-        self.channel.send(&Request::Done)?;
+        let Some(update) = update else { return Ok((ready, None)) };
+        channel.send(&Request::Replicate)?;
+        Ok((ready, Some(update.receive()?)))
+    }
 
-        let finish: Finish = self.channel.receive()?;
-        self.place(ready, &finish)?;
-        for directory in &self.decision.directories {
-            staging::create_directory(directory, None, None).map_err(at(directory))?;
+    /// A disk's replica under the disk's name, and for a running guest an empty overlay for QEMU to mirror into.
+    fn stage_replica<'a>(&self, item: &Item, to: &'a Placement) -> io::Result<Vec<Ready<'a>>> {
+        let Some((replica, local)) = to.replica.as_ref().zip(item.local()) else {
+            return Ok(Vec::new());
+        };
+        let mut staged = Staged::open(&to.path, self.channel)?;
+        staged.replace_by_link(replica)?;
+        let mut ready = vec![Ready { is_link: true, ..Ready::new(to, staged, None) }];
+        if item.changing {
+            let (path, size) = (overlay::path(&to.path), item.virtual_size().unwrap_or(0));
+            overlay::set_aside(&path)?;
+            let staged = Staged::open(&path, self.channel)?;
+            image::create_overlay(&staged.path, size, &to.path, &item.format, false)?;
+            ready.push(Ready { path, occupant: None, staged, origin: None, is_link: false });
         }
-        self.refresh_pools()?;
-        if let Some(definition) = &finish.definition {
-            self.define(definition, &finish)?;
+        for Ready { staged, .. } in &ready {
+            local.access.apply(&staged.file, self.qemu)?;
+            staged.file.sync_all()?;
         }
-        Ok(self.channel.send(&())?)
+        Ok(ready)
     }
 
     /// `None` if nothing is left to do for the item.
@@ -205,7 +303,7 @@ impl Receiver<'_> {
         }
         local.access.apply(&staged.file, self.qemu)?;
         staged.file.sync_all()?;
-        let ready = Ready { to, staged, origin };
+        let ready = Ready::new(to, staged, origin);
         // Other VMs may use it at once, so it stays even if this migration fails.
         if is_common { self.rename_into_place(ready).map(|()| None) } else { Ok(Some(ready)) }
     }
@@ -219,12 +317,17 @@ impl Receiver<'_> {
 
     fn rename_into_place(&self, ready: Ready<'_>) -> io::Result<()> {
         if let Some(origin) = ready.origin {
-            self.inner.provenance.set(&ready.to.path, Stamp::read(&ready.staged.path)?, origin)?;
+            self.inner.provenance.set(&ready.path, Stamp::read(&ready.staged.path)?, origin)?;
         }
-        paths::rename_new(&ready.staged.path, &ready.to.path)
+        paths::rename_new(&ready.staged.path, &ready.path)
     }
 
-    fn place(&self, ready: Vec<Ready<'_>>, finish: &Finish) -> Result<(), Failure> {
+    fn place(
+        &self,
+        ready: Vec<Ready<'_>>,
+        finish: &Finish,
+        lineage: Option<u64>,
+    ) -> Result<(), Failure> {
         if ready.is_empty() && finish.snapshots.is_empty() {
             return Ok(());
         }
@@ -233,31 +336,35 @@ impl Receiver<'_> {
         if finish.definition.is_none() {
             record.snapshots.clone_from(&finish.snapshots);
         }
+        if let Some(inherited) = &mut record.inherited {
+            inherited.lineage = lineage;
+        }
         // The copy may have taken hours.
         let uses =
             admission::uses(self.inner, &self.connection, vm, &Pool::all(&self.connection)?)?;
         let mut asides = Vec::new();
-        for Ready { to, staged, origin } in &ready {
-            if let Some(user) = uses.iter().find(|user| user.path == to.path) {
+        for Ready { path, occupant, staged, origin, is_link } in &ready {
+            if let Some(user) = uses.iter().find(|user| user.path == *path) {
                 return Err(Failure::Refused(format!(
                     "VM {} has begun to use {}",
                     user.vm_name,
-                    to.path.display()
+                    path.display()
                 )));
             }
-            let occupant = to.occupant.as_ref().filter(|_| to.path.exists());
-            occupant.map(|occupant| check_unchanged(&to.path, occupant)).transpose()?;
-            let aside = occupant.map(|_| arrival::dated(&to.path, "kept"));
-            asides.extend(aside.clone().map(|aside| (to.path.clone(), aside)));
+            let occupant = occupant.filter(|_| path.exists());
+            occupant.map(|occupant| check_unchanged(path, occupant)).transpose()?;
+            let aside = occupant.map(|_| arrival::dated(path, "kept"));
+            asides.extend(aside.clone().map(|aside| (path.clone(), aside)));
             let earlier_copy =
                 occupant.filter(|occupant| occupant.own).map(|occupant| occupant.stamp);
             record.note_placed(
-                &to.path,
+                path,
                 Placed {
                     stamp: Stamp::read(&staged.path)?,
                     origin: origin.clone(),
                     aside,
                     earlier_copy,
+                    is_link: *is_link,
                 },
             );
         }

@@ -31,6 +31,11 @@ use crate::{
         migration::StoragePlan,
         needs::{self, Item, Kind, Local, Manifest, describe},
         snapshots::{self, Snapshot},
+        standby::{
+            handover::{self, Handover},
+            overlay,
+            round::Sender,
+        },
     },
     preflight::{Assessment, Disposition},
 };
@@ -44,6 +49,7 @@ pub(in crate::libvirt) struct Sent {
     snapshots: Vec<Snapshot>,
     assessment: Assessment,
     rewrite: Rewrite,
+    handover: Option<Handover>,
 }
 
 /// Runs the exchange on a thread of its own. The plan says what is left for libvirt to do.
@@ -76,8 +82,10 @@ fn exchange(
 ) -> Result<(Sent, StoragePlan), Failure> {
     let (vm, connection) = (order.vm, link::open(&inner.config.uri)?);
     let domain = find(&connection, vm)?;
+    let _turn = handover::make_ready(inner, vm, &domain, transfer)?;
     let mut manifest =
         Manifest { copy_storage: order.copy_storage, ..describe::manifest(inner, &domain, vm)? };
+    handover::avoid_replica_once(inner, &mut manifest);
     if manifest.run.is_none() != order.shut_off {
         return Err(changed("its state"));
     }
@@ -89,16 +97,22 @@ fn exchange(
     let Acceptance { assessment, rewrite, mirrors_holes } = offer(inner, &channel, &mut manifest)?;
     drop(probes);
     inner.estimates.learn(vm, std::slice::from_ref(&assessment));
-    let sent = Sent { manifest, snapshots, assessment, rewrite };
+    let mut sent = Sent { manifest, snapshots, assessment, rewrite, handover: None };
 
     let bytes = |mirrored| {
         sent.with(Disposition::Copy)
-            .filter(|(item, _)| item.needs_mirror() == mirrored)
+            .filter(|(item, _)| item.needs_mirror() == mirrored && !sent.has_replica(item))
             .map(|(_, local)| local.allocated)
-            .sum()
+            .sum::<u64>()
     };
-    transfer.expect(bytes(false), bytes(true), memory_bytes);
-    sent.serve(inner, &channel, transfer)?;
+    let replicated = sent.assessment.files.iter().filter(|file| file.replica);
+    let lacking: u64 = replicated.map(|file| file.bytes).sum();
+    transfer.expect(bytes(false) + lacking, bytes(true), memory_bytes);
+    let Sent { manifest, assessment, handover, .. } = &mut sent;
+    let sender = Sender { inner, domain: &domain, manifest, channel: &channel, transfer };
+    serve(inner, manifest, &channel, transfer, || {
+        sender.hand_over(assessment).map(|done| *handover = Some(done))
+    })?;
     sent.check_current(inner, &connection)?;
 
     let definition = domain
@@ -120,7 +134,7 @@ fn exchange(
     Ok((sent, plan))
 }
 
-fn offer(
+pub(in crate::libvirt) fn offer(
     inner: &Inner,
     channel: &FileChannel,
     manifest: &mut Manifest,
@@ -143,6 +157,52 @@ fn offer(
     }
 }
 
+/// Sends the files that the destination asks for, and calls `replicate` if it asks for a round.
+pub(in crate::libvirt) fn serve(
+    inner: &Inner,
+    manifest: &Manifest,
+    channel: &FileChannel,
+    transfer: &Transfer,
+    mut replicate: impl FnMut() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let local = |index: usize| {
+        let local = manifest.items.get(index).and_then(Item::local);
+        local.ok_or_else(|| io::Error::other("the destination asked for an unknown file"))
+    };
+    loop {
+        transfer.wait_for_destination();
+        match channel.receive()? {
+            Request::Done => return Ok(()),
+            Request::Replicate => replicate()?,
+            Request::Send(index) => {
+                let Local { resolved, size, stamp, .. } = local(index)?;
+                let file = access::open(resolved).map_err(at(resolved))?;
+                let digest = copy::send(channel, &file, *size, |step| transfer.advance(step))?;
+                if Stamp::of(&file.metadata()?) == *stamp {
+                    inner.digests.remember(resolved, *stamp, digest);
+                } else if !manifest.items[index].changing {
+                    return Err(changed(&resolved.to_string_lossy()));
+                }
+                channel.send(&())?;
+            }
+            Request::Verify(index, theirs) => {
+                let Local { resolved, allocated, .. } = local(index)?;
+                while inner.digests.get(resolved)?.is_none() {
+                    transfer.check()?;
+                    thread::sleep(CHECKSUM_POLL);
+                }
+                if inner.digests.get(resolved)? != Some(theirs) {
+                    return Err(Failure::Refused(format!(
+                        "another VM has brought a different {}",
+                        resolved.display()
+                    )));
+                }
+                transfer.advance(Step::Skipped(*allocated));
+            }
+        }
+    }
+}
+
 impl Sent {
     fn with(&self, disposition: Disposition) -> impl Iterator<Item = (&Item, &Local)> {
         let decided = self.manifest.items.iter().zip(&self.assessment.files);
@@ -155,48 +215,8 @@ impl Sent {
         self.with(Disposition::Copy).chain(self.with(Disposition::Identical))
     }
 
-    /// Sends the files that the destination asks for.
-    fn serve(
-        &self,
-        inner: &Inner,
-        channel: &FileChannel,
-        transfer: &Transfer,
-    ) -> Result<(), Failure> {
-        let local = |index: usize| {
-            let local = self.manifest.items.get(index).and_then(Item::local);
-            local.ok_or_else(|| io::Error::other("the destination asked for an unknown file"))
-        };
-        loop {
-            transfer.wait_for_destination();
-            match channel.receive()? {
-                Request::Done => return Ok(()),
-                Request::Send(index) => {
-                    let Local { resolved, size, stamp, .. } = local(index)?;
-                    let file = access::open(resolved).map_err(at(resolved))?;
-                    let digest = copy::send(channel, &file, *size, |step| transfer.advance(step))?;
-                    if Stamp::of(&file.metadata()?) == *stamp {
-                        inner.digests.remember(resolved, *stamp, digest);
-                    } else if !self.manifest.items[index].changing {
-                        return Err(changed(&resolved.to_string_lossy()));
-                    }
-                    channel.send(&())?;
-                }
-                Request::Verify(index, theirs) => {
-                    let Local { resolved, allocated, .. } = local(index)?;
-                    while inner.digests.get(resolved)?.is_none() {
-                        transfer.check()?;
-                        thread::sleep(CHECKSUM_POLL);
-                    }
-                    if inner.digests.get(resolved)? != Some(theirs) {
-                        return Err(Failure::Refused(format!(
-                            "another VM has brought a different {}",
-                            resolved.display()
-                        )));
-                    }
-                    transfer.advance(Step::Skipped(*allocated));
-                }
-            }
-        }
+    fn has_replica(&self, item: &Item) -> bool {
+        self.assessment.files.iter().any(|file| file.replica && file.source == item.name)
     }
 
     /// Fails if the VM, or a file that was copied as it lay, has changed since.
@@ -206,7 +226,8 @@ impl Sent {
         connection: &Connect,
     ) -> Result<(), Failure> {
         let (then, domain) = (&self.manifest, find(connection, self.manifest.vm)?);
-        let now = describe::manifest(inner, &domain, then.vm)?;
+        let mut now = describe::manifest(inner, &domain, then.vm)?;
+        now.items.retain(|item| self.handover.is_none() || !item.name.ends_with(overlay::SUFFIX));
         let storage = |manifest: &Manifest| {
             Vec::from_iter(manifest.items.iter().map(|item| {
                 (
@@ -257,6 +278,7 @@ impl Sent {
             shares_save: self
                 .with(Disposition::Shared)
                 .any(|(item, _)| item.path() == needs::managed_save(name)),
+            handover: self.handover.clone(),
         };
         Ok(inner.departures.put(*vm, &departure)?)
     }
@@ -282,10 +304,11 @@ impl Sent {
         mirrors_holes: bool,
     ) -> Result<StoragePlan, Failure> {
         let mirrored = || self.with(Disposition::Copy).filter(|(item, _)| item.needs_mirror());
-        let top_only = mirrored().any(|(item, _)| item.backing.is_some());
+        let top_only = mirrored().any(|(item, _)| item.backing.is_some() || self.has_replica(item));
+        let whole = || mirrored().filter(|(item, _)| !self.has_replica(item));
         let live = domain.xml_desc(EXPORTED)?;
         let mut adapted = self.rewrite.apply(&live)?;
-        for (item, local) in mirrored() {
+        for (item, local) in whole() {
             let Some(target) = &item.target else { continue };
             if mirrors_holes && local.is_sparse_raw() {
                 adapted = rewrite::allow_holes(&adapted, target)?;
@@ -303,7 +326,7 @@ impl Sent {
         let definition = definition.unwrap_or(&live);
         let persistent = self.rewrite.apply(definition)?;
         let differs = adapted != live || persistent != definition;
-        let thin = mirrored().filter(|(_, local)| {
+        let thin = whole().filter(|(_, local)| {
             mirrors_holes && (local.is_sparse_raw() || local.header.is_some())
         });
         Ok(StoragePlan {

@@ -18,14 +18,14 @@ use crate::{
 const LOCK_POLL: Duration = Duration::from_millis(100);
 
 /// Locked against other arrivals, on other hosts too, until it is dropped.
-pub(super) struct Staged {
-    pub(super) file: File,
-    pub(super) path: PathBuf,
+pub(in crate::libvirt) struct Staged {
+    pub(in crate::libvirt) file: File,
+    pub(in crate::libvirt) path: PathBuf,
 }
 
 impl Staged {
     /// Opens the temporary file for `target`, waiting while another arrival has it.
-    pub(super) fn open(target: &Path, channel: &FileChannel) -> io::Result<Self> {
+    pub(in crate::libvirt) fn open(target: &Path, channel: &FileChannel) -> io::Result<Self> {
         let path = paths::partial(target);
         loop {
             let mut options = File::options();
@@ -52,8 +52,16 @@ impl Staged {
         }
     }
 
+    /// Makes it another name of an existing file.
+    pub(super) fn replace_by_link(&mut self, file: &Path) -> io::Result<()> {
+        fs::remove_file(&self.path)?;
+        fs::hard_link(file, &self.path)?;
+        self.file = File::open(&self.path)?;
+        Ok(())
+    }
+
     /// Makes it an empty image for QEMU to mirror the item into.
-    pub(super) fn make_empty(&self, item: &Item, size: u64) -> io::Result<()> {
+    pub(in crate::libvirt) fn make_empty(&self, item: &Item, size: u64) -> io::Result<()> {
         self.file.set_len(0)?;
         match item.header() {
             Some(header) => header.create_empty(&self.path),
@@ -62,33 +70,57 @@ impl Staged {
     }
 
     /// Makes its header name the backing image as this host has it.
-    pub(super) fn link_backing(
+    pub(in crate::libvirt) fn link_backing(
         &self,
         item: &Item,
         backing: &Item,
         mapping: &Mapping,
     ) -> io::Result<()> {
-        let Some((header, name)) =
-            item.header().and_then(|header| Some((header, header.backing_file.as_ref()?)))
-        else {
-            return Ok(());
-        };
-        let wanted = mapping.path(backing.path());
-        if item.backing_in_header
-            && backing.local().is_some()
-            && header.backing_path(&mapping.path(item.path())).as_ref() != Some(&wanted)
-        {
-            image::set_backing(&self.path, &wanted.to_string_lossy(), &backing.format)
-        } else if item.needs_mirror() {
-            image::set_backing(&self.path, name, &backing.format)
-        } else {
-            Ok(())
-        }
+        link(&self.path, item, backing, mapping, item.needs_mirror())
+    }
+}
+
+/// Makes the header of a qcow2 image that stands in for an item name the item's backing image, or none.
+pub(in crate::libvirt) fn name_backing(
+    image: &Path,
+    item: &Item,
+    backing: Option<&Item>,
+    mapping: &Mapping,
+) -> io::Result<()> {
+    match backing {
+        Some(backing) => link(image, item, backing, mapping, true),
+        None => image::clear_backing(image),
+    }
+}
+
+/// `is_new`: the image does not have the item's header.
+fn link(
+    path: &Path,
+    item: &Item,
+    backing: &Item,
+    mapping: &Mapping,
+    is_new: bool,
+) -> io::Result<()> {
+    let Some((header, name)) =
+        item.header().and_then(|header| Some((header, header.backing_file.as_ref()?)))
+    else {
+        return Ok(());
+    };
+    let wanted = mapping.path(backing.path());
+    if item.backing_in_header
+        && backing.local().is_some()
+        && header.backing_path(&mapping.path(item.path())).as_ref() != Some(&wanted)
+    {
+        image::set_backing(path, &wanted.to_string_lossy(), &backing.format)
+    } else if is_new {
+        image::set_backing(path, name, &backing.format)
+    } else {
+        Ok(())
     }
 }
 
 /// Creates a directory if it is missing. Missing parents can be passed through by all, as libvirt's own can.
-pub(super) fn create_directory(
+pub(in crate::libvirt) fn create_directory(
     path: &Path,
     access: Option<&Access>,
     qemu: Option<(u32, u32)>,

@@ -1,0 +1,113 @@
+//! Gives access to an image as its guest sees it, through `qemu-nbd`.
+
+use std::{
+    fs,
+    io::{self, Read},
+    os::unix::{fs::DirBuilderExt, net::UnixStream, process::CommandExt},
+    path::Path,
+    process::{Child, Command, Stdio},
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
+
+use super::{
+    at,
+    nbd::{Context, Nbd},
+};
+
+const START_POLL: Duration = Duration::from_millis(10);
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Mode<'a> {
+    /// Takes no lock, so that it never keeps a VM from starting. The caller must find out if the image changed.
+    Read(Context<'a>),
+    Write,
+}
+
+/// The image is closed when this is dropped, or when the thread that opened it ends.
+pub(crate) struct Export {
+    // Dropped before the server.
+    pub(crate) nbd: Nbd,
+    _server: Server,
+}
+
+struct Server(Child);
+
+impl Export {
+    /// The socket is made in `sockets`, which only root can enter.
+    pub(crate) fn open(
+        sockets: &Path,
+        image: &Path,
+        format: &str,
+        mode: Mode<'_>,
+    ) -> io::Result<Self> {
+        static OPENED: AtomicU64 = AtomicU64::new(0);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(sockets).map_err(at(sockets))?;
+        let socket =
+            sockets.join(format!("{}-{}", std::process::id(), OPENED.fetch_add(1, Relaxed)));
+        super::if_present(fs::remove_file(&socket))?;
+        let file = image.to_string_lossy().replace(',', ",,");
+        let mut options = format!("driver={format},file.driver=file,file.filename={file}");
+        let mut command = Command::new("qemu-nbd");
+        let context = match mode {
+            Mode::Read(context) => {
+                options += ",force-share=on";
+                command.arg("--read-only");
+                context
+            }
+            Mode::Write => {
+                command.args(["--cache=writeback", "--discard=unmap"]);
+                Context::Zeros
+            }
+        };
+        if let Context::Dirty(bitmap) = context {
+            command.arg(format!("--bitmap={bitmap}"));
+        }
+        command.arg("--socket").arg(&socket).args(["--image-opts", &options]);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        // SAFETY: between fork and exec this makes one system call, and neither allocates nor locks.
+        unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
+        let mut server = Server(command.spawn().map_err(at(Path::new("qemu-nbd")))?);
+        // It listens before it opens the image, so a failure may show in either step.
+        match server.connect(&socket).and_then(|stream| Nbd::open(stream, "", context)) {
+            Ok(nbd) => Ok(Self { nbd, _server: server }),
+            Err(error) => Err(at(image)(server.complaint().map_or(error, io::Error::other))),
+        }
+    }
+}
+
+impl Server {
+    fn connect(&mut self, socket: &Path) -> io::Result<UnixStream> {
+        loop {
+            match UnixStream::connect(socket) {
+                Err(_) if self.0.try_wait()?.is_none() => thread::sleep(START_POLL),
+                connected => return connected,
+            }
+        }
+    }
+
+    fn complaint(&mut self) -> Option<String> {
+        self.stop();
+        let mut text = String::new();
+        self.0.stderr.take()?.read_to_string(&mut text).ok()?;
+        Some(text.trim().to_owned()).filter(|text| !text.is_empty())
+    }
+
+    /// It closes the image cleanly on `SIGTERM`.
+    fn stop(&mut self) {
+        if matches!(self.0.try_wait(), Ok(None)) {
+            // It may exit by itself in between, and is reaped either way.
+            let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+            let _ = self.0.wait();
+        }
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}

@@ -1,0 +1,202 @@
+//! Standby replicas: copies of a VM's files at another site, which shorten its migration and outlive its host.
+//!
+//! A *round* brings a replica to a new *recovery point*: the VM's disks, device state and definition at one instant.
+//! The caller decides when rounds run, and connects the two drivers.
+//!
+//! Invariants:
+//! - a replica that has had a recovery point has a complete one at every moment;
+//! - a round never changes a VM's data or its disk chain.
+
+use std::{collections::BTreeSet, os::unix::net::UnixStream};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{HypervisorError, VmId, preflight::Finding};
+
+/// Where a VM is replicated to, and how often.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Terms {
+    /// The site of `host`. If the VM migrates there, its protection reverses.
+    pub site: String,
+    /// The host that keeps the replica.
+    pub host: String,
+    /// The interval between recovery points, in seconds.
+    pub every_s: u64,
+}
+
+impl Terms {
+    /// Terms with these values.
+    pub fn new(site: String, host: String, every_s: u64) -> Self {
+        Self { site, host, every_s }
+    }
+}
+
+/// A VM of this host that has a replica, is to get one, or has one that is still to be deleted.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Protected {
+    /// Its id.
+    pub vm: VmId,
+    /// Its name.
+    pub name: String,
+    /// `None` once it is unprotected.
+    pub terms: Option<Terms>,
+    /// Other hosts that may still have a replica of it.
+    pub obsolete: BTreeSet<String>,
+    /// The last complete round to the host of `terms`.
+    pub last: Option<Round>,
+    /// An estimate of the bytes that the replica lacks.
+    pub pending_bytes: Option<u64>,
+}
+
+/// A complete round.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Round {
+    /// The instant of its recovery point, in Unix milliseconds on the VM's host.
+    pub captured_at_ms: u64,
+    /// From its start to its end.
+    pub duration_ms: u64,
+    /// Whether a guest agent had frozen the file systems.
+    pub quiesced: bool,
+    /// Disk data that differed.
+    pub sent_bytes: u64,
+    /// Whether some disk was compared in full.
+    pub compared: bool,
+    /// If it verified: the bytes that differed although no write to them was known.
+    pub repaired_bytes: Option<u64>,
+}
+
+/// A replica on this host.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Replica {
+    /// Its VM's id.
+    pub vm: VmId,
+    /// Its VM's name.
+    pub name: String,
+    /// Its VM's memory.
+    pub memory_bytes: u64,
+    /// The host that sent the last round.
+    pub source: String,
+    /// The interval that the source aims for, in seconds.
+    pub every_s: u64,
+    /// The age of its recovery point; `None` until it has one.
+    pub age_ms: Option<u64>,
+    /// Whether a guest agent had frozen the file systems.
+    pub quiesced: bool,
+    /// What has happened to its files since, if anything.
+    pub damage: Option<String>,
+}
+
+/// What another host needs to start a VM. Holds its passwords.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Definition {
+    /// The VM in brief.
+    pub summary: Summary,
+    /// The hypervisor's own definition, for an operator.
+    pub text: String,
+    /// Only a driver reads this.
+    pub details: serde_json::Value,
+}
+
+/// The part of a [`Definition`] that holds no secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The VM's id.
+    pub vm: VmId,
+    /// Its name.
+    pub name: String,
+    /// Its memory.
+    pub memory_bytes: u64,
+    /// Its priority.
+    pub priority: u8,
+    /// Whether it runs or is paused.
+    pub is_active: bool,
+    /// Whether its policy keeps it on its host.
+    pub is_pinned: bool,
+    /// Whether all disks that it writes to may be on shared storage.
+    pub may_be_shared: bool,
+    /// Changes when the definition does, but not when the guest writes.
+    pub digest: String,
+}
+
+/// Whether this host can recover a VM, and from what.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Prospect {
+    /// The VM as it would be defined.
+    pub summary: Summary,
+    /// The age of the disks that come from a replica; `None` if none does.
+    pub data_age_ms: Option<u64>,
+    /// Whether a guest agent had frozen their file systems.
+    pub quiesced: bool,
+    /// Problems and warnings.
+    pub findings: Vec<Finding>,
+}
+
+/// A driver that keeps replicas. Dropping the future of a round interrupts that round.
+#[async_trait::async_trait]
+pub trait Standby: Send + Sync {
+    /// Source: the VMs that are protected, or that have obsolete replicas. Survives restarts, and migrates with them.
+    fn protected(&self) -> Vec<Protected>;
+
+    /// Source: stores a VM's terms, or removes them and all that tracks its writes. A replica on any other host
+    /// becomes obsolete.
+    async fn set_terms(&self, vm: VmId, terms: Option<Terms>) -> Result<(), HypervisorError>;
+
+    /// Source: notes that a host has deleted its obsolete replica.
+    async fn forget_obsolete(&self, vm: VmId, host: String) -> Result<(), HypervisorError>;
+
+    /// Source: undoes what interrupted rounds and finished migrations have left, and measures the VMs' writes. Call
+    /// it every few seconds.
+    async fn maintain(&self);
+
+    /// Source: runs one round, whose other end calls [`Self::receive`]. With `verify` it compares all contents.
+    async fn replicate(
+        &self,
+        vm: VmId,
+        stream: UnixStream,
+        verify: bool,
+    ) -> Result<Round, HypervisorError>;
+
+    /// Source: returns once interrupted rounds have cleaned up, or after a few seconds.
+    async fn wind_down(&self);
+
+    /// Destination: takes part in one round.
+    async fn receive(&self, vm: VmId, stream: UnixStream) -> Result<(), HypervisorError>;
+
+    /// Destination: the replicas on this host.
+    async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError>;
+
+    /// Destination: deletes a replica, if there is one.
+    async fn delete_replica(&self, vm: VmId) -> Result<(), HypervisorError>;
+
+    /// Every domain of this host, with its definition unless that cannot be read now.
+    async fn definitions(&self) -> Result<Vec<(VmId, Option<Definition>)>, HypervisorError>;
+
+    /// Checks whether a VM could be recovered here, from its replica or from `kept`. Changes nothing.
+    async fn check_recovery(
+        &self,
+        vm: VmId,
+        kept: Option<Definition>,
+    ) -> Result<Prospect, HypervisorError>;
+
+    /// Repeats that check, puts the VM's files in place and defines it. A replica is used up by this. If it fails,
+    /// the replica is unchanged.
+    async fn recover(
+        &self,
+        vm: VmId,
+        kept: Option<Definition>,
+    ) -> Result<Prospect, HypervisorError>;
+
+    /// Boots a VM, unless it is active.
+    async fn start(&self, vm: VmId) -> Result<(), HypervisorError>;
+
+    /// Undefines a shut-off VM that another host has recovered. Keeps its files and a copy of its definition. False
+    /// if this host does not have it; refused if it is active.
+    async fn retire(&self, vm: VmId) -> Result<bool, HypervisorError>;
+}
