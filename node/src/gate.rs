@@ -5,7 +5,7 @@
 //! the daemon does. VMs are given by name, as libvirt gives them to its hooks.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
@@ -33,6 +33,8 @@ pub(crate) enum Refusal {
 pub(crate) struct Gate {
     /// Outlives a boot.
     recoverable: PathBuf,
+    /// The driver's records of protected VMs. A VM that has just arrived has one before it is listed.
+    protected: PathBuf,
     /// Named after the boot, in case `run_dir` outlives it.
     marks: PathBuf,
 }
@@ -42,6 +44,7 @@ impl Gate {
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         Self {
             recoverable: state_dir.join("recoverable.json"),
+            protected: state_dir.join("protected"),
             marks: run_dir.join(format!("gate-{}", boot.trim())),
         }
     }
@@ -67,8 +70,9 @@ impl Gate {
 
     /// The operator's override, until the next boot. False, without a change, if nothing would stop the VM.
     pub(crate) fn release(&self, vm: &str) -> io::Result<bool> {
-        let is_stopped =
-            self.has(FENCED, vm) || !self.is_cleared() && self.recoverable()?.contains(vm);
+        // An unreadable list stops every VM.
+        let is_listed = || self.recoverable().map_or(true, |vms| vms.contains(vm));
+        let is_stopped = self.has(FENCED, vm) || !self.is_cleared() && is_listed();
         if is_stopped {
             self.mark(RELEASED, vm)?;
         }
@@ -77,6 +81,16 @@ impl Gate {
 
     /// The VMs that another site could recover.
     pub(crate) fn recoverable(&self) -> io::Result<BTreeSet<String>> {
+        let name = |record: fs::DirEntry| {
+            let record: serde_json::Value =
+                serde_json::from_slice(&fs::read(record.path()).ok()?).ok()?;
+            record["name"].as_str().map(String::from)
+        };
+        let protected = fs::read_dir(&self.protected).into_iter().flatten().flatten();
+        Ok(protected.filter_map(name).chain(self.listed()?).collect())
+    }
+
+    fn listed(&self) -> io::Result<BTreeSet<String>> {
         match fs::read(&self.recoverable) {
             Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
@@ -86,7 +100,7 @@ impl Gate {
 
     /// Durable once it returns.
     pub(crate) fn set_recoverable(&self, vms: &BTreeSet<String>) -> io::Result<()> {
-        if self.recoverable().is_ok_and(|known| known == *vms) {
+        if self.listed().is_ok_and(|known| known == *vms) {
             return Ok(());
         }
         let fresh = self.recoverable.with_extension("new");
@@ -118,6 +132,16 @@ impl Gate {
     /// The VMs whose start was refused as [`Refusal::Held`].
     pub(crate) fn held(&self) -> BTreeSet<String> {
         self.marked(HELD)
+    }
+
+    /// Those of [`Self::held`] that still may not start, and why.
+    pub(crate) fn refused(&self) -> BTreeMap<String, Refusal> {
+        let why = |vm: &str| match self.has(FENCED, vm) {
+            true => Some(Refusal::Fenced),
+            false => (!self.is_cleared()).then_some(Refusal::Held),
+        };
+        let held = self.held().into_iter().filter(|vm| !self.has(RELEASED, vm));
+        held.filter_map(|vm| why(&vm).map(|refusal| (vm, refusal))).collect()
     }
 
     /// True, once, if a held VM may now start.
@@ -186,6 +210,15 @@ mod tests {
         gate.set_recoverable(&names(&["web", "db"])).unwrap();
         assert_eq!(["web", "typo"].map(|vm| gate.release(vm).unwrap()), [true, false]);
         assert_eq!(["web", "db"].map(|vm| gate.ask(vm).unwrap()), [None, Some(Refusal::Held)]);
+    }
+
+    #[test]
+    fn a_protected_vm_is_held_before_it_is_listed() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("protected")).unwrap();
+        fs::write(directory.path().join("protected/id.json"), r#"{"name": "db"}"#).unwrap();
+        let gate = Gate::new(directory.path(), directory.path());
+        assert_eq!(gate.ask("db").unwrap(), Some(Refusal::Held));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 pub(crate) mod checks;
 pub(crate) mod demo;
 pub(crate) mod diagnosis;
+pub(crate) mod estimates;
 pub(crate) mod measure;
 pub(crate) mod membership;
 pub(crate) mod peer_data;

@@ -33,10 +33,10 @@ use crate::units::{ByteSize, PerMille, Rate};
 
 pub(crate) use check::values::LONGEST_RUN_DIR;
 pub(crate) use deduplication::CacheSize;
-pub(crate) use replication::Replication;
 pub use document::Problem;
 pub(crate) use init::init_at;
 pub use init::{InitError, InitOptions, Initialised, init};
+pub(crate) use replication::Replication;
 pub(crate) use source::Source;
 pub use template::template;
 
@@ -248,6 +248,15 @@ impl Config {
     pub(crate) fn salvage_control_socket(path: &Path) -> Option<PathBuf> {
         let run_dir = document::salvage(&file::read(path).ok()?, "run_dir")?;
         Some(check::values::parse_path(&run_dir).ok()?.join(CONTROL_SOCKET))
+    }
+
+    /// `state_dir` and `run_dir`, also of an invalid file. Each has its default if it cannot be read.
+    pub(crate) fn salvage_directories(path: &Path) -> [PathBuf; 2] {
+        let text = file::read(path).unwrap_or_default();
+        [("state_dir", "/var/lib/lifeboat"), ("run_dir", "/run/lifeboat")].map(|(key, default)| {
+            let found = document::salvage(&text, key);
+            found.and_then(|it| check::values::parse_path(&it).ok()).unwrap_or(default.into())
+        })
     }
 
     /// Checks a text, without anything that is stored; `path` only serves messages.

@@ -66,6 +66,7 @@ impl Config {
     pub(crate) fn driver_settings(&self) -> Result<Settings, ConfigError> {
         let source = self.file.is_file().then(|| Source::load(&self.file)).transpose()?;
         let mut settings = source.map(|(source, _)| source.storage).unwrap_or_default();
+        settings.host.clone_from(&self.name);
         settings.site = self.own_node().site.clone();
         settings.addresses = self.own_node().addresses.iter().map(SocketAddr::ip).collect();
         Ok(settings)

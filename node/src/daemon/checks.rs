@@ -33,6 +33,7 @@ use crate::{
             policies::{Attempt, Inquiry, Policies},
             verdicts,
         },
+        standby::Service,
         transport::Transport,
     },
 };
@@ -73,13 +74,14 @@ impl Checks {
         hypervisor: Arc<dyn Hypervisor>,
         transport: Transport,
         carrier: CarrierLink,
+        standby: Option<Arc<Service>>,
         node: &mut Node,
     ) -> Self {
         let (sender, results) = unbounded_channel();
         let (inquire, inquiries) = unbounded_channel();
         let links = Links::start(&config, carrier, node);
         let policies = Policies { hypervisor, inquiries: inquire };
-        let driver = ThisHost { policies, measurer: links.measurer() };
+        let driver = ThisHost { policies, measurer: links.measurer(), standby };
         let checker =
             Checker::new(config, driver, move |to, bytes| transport.send(to, bytes), sender);
         Self {
@@ -90,6 +92,11 @@ impl Checks {
             surveys: JoinSet::new(),
             links,
         }
+    }
+
+    /// What reaches the other hosts.
+    pub(super) fn checker(&self) -> Arc<Checker> {
+        Arc::clone(&self.checker)
     }
 
     /// Applies a changed configuration.

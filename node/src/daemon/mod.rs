@@ -6,12 +6,14 @@
 mod agreement;
 mod answer;
 mod checks;
+mod estimates;
 mod events;
 mod ids;
 mod infos;
 mod membership;
 mod report;
 mod services;
+mod standby;
 mod start;
 mod steering;
 mod stopping;
@@ -55,6 +57,7 @@ use checks::Checks;
 use events::EventLog;
 use membership::{Membership, News, Peers};
 use services::Services;
+use standby::Standby;
 use stopping::Stopping;
 use watchdog::Watchdog;
 
@@ -76,10 +79,12 @@ struct Daemon {
     hypervisor: HypervisorDriver,
     carrier: Carrier,
     checks: Checks,
+    standby: Standby,
     services: Services,
     membership: Membership,
     peers: Peers,
     events: EventLog,
+    estimates: estimates::Estimates,
     _control: ControlServer,
 }
 
@@ -150,6 +155,11 @@ impl Daemon {
                     self.node.set_touched_memory(touched);
                 }
                 Some(finished) = self.checks.next() => self.checks.apply(&mut self.node, finished),
+                Some(event) = self.standby.next() => {
+                    if let Some(notice) = self.standby.apply(&mut self.node, event) {
+                        self.events.add(notice);
+                    }
+                }
                 notice = self.services.next_notice() => self.events.add(notice),
                 () = watchdog.shows_life() => {}
                 () = stop.recv() => {
@@ -171,6 +181,7 @@ impl Daemon {
                 Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
             }
         }
+        self.standby.stop().await;
         self.carrier.detach().await;
         self.checks.flush(&self.node).await;
     }
@@ -178,6 +189,12 @@ impl Daemon {
     fn answer(&mut self, request: Request) {
         if Membership::handles(&request) {
             return self.membership.answer(request, &self.node, &self.config);
+        }
+        if Standby::handles(&request.value) {
+            return self.standby.answer(&self.node, request.value, request.responder);
+        }
+        if estimates::Estimates::handles(&request) {
+            return self.estimates.answer(request, &self.node, &self.config);
         }
         let mut handler = Handler {
             node: &mut self.node,
@@ -202,6 +219,7 @@ impl Daemon {
                 self.peers = Peers::new(&config);
                 self.transport.set_peers(self.peers.for_transport());
                 agreement::apply(&mut self.node, &mut self.checks, &config, directory);
+                Standby::configure(&mut self.node, &config);
                 self.services.reconfigure(&config);
                 self.carrier.reconfigure(&config);
                 self.hypervisor.reconfigure(&config);

@@ -27,6 +27,7 @@ use super::{
     events::EventLog,
     membership::{Membership, Peers},
     services::Services,
+    standby::Standby,
     watchdog::Watchdog,
 };
 use crate::{
@@ -37,6 +38,7 @@ use crate::{
         clock,
         hypervisor::{self, HypervisorDriver},
         journal::{JournalState, JournalWriter, open_in_time},
+        standby::Service,
         transport::{self, Limits},
     },
     identity::NodeIdentity,
@@ -80,13 +82,18 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (membership, membership_news) = Membership::start(&config, identity, hangups)?;
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound);
+    let (notify, notices) = mpsc::unbounded_channel();
+    let service = Service::open(&config, &hypervisor, carrier.link(), notify)?;
     let mut checks = Checks::new(
         Arc::clone(&config),
         Arc::clone(&hypervisor),
         transport.clone(),
         carrier.link(),
+        service.clone(),
         &mut node,
     );
+    let standby = Standby::start(service, checks.checker(), notices);
+    Standby::configure(&mut node, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);
     let (hypervisor, hypervisor_events) =
         HypervisorDriver::start(hypervisor, &config, incarnation, carrier.link(), inputs_sender);
@@ -110,8 +117,10 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         hypervisor,
         carrier,
         checks,
+        standby,
         services: Services::start(&config)?,
         events: EventLog::new(),
+        estimates: Default::default(),
         _control: control,
         config: Arc::clone(&config),
     };

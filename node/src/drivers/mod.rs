@@ -8,4 +8,5 @@ pub(crate) mod hypervisor;
 pub mod journal;
 pub(crate) mod membership;
 pub(crate) mod preflight;
+pub(crate) mod standby;
 pub mod transport;

@@ -30,6 +30,7 @@ mod policy;
 mod port_taken;
 mod refuses_to_start;
 mod services;
+mod standby;
 mod steering;
 mod stewards_killed;
 mod stopped;

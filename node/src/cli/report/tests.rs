@@ -1,4 +1,3 @@
-
 use super::measures::table_of_measures;
 use super::*;
 use crate::api::savings::{Saved, SavingsInfo};

@@ -27,7 +27,11 @@ use super::{
     ports,
     rpc::{Incoming, Rpc},
 };
-use crate::{config::Config, legible};
+use crate::{
+    config::Config,
+    drivers::standby::{self, Service},
+    legible,
+};
 
 /// Checks that run in the driver at once.
 const DRIVER_CALLS: usize = 4;
@@ -58,12 +62,17 @@ pub(crate) trait Driver: Send + Sync + 'static {
     fn measurer(&self) -> Option<&Measurer> {
         None
     }
+
+    fn standby(&self) -> Option<&Arc<Service>> {
+        None
+    }
 }
 
 /// The [`Driver`] of a real daemon.
 pub(crate) struct ThisHost {
     pub(crate) policies: Policies,
     pub(crate) measurer: Arc<Measurer>,
+    pub(crate) standby: Option<Arc<Service>>,
 }
 
 impl Driver for ThisHost {
@@ -77,6 +86,10 @@ impl Driver for ThisHost {
 
     fn measurer(&self) -> Option<&Measurer> {
         Some(&self.measurer)
+    }
+
+    fn standby(&self) -> Option<&Arc<Service>> {
+        self.standby.as_ref()
     }
 }
 
@@ -96,6 +109,8 @@ enum Request {
     ChangePolicy { vm: VmId, change: PolicyChange },
     /// From a host that measures a link.
     Link(measure::Request),
+    /// About replicas and recovery.
+    Standby(standby::Request),
 }
 
 pub(crate) struct Checker {
@@ -201,6 +216,17 @@ impl Checker {
         self.command(host, &Request::Link(request), advice, deadline).await
     }
 
+    /// A request about replicas or recovery, to any host.
+    pub(in crate::drivers) async fn standby_call<T: DeserializeOwned>(
+        &self,
+        host: &str,
+        request: standby::Request,
+        deadline: Instant,
+    ) -> Result<T, String> {
+        let advice = Advice { silent: "check its daemon and the link", older: "upgrade it" };
+        self.command(host, &Request::Standby(request), advice, deadline).await
+    }
+
     /// A call whose failures are worded for the operator, with a problem code.
     async fn command<T: DeserializeOwned>(
         &self,
@@ -255,6 +281,10 @@ impl Checker {
             Request::Link(request) => {
                 let measurer = self.driver.measurer().ok_or("it measures no links")?;
                 measurer.serve(&self.config(), from, request).await
+            }
+            Request::Standby(request) => {
+                let service = self.driver.standby().ok_or_else(standby::unsupported)?;
+                service.serve(self, from, request).await
             }
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! Any daemon can ask a source host to check one of its VMs. The source describes the VM and asks the destinations.
 //! Nothing is sent unless a command or an evacuation needs it, every check has a deadline, and a check that did not
-//! finish is reported as such. Requests to read and change a VM's policy, and to measure a link, travel the
-//! same way.
+//! finish is reported as such. Requests to read and change a VM's policy, to measure a link, and about
+//! replicas travel the same way.
 
 mod checker;
 mod frame;
@@ -45,6 +45,7 @@ fn verdict(assessment: &Assessment) -> Verdict {
     verdict.blockers = blockers.map(ToString::to_string).collect();
     verdict.free_bytes = assessment.free_bytes.clone();
     verdict.fingerprint = assessment.fingerprint;
+    verdict.has_replica = assessment.uses_replica();
     verdict.provisional = assessment.is_provisional();
     for file in assessment.files.iter().filter(|file| file.disposition == Disposition::Copy) {
         let mut copy = FileCopy::default();

@@ -54,6 +54,7 @@ fn metrics_follow_an_evacuation() {
         world.told("a1", "member", &["serving metrics"]).await?;
         let idle = scraped(a1, "vms_not_ready", |vms| vms == 1.0).await?;
         ensure!(value(&idle, "ready ") == Some(0.0) && !idle.contains("lifeboat_evacuation_"));
+        scraped(a1, "site_estimate_blocked_vms{site=\"a\"}", |vms| vms == 1.0).await?;
         until("a1 is healthy", WITHIN, async || Ok((get(a1, "/health")?.0 == 200).then_some(())))
             .await?;
         ensure!(get(a1, "/")?.0 == 404);

@@ -54,7 +54,9 @@ impl Page {
         let family = Family::<Vec<(&str, String)>, Gauge<f64, AtomicU64>>::default();
         let mut is_empty = true;
         for (keys, value) in values {
-            family.get_or_create(&labels.into_iter().zip(keys.map(str::to_owned)).collect()).set(value);
+            family
+                .get_or_create(&labels.into_iter().zip(keys.map(str::to_owned)).collect())
+                .set(value);
             is_empty = false;
         }
         if !is_empty {

@@ -1,0 +1,137 @@
+//! Joins what sources and replica hosts report into one list.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::future::join_all;
+use lifeboat_hypervisor::standby::Replica;
+use lifeboat_protocol::{codes::Code, problem};
+
+use super::snapshot::{self, Snapshot};
+use crate::{
+    api::replicas::{ReplicaInfo, ReplicaState, Replicas, RoundInfo},
+    drivers::{
+        preflight::Checker,
+        standby::{Report, Request, Status, ask},
+    },
+    legible,
+};
+
+const LISTED_WITHIN: Duration = Duration::from_secs(3);
+/// What a recovery point may be older than two intervals, so that a short interval raises no false alarm.
+const GRACE_S: u64 = 60;
+
+/// By host.
+pub(super) type Reports = BTreeMap<String, Report>;
+
+pub(super) async fn replicas(checker: &Checker, seen: &Snapshot, local: bool) -> Replicas {
+    let asked =
+        seen.reachable().map(|host| host.name.as_str()).filter(|it| !local || *it == seen.me);
+    let reports = reports(checker, asked, LISTED_WITHIN).await;
+    let silent = seen.hosts.iter().filter(|host| !reports.contains_key(&host.name));
+    let silent =
+        silent.filter(|host| !local || host.name == seen.me || !snapshot::is_reachable(host));
+    Replicas {
+        replicas: join(&reports),
+        unreachable: silent.map(|host| host.name.clone()).collect(),
+    }
+}
+
+/// A host of an older release reports nothing. One that does not answer is left out.
+pub(super) async fn reports(
+    checker: &Checker,
+    hosts: impl Iterator<Item = &str>,
+    within: Duration,
+) -> Reports {
+    let answers = hosts.map(|host| async move {
+        let report = match ask(checker, host, Request::Report, within).await {
+            Err(why) if Code::of(&why) == Some(Code::VersionIncompatible) => Report::default(),
+            answer => answer.ok()?,
+        };
+        Some((host.to_owned(), report))
+    });
+    join_all(answers).await.into_iter().flatten().collect()
+}
+
+pub(super) fn join(reports: &Reports) -> Vec<ReplicaInfo> {
+    let sources =
+        reports.iter().flat_map(|(host, it)| it.protected.iter().map(move |it| (host, it)));
+    let mut all: Vec<ReplicaInfo> =
+        sources.filter_map(|(host, it)| of_source(host, it, reports)).collect();
+    for (host, replica) in
+        reports.iter().flat_map(|(host, it)| it.replicas.iter().map(move |it| (host, it)))
+    {
+        let id = replica.vm.to_string();
+        if !all.iter().any(|known| known.id == id && known.replica_host == *host) {
+            all.push(detached(host, replica));
+        }
+    }
+    all.sort_by(|one, other| (&one.host, &one.name).cmp(&(&other.host, &other.name)));
+    all
+}
+
+/// `None` for a VM that is no longer protected.
+pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Option<ReplicaInfo> {
+    let (protected, terms) = (&status.protected, status.protected.terms.as_ref()?);
+    let held =
+        reports.get(&terms.host).map(|it| it.replicas.iter().find(|it| it.vm == protected.vm));
+    // The replica's host knows best.
+    let age_s = held.map_or(status.age_ms, |it| it?.age_ms).map(|age| age / 1000);
+    let problem = status
+        .problem
+        .as_deref()
+        .map(legible::name)
+        .or_else(|| damage(held.flatten()?).filter(|_| !status.is_requested));
+    Some(ReplicaInfo {
+        id: protected.vm.to_string(),
+        name: legible::name(&protected.name),
+        host: host.into(),
+        replica_host: legible::name(&terms.host),
+        every_s: terms.every_s,
+        state: match (status.is_running, status.is_due) {
+            (true, _) => ReplicaState::Replicating,
+            (false, true) => ReplicaState::Waiting,
+            (false, false) => ReplicaState::Idle,
+        },
+        age_s,
+        overdue: age_s.map_or(problem.is_some(), |age| is_overdue(age, terms.every_s)),
+        quiesced: protected.last.is_some_and(|last| last.quiesced),
+        pending_bytes: protected.pending_bytes,
+        requested: status.is_requested,
+        last_round: protected.last.map(|last| RoundInfo {
+            sent_bytes: last.sent_bytes,
+            duration_ms: last.duration_ms,
+            compared: last.compared,
+            repaired_bytes: last.repaired_bytes,
+        }),
+        problem,
+    })
+}
+
+fn detached(host: &str, replica: &Replica) -> ReplicaInfo {
+    let age_s = replica.age_ms.map(|age| age / 1000);
+    ReplicaInfo {
+        id: replica.vm.to_string(),
+        name: legible::name(&replica.name),
+        host: legible::name(&replica.source),
+        replica_host: host.into(),
+        every_s: replica.every_s,
+        state: ReplicaState::Detached,
+        age_s,
+        overdue: age_s.is_some_and(|age| is_overdue(age, replica.every_s)),
+        quiesced: replica.quiesced,
+        problem: damage(replica),
+        ..ReplicaInfo::default()
+    }
+}
+
+fn damage(replica: &Replica) -> Option<String> {
+    let what = legible::name(replica.damage.as_ref()?);
+    Some(problem!(
+        ReplicaDamaged,
+        "{what}, so there is no recovery point; `lifeboat protect` repairs it now"
+    ))
+}
+
+fn is_overdue(age_s: u64, every_s: u64) -> bool {
+    age_s > every_s.saturating_mul(2).saturating_add(GRACE_S)
+}

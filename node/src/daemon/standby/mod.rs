@@ -1,0 +1,213 @@
+//! Runs the replication rounds that the protocol allows, and answers the operator's requests about replicas.
+
+mod list;
+mod protect;
+mod recover;
+mod snapshot;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use lifeboat_protocol::{Node, NodeId, VmId, output::Notice, replication::Job, units::BytesPerSec};
+use serde_json::Value;
+use tokio::{
+    sync::mpsc::UnboundedReceiver,
+    task::{AbortHandle, JoinSet},
+    time::{Instant, Interval, MissedTickBehavior},
+};
+use tracing::warn;
+
+use self::snapshot::Snapshot;
+use super::answer::{finish, refuse, wrong};
+use crate::{
+    api::replicas::{ReplicaRequest, Replicas},
+    config::Config,
+    control::Responder,
+    drivers::{
+        clock,
+        hypervisor::convert,
+        preflight::Checker,
+        standby::{self, Route, Service},
+    },
+};
+
+const TICK: Duration = Duration::from_millis(250);
+/// Interval at which the service learns which hosts are reachable.
+const HOSTS_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) enum Event {
+    Tick,
+    Notice(Notice),
+    /// A round's task, its VM, and whether it completed.
+    Ended(tokio::task::Id, VmId, bool),
+}
+
+pub(super) struct Standby {
+    /// `None` if the hypervisor keeps no replicas.
+    service: Option<Arc<Service>>,
+    checker: Arc<Checker>,
+    notices: UnboundedReceiver<Notice>,
+    ticks: Interval,
+    hosts_due: Instant,
+    rounds: JoinSet<(VmId, bool)>,
+    running: BTreeMap<VmId, (NodeId, AbortHandle)>,
+    _background: Option<JoinSet<()>>,
+}
+
+impl Standby {
+    pub(super) fn start(
+        service: Option<Arc<Service>>,
+        checker: Arc<Checker>,
+        notices: UnboundedReceiver<Notice>,
+    ) -> Self {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            _background: service.as_ref().map(|service| service.start(&checker)),
+            service,
+            checker,
+            notices,
+            ticks,
+            hosts_due: Instant::now(),
+            rounds: JoinSet::new(),
+            running: BTreeMap::new(),
+        }
+    }
+
+    /// Applies `[replication]`, at the start and after each change.
+    pub(super) fn configure(node: &mut Node, config: &Config) {
+        match config.replication() {
+            Ok(it) => {
+                node.set_replication_ceiling(it.ceiling.map(|it| BytesPerSec(it.bytes_per_sec())))
+            }
+            Err(error) if config.file.is_file() => warn!(%error, "[replication] was not applied"),
+            Err(_) => {}
+        }
+    }
+
+    /// The next event, for [`Self::apply`]. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Event> {
+        self.service.as_ref()?;
+        loop {
+            tokio::select! {
+                _ = self.ticks.tick() => return Some(Event::Tick),
+                Some(notice) = self.notices.recv() => return Some(Event::Notice(notice)),
+                Some(ended) = self.rounds.join_next_with_id() => {
+                    if let Ok((task, (vm, completed))) = ended {
+                        return Some(Event::Ended(task, vm, completed));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns a notice to log.
+    pub(super) fn apply(&mut self, node: &mut Node, event: Event) -> Option<Notice> {
+        match event {
+            Event::Notice(notice) => return Some(notice),
+            Event::Ended(task, vm, completed) => {
+                if self.running.get(&vm).is_some_and(|(_, running)| running.id() == task) {
+                    self.running.remove(&vm);
+                    node.round_ended(clock::now(), vm, completed);
+                }
+            }
+            Event::Tick => {}
+        }
+        self.schedule(node);
+        None
+    }
+
+    fn schedule(&mut self, node: &mut Node) {
+        let (Some(service), now) = (&self.service, clock::now()) else { return };
+        if Instant::now() >= self.hosts_due {
+            self.hosts_due = Instant::now() + HOSTS_EVERY;
+            let others = node.nodes_view(now).into_iter().filter(|it| it.id != node.id());
+            service
+                .set_reachable(others.filter(snapshot::is_reachable).map(|it| it.name).collect());
+        }
+        let due = service.due();
+        let job = |it: &standby::Due| {
+            Job::new(convert::vm_id(it.vm), NodeId::of(&it.host), it.due_in)
+                .overdue_by(it.overdue_by)
+        };
+        node.replicate(now, due.iter().map(job));
+        due.iter().filter(|it| it.is_new).for_each(|it| node.retry_round(convert::vm_id(it.vm)));
+
+        let rounds = node.rounds(now);
+        self.running.retain(|vm, (to, task)| {
+            let goes_on = rounds.iter().any(|round| (round.vm, round.to) == (*vm, *to));
+            if !goes_on {
+                task.abort();
+            }
+            goes_on
+        });
+        for round in rounds {
+            self.running.entry(round.vm).or_insert_with(|| {
+                let route = Route {
+                    host: node.directory().name(round.to),
+                    link: node.directory().link_name(round.link),
+                    streams: node.streams(now, round.link),
+                };
+                let (service, checker, vm) =
+                    (Arc::clone(service), Arc::clone(&self.checker), round.vm);
+                let task = async move {
+                    (vm, service.replicate(&checker, convert::hypervisor_id(vm), route).await)
+                };
+                (round.to, self.rounds.spawn(task))
+            });
+        }
+    }
+
+    /// Ends all rounds, so that no backup job outlives the daemon.
+    pub(super) async fn stop(&mut self) {
+        self.rounds.shutdown().await;
+        if let Some(service) = &self.service {
+            service.driver().wind_down().await;
+        }
+    }
+
+    pub(super) fn handles(request: &Value) -> bool {
+        ReplicaRequest::OPS.iter().any(|op| request["op"] == *op)
+    }
+
+    /// Answers once the hosts concerned have.
+    pub(super) fn answer(&self, node: &Node, request: Value, responder: Responder) {
+        let request = match serde_json::from_value(request) {
+            Ok(ReplicaRequest::Replicas { .. }) if self.service.is_none() => {
+                return finish(responder, &Replicas::default());
+            }
+            Ok(_) if self.service.is_none() => return refuse(responder, standby::unsupported()),
+            Ok(request) => request,
+            Err(why) => return refuse(responder, format!("invalid request: {why}")),
+        };
+        let with_vms = !matches!(request, ReplicaRequest::Replicas { .. });
+        let (seen, checker) = (Snapshot::of(node, with_vms), Arc::clone(&self.checker));
+        tokio::spawn(async move {
+            let answer = match request {
+                ReplicaRequest::Replicas { local } => {
+                    Ok(serde_json::json!(list::replicas(&checker, &seen, local).await))
+                }
+                ReplicaRequest::Protect(it) => {
+                    protect::protect(&checker, &seen, it).await.map(|it| serde_json::json!(it))
+                }
+                ReplicaRequest::Unprotect(it) => {
+                    protect::unprotect(&checker, &seen, &it).await.map(|it| serde_json::json!(it))
+                }
+                ReplicaRequest::Recover(it) => {
+                    recover::run(&checker, &seen, &it).await.map(|it| serde_json::json!(it))
+                }
+            };
+            match answer {
+                Ok(answer) => finish(responder, &answer),
+                Err(Refusal::Wrong(why)) => wrong(responder, why),
+                Err(Refusal::NotNow(why)) => refuse(responder, why),
+            }
+        });
+    }
+}
+
+/// Why a request was not begun.
+enum Refusal {
+    /// The request itself is at fault.
+    Wrong(String),
+    NotNow(String),
+}

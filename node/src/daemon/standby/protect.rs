@@ -1,0 +1,330 @@
+//! `protect` and `unprotect`: chooses the VMs and their replicas' hosts, and tells the VMs' hosts.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use lifeboat_hypervisor::{VmId, preflight::Assessment, standby::Terms};
+use lifeboat_protocol::{
+    codes::{Code, split},
+    message::VmState,
+    problem,
+    view::{NodeView, VmView},
+};
+use tokio::time::Instant;
+
+use super::{
+    Refusal,
+    list::{self, Reports},
+    snapshot::{self, Snapshot},
+};
+use crate::{
+    api::replicas::{Changed, Chosen, Protect},
+    drivers::{
+        hypervisor::convert,
+        preflight::Checker,
+        standby::{ANSWER_WITHIN, Request, Status, WORK_WITHIN, ask},
+    },
+    legible,
+};
+
+const DEFAULT_EVERY_S: u64 = 300;
+const CHECKED_WITHIN: Duration = Duration::from_secs(25);
+/// Hosts that are checked for one VM at a time.
+const CANDIDATES: usize = 4;
+
+pub(super) async fn protect(
+    checker: &Checker,
+    seen: &Snapshot,
+    request: Protect,
+) -> Result<Changed, Refusal> {
+    if request.every_s == Some(0) {
+        return Err(Refusal::Wrong("the interval must be at least 1s".into()));
+    }
+    let allowed = request.to.as_ref().map(|to| seen.named(std::slice::from_ref(to))).transpose()?;
+    let is_here = |one: &&VmView| one.vm.state != VmState::Arriving;
+    let known = seen.vms.iter().filter(is_here).map(|one| Known::of(one));
+    let chosen = choose(seen, &request.chosen, known.collect())?;
+    let reports = list::reports(checker, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let mut placing =
+        Placing { checker, seen, allowed, booked: Booked::of(&reports), reports: &reports };
+    let mut changed = Changed::default();
+    // Their VMs may be unknown here.
+    for host in
+        seen.named(&request.chosen.from)?.into_iter().filter(|it| !reports.contains_key(*it))
+    {
+        changed.failures.push(problem!(
+            HostUnreachable,
+            "{host} does not answer, so its VMs are not protected; try again"
+        ));
+    }
+    for vm in chosen.iter().filter(|vm| vm.is_named || !vm.is_pinned) {
+        let stored = async {
+            let terms = Some(placing.terms(vm, request.every_s).await?);
+            let request = Request::SetTerms { vm: vm.id, terms, verify: request.verify };
+            ask::<Option<Status>>(checker, &vm.host, request, WORK_WITHIN).await
+        };
+        match stored.await {
+            Ok(status) => changed
+                .replicas
+                .extend(status.and_then(|it| list::of_source(&vm.host, &it, &reports))),
+            Err(why) => changed.failures.push(failure("protect", &vm.name, &why)),
+        }
+    }
+    Ok(changed)
+}
+
+pub(super) async fn unprotect(
+    checker: &Checker,
+    seen: &Snapshot,
+    chosen: &Chosen,
+) -> Result<Changed, Refusal> {
+    let reports = list::reports(checker, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let listed = list::join(&reports);
+    let mut known: Vec<Known> = seen.vms.iter().map(Known::of).collect();
+    // A VM that was deleted, or whose host is lost, may still have a replica.
+    let protected = reports.iter().flat_map(|(host, it)| {
+        it.protected.iter().map(move |it| (it.protected.vm, &it.protected.name, host))
+    });
+    let held = reports.values().flat_map(|it| &it.replicas).map(|it| (it.vm, &it.name, &it.source));
+    for (id, name, host) in protected.chain(held) {
+        if known.iter().all(|it| it.id != id) {
+            known.push(Known { id, name: legible::name(name), host: host.clone(), ..Known::NONE });
+        }
+    }
+    let mut changed = Changed::default();
+    for vm in choose(seen, chosen, known)? {
+        match remove(checker, seen, &reports, &vm).await {
+            Ok(()) => changed
+                .replicas
+                .extend(listed.iter().filter(|it| it.id == vm.id.to_string()).cloned()),
+            Err(why) => changed.failures.push(failure("unprotect", &vm.name, &why)),
+        }
+    }
+    Ok(changed)
+}
+
+async fn remove(
+    checker: &Checker,
+    seen: &Snapshot,
+    reports: &Reports,
+    vm: &Known,
+) -> Result<(), String> {
+    let mut left = BTreeSet::new();
+    for (host, _) in
+        reports.iter().filter(|(_, it)| it.protected.iter().any(|it| it.protected.vm == vm.id))
+    {
+        let request = Request::SetTerms { vm: vm.id, terms: None, verify: false };
+        let status: Option<Status> = ask(checker, host, request, WORK_WITHIN).await?;
+        left.extend(status.into_iter().flat_map(|it| it.protected.obsolete));
+    }
+    let holders = reports.iter().filter(|(_, it)| it.replicas.iter().any(|it| it.vm == vm.id));
+    let mut is_deleted = false;
+    for (host, _) in holders {
+        ask::<()>(checker, host, Request::DeleteReplica { vm: vm.id }, WORK_WITHIN).await?;
+        left.remove(host);
+        is_deleted = true;
+    }
+    if let Some(host) = left.first() {
+        return Err(format!(
+            "replication has ended, but {host} does not answer; its replica is deleted when it returns"
+        ));
+    }
+    if !is_deleted && !reports.contains_key(&vm.host) && seen.host(&vm.host).is_some() {
+        return Err(format!("{} does not answer; try again", vm.host));
+    }
+    Ok(())
+}
+
+fn failure(verb: &str, name: &str, why: &str) -> String {
+    problem!(ProtectFailed, "cannot {verb} {name}: {}", split(why).map_or(why, |(text, _)| text))
+}
+
+/// A VM that a request can choose.
+#[derive(Clone)]
+struct Known {
+    id: VmId,
+    name: String,
+    host: String,
+    group: Option<String>,
+    memory_bytes: u64,
+    is_pinned: bool,
+    is_named: bool,
+}
+
+impl Known {
+    const NONE: Self = Self {
+        id: VmId([0; 16]),
+        name: String::new(),
+        host: String::new(),
+        group: None,
+        memory_bytes: 0,
+        is_pinned: false,
+        is_named: false,
+    };
+
+    fn of(view: &VmView) -> Self {
+        let vm = &view.vm.vm;
+        Self {
+            id: convert::hypervisor_id(vm.id),
+            name: vm.name.clone(),
+            host: view.host.clone(),
+            group: vm.policy.group.clone(),
+            memory_bytes: vm.memory,
+            is_pinned: vm.obstacles.iter().any(|it| Code::of(it) == Some(Code::VmPinned)),
+            is_named: false,
+        }
+    }
+}
+
+/// Fails unless each name selects one VM and each group some.
+fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec<Known>, Refusal> {
+    let wrong = |why: String| Err(Refusal::Wrong(legible::name(&why)));
+    if chosen.vms.is_empty() && chosen.groups.is_empty() && chosen.from.is_empty() {
+        return wrong("name VMs, a group with --group, or a site or host with --from".into());
+    }
+    let hosts = seen.named(&chosen.from)?;
+    for word in &chosen.vms {
+        let mut found = BTreeSet::new();
+        for vm in known.iter_mut().filter(|vm| snapshot::is_named(word, vm.id, &vm.name)) {
+            vm.is_named = true;
+            found.insert(vm.id);
+        }
+        match found.len() {
+            0 => return wrong(format!("there is no VM {word}; `lifeboat vms` lists them")),
+            1 => {}
+            _ => {
+                return wrong(format!(
+                    "several VMs are named {word}; give the UUID, from `lifeboat vms --json`"
+                ));
+            }
+        }
+    }
+    if let Some(group) =
+        chosen.groups.iter().find(|it| known.iter().all(|vm| vm.group.as_ref() != Some(it)))
+    {
+        return wrong(format!("no VM is in the group {group}; `lifeboat policy` shows the groups"));
+    }
+    let in_group = |vm: &Known| vm.group.as_ref().is_some_and(|it| chosen.groups.contains(it));
+    known.retain(|vm| vm.is_named || in_group(vm) || hosts.contains(&*vm.host));
+    // A reachable host's entry stands for a VM that two hosts list.
+    known.sort_by_key(|vm| (vm.id, !seen.host(&vm.host).is_some_and(snapshot::is_reachable)));
+    known.dedup_by_key(|vm| vm.id);
+    known.sort_by(|one, other| (&one.host, &one.name).cmp(&(&other.host, &other.name)));
+    Ok(known)
+}
+
+/// What the replicas of each host will need.
+#[derive(Default)]
+struct Booked {
+    memory: BTreeMap<String, u64>,
+    /// By host and file system; only for the replicas of this request, which have not been written yet.
+    disk: BTreeMap<(String, u64), u64>,
+}
+
+impl Booked {
+    fn of(reports: &Reports) -> Self {
+        let memory = reports
+            .iter()
+            .map(|(host, it)| (host.clone(), it.replicas.iter().map(|it| it.memory_bytes).sum()));
+        Self { memory: memory.collect(), disk: BTreeMap::new() }
+    }
+
+    fn spare_memory(&self, host: &NodeView) -> i128 {
+        let free = host.host.map_or(0, |it| it.memory_free);
+        i128::from(free) - i128::from(self.memory.get(&host.name).copied().unwrap_or(0))
+    }
+
+    /// Books a replica, or says why the host cannot have it.
+    fn book(&mut self, host: &str, vm: &Known, assessment: &Assessment) -> Result<(), String> {
+        // These concern only a live migration, and a recovery point is of use without one.
+        let blocker =
+            assessment.findings.iter().find(|it| it.blocks && !it.code.ends_with("-lost"));
+        if let Some(blocker) = blocker {
+            return Err(format!("{}; {}", blocker.problem, blocker.fix));
+        }
+        let mut disk = self.disk.clone();
+        for (filesystem, bytes) in assessment
+            .files
+            .iter()
+            .filter(|it| it.writable)
+            .filter_map(|it| Some((it.filesystem?, it.bytes)))
+        {
+            let booked = disk.entry((host.to_owned(), filesystem)).or_default();
+            *booked += bytes;
+            if assessment.free_bytes.get(&filesystem).is_some_and(|free| *booked > *free) {
+                return Err(
+                    "its disk space is taken by the other replicas; free space there".into()
+                );
+            }
+        }
+        self.disk = disk;
+        *self.memory.entry(host.to_owned()).or_default() += vm.memory_bytes;
+        Ok(())
+    }
+}
+
+struct Placing<'a> {
+    checker: &'a Checker,
+    seen: &'a Snapshot,
+    reports: &'a Reports,
+    /// The hosts that the request names.
+    allowed: Option<BTreeSet<&'a str>>,
+    booked: Booked,
+}
+
+impl Placing<'_> {
+    /// A VM keeps its replica's host, unless the request excludes that or it is unreachable.
+    async fn terms(&mut self, vm: &Known, every_s: Option<u64>) -> Result<Terms, String> {
+        let source = self.reports.get(&vm.host).zip(self.seen.host(&vm.host));
+        let (report, source) =
+            source.ok_or_else(|| format!("{} does not answer; try again", vm.host))?;
+        let before = report.protected.iter().find(|it| it.protected.vm == vm.id);
+        let before = before.and_then(|it| it.protected.terms.as_ref());
+        let every_s = every_s.or(before.map(|it| it.every_s)).unwrap_or(DEFAULT_EVERY_S);
+        let stays = |host: &str| {
+            self.allowed
+                .as_ref()
+                .is_none_or(|it| it.contains(host) && self.reports.contains_key(host))
+        };
+        if let Some(before) = before.filter(|it| stays(&it.host)) {
+            return Ok(Terms::new(before.site.clone(), before.host.clone(), every_s));
+        }
+        let allowed = self.allowed.as_ref().ok_or("it has no replica yet; say where with --to")?;
+        let named = self
+            .seen
+            .hosts
+            .iter()
+            .filter(|it| allowed.contains(&*it.name) && it.site != source.site);
+        let mut hosts: Vec<&NodeView> = named.collect();
+        if hosts.is_empty() {
+            return Err(format!("it is at site {} itself; name another with --to", source.site));
+        }
+        hosts.retain(|host| self.reports.contains_key(&host.name));
+        let holds =
+            |host: &NodeView| self.reports[&host.name].replicas.iter().any(|it| it.vm == vm.id);
+        hosts.sort_by_key(|host| (!holds(host), Reverse(self.booked.spare_memory(host))));
+        let mut first_refusal = None;
+        for some in hosts.chunks(CANDIDATES) {
+            let names: Vec<String> = some.iter().map(|host| host.name.clone()).collect();
+            let answers =
+                self.checker.vm(&vm.host, vm.id, &names, Instant::now() + CHECKED_WITHIN).await;
+            for host in some {
+                let answer =
+                    answers.get(&host.name).ok_or("it was not checked").map_err(String::from);
+                match answer
+                    .and_then(Clone::clone)
+                    .and_then(|it| self.booked.book(&host.name, vm, &it))
+                {
+                    Ok(()) => return Ok(Terms::new(host.site.clone(), host.name.clone(), every_s)),
+                    Err(why) => {
+                        first_refusal.get_or_insert(format!("at {}: {why}", host.name));
+                    }
+                }
+            }
+        }
+        Err(first_refusal.unwrap_or_else(|| "no host there answers; try again".into()))
+    }
+}

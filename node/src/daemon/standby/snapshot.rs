@@ -1,0 +1,62 @@
+//! What the protocol knew about the hosts and their VMs when a request came.
+
+use std::collections::BTreeSet;
+
+use lifeboat_protocol::{
+    Node,
+    membership::Liveness,
+    view::{NodeView, VmView},
+};
+
+use super::Refusal;
+use crate::{drivers::clock, legible};
+
+pub(super) struct Snapshot {
+    pub(super) me: String,
+    /// By name.
+    pub(super) hosts: Vec<NodeView>,
+    pub(super) vms: Vec<VmView>,
+}
+
+pub(super) fn is_reachable(host: &NodeView) -> bool {
+    matches!(host.liveness, Liveness::Alive | Liveness::Suspected)
+}
+
+impl Snapshot {
+    pub(super) fn of(node: &Node, with_vms: bool) -> Self {
+        let mut hosts = node.nodes_view(clock::now());
+        hosts.sort_by(|one, other| one.name.cmp(&other.name));
+        let vms = if with_vms { node.vms_view(clock::now()) } else { Vec::new() };
+        Self { me: node.directory().name(node.id()), hosts, vms }
+    }
+
+    pub(super) fn reachable(&self) -> impl Iterator<Item = &NodeView> {
+        self.hosts.iter().filter(|host| is_reachable(host))
+    }
+
+    pub(super) fn host(&self, name: &str) -> Option<&NodeView> {
+        self.hosts.iter().find(|host| host.name == name)
+    }
+
+    /// The hosts that names of sites and hosts stand for.
+    pub(super) fn named(&self, names: &[String]) -> Result<BTreeSet<&str>, Refusal> {
+        let mut all = BTreeSet::new();
+        for name in names {
+            let mut hosts =
+                self.hosts.iter().filter(|it| it.site == *name || it.name == *name).peekable();
+            if hosts.peek().is_none() {
+                let name = legible::name(name);
+                return Err(Refusal::Wrong(format!(
+                    "there is no site or host {name}; `lifeboat status` lists them"
+                )));
+            }
+            all.extend(hosts.map(|host| host.name.as_str()));
+        }
+        Ok(all)
+    }
+}
+
+/// Whether an operator's word names a VM.
+pub(super) fn is_named(word: &str, id: impl ToString, name: &str) -> bool {
+    word == name || word.eq_ignore_ascii_case(&id.to_string())
+}
