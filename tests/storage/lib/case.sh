@@ -14,6 +14,7 @@ HOSTS=()
 . "$lib/vms.sh"
 . "$lib/lifeboat.sh"
 . "$lib/expect.sh"
+. "$lib/standby.sh"
 
 lab() { "$lib/../../lab/lab" "$@"; }
 on() { lab exec "$1" -- "${@:2}"; }

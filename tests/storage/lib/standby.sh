@@ -1,0 +1,74 @@
+# Standby replicas and recovery.
+
+# Installs the packaged hook, for the binary under test. libvirt finds it at the host's next boot.
+install_gate() { # HOST
+    local hook
+    hook=$(host_path "$1" /etc/libvirt/hooks/qemu.d/lifeboat)
+    mkdir -p "${hook%/*}"
+    sed "s|^for lifeboat in .*;|for lifeboat in '$LB';|" "${lib:?}/../../../node/packaging/libvirt-hook" >"$hook"
+    chmod +x "$hook"
+}
+
+# Waits for a new recovery point. Leaves the result in $WORK/protect.json.
+protect() { # VM [options]
+    lifeboat protect "$@" --wait --json >"$WORK/protect.json"
+    jq -c '.replicas[] | {name, replica_host, last_round}' "$WORK/protect.json"
+}
+
+expect_round() { # FILTER: holds for the last round of `protect`
+    expect_json protect ".replicas[0].last_round | $1"
+}
+
+replica_says() { # VM FILTER
+    lifeboat replicas --json | tee /dev/stderr | jq -e --arg vm "$1" "[.replicas[] | select(.name == \$vm)] | $2"
+}
+
+replica_file() { # HOST NAME_OF_IMAGE
+    on "$1" find "$IMAGES" -name ".$2.lifeboat-replica-????????????"
+}
+
+# Prints each disk's chain, as the running guest and as the persistent definition have it.
+chains() { # HOST VM
+    local flag
+    for flag in --security-info --inactive; do
+        virsh_at "$1" dumpxml "$2" "$flag" --xpath '//disk/driver | //disk/source' | sed 's/ index="[0-9]*"//; s/ discard="unmap"//'
+    done
+    virsh_at "$1" checkpoint-list "$2" --name | sed '/^$/d'
+}
+
+has_chains() { # HOST VM CHAINS
+    diff <(echo "$3") <(chains "$1" "$2") && [[ -z $(on "$1" find "$IMAGES" -name '*.lifeboat-overlay.qcow2') ]]
+}
+
+# The number of the last write that the lab's guest has reported for a disk.
+last_write() { # VM TARGET
+    lab console "$1" | tr -d '\r' | awk -v disk="$2" '
+        $2 == "DISK" && NF == 6 && $4 == disk && substr($6, 9) + 0 > last { last = substr($6, 9) + 0 }
+        END { print last + 0 }'
+}
+
+# A recovered guest repeats the writes after its recovery point, which `lab check` would count as lost.
+forget_consoles() { # VM
+    local host file
+    for host in "${HOSTS[@]}"; do
+        file=$(host_path "$host" "/var/log/libvirt/console/$1.log")
+        [[ ! -e $file ]] || mv "$file" "${file%.log}-until-$SECONDS.log"
+    done
+}
+
+# The guest has booted once since `forget_consoles`, and has verified that each disk is as it was after some write.
+# It writes to vda and then to vdb, a block or two at a time, so at any one instant vda is at most that far ahead.
+expect_recovery_point() { # VM OLDEST_WRITE
+    local -a found
+    expect_guest_well "$1" 1
+    mapfile -t found < <(lab console "$1" | awk '$2 == "DISK" && NF == 6 && !seen[$4]++ { print $4, substr($5, 7) }' | sort | cut -d' ' -f2)
+    ((found[1] >= $2)) || fail "the recovery point ends at write ${found[1]}, before $2"
+    ((found[0] >= found[1] && found[0] - found[1] <= 2)) || fail "the disks are of different instants: ${found[*]}"
+}
+
+is_lost() { lifeboat_at "$1" status --json | jq -e --arg host "$2" '.hosts[] | select(.name == $host) | .state != "alive" and .state != "suspected"'; } # AT HOST
+
+boot_host() { # HOST
+    lab power-on "$1"
+    start_daemon "$1"
+}
