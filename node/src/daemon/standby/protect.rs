@@ -45,7 +45,7 @@ pub(super) async fn protect(
     }
     let allowed = request.to.as_ref().map(|to| seen.named(std::slice::from_ref(to))).transpose()?;
     let is_here = |one: &&VmView| one.vm.state != VmState::Arriving;
-    let known = seen.vms.iter().filter(is_here).map(|one| Known::of(one));
+    let known = seen.vms.iter().filter(is_here).map(Known::of);
     let chosen = choose(seen, &request.chosen, known.collect())?;
     let reports = list::reports(checker, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
     let mut placing =
