@@ -93,6 +93,7 @@ eventually replica_says db 'length == 1 and .[0].replica_host == "a1" and .[0].a
 
 echo "== unprotect leaves nothing"
 virsh_at b1 start db
+eventually is_current b1
 protect db
 lifeboat unprotect db
 virsh_at b1 destroy db
