@@ -21,9 +21,6 @@ pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
         "no",
         "--stop-and-copy",
         "no",
-        // Only their journals record what has migrated between two hosts, so nothing must have yet.
-        "--priority",
-        "100",
     ];
     let options = [&options[..], &["--max-downtime-escalated-ms", "300"]].concat();
     super::boot_one_more(cluster, &source, GUEST, &options)?;
