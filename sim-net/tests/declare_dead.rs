@@ -74,12 +74,16 @@ fn a_copy_that_is_older_than_its_guests_last_run_resumes_only_on_disks_of_its_ow
         { on = "handover", after = "5ms", end = "source", kind = "power_off" },
     ]"#;
     let local = r#"vm = [{ name = "web", host = "a1", memory = "1GiB", disk = "1GiB" }]"#;
-    for (vm, mark, left) in [
-        (QUIET, "an outdated copy was destroyed", &[][..]),
-        (local, "a guest went back to its switchover", &[(1, Place::Running)]),
-    ] {
+    for (vm, mark) in
+        [(QUIET, "an outdated copy was destroyed"), (local, "a guest went back to its switchover")]
+    {
         let (world, ended, places) = run(&[vm, faults, OPERATOR]);
-        assert_eq!((ended, &places[..]), (Ended::Done, left), "{}", world.describe());
+        assert_eq!(
+            (ended, places),
+            (Ended::Done, vec![(1, Place::Running)]),
+            "{}",
+            world.describe()
+        );
         assert!(world.stats().marks.contains_key(mark), "{:?}", world.stats().marks);
     }
 }

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_protocol::{Input, command::Command};
+use lifeboat_protocol::{Input, command::Command, vm::Vm};
 
-use super::{Place, SECOND, World, nanoseconds, scenario};
+use super::{Place, SECOND, World, hypervisor::Guest, nanoseconds, scenario};
 use crate::random::SplitMix;
 
 /// Time without faults after which every running daemon counts as reachable.
@@ -18,6 +18,8 @@ pub(crate) struct Operator {
     habits: scenario::Operator,
     /// When each host was first seen without power.
     off_since: BTreeMap<usize, u64>,
+    /// The VMs whose outdated copies it has destroyed, by host, until it boots them.
+    destroyed: Vec<(usize, Vm)>,
     erred_at: u64,
     random: SplitMix,
 }
@@ -25,7 +27,7 @@ pub(crate) struct Operator {
 impl Operator {
     pub(crate) fn new(habits: scenario::Operator, seed: u64) -> Self {
         let random = SplitMix::named(seed, "operator");
-        Self { habits, off_since: BTreeMap::new(), erred_at: 0, random }
+        Self { habits, off_since: BTreeMap::new(), destroyed: Vec::new(), erred_at: 0, random }
     }
 
     /// Whether hosts without power are declared dead, sooner or later.
@@ -79,10 +81,32 @@ impl World {
         }
         for (console, host) in self.open_pairs() {
             if self.operator.declares_from(host).is_some_and(|from| self.now >= from) {
-                self.mark("a dead host was declared dead");
                 self.settle_outdated_copies(console, host);
-                self.declare(console, host);
+                if !self.refuses_to_resume(console, host) {
+                    self.mark("a dead host was declared dead");
+                    self.declare(console, host);
+                    self.boot_destroyed(console);
+                }
             }
+        }
+    }
+
+    /// The daemon refuses a declaration until it has seen that such a copy on shared disks is gone.
+    fn refuses_to_resume(&self, console: usize, dead: usize) -> bool {
+        self.hosts[console].awake(self.now).is_some_and(|node| {
+            let is_shared = |vm| node.arrivals().get(vm).is_some_and(|one| one.vm.disk == 0);
+            let is_outdated = |vm| self.died_with_host.contains(&vm) && is_shared(vm);
+            node.resume_refused(self.hosts[dead].id, is_outdated).is_some()
+        })
+    }
+
+    /// Boots them from their shared disks, once the declaration has been made.
+    fn boot_destroyed(&mut self, console: usize) {
+        let due = self.operator.destroyed.extract_if(.., |(host, _)| *host == console);
+        for (_, vm) in due.collect::<Vec<_>>() {
+            let (id, stamp) = (vm.id, self.vms[&vm.id].stamp);
+            self.put(console, Guest::new(vm, Place::ShutOff, stamp));
+            self.turn(console, id, Place::Running);
         }
     }
 
@@ -109,6 +133,8 @@ impl World {
                 self.vms.get_mut(&vm).expect("every VM is tracked").stamp = stamp;
             } else if is_refused {
                 self.mark("an outdated copy was destroyed");
+                let copy = self.hosts[console].hypervisor.guests[&vm].vm.clone();
+                self.operator.destroyed.push((console, copy));
                 self.remove(console, vm);
             }
         }
