@@ -127,7 +127,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
 
     daemon.cluster = evacuating({ done: 12 });
     await shows("#headline", "12 of 12 VMs arrived");
-    assert.deepEqual(new Set(daemon.ops), new Set(["status", "vms", "report"]));
+    assert.deepEqual(new Set(daemon.ops), new Set(["status", "vms", "report", "replicas"]));
   });
 
   test("VMs at risk are named, also behind a newer drill that went well", async t => {
