@@ -1,6 +1,6 @@
 //! The temporary overlay that a disk has while it migrates onto its replica.
 //!
-//! It takes the guest's writes, so that the image below stands still and libvirt mirrors the overlay alone. Wherever
+//! It takes the guest's writes, so that the image below is unchanged and libvirt mirrors the overlay alone. Wherever
 //! the VM ends up, it is merged again. An overlay is known by its name, so merging needs no record and can be
 //! repeated after any crash.
 
