@@ -41,6 +41,13 @@ impl Departure {
         runs && self.remedy == Remedy::PostCopy && self.vm.policy.post_copy
     }
 
+    /// Sets whether a further attempt may use post-copy. This attempt keeps its method.
+    pub(crate) fn allow_post_copy_next(&mut self, allowed: bool) {
+        if self.remedy != Remedy::PostCopy {
+            self.vm.policy.post_copy = allowed;
+        }
+    }
+
     /// What is done about a guest that outruns this attempt, too, if its policy allows more.
     pub(super) fn next_remedy(&self) -> Option<Remedy> {
         let policy = &self.vm.policy;

@@ -60,11 +60,19 @@ impl Migrations<'_, &mut State> {
                     again_here.push(vm.id);
                 }
                 let live = |state| state != RunState::ShutOff;
+                let policy = attempt_policy(&vm, self.state.retries.get(&vm.id));
+                if departure.begun() && live(vm.state) && live(departure.vm.state) {
+                    // The destination checks may find its disks to be shared only after it has started.
+                    if vm.disk == 0 {
+                        departure.vm.disk = 0;
+                    }
+                    departure.allow_post_copy_next(policy.post_copy);
+                }
                 if departure.begun() || !live(vm.state) || !live(departure.vm.state) {
                     // A guest that is paused for its switchover still counts as running.
                     vm.state = departure.vm.state;
                 } else if vm.state != departure.vm.state
-                    || attempt_policy(&vm, self.state.retries.get(&vm.id)) != departure.vm.policy
+                    || policy != departure.vm.policy
                     || vm.is_pinned()
                 {
                     // The reservation was made for another run state or policy.

@@ -52,6 +52,19 @@ fn it_is_the_last_that_is_done_for_a_guest_that_outruns_its_moves() {
 }
 
 #[test]
+fn a_guest_whose_disk_proves_to_be_shared_after_the_start_gets_post_copy() {
+    let mut world = Cluster::new(&Setup::new(2, 2));
+    let vm = world.add_vm(0, 900 * MIB, 300_000_000);
+    world.edit(vm, |vm| (vm.policy.auto_converge, vm.disk) = (false, MIB));
+    world.run(Duration::from_secs(10));
+    world.evacuate(0);
+    world.run_until(LIMIT, "it starts", |world| told(world, "started migrating"));
+    world.edit(vm, |vm| (vm.policy.post_copy, vm.disk) = (true, 0));
+    world.run_until(LIMIT, "it enters post-copy", Cluster::in_post_copy);
+    finish(&mut world);
+}
+
+#[test]
 fn daemons_die_and_the_link_is_cut_meanwhile_and_the_guest_lives() {
     for after_ms in (0..4000).step_by(400) {
         for dies in 0..4 {

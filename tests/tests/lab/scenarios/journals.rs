@@ -22,7 +22,9 @@ pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
         "--stop-and-copy",
         "no",
     ];
-    let options = [&options[..], &["--max-downtime-escalated-ms", "300"]].concat();
+    // It starts first, possibly before the checks have found its disk to be shared.
+    let more = ["--max-downtime-escalated-ms", "300", "--priority", "100"];
+    let options = [&options[..], &more].concat();
     super::boot_one_more(cluster, &source, GUEST, &options)?;
     super::evacuate(cluster, WITHIN, true, |cluster, _| {
         until("the guest is in post-copy", WITHIN, || {
