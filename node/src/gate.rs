@@ -6,11 +6,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
+
+use crate::durable;
 
 /// Where the packages put the script that runs `lifeboat libvirt-hook`.
 pub(crate) const HOOK: &str = "/etc/libvirt/hooks/qemu.d/lifeboat";
@@ -103,12 +104,7 @@ impl Gate {
         if self.listed().is_ok_and(|known| known == *vms) {
             return Ok(());
         }
-        let fresh = self.recoverable.with_extension("new");
-        let mut file = File::create(&fresh)?;
-        file.write_all(&serde_json::to_vec(vms)?)?;
-        file.sync_all()?;
-        fs::rename(&fresh, &self.recoverable)?;
-        self.recoverable.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+        durable::replace(&self.recoverable, &serde_json::to_vec(vms)?, 0o644)
     }
 
     pub(crate) fn is_cleared(&self) -> bool {

@@ -1,15 +1,14 @@
 //! The membership files in `state_dir`: versioned JSON, replaced atomically.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File, OpenOptions, Permissions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Changes, Key, Member, Resolved};
-use crate::config::ConfigError;
+use crate::{config::ConfigError, durable};
 
 const VERSION: u32 = 1;
 const MEMBERS: &str = "members.json";
@@ -96,14 +95,8 @@ pub(crate) fn read<T: DeserializeOwned + Default>(path: &Path, owner: Key) -> io
 /// Replaces a file. It is durable on return, and a crash leaves the old or the new content.
 pub(crate) fn write(path: &Path, owner: Key, data: &impl Serialize, mode: u32) -> io::Result<()> {
     let written = || {
-        let new = path.with_extension("new");
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&new)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.write_all(&serde_json::to_vec_pretty(&Envelope { version: VERSION, owner, data })?)?;
-        file.sync_all()?;
-        fs::rename(&new, path)?;
-        path.parent().map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+        let contents = serde_json::to_vec_pretty(&Envelope { version: VERSION, owner, data })?;
+        durable::replace(path, &contents, mode)
     };
     written().map_err(|error| {
         io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))

@@ -1,15 +1,11 @@
 //! Small files that only root may read, written outside the runtime's threads.
 
-use std::{
-    fs::{self, File},
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
-    path::Path,
-    time::UNIX_EPOCH,
-};
+use std::{fs, io, os::unix::fs::DirBuilderExt, path::Path, time::UNIX_EPOCH};
 
 use lifeboat_protocol::time::milliseconds;
 use serde::de::DeserializeOwned;
+
+use crate::durable;
 
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -23,13 +19,7 @@ pub(super) fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
     let write = || {
         let directory = path.parent().unwrap_or(path);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        let fresh = path.with_extension("new");
-        let mut file =
-            File::options().write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-        file.write_all(contents)?;
-        file.sync_all()?;
-        fs::rename(&fresh, path)?;
-        File::open(directory)?.sync_all()
+        durable::replace(path, contents, 0o600)
     };
     write().map_err(|error| at(path, &error))
 }
