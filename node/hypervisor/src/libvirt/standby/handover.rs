@@ -253,7 +253,6 @@ fn adopt_files(inner: &Inner, vm: VmId, handover: &Handover) -> io::Result<Point
     // The disks hold the guest's writes up to its switchover. The destination's bitmaps cover those too.
     let point = Point {
         lineage: commit.lineage,
-        generation: 1,
         captured_at_ms: handover.completed_at_ms.unwrap_or(0),
         quiesced: false,
         described: commit.described.clone(),

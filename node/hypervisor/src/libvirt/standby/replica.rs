@@ -56,9 +56,8 @@ pub(super) struct Replica {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Point {
+    /// Random, and new for each recovery point, so a missed round shows as well as a foreign replica.
     pub(super) lineage: u64,
-    /// Counts the recovery points of this replica.
-    pub(super) generation: u64,
     /// Unix time on this host.
     pub(super) captured_at_ms: u64,
     pub(super) quiesced: bool,

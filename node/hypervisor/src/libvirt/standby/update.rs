@@ -254,7 +254,6 @@ impl Update<'_> {
         let shared = self.decided().filter(|(_, _, action)| matches!(action, Action::Shared));
         let point = Point {
             lineage: commit.lineage,
-            generation: replica.point.as_ref().map_or(1, |point| point.generation + 1),
             captured_at_ms: super::now_ms().saturating_sub(commit.age_ms),
             quiesced: commit.quiesced,
             described: commit.described,

@@ -21,6 +21,7 @@ mod convergence;
 pub(super) mod departure;
 pub(super) mod incoming;
 pub(super) mod interrupt;
+mod offer;
 pub(super) mod outgoing;
 pub(super) mod receive;
 pub(super) mod send;

@@ -11,8 +11,9 @@ use std::{
 use virt::{connect::Connect, sys};
 
 use super::{
-    Acceptance, Answer, Finish, Offer, Request,
+    Finish, Request,
     arrival::{self, Arrival, Placed},
+    offer,
     staging::{self, Staged},
 };
 use crate::{
@@ -36,7 +37,6 @@ use crate::{
         snapshots,
         standby::{overlay, update::Update},
     },
-    preflight::Disposition,
 };
 
 struct Receiver<'a> {
@@ -77,13 +77,11 @@ pub(super) fn run(
     channel: &FileChannel,
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
-    let connection = link::open(&inner.config.uri)?;
-    let (manifest, decision) = admit(inner, &connection, vm, channel, false)?;
+    let receiver = Receiver::accept(inner, vm, channel, qemu, false)?;
     let (turns, waits) = (&inner.standby.turns, || channel.check_open().is_ok());
     let turn = turns.take_while(vm, "the VM is migrating", &Arc::default(), waits);
     let _turn = turn.ok_or_else(|| io::Error::other("the migration ended while it waited"))?;
-    let qemu = qemu.map(|owner| (owner.user, owner.group));
-    Receiver { inner, channel, connection, manifest, decision, qemu }.receive()
+    receiver.receive()
 }
 
 /// The same up to the update of the VM's replica. Nothing is reserved, and no file of the VM's own is put in place.
@@ -93,9 +91,8 @@ pub(in crate::libvirt) fn run_round(
     channel: &FileChannel,
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
-    let connection = link::open(&inner.config.uri)?;
-    let (manifest, mut decision) = admit(inner, &connection, vm, channel, true)?;
-    for (item, action) in manifest.items.iter().zip(&mut decision.actions) {
+    let mut receiver = Receiver::accept(inner, vm, channel, qemu, true)?;
+    for (item, action) in receiver.manifest.items.iter().zip(&mut receiver.decision.actions) {
         if let Action::Copy(to) = action
             && let Some(occupant) = to.occupant.take_if(|_| !item.writable)
         {
@@ -109,8 +106,6 @@ pub(in crate::libvirt) fn run_round(
             fs::remove_file(&to.path).map_err(at(&to.path))?;
         }
     }
-    let qemu = qemu.map(|owner| (owner.user, owner.group));
-    let receiver = Receiver { inner, channel, connection, manifest, decision, qemu };
     receiver.obtain_all()?;
     // The source reads this before it closes the channel.
     channel.send(&Request::Done)?;
@@ -118,54 +113,20 @@ pub(in crate::libvirt) fn run_round(
     Ok(())
 }
 
-fn admit(
-    inner: &Inner,
-    connection: &Connect,
-    vm: VmId,
-    channel: &FileChannel,
-    is_round: bool,
-) -> Result<(Manifest, Decision), Failure> {
-    loop {
-        let Offer::V1(manifest) = channel.receive()?;
-        if manifest.vm != vm || manifest.is_round() != is_round {
-            return Err(Failure::Refused(
-                "the offer is for another VM than the reservation".into(),
-            ));
-        }
-        let alone = inner.incoming.admit_alone();
-        let decision = admission::decide(inner, connection, &manifest)?;
-        let assessment = decision.assessment.clone();
-        if !assessment.passes() {
-            let blockers = assessment
-                .findings
-                .iter()
-                .filter(|finding| finding.blocks)
-                .map(ToString::to_string);
-            return Err(Failure::Refused(Vec::from_iter(blockers).join(". ")));
-        }
-        if assessment.is_provisional() {
-            drop(alone);
-            let compared = assessment
-                .files
-                .into_iter()
-                .filter(|file| file.disposition == Disposition::Comparing);
-            channel.send(&Answer::Compare(compared.map(|file| file.source).collect()))?;
-            continue;
-        }
-        if !is_round {
-            inner.incoming.records.put(vm, &Arrival::new(&manifest, &decision.actions))?;
-        }
-        drop(alone);
-        channel.send(&Answer::Accept(Box::new(Acceptance {
-            assessment,
-            rewrite: decision.rewrite.clone(),
-            mirrors_holes: decision.mirrors_holes,
-        })))?;
-        return Ok((manifest, decision));
+impl<'a> Receiver<'a> {
+    fn accept(
+        inner: &'a Arc<Inner>,
+        vm: VmId,
+        channel: &'a FileChannel,
+        qemu: Option<Owner>,
+        is_round: bool,
+    ) -> Result<Self, Failure> {
+        let connection = link::open(&inner.config.uri)?;
+        let (manifest, decision) = offer::accept(inner, &connection, vm, channel, is_round)?;
+        let qemu = qemu.map(|owner| (owner.user, owner.group));
+        Ok(Self { inner, channel, connection, manifest, decision, qemu })
     }
-}
 
-impl Receiver<'_> {
     fn receive(&self) -> Result<(), Failure> {
         let (mut ready, lineage) = self.obtain_all()?;
         let replicated = self.manifest.items.iter().zip(&self.decision.actions);
@@ -234,7 +195,7 @@ impl Receiver<'_> {
     }
 
     /// A disk's replica under the disk's name, and for a running guest an empty overlay for QEMU to mirror into.
-    fn stage_replica<'a>(&self, item: &Item, to: &'a Placement) -> io::Result<Vec<Ready<'a>>> {
+    fn stage_replica<'p>(&self, item: &Item, to: &'p Placement) -> io::Result<Vec<Ready<'p>>> {
         let Some((replica, local)) = to.replica.as_ref().zip(item.local()) else {
             return Ok(Vec::new());
         };
@@ -256,13 +217,13 @@ impl Receiver<'_> {
     }
 
     /// `None` if nothing is left to do for the item.
-    fn obtain<'a>(
+    fn obtain<'p>(
         &self,
         index: usize,
         item: &Item,
         local: &Local,
-        to: &'a Placement,
-    ) -> io::Result<Option<Ready<'a>>> {
+        to: &'p Placement,
+    ) -> io::Result<Option<Ready<'p>>> {
         if to.filesystem.is_none() {
             // `O_EXCL` fails for a device that is mounted or that holds other volumes.
             let device =

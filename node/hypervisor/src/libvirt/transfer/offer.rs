@@ -1,0 +1,64 @@
+//! The destination's answer to an offer.
+
+use virt::connect::Connect;
+
+use super::{Acceptance, Answer, Offer, arrival::Arrival};
+use crate::{
+    VmId,
+    files::channel::FileChannel,
+    libvirt::{
+        Inner,
+        admission::{self, Decision},
+        calls::Failure,
+        needs::Manifest,
+    },
+    preflight::Disposition,
+};
+
+/// Accepts an offer or fails. For a migration, it reserves the paths and the space first.
+pub(super) fn accept(
+    inner: &Inner,
+    connection: &Connect,
+    vm: VmId,
+    channel: &FileChannel,
+    is_round: bool,
+) -> Result<(Manifest, Decision), Failure> {
+    loop {
+        let Offer::V1(manifest) = channel.receive()?;
+        if manifest.vm != vm || manifest.is_round() != is_round {
+            return Err(Failure::Refused(
+                "the offer is for another VM than the reservation".into(),
+            ));
+        }
+        let alone = inner.incoming.admit_alone();
+        let decision = admission::decide(inner, connection, &manifest)?;
+        let assessment = decision.assessment.clone();
+        if !assessment.passes() {
+            let blockers = assessment
+                .findings
+                .iter()
+                .filter(|finding| finding.blocks)
+                .map(ToString::to_string);
+            return Err(Failure::Refused(Vec::from_iter(blockers).join(". ")));
+        }
+        if assessment.is_provisional() {
+            drop(alone);
+            let compared = assessment
+                .files
+                .into_iter()
+                .filter(|file| file.disposition == Disposition::Comparing);
+            channel.send(&Answer::Compare(compared.map(|file| file.source).collect()))?;
+            continue;
+        }
+        if !is_round {
+            inner.incoming.records.put(vm, &Arrival::new(&manifest, &decision.actions))?;
+        }
+        drop(alone);
+        channel.send(&Answer::Accept(Box::new(Acceptance {
+            assessment,
+            rewrite: decision.rewrite.clone(),
+            mirrors_holes: decision.mirrors_holes,
+        })))?;
+        return Ok((manifest, decision));
+    }
+}
