@@ -22,6 +22,8 @@ use crate::{
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// Outlasts the restart of a daemon.
 const UNREPORTED_AT_MOST: Duration = Duration::from_secs(60);
+/// A source that has just started, or a link that has just come back, lists the replica's host as unreachable.
+const UNREACHABLE_AT_MOST: Duration = Duration::from_secs(5);
 /// The interval between progress lines, without a terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 /// Most VMs in one progress line.
@@ -32,10 +34,16 @@ struct Round {
     /// As last reported, or as it was when the round ended.
     info: ReplicaInfo,
     reported_at: Instant,
+    /// When the replica's host was last not said to be unreachable.
+    reachable_at: Instant,
     end: Option<Result<(), String>>,
 }
 
 impl Round {
+    fn new(info: ReplicaInfo, now: Instant) -> Self {
+        Self { info, reported_at: now, reachable_at: now, end: None }
+    }
+
     /// `listed`: the replicas, or why they are unknown.
     fn update(&mut self, now: Instant, listed: Result<&[ReplicaInfo], &str>) {
         // Only the source knows whether the round is complete.
@@ -43,6 +51,11 @@ impl Round {
             |one: &&ReplicaInfo| one.id == self.info.id && one.state != ReplicaState::Detached;
         if let Some(one) = listed.unwrap_or_default().iter().find(by_source) {
             (self.info, self.reported_at, self.end) = (one.clone(), now, end_of(one));
+            if one.problem.as_deref().and_then(Code::of) != Some(Code::HostUnreachable) {
+                self.reachable_at = now;
+            } else if now - self.reachable_at < UNREACHABLE_AT_MOST {
+                self.end.take_if(|end| end.is_err());
+            }
         } else if now - self.reported_at >= UNREPORTED_AT_MOST {
             let ReplicaInfo { name, host, .. } = &self.info;
             let why = match listed {
@@ -76,8 +89,7 @@ pub(super) async fn for_rounds(
     all: Vec<ReplicaInfo>,
 ) -> Vec<(ReplicaInfo, Result<(), String>)> {
     let mut next_line = Instant::now();
-    let mut rounds: Vec<Round> =
-        all.into_iter().map(|info| Round { info, reported_at: next_line, end: None }).collect();
+    let mut rounds: Vec<Round> = all.into_iter().map(|info| Round::new(info, next_line)).collect();
     let style = ProgressStyle::with_template("{wide_msg}").expect("the template is valid");
     let bar = ProgressBar::no_length().with_style(style);
     while !rounds.is_empty() {
@@ -116,13 +128,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_round_fails_only_if_the_host_of_its_replica_stays_unreachable() {
+        let problem = Some(problem!(HostUnreachable, "b1 is unreachable"));
+        let listed = [ReplicaInfo { requested: true, problem, ..ReplicaInfo::default() }];
+        let start = Instant::now();
+        let mut round = Round::new(listed[0].clone(), start);
+        round.update(start + UNREACHABLE_AT_MOST / 2, Ok(&listed));
+        assert_eq!(round.end, None);
+        round.update(start + UNREACHABLE_AT_MOST, Ok(&listed));
+        assert!(round.end.unwrap().unwrap_err().contains("b1 is unreachable"));
+    }
+
+    #[test]
     fn a_vm_that_its_source_does_not_report_fails_after_a_while_and_never_succeeds() {
         let info = ReplicaInfo { requested: true, age_s: Some(9), ..ReplicaInfo::default() };
         let detached =
             [ReplicaInfo { requested: false, state: ReplicaState::Detached, ..info.clone() }];
         for listed in [Ok(&detached[..]), Ok(&[]), Err("no daemon answers")] {
             let (start, half) = (Instant::now(), UNREPORTED_AT_MOST / 2);
-            let mut round = Round { info: info.clone(), reported_at: start, end: None };
+            let mut round = Round::new(info.clone(), start);
             round.update(start + half, Ok(std::slice::from_ref(&info)));
             round.update(start + half * 2, listed);
             assert_eq!(round.end, None);

@@ -193,7 +193,19 @@ fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec
             found.insert(vm.id);
         }
         match found.len() {
-            0 => return wrong(format!("there is no VM {word}; `lifeboat vms` lists them")),
+            0 if seen
+                .vms
+                .iter()
+                .map(Known::of)
+                .any(|vm| snapshot::is_named(word, vm.id, &vm.name)) =>
+            {
+                return wrong(format!("{word} is migrating; try again when it has arrived"));
+            }
+            0 => {
+                return wrong(format!(
+                    "there is no VM {word}; `lifeboat vms` lists them, and a new one after a few seconds"
+                ));
+            }
             1 => {}
             _ => {
                 return wrong(format!(
