@@ -62,13 +62,19 @@ CONFIG
 
 boot() { # HOST listen|connect
     local number=${1#h}
-    qemu-img create -q -f qcow2 -b base.raw -F raw "$work/$1.qcow2"
+    [[ -e $work/$1.qcow2 ]] || qemu-img create -q -f qcow2 -b base.raw -F raw "$work/$1.qcow2"
     qemu-system-x86_64 -accel tcg -cpu max -m 3072 -uuid "00000000-1111-4000-8000-00000000000$number" \
         -display none -daemonize -pidfile "$work/$1.pid" -serial "file:$work/$1.log" \
         -kernel "$root"/boot/vmlinuz* -initrd "$root"/boot/initrd* -drive "file=$work/$1.qcow2,if=virtio,cache=unsafe" \
         -append "root=/dev/vda rw console=ttyS0 systemd.hostname=$1 systemd.firstboot=off sysctl.kernel.printk_ratelimit=0" \
         -nic "user,restrict=on,model=virtio,mac=52:54:00:00:00:aa,hostfwd=tcp:127.0.0.1:$((port + number))-:22" \
         -nic "socket,$2=127.0.0.1:$port,model=virtio,mac=52:54:00:00:01:0$number"
+}
+
+# The host's page cache is lost, as in a real power cut.
+cut_power() { # HOST
+    kill -KILL "$(<"$work/$1.pid")"
+    rm "$work/$1.pid"
 }
 
 print_logs() { # HOST

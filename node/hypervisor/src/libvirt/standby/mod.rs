@@ -4,6 +4,7 @@
 //! `admit` decides, `update` receives and `replica` stores. `handover` ties both to a migration.
 
 pub(super) mod admit;
+mod apparmor;
 mod backup;
 pub(super) mod bitmaps;
 mod capture;

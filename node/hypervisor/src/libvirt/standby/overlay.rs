@@ -15,7 +15,7 @@ use quick_xml::escape::escape;
 use roxmltree::Node;
 use virt::{domain::Domain, sys};
 
-use super::raw;
+use super::{apparmor, raw};
 use crate::{
     files::{access, at, if_present, image, paths, status},
     libvirt::{
@@ -86,7 +86,7 @@ pub(super) fn is_on(domain: &Domain) -> Result<bool, Failure> {
 pub(super) fn merge(domain: &Domain) -> Result<(), Failure> {
     for (target, file) in overlays(&domain.xml_desc(0)?)? {
         if domain.is_active()? {
-            merge_running(domain, &target)?;
+            merge_running(domain, &target, &file)?;
         } else {
             merge_shut_off(domain, &target, &file)?;
         }
@@ -109,7 +109,7 @@ pub(super) fn merge_file(image: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn merge_running(domain: &Domain, target: &str) -> Result<(), Failure> {
+fn merge_running(domain: &Domain, target: &str, file: &Path) -> Result<(), Failure> {
     // `None` without a job.
     let is_ready = || -> Result<Option<bool>, Failure> {
         let live = domain.xml_desc(0)?;
@@ -125,6 +125,9 @@ fn merge_running(domain: &Domain, target: &str) -> Result<(), Failure> {
         }
     };
     if is_ready()?.is_none() {
+        let file = file.to_string_lossy();
+        let image = Path::new(file.strip_suffix(SUFFIX).unwrap_or(&file));
+        apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), image)?;
         raw::commit_top(domain, target)?;
     }
     loop {
