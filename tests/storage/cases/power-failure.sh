@@ -46,11 +46,6 @@ for host in "${HOSTS[@]}"; do
     lab kill "$host" lifeboat HUP
 done
 lab spawn b1 web -- "$LB" web
-get() { # HOST PORT/PATH
-    on "$1" python3 -c 'import sys, urllib.request as r
-print(r.build_opener(r.ProxyHandler({})).open("http://127.0.0.1:" + sys.argv[1]).read().decode())' "$2"
-}
-metric() { get "$1" 7422/metrics | grep -E "^lifeboat_$2(\{[^}]*\})? $3(\.0)?$"; } # HOST NAME VALUE
 page_says() { get b1 7421/state.json | jq -e "$1"; }
 for host in a1 a2; do eventually metric "$host" ups_up 1; done
 expect_equal "evacuations on mains" "$(lifeboat status --json | jq '.evacuations | length')" 0

@@ -19,6 +19,8 @@ virsh_at a1 suspend uefi
 # An unrelated file with the path of a lost disk.
 image b1 "$IMAGES/local.qcow2"
 install_gate a1
+configure 400
+for host in a1 b1; do printf '[monitoring]\nlisten = "127.0.0.1:7422"\n' >>"$(config $host)"; done
 start_lifeboat
 eventually is_current a1
 protect uefi spared --to B
@@ -30,6 +32,18 @@ state_of() { cat "$(host_path "$1" "/var/lib/libvirt/swtpm/$uuid/tpm2/tpm2-00.pe
 state=$(state_of a1)
 virsh_at a1 destroy uefi
 eventually grep -q '"name":"uefi"[^}]*"is_active":false' "$kept/index.json"
+
+echo "== every view shows the replicas"
+lab spawn b1 web -- "$LB" web
+page_has_replicas() { get b1 7421/state.json | jq -e '.standby | [.replicas[].age_s | numbers] | length == 2'; }
+eventually page_has_replicas
+eventually metric a1 replica_overdue 0
+eventually metric b1 stored_replica_age_seconds '[0-9]+'
+for command in status doctor; do
+    lifeboat_at b1 "$command" | tee "$WORK/shown"
+    grep -qE 'spared .*b1:? +[0-9]+(m?s|m) ' "$WORK/shown"
+    grep -qE '^Evacuating site A would take .* now' "$WORK/shown"
+done
 
 echo "== a host whose daemon alone is dead is not lost"
 lab kill a1 lifeboat KILL

@@ -81,3 +81,10 @@ turn_around() {
     FROM=$TO TO=$emptied
     for host in "${HOSTS[@]}"; do eventually is_ready "$host"; done
 }
+
+get() { # HOST PORT/PATH
+    on "$1" python3 -c 'import sys, urllib.request as r
+print(r.build_opener(r.ProxyHandler({})).open("http://127.0.0.1:" + sys.argv[1]).read().decode())' "$2"
+}
+
+metric() { get "$1" 7422/metrics | grep -E "^lifeboat_$2(\{[^}]*\})? $3(\.0)?$"; } # HOST NAME VALUE
