@@ -1,6 +1,8 @@
 # The steps of ./test that concern the protected guest.
 # shellcheck shell=bash disable=SC2154
 
+protected=a-protected-guest-whose-name-is-too-long-for-a-socket-path
+
 # Writes to the guest's disk as the guest would, and to the copy that it is compared with.
 write_disk() { # HOST BYTE
     local write="write -q -P $2 $(($2 * 64))k 64k" command
