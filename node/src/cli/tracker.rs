@@ -342,7 +342,8 @@ impl Tracker {
         let is_decided_soon = |vm: &VmInfo| vm.state == UNCERTAIN && !one.silent.contains(&vm.host);
         let is_sought = one.gone.iter().any(|gone| gone.how == "sought");
         let decides = report.waiting.iter().any(|vm| vm.endless || is_decided_soon(vm));
-        let patience = match decides || is_sought {
+        // Migrations go on while libvirt is busy or restarts.
+        let patience = match decides || is_sought || !one.hypervisor_down.is_empty() {
             true => LONG_PATIENCE,
             false => PATIENCE,
         };

@@ -336,7 +336,7 @@ fn what_only_others_know_is_not_called_done() {
 fn a_hypervisor_that_does_not_answer_keeps_it_from_being_done() {
     let mut report = active(Vec::new());
     report.evacuation.hypervisor_down = vec!["a1".to_owned()];
-    let Verdict::NotAll(missing) = Play::new().insist(&report) else { panic!("not done") };
+    let Verdict::NotAll(missing) = Play::new().insist_on(&report, 30) else { panic!("not done") };
     let expect = "a1 [hypervisor-down]";
     assert_eq!(missing, [expect]);
 }
