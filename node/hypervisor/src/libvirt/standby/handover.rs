@@ -167,7 +167,9 @@ pub(in crate::libvirt) fn departed(
         let _turn = inner.standby.turns.take(vm, MIGRATING, TURN_WITHIN).ok_or_else(super::busy)?;
         let manifest = &handover.commit.described.manifest;
         let disks = || manifest.items.iter().filter(|item| handover.disks.contains(&item.name));
-        disks().try_for_each(|item| overlay::merge_file(item.path()))?;
+        // A shut-off VM got no overlay, so a file of that name is an outdated leftover.
+        let mut overlaid = disks().filter(|item| item.changing);
+        overlaid.try_for_each(|item| overlay::merge_file(item.path()))?;
         let has_snapshots = disks().any(|item| item.header().is_some_and(|it| it.snapshots > 0));
         if handover.completed_at_ms.is_some() && !has_snapshots {
             keep_as_replica(inner, vm, handover)?;
