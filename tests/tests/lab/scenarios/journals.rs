@@ -22,7 +22,7 @@ pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
         "--stop-and-copy",
         "no",
     ];
-    // It starts first, possibly before the checks have found its disk to be shared.
+    // It must go first: only the two journals record what else has migrated between these hosts.
     let more = ["--max-downtime-escalated-ms", "300", "--priority", "100"];
     let options = [&options[..], &more].concat();
     super::boot_one_more(cluster, &source, GUEST, &options)?;
