@@ -170,6 +170,40 @@ pub(in crate::libvirt) fn name_volume_by_path(
     })
 }
 
+/// Puts a qcow2 `file` on top of the disk that has the same target and image as `live`, if there is one.
+pub(in crate::libvirt) fn add_top_image<'l>(
+    text: &str,
+    live: Node<'l, 'l>,
+    file: &Path,
+) -> Result<String, Failure> {
+    edit_disk(text, live.attribute_at("target", "dev").unwrap_or_default(), |disk| {
+        let (source, driver) = (disk.first("source")?, disk.first("driver")?);
+        let is_same = |name: &&str| source.attribute(*name) == live.attribute_at("source", name);
+        if !["file", "dev", "pool", "volume"].iter().all(is_same) {
+            return None;
+        }
+        let (kind, format) = (disk.attribute_node("type")?, driver.attribute_node("type")?);
+        let below = disk.first("backingStore");
+        let policy = source.attribute_node("startupPolicy").map_or("", |it| &text[it.range()]);
+        let chain = format!(
+            "<source file='{}' {policy}/><backingStore type='{}'><format type='{}'>{}</format>{}{}</backingStore>",
+            escape(file.to_string_lossy()),
+            escape(kind.value()),
+            escape(format.value()),
+            driver.first("metadata_cache").map_or("", xml::source_text),
+            xml::source_text(source),
+            below.map_or("", xml::source_text),
+        );
+        let mut edits = vec![
+            (kind.range_value(), "file".into()),
+            (format.range_value(), "qcow2".into()),
+            (source.range(), chain),
+        ];
+        edits.extend(below.map(|below| (below.range(), String::new())));
+        Some(edits)
+    })
+}
+
 /// Makes the second image of a disk's chain its first.
 pub(in crate::libvirt) fn drop_top_image(text: &str, target: &str) -> Result<String, Failure> {
     let edited = edit_disk(text, target, |disk| {
@@ -237,6 +271,28 @@ mod tests {
             rewrite.apply(&xml("/a/deep/k&amp;l", "/a/x", "br0")).unwrap(),
             xml("/c/k&amp;l", "/b&apos;&lt;/x", "br1")
         );
+    }
+
+    #[test]
+    fn a_top_image_is_added_only_to_the_same_disk_and_can_be_dropped() {
+        let xml = |volume: &str| {
+            format!(
+                "<domain><devices><disk type='volume'><driver type='raw'/>\
+                 <source pool='p' volume='{volume}'/><target dev='vda'/></disk></devices></domain>"
+            )
+        };
+        let (live, top) = (xml("a"), Path::new("/it's"));
+        let document = xml::parse(&live).unwrap();
+        let disk = document.root_element().first("devices/disk").unwrap();
+        assert_eq!(add_top_image(&xml("b"), disk, top).unwrap(), xml("b"));
+
+        let added = add_top_image(&live, disk, top).unwrap();
+        let document = xml::parse(&added).unwrap();
+        assert_eq!(
+            document.root_element().attribute_at("devices/disk/source", "file"),
+            top.to_str()
+        );
+        assert_eq!(drop_top_image(&added, "vda").unwrap(), live);
     }
 
     #[test]

@@ -111,7 +111,8 @@ pub(in crate::libvirt) fn make_ready(
     let turn = inner.standby.turns.take_while(vm, MIGRATING, &Arc::default(), waits);
     transfer.check()?;
     if let Err(failure) = upkeep::settle(inner, vm, Some(domain)) {
-        tracing::warn!(%vm, %failure, "cannot clean up after replication; the VM migrates as it is");
+        tracing::warn!(%vm, %failure, "cannot clean up after replication before the migration");
+        overlay::refuse_if_unconfirmed(domain)?;
     }
     Ok(turn)
 }

@@ -10,6 +10,7 @@ pub(super) mod bitmaps;
 mod capture;
 mod definitions;
 pub(super) mod handover;
+mod monitor;
 pub(super) mod overlay;
 pub(super) mod protection;
 mod raw;

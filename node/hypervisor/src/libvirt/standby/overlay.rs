@@ -2,7 +2,8 @@
 //!
 //! It takes the guest's writes, so that the image below is unchanged and libvirt mirrors the overlay alone. Wherever
 //! the VM ends up, it is merged again. An overlay is known by its name, so merging needs no record and can be
-//! repeated after any crash.
+//! repeated after any crash. The persistent definition names it before the guest writes to it, so a boot after a
+//! crash finds those writes.
 
 use std::{
     fs, io,
@@ -15,9 +16,12 @@ use quick_xml::escape::escape;
 use roxmltree::Node;
 use virt::{domain::Domain, sys};
 
-use super::{apparmor, raw};
+use super::{apparmor, monitor, raw};
 use crate::{
-    files::{access, at, if_present, image, paths, status},
+    files::{
+        access::{self, Access},
+        at, if_present, image, paths, status,
+    },
     libvirt::{
         admission::rewrite,
         calls::Failure,
@@ -52,7 +56,8 @@ pub(super) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
         entries += &match disks.iter().find(|item| item.target.as_deref() == target) {
             Some(item) => {
                 let file = path(item.path());
-                set_aside(&file)?;
+                create_file(item, &file).map_err(at(&file))?;
+                add_to_definition(domain, disk, &file)?;
                 format!(
                     "<disk name='{name}' snapshot='external' type='file'><driver type='qcow2'/><source file='{}'/></disk>",
                     escape(file.to_string_lossy())
@@ -63,9 +68,30 @@ pub(super) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
     }
     let flags = sys::VIR_DOMAIN_SNAPSHOT_CREATE_DISK_ONLY
         | sys::VIR_DOMAIN_SNAPSHOT_CREATE_NO_METADATA
+        | sys::VIR_DOMAIN_SNAPSHOT_CREATE_REUSE_EXT
         | sys::VIR_DOMAIN_SNAPSHOT_CREATE_ATOMIC;
     let snapshot = format!("<domainsnapshot><disks>{entries}</disks></domainsnapshot>");
     Ok(domain.create_snapshot_xml(&snapshot, flags).map(drop)?)
+}
+
+fn create_file(item: &Item, file: &Path) -> io::Result<()> {
+    set_aside(file)?;
+    let size = item.virtual_size().unwrap_or(0);
+    image::create_overlay(file, size, item.path(), &item.format, false)?;
+    let open = fs::File::open(file)?;
+    Access::of(&access::open(item.path())?.metadata()?).apply(&open, None)?;
+    open.sync_all()?;
+    fs::File::open(paths::directory(file))?.sync_all()
+}
+
+/// libvirt would do that only after QEMU has switched.
+fn add_to_definition<'a>(domain: &Domain, live: Node<'a, 'a>, file: &Path) -> Result<(), Failure> {
+    let before = definition_of(domain)?;
+    let after = rewrite::add_top_image(&before, live, file)?;
+    if after != before && domain.is_persistent()? {
+        domain.connect()?.define_domain_xml(&after)?;
+    }
+    Ok(())
 }
 
 /// Frees an overlay's name. A file that has it may hold writes that are nowhere else, so it is kept.
@@ -79,11 +105,39 @@ pub(in crate::libvirt) fn set_aside(file: &Path) -> io::Result<()> {
 
 /// Whether a domain has an overlay.
 pub(super) fn is_on(domain: &Domain) -> Result<bool, Failure> {
-    Ok(!overlays(&domain.xml_desc(0)?)?.is_empty())
+    Ok(!overlays(&domain.xml_desc(0)?)?.is_empty() || !unconfirmed(domain)?.is_empty())
+}
+
+/// Fails if the guest may be writing to an overlay that libvirt would not migrate.
+pub(super) fn refuse_if_unconfirmed(domain: &Domain) -> Result<(), Failure> {
+    match unconfirmed(domain)?.first() {
+        None => Ok(()),
+        Some((_, file)) => Err(Failure::Refused(format!(
+            "libvirt has lost track of {}; if this lasts, shut the VM down and start it again",
+            file.display()
+        ))),
+    }
+}
+
+/// The overlays that the persistent definition has and the live one lacks.
+fn unconfirmed(domain: &Domain) -> Result<Vec<(String, PathBuf)>, Failure> {
+    let mut defined = overlays(&definition_of(domain)?)?;
+    if !defined.is_empty() {
+        let live = overlays(&domain.xml_desc(0)?)?;
+        defined.retain(|overlay| !live.contains(overlay));
+    }
+    Ok(defined)
 }
 
 /// Merges all of a domain's overlays, and gives it its own chains back.
 pub(super) fn merge(domain: &Domain) -> Result<(), Failure> {
+    for overlay in unconfirmed(domain)? {
+        // libvirt answers this only after a snapshot that it is still taking.
+        domain.block_stats(&overlay.0)?;
+        if unconfirmed(domain)?.contains(&overlay) {
+            merge_unconfirmed(domain, &overlay.0, &overlay.1)?;
+        }
+    }
     for (target, file) in overlays(&domain.xml_desc(0)?)? {
         if domain.is_active()? {
             merge_running(domain, &target, &file)?;
@@ -109,6 +163,29 @@ pub(super) fn merge_file(image: &Path) -> io::Result<()> {
     Ok(())
 }
 
+fn merge_unconfirmed(domain: &Domain, target: &str, file: &Path) -> Result<(), Failure> {
+    let is_open =
+        || if_present(access::open(file)).map(|it| it.is_some_and(|it| status::has_user(&it)));
+    let was_open = is_open()?;
+    if was_open {
+        monitor::merge_and_close(domain, file, &image_below(file))?;
+        if is_open()? {
+            return Err(Failure::Refused(format!("{} is in use", file.display())));
+        }
+    } else if !unconfirmed(domain)?.iter().any(|(other, _)| other == target) {
+        // The guest has stopped meanwhile, and may have left writes in it.
+        return Ok(());
+    }
+    let definition = rewrite::drop_top_image(&definition_of(domain)?, target)?;
+    domain.connect()?.define_domain_xml(&definition)?;
+    Ok(if was_open { fs::remove_file(file).map_err(at(file)) } else { set_aside(file) }?)
+}
+
+fn image_below(file: &Path) -> PathBuf {
+    let file = file.to_string_lossy();
+    file.strip_suffix(SUFFIX).unwrap_or(&file).into()
+}
+
 fn merge_running(domain: &Domain, target: &str, file: &Path) -> Result<(), Failure> {
     // `None` without a job.
     let is_ready = || -> Result<Option<bool>, Failure> {
@@ -125,9 +202,7 @@ fn merge_running(domain: &Domain, target: &str, file: &Path) -> Result<(), Failu
         }
     };
     if is_ready()?.is_none() {
-        let file = file.to_string_lossy();
-        let image = Path::new(file.strip_suffix(SUFFIX).unwrap_or(&file));
-        apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), image)?;
+        apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), &image_below(file))?;
         raw::commit_top(domain, target)?;
     }
     loop {
