@@ -1,5 +1,7 @@
 //! What libvirt has of one domain, and what ends it.
 
+use std::{fs::File, io, path::Path};
+
 use virt::{domain::Domain, error::ErrorNumber, sys};
 
 use super::{
@@ -9,8 +11,13 @@ use super::{
     raw::{self, Job},
     state::{self, Side},
 };
-use crate::{Copy, Progress, VmId};
+use crate::{
+    Copy, Progress, VmId,
+    files::{at, if_present},
+};
 
+/// Where libvirt keeps persistent definitions.
+pub(super) const DEFINITIONS: &str = "/etc/libvirt/qemu";
 /// The libvirt version that introduced `VIR_DOMAIN_UNDEFINE_KEEP_TPM`.
 const KEEPS_TPM_SINCE: u32 = 8_009_000;
 
@@ -92,6 +99,12 @@ pub(super) fn end_half(domain: &Domain) -> Result<(), Failure> {
 /// All that it takes to define a domain again.
 pub(super) fn definition_of(domain: &Domain) -> Result<String, virt::error::Error> {
     domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)
+}
+
+/// Makes changed definitions survive a power cut. libvirt syncs the file, but not its directory.
+pub(super) fn sync_definitions() -> io::Result<()> {
+    let directory = Path::new(DEFINITIONS);
+    if_present(File::open(directory).and_then(|it| it.sync_all())).map(drop).map_err(at(directory))
 }
 
 /// Removes a definition and keeps its NVRAM and TPM state. Without further `flags` libvirt refuses it for a domain

@@ -25,6 +25,7 @@ use super::{
     needs::describe,
     obstacles::{self, Versions},
     raw::{self, Busy},
+    standby::{overlay, pause},
     state,
 };
 use crate::{Copy, HypervisorError, Policy, RunState, Vm, VmId};
@@ -179,6 +180,7 @@ fn find(inner: &Arc<Inner>, id: VmId, domain: &Domain) -> Result<Found, Failure>
             Ok(document) => obstacles::find(document.root_element(), vm.state, unresumed, versions)
                 .iter()
                 .map(ToString::to_string)
+                .chain(overlay::obstacle(domain, &xml)?.map(|it| it + " [vm-obstacle]"))
                 .collect(),
             Err(failure) => vec![format!("its definition cannot be read: {failure}")],
         };
@@ -222,6 +224,7 @@ pub(super) fn refuse_if_it_hangs(domain: &Domain) -> Result<(), Failure> {
 fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure> {
     let part = inner.moves.part(id);
     let has_porter = porter::is_one(domain)?;
+    let asked = Instant::now();
     let (state, reason) = raw::state(domain)?;
     // Of a post-copy that libvirt calls failed only the one who moves it knows what it is.
     let is_left = state::is_half(state, reason) && !inner.moves.is_under_way(id);
@@ -232,11 +235,16 @@ fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure>
     if part.exited && state::side_matters(state, reason) {
         return Ok(None);
     }
+    let state = match state::run_state_of(state, reason) {
+        _ if has_porter => RunState::ShutOff,
+        RunState::Paused if pause::explains_state(inner, id, asked) => RunState::Running,
+        state => state,
+    };
     let info = domain.info()?;
     Ok(Some(Vm {
         id,
         name: domain.name()?,
-        state: if has_porter { RunState::ShutOff } else { state::run_state_of(state, reason) },
+        state,
         memory: info.max_mem * 1024,
         processors: info.nr_virt_cpu,
         // Not known yet, which must not pass for nothing.

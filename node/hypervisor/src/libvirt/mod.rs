@@ -258,6 +258,9 @@ impl Inner {
             DomainEvent::Lifecycle { vm, event, detail } => {
                 let part = self.moves.lifecycle(vm, event, detail);
                 self.standby.definitions.outdate(vm);
+                if standby::pause::explains_event(self, vm, event, detail) {
+                    return;
+                }
                 let meaning = events::meaning(vm, event, detail, part);
                 if meaning == Some(HypervisorEvent::Arrived(vm)) {
                     self.unresumed.mark(vm);

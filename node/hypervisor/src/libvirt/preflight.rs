@@ -38,6 +38,7 @@ impl Preflight for LibvirtHypervisor {
                 let Some(domain) = calls::find(connection, vm)? else { return Ok(None) };
                 refuse_if_it_hangs(&domain)?;
                 let mut manifest = describe::manifest(inner, &domain, vm)?;
+                describe::disregard_merges(&mut manifest);
                 inner.estimates.measure(&manifest);
                 let probes = describe::add_evidence(inner, &domain, &mut manifest, &inner.probes)?;
                 describe::add_digests(inner, &mut manifest, &inner.estimates.compared(vm))?;

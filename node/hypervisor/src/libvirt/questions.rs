@@ -17,6 +17,7 @@ use super::{
     domain::{copy_here, failed_to_resume, job_side},
     list::refuse_if_it_hangs,
     offline, raw,
+    standby::pause,
     state::Side,
 };
 use crate::{Copy, HypervisorError, VmId};
@@ -123,6 +124,7 @@ impl Inner {
 
     pub(super) async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {
         let (part, departing) = (self.moves.part(vm), self.departures.contains(vm));
+        let asked = Instant::now();
         let copy =
             self.call_about(vm, "report a VM's state", QUICK, move |domain| {
                 match copy_here(domain, part)? {
@@ -130,7 +132,11 @@ impl Inner {
                     copy => Ok(copy),
                 }
             });
-        Ok(offline::copy(self, vm, copy.await?.unwrap_or(Copy::Absent)))
+        let copy = match copy.await?.unwrap_or(Copy::Absent) {
+            Copy::Paused if pause::explains_state(self, vm, asked) => Copy::Running,
+            copy => copy,
+        };
+        Ok(offline::copy(self, vm, copy))
     }
 
     /// As `call_about`, but refused while the same question is open: what waits for a QEMU, or a

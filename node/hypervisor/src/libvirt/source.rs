@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use tokio::{
@@ -22,7 +22,7 @@ use super::{
     offline, owner_pause,
     process::Process,
     raw, sockets,
-    standby::handover,
+    standby::{handover, pause},
     state::{self, Side},
     switchover::{self, Terms},
     transfer::{
@@ -198,7 +198,9 @@ async fn prepare(inner: &Inner, vm: VmId, terms: Terms) -> Result<(String, bool)
         autostart::take(domain)?;
         identify(domain)
     };
-    inner.ask(vm, BEGIN, SLOW, prepare).await
+    let asked = Instant::now();
+    let (name, paused) = inner.ask(vm, BEGIN, SLOW, prepare).await?;
+    Ok((name, paused && !pause::explains_state(inner, vm, asked)))
 }
 
 /// A domain's name, and whether its guest stands still.

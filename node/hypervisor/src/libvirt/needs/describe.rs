@@ -1,6 +1,6 @@
 //! Builds the [`Manifest`] of a VM of this host.
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use virt::{domain::Domain, sys};
 
@@ -23,7 +23,7 @@ use crate::{
         admission::machine,
         calls::Failure,
         snapshots,
-        standby::{bitmaps, handover},
+        standby::{bitmaps, handover, overlay},
         xml::{self, Query},
     },
     preflight::Finding,
@@ -121,11 +121,12 @@ pub(in crate::libvirt) fn manifest(
         item.declared = item.target.as_ref().and_then(|target| policy.disks.get(target)).copied();
         let error = survey.errors.iter().find(|(name, _)| *name == item.name);
         if let Some((name, error)) = error.filter(|_| item.declared != Some(Declared::Shared)) {
-            findings.push(Finding::blocker(
-                "file-unreadable",
-                format!("the source cannot read {name}: {error}"),
-                "restore it, or detach it from the VM",
-            ));
+            let fix = match item.changing && name.ends_with(overlay::SUFFIX) {
+                true => "if this lasts, shut the VM down and start it again",
+                false => "restore it, or detach it from the VM",
+            };
+            let problem = format!("the source cannot read {name}: {error}");
+            findings.push(Finding::blocker("file-unreadable", problem, fix));
         }
     }
     manifest.pools = pools.into_iter().filter(|pool| named_pools.contains(&pool.name)).collect();
@@ -143,6 +144,19 @@ fn accepted(code: &str, what: &str) -> Finding {
         format!("{what} will not be migrated"),
         "its policy accepts this with accept-loss",
     )
+}
+
+/// For a forecast: the VM's own QEMU writes to the image below an overlay, in a merge that a migration waits for.
+pub(in crate::libvirt) fn disregard_merges(manifest: &mut Manifest) {
+    let tops = manifest.items.iter().filter(|item| item.changing);
+    let tops: Vec<PathBuf> = tops.map(|item| item.path().into()).collect();
+    for item in &mut manifest.items {
+        if tops.contains(&overlay::path(item.path()))
+            && let Backend::Local(local) = &mut item.backend
+        {
+            local.has_writer = false;
+        }
+    }
 }
 
 /// Adds what lets a destination recognise shared storage, identical files and an equal CPU. The manifest is valid

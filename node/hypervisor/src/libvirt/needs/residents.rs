@@ -20,7 +20,7 @@ use crate::{
     files::{if_present, paths},
     libvirt::{
         calls::{self, Failure},
-        domain::id_of,
+        domain::{DEFINITIONS, id_of},
         snapshots,
         xml::{self, Query},
     },
@@ -101,7 +101,7 @@ fn definitions(domain: &Domain, vm: VmId, run_directory: &Path) -> Result<Vec<St
     let mut texts = Vec::new();
     for (exists, directory, flags) in [
         (domain.id().is_some(), run_directory, 0),
-        (domain.is_persistent()?, Path::new("/etc/libvirt/qemu"), sys::VIR_DOMAIN_XML_INACTIVE),
+        (domain.is_persistent()?, Path::new(DEFINITIONS), sys::VIR_DOMAIN_XML_INACTIVE),
     ] {
         if exists {
             let stored =

@@ -13,7 +13,7 @@ use virt::domain::Domain;
 
 use super::{
     capture::{self, Hold},
-    overlay,
+    merge, overlay, pause,
     protection::{self, Baseline, Mark, Protection, Purpose, Travelling},
     replica::{self, Held, Point, Replica},
     round::{self, Commit, Sender},
@@ -112,7 +112,11 @@ pub(in crate::libvirt) fn make_ready(
     transfer.check()?;
     if let Err(failure) = upkeep::settle(inner, vm, Some(domain)) {
         tracing::warn!(%vm, %failure, "cannot clean up after replication before the migration");
-        overlay::refuse_if_unconfirmed(domain)?;
+        overlay::refuse_if_lost(domain)?;
+        // The guest may still be paused for the merge.
+        if pause::overlay(inner, vm).is_some() {
+            return Err(failure);
+        }
     }
     Ok(turn)
 }
@@ -170,7 +174,7 @@ pub(in crate::libvirt) fn departed(
         let disks = || manifest.items.iter().filter(|item| handover.disks.contains(&item.name));
         // A shut-off VM got no overlay, so a file of that name is an outdated leftover.
         let mut overlaid = disks().filter(|item| item.changing);
-        overlaid.try_for_each(|item| overlay::merge_file(item.path()))?;
+        overlaid.try_for_each(|item| merge::file_of(item.path()))?;
         let has_snapshots = disks().any(|item| item.header().is_some_and(|it| it.snapshots > 0));
         if handover.completed_at_ms.is_some() && !has_snapshots {
             keep_as_replica(inner, vm, handover)?;

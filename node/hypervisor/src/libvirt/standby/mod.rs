@@ -10,8 +10,10 @@ pub(super) mod bitmaps;
 mod capture;
 mod definitions;
 pub(super) mod handover;
+mod merge;
 mod monitor;
 pub(super) mod overlay;
+pub(super) mod pause;
 pub(super) mod protection;
 mod raw;
 mod recovery;
@@ -33,7 +35,9 @@ use std::{
 use tokio::sync::oneshot;
 use virt::connect::Connect;
 
-use self::{definitions::Definitions, protection::Protections, turns::Turns, upkeep::Pending};
+use self::{
+    definitions::Definitions, pause::Pauses, protection::Protections, turns::Turns, upkeep::Pending,
+};
 use super::{
     Inner, LibvirtConfig, LibvirtHypervisor,
     calls::{self, Failure, refused},
@@ -57,6 +61,7 @@ pub(super) struct State {
     pub(super) turns: Turns,
     pub(super) definitions: Definitions,
     pending: Pending,
+    pauses: Pauses,
     /// VMs whose last migration failed while it updated the replica.
     failed: Mutex<BTreeSet<VmId>>,
     /// What was last logged about a VM's upkeep.
@@ -71,13 +76,14 @@ impl State {
             turns: Turns::default(),
             definitions: Definitions::default(),
             pending: Pending::default(),
+            pauses: Pauses::default(),
             failed: Mutex::default(),
             complaints: Mutex::default(),
         }
     }
 
     fn failed(&self) -> MutexGuard<'_, BTreeSet<VmId>> {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.failed)
     }
 }
 
@@ -297,6 +303,10 @@ fn is_migrating(inner: &Inner, vm: VmId) -> bool {
         || inner.moves.is_under_way(vm)
         || inner.departures.contains(vm)
         || inner.incoming.vms().contains(&vm)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn busy() -> Failure {

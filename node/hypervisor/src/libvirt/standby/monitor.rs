@@ -1,6 +1,6 @@
-//! Merges an overlay that QEMU has open and libvirt does not know of, through QEMU's monitor.
+//! Works on an overlay through QEMU's monitor, where libvirt's record of it may be wrong.
 //!
-//! A crash of libvirtd during a snapshot leaves that state. Afterwards QEMU's disk is again what libvirt has on record.
+//! That happens only when libvirtd crashes while QEMU switches to an overlay or away from it.
 
 use std::{path::Path, thread, time::Duration};
 
@@ -12,28 +12,59 @@ use crate::libvirt::calls::Failure;
 const JOB: &str = "lifeboat-merge";
 const POLL: Duration = Duration::from_millis(20);
 
-/// Moves the guest from `overlay` to `image` if it is on the former, and closes the overlay. Can be repeated.
-pub(super) fn merge_and_close(
+/// Has QEMU close an overlay, if it has it open. False if the guest or a job uses it.
+pub(super) fn close(domain: &Domain, overlay: &Path) -> Result<bool, Failure> {
+    for name in nodes_of(&nodes(domain)?, overlay) {
+        match execute(domain, "blockdev-del", json!({ "node-name": name })) {
+            Ok(_) => {}
+            Err(Failure::Refused(_)) => return Ok(false),
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(true)
+}
+
+/// Starts to merge `overlay` into `image`, unless that job runs already, and waits until it can be completed.
+pub(super) fn commit_until_ready(
     domain: &Domain,
     overlay: &Path,
     image: &Path,
 ) -> Result<(), Failure> {
-    finish_job(domain)?;
-    let nodes = execute(domain, "query-named-block-nodes", json!({ "flat": true }))?;
-    for name in nodes_of(&nodes, overlay) {
-        let close = || execute(domain, "blockdev-del", json!({ "node-name": name }));
-        // QEMU refuses that while the guest uses the node.
-        if close().is_err() {
-            let Some(base) = nodes_of(&nodes, image).first().copied() else {
-                return Err(Failure::Refused(format!("QEMU has not opened {}", image.display())));
-            };
-            let commit = json!({ "job-id": JOB, "device": name, "base-node": base });
-            execute(domain, "block-commit", commit)?;
-            finish_job(domain)?;
-            close()?;
+    if is_ready(domain)?.is_none() {
+        let nodes = nodes(domain)?;
+        let node = |file: &Path| {
+            let missing = || Failure::Refused(format!("QEMU has not opened {}", file.display()));
+            nodes_of(&nodes, file).first().copied().ok_or_else(missing)
+        };
+        let commit = json!({ "job-id": JOB, "device": node(overlay)?, "base-node": node(image)? });
+        execute(domain, "block-commit", commit)?;
+    }
+    loop {
+        match is_ready(domain)? {
+            Some(true) => return Ok(()),
+            Some(false) => thread::sleep(POLL),
+            None => return Err(Failure::Refused("its block job ended early".into())),
         }
     }
+}
+
+/// Ends that job. Unless it fails, the guest then writes to the image.
+pub(super) fn complete(domain: &Domain) -> Result<(), Failure> {
+    execute(domain, "job-complete", json!({ "id": JOB }))?;
+    while is_ready(domain)?.is_some() {
+        thread::sleep(POLL);
+    }
     Ok(())
+}
+
+/// `None` without a job.
+fn is_ready(domain: &Domain) -> Result<Option<bool>, Failure> {
+    let jobs = execute(domain, "query-jobs", json!({}))?;
+    Ok(items(&jobs).find(|job| job["id"] == JOB).map(|job| job["status"] == "ready"))
+}
+
+fn nodes(domain: &Domain) -> Result<Value, Failure> {
+    execute(domain, "query-named-block-nodes", json!({ "flat": true }))
 }
 
 /// The names of an image's nodes: its format's, and then its file's.
@@ -48,20 +79,6 @@ fn nodes_of<'a>(nodes: &'a Value, image: &Path) -> Vec<&'a Value> {
     let mut found: Vec<&Value> = items(nodes).filter(is_of_image).collect();
     found.sort_by_key(|node| node["drv"] == "file");
     found.into_iter().map(|node| &node["node-name"]).collect()
-}
-
-fn finish_job(domain: &Domain) -> Result<(), Failure> {
-    loop {
-        let jobs = execute(domain, "query-jobs", json!({}))?;
-        match items(&jobs).find(|job| job["id"] == JOB) {
-            None => return Ok(()),
-            Some(job) if job["status"] == "ready" => {
-                execute(domain, "job-complete", json!({ "id": JOB }))?;
-            }
-            Some(_) => {}
-        }
-        thread::sleep(POLL);
-    }
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

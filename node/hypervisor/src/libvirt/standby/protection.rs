@@ -12,6 +12,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::pause::Pause;
 use crate::{
     VmId,
     files::{status::Stamp, store::Store},
@@ -33,6 +34,9 @@ pub(super) struct Protection {
     /// The scratch files of a backup job that may be running. Noted before it starts.
     pub(super) scratch: Vec<PathBuf>,
     pub(super) last: Option<Round>,
+    /// Set while the guest may be paused to leave an overlay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) pause: Option<Pause>,
 }
 
 /// The VM's disks, by name, at one recovery point.
@@ -169,6 +173,7 @@ impl Protections {
             && record.obsolete.is_empty()
             && record.bitmaps.is_empty()
             && record.scratch.is_empty()
+            && record.pause.is_none()
             && !record.frozen;
         if is_spent { self.records.remove(vm) } else { self.records.put(vm, &record) }
     }

@@ -3,14 +3,14 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     thread,
 };
 
 use virt::{connect::Connect, domain::Domain};
 
 use super::{
-    bitmaps, capture, overlay,
+    bitmaps, capture, lock, merge, overlay,
     protection::{self, Protection},
 };
 use crate::{
@@ -29,12 +29,13 @@ use crate::{
 /// Ends a backup job, thaws the guest, merges overlays and removes spare bitmaps. The caller has the VM's turn.
 pub(super) fn settle(inner: &Inner, vm: VmId, domain: Option<&Domain>) -> Result<(), Failure> {
     domain.map(refuse_if_it_hangs).transpose()?;
+    merge::finish_switch(inner, vm, domain)?;
     capture::release(inner, domain, vm)?;
     // QEMU has not activated the disks of a guest that arrived paused.
     if inner.unresumed.waited(vm).is_some() {
         return Ok(());
     }
-    domain.map(overlay::merge).transpose()?;
+    domain.map(|domain| merge::all(inner, vm, domain)).transpose()?;
     if has_snapshot(inner.standby.protections.get(vm).unwrap_or_default().images(true)) {
         inner.standby.protections.change(vm, Protection::stop_tracking)?;
     }
@@ -81,6 +82,7 @@ pub(super) fn run(inner: &Arc<Inner>, connection: &Connect) {
 fn needs_settling(inner: &Inner, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
     let record = inner.standby.protections.get(vm).unwrap_or_default();
     let has_work = record.frozen
+        || record.pause.is_some()
         || !record.scratch.is_empty()
         || has_snapshot(record.images(true))
         || !removable(inner, &record).is_empty();
@@ -176,10 +178,6 @@ impl Pending {
         let done = lock(&self.0).get(&vm).map_or(0, |it| it.done);
         Some(inner.estimates.bytes(vm)?.saturating_sub(done))
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
