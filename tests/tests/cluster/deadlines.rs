@@ -27,8 +27,11 @@ fn who_misses_the_deadline_is_named_before_and_leaves_after_it() {
 
 #[test]
 fn a_host_on_batteries_is_emptied_first() {
-    run(sketch(), async |world| {
-        world.set("a2", "[host]\n", "[host]\nruntime = \"16s\"\n")?;
+    // The VMs of a2 are the larger ones, so without its battery they would go last.
+    let sketch = Sketch { vms: [28, 32].repeat(3), ..sketch() };
+    run(sketch, async |world| {
+        // The order counts full sizes, 20 s for a2, and puts a VM last if it would miss the battery's end.
+        world.set("a2", "[host]\n", "[host]\nruntime = \"35s\"\n")?;
         world.tokens_can_be_granted().await?;
         let terms = Terms { from: vec!["a".into()], to: vec!["b".into()], deadline_ms: None };
         let limited = |plan: &PlanInfo| {
