@@ -95,12 +95,23 @@ impl Settled {
 #[derive(Debug, Clone, Default, Hash)]
 pub struct AllSettled {
     all: Map<VmId, Settled>,
+    /// Those that their sources have closed, until the outcome is known: a source can die before it reports it.
+    /// They are not in the journal, and have no part in a handover.
+    closed: Map<VmId, Settled>,
 }
 
 impl AllSettled {
     /// All of them.
     pub fn iter(&self) -> impl Iterator<Item = &Settled> {
         self.all.values()
+    }
+
+    pub(crate) fn closed(&self) -> impl Iterator<Item = &Settled> {
+        self.closed.values()
+    }
+
+    pub(crate) fn retain_closed(&mut self, keep: impl Fn(&Settled) -> bool) {
+        self.closed.retain(|_, settled| keep(settled));
     }
 
     /// Adds one; what an earlier move of the same VM left is over with that.
@@ -158,7 +169,9 @@ impl AllSettled {
             // told again that it settled, and closes again.
             Direct::Closed { .. } if settled.counted || memory_needed(&settled.vm) == 0 => {
                 fx.erase(&Key::Arrival(id));
-                self.all.remove(&id.vm);
+                if let Some(settled) = self.all.remove(&id.vm) {
+                    self.closed.insert(id.vm, settled);
+                }
             }
             Direct::SourceKept { .. } => {
                 let text = Handover::RolledBackAfterCommit { vm: &settled.vm.name }.text();

@@ -12,6 +12,7 @@ use crate::{
     ids::{EvacuationId, NodeId, VmId},
     journal::{Decided, Key, Value},
     output::NoticeKind,
+    requests::Requests,
     savings::{self, Measured},
     sorted::Map,
     texts::{Blocker, Cause, NextStep, Transfer},
@@ -47,17 +48,27 @@ pub(crate) struct Retry {
 /// How long to wait for the source to report the outcome.
 const WAITED_FOR: Duration = Duration::from_secs(3);
 
+/// Whether an arrival has no outcome yet, and its destination could report one.
+fn lacks_outcome(requests: &Requests, one: &Settled) -> bool {
+    // Of one that arrived shut off only its source knows whether it had run.
+    one.vm.state != RunState::ShutOff
+        && requests.evacuations().get(one.evacuation).is_some()
+        && !requests.outcomes().contains_key(&(one.evacuation, one.id.vm))
+}
+
 impl<S: Deref<Target = State>> Migrations<'_, S> {
-    /// The outcomes of arrivals whose source is unreachable and has reported none.
+    /// The outcomes of arrivals whose source has reported none, and is unreachable or has restarted since.
     pub(crate) fn unreported_outcomes(&self, now: Instant) -> Vec<(EvacuationId, Outcome)> {
-        let is_untold = |one: &&Settled| {
-            // Of one that arrived shut off only its source knows whether it had run.
-            one.vm.state != RunState::ShutOff
-                && now.since(one.since) >= WAITED_FOR
-                && !self.requests.outcomes().contains_key(&(one.evacuation, one.id.vm))
-                && !self.cluster.membership().is_up(now, one.id.source)
-        };
-        let untold = self.state.arrivals.settled.iter().filter(is_untold);
+        let settled = &self.state.arrivals.settled;
+        let open =
+            settled.iter().filter(|one| !self.cluster.membership().is_up(now, one.id.source));
+        let closed = settled.closed().filter(|one| {
+            let source = self.cluster.observed().up_peer(now, one.id.source);
+            source.is_none_or(|source| source.life_heard_at > one.since)
+        });
+        let untold = open
+            .chain(closed)
+            .filter(|one| now.since(one.since) >= WAITED_FOR && lacks_outcome(self.requests, one));
         let told =
             untold.filter_map(|one| Some((one.evacuation, self.outcome_of_arrival(now, one)?)));
         told.collect()
@@ -86,6 +97,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 }
 
 impl Migrations<'_, &mut State> {
+    /// Forgets the closed arrivals that need no outcome from this host.
+    pub(crate) fn forget_reported_arrivals(&mut self) {
+        let requests = self.requests;
+        self.state.arrivals.settled.retain_closed(|one| lacks_outcome(requests, one));
+    }
+
     pub(super) fn departure_ended(
         &mut self,
         now: Instant,

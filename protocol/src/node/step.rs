@@ -31,6 +31,7 @@ impl Node {
         for (evacuation, outcome) in self.migration().unreported_outcomes(now) {
             self.requests.store_outcome(evacuation, outcome, fx);
         }
+        self.migration_mut().forget_reported_arrivals();
         self.schedule(now, fx);
         self.pace.stepped(now);
         self.send(now, fx);

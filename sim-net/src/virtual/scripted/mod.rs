@@ -43,6 +43,7 @@ mod silent_destination;
 mod switchover_cut;
 mod two_initiators;
 mod undisturbed;
+mod unreported;
 mod utilisation;
 mod wan_cut;
 

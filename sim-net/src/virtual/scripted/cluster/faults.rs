@@ -37,6 +37,10 @@ impl Cluster {
         self.inject(FaultKind::Crash { host: self.name(host) });
     }
 
+    pub(crate) fn lose_journal(&mut self, host: usize) {
+        self.inject(FaultKind::LoseJournal { host: self.name(host) });
+    }
+
     pub(crate) fn freeze(&mut self, host: usize, lasting: Duration) {
         self.inject(FaultKind::Freeze { host: self.name(host), lasting: Span(lasting) });
     }
