@@ -8,7 +8,7 @@ use lifeboat_sim_net::live::hypervisor::{
     protocol::{Definition, Description, Inspection, Request, State},
 };
 
-use crate::{World, until};
+use crate::{Sketch, World, until};
 
 /// Where a VM is and what it does there.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,6 +170,25 @@ impl World {
         let request = Request::Define { definition: definition.clone() };
         self.cluster().ask_hypervisor::<serde_json::Value>(host, &request).await?;
         let birth = self.birth(host, definition, State::ShutOff).await?;
+        self.births_mut().insert(birth.definition.name.clone(), birth);
+        Ok(())
+    }
+
+    /// Starts one more VM, whose memory is all random: it crosses the link at its full size.
+    ///
+    /// # Errors
+    /// If the host refuses.
+    pub async fn start_incompressible(
+        &mut self,
+        host: &str,
+        memory_mib: u64,
+    ) -> anyhow::Result<()> {
+        let dirty_rate = Sketch::default().dirty_rate;
+        let usual = crate::sketch::definition(self.births().len(), memory_mib, dirty_rate);
+        let definition = Definition { zero_percent: 0, compressible_percent: 0, ..usual };
+        let request = Request::Create { definition: definition.clone(), paused: false };
+        self.cluster().ask_hypervisor::<serde_json::Value>(host, &request).await?;
+        let birth = self.birth(host, definition, State::Running).await?;
         self.births_mut().insert(birth.definition.name.clone(), birth);
         Ok(())
     }

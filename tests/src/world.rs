@@ -181,6 +181,25 @@ impl World {
         self.cluster.start_node(host)
     }
 
+    /// Restarts every daemon with the WAN's capacity as `initial` and `ceiling` of the link from `a` to `b`.
+    ///
+    /// # Errors
+    /// If the daemons do not know all VMs and hosts again within 20 s each.
+    pub async fn configure_capacity(&mut self) -> anyhow::Result<()> {
+        let rate = format!("'{}Mbit/s'", self.capacity);
+        let link = format!("[[link]]\nfrom = 'a'\nto = ['b']\ninitial = {rate}\nceiling = {rate}");
+        let hosts: Vec<String> =
+            self.cluster.hosts().iter().map(|host| host.name.clone()).collect();
+        for host in hosts {
+            self.set(&host, "[hypervisor]", &format!("{link}\n[hypervisor]"))?;
+        }
+        until("the daemons are back", Duration::from_secs(20), async || {
+            Ok(self.all_vms_listed().await.ok())
+        })
+        .await?;
+        self.all_hosts_known().await
+    }
+
     /// Starts an evacuation of site `a` to site `b` at a host.
     ///
     /// # Errors

@@ -11,8 +11,13 @@ const EVACUATE: [&str; 5] = ["evacuate", "--from", "a", "--to", "b"];
 
 #[test]
 fn nothing_starts_without_a_yes_and_the_plan_comes_true() {
-    let sketch = Sketch { vms: vec![48, 24, 24, 24], capacity: 100, ..Sketch::default() };
+    let sketch = Sketch { vms: Vec::new(), capacity: 100, ..Sketch::default() };
     run(sketch, async |world| {
+        // A plan assumes no savings and no probes of the capacity, which start waiting VMs early.
+        for (host, memory_mib) in [("a1", 48), ("a2", 24), ("a1", 24), ("a2", 24)] {
+            world.start_incompressible(host, memory_mib).await?;
+        }
+        world.configure_capacity().await?;
         world.tokens_can_be_granted().await?;
         for (words, code, said) in [
             (&["evacuate", "--from", "a", "--to", "y", "--yes"][..], 2, "no site \"y\""),
@@ -68,6 +73,8 @@ async fn comes_true(world: &World, plan: &PlanInfo) -> anyhow::Result<()> {
     ensure!(plan.vms.len() == 4 && report.arrived.len() == 4, "{plan:?} {report:?}");
     let took = report.arrived.iter().map(|one| one.end_ms).max().unwrap_or_default();
     tell(&format!("planned: {} ms; it took {took} ms", plan.total_ms));
+    // The link sets a minimum for `took`, and a busy machine only adds to it.
+    ensure!(plan.total_ms < took + took / 4, "{plan:?} {report:?}");
     let close =
         |planned: u64, was: u64| planned < 2 * was + took / 2 && was < 2 * planned + took / 2;
     for planned in &plan.vms {

@@ -112,12 +112,7 @@ fn a_change_during_an_evacuation_reorders_and_pins_the_waiting_vms() {
         Sketch { sources: 1, destinations: 1, vms, dirty_rate, capacity: 8, ..Sketch::default() };
     run(sketch, async |world| {
         // At the default initial capacity, most of them would start together.
-        let link = "[[link]]\nfrom = 'a'\nto = ['b']\ninitial = '8Mbit/s'\nceiling = '8Mbit/s'";
-        for host in ["a1", "b1"] {
-            world.set(host, "[hypervisor]", &format!("{link}\n[hypervisor]"))?;
-        }
-        until("the daemons are back", WITHIN, async || Ok(world.all_vms_listed().await.ok()))
-            .await?;
+        world.configure_capacity().await?;
         world.evacuate("a1").await?;
         world.flowing(1).await?;
         policy(world, "vm-8 --priority 90", 0, "90")?;
