@@ -1,0 +1,74 @@
+//! Durable changes to files, whatever they contain.
+
+use std::{
+    fs::{self, DirBuilder, File, Permissions},
+    io::{self, ErrorKind, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
+
+use crate::Error;
+
+/// Replaces a file atomically and durably, by way of `PATH.new`. Creates missing directories with mode 0700.
+pub fn replace(path: &Path, contents: &[u8], mode: u32) -> Result<(), Error> {
+    let new = path.with_added_extension("new");
+    let replace = || {
+        create_directory(parent(path))?;
+        // A leftover may be a link, or open in another process. If it stays, the next step fails.
+        let _ = fs::remove_file(&new);
+        let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
+        // Only to undo the umask, since some network file systems refuse it.
+        if file.metadata()?.permissions().mode() & mode != mode {
+            file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        file.write_all(contents)?;
+        file.sync_all()?;
+        fs::rename(&new, path)?;
+        sync_parent(path)
+    };
+    replace().map_err(|error| Error::writing(path, error))
+}
+
+/// The entries of a directory, sorted. A missing directory has none.
+pub fn list(directory: &Path) -> Result<Vec<PathBuf>, Error> {
+    let paths = fs::read_dir(directory).and_then(|all| all.map(|it| Ok(it?.path())).collect());
+    let mut paths: Vec<PathBuf> = if_present(directory, paths)?.unwrap_or_default();
+    paths.sort();
+    Ok(paths)
+}
+
+pub(crate) fn remove(path: &Path) -> Result<(), Error> {
+    let removed = fs::remove_file(path).and_then(|()| sync_parent(path));
+    removed.map_err(|error| Error::writing(path, error))
+}
+
+/// `None` if nothing is at `path`. A dangling link is an error, since its target may only be unmounted.
+pub(crate) fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Error> {
+    let dangles = |path: &Path| path.is_symlink() && !path.exists();
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => match path.ancestors().any(dangles) {
+            true => Err(io::Error::other("a symbolic link points to nothing")),
+            false => Ok(None),
+        },
+        result => result.map(Some),
+    }
+    .map_err(|error| Error::reading(path, error))
+}
+
+fn create_directory(directory: &Path) -> io::Result<()> {
+    if directory.try_exists()? {
+        return Ok(());
+    }
+    create_directory(parent(directory))?;
+    // Recursive, so that it succeeds if another thread was faster.
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    sync_parent(directory)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    File::open(parent(path))?.sync_all()
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
+}
