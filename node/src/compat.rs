@@ -1,4 +1,8 @@
-//! Released paths of public items that now live elsewhere. Each module here is re-exported by the one it names.
+//! Released paths of public items that now live elsewhere. Each inline module is re-exported by the one it names.
+//! The files in `compat/` convert what earlier releases send and expect.
+
+pub(crate) mod messages;
+pub(crate) mod requests;
 
 pub(crate) mod root {
     pub use crate::drivers::{host::figures as host_figures, journal, transport};

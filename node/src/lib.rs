@@ -20,6 +20,7 @@ pub mod identity;
 mod legible;
 pub mod lifeline;
 pub mod logging;
+mod problem;
 mod render;
 
 pub use compat::root::*;

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Any module may import these.
-const SHARED: &str = "units legible durable gate identity lifeline logging lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem";
+const SHARED: &str = "units legible durable gate identity lifeline logging problem lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem";
 
 /// A directory or file, and what it may import besides its own top-level module. Matching rows add up.
 const RULES: &[(&str, &str)] = &[
@@ -35,6 +35,9 @@ const RULES: &[(&str, &str)] = &[
     // Chooses the problem code when the daemon cannot start.
     ("cli/failure.rs", "drivers::journal::JournalError"),
     ("daemon/mod.rs", "compat::daemon"),
+    // Errors as earlier releases word them.
+    ("drivers/requests/", "compat::requests"),
+    ("compat/requests.rs", "drivers::requests"),
 ];
 
 /// Files that only re-export or call the others.

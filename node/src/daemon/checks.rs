@@ -27,12 +27,12 @@ use crate::{
     drivers::{
         carrier::CarrierLink,
         clock,
+        dispatcher::Dispatcher,
         hypervisor::convert,
-        preflight::{
-            Answers, Checker, Schedule, ThisHost, measure,
-            policies::{Attempt, Inquiry, Policies},
-            verdicts,
-        },
+        measure,
+        policies::{Attempt, Inquiry, Policies},
+        preflight::{Answers, Checker, Schedule, check_vm, verdicts},
+        requests::Client,
         standby::Service,
         transport::Transport,
     },
@@ -59,7 +59,7 @@ pub(super) enum Finished {
 }
 
 pub(super) struct Checks {
-    checker: Arc<Checker>,
+    client: Arc<Client>,
     schedule: Schedule,
     results: UnboundedReceiver<(VmId, Answers)>,
     inquiries: UnboundedReceiver<Inquiry>,
@@ -80,12 +80,15 @@ impl Checks {
         let (sender, results) = unbounded_channel();
         let (inquire, inquiries) = unbounded_channel();
         let links = Links::start(&config, carrier, node);
-        let policies = Policies { hypervisor, inquiries: inquire };
-        let driver = ThisHost { policies, measurer: links.measurer(), standby };
-        let checker =
-            Checker::new(config, driver, move |to, bytes| transport.send(to, bytes), sender);
+        let dispatcher = Dispatcher {
+            checker: Checker::new(&config.name, Arc::clone(&hypervisor), sender),
+            policies: Policies { hypervisor, inquiries: inquire },
+            measurer: links.measurer(),
+            standby,
+        };
+        let client = Client::new(config, dispatcher, move |to, bytes| transport.send(to, bytes));
         Self {
-            checker,
+            client,
             schedule: Schedule::default(),
             results,
             inquiries,
@@ -95,13 +98,13 @@ impl Checks {
     }
 
     /// What reaches the other hosts.
-    pub(super) fn checker(&self) -> Arc<Checker> {
-        Arc::clone(&self.checker)
+    pub(super) fn client(&self) -> Arc<Client> {
+        Arc::clone(&self.client)
     }
 
     /// Applies a changed configuration.
     pub(super) fn reconfigure(&mut self, config: &Arc<Config>) {
-        self.checker.reconfigure(Arc::clone(config));
+        self.client.reconfigure(Arc::clone(config));
     }
 
     /// Answers a `policy` request once the VMs' hosts have.
@@ -115,8 +118,8 @@ impl Checks {
         let request = request.map_err(|why| format!("invalid request: {why}"));
         match request.and_then(|request| PolicyJob::new(node, request)) {
             Ok(job) => {
-                let checker = Arc::clone(&self.checker);
-                tokio::spawn(async move { finish(responder, &job.run(&checker).await) });
+                let client = Arc::clone(&self.client);
+                tokio::spawn(async move { finish(responder, &job.run(&client).await) });
             }
             Err(why) => wrong(responder, why),
         }
@@ -124,7 +127,7 @@ impl Checks {
 
     /// Answers once the link is measured.
     pub(super) fn measure_link(&self, node: &Node, request: &MeasureLink, responder: Responder) {
-        self.links.measure(node, Arc::clone(&self.checker), request, responder);
+        self.links.measure(node, Arc::clone(&self.client), request, responder);
     }
 
     /// Stores the links' capacities, for a daemon that stops.
@@ -133,7 +136,7 @@ impl Checks {
     }
 
     pub(super) fn receive(&self, from: &str, bytes: &[u8]) -> std::io::Result<()> {
-        self.checker.receive(from, bytes)
+        self.client.receive(from, bytes)
     }
 
     /// Starts the checks that an evacuation of this host needs now.
@@ -141,10 +144,12 @@ impl Checks {
         for (vm, to) in node.checks_due(clock::now()) {
             let now = Instant::now();
             if self.schedule.start(now, vm) {
-                let (checker, me) = (Arc::clone(&self.checker), node.directory().name(node.id()));
+                let (client, me) = (Arc::clone(&self.client), node.directory().name(node.id()));
                 let to: Vec<String> = to.into_iter().map(|to| node.directory().name(to)).collect();
                 let vm = convert::hypervisor_id(vm);
-                tokio::spawn(async move { checker.vm(&me, vm, &to, now + BACKGROUND).await });
+                tokio::spawn(
+                    async move { check_vm(&client, &me, vm, &to, now + BACKGROUND).await },
+                );
             }
         }
     }
@@ -156,9 +161,9 @@ impl Checks {
         responder: Responder,
     ) {
         let within = if purpose == Purpose::QuickPlan { QUICK } else { CheckRequest::WITHIN };
-        let checker = Arc::clone(&self.checker);
+        let client = Arc::clone(&self.client);
         self.surveys.spawn(async move {
-            survey.run(&checker, Instant::now() + within).await;
+            survey.run(&client, Instant::now() + within).await;
             Finished::Survey(survey, purpose, responder)
         });
     }
@@ -189,11 +194,11 @@ impl Checks {
                 let _ = answer.send(departure.and_then(Attempt::of));
             }
             Finished::Link(inquiry) => self.links.apply(node, inquiry),
-            Finished::Survey(survey, Purpose::Doctor, client) => {
-                let is_direct = self.checker.config().hypervisor.direct;
-                finish(client, &survey.into_diagnosis(node, is_direct))
+            Finished::Survey(survey, Purpose::Doctor, responder) => {
+                let is_direct = self.client.config().hypervisor.direct;
+                finish(responder, &survey.into_diagnosis(node, is_direct))
             }
-            Finished::Survey(survey, _, client) => finish(client, &survey.into_plan(node)),
+            Finished::Survey(survey, _, responder) => finish(responder, &survey.into_plan(node)),
         }
     }
 }

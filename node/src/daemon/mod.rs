@@ -48,7 +48,7 @@ use crate::{
         host::touched_memory,
         hypervisor::{Asked, GRAIN, HypervisorDriver, Pause, Task, convert},
         journal::{Change, JournalState, JournalWriter},
-        preflight,
+        requests,
         transport::{Transport, TransportEvent},
     },
 };
@@ -369,7 +369,7 @@ impl Daemon {
 
     fn transport_event(&mut self, event: TransportEvent) {
         match event {
-            TransportEvent::Received { from, bytes, .. } if preflight::is_frame(&bytes) => {
+            TransportEvent::Received { from, bytes, .. } if requests::is_frame(&bytes) => {
                 if let Err(error) = self.checks.receive(&from, &bytes) {
                     self.notice(
                         NoticeKind::Rejected,

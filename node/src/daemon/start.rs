@@ -92,7 +92,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         service.clone(),
         &mut node,
     );
-    let standby = Standby::start(service, checks.checker(), notices);
+    let standby = Standby::start(service, checks.client(), notices);
     Standby::configure(&mut node, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);
     let (hypervisor, hypervisor_events) =

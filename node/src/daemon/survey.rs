@@ -31,7 +31,8 @@ use crate::{
     drivers::{
         clock,
         hypervisor::convert,
-        preflight::{Answers, Checker, verdicts},
+        preflight::{Answers, check_host, check_vm, verdicts},
+        requests::Client,
     },
 };
 
@@ -92,19 +93,20 @@ impl Survey {
         self
     }
 
-    pub(super) async fn run(&mut self, checker: &Checker, deadline: Instant) {
+    pub(super) async fn run(&mut self, client: &Client, deadline: Instant) {
         let mut hosts = Vec::new();
         for one in self.hosts.iter_mut().filter(|one| is_heard(&one.view)) {
             hosts.push(async move {
-                one.findings = checker.host(&one.view.name, one.peers.clone(), deadline).await
+                let found = check_host(client, &one.view.name, one.peers.clone(), deadline).await;
+                one.findings = found.map_err(|error| error.problem().text.clone());
             });
         }
         let mut vms = Vec::new();
         for one in self.vms.iter_mut().flatten().filter(|one| !one.to.is_empty()) {
             let vm = convert::hypervisor_id(one.vm);
-            vms.push(
-                async move { one.answers = checker.vm(&one.source, vm, &one.to, deadline).await },
-            );
+            vms.push(async move {
+                one.answers = check_vm(client, &one.source, vm, &one.to, deadline).await
+            });
         }
         tokio::join!(join_all(hosts), join_all(vms));
     }

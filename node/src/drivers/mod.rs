@@ -3,10 +3,14 @@
 
 pub(crate) mod carrier;
 pub(crate) mod clock;
+pub(crate) mod dispatcher;
 pub(crate) mod host;
 pub(crate) mod hypervisor;
 pub mod journal;
+pub(crate) mod measure;
 pub(crate) mod membership;
+pub(crate) mod policies;
 pub(crate) mod preflight;
+pub(crate) mod requests;
 pub(crate) mod standby;
 pub mod transport;

@@ -5,7 +5,7 @@ mod store;
 use std::{sync::Arc, time::Duration};
 
 use lifeboat_protocol::{
-    LinkId, Node, SiteId, evacuation::State, membership::Liveness, problem, units::BytesPerSec,
+    LinkId, Node, SiteId, codes::Code, evacuation::State, membership::Liveness, units::BytesPerSec,
 };
 use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
@@ -21,10 +21,8 @@ use crate::{
     drivers::{
         carrier::CarrierLink,
         clock,
-        preflight::{
-            Checker,
-            measure::{Inquiry, Measurement, Measurer, Route},
-        },
+        measure::{Inquiry, Measurement, Measurer, Route},
+        requests::{Client, RequestError},
     },
 };
 
@@ -69,7 +67,7 @@ impl Links {
                 let Measurement { link, bytes_per_sec, round_trip_us } = result;
                 let id = LinkId::of(&link);
                 let Some(entry) = node.directory().link(id) else {
-                    return drop(answer.send(Err("it has no such link".to_owned())));
+                    return drop(answer.send(Err(RequestError::failed("it has no such link"))));
                 };
                 info!(link = entry.name, bytes_per_sec, round_trip_us, "link measured");
                 let round_trip = Duration::from_micros(round_trip_us);
@@ -93,9 +91,9 @@ impl Links {
     pub(super) fn measure(
         &self,
         node: &Node,
-        checker: Arc<Checker>,
+        client: Arc<Client>,
         request: &MeasureLink,
-        client: Responder,
+        responder: Responder,
     ) {
         let route = if self.store.is_some() { route(node, request) } else { Err(direct()) };
         let others = node.nodes_view(clock::now()).into_iter();
@@ -105,10 +103,10 @@ impl Links {
         tokio::spawn(async move {
             let measured = async {
                 let route = route?;
-                let result = measurer.measure(&checker, &route, client.gone()).await?;
-                let not_stored = measurer.announce(&checker, &result, &others).await;
-                Ok::<_, String>(LinkMeasurement {
-                    from: checker.config().name.clone(),
+                let result = measurer.measure(&client, &route, responder.gone()).await?;
+                let not_stored = measurer.announce(&client, &result, &others).await;
+                Ok::<_, RequestError>(LinkMeasurement {
+                    from: client.config().name.clone(),
                     to: route.to,
                     bytes_per_sec: result.bytes_per_sec,
                     round_trip_us: result.round_trip_us,
@@ -118,8 +116,8 @@ impl Links {
             };
             // A client that has gone needs no answer.
             let _ = match measured.await {
-                Ok(measurement) => client.finish(&measurement).await,
-                Err(why) => client.fail(why).await,
+                Ok(measurement) => responder.finish(&measurement).await,
+                Err(why) => responder.fail(why.to_string()).await,
             };
         });
     }
@@ -127,11 +125,14 @@ impl Links {
 
 /// Chooses the reachable destination with the fastest interface. All sources choose the same, so it can refuse a second
 /// measurement of the link.
-fn route(node: &Node, request: &MeasureLink) -> Result<Route, String> {
+fn route(node: &Node, request: &MeasureLink) -> Result<Route, RequestError> {
     let (id, directory) = (LinkId::of(&request.link), node.directory());
     let own = directory.link(id).filter(|link| Some(link.from) == directory.site_of(node.id()));
     let link = own.ok_or_else(|| {
-        problem!(Usage, "no such link leaves this host's site; see `lifeboat status`")
+        RequestError::refused(
+            Code::Usage,
+            "no such link leaves this host's site; see `lifeboat status`",
+        )
     })?;
     let is_named = |site: &String| request.to.is_empty() || request.to.contains(site);
     let mut hosts = node.nodes_view(clock::now());
@@ -144,9 +145,9 @@ fn route(node: &Node, request: &MeasureLink) -> Result<Route, String> {
         (std::cmp::Reverse(host.host.map(|report| report.nic_speed)), host.name.clone())
     });
     let to = best.ok_or_else(|| {
-        problem!(
-            HostUnreachable,
-            "no host at the far end is reachable; check their daemons and the link"
+        RequestError::refused(
+            Code::HostUnreachable,
+            "no host at the far end is reachable; check their daemons and the link",
         )
     })?;
     Ok(Route { link: link.name.clone(), to: to.name, ceiling: node.ceiling_of(id) })
@@ -165,9 +166,9 @@ fn is_evacuating(node: &Node) -> bool {
         || evacuations.any(|one| one.state == State::Active && one.vms_left > 0)
 }
 
-fn direct() -> String {
-    problem!(
-        RequestRefused,
-        "direct migration uses no measured capacity; set the link's `ceiling` instead"
+fn direct() -> RequestError {
+    RequestError::refused(
+        Code::RequestRefused,
+        "direct migration uses no measured capacity; set the link's `ceiling` instead",
     )
 }

@@ -23,7 +23,8 @@ use crate::{
     drivers::{
         clock,
         hypervisor::convert,
-        preflight::{Checker, policies},
+        policies,
+        requests::{Client, RequestError},
     },
     legible,
 };
@@ -84,13 +85,13 @@ impl PolicyJob {
         Ok(job)
     }
 
-    pub(super) async fn run(self, checker: &Checker) -> PolicyAnswer {
+    pub(super) async fn run(self, client: &Client) -> PolicyAnswer {
         let deadline = Instant::now() + WITHIN;
         let change = self.change.as_ref();
         let hosts = self.by_host.iter().map(|(host, vms)| async move {
             match change {
-                Some(change) => write(checker, host, vms, change, deadline).await,
-                None => read(checker, host, vms, deadline).await,
+                Some(change) => write(client, host, vms, change, deadline).await,
+                None => read(client, host, vms, deadline).await,
             }
         });
         let mut answer = PolicyAnswer { policies: Vec::new(), failures: self.failures };
@@ -106,7 +107,7 @@ impl PolicyJob {
 }
 
 async fn read(
-    checker: &Checker,
+    client: &Client,
     host: &str,
     vms: &[Target],
     deadline: Instant,
@@ -114,7 +115,7 @@ async fn read(
     let mut outcomes = Vec::new();
     for some in vms.chunks(PER_REQUEST) {
         let ids = some.iter().map(|vm| vm.id).collect();
-        match checker.policies(host, ids, deadline).await {
+        match policies::read(client, host, ids, deadline).await {
             Ok(mut found) => outcomes.extend(
                 some.iter()
                     .map(|vm| vm.outcome(host, found.remove(&vm.id).ok_or_else(policies::moved))),
@@ -129,20 +130,20 @@ async fn read(
 }
 
 async fn write(
-    checker: &Checker,
+    client: &Client,
     host: &str,
     vms: &[Target],
     change: &PolicyChange,
     deadline: Instant,
 ) -> Vec<Result<PolicyInfo, String>> {
     let each = vms.iter().map(|vm| async move {
-        let store = |change| checker.change_policy(host, vm.id, change, deadline);
+        let store = |change| policies::change(client, host, vm.id, change, deadline);
         let mut stored = match vm.migrating {
             true => Err(policies::migrating()),
             false => store(change.clone()).await,
         };
         // `--reset all` must keep working on a host of an earlier release.
-        if stored.as_ref().is_err_and(|why| Code::of(why) == Some(Code::VersionIncompatible))
+        if stored.as_ref().is_err_and(|why| why.problem().code == Code::VersionIncompatible)
             && let Some(change) = change.for_earlier_release()
         {
             stored = store(change).await;
@@ -156,7 +157,7 @@ impl Target {
     fn outcome(
         &self,
         host: &str,
-        stored: Result<StoredPolicy, String>,
+        stored: Result<StoredPolicy, RequestError>,
     ) -> Result<PolicyInfo, String> {
         let StoredPolicy { policy, pinned, deduplicate, problem, .. } =
             stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;

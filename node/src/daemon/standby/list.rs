@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use lifeboat_hypervisor::standby::Replica;
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::problem;
 
 use super::snapshot::{self, Snapshot};
 use crate::{
     api::replicas::{ReplicaInfo, ReplicaState, Replicas, RoundInfo},
     drivers::{
-        preflight::Checker,
+        requests::{Client, RequestError},
         standby::{Report, Request, Status, ask},
     },
     legible,
@@ -23,10 +23,10 @@ const GRACE_S: u64 = 60;
 /// By host.
 pub(super) type Reports = BTreeMap<String, Report>;
 
-pub(super) async fn replicas(checker: &Checker, seen: &Snapshot, local: bool) -> Replicas {
+pub(super) async fn replicas(client: &Client, seen: &Snapshot, local: bool) -> Replicas {
     let asked =
         seen.reachable().map(|host| host.name.as_str()).filter(|it| !local || *it == seen.me);
-    let reports = reports(checker, asked, LISTED_WITHIN).await;
+    let reports = reports(client, asked, LISTED_WITHIN).await;
     let silent = seen.hosts.iter().filter(|host| !reports.contains_key(&host.name));
     let silent =
         silent.filter(|host| !local || host.name == seen.me || !snapshot::is_reachable(host));
@@ -36,15 +36,15 @@ pub(super) async fn replicas(checker: &Checker, seen: &Snapshot, local: bool) ->
     }
 }
 
-/// A host of an older release reports nothing. One that does not answer is left out.
+/// A host without replication reports nothing. One that does not answer is left out.
 pub(super) async fn reports(
-    checker: &Checker,
+    client: &Client,
     hosts: impl Iterator<Item = &str>,
     within: Duration,
 ) -> Reports {
     let answers = hosts.map(|host| async move {
-        let report = match ask(checker, host, Request::Report, within).await {
-            Err(why) if Code::of(&why) == Some(Code::VersionIncompatible) => Report::default(),
+        let report = match ask(client, host, Request::Report, within).await {
+            Err(RequestError::Unsupported(_)) => Report::default(),
             answer => answer.ok()?,
         };
         Some((host.to_owned(), report))

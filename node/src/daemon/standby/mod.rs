@@ -25,7 +25,7 @@ use crate::{
     drivers::{
         clock,
         hypervisor::convert,
-        preflight::Checker,
+        requests::Client,
         standby::{self, Route, Service},
     },
 };
@@ -44,7 +44,7 @@ pub(super) enum Event {
 pub(super) struct Standby {
     /// `None` if the hypervisor keeps no replicas.
     service: Option<Arc<Service>>,
-    checker: Arc<Checker>,
+    client: Arc<Client>,
     notices: UnboundedReceiver<Notice>,
     ticks: Interval,
     hosts_due: Instant,
@@ -56,15 +56,15 @@ pub(super) struct Standby {
 impl Standby {
     pub(super) fn start(
         service: Option<Arc<Service>>,
-        checker: Arc<Checker>,
+        client: Arc<Client>,
         notices: UnboundedReceiver<Notice>,
     ) -> Self {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            _background: service.as_ref().map(|service| service.start(&checker)),
+            _background: service.as_ref().map(|service| service.start(&client)),
             service,
-            checker,
+            client,
             notices,
             ticks,
             hosts_due: Instant::now(),
@@ -147,10 +147,10 @@ impl Standby {
                     link: node.directory().link_name(round.link),
                     streams: node.streams(now, round.link),
                 };
-                let (service, checker, vm) =
-                    (Arc::clone(service), Arc::clone(&self.checker), round.vm);
+                let (service, client, vm) =
+                    (Arc::clone(service), Arc::clone(&self.client), round.vm);
                 let task = async move {
-                    (vm, service.replicate(&checker, convert::hypervisor_id(vm), route).await)
+                    (vm, service.replicate(&client, convert::hypervisor_id(vm), route).await)
                 };
                 (round.to, self.rounds.spawn(task))
             });
@@ -175,25 +175,27 @@ impl Standby {
             Ok(ReplicaRequest::Replicas { .. }) if self.service.is_none() => {
                 return finish(responder, &Replicas::default());
             }
-            Ok(_) if self.service.is_none() => return refuse(responder, standby::unsupported()),
+            Ok(_) if self.service.is_none() => {
+                return refuse(responder, standby::unsupported().to_string());
+            }
             Ok(request) => request,
             Err(why) => return refuse(responder, format!("invalid request: {why}")),
         };
         let with_vms = !matches!(request, ReplicaRequest::Replicas { .. });
-        let (seen, checker) = (Snapshot::of(node, with_vms), Arc::clone(&self.checker));
+        let (seen, client) = (Snapshot::of(node, with_vms), Arc::clone(&self.client));
         tokio::spawn(async move {
             let answer = match request {
                 ReplicaRequest::Replicas { local } => {
-                    Ok(serde_json::json!(list::replicas(&checker, &seen, local).await))
+                    Ok(serde_json::json!(list::replicas(&client, &seen, local).await))
                 }
                 ReplicaRequest::Protect(it) => {
-                    protect::protect(&checker, &seen, it).await.map(|it| serde_json::json!(it))
+                    protect::protect(&client, &seen, it).await.map(|it| serde_json::json!(it))
                 }
                 ReplicaRequest::Unprotect(it) => {
-                    protect::unprotect(&checker, &seen, &it).await.map(|it| serde_json::json!(it))
+                    protect::unprotect(&client, &seen, &it).await.map(|it| serde_json::json!(it))
                 }
                 ReplicaRequest::Recover(it) => {
-                    recover::run(&checker, &seen, &it).await.map(|it| serde_json::json!(it))
+                    recover::run(&client, &seen, &it).await.map(|it| serde_json::json!(it))
                 }
             };
             match answer {

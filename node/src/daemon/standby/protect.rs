@@ -24,7 +24,8 @@ use crate::{
     api::replicas::{Changed, Chosen, Protect},
     drivers::{
         hypervisor::convert,
-        preflight::Checker,
+        preflight::check_vm,
+        requests::Client,
         standby::{ANSWER_WITHIN, Request, Status, WORK_WITHIN, ask},
     },
     legible,
@@ -36,7 +37,7 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(25);
 const CANDIDATES: usize = 4;
 
 pub(super) async fn protect(
-    checker: &Checker,
+    client: &Client,
     seen: &Snapshot,
     request: Protect,
 ) -> Result<Changed, Refusal> {
@@ -47,9 +48,9 @@ pub(super) async fn protect(
     let is_here = |one: &&VmView| one.vm.state != VmState::Arriving;
     let known = seen.vms.iter().filter(is_here).map(Known::of);
     let chosen = choose(seen, &request.chosen, known.collect())?;
-    let reports = list::reports(checker, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
     let mut placing =
-        Placing { checker, seen, allowed, booked: Booked::of(&reports), reports: &reports };
+        Placing { client, seen, allowed, booked: Booked::of(&reports), reports: &reports };
     let mut changed = Changed::default();
     // Their VMs may be unknown here.
     for host in
@@ -64,7 +65,9 @@ pub(super) async fn protect(
         let stored = async {
             let terms = Some(placing.terms(vm, request.every_s).await?);
             let request = Request::SetTerms { vm: vm.id, terms, verify: request.verify };
-            ask::<Option<Status>>(checker, &vm.host, request, WORK_WITHIN).await
+            ask::<Option<Status>>(client, &vm.host, request, WORK_WITHIN)
+                .await
+                .map_err(|error| error.to_string())
         };
         match stored.await {
             Ok(status) => changed
@@ -77,11 +80,11 @@ pub(super) async fn protect(
 }
 
 pub(super) async fn unprotect(
-    checker: &Checker,
+    client: &Client,
     seen: &Snapshot,
     chosen: &Chosen,
 ) -> Result<Changed, Refusal> {
-    let reports = list::reports(checker, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
     let listed = list::join(&reports);
     let mut known: Vec<Known> = seen.vms.iter().map(Known::of).collect();
     // A VM that was deleted, or whose host is lost, may still have a replica.
@@ -96,7 +99,7 @@ pub(super) async fn unprotect(
     }
     let mut changed = Changed::default();
     for vm in choose(seen, chosen, known)? {
-        match remove(checker, seen, &reports, &vm).await {
+        match remove(client, seen, &reports, &vm).await {
             Ok(()) => changed
                 .replicas
                 .extend(listed.iter().filter(|it| it.id == vm.id.to_string()).cloned()),
@@ -107,7 +110,7 @@ pub(super) async fn unprotect(
 }
 
 async fn remove(
-    checker: &Checker,
+    client: &Client,
     seen: &Snapshot,
     reports: &Reports,
     vm: &Known,
@@ -117,13 +120,16 @@ async fn remove(
         reports.iter().filter(|(_, it)| it.protected.iter().any(|it| it.protected.vm == vm.id))
     {
         let request = Request::SetTerms { vm: vm.id, terms: None, verify: false };
-        let status: Option<Status> = ask(checker, host, request, WORK_WITHIN).await?;
+        let status: Option<Status> =
+            ask(client, host, request, WORK_WITHIN).await.map_err(|error| error.to_string())?;
         left.extend(status.into_iter().flat_map(|it| it.protected.obsolete));
     }
     let holders = reports.iter().filter(|(_, it)| it.replicas.iter().any(|it| it.vm == vm.id));
     let mut is_deleted = false;
     for (host, _) in holders {
-        ask::<()>(checker, host, Request::DeleteReplica { vm: vm.id }, WORK_WITHIN).await?;
+        ask::<()>(client, host, Request::DeleteReplica { vm: vm.id }, WORK_WITHIN)
+            .await
+            .map_err(|error| error.to_string())?;
         left.remove(host);
         is_deleted = true;
     }
@@ -279,7 +285,7 @@ impl Booked {
 }
 
 struct Placing<'a> {
-    checker: &'a Checker,
+    client: &'a Client,
     seen: &'a Snapshot,
     reports: &'a Reports,
     /// The hosts that the request names.
@@ -322,7 +328,8 @@ impl Placing<'_> {
         for some in hosts.chunks(CANDIDATES) {
             let names: Vec<String> = some.iter().map(|host| host.name.clone()).collect();
             let answers =
-                self.checker.vm(&vm.host, vm.id, &names, Instant::now() + CHECKED_WITHIN).await;
+                check_vm(self.client, &vm.host, vm.id, &names, Instant::now() + CHECKED_WITHIN)
+                    .await;
             for host in some {
                 let answer =
                     answers.get(&host.name).ok_or("it was not checked").map_err(String::from);

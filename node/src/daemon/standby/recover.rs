@@ -28,7 +28,8 @@ use crate::{
     api::replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome},
     drivers::{
         hypervisor::convert,
-        preflight::{Checker, ports},
+        preflight::ports,
+        requests::{Client, RequestError},
         standby::{
             ANSWER_WITHIN, Recovered, Request, WORK_WITHIN, ask, claims::Claim, kept::Listing,
         },
@@ -56,7 +57,7 @@ struct Lost {
 }
 
 struct Recovery<'a> {
-    checker: &'a Checker,
+    client: &'a Client,
     seen: &'a Snapshot,
     reports: Reports,
     lost: BTreeSet<&'a str>,
@@ -66,13 +67,13 @@ struct Recovery<'a> {
 }
 
 pub(super) async fn run(
-    checker: &Checker,
+    client: &Client,
     seen: &Snapshot,
     request: &Recover,
 ) -> Result<Recoveries, Refusal> {
-    let lost = lost_hosts(checker, seen, &request.from).await?;
+    let lost = lost_hosts(client, seen, &request.from).await?;
     let allowed = seen.named(&request.to)?;
-    let reports = list::reports(checker, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
     if let Some(host) = seen.reachable().find(|it| !it.vms_told || !reports.contains_key(&it.name))
     {
         let name = &host.name;
@@ -83,7 +84,7 @@ pub(super) async fn run(
     }
     let targets =
         seen.reachable().filter(|it| allowed.is_empty() || allowed.contains(&*it.name)).collect();
-    let mut recovery = Recovery { checker, seen, reports, lost, targets, booked: BTreeMap::new() };
+    let mut recovery = Recovery { client, seen, reports, lost, targets, booked: BTreeMap::new() };
     let mut vms = recovery.find().await?;
     select(&mut vms, &request.vms)?;
     vms.sort_by_key(|vm| (Reverse(vm.priority(seen)), vm.name.clone()));
@@ -99,7 +100,7 @@ pub(super) async fn run(
 
 /// The unreachable hosts among those named. A site may be lost in part, but a host that is named must be.
 async fn lost_hosts<'a>(
-    checker: &Checker,
+    client: &Client,
     seen: &'a Snapshot,
     from: &[String],
 ) -> Result<BTreeSet<&'a str>, Refusal> {
@@ -121,7 +122,7 @@ async fn lost_hosts<'a>(
         return alive(first, "is reachable");
     }
     // A carrier outlives its daemon.
-    let config = checker.config();
+    let config = client.config();
     let nodes = config.nodes.iter().filter(|node| lost.contains(&*node.name));
     let probes = nodes.map(|node| async move { (node, ports::check(std::iter::once(node)).await) });
     match join_all(probes).await.into_iter().find(|(_, refusals)| refusals.is_empty()) {
@@ -184,10 +185,10 @@ impl<'a> Recovery<'a> {
                 .filter(|(host, it)| it.keeps.contains(*source) || Some(*host) == first);
             for (keeper, _) in keepers {
                 let request = Request::Listing { host: source.to_string() };
-                let listing: Listing = match ask(self.checker, keeper, request, ANSWER_WITHIN).await
+                let listing: Listing = match ask(self.client, keeper, request, ANSWER_WITHIN).await
                 {
-                    Err(why) if Code::of(&why) == Some(Code::VersionIncompatible) => continue,
-                    answer => answer.map_err(Refusal::NotNow)?,
+                    Err(RequestError::Unsupported(_)) => continue,
+                    answer => answer.map_err(|why| Refusal::NotNow(why.to_string()))?,
                 };
                 claims.extend(listing.claims);
                 for (summary, age) in listing.definitions {
@@ -274,7 +275,7 @@ impl<'a> Recovery<'a> {
                     prospect.inspect(|prospect| describe(&mut info, prospect));
                     failure.map(|why| format!("it is defined on {}, but did not boot ({why}); run `virsh start` there", target.name))
                 }
-                Err(why) => Some(why),
+                Err(why) => Some(why.to_string()),
             };
             info.outcome = if failure.is_some() {
                 RecoveryOutcome::Failed
@@ -343,9 +344,9 @@ impl<'a> Recovery<'a> {
             Some((_, keeper, _)) if !hosts.is_empty() => {
                 let request = Request::Fetch { host: vm.source.clone(), vm: vm.id };
                 Some(
-                    ask(self.checker, keeper, request, ANSWER_WITHIN)
+                    ask(self.client, keeper, request, ANSWER_WITHIN)
                         .await
-                        .map_err(|why| vec![failed(&why)])?,
+                        .map_err(|why| vec![failed(&why.to_string())])?,
                 )
             }
             _ => None,
@@ -353,12 +354,12 @@ impl<'a> Recovery<'a> {
         let mut first_refusal = None;
         for host in hosts {
             let request = Request::CheckRecovery { vm: vm.id, kept: kept.clone() };
-            let checked = ask::<Prospect>(self.checker, &host.name, request, WORK_WITHIN).await;
+            let checked = ask::<Prospect>(self.client, &host.name, request, WORK_WITHIN).await;
             let mut refusal: Vec<String> = match &checked {
                 Ok(it) => {
                     it.findings.iter().filter(|it| it.blocks).map(ToString::to_string).collect()
                 }
-                Err(why) => vec![failed(why)],
+                Err(why) => vec![failed(&why.to_string())],
             };
             if checked
                 .as_ref()
@@ -411,11 +412,11 @@ impl<'a> Recovery<'a> {
         vm: &Lost,
         target: &str,
         kept: Option<Box<Definition>>,
-    ) -> Result<Recovered, String> {
+    ) -> Result<Recovered, RequestError> {
         let unreachable = self.seen.hosts.iter().filter(|host| !snapshot::is_reachable(host));
         let id = match vm.claim.as_ref().filter(|it| !it.completed) {
             Some(unfinished) => unfinished.id,
-            None => getrandom::u64().map_err(|error| error.to_string())?,
+            None => getrandom::u64().map_err(RequestError::failed)?,
         };
         let claim = Claim {
             id,
@@ -431,7 +432,7 @@ impl<'a> Recovery<'a> {
             self.tell(hosts().take(1), || Request::Claim(claim.clone())).await?;
             self.tell(hosts().skip(1), || Request::Claim(claim.clone())).await?;
             let request = Request::Recover { claim: claim.clone(), kept };
-            ask::<Recovered>(self.checker, target, request, RECOVERED_WITHIN).await
+            ask::<Recovered>(self.client, target, request, RECOVERED_WITHIN).await
         };
         let recovered = recovered.await;
         // The target has recorded the outcome, and a claim that stays open keeps the VM fenced.
@@ -440,7 +441,7 @@ impl<'a> Recovery<'a> {
                 self.tell(hosts(), || Request::Claim(Claim { completed: true, ..claim.clone() }))
                     .await
             }
-            Err(why) if Code::of(why) == Some(Code::HostUnreachable) || vm.claim.is_some() => {
+            Err(why) if matches!(why, RequestError::OutcomeUnknown(_)) || vm.claim.is_some() => {
                 Ok(())
             }
             Err(_) => self.tell(hosts(), || Request::Withdraw { id }).await,
@@ -453,12 +454,12 @@ impl<'a> Recovery<'a> {
         &self,
         hosts: impl Iterator<Item = &String>,
         request: impl Fn() -> Request,
-    ) -> Result<(), String> {
+    ) -> Result<(), RequestError> {
         let answers =
-            join_all(hosts.map(|host| ask::<()>(self.checker, host, request(), ANSWER_WITHIN)))
+            join_all(hosts.map(|host| ask::<()>(self.client, host, request(), ANSWER_WITHIN)))
                 .await;
         let mut failures = answers.into_iter().filter_map(Result::err);
-        failures.find(|why| Code::of(why) != Some(Code::VersionIncompatible)).map_or(Ok(()), Err)
+        failures.find(|why| !matches!(why, RequestError::Unsupported(_))).map_or(Ok(()), Err)
     }
 }
 

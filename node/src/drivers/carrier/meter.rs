@@ -8,7 +8,7 @@ use lifeboat_protocol::{
 };
 
 use super::supervisor::is_open;
-use crate::{config::Config, drivers::preflight::measure};
+use crate::{config::Config, drivers::measure};
 
 pub(super) struct Meter {
     direct: bool,

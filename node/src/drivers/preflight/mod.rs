@@ -2,15 +2,10 @@
 //!
 //! Any daemon can ask a source host to check one of its VMs. The source describes the VM and asks the destinations.
 //! Nothing is sent unless a command or an evacuation needs it, every check has a deadline, and a check that did not
-//! finish is reported as such. Requests to read and change a VM's policy, to measure a link, and about
-//! replicas travel the same way.
+//! finish is reported as such.
 
 mod checker;
-mod frame;
-pub(crate) mod measure;
-pub(crate) mod policies;
 pub(crate) mod ports;
-mod rpc;
 mod schedule;
 #[cfg(test)]
 mod tests;
@@ -24,8 +19,7 @@ use lifeboat_protocol::{
 };
 
 pub(crate) use {
-    checker::{Checker, ThisHost},
-    frame::is_frame,
+    checker::{Checker, check_host, check_vm},
     schedule::Schedule,
 };
 

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -10,17 +9,22 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use lifeboat_hypervisor::{
     Channel, HypervisorError, VmId,
     preflight::{Assessment, Disposition, FileDecision, Finding, Preflight, Requirements},
 };
+use serde_json::Value;
 use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
     time::Instant,
 };
 
-use super::{Answers, Checker, checker::Driver, frame::Frame, ports, verdicts};
-use crate::config::Config;
+use super::{Answers, Checker, check_host, check_vm, checker::Driver, ports, verdicts};
+use crate::{
+    config::Config,
+    drivers::requests::{Client, Handler, RequestError, body, tests::config_of},
+};
 
 const HOSTS: [&str; 3] = ["a1", "b1", "b2"];
 const VM: VmId = VmId([1; 16]);
@@ -84,29 +88,30 @@ fn config(name: &str) -> Config {
     config_of(name, &HOSTS)
 }
 
-fn config_of(name: &str, hosts: &[&str]) -> Config {
-    let mut text = format!("name = '{name}'\n");
-    for (host, port) in hosts.iter().zip(1..) {
-        let (site, peer) = (&host[..1], libp2p::PeerId::random());
-        text += &format!(
-            "[[node]]\nname = '{host}'\nsite = '{site}'\npeer = '{peer}'\naddress = '127.0.0.1:{port}'\n"
-        );
+impl Handler for Checker {
+    fn serve<'a>(
+        &'a self,
+        client: &'a Client,
+        _: &'a str,
+        request: Value,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Value, RequestError>> {
+        Box::pin(async move { self.serve(client, body::decode("it", &request)?, deadline).await })
     }
-    Config::parse(Path::new("lifeboat.toml"), &text).unwrap()
 }
 
-/// Returns b1's checker and what sources pass to their protocol. `loses` gets each message's number and receiver.
+/// Returns b1's client and what sources pass to their protocol. `loses` gets each message's number and receiver.
 fn cluster(
     b2_delay: Duration,
     loses: fn(u32, &str) -> bool,
-) -> (Arc<Checker>, UnboundedReceiver<(VmId, Answers)>) {
+) -> (Arc<Client>, UnboundedReceiver<(VmId, Answers)>) {
     let (network, mut messages) = unbounded_channel();
     let (results, fed) = unbounded_channel();
     let checkers = BTreeMap::from(HOSTS.map(|name| {
         let network = network.clone();
         let send = move |to: &str, bytes| network.send((name, to.to_owned(), bytes)).unwrap();
         let mock = Mock { name, delay: b2_delay, hashed: AtomicBool::new(false) };
-        (name, Checker::new(Arc::new(config(name)), mock, send, results.clone()))
+        (name, Client::new(Arc::new(config(name)), Checker::new(name, mock, results.clone()), send))
     }));
     let b1 = Arc::clone(&checkers["b1"]);
     tokio::spawn(async move {
@@ -121,10 +126,15 @@ fn cluster(
     (b1, fed)
 }
 
-async fn ask(checker: &Checker, vm: VmId, seconds: u64) -> Answers {
-    checker
-        .vm("a1", vm, &["b1".into(), "b2".into()], Instant::now() + Duration::from_secs(seconds))
-        .await
+async fn ask(client: &Client, vm: VmId, seconds: u64) -> Answers {
+    check_vm(
+        client,
+        "a1",
+        vm,
+        &["b1".into(), "b2".into()],
+        Instant::now() + Duration::from_secs(seconds),
+    )
+    .await
 }
 
 #[tokio::test]
@@ -141,7 +151,7 @@ async fn any_host_gets_final_answers_despite_lost_messages() {
 async fn a_silent_host_is_unchecked_and_the_others_still_count() {
     let answers = ask(&cluster(Duration::ZERO, |_, to| to == "b2").0, VM, 60).await;
     assert!(answers["b1"].is_ok());
-    assert!(answers["b2"].as_ref().unwrap_err().contains("does not answer checks"));
+    assert!(answers["b2"].as_ref().unwrap_err().contains("does not answer"));
 }
 
 #[tokio::test]
@@ -157,7 +167,8 @@ async fn driver_errors_and_host_findings_reach_the_caller() {
     let (b1, _) = cluster(Duration::ZERO, |_, _| false);
     let answers = ask(&b1, VmId([2; 16]), 60).await;
     assert!(answers["b1"].as_ref().unwrap_err().starts_with("on a1, there is no VM"));
-    let findings = b1.host("b2", Vec::new(), Instant::now() + Duration::from_secs(60)).await;
+    let findings =
+        check_host(&b1, "b2", Vec::new(), Instant::now() + Duration::from_secs(60)).await;
     assert_eq!(findings, Ok(vec![Finding::warning("old", "b2", "upgrade")]));
 }
 
@@ -171,33 +182,8 @@ async fn a_changed_host_list_applies_to_the_next_check() {
     for (config, checked) in [(grown, true), (config("b1"), false)] {
         b1.reconfigure(Arc::new(config));
         let deadline = Instant::now() + Duration::from_secs(60);
-        let findings = b1.host("b1", vec!["c1".into()], deadline).await.unwrap();
+        let findings = check_host(&b1, "b1", vec!["c1".into()], deadline).await.unwrap();
         assert_eq!(findings.iter().any(|one| one.code == "port-unreachable"), checked);
-    }
-}
-
-#[tokio::test]
-async fn a_policy_change_names_an_older_or_silent_host() {
-    let (network, mut messages) = unbounded_channel();
-    let send = move |to: &str, bytes: Vec<u8>| network.send((to.to_owned(), bytes)).unwrap();
-    let mock = Mock { name: "b1", delay: Duration::ZERO, hashed: AtomicBool::new(false) };
-    let b1 = Checker::new(Arc::new(config("b1")), mock, send, unbounded_channel().0);
-    let receiver = Arc::clone(&b1);
-    tokio::spawn(async move {
-        while let Some((to, bytes)) = messages.recv().await {
-            if let ("a1", Frame::Request { id, .. }) = (&*to, Frame::decode(&bytes).unwrap()) {
-                // The words of the releases without policy requests.
-                let why = "the hosts' lifeboat versions disagree about checks (unknown variant)";
-                let response = Frame::Response { id, body: Err(why.into()) };
-                receiver.receive(&to, &response.encode().unwrap()).unwrap();
-            }
-        }
-    });
-    for (host, says) in [("a1", "[version-incompatible]"), ("b2", "stored [host-unreachable]")] {
-        let change = serde_json::from_str(r#"{"priority": 9}"#).unwrap();
-        let deadline = Instant::now() + Duration::from_secs(60);
-        let why = b1.change_policy(host, VM, change, deadline).await.unwrap_err();
-        assert!(why.starts_with(host) && why.ends_with(says), "{why}");
     }
 }
 

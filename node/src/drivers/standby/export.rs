@@ -12,12 +12,14 @@ use lifeboat_hypervisor::{
     VmId,
     standby::{Definition, Summary},
 };
-use lifeboat_protocol::codes::Code;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::{ANSWER_WITHIN, Request, Service, ask, files, reason};
-use crate::{config::Config, drivers::preflight::Checker};
+use crate::{
+    config::Config,
+    drivers::requests::{Client, RequestError},
+};
 
 const POLL: Duration = Duration::from_secs(2);
 /// An unchanged list is repeated, so that a recovery can tell which keeper is current.
@@ -27,15 +29,15 @@ const KEEPERS_PER_SITE: usize = 2;
 type Index = BTreeMap<VmId, Option<String>>;
 
 impl Service {
-    pub(super) async fn export(&self, checker: &Checker) {
+    pub(super) async fn export(&self, client: &Client) {
         let mut sent = BTreeMap::<String, (Index, Instant)>::new();
         loop {
             sleep(POLL).await;
-            let keepers = keepers(&checker.config(), &self.reachable.borrow());
+            let keepers = keepers(&client.config(), &self.reachable.borrow());
             if self.fenced.borrow().is_none() {
                 continue;
             }
-            let definitions = match self.list_recoverable(&checker.config()).await {
+            let definitions = match self.list_recoverable(&client.config()).await {
                 Ok(definitions) => definitions,
                 Err(why) => {
                     debug!(why, "cannot read the VMs' definitions");
@@ -50,12 +52,11 @@ impl Service {
             let due: Vec<&String> =
                 keepers.iter().filter(|host| !sent.contains_key(*host)).collect();
             let results =
-                join_all(due.iter().map(|host| send(checker, host, &index, &definitions))).await;
+                join_all(due.iter().map(|host| send(client, host, &index, &definitions))).await;
             for (host, result) in due.into_iter().zip(results) {
-                let is_older = |why: &String| Code::of(why) == Some(Code::VersionIncompatible);
                 match result {
-                    Err(why) if !is_older(&why) => {
-                        debug!(host, why, "cannot store the VMs' definitions")
+                    Err(why) if !matches!(why, RequestError::Unsupported(_)) => {
+                        debug!(host, %why, "cannot store the VMs' definitions")
                     }
                     _ => drop(sent.insert(host.clone(), (index.clone(), Instant::now()))),
                 }
@@ -90,18 +91,18 @@ impl Service {
 }
 
 async fn send(
-    checker: &Checker,
+    client: &Client,
     host: &str,
     index: &Index,
     definitions: &BTreeMap<VmId, Option<Definition>>,
-) -> Result<(), String> {
+) -> Result<(), RequestError> {
     let lacking: Vec<VmId> =
-        ask(checker, host, Request::Index(index.clone()), ANSWER_WITHIN).await?;
+        ask(client, host, Request::Index(index.clone()), ANSWER_WITHIN).await?;
     let mut result = Ok(());
     for definition in lacking.iter().filter_map(|vm| definitions.get(vm)?.clone()) {
         // One that is too large for a message must not keep the others back.
-        result = result
-            .and(ask(checker, host, Request::Keep(Box::new(definition)), ANSWER_WITHIN).await);
+        result =
+            result.and(ask(client, host, Request::Keep(Box::new(definition)), ANSWER_WITHIN).await);
     }
     result
 }

@@ -8,12 +8,15 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{RunState, Vm, VmId};
-use lifeboat_protocol::{codes::Code, output::NoticeKind, problem};
+use lifeboat_protocol::{output::NoticeKind, problem};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::{ANSWER_WITHIN, Request, Service, ask, claims::Claim, files, reason};
-use crate::{config::Config, drivers::preflight::Checker};
+use crate::{
+    config::Config,
+    drivers::requests::{Client, RequestError},
+};
 
 const POLL: Duration = Duration::from_secs(1);
 /// How long all hosts of the other sites are waited for, before one of each site suffices.
@@ -32,16 +35,16 @@ struct Knowledge {
 }
 
 impl Service {
-    pub(super) async fn fence(self: &Arc<Self>, checker: &Checker) {
+    pub(super) async fn fence(self: &Arc<Self>, client: &Client) {
         let (started, mut known) = (Instant::now(), Knowledge::default());
         let mut reachable = self.reachable.subscribe();
         loop {
-            self.ask_for_claims(checker, &mut known).await;
+            self.ask_for_claims(client, &mut known).await;
             let is_quiet = self.fenced.borrow().as_ref().is_some_and(BTreeSet::is_empty)
                 && known.answers.values().all(Vec::is_empty)
                 && self.reachable.borrow().is_subset(&known.current);
             if !is_quiet
-                && let Err(why) = self.apply(&checker.config(), &mut known, started.elapsed()).await
+                && let Err(why) = self.apply(&client.config(), &mut known, started.elapsed()).await
             {
                 tracing::debug!(why, "cannot look for recovered VMs yet");
                 sleep(POLL).await;
@@ -55,7 +58,7 @@ impl Service {
         }
     }
 
-    async fn ask_for_claims(&self, checker: &Checker, known: &mut Knowledge) {
+    async fn ask_for_claims(&self, client: &Client, known: &mut Knowledge) {
         let reachable = self.reachable.borrow().clone();
         known.current.retain(|host| reachable.contains(host));
         let has_claims = |host: &String| known.answers.get(host).is_some_and(|it| !it.is_empty());
@@ -65,16 +68,15 @@ impl Service {
             let ids = known.answers.get(host).into_iter().flatten().map(|claim| claim.id);
             let request =
                 Request::Claims { settled: ids.filter(|id| self.claims.is_settled(*id)).collect() };
-            async move { (host, ask::<Vec<Claim>>(checker, host, request, ANSWER_WITHIN).await) }
+            async move { (host, ask::<Vec<Claim>>(client, host, request, ANSWER_WITHIN).await) }
         });
         for (host, answer) in join_all(answers).await {
-            // Such a host takes part in no recovery.
-            let cannot_know = |why: &str| {
-                matches!(Code::of(why), Some(Code::VersionIncompatible | Code::RequestRefused))
+            let answer = match answer {
+                // Such a host takes part in no recovery.
+                Err(RequestError::Unsupported(_)) => Ok(Vec::new()),
+                answer => answer,
             };
-            if let Ok(claims) =
-                answer.or_else(|why| if cannot_know(&why) { Ok(Vec::new()) } else { Err(why) })
-            {
+            if let Ok(claims) = answer {
                 known.answers.insert(host.clone(), claims);
                 known.current.insert(host.clone());
             }

@@ -1,6 +1,6 @@
 //! This host's part in standby replicas and recovery: what it stores, and what it does when other hosts ask.
 //!
-//! Requests travel as those of the destination checks do, and each can be repeated. Disk data goes through the
+//! Each [request](super::requests) can be repeated. Disk data goes through the
 //! carrier, on the link's tokens.
 
 pub(crate) mod claims;
@@ -22,8 +22,8 @@ use lifeboat_hypervisor::{
     standby::{Definition, Prospect, Protected, Replica, Standby, Terms},
 };
 use lifeboat_protocol::{
+    codes::Code,
     output::{Notice, NoticeKind},
-    problem,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -39,9 +39,14 @@ use self::{
     kept::Kept,
     rounds::Progress,
 };
-use super::{carrier::CarrierLink, preflight::Checker};
-use crate::{config::Config, gate::Gate};
+use super::{
+    carrier::CarrierLink,
+    requests::{Client, RequestError},
+};
+use crate::{config::Config, gate::Gate, problem::Problem};
 
+/// The name that wraps a [`Request`].
+pub(super) const SERVICE: &str = "standby";
 /// Interval of the driver's upkeep.
 const UPKEEP: Duration = Duration::from_secs(3);
 /// How long a host may take for a request that does not wait for storage.
@@ -174,9 +179,9 @@ impl Service {
     }
 
     /// The background work, which ends when the set is dropped.
-    pub(crate) fn start(self: &Arc<Self>, checker: &Arc<Checker>) -> JoinSet<()> {
+    pub(crate) fn start(self: &Arc<Self>, client: &Arc<Client>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        let both = || (Arc::clone(self), Arc::clone(checker));
+        let both = || (Arc::clone(self), Arc::clone(client));
         let ((a, fencing), (b, export), (c, deleting)) = (both(), both(), both());
         tasks.spawn(async move { a.fence(&fencing).await });
         tasks.spawn(async move { b.export(&export).await });
@@ -210,77 +215,103 @@ impl Service {
     /// Serves a request of the host `from`.
     pub(super) async fn serve(
         self: &Arc<Self>,
-        checker: &Checker,
+        client: &Client,
         from: &str,
         request: Request,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, RequestError> {
         let (kept, claims, from) =
             (Arc::clone(&self.kept), Arc::clone(&self.claims), from.to_owned());
-        let config = checker.config();
+        let config = client.config();
         Ok(match request {
             Request::Report => json!(Report {
                 protected: self.statuses(),
-                replicas: self.driver().replicas().await.map_err(reason)?,
-                keeps: files::blocking(move || kept.hosts()).await?,
+                replicas: self.driver().replicas().await?,
+                keeps: files::blocking(move || kept.hosts()).await.map_err(RequestError::failed)?,
             }),
             Request::SetTerms { vm, terms, verify } => {
-                json!(self.set_terms(checker, vm, terms, verify).await?)
+                json!(self.set_terms(client, vm, terms, verify).await?)
             }
-            Request::Accept { vm, id } => json!(self.accept(&config, &from, vm, id).await?),
+            Request::Accept { vm, id } => {
+                json!(self.accept(&config, &from, vm, id).await.map_err(RequestError::failed)?)
+            }
             Request::DeleteReplica { vm } => {
-                json!(self.driver().delete_replica(vm).await.map_err(reason)?)
+                json!(self.driver().delete_replica(vm).await?)
             }
             Request::Index(index) => {
-                json!(files::blocking(move || kept.index(&from, &index)).await?)
+                json!(
+                    files::blocking(move || kept.index(&from, &index))
+                        .await
+                        .map_err(RequestError::failed)?
+                )
             }
             Request::Keep(definition) => {
-                json!(files::blocking(move || kept.keep(&from, &definition)).await?)
+                json!(
+                    files::blocking(move || kept.keep(&from, &definition))
+                        .await
+                        .map_err(RequestError::failed)?
+                )
             }
             Request::Listing { host } => {
-                json!(files::blocking(move || kept.listing(&host, &claims)).await?)
+                json!(
+                    files::blocking(move || kept.listing(&host, &claims))
+                        .await
+                        .map_err(RequestError::failed)?
+                )
             }
             Request::Fetch { host, vm } => {
-                json!(files::blocking(move || kept.fetch(&host, vm)).await?)
+                json!(
+                    files::blocking(move || kept.fetch(&host, vm))
+                        .await
+                        .map_err(RequestError::failed)?
+                )
             }
             Request::CheckRecovery { vm, kept } => {
-                json!(self.driver().check_recovery(vm, kept.map(|it| *it)).await.map_err(reason)?)
+                json!(self.driver().check_recovery(vm, kept.map(|it| *it)).await?)
             }
-            Request::Claim(claim) => json!(self.store_claim(claim).await?),
-            Request::Withdraw { id } => json!(files::blocking(move || claims.withdraw(id)).await?),
+            Request::Claim(claim) => {
+                json!(self.store_claim(claim).await.map_err(RequestError::failed)?)
+            }
+            Request::Withdraw { id } => json!(
+                files::blocking(move || claims.withdraw(id)).await.map_err(RequestError::failed)?
+            ),
             Request::Recover { claim, kept } => {
                 json!(self.recover(claim, kept.map(|it| *it)).await?)
             }
             Request::Claims { settled } => {
-                json!(files::blocking(move || claims.about(&from, &settled)).await?)
+                json!(
+                    files::blocking(move || claims.about(&from, &settled))
+                        .await
+                        .map_err(RequestError::failed)?
+                )
             }
         })
     }
 
     async fn set_terms(
         &self,
-        checker: &Checker,
+        client: &Client,
         vm: VmId,
         terms: Option<Terms>,
         verify: bool,
-    ) -> Result<Option<Status>, String> {
-        self.driver().set_terms(vm, terms).await.map_err(reason)?;
+    ) -> Result<Option<Status>, RequestError> {
+        self.driver().set_terms(vm, terms).await?;
         self.request_round(vm, verify);
         if let Some(protected) = self.driver().protected().iter().find(|it| it.vm == vm) {
-            self.delete_obsolete(checker, protected).await;
+            self.delete_obsolete(client, protected).await;
         }
         Ok(self.statuses().into_iter().find(|status| status.protected.vm == vm))
     }
 
     /// An obsolete replica stays until its successor has a recovery point.
-    async fn delete_obsolete(&self, checker: &Checker, protected: &Protected) {
+    async fn delete_obsolete(&self, client: &Client, protected: &Protected) {
         if protected.terms.is_some() && protected.last.is_none() {
             return;
         }
         for host in &protected.obsolete {
             let request = Request::DeleteReplica { vm: protected.vm };
-            let is_gone = checker.config().node(host).is_none()
+            let is_gone = client.config().node(host).is_none()
                 || self.is_reachable(host)
-                    && ask::<()>(checker, host, request, WORK_WITHIN).await.is_ok();
+                    && ask::<()>(client, host, request, WORK_WITHIN).await.is_ok();
             if is_gone {
                 // The next upkeep repeats it.
                 let _ = self.driver().forget_obsolete(protected.vm, host.clone()).await;
@@ -294,12 +325,16 @@ impl Service {
     }
 
     /// The claim is complete on this host's disk before the VM runs.
-    async fn recover(&self, claim: Claim, kept: Option<Definition>) -> Result<Recovered, String> {
+    async fn recover(
+        &self,
+        claim: Claim,
+        kept: Option<Definition>,
+    ) -> Result<Recovered, RequestError> {
         if self.claims.is_completed(claim.id) {
             return Ok(Recovered { prospect: None, failure: None });
         }
-        self.store_claim(claim.clone()).await?;
-        let prospect = self.driver().recover(claim.vm, kept).await.map_err(reason)?;
+        self.store_claim(claim.clone()).await.map_err(RequestError::failed)?;
+        let prospect = self.driver().recover(claim.vm, kept).await?;
         let mut done = self.store_claim(Claim { completed: true, ..claim.clone() }).await;
         if done.is_ok() && prospect.summary.is_active {
             done = self.driver().start(claim.vm).await.map_err(reason);
@@ -330,17 +365,19 @@ impl Service {
 ///
 /// The future is boxed because serving a request may ask in turn.
 pub(crate) fn ask<'a, T: DeserializeOwned + 'a>(
-    checker: &'a Checker,
+    client: &'a Client,
     host: &'a str,
     request: Request,
     within: Duration,
-) -> BoxFuture<'a, Result<T, String>> {
-    Box::pin(checker.standby_call(host, request, Instant::now() + within))
+) -> BoxFuture<'a, Result<T, RequestError>> {
+    let answer = client.call(host, BTreeMap::from([(SERVICE, request)]), Instant::now() + within);
+    Box::pin(async { answer.await.map_err(RequestError::with_default_advice) })
 }
 
 /// The refusal of a host whose hypervisor keeps no replicas.
-pub(crate) fn unsupported() -> String {
-    problem!(RequestRefused, "replicas and recovery need the libvirt hypervisor")
+pub(crate) fn unsupported() -> RequestError {
+    let text = "replicas and recovery need the libvirt hypervisor";
+    RequestError::Unsupported(Problem::new(Code::RequestRefused, text))
 }
 
 /// Without the words that blame the hypervisor for the driver's own refusals.

@@ -26,7 +26,7 @@ use tracing::debug;
 use super::{ANSWER_WITHIN, Request, Service, Status, ask, files, lock, reason};
 use crate::{
     config::Config,
-    drivers::{carrier::CarrierLink, preflight::Checker},
+    drivers::{carrier::CarrierLink, requests::Client},
 };
 
 const CHANNEL: &str = "replica";
@@ -154,7 +154,7 @@ impl Service {
     }
 
     /// Runs one round, and says whether it completed. Dropping the future interrupts it.
-    pub(crate) async fn replicate(&self, checker: &Checker, vm: VmId, route: Route) -> bool {
+    pub(crate) async fn replicate(&self, client: &Client, vm: VmId, route: Route) -> bool {
         let Some(protected) = self.driver().protected().into_iter().find(|it| it.vm == vm) else {
             return false;
         };
@@ -165,7 +165,7 @@ impl Service {
             (progress.requested, progress.verify)
         };
         let (_running, name) = (Running(self, vm), &protected.name);
-        let result = self.send(checker, &protected, &route, verify).await;
+        let result = self.send(client, &protected, &route, verify).await;
         let mut all = lock(&self.progress);
         let progress = all.entry(vm).or_default();
         match &result {
@@ -203,16 +203,17 @@ impl Service {
 
     async fn send(
         &self,
-        checker: &Checker,
+        client: &Client,
         protected: &Protected,
         route: &Route,
         verify: bool,
     ) -> Result<Round, String> {
-        let (config, vm) = (checker.config(), protected.vm);
+        let (config, vm) = (client.config(), protected.vm);
         let to = config.node(&route.host).ok_or("that host is no longer a member")?;
         let id = format!("{CHANNEL}-{:016x}", getrandom::u64().map_err(|error| error.to_string())?);
-        ask::<()>(checker, &route.host, Request::Accept { vm, id: id.clone() }, ANSWER_WITHIN)
-            .await?;
+        ask::<()>(client, &route.host, Request::Accept { vm, id: id.clone() }, ANSWER_WITHIN)
+            .await
+            .map_err(|error| error.problem().text.clone())?;
         let end = End::new(self, &config, id, "out");
         let order = OpenMove {
             move_id: end.id.clone(),

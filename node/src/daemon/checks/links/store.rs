@@ -20,6 +20,7 @@ use crate::config::{
     Config,
     members::{Key, store},
 };
+use crate::drivers::requests::RequestError;
 
 const FILE: &str = "links.json";
 /// A change of less than one part in so many is not worth a write. The probes of a full link stay below it.
@@ -35,7 +36,7 @@ struct Entry {
 }
 
 type Entries = BTreeMap<String, Entry>;
-type Written = oneshot::Sender<Result<(), String>>;
+type Written = oneshot::Sender<Result<(), RequestError>>;
 
 pub(super) struct Store {
     /// What was read or last handed to the writer.
@@ -64,7 +65,7 @@ impl Store {
                     warn!(%error, "the links' capacities will not survive a restart");
                 }
                 // Only a measurement waits for the result.
-                let _ = written.send(result.map_err(|error| error.to_string()));
+                let _ = written.send(result.map_err(RequestError::failed));
             }
         });
         Self { saved: entries(node), writes }

@@ -8,11 +8,14 @@ use std::{
 };
 
 use lifeboat_carrier::AcceptMove;
-use lifeboat_protocol::problem;
+use lifeboat_protocol::codes::Code;
 use tokio::{io::BufReader, net::UnixListener, sync::oneshot, task::JoinHandle, time::timeout};
 
 use super::{LONGEST, carrier_failed, channel, source::BLOCK_BYTES};
-use crate::{config::Config, drivers::carrier::CarrierLink};
+use crate::{
+    config::Config,
+    drivers::{carrier::CarrierLink, requests::RequestError},
+};
 
 /// Ends when the source closes the move, when it is dropped, or after [`LONGEST`].
 pub(super) struct Sink {
@@ -28,14 +31,19 @@ impl Sink {
         carrier: CarrierLink,
         source: &str,
         id: String,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RequestError> {
         let host = &config.name;
-        let peer = config.node(source).ok_or_else(|| format!("{host} does not list {source}"))?;
+        let peer = config
+            .node(source)
+            .ok_or_else(|| RequestError::failed(format!("{host} does not list {source}")))?;
         let channel = channel(config, "link-in.sock");
         let path = channel.path.clone();
         let listener = listen(&path).map_err(|error| {
             let path = path.display();
-            problem!(LinkUnmeasured, "{host} cannot listen on {path} ({error}); check its run_dir")
+            RequestError::refused(
+                Code::LinkUnmeasured,
+                format!("{host} cannot listen on {path} ({error}); check its run_dir"),
+            )
         })?;
         let order = AcceptMove {
             move_id: id.clone(),

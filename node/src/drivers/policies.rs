@@ -10,19 +10,57 @@ use lifeboat_hypervisor::{
     policy::{PolicyChange, StoredPolicy},
 };
 use lifeboat_protocol::{
+    codes::Code,
     departures::{Departure, Phase},
-    problem,
     vm::{Policy, RunState},
 };
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::{
     sync::{mpsc::UnboundedSender, oneshot},
     time::{Instant, sleep},
 };
 use tracing::info;
 
+use super::requests::{Client, RequestError, body::response};
+
 /// How long the protocol may take to learn of a change from the hypervisor's next list.
 const RELEASED_WITHIN: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
+const UPGRADE: &str = "upgrade it, or use `virsh metadata` there";
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Request {
+    /// Response: a [`StoredPolicy`] for each VM that the host has, by id.
+    Policies { vms: Vec<VmId> },
+    /// Response: [`StoredPolicy`].
+    ChangePolicy { vm: VmId, change: PolicyChange },
+}
+
+/// Reads the policies of those of `vms` that `host` has.
+pub(crate) async fn read(
+    client: &Client,
+    host: &str,
+    vms: Vec<VmId>,
+    deadline: Instant,
+) -> Result<BTreeMap<VmId, StoredPolicy>, RequestError> {
+    let answer = client.call(host, Request::Policies { vms }, deadline).await;
+    answer.map_err(|error| error.with_advice("try again", UPGRADE))
+}
+
+/// Changes the policy of a VM of `host`, and returns what is stored then.
+pub(crate) async fn change(
+    client: &Client,
+    host: &str,
+    vm: VmId,
+    change: PolicyChange,
+    deadline: Instant,
+) -> Result<StoredPolicy, RequestError> {
+    let silent = "run `lifeboat policy` to see whether the change was stored";
+    let answer = client.call(host, Request::ChangePolicy { vm, change }, deadline).await;
+    answer.map_err(|error| error.with_advice(silent, UPGRADE))
+}
 
 /// Asks the daemon's loop for a VM's attempt to leave, if it has one.
 pub(crate) type Inquiry = (VmId, oneshot::Sender<Option<Attempt>>);
@@ -51,22 +89,26 @@ pub(crate) struct Policies {
 }
 
 impl Policies {
-    pub(super) async fn read(&self, vms: &[VmId]) -> Result<BTreeMap<VmId, StoredPolicy>, String> {
-        self.hypervisor.policies(vms).await.map_err(|error| error.to_string())
+    pub(super) async fn serve(&self, request: Request) -> Result<Value, RequestError> {
+        match request {
+            Request::Policies { vms } => response(self.read(&vms).await?),
+            Request::ChangePolicy { vm, change } => response(self.change(vm, &change).await?),
+        }
     }
 
-    pub(super) async fn change(
-        &self,
-        vm: VmId,
-        change: &PolicyChange,
-    ) -> Result<StoredPolicy, String> {
+    async fn read(&self, vms: &[VmId]) -> Result<BTreeMap<VmId, StoredPolicy>, RequestError> {
+        self.hypervisor.policies(vms).await.map_err(RequestError::failed)
+    }
+
+    async fn change(&self, vm: VmId, change: &PolicyChange) -> Result<StoredPolicy, RequestError> {
         if self.attempt(vm).await?.is_some_and(|attempt| attempt.is_migrating) {
             return Err(migrating());
         }
         let stored =
             self.hypervisor.change_policy(vm, change).await.map_err(|error| match error {
                 HypervisorError::NoSuchVm(_) => moved(),
-                error => error.to_string(),
+                error if error.leaves_unknown() => RequestError::unknown(error),
+                error => RequestError::failed(error),
             })?;
         info!(%vm, change = %serde_json::json!(change), "policy changed");
         let deadline = Instant::now() + RELEASED_WITHIN;
@@ -77,9 +119,9 @@ impl Policies {
                 break;
             }
             if attempt.is_migrating || Instant::now() >= deadline {
-                return Err(problem!(
-                    RequestRefused,
-                    "it is about to migrate with its earlier policy; check the policy afterwards"
+                return Err(RequestError::refused(
+                    Code::RequestRefused,
+                    "it is about to migrate with its earlier policy; check the policy afterwards",
                 ));
             }
             sleep(POLL).await;
@@ -87,22 +129,25 @@ impl Policies {
         Ok(stored)
     }
 
-    async fn attempt(&self, vm: VmId) -> Result<Option<Attempt>, String> {
+    async fn attempt(&self, vm: VmId) -> Result<Option<Attempt>, RequestError> {
         let (answer, answered) = oneshot::channel();
         // A failure drops `answer`.
         let _ = self.inquiries.send((vm, answer));
-        answered.await.map_err(|_| "the daemon is stopping".to_owned())
+        answered.await.map_err(|_| RequestError::unknown("the daemon is stopping"))
     }
 }
 
 /// Why a migrating VM's policy stays as it is.
-pub(crate) fn migrating() -> String {
-    problem!(RequestRefused, "it is migrating, so its policy cannot change; try again afterwards")
+pub(crate) fn migrating() -> RequestError {
+    RequestError::refused(
+        Code::RequestRefused,
+        "it is migrating, so its policy cannot change; try again afterwards",
+    )
 }
 
 /// Why a host has no policy of a VM that it has listed.
-pub(crate) fn moved() -> String {
-    problem!(RequestRefused, "it is no longer on that host; try again")
+pub(crate) fn moved() -> RequestError {
+    RequestError::refused(Code::RequestRefused, "it is no longer on that host; try again")
 }
 
 fn is_applied(stored: &StoredPolicy, used: &Policy) -> bool {

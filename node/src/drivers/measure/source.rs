@@ -1,12 +1,12 @@
 //! The source of a measurement: sends, raises its share as the link follows, and computes the result.
 
-use std::{convert::Infallible, path::Path, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, path::Path, time::Duration};
 
 use futures::future::join_all;
 use lifeboat_carrier::{
     Channel, ClientError, Compress, MoveState, OpenMove, SetMove, SetShare, now_ns,
 };
-use lifeboat_protocol::{Node, problem, time::nanoseconds, units::BytesPerSec};
+use lifeboat_protocol::{Node, codes::Code, time::nanoseconds, units::BytesPerSec};
 use tokio::{
     io::AsyncWriteExt,
     net::UnixStream,
@@ -14,10 +14,13 @@ use tokio::{
 };
 
 use super::{
-    Count, LONGEST, Measurement, Measurer, Request, SHARE, busy, carrier_failed, channel,
+    Count, LONGEST, Measurement, Measurer, Request, SERVICE, SHARE, busy, carrier_failed, channel,
     interrupted,
 };
-use crate::{config::Config, drivers::preflight::Checker};
+use crate::{
+    config::Config,
+    drivers::requests::{Client, RequestError},
+};
 
 /// Size of the random block that is sent over and over. The move is not compressed or deduplicated, and TLS hides
 /// the repetition from the network.
@@ -51,7 +54,7 @@ pub(crate) struct Route {
 /// One measurement in progress.
 struct Run<'a> {
     measurer: &'a Measurer,
-    checker: &'a Checker,
+    client: &'a Client,
     config: &'a Config,
     route: &'a Route,
     id: String,
@@ -61,15 +64,15 @@ impl Measurer {
     /// Measures a link. It stops early, with an error, when `cancelled` resolves.
     pub(crate) async fn measure(
         &self,
-        checker: &Checker,
+        client: &Client,
         route: &Route,
         cancelled: impl Future<Output = ()>,
-    ) -> Result<Measurement, String> {
-        let config = checker.config();
+    ) -> Result<Measurement, RequestError> {
+        let config = client.config();
         let _turn = self.sending.try_lock().map_err(|_| busy(&config.name))?;
         self.refuse_during_evacuation().await?;
-        let id = format!("{SHARE}-{:016x}", getrandom::u64().map_err(|error| error.to_string())?);
-        let run = Run { measurer: self, checker, config: &config, route, id };
+        let id = format!("{SHARE}-{:016x}", getrandom::u64().map_err(RequestError::failed)?);
+        let run = Run { measurer: self, client, config: &config, route, id };
         let result = tokio::select! {
             result = timeout(LONGEST, run.measure()) => result.unwrap_or_else(|_| Err(interrupted())),
             () = cancelled => Err(interrupted()),
@@ -82,21 +85,21 @@ impl Measurer {
     /// Gives a result to this host and to `others`. Returns the hosts that have not stored it, each with the reason.
     pub(crate) async fn announce(
         &self,
-        checker: &Checker,
+        client: &Client,
         result: &Measurement,
         others: &[String],
     ) -> Vec<(String, String)> {
-        let (config, deadline) = (checker.config(), Instant::now() + ANSWER_WITHIN);
+        let (config, deadline) = (client.config(), Instant::now() + ANSWER_WITHIN);
         let request = || Request::Adopt(result.clone());
         let own = self.serve(&config, &config.name, request()).await.map(drop);
-        let told = others.iter().map(|host| checker.link_call(host, request(), deadline));
+        let told = others.iter().map(|host| ask(client, host, request(), deadline));
         let all = others.iter().zip(join_all(told).await).chain([(&config.name, own)]);
-        all.filter_map(|(host, told)| Some((host.clone(), told.err()?))).collect()
+        all.filter_map(|(host, told)| Some((host.clone(), told.err()?.to_string()))).collect()
     }
 }
 
 impl Run<'_> {
-    async fn measure(&self) -> Result<Measurement, String> {
+    async fn measure(&self) -> Result<Measurement, RequestError> {
         self.ask::<()>(Request::Accept { id: self.id.clone() }).await?;
         let channel = channel(self.config, "link-out.sock");
         let socket = channel.path.clone();
@@ -114,7 +117,7 @@ impl Run<'_> {
         })
     }
 
-    async fn open(&self, channel: Channel) -> Result<(), String> {
+    async fn open(&self, channel: Channel) -> Result<(), RequestError> {
         let to = self.config.node(&self.route.to).ok_or_else(interrupted)?;
         let order = OpenMove {
             move_id: self.id.clone(),
@@ -131,7 +134,7 @@ impl Run<'_> {
     }
 
     /// Waits until the carriers are connected. Returns their round trip before any data is sent.
-    async fn idle_round_trip(&self) -> Result<Duration, String> {
+    async fn idle_round_trip(&self) -> Result<Duration, RequestError> {
         let deadline = Instant::now() + ANSWER_WITHIN;
         while Instant::now() < deadline {
             self.grant(FIRST_SHARE, Duration::ZERO).await?;
@@ -144,26 +147,26 @@ impl Run<'_> {
             sleep(TICK).await;
         }
         let to = &self.route.to;
-        Err(problem!(
-            PortUnreachable,
-            "the carrier cannot connect to {to}; open its TCP port in the firewalls"
+        Err(RequestError::refused(
+            Code::PortUnreachable,
+            format!("the carrier cannot connect to {to}; open its TCP port in the firewalls"),
         ))
     }
 
     /// The rate at which data arrives once TCP has had the time to find it.
-    async fn count(&self, round_trip: Duration) -> Result<BytesPerSec, String> {
+    async fn count(&self, round_trip: Duration) -> Result<BytesPerSec, RequestError> {
         let phase = (round_trip * PHASE_ROUND_TRIPS).clamp(SHORTEST_PHASE, LONGEST_PHASE);
         let rate = rate_between(self.count_after(phase).await?, self.count_after(phase).await?);
         if rate.0 == 0 { Err(interrupted()) } else { Ok(rate) }
     }
 
-    async fn count_after(&self, phase: Duration) -> Result<Count, String> {
+    async fn count_after(&self, phase: Duration) -> Result<Count, RequestError> {
         sleep(phase).await;
         self.ask(Request::Count { id: self.id.clone() }).await
     }
 
     /// Keeps the share above what the link takes, until an evacuation begins or the destination falls silent.
-    async fn pace(&self, round_trip: Duration) -> Result<Infallible, String> {
+    async fn pace(&self, round_trip: Duration) -> Result<Infallible, RequestError> {
         let (mut share, mut last) = (FIRST_SHARE, None);
         loop {
             self.measurer.refuse_during_evacuation().await?;
@@ -182,7 +185,7 @@ impl Run<'_> {
         }
     }
 
-    async fn grant(&self, share: BytesPerSec, round_trip: Duration) -> Result<(), String> {
+    async fn grant(&self, share: BytesPerSec, round_trip: Duration) -> Result<(), RequestError> {
         let share = share.limited_by(self.route.ceiling);
         let granted = async {
             let carrier = self.measurer.carrier.client()?;
@@ -199,9 +202,22 @@ impl Run<'_> {
         granted.await.map_err(|error| carrier_failed(self.config, error))
     }
 
-    async fn ask<T: serde::de::DeserializeOwned>(&self, request: Request) -> Result<T, String> {
-        self.checker.link_call(&self.route.to, request, Instant::now() + ANSWER_WITHIN).await
+    async fn ask<T: serde::de::DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> Result<T, RequestError> {
+        ask(self.client, &self.route.to, request, Instant::now() + ANSWER_WITHIN).await
     }
+}
+
+async fn ask<T: serde::de::DeserializeOwned>(
+    client: &Client,
+    host: &str,
+    request: Request,
+    deadline: Instant,
+) -> Result<T, RequestError> {
+    let answer = client.call(host, BTreeMap::from([(SERVICE, request)]), deadline).await;
+    answer.map_err(RequestError::with_default_advice)
 }
 
 async fn send(socket: &Path) -> std::io::Result<Infallible> {

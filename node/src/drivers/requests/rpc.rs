@@ -1,6 +1,7 @@
 //! Requests and responses between daemons, over a transport that may lose messages.
 //!
-//! Requests must be idempotent: one whose response was lost is served again.
+//! Requests must be idempotent: one whose response was lost is served again. So a refusal is definite only if the
+//! peer has acknowledged every other copy of the request as one that it did not serve.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -9,15 +10,18 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_protocol::time::milliseconds;
+use lifeboat_protocol::{codes::Code, time::milliseconds};
 use serde_json::Value;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::frame::Frame;
-use crate::legible;
+use super::{
+    RequestError,
+    frame::{Frame, WireError},
+};
+use crate::{compat::requests as compat, problem::Problem};
 
 /// Interval between repeats of a request.
 const RESEND: Duration = Duration::from_secs(1);
@@ -45,10 +49,37 @@ pub(super) struct Rpc {
 
 struct Peer {
     slots: Arc<Semaphore>,
-    calls: HashMap<u64, oneshot::Sender<Result<Value, String>>>,
+    calls: HashMap<u64, Call>,
     serving: HashSet<u64>,
     frames_received: u64,
     silent_until: Option<Instant>,
+}
+
+struct Call {
+    response: oneshot::Sender<Response>,
+    /// Copies of the request that the peer answered with [`Frame::Working`].
+    skipped: u32,
+}
+
+struct Response {
+    body: Result<Value, String>,
+    error: Option<WireError>,
+    skipped: u32,
+}
+
+impl Response {
+    /// `sent` counts the copies of `request`.
+    fn into_result(self, host: &str, request: &Value, sent: u32) -> Result<Value, RequestError> {
+        self.body.map_err(|sentence| {
+            let untyped = || compat::error(host, request, &sentence);
+            match self.error.map_or_else(untyped, RequestError::from) {
+                RequestError::Refused(problem) if sent > self.skipped.saturating_add(1) => {
+                    RequestError::OutcomeUnknown(problem)
+                }
+                error => error,
+            }
+        })
+    }
 }
 
 /// A request that awaits [`Rpc::respond`].
@@ -69,20 +100,10 @@ impl Rpc {
         to: &str,
         body: Value,
         deadline: Instant,
-    ) -> Result<Value, String> {
-        self.exchange(to, body, deadline).await?
-    }
-
-    /// As [`Self::call`]. The outer error means that no response came, so the peer may have acted or not.
-    pub(super) async fn exchange(
-        &self,
-        to: &str,
-        body: Value,
-        deadline: Instant,
-    ) -> Result<Result<Value, String>, String> {
+    ) -> Result<Value, RequestError> {
         let response = timeout_at(deadline, self.repeat(to, body, deadline)).await;
-        self.peer(to, |peer| peer.calls.retain(|_, call| !call.is_closed()));
-        response.unwrap_or_else(|_| Err(format!("{to} did not answer in time")))
+        self.peer(to, |peer| peer.calls.retain(|_, call| !call.response.is_closed()));
+        response.unwrap_or_else(|_| Err(silent(format!("{to} did not answer in time"))))
     }
 
     async fn repeat(
@@ -90,18 +111,22 @@ impl Rpc {
         to: &str,
         body: Value,
         deadline: Instant,
-    ) -> Result<Result<Value, String>, String> {
+    ) -> Result<Value, RequestError> {
         let _slot = self.peer(to, |peer| Arc::clone(&peer.slots)).acquire_owned().await;
         // Random, so that a response to an earlier process is not taken for this call's.
         let id = RandomState::new().hash_one(to);
         let (sender, mut response) = oneshot::channel();
-        self.peer(to, |peer| peer.calls.insert(id, sender));
-        let mut ignored = 0;
+        self.peer(to, |peer| peer.calls.insert(id, Call { response: sender, skipped: 0 }));
+        let (mut sent, mut ignored) = (0, 0);
         while self.peer(to, |peer| peer.silent_until.is_none_or(|until| until <= Instant::now())) {
             let before = self.peer(to, |peer| peer.frames_received);
-            self.send_request(to, id, body.clone(), deadline).await?;
+            self.send_request(to, id, body.clone(), deadline).await.map_err(|error| {
+                let text = format!("cannot send the request to {to}: {error}");
+                if sent == 0 { RequestError::failed(text) } else { RequestError::unknown(text) }
+            })?;
+            sent += 1;
             if let Ok(response) = timeout(RESEND, &mut response).await {
-                return response.map_err(|error| error.to_string());
+                return response.map_err(RequestError::unknown)?.into_result(to, &body, sent);
             }
             self.peer(to, |peer| {
                 ignored = if peer.frames_received == before { ignored + 1 } else { 0 };
@@ -110,7 +135,7 @@ impl Rpc {
                 }
             });
         }
-        Err(format!("{to} does not answer checks: it is unreachable or runs an older lifeboat"))
+        Err(silent(format!("{to} does not answer: it is unreachable or runs an older lifeboat")))
     }
 
     async fn send_request(
@@ -119,7 +144,7 @@ impl Rpc {
         id: u64,
         body: Value,
         deadline: Instant,
-    ) -> Result<(), String> {
+    ) -> std::io::Result<()> {
         let _turn = self.pace.lock().await;
         let within_ms = milliseconds(deadline - Instant::now());
         let bytes = Frame::Request { id, within_ms, body }.encode()?;
@@ -145,23 +170,28 @@ impl Rpc {
                     let deadline = Instant::now() + within.saturating_sub(RETURN_TRIP);
                     return Ok(Some(Incoming { id, deadline, body }));
                 }
-                (self.send)(from, Frame::Working { id }.encode().map_err(std::io::Error::other)?);
+                (self.send)(from, Frame::Working { id }.encode()?);
             }
-            Frame::Working { .. } => {}
-            Frame::Response { id, body } => {
+            Frame::Working { id } => self.peer(from, |peer| {
+                if let Some(call) = peer.calls.get_mut(&id) {
+                    call.skipped = call.skipped.saturating_add(1);
+                }
+            }),
+            Frame::Response { id, body, error } => {
                 if let Some(call) = self.peer(from, |peer| peer.calls.remove(&id)) {
                     // The caller may just have timed out.
-                    let _ = call.send(body.map_err(|why| legible::name(&why)));
+                    let _ = call.response.send(Response { body, error, skipped: call.skipped });
                 }
             }
         }
         Ok(None)
     }
 
-    pub(super) fn respond(&self, to: &str, id: u64, body: Result<Value, String>) {
+    pub(super) fn respond(&self, to: &str, id: u64, body: Result<Value, RequestError>) {
         self.peer(to, |peer| peer.serving.remove(&id));
-        let encode = |body| Frame::Response { id, body }.encode();
-        if let Ok(bytes) = encode(body).or_else(|why| encode(Err(why))) {
+        let encode = |body| Frame::response(id, body).encode();
+        let unsent = |why| RequestError::unknown(format!("the answer could not be sent: {why}"));
+        if let Ok(bytes) = encode(body).or_else(|why| encode(Err(unsent(why)))) {
             (self.send)(to, bytes);
         }
     }
@@ -176,4 +206,8 @@ impl Rpc {
             silent_until: None,
         }))
     }
+}
+
+fn silent(text: String) -> RequestError {
+    RequestError::OutcomeUnknown(Problem::new(Code::HostUnreachable, text))
 }

@@ -13,14 +13,19 @@ mod source;
 use std::time::Duration;
 
 use lifeboat_carrier::{Channel, MoveState, MoveStatus};
-use lifeboat_protocol::problem;
+use lifeboat_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc::UnboundedSender, oneshot};
 
 pub(crate) use self::source::Route;
-use crate::{config::Config, drivers::carrier::CarrierLink};
+use crate::{
+    config::Config,
+    drivers::{carrier::CarrierLink, requests::RequestError},
+};
 
+/// The name that wraps a [`Request`].
+pub(super) const SERVICE: &str = "link";
 /// The carrier's name for the share of a measurement. The name of a real link has a `>`.
 pub(crate) const SHARE: &str = "measurement";
 /// After this time either end gives up.
@@ -58,7 +63,7 @@ pub(crate) enum Inquiry {
     /// Whether any VM is migrating or about to.
     IsEvacuating(oneshot::Sender<bool>),
     /// Answered once the result is in use and stored.
-    Adopt(Measurement, oneshot::Sender<Result<(), String>>),
+    Adopt(Measurement, oneshot::Sender<Result<(), RequestError>>),
 }
 
 /// This host's end of measurements.
@@ -80,7 +85,7 @@ impl Measurer {
         config: &Config,
         from: &str,
         request: Request,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, RequestError> {
         match request {
             Request::Accept { id } => self.accept(config, from, id).await.map(|()| Value::Null),
             Request::Count { id } => {
@@ -93,7 +98,7 @@ impl Measurer {
         }
     }
 
-    async fn accept(&self, config: &Config, from: &str, id: String) -> Result<(), String> {
+    async fn accept(&self, config: &Config, from: &str, id: String) -> Result<(), RequestError> {
         self.refuse_during_evacuation().await?;
         let mut receiving = self.receiving.lock().await;
         match receiving.as_ref().filter(|sink| sink.is_open()) {
@@ -109,12 +114,12 @@ impl Measurer {
         Ok(())
     }
 
-    async fn refuse_during_evacuation(&self) -> Result<(), String> {
+    async fn refuse_during_evacuation(&self) -> Result<(), RequestError> {
         match self.inquire(Inquiry::IsEvacuating).await? {
             false => Ok(()),
-            true => Err(problem!(
-                RequestRefused,
-                "an evacuation is moving VMs, and measures its links itself; try again afterwards"
+            true => Err(RequestError::refused(
+                Code::RequestRefused,
+                "an evacuation is moving VMs, and measures its links itself; try again afterwards",
             )),
         }
     }
@@ -122,15 +127,19 @@ impl Measurer {
     async fn inquire<T>(
         &self,
         inquiry: impl FnOnce(oneshot::Sender<T>) -> Inquiry,
-    ) -> Result<T, String> {
+    ) -> Result<T, RequestError> {
         let (answer, answered) = oneshot::channel();
         // A failure drops `answer`.
         let _ = self.inquiries.send(inquiry(answer));
-        answered.await.map_err(|_| "the daemon is stopping".to_owned())
+        answered.await.map_err(|_| RequestError::unknown("the daemon is stopping"))
     }
 
     /// The carrier's time, and its counters of a move that is still open.
-    async fn status_of(&self, config: &Config, id: &str) -> Result<(u64, MoveStatus), String> {
+    async fn status_of(
+        &self,
+        config: &Config,
+        id: &str,
+    ) -> Result<(u64, MoveStatus), RequestError> {
         let status = async { self.carrier.client()?.status().await };
         let status = status.await.map_err(|error| carrier_failed(config, error))?;
         let found = status.moves.into_iter().find(|one| one.move_id == id);
@@ -144,18 +153,24 @@ fn channel(config: &Config, file: &str) -> Channel {
     Channel { name: SHARE.to_owned(), path: config.run_dir.join(file) }
 }
 
-fn busy(host: &str) -> String {
-    problem!(RequestRefused, "{host} is busy with another measurement; try again shortly")
-}
-
-fn interrupted() -> String {
-    problem!(
-        LinkUnmeasured,
-        "the transfer was interrupted; check both hosts and the link, then measure again"
+fn busy(host: &str) -> RequestError {
+    RequestError::refused(
+        Code::RequestRefused,
+        format!("{host} is busy with another measurement; try again shortly"),
     )
 }
 
-fn carrier_failed(config: &Config, error: impl std::fmt::Display) -> String {
+fn interrupted() -> RequestError {
+    RequestError::refused(
+        Code::LinkUnmeasured,
+        "the transfer was interrupted; check both hosts and the link, then measure again",
+    )
+}
+
+fn carrier_failed(config: &Config, error: impl std::fmt::Display) -> RequestError {
     let host = &config.name;
-    problem!(CarrierFailed, "the carrier of {host} failed ({error}); run `lifeboat status` there")
+    RequestError::refused(
+        Code::CarrierFailed,
+        format!("the carrier of {host} failed ({error}); run `lifeboat status` there"),
+    )
 }
