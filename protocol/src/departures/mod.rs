@@ -249,7 +249,9 @@ impl Departure {
     pub fn stage(&self) -> Option<Stage> {
         match self.phase {
             Phase::Reading | Phase::Beginning { .. } | Phase::Moving if self.held => None,
-            Phase::Deciding { .. } if self.may_flow || self.ahead => Some(Stage::Switching),
+            Phase::Deciding { .. } if self.may_flow => Some(Stage::Switching),
+            // A post-copy whose streams are closed sends nothing, however long its outcome stays open.
+            Phase::Deciding { .. } if self.ahead && !self.closed => Some(Stage::Switching),
             Phase::Reading | Phase::Reserving { .. } => Some(Stage::Queued),
             Phase::Reserved => Some(Stage::Reserved),
             // Its guest waits for what is missing.
