@@ -43,12 +43,26 @@ impl World {
         }
     }
 
+    /// Whether `console` lost its journal and has started nothing with `host` since. It cannot know where the other
+    /// half of a post-copy guest is, so a declaration must not settle that guest.
+    fn has_forgotten_its_migrations(&self, console: usize, host: usize) -> bool {
+        let (console, other) = (&self.hosts[console], self.hosts[host].id);
+        console.journal.was_lost
+            && console.awake(self.now).is_some_and(|node| {
+                !node.arrivals().all().any(|one| one.id.source == other)
+                    && !node.departures().all().any(|one| one.to == other && one.begun())
+            })
+    }
+
     pub(super) fn check_declarations_took_effect(&mut self) {
         let is_due = self.calm_or_faultless() && self.undisturbed_for(CLOSED_WITHIN);
         if !is_due || !self.operator.declares_dead() {
             return;
         }
         for (console, host) in self.pairs_in_doubt() {
+            if self.has_forgotten_its_migrations(console, host) {
+                continue;
+            }
             if self.operator.declares_from(host).is_some_and(|at| self.now > at + CLOSED_WITHIN) {
                 let (console, host) = (&self.hosts[console].name, &self.hosts[host].name);
                 let what = format!("{console} still waits for {host}, which was declared dead");

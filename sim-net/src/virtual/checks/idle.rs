@@ -51,7 +51,9 @@ impl World {
                     && !self.moves.iter().any(|one| one.id.vm == *vm)
                     && one.daemon.as_ref().is_none_or(|node| {
                         let chosen = node.departures().get(*vm);
-                        chosen.is_none_or(|chosen| chosen.link == self.links[link].id)
+                        chosen.is_none_or(|chosen| {
+                            chosen.link == self.links[link].id && !self.awaits_declaration(chosen)
+                        })
                     })
                     && !self.follows_its_group(guest, host, link)
                     && !self.follows_its_replica(*vm, host, link)
@@ -61,6 +63,14 @@ impl World {
                     && !self.waits_for_a_better_one(guest, host, link)
                     && !self.is_out_sooner_by_another(guest, host, link)
             })
+    }
+
+    /// Whether a failed post-copy waits for `--declare-dead`: the source cannot know that the other instance has stopped.
+    fn awaits_declaration(&self, departure: &Departure) -> bool {
+        departure.is_post_copy()
+            && matches!(departure.phase, Phase::Kept { .. })
+            && !self.hosts[self.index(departure.to)].powered
+            && !self.operator.declares_dead()
     }
 
     /// Whether a guest rewrites more than its host takes `link` to carry, and less than another one by which it can
