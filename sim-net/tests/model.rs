@@ -23,7 +23,6 @@ fn is_small(name: &&str) -> bool {
 }
 
 #[test]
-#[ignore = "takes minutes; tests/run --full runs it"]
 fn tokens_are_conserved_and_everything_is_reached() {
     for name in names().filter(|name| name.starts_with("tokens") && !is_small(name)) {
         let report = searched(name);
@@ -55,7 +54,6 @@ fn a_handover_loses_nothing_and_doubles_nothing_under_other_faults() {
 /// A destination that dies before its commit is durable, and then hears a source that answers a
 /// repeated `Reserved` with `SourceKept` although it gave the VM away, destroys the only copy.
 #[test]
-#[ignore = "takes minutes; tests/run --full runs it"]
 fn a_handover_survives_a_daemon_that_dies() {
     nothing_broken("handover-restarted");
 }

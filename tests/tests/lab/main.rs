@@ -61,11 +61,10 @@ fn run(wanted: &[String], full: bool) -> anyhow::Result<()> {
     let choose = |all: &[(&'static str, Scenario)], by_default: bool| -> Vec<_> {
         let named =
             |name: &str| wanted.iter().any(|beginning| name.starts_with(beginning.as_str()));
-        let usual = |name: &str| full || by_default && !scenarios::SLOW.contains(&name);
-        let chosen = |name: &str| if wanted.is_empty() { usual(name) } else { named(name) };
+        let chosen = |name: &str| if wanted.is_empty() { by_default } else { named(name) };
         all.iter().copied().filter(|(name, _)| chosen(name)).collect()
     };
-    let (shared, copied) = (choose(scenarios::ALL, true), choose(scenarios::COPIED, false));
+    let (shared, copied) = (choose(scenarios::ALL, true), choose(scenarios::COPIED, full));
     anyhow::ensure!(shared.len() + copied.len() > 0, "no scenario's name starts with {wanted:?}");
     run_in_one_lab(&shared, guests::SHARED_DISK)?;
     run_in_one_lab(&copied, guests::LOCAL_DISK)

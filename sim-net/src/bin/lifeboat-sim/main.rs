@@ -7,8 +7,10 @@ mod document;
 mod experiment;
 mod planted;
 mod run;
+mod seed_list;
 mod sweep;
 mod terminal;
+mod verify;
 mod warm;
 
 use std::process::ExitCode;
@@ -42,6 +44,10 @@ enum Command {
     ///
     /// Exit: 0 no violation, 1 a safety violation, 2 a liveness violation, 101 a panic.
     Sweep(sweep::Options),
+    /// Run every seed of a list, and compare the results with its known failures.
+    ///
+    /// Exit: 0 every seed ran and ended as listed, 1 otherwise.
+    Verify(verify::Options),
     /// Replay a saved scenario or a seed, and show the state at the first violation.
     Replay(sweep::ReplayOptions),
     /// Reduce a failing scenario to a smaller one that still fails.
@@ -77,6 +83,7 @@ fn main() -> ExitCode {
         Command::Bench(options) => bench::bench(&options),
         Command::World(options) => bench::world(&options),
         Command::Sweep(options) => sweep::sweep(&options),
+        Command::Verify(options) => verify::verify(&options),
         Command::Replay(options) => sweep::replay(&options),
         Command::Shrink(options) => sweep::shrink(&options),
         Command::Planted(options) => planted::planted(&options),

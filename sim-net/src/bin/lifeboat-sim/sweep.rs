@@ -184,22 +184,32 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, summary: &Mutex<
         let seed = options.from.wrapping_add(number);
         let mut world = draw_spec(seed);
         world.scenario.mesh = options.mesh.map(usize::from).or(world.scenario.mesh);
-        let run = || run_spec(&world).expect("every drawn world is a cluster");
-        let outcome = run();
-        let mut failure = outcome.failure.clone();
-        if seed.is_multiple_of(TWICE_EVERY) {
-            let again = run();
-            if again.hash != outcome.hash {
-                failure = Some(Failure::Panic("the same seed gave a different run".into()));
-            }
-        }
+        let outcome = run_drawn(seed, &world);
+        let failure = outcome.failure.as_ref();
         if failure.is_some() && !options.keep_going {
             stop.store(true, Ordering::Relaxed);
         }
-        let found = failure.map(|failure| report(options, seed, &world, &failure));
+        let found = failure.map(|failure| report(options, seed, &world, failure));
         let mut summary = summary.lock().expect("no worker panics while it holds this");
         summary.add(&outcome);
         summary.failures.extend(found);
+    }
+}
+
+/// Runs the scenario of a seed. Some seeds run twice, and fail if the runs differ.
+pub(crate) fn run_drawn(seed: u64, world: &Spec) -> Outcome {
+    let run = || run_spec(world).expect("every drawn world is a cluster");
+    let mut outcome = run();
+    if seed.is_multiple_of(TWICE_EVERY) && run().hash != outcome.hash {
+        outcome.failure = Some(Failure::Panic("the same seed gave a different run".into()));
+    }
+    outcome
+}
+
+pub(crate) fn describe(failure: &Failure) -> String {
+    match failure {
+        Failure::Violation(found) => format!("at {} ms: {}", found.at_ms, found.what),
+        Failure::Panic(words) => words.clone(),
     }
 }
 
@@ -207,10 +217,7 @@ fn report(options: &Options, seed: u64, world: &Spec, failure: &Failure) -> Foun
     let file = options.save.join(format!("seed-{seed}.toml"));
     let saved = std::fs::create_dir_all(&options.save).map_err(anyhow::Error::from);
     let saved = saved.and_then(|()| save(&file, world));
-    let what = match failure {
-        Failure::Violation(found) => format!("at {} ms: {}", found.at_ms, found.what),
-        Failure::Panic(words) => words.clone(),
-    };
+    let what = describe(failure);
     let mesh = options.mesh.map_or(String::new(), |mesh| format!(" --mesh {mesh}"));
     let replay = format!("lifeboat-sim replay --seed {seed}{mesh}");
     eprintln!("\rseed {seed}: {}: {what}\n  {replay}", failure.name());

@@ -41,22 +41,6 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("paused-and-shut-off", at_rest::paused_and_shut_off),
 ];
 
-/// Those of [`ALL`] that run only with `--full` or by name.
-pub(crate) const SLOW: &[&str] = &[
-    "destination-libvirtd-killed",
-    "source-libvirtd-killed",
-    "source-daemon-restarted",
-    "cut-while-paused",
-    "libvirtd-killed-at-the-handover",
-    "source-carrier-killed",
-    "destination-carrier-killed",
-    "aborted-and-started-again",
-    "outrun",
-    "journals-lost-in-post-copy",
-    "without-a-carrier",
-    "paused-and-shut-off",
-];
-
 /// Those that run again with disks that are copied.
 pub(crate) const COPIED: &[(&str, Scenario)] = &[
     ("copied-link-cut", cuts::link_cut),

@@ -42,7 +42,6 @@ fn all_leave_in_time_where_they_once_did_not() {
 }
 
 #[test]
-#[ignore = "takes minutes; tests/run --full runs it"]
 fn no_world_fails_again() {
     for (path, spec) in worlds("") {
         let outcome = sweep::run_spec(&spec).unwrap();
