@@ -1,4 +1,11 @@
-//! Released paths of items that are defined elsewhere.
+//! Released paths of items that are defined elsewhere, and conversions from and to released formats.
+
+pub mod journal_12;
+mod outcomes;
+mod packed;
+#[cfg(test)]
+mod tests;
+pub mod wire_13;
 
 /// Part of [`crate::node`].
 pub(crate) mod node {

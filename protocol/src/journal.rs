@@ -10,6 +10,7 @@ use crate::{
     due::Due,
     evacuation::Record,
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
+    savings::Measured,
     time::Instant,
     vm::{Outcome, Vm},
     wire,
@@ -20,7 +21,11 @@ use crate::{
 /// The format is the order of the fields and variants of [`Key`], [`Value`] and all that they contain,
 /// including the types shared with messages ([`Vm`], [`Record`], [`Outcome`]). A change to any of them
 /// needs a new version and a step in `node/src/drivers/journal/format.rs`.
-pub const VERSION: u8 = 12;
+pub const VERSION: u8 = 13;
+/// The version before it. [`Key`] and [`Value`] have the same layout in both.
+pub(crate) const PREVIOUS: u8 = 12;
+/// Second byte of the key of a savings record. In other keys, that byte is the variant of [`Key`].
+const SAVINGS: u8 = 0x80;
 
 /// One change of the store.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -158,6 +163,42 @@ pub struct Stood {
     pub downtime_ms: Option<u64>,
 }
 
+/// A record of any kind. New kinds go here, since the public types cannot gain variants.
+#[allow(clippy::large_enum_variant, reason = "records are decoded one at a time")]
+pub(crate) enum Entry {
+    Public(Key, Value),
+    /// The savings of a completed migration.
+    Savings(EvacuationId, VmId, Measured),
+}
+
+impl Entry {
+    pub(crate) fn read(key: &[u8], value: &[u8]) -> Result<Self, wire::DecodeError> {
+        if key.starts_with(&[VERSION, SAVINGS]) {
+            let (_, evacuation, vm): (u8, _, _) = wire::decode_as(VERSION, key)?;
+            return Ok(Self::Savings(evacuation, vm, wire::decode_as(VERSION, value)?));
+        }
+        let version = if key.first() == Some(&PREVIOUS) { PREVIOUS } else { VERSION };
+        Ok(Self::Public(wire::decode_as(version, key)?, wire::decode_as(version, value)?))
+    }
+
+    /// Its key and value as they are stored.
+    pub(crate) fn encode(&self) -> (Vec<u8>, Vec<u8>) {
+        match self {
+            Self::Public(key, value) => (encode(key), encode(value)),
+            Self::Savings(id, vm, measured) => (savings_key(*id, *vm), encode(measured)),
+        }
+    }
+}
+
+fn savings_key(evacuation: EvacuationId, vm: VmId) -> Vec<u8> {
+    encode(&(SAVINGS, evacuation, vm))
+}
+
+/// The change that stores a migration's savings, or removes them.
+pub(crate) fn savings_change(id: EvacuationId, vm: VmId, measured: Option<&Measured>) -> Change {
+    Change { key: savings_key(id, vm), value: measured.map(encode) }
+}
+
 /// The change that stores `value` under `key`, or removes it.
 pub fn change(key: &Key, value: Option<&Value>) -> Change {
     Change { key: encode(key), value: value.map(encode) }
@@ -183,10 +224,11 @@ pub fn check(key: &[u8], value: &[u8]) -> Result<(), wire::DecodeError> {
     if is_amendment(key) { Amendment::read(value).map(drop) } else { read(key, value).map(drop) }
 }
 
-/// Reads one stored pair.
+/// Reads one stored pair, of this version or the previous one. Savings are returned as version 12 stored them:
+/// as an outcome without host names.
 ///
 /// # Errors
 /// [`wire::DecodeError`] if either is not what it should be.
 pub fn read(key: &[u8], value: &[u8]) -> Result<(Key, Value), wire::DecodeError> {
-    Ok((wire::decode_as(VERSION, key)?, wire::decode_as(VERSION, value)?))
+    Entry::read(key, value).map(Into::into)
 }

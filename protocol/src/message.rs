@@ -4,8 +4,8 @@
 //! lost, repeated, late or out of order: each is either a newer version of something with one
 //! writer, or asks for something that is safe to ask twice.
 
+pub(crate) mod frame;
 pub(crate) mod grants;
-pub(crate) mod packed;
 mod told;
 
 use alloc::{string::String, vec::Vec};
@@ -25,8 +25,9 @@ use crate::{
     vm::{Copy, LEAST_LEFT, Outcome, RunState, Vm, precopy_time},
 };
 
-/// Anything that travels between nodes.
+/// Anything that travels between nodes, in the form of wire version 13. Newer messages are converted when decoded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "frame::Frame")]
 pub enum Message {
     /// Accepted, but no longer sent.
     Heartbeat(Heartbeat),
@@ -101,8 +102,7 @@ pub struct Heartbeat {
     pub number: u64,
     /// The speaker stops on purpose after this.
     pub leaving: bool,
-    /// What it last heard of the others. Echoes of node 0 describe its configuration instead, those of node 1 its
-    /// running migrations, and those of node 2 the links that it wants to replicate over.
+    /// What it last heard of the others. Nodes 0 to 3 are reserved for conversions to wire version 13.
     pub echoes: Vec<Echo>,
     /// Its host.
     pub host: HostReport,
@@ -365,7 +365,7 @@ pub struct Inventory {
     /// The VMs of this part.
     pub vms: Vec<InventoryVm>,
     /// Moves completed for the evacuations that are not over yet. Entries without host names are
-    /// [supplements](crate::savings).
+    /// [savings](crate::savings) or touched memory, converted to wire version 13.
     pub outcomes: Vec<(EvacuationId, Outcome)>,
 }
 

@@ -7,7 +7,9 @@ use alloc::{string::String, string::ToString, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// First byte of every message. Journal records have their own: [`crate::journal::VERSION`].
-pub const VERSION: u8 = 13;
+pub const VERSION: u8 = 14;
+/// The version before it. The public types have the same layout in both.
+pub(crate) const PREVIOUS: u8 = 13;
 /// Most bytes of one encoded thing.
 pub const LIMIT: usize = 64 * 1024;
 /// Bytes that are set aside for an encoded thing: most heartbeats are no longer.
@@ -68,17 +70,17 @@ impl bincode::enc::write::Writer for Appends<'_> {
     }
 }
 
-/// Decodes a value that stands alone in `bytes`.
+/// Decodes a value that stands alone in `bytes`, of this version or the previous one.
 ///
 /// # Errors
 /// [`DecodeError`], without side effects.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    decode_as(VERSION, bytes)
+    decode_as(if bytes.first() == Some(&PREVIOUS) { PREVIOUS } else { VERSION }, bytes)
 }
 
 /// Decodes the value with which `bytes` begin, and ignores the rest.
-pub(crate) fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let body = bytes.strip_prefix(&[VERSION])?;
+pub(crate) fn decode_start<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Option<T> {
+    let body = bytes.strip_prefix(&[version])?;
     bincode::serde::decode_from_slice(body, codec()).ok().map(|(value, _)| value)
 }
 

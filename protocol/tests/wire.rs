@@ -14,6 +14,7 @@ use lifeboat_protocol::{
     units::BytesPerSec,
     vm::{Copy, Outcome, Policy, RunState, Vm},
     wire::{self, DecodeError},
+    wire_13,
 };
 use proptest::prelude::*;
 
@@ -114,7 +115,7 @@ fn heartbeat() -> Heartbeat {
 }
 
 /// One version byte, then each field in order. If this changes, [`wire::VERSION`] must, too.
-const GOLDEN: &str = "0d0003fb2c010001fb020101fc70110100fbdc05fd0000000010000000fd000000000800000010fb200301fcc0270900010203010000010808080808080808080808080808080801090a0b01fa0201fc00000080000105090000fb4001010707070707070707070707070707070732fc00000040fbe80300000101fc00000080010400fb88130001090c05010103fb2b0132010902010b0103190109fc40597307040101fc00e1f505010105010106000108fbd2040000";
+const GOLDEN: &str = "0e0003fb2c010001fb020101fc70110100fbdc05fd0000000010000000fd000000000800000010fb200301fcc0270900010203010000010808080808080808080808080808080801090a0b01fa0201fc00000080000105090000fb4001010707070707070707070707070707070732fc00000040fbe80300000101fc00000080010400fb88130001090c05010103fb2b0132010902010b0103190109fc40597307040101fc00e1f505010105010106000108fbd2040000";
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -125,6 +126,15 @@ fn golden_heartbeat() {
     let bytes = wire::encode(&Message::Heartbeat(heartbeat()));
     assert_eq!(hex(&bytes), GOLDEN);
     assert_eq!(wire::decode(&bytes), Ok(Message::Heartbeat(heartbeat())));
+}
+
+#[test]
+fn golden_heartbeat_of_version_13() {
+    let bytes = wire::encode(&Message::Heartbeat(heartbeat()));
+    let old = wire_13::down(bytes.clone()).unwrap();
+    assert_eq!(hex(&old), format!("0d{}", &GOLDEN[2..]));
+    assert_eq!(wire::decode(&old), Ok(Message::Heartbeat(heartbeat())));
+    assert_eq!(wire_13::up(old), bytes);
 }
 
 /// Hosts tell each other of these, and keep them in their journals.
@@ -148,7 +158,7 @@ fn golden_outcome() {
     };
     assert_eq!(
         hex(&wire::encode(&outcome)),
-        "0d07070707070707070707070707070707037765620261310262310102010001fb2c010506070108"
+        "0e07070707070707070707070707070707037765620261310262310102010001fb2c010506070108"
     );
 }
 
@@ -173,7 +183,7 @@ fn what_is_left_over_too_long_or_of_another_version_is_refused() {
 /// A length field that promises more than any message may hold allocates nothing like it.
 #[test]
 fn a_length_that_lies_is_refused() {
-    for kind in 0..3 {
+    for kind in 0..5 {
         let mut bytes = vec![wire::VERSION, kind];
         bytes.extend([253, 255, 255, 255, 255, 255, 255, 255, 127].repeat(20));
         assert!(wire::decode::<Message>(&bytes).is_err());
@@ -328,6 +338,7 @@ proptest! {
     fn round_trip(message in message()) {
         let bytes = wire::encode(&message);
         prop_assert_eq!(wire::decode::<Message>(&bytes), Ok(message));
+        prop_assert_eq!(wire_13::down(bytes.clone()).map(wire_13::up), Some(bytes));
     }
 
     #[test]

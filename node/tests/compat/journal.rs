@@ -1,4 +1,4 @@
-//! Journals written by release 0.1.0. See `tests/compat/README.md`.
+//! Journals of every version. See `tests/compat/README.md`.
 
 use std::{
     collections::HashSet,
@@ -10,8 +10,9 @@ use std::{
 
 use lifeboat::journal::{Journal, Record};
 use lifeboat_protocol::{
-    Config, Directory, Incarnation, Instant, Node, NodeId,
+    Config, Directory, EvacuationId, Incarnation, Instant, Node, NodeId, VmId,
     journal::{self, Decided, Key, Value},
+    savings::Savings,
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -45,13 +46,24 @@ fn expected() -> Vec<serde_json::Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The migrations that a node restored from `records` is working on.
-fn restored_moves(host: &str, records: &[Record]) -> Vec<(Key, Value)> {
+/// The VM of the outcome in [`expected`].
+const MIGRATED: VmId = VmId(7_u128.to_be_bytes());
+
+/// The kind that version 13 adds: the savings of that outcome.
+fn savings_record() -> Record {
+    ([&[13, 0x80, 21], &MIGRATED.0[..]].concat(), vec![13, 10, 200, 1, 30, 20, 10])
+}
+
+fn restored(host: &str, records: &[Record]) -> Node {
     let hosts = ["a1", "b1", "b2"].map(|name| (name.to_owned(), name[..1].to_owned()));
     let directory = Directory::new(&hosts, &[]).unwrap();
     let (now, me) = (Instant(10_000_000_000), NodeId::of(host));
-    let node = Node::new(now, me, Incarnation(1 << 40), Config::default(), directory, records);
-    decode(&node.unwrap().moves_as_written())
+    Node::new(now, me, Incarnation(1 << 40), Config::default(), directory, records).unwrap()
+}
+
+/// The migrations that a node restored from `records` is working on.
+fn restored_moves(host: &str, records: &[Record]) -> Vec<(Key, Value)> {
+    decode(&restored(host, records).moves_as_written())
 }
 
 #[test]
@@ -79,6 +91,14 @@ fn records_of_version_12_are_rewritten_and_removed_under_the_same_keys() {
 }
 
 #[test]
+fn version_13_has_the_same_records_and_savings() {
+    let (records, migrated) = (open("journal-13").2, open("journal-12").2);
+    assert_eq!(records, [migrated, vec![savings_record()]].concat(), "{CHANGED}");
+    let savings = restored("a1", &records).savings_view(EvacuationId(21));
+    assert_eq!(Vec::from_iter(savings), [(MIGRATED, Savings::new(30, 20, 10))]);
+}
+
+#[test]
 fn both_ends_restore_a_migration_that_was_under_way() {
     let moves = |host| restored_moves(host, &open(&format!("mid-migration/{host}")).2);
     let (source, destination) = (moves("a1"), moves("b1"));
@@ -102,5 +122,7 @@ fn record_every_kind() {
         let change = journal::change(&key, Some(&value));
         store.put(&change.key, &change.value.unwrap()).unwrap();
     }
-    assert_eq!(store.load().unwrap().len(), expected().len());
+    let (key, value) = savings_record();
+    store.put(&key, &value).unwrap();
+    assert_eq!(store.load().unwrap().len(), expected().len() + 1);
 }

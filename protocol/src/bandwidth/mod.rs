@@ -149,7 +149,7 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 }
 
 impl Bandwidth<'_, &mut State> {
-    /// Takes the demand, estimates, confirmations and tables from a heartbeat.
+    /// Takes the estimates, confirmations and tables from a heartbeat.
     pub(crate) fn take_heartbeat(
         &mut self,
         now: Instant,
@@ -157,7 +157,6 @@ impl Bandwidth<'_, &mut State> {
         heartbeat: &Heartbeat,
         fx: &mut Effects,
     ) {
-        self.take_demand(from, heartbeat, fx);
         for gossip in &heartbeat.capacities {
             if let Some(capacity) = self.state.capacities.get_mut(&gossip.link) {
                 fx.reschedule_if(capacity.adopt(gossip));

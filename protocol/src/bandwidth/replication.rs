@@ -10,38 +10,22 @@
 use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
 
-use serde::{Deserialize, Serialize};
-
 use super::{Bandwidth, State};
 use crate::{
     effects::Effects,
     ids::{LinkId, NodeId},
     membership::Liveness,
-    message::{Echo, Heartbeat, packed},
+    message::frame::Demand,
     sorted::{Map, Set},
     time::{Instant, nanoseconds},
     tokens::issuer::Target,
     units::{BytesPerSec, LINK_TOKENS, scaled},
 };
 
-const RESERVED: NodeId = NodeId(2);
-
 /// How long the same senders get the tokens that do not divide evenly.
 const TURN: Duration = Duration::from_secs(5);
 
-/// What a sender asks for. Later versions may append fields.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-struct Demand {
-    links: Vec<LinkId>,
-    /// For all senders on a link together; `None` for half of the link.
-    ceiling: Option<BytesPerSec>,
-}
-
 impl Demand {
-    fn of(heartbeat: &Heartbeat) -> Option<Self> {
-        packed::unpack(RESERVED, &heartbeat.echoes)
-    }
-
     fn rate(&self, usable: BytesPerSec) -> BytesPerSec {
         self.ceiling.unwrap_or(usable.permille(500))
     }
@@ -82,15 +66,16 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 
     /// The links that any host replicates over, by the hosts' statuses.
     pub(crate) fn replicated_links(&self, now: Instant) -> Set<LinkId> {
-        let all = self.cluster.observed().up(now);
-        let others = all.filter_map(|(_, peer)| Demand::of(&peer.heartbeat));
-        others.chain([self.state.demands.own.clone()]).flat_map(|demand| demand.links).collect()
+        let all = self.cluster.activities().iter();
+        let up = all.filter(|(node, _)| self.cluster.observed().is_up(now, **node));
+        let demands = up.filter_map(|(_, it)| it.demand.as_ref()).chain([&self.state.demands.own]);
+        demands.flat_map(|demand| &demand.links).copied().collect()
     }
 
     /// This host's demand, for its heartbeats and its status.
-    pub(crate) fn demand_echoes(&self) -> Vec<Echo> {
+    pub(crate) fn demand(&self) -> Option<Demand> {
         let own = &self.state.demands.own;
-        if own.links.is_empty() { Vec::new() } else { packed::pack(RESERVED, own) }
+        (!own.links.is_empty()).then(|| own.clone())
     }
 
     /// This host's ceiling, if it replicates over a link. A single token can exceed it.
@@ -139,8 +124,8 @@ impl Bandwidth<'_, &mut State> {
         has_changed
     }
 
-    pub(super) fn take_demand(&mut self, from: NodeId, heartbeat: &Heartbeat, fx: &mut Effects) {
-        let (others, demand) = (&mut self.state.demands.others, Demand::of(heartbeat));
+    pub(crate) fn take_demand(&mut self, from: NodeId, demand: Option<Demand>, fx: &mut Effects) {
+        let others = &mut self.state.demands.others;
         fx.reschedule_if(others.get(&from) != demand.as_ref());
         match demand {
             Some(demand) => others.insert(from, demand),

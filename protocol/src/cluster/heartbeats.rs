@@ -9,7 +9,7 @@ use super::{Cluster, audience::Turn};
 use crate::{
     ids::NodeId,
     membership::{Liveness, Stale},
-    message::{Echo, HeadVm, Heartbeat, HostReport, Stage},
+    message::{Echo, HeadVm, Heartbeat, HostReport, Stage, frame::Extension},
     planted::Bug,
     time::Instant,
 };
@@ -51,6 +51,7 @@ impl Cluster {
         now: Instant,
         from: NodeId,
         heartbeat: &Arc<Heartbeat>,
+        extension: &Extension,
         every: Duration,
     ) -> Result<Received, Stale> {
         let known = self.membership.peer(from);
@@ -69,7 +70,8 @@ impl Cluster {
             self.rooms.entry(site).or_default().insert(from, room(&heartbeat.host));
         }
         self.peers_are_stale |= self.stewards.announced(from, &heartbeat.tables);
-        self.read_extension(now, now, from, heartbeat);
+        self.versions.note(from, heartbeat.incarnation, extension.wire_version);
+        self.note_configuration(now, now, from, extension.configuration.as_ref());
         let is_news = !was_alive || before.is_none_or(|before| is_news(&before, heartbeat));
         Ok(Received { is_news, round_trip })
     }

@@ -16,14 +16,16 @@ pub(crate) mod liveness;
 pub(crate) mod replication;
 pub(crate) mod routes;
 pub(crate) mod stewards;
+mod versions;
 
 use alloc::{string::String, sync::Arc, vec::Vec};
 
 use self::{
     agreement::Agreement,
     audience::Audience,
-    replication::{Replicated, Replication, Update},
+    replication::{HostStatus, Replicated, Replication, Update},
     stewards::Stewards,
+    versions::Versions,
 };
 use crate::{
     directory::NodeEntry,
@@ -31,15 +33,24 @@ use crate::{
     ids::{NodeId, SiteId},
     local::Local,
     membership::{Change, Liveness, Membership},
-    message::Heartbeat,
+    message::frame::Demand,
     output::NoticeKind,
+    savings::Transfer,
     sorted::Map,
     texts::Status,
     time::Instant,
+    wire,
 };
 
 #[cfg(test)]
 mod tests;
+
+/// What a host's newest status says about the data that it sends.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Activity {
+    pub(crate) transfers: Vec<Transfer>,
+    pub(crate) demand: Option<Demand>,
+}
 
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Cluster {
@@ -51,6 +62,9 @@ pub(crate) struct Cluster {
     audience: Audience,
     /// `None` until [`crate::Node::reconfigure`] is first called.
     agreement: Option<Agreement>,
+    versions: Versions,
+    /// Idle hosts have no entry.
+    activities: Map<NodeId, Activity>,
     /// The other ends of this host's migrations, and since when.
     partners: Map<NodeId, Instant>,
     /// The free memory of the hosts in `membership` by site; `None` if a host accepts no VMs.
@@ -72,6 +86,8 @@ impl Cluster {
             stewards: Stewards::new((*me, *site), config, directory),
             audience: Audience::new(config.urgent_spacing),
             agreement: None,
+            versions: Versions::default(),
+            activities: Map::new(),
             partners: Map::new(),
             rooms: Map::new(),
             heartbeat_number: 0,
@@ -88,6 +104,15 @@ impl Cluster {
 
     pub(crate) fn stewards(&self) -> &Stewards {
         &self.stewards
+    }
+
+    /// See [`crate::Node::wire_version`].
+    pub(crate) fn wire_version(&self, node: NodeId) -> Option<u8> {
+        if node == self.local.me { Some(wire::VERSION) } else { self.versions.of(node) }
+    }
+
+    pub(crate) fn activities(&self) -> &Map<NodeId, Activity> {
+        &self.activities
     }
 
     pub(crate) fn partners(&self) -> &Map<NodeId, Instant> {
@@ -155,13 +180,20 @@ impl Cluster {
         now: Instant,
         written_at: Instant,
         host: NodeId,
-        status: Arc<Heartbeat>,
+        status: HostStatus,
     ) {
+        let HostStatus { heartbeat, extension, transfers } = status;
         if !self.membership.is_up(now, host) {
-            self.stewards.announced(host, &status.tables);
+            self.stewards.announced(host, &heartbeat.tables);
         }
-        self.replication.note_status(host, written_at, Arc::clone(&status));
-        self.read_extension(now, written_at, host, &status);
+        self.versions.note(host, heartbeat.incarnation, extension.wire_version);
+        if self.replication.note_status(host, written_at, Arc::new(heartbeat)) {
+            match extension.demand {
+                None if transfers.is_empty() => self.activities.remove(&host),
+                demand => self.activities.insert(host, Activity { transfers, demand }),
+            };
+        }
+        self.note_configuration(now, written_at, host, extension.configuration.as_ref());
     }
 
     pub(crate) fn unsubscribe(&mut self) {

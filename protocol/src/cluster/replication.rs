@@ -17,9 +17,13 @@ use crate::{
     directory::Directory,
     ids::{Incarnation, LinkId, NodeId, SiteId},
     membership::{Change, Membership},
-    message::{Heartbeat, Inventory},
+    message::{
+        Heartbeat,
+        frame::{Extension, InventoryPart},
+    },
     output::Output,
     planted::Bug,
+    savings::Transfer,
     sorted::Map,
     texts::Rejection,
     time::{Instant, nanoseconds},
@@ -45,10 +49,19 @@ pub(crate) type RoundTrips = Vec<(LinkId, Duration)>;
 /// The content of a record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Replicated {
-    /// A heartbeat without the fields that concern single peers, the version of the host's inventory then, and what
-    /// the host has measured.
-    Status(Box<Heartbeat>, u64, RoundTrips),
-    Inventory(Inventory),
+    /// With the version of the host's inventory then, and what the host has measured.
+    Status(Box<HostStatus>, u64, RoundTrips),
+    Inventory(InventoryPart),
+}
+
+/// What a host reports to all others in every round.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HostStatus {
+    /// Without the fields that concern single peers.
+    pub(crate) heartbeat: Heartbeat,
+    pub(crate) extension: Extension,
+    /// Its running migrations.
+    pub(crate) transfers: Vec<Transfer>,
 }
 
 /// A new record of another host.
@@ -126,6 +139,20 @@ pub(crate) fn validate_batch(bytes: &[u8]) -> Result<(), String> {
     records.try_for_each(|record| Replicated::read(record).map(drop))
 }
 
+/// Replaces the body of each record for which `convert` returns one. `None` if the message is no batch with a page.
+pub(crate) fn convert_batch(
+    bytes: &[u8],
+    convert: impl Fn(&[u8]) -> Option<Vec<u8>>,
+) -> Option<Vec<u8>> {
+    let mut batch: Batch = wire::decode_as(FORMAT, bytes).ok()?;
+    for record in &mut batch.page.as_mut()?.records {
+        if let Some(body) = convert(&record.body) {
+            record.body = body;
+        }
+    }
+    Some(wire::encode_as(FORMAT, &batch))
+}
+
 /// Whether a message is for [`Replication::receive`].
 pub(crate) fn is_batch(bytes: &[u8]) -> bool {
     bytes.first() == Some(&FORMAT)
@@ -198,13 +225,13 @@ impl Replication {
         self.members.changed(now)
     }
 
-    /// Notes a status from an [`Update`].
+    /// Notes a status from an [`Update`]. Returns whether it is the newest.
     pub(crate) fn note_status(
         &mut self,
         host: NodeId,
         written_at: Instant,
         status: Arc<Heartbeat>,
-    ) {
+    ) -> bool {
         let before =
             self.members.peer(host).filter(|it| it.heartbeat.incarnation == status.incarnation);
         let spread = self.spread();
@@ -214,8 +241,7 @@ impl Replication {
             self.wary_until = written_at + self.round * WARY_FOR_ROUNDS;
         }
         let interval = if written_at < self.wary_until { spread * 2 } else { spread };
-        // The feed has dropped outdated versions already.
-        let _ = self.members.heard_every(written_at, host, status, interval);
+        self.members.heard_every(written_at, host, status, interval).is_ok()
     }
 
     /// How long a status may need to reach every host.
@@ -365,13 +391,16 @@ impl Replication {
 impl Replicated {
     fn key(&self) -> (Slot, (Incarnation, u64)) {
         match self {
-            Self::Status(status, ..) => (Slot::Status, (status.incarnation, status.number)),
+            Self::Status(status, ..) => {
+                (Slot::Status, (status.heartbeat.incarnation, status.heartbeat.number))
+            }
             Self::Inventory(one) => (Slot::Inventory(one.part), (one.incarnation, one.version)),
         }
     }
 
     fn read(record: &Record) -> Result<Self, String> {
-        let report: Self = wire::decode(&record.body).map_err(|error| error.to_string())?;
+        let report: Self =
+            wire::decode_as(wire::VERSION, &record.body).map_err(|error| error.to_string())?;
         if report.key() != (record.slot, record.version) {
             return Err(Rejection::HeaderMismatch.text());
         }

@@ -4,7 +4,7 @@ use core::time::Duration;
 use super::{Replicated, Replication};
 use crate::{
     Config, Directory, Incarnation, Instant, NodeId, Output, SiteId,
-    message::{Inventory, InventoryVm, VmState},
+    message::{InventoryVm, VmState, frame::InventoryPart},
     vm::{Policy, RunState, Vm},
     wire,
 };
@@ -66,8 +66,8 @@ impl Net {
         let vm = InventoryVm { vm, state: VmState::Resting, remaining: 0, reasons: Vec::new() };
         let mut bytes = 0;
         for part in 0..PARTS {
-            let (incarnation, vms, outcomes) = (Incarnation(1), vec![vm.clone(); 100], Vec::new());
-            let part = Inventory { incarnation, version, part, parts: PARTS, vms, outcomes };
+            let (incarnation, vms, facts) = (Incarnation(1), vec![vm.clone(); 100], Vec::new());
+            let part = InventoryPart { incarnation, version, part, parts: PARTS, vms, facts };
             bytes += wire::encode(&part).len();
             self.hosts[host].publish(self.now, &Replicated::Inventory(part));
         }

@@ -5,8 +5,10 @@ use alloc::{sync::Arc, vec::Vec};
 use crate::{
     arrivals::memory_needed,
     ids::{Incarnation, VmId},
-    message::{Inventory, InventoryVm, VmState},
-    savings::Supplement,
+    message::{
+        InventoryVm, VmState,
+        frame::{Fact, InventoryPart},
+    },
     sorted::{Map, Set},
     time::Instant,
     vm::RunState,
@@ -18,9 +20,9 @@ pub struct KnownInventory {
     pub(crate) incarnation: Incarnation,
     pub(crate) version: u64,
     /// The received parts of that version, by number.
-    pub(crate) parts: Map<u16, Arc<Inventory>>,
+    pub(crate) parts: Map<u16, Arc<InventoryPart>>,
     /// All parts of the last version that was received completely.
-    pub(crate) complete: Vec<Arc<Inventory>>,
+    pub(crate) complete: Vec<Arc<InventoryPart>>,
     /// The incarnation of the daemon that sent it.
     pub(crate) complete_in: Incarnation,
     /// When the newest of it was complete here.
@@ -66,10 +68,10 @@ impl KnownInventory {
         self.live = self.vms().filter(is_live).map(|one| one.vm.id).collect();
         self.largest = self.vms().map(|one| memory_needed(&one.vm)).max().unwrap_or(0);
         self.memory = self.vms().map(|one| one.vm.memory).fold(0, u64::saturating_add);
-        let outcomes = self.complete.iter().flat_map(|part| &part.outcomes);
-        let touched = outcomes.filter_map(|(id, one)| match Supplement::from_outcome(*id, one)? {
-            Supplement::Touched(vm, bytes) => Some((vm, bytes)),
-            Supplement::Measured(..) => None,
+        let facts = self.complete.iter().flat_map(|part| &part.facts);
+        let touched = facts.filter_map(|fact| match *fact {
+            Fact::Touched(vm, bytes) => Some((vm, bytes)),
+            Fact::Outcome(..) | Fact::Measured(..) => None,
         });
         self.touched = touched.collect();
         self.told_at = as_of;

@@ -14,7 +14,7 @@ use crate::{
     ids::{Incarnation, MoveId, NodeId, VmId},
     local::Local,
     membership::Liveness,
-    message::Inventory,
+    message::frame::InventoryPart,
     sorted::Map,
     texts::Rejection,
     time::Instant,
@@ -57,7 +57,7 @@ impl<S: Deref<Target = State>> Inventories<'_, S> {
         &self,
         host: NodeId,
         version: (Incarnation, u64),
-    ) -> Vec<Arc<Inventory>> {
+    ) -> Vec<Arc<InventoryPart>> {
         let known = self
             .state
             .hosts
@@ -129,7 +129,7 @@ impl Inventories<'_, &mut State> {
         &mut self,
         as_of: Instant,
         from: NodeId,
-        inventory: &Arc<Inventory>,
+        inventory: &Arc<InventoryPart>,
         fx: &mut Effects,
     ) -> bool {
         if inventory.vms.len() > INVENTORY_PART || inventory.part >= inventory.parts {

@@ -1,7 +1,6 @@
 //! Routes the driver's inputs to the components.
 
-use alloc::string::String;
-use core::time::Duration;
+use alloc::{string::String, sync::Arc};
 
 use super::Node;
 use crate::{
@@ -39,10 +38,11 @@ impl Node {
             }
             Input::Received { from, bytes } => changes_peers = self.received(now, from, &bytes, fx),
             Input::Heard { from, heartbeat } => {
-                self.heartbeat(now, from, &heartbeat, Duration::ZERO, fx);
+                self.unaddressed(now, from, Arc::unwrap_or_clone(heartbeat), fx);
             }
             Input::Inventoried { from, inventory } => {
-                self.inventory_part(now, from, &inventory, fx)
+                let part = Arc::new(Arc::unwrap_or_clone(inventory).into());
+                self.inventory_part(now, from, &part, fx)
             }
             Input::Durable(sequence) => {
                 if self.outbox.durable(now, sequence) {

@@ -9,15 +9,19 @@ use core::time::Duration;
 
 use super::Node;
 use crate::{
-    amendment::{Frame, is_amendment},
+    amendment::{self, is_amendment},
     cluster::{
         agreement::details::{is_enquiry, validate_enquiry},
-        replication::{Replicated, Update, is_batch, validate_batch},
+        replication::{HostStatus, Replicated, Update, is_batch, validate_batch},
     },
+    compat::wire_13::take_extension,
     effects::Effects,
     ids::NodeId,
     membership::Stale,
-    message::{Addressed, Heartbeat, Inventory, Message},
+    message::{
+        Addressed, Heartbeat,
+        frame::{Extension, Frame, InventoryPart},
+    },
     texts::Rejection,
     time::{Instant, milliseconds},
     wire,
@@ -37,12 +41,12 @@ impl Node {
             return validate_batch(bytes);
         }
         if is_amendment(bytes) {
-            return Frame::read(bytes).map(drop);
+            return amendment::Frame::read(bytes).map(drop);
         }
         if is_enquiry(bytes) {
             return validate_enquiry(bytes);
         }
-        wire::decode::<Message>(bytes).map(drop).map_err(|error| error.to_string())
+        wire::decode::<Frame>(bytes).map(drop).map_err(|error| error.to_string())
     }
 
     /// Returns whether the message may change whom this host sends heartbeats to. Most that a steward gets do not.
@@ -59,7 +63,7 @@ impl Node {
             return true;
         }
         if is_amendment(bytes) {
-            match Frame::read(bytes) {
+            match amendment::Frame::read(bytes) {
                 Ok(frame) => self.requests.receive(now, from, frame, fx),
                 Err(error) => self.local.reject(from, Rejection::Malformed { error: &error }, fx),
             }
@@ -71,36 +75,65 @@ impl Node {
             }
             return false;
         }
-        match wire::decode::<Message>(bytes) {
+        match wire::decode::<Frame>(bytes) {
             Err(error) => {
                 self.local.reject(from, Rejection::Malformed { error: &error.to_string() }, fx)
             }
-            Ok(Message::Heartbeat(heartbeat)) => {
-                self.heartbeat(now, from, &Arc::new(heartbeat), Duration::ZERO, fx);
+            Ok(Frame::Heartbeat(heartbeat)) => self.unaddressed(now, from, heartbeat, fx),
+            Ok(Frame::Inventory(part)) => {
+                self.inventory_part(now, from, &Arc::new(part.into()), fx)
             }
-            Ok(Message::Inventory(part)) => self.inventory_part(now, from, &Arc::new(part), fx),
-            Ok(Message::Direct(direct)) => {
+            Ok(Frame::Direct(direct)) => {
                 fx.reschedule_if(true);
                 self.migration_mut().receive(now, from, direct, fx);
             }
-            Ok(Message::Addressed(message)) => {
-                let changes_peers =
-                    !message.advice.is_empty() || !message.heartbeat.tables.is_empty();
-                self.addressed(now, from, message, fx);
-                return changes_peers;
+            Ok(Frame::Addressed(mut message)) => {
+                let extension = take_extension(&mut message.heartbeat);
+                return self.addressed(now, from, message, extension, fx);
+            }
+            Ok(Frame::Extended(message, extension)) => {
+                return self.addressed(now, from, message, extension, fx);
             }
         }
         true
     }
 
-    fn addressed(&mut self, now: Instant, from: NodeId, message: Addressed, fx: &mut Effects) {
+    /// The newest wire version that a host's daemon supports, whichever version its messages travel in.
+    ///
+    /// `None` until a heartbeat or status of the host has arrived. An unreachable host keeps its last value.
+    pub fn wire_version(&self, node: NodeId) -> Option<u8> {
+        self.cluster.wire_version(node)
+    }
+
+    /// Takes a heartbeat in its released form.
+    pub(super) fn unaddressed(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        mut heartbeat: Heartbeat,
+        fx: &mut Effects,
+    ) {
+        let extension = take_extension(&mut heartbeat);
+        self.heartbeat(now, from, &Arc::new(heartbeat), extension, Duration::ZERO, fx);
+    }
+
+    /// Returns the same as [`Self::received`].
+    fn addressed(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        message: Addressed,
+        extension: Extension,
+        fx: &mut Effects,
+    ) -> bool {
+        let changes_peers = !message.advice.is_empty() || !message.heartbeat.tables.is_empty();
         let interval = |ms: u32| Duration::from_millis(ms.into()).min(LONGEST_INTERVAL);
         let known =
             self.cluster.membership().up_peer(now, from).map(|peer| peer.heartbeat.incarnation);
         let is_back = known != Some(message.heartbeat.incarnation);
-        if !self.heartbeat(now, from, &Arc::new(message.heartbeat), interval(message.every_ms), fx)
-        {
-            return;
+        let (heartbeat, every) = (Arc::new(message.heartbeat), interval(message.every_ms));
+        if !self.heartbeat(now, from, &heartbeat, extension, every, fx) {
+            return changes_peers;
         }
         let wanted = interval(message.wanted_ms).max(self.local.config.busy_heartbeat);
         self.cluster.subscribed(now, from, Some(wanted).filter(|_| message.wanted_ms > 0), is_back);
@@ -112,18 +145,21 @@ impl Node {
         for division in message.divisions {
             bandwidth.take_allocation(now, from, division, fx);
         }
+        changes_peers
     }
 
     /// Returns whether the heartbeat is new.
-    pub(super) fn heartbeat(
+    fn heartbeat(
         &mut self,
         now: Instant,
         from: NodeId,
         heartbeat: &Arc<Heartbeat>,
+        extension: Extension,
         every: Duration,
         fx: &mut Effects,
     ) -> bool {
-        let received = match self.cluster.receive_heartbeat(now, from, heartbeat, every) {
+        let received = match self.cluster.receive_heartbeat(now, from, heartbeat, &extension, every)
+        {
             Ok(received) => received,
             Err(Stale::OldNumber) => return false,
             Err(Stale::FormerLife) => {
@@ -139,6 +175,7 @@ impl Node {
             self.requests.merge(now, record, fx);
         }
         self.scheduler_mut().note_started_groups(heartbeat);
+        self.bandwidth_mut().take_demand(from, extension.demand, fx);
         self.bandwidth_mut().take_heartbeat(now, from, heartbeat, fx);
         self.apply(now, fx);
         true
@@ -162,8 +199,8 @@ impl Node {
                 }
                 Replicated::Status(status, version, round_trips) => {
                     self.bandwidth_mut().take_round_trips(round_trips);
-                    let version = (status.incarnation, version);
-                    self.status(now, written_at, host, Arc::from(status), fx);
+                    let version = (status.heartbeat.incarnation, version);
+                    self.status(now, written_at, host, *status, fx);
                     // An unchanged inventory is not sent again: the status confirms it.
                     for part in self.inventory().parts_of_version(host, version) {
                         self.inventory_part(written_at, host, &part, fx);
@@ -178,39 +215,40 @@ impl Node {
         now: Instant,
         written_at: Instant,
         host: NodeId,
-        status: Arc<Heartbeat>,
+        report: HostStatus,
         fx: &mut Effects,
     ) {
+        let status = &report.heartbeat;
         // A cancelled evacuation empties the queue too, so both must be learnt together.
         for mut record in status.evacuations.iter().cloned() {
             record.age_ms = record.age_ms.saturating_add(milliseconds(now.since(written_at)));
             self.requests.merge(now, &record, fx);
         }
-        self.scheduler_mut().note_started_groups(&status);
+        self.scheduler_mut().note_started_groups(status);
         let before = self.cluster.observed().peer(host).map(|peer| &peer.heartbeat);
         let was_up = before
             .filter(|it| it.incarnation == status.incarnation)
             .map(|it| it.host.hypervisor_up);
-        self.requests.note_known(host, &status, was_up.is_none());
+        self.requests.note_known(host, status, was_up.is_none());
         if !status.host.hypervisor_up {
             self.manifest.hypervisor_is_down(host, fx);
             self.inventory_mut().hypervisor_is_down(host);
         } else if was_up != Some(true) {
             self.inventory_mut().hypervisor_is_up(host, status.incarnation);
         }
-        self.cluster.note_status(now, written_at, host, status);
+        self.cluster.note_status(now, written_at, host, report);
     }
 
     pub(super) fn inventory_part(
         &mut self,
         as_of: Instant,
         from: NodeId,
-        part: &Arc<Inventory>,
+        part: &Arc<InventoryPart>,
         fx: &mut Effects,
     ) {
         if self.inventory_mut().store_part(as_of, from, part, fx) {
-            for (evacuation, outcome) in &part.outcomes {
-                self.requests.merge_outcome(from, *evacuation, outcome, fx);
+            for fact in &part.facts {
+                self.requests.merge_fact(from, fact, fx);
             }
         }
     }

@@ -28,6 +28,7 @@ use crate::{
     amendment::{Amendment, is_amendment},
     bandwidth,
     cluster::Cluster,
+    compat::journal_12,
     config::Config,
     directory::Directory,
     effects::Effects,
@@ -35,7 +36,7 @@ use crate::{
     ids::{Incarnation, MoveId, NodeId},
     input::Input,
     inventory,
-    journal::{self, Key},
+    journal::{Entry, Key},
     local::Local,
     manifest, migration,
     outbox::Outbox,
@@ -113,11 +114,18 @@ impl Node {
         let mut fx = Effects::default();
         let unreadable =
             |error: DecodeError| Invalid::UnreadableRecord { error: &error.to_string() }.text();
+        let journal = &journal_12::upgrade(journal, &mut fx.changes).map_err(unreadable)?;
         for (_, value) in journal.iter().filter(|(key, _)| is_amendment(key)) {
             self.requests.restore_amendment(now, &Amendment::read(value).map_err(unreadable)?);
         }
         for (key, value) in journal.iter().filter(|(key, _)| !is_amendment(key)) {
-            let entry = journal::read(key, value).map_err(unreadable)?;
+            let entry = match Entry::read(key, value).map_err(unreadable)? {
+                Entry::Public(key, value) => (key, value),
+                Entry::Savings(evacuation, vm, measured) => {
+                    self.requests.restore_measured(evacuation, vm, measured);
+                    continue;
+                }
+            };
             let is_well_formed = match entry.0 {
                 Key::Evacuation(_) | Key::Outcome(..) => self.requests.restore(now, entry),
                 Key::Due(..) | Key::Manifest(_) | Key::Merged(..) => self.manifest.restore(entry),

@@ -14,12 +14,14 @@ use core::time::Duration;
 
 use super::Report;
 use crate::{
-    cluster::audience::Turn,
+    cluster::{audience::Turn, replication::HostStatus},
     effects::Effects,
     ids::{LinkId, NodeId, SiteId},
-    message::{Addressed, Echo, Heartbeat, LinkReport, Message, QueueReport},
+    message::{
+        Addressed, Heartbeat, LinkReport, QueueReport,
+        frame::{Extension, Frame},
+    },
     output::Output,
-    savings::Transfer,
     time::{Instant, milliseconds},
     tokens::Acceptance,
     wire,
@@ -31,8 +33,7 @@ struct News {
     accepted: Vec<Acceptance>,
     links: Vec<LinkReport>,
     leads: Vec<(LinkId, NodeId)>,
-    extension: Vec<Echo>,
-    demand: Vec<Echo>,
+    extension: Extension,
 }
 
 impl Report<'_> {
@@ -173,28 +174,36 @@ impl Report<'_> {
             queue,
             accepted,
             links,
-            demand: self.bandwidth.demand_echoes(),
             leads: self.bandwidth.substitutes(now),
-            extension: self.cluster.extension(now, self.bandwidth.is_issuer(), true),
+            extension: self.extension(now, true),
         };
         for turn in turns {
-            let heartbeat = Message::Addressed(self.compose_for(now, turn, &news));
+            let heartbeat = self.compose_for(now, turn, &news);
             fx.out(Output::Send { to: turn.to, bytes: wire::encode(&heartbeat) });
         }
     }
 
-    fn compose_for(&self, now: Instant, turn: &Turn, news: &News) -> Addressed {
+    fn extension(&self, now: Instant, passes_on: bool) -> Extension {
+        Extension {
+            wire_version: wire::VERSION,
+            configuration: self.cluster.configuration(now, self.bandwidth.is_issuer(), passes_on),
+            demand: self.bandwidth.demand(),
+        }
+    }
+
+    fn compose_for(&self, now: Instant, turn: &Turn, news: &News) -> Frame {
         let (to, number) = (turn.to, self.cluster.newest_heartbeat().number);
         let site = self.local.directory.site_of(to).unwrap_or(self.local.site);
         let concerned = self.bandwidth.holders().keys().any(|link| self.cluster.issues(to, *link));
         let rare = turn.every >= self.cluster.renewal() || turn.before.is_none();
         let echo = self.cluster.membership().echo_for(now, to);
-        let packed = news.extension.iter().chain(news.demand.iter().filter(|_| concerned));
+        let mut extension = news.extension.clone();
+        extension.demand = extension.demand.filter(|_| concerned);
         let heartbeat = Heartbeat {
             incarnation: self.local.incarnation,
             number,
             leaving: self.bandwidth.has_left,
-            echoes: echo.into_iter().chain(packed.copied()).collect(),
+            echoes: echo.into_iter().collect(),
             host: self.migration.host_report(),
             arriving: self.migration.arrivals().vms(),
             links: news
@@ -216,7 +225,7 @@ impl Report<'_> {
         };
         let ms = |span: Duration| u32::try_from(milliseconds(span)).unwrap_or(u32::MAX);
         let (every_ms, wanted_ms) = (ms(turn.every), turn.wanted.map_or(0, ms));
-        Addressed {
+        let addressed = Addressed {
             heartbeat,
             every_ms,
             wanted_ms,
@@ -228,21 +237,19 @@ impl Report<'_> {
                 .copied()
                 .filter(|(link, _)| self.cluster.issues(to, *link))
                 .collect(),
-        }
+        };
+        Frame::Extended(addressed, extension)
     }
 
     /// This host's replicated status: a heartbeat without what concerns single peers.
-    pub(crate) fn status(&self, now: Instant, round: u64) -> Heartbeat {
+    pub(crate) fn status(&self, now: Instant, round: u64) -> HostStatus {
         let mut tables = self.bandwidth.tables();
         tables.iter_mut().for_each(|table| table.entries.clear());
-        let mut echoes = self.cluster.extension(now, self.bandwidth.is_issuer(), false);
-        echoes.extend(Transfer::to_echoes(&self.transfers_of(self.local.me)));
-        echoes.extend(self.bandwidth.demand_echoes());
-        Heartbeat {
+        let heartbeat = Heartbeat {
             incarnation: self.local.incarnation,
             number: round,
             leaving: self.bandwidth.has_left,
-            echoes,
+            echoes: Vec::new(),
             host: self.migration.host_report(),
             arriving: self.migration.arrivals().vms(),
             links: self.migration.link_reports(now),
@@ -251,6 +258,8 @@ impl Report<'_> {
             accepted: Vec::new(),
             capacities: Vec::new(),
             evacuations: self.requests.evacuations().gossip(now, round),
-        }
+        };
+        let transfers = self.transfers_of(self.local.me);
+        HostStatus { heartbeat, extension: self.extension(now, false), transfers }
     }
 }

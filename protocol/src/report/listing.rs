@@ -5,12 +5,11 @@ use core::time::Duration;
 
 use super::Report;
 use crate::{
-    ids::{EvacuationId, NodeId},
+    ids::NodeId,
     inventory::known::KnownInventory,
-    message::{InventoryVm, VmState},
-    savings::Supplement,
+    message::{InventoryVm, VmState, frame::Fact},
     time::Instant,
-    vm::{Outcome, Vm},
+    vm::Vm,
 };
 
 /// One VM of this host, as the inventory lists it.
@@ -140,8 +139,8 @@ impl Report<'_> {
     }
 
     /// The outcomes of migrations from this host, and of those to it whose source is unreachable or has restarted.
-    /// The supplements are among them.
-    pub(crate) fn outcomes_to_publish(&self, now: Instant) -> Vec<(EvacuationId, Outcome)> {
+    /// Also their savings, and the guests' touched memory.
+    pub(crate) fn facts_to_publish(&self, now: Instant) -> Vec<Fact> {
         let own = self.local.directory.name(self.local.me);
         let tells_it = |name: &str, ended_at: Instant| {
             let peer = self.cluster.observed().up_peer(now, NodeId::of(name));
@@ -157,12 +156,12 @@ impl Report<'_> {
         for (&(evacuation, vm), one) in told {
             // An outcome must not overtake its figures.
             let measured = self.requests.measured(evacuation, vm);
-            all.extend(measured.map(|it| Supplement::Measured(evacuation, vm, it).to_outcome()));
-            all.push((evacuation, one.clone()));
+            all.extend(measured.map(|it| Fact::Measured(evacuation, vm, it)));
+            all.push(Fact::Outcome(evacuation, one.clone()));
         }
         all.extend(self.host.vms().values().filter_map(|vm| {
             let touched = self.host.touched(vm.id).filter(|touched| *touched < vm.memory)?;
-            Some(Supplement::Touched(vm.id, touched).to_outcome())
+            Some(Fact::Touched(vm.id, touched))
         }));
         all
     }

@@ -5,19 +5,20 @@ use alloc::{boxed::Box, vec::Vec};
 use super::Report;
 use crate::{
     cluster::replication::Replicated,
-    ids::EvacuationId,
     inventory::INVENTORY_PART,
     local::Local,
-    message::{Inventory, InventoryVm},
+    message::{
+        InventoryVm,
+        frame::{Fact, InventoryPart},
+    },
     planted::Bug,
     texts::Blocker,
     time::Instant,
-    vm::Outcome,
     wire,
 };
 
-/// Most outcomes in one message: with the longest names they take half of it.
-const OUTCOMES_PER_PART: usize = 40;
+/// Most facts in one message: outcomes with the longest names take half of it.
+const FACTS_PER_PART: usize = 40;
 
 /// Most reasons sent for one VM. There is one for each host that cannot take it.
 const REASONS_TOLD: usize = 8;
@@ -50,21 +51,21 @@ fn parts_of(vms: &[InventoryVm]) -> Vec<Vec<InventoryVm>> {
 pub(crate) struct Publisher {
     version: u64,
     vms: Vec<InventoryVm>,
-    outcomes: Vec<(EvacuationId, Outcome)>,
+    facts: Vec<Fact>,
 }
 
 impl Publisher {
     /// This host's records for a round. The inventory comes first, if it has changed: a status that says "empty" must
     /// not overtake the outcomes.
     pub(crate) fn records(&mut self, now: Instant, round: u64, report: &Report) -> Vec<Replicated> {
-        let outcomes = report.outcomes_to_publish(now);
+        let facts = report.facts_to_publish(now);
         let mut records = Vec::new();
-        if self.version == 0 || report.differs_from(now, &self.vms) || outcomes != self.outcomes {
+        if self.version == 0 || report.differs_from(now, &self.vms) || facts != self.facts {
             let mut vms = report.own_inventory(now);
             if report.local.config.planted(Bug::EndlessInventory) {
                 vms.extend(self.vms.iter().chain(&self.vms).cloned());
             }
-            (self.version, self.vms, self.outcomes) = (self.version + 1, vms, outcomes);
+            (self.version, self.vms, self.facts) = (self.version + 1, vms, facts);
             records.extend(self.parts(report.local).map(Replicated::Inventory));
         }
         let status = Box::new(report.status(now, round));
@@ -76,21 +77,21 @@ impl Publisher {
         records
     }
 
-    fn parts(&self, local: &Local) -> impl Iterator<Item = Inventory> {
+    fn parts(&self, local: &Local) -> impl Iterator<Item = InventoryPart> {
         let mut parts = match local.config.planted(Bug::EndlessInventory) {
             true => alloc::vec![self.vms.clone()],
             false => parts_of(&self.vms),
         };
-        let mut outcomes = self.outcomes.chunks(OUTCOMES_PER_PART);
-        parts.resize(parts.len().max(outcomes.len()), Vec::new());
+        let mut facts = self.facts.chunks(FACTS_PER_PART);
+        parts.resize(parts.len().max(facts.len()), Vec::new());
         let count = u16::try_from(parts.len()).unwrap_or(u16::MAX);
-        (0..count).zip(parts).map(move |(part, vms)| Inventory {
+        (0..count).zip(parts).map(move |(part, vms)| InventoryPart {
             incarnation: local.incarnation,
             version: self.version,
             part,
             parts: count,
             vms,
-            outcomes: outcomes.next().unwrap_or_default().to_vec(),
+            facts: facts.next().unwrap_or_default().to_vec(),
         })
     }
 }

@@ -113,8 +113,7 @@ impl Report<'_> {
             let all = self.migration.departures().all().filter(|one| one.stage().is_some());
             return all.filter_map(|one| one.transfer(self.host.touched(one.id.vm))).collect();
         }
-        let peer = self.cluster.observed().peer(node);
-        peer.map_or(Vec::new(), |peer| Transfer::from_echoes(&peer.heartbeat.echoes))
+        self.cluster.activities().get(&node).map_or(Vec::new(), |it| it.transfers.clone())
     }
 
     fn touched(&self, node: NodeId, vm: VmId) -> Option<u64> {

@@ -17,7 +17,7 @@ use crate::{
     message::Heartbeat,
     output::{NoticeKind, Output},
     planted::Bug,
-    savings::{Measured, Supplement},
+    savings::Measured,
     sorted::{ByNode, Map, Set},
     texts::{Change, Status},
     time::{Instant, milliseconds},
@@ -80,14 +80,7 @@ impl Requests {
                 self.learn(now, &record);
             }
             (Key::Outcome(evacuation, vm), Value::Outcome(outcome)) => {
-                match Supplement::from_outcome(evacuation, &outcome) {
-                    Some(Supplement::Measured(evacuation, vm, measured)) => {
-                        self.measured.insert((evacuation, vm), measured);
-                    }
-                    _ => {
-                        self.outcomes.insert((evacuation, vm), outcome);
-                    }
-                }
+                self.outcomes.insert((evacuation, vm), outcome);
             }
             _ => return false,
         }

@@ -8,8 +8,9 @@ use crate::{
     effects::Effects,
     evacuation::Known,
     ids::{EvacuationId, NodeId, VmId},
-    journal::{Key, Value},
-    savings::{Measured, Supplement},
+    journal::{self, Key, Value},
+    message::frame::Fact,
+    savings::Measured,
     vm::Outcome,
 };
 
@@ -26,19 +27,23 @@ impl Requests {
         self.outcomes.insert((evacuation, outcome.vm), outcome);
     }
 
+    /// Takes in a fact from a host's inventory.
+    pub(crate) fn merge_fact(&mut self, from: NodeId, fact: &Fact, fx: &mut Effects) {
+        match fact {
+            Fact::Outcome(id, outcome) => self.merge_outcome(from, *id, outcome, fx),
+            Fact::Measured(id, vm, measured) => self.store_measured(*id, *vm, *measured, fx),
+            Fact::Touched(..) => {}
+        }
+    }
+
     /// Takes in an outcome from one end of a migration.
-    pub(crate) fn merge_outcome(
+    fn merge_outcome(
         &mut self,
         from: NodeId,
         evacuation: EvacuationId,
         told: &Outcome,
         fx: &mut Effects,
     ) {
-        if let Some(Supplement::Measured(evacuation, vm, measured)) =
-            Supplement::from_outcome(evacuation, told)
-        {
-            return self.store_measured(evacuation, vm, measured, fx);
-        }
         // Each is repeated with every status.
         let is_known = self.outcomes.get(&(evacuation, told.vm)) == Some(told);
         if is_known || self.evacuations.get(evacuation).is_none() {
@@ -85,17 +90,19 @@ impl Requests {
         let known = self.measured.get(&(evacuation, vm));
         let is_new = known.is_none_or(|known| known.start_ms < measured.start_ms);
         if is_new && self.evacuations.get(evacuation).is_some() {
-            let (under, stored) = Supplement::Measured(evacuation, vm, measured).to_outcome();
-            fx.persist(&Key::Outcome(under, vm), &Value::Outcome(stored));
+            fx.changes.push(journal::savings_change(evacuation, vm, Some(&measured)));
             self.measured.insert((evacuation, vm), measured);
         }
     }
 
+    pub(crate) fn restore_measured(&mut self, id: EvacuationId, vm: VmId, measured: Measured) {
+        self.measured.insert((id, vm), measured);
+    }
+
     pub(super) fn forget_measured(&mut self, id: EvacuationId, fx: &mut Effects) {
-        self.measured.retain(|&(evacuation, vm), measured| {
+        self.measured.retain(|&(evacuation, vm), _| {
             if evacuation == id {
-                let (under, _) = Supplement::Measured(id, vm, *measured).to_outcome();
-                fx.erase(&Key::Outcome(under, vm));
+                fx.changes.push(journal::savings_change(id, vm, None));
             }
             evacuation != id
         });

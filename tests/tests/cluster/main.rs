@@ -28,6 +28,7 @@ mod page_cache;
 mod paused_and_shut_off;
 mod policy;
 mod port_taken;
+mod previous_release;
 mod refuses_to_start;
 mod services;
 mod standby;

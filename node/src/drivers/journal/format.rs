@@ -2,12 +2,12 @@
 //!
 //! The version is stored in a table of its own. It is also the first byte of the protocol's keys and
 //! values, so a migration rewrites the keys too: otherwise a later removal would miss its record.
-//! Records whose key starts with another byte belong to the daemon and are not migrated.
+//! Records whose key starts with another byte have formats of their own and are not migrated.
 //!
 //! To change the format, raise [`journal::VERSION`], append a [`Step`] to [`Format::CURRENT`], and add a
 //! journal of the new version to `tests/compat`.
 
-use lifeboat_protocol::journal;
+use lifeboat_protocol::{journal, journal_12};
 use redb::{Database, ReadableDatabase, TableDefinition, TableError, WriteTransaction};
 
 use super::{Change, Record};
@@ -19,7 +19,7 @@ const OLDEST: u8 = 12;
 pub(super) const NEWER: &str = "a newer release of lifeboat wrote it";
 
 /// Converts all records from one version to the next. Keys and values come and go without their version
-/// byte. A step decodes with its own copies of the old types, since the protocol's types change.
+/// byte. A step needs its own copy of any type that changes later.
 pub(super) type Step = fn(Vec<Record>) -> Result<Vec<Record>, String>;
 
 /// A format, defined by the steps that lead to it from [`OLDEST`].
@@ -32,7 +32,7 @@ const _: () = assert!(
 );
 
 impl Format {
-    pub(super) const CURRENT: Self = Self(&[]);
+    pub(super) const CURRENT: Self = Self(&[separate_savings]);
 
     pub(super) const fn version(self) -> u8 {
         OLDEST + self.0.len() as u8
@@ -63,6 +63,16 @@ impl Format {
         changes.extend(bodies.into_iter().map(put));
         Ok(changes)
     }
+}
+
+/// From 12 to 13: savings become records of their own.
+fn separate_savings(records: Vec<Record>) -> Result<Vec<Record>, String> {
+    let versioned = |body: Vec<u8>| [vec![OLDEST], body].concat();
+    let convert = |(key, value)| match journal_12::up(&versioned(key), &versioned(value)) {
+        Ok((key, value)) => Ok((key[1..].to_vec(), value[1..].to_vec())),
+        Err(error) => Err(format!("a record is unreadable: {error}")),
+    };
+    records.into_iter().map(convert).collect()
 }
 
 pub(super) fn stored_version(store: &Database) -> Result<u8, redb::Error> {

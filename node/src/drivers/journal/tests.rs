@@ -317,6 +317,22 @@ fn each_migration_step_runs_once_on_keys_and_values() {
 }
 
 #[test]
+fn the_step_to_version_13_leaves_other_formats_alone() {
+    let others = [0, 0xf3, 0xf5].map(|tag| (vec![tag, 1], vec![tag, 2]));
+    assert_eq!(Format::CURRENT.migrate(12, others.to_vec()), Ok(Vec::new()));
+}
+
+#[test]
+fn an_unreadable_record_of_version_12_leaves_the_journal_untouched() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = journal_v12(&dir);
+    let before = fs::read(&path).unwrap();
+    let message = Journal::open(&path).unwrap_err().to_string();
+    assert!(message.contains("from format 12 failed: a record is unreadable"), "{message}");
+    assert!(fs::read(&path).unwrap() == before);
+}
+
+#[test]
 fn a_newer_journal_is_refused_and_left_untouched() {
     let dir = tempfile::tempdir().unwrap();
     let path = journal_in(&dir);

@@ -8,14 +8,7 @@
 
 use core::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
-use super::settings::Digest;
-use crate::{
-    ids::{Incarnation, NodeId, SiteId},
-    sorted::Map,
-    time::Instant,
-};
+use crate::{ids::NodeId, message::frame::Announcement, sorted::Map, time::Instant};
 
 /// How long an announcement counts. It exceeds the longest interval of heartbeats.
 pub(super) const LIFETIME: Duration = Duration::from_secs(12);
@@ -23,16 +16,6 @@ pub(super) const LIFETIME: Duration = Duration::from_secs(12);
 const REMEMBERED_FOR: Duration = Duration::from_secs(120);
 /// Most issuers known at once, which bounds a heartbeat.
 const MOST: usize = 256;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) struct Announcement {
-    pub(super) issuer: NodeId,
-    /// It issues for the links that lead to this site.
-    pub(super) site: SiteId,
-    pub(super) digest: Digest,
-    /// Its incarnation, and the milliseconds since that started.
-    pub(super) stamp: (Incarnation, u64),
-}
 
 /// The newest announcement of each issuer, and when it expires.
 #[derive(Debug, Clone, Default, Hash)]

@@ -8,8 +8,10 @@ use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::settings::{Digest, Excerpt, Settings};
-use crate::{ids::NodeId, output::Output, sorted::Map, time::Instant, wire};
+use super::settings::{Excerpt, Settings};
+use crate::{
+    ids::NodeId, message::frame::Digest, output::Output, sorted::Map, time::Instant, wire,
+};
 
 /// First byte of these messages.
 const FORMAT: u8 = 0xf4;

@@ -1,29 +1,27 @@
 //! Compares this host's member list and shared settings with those of the other hosts.
 //!
-//! Heartbeats and statuses carry a digest of the [`settings`] in an [`extension`]. [`details`] finds out what differs,
+//! Heartbeats and statuses carry a digest of the [`settings`]. [`details`] finds out what differs,
 //! and [`announcements`] keep tokens conserved meanwhile.
 //!
 //! Invariant: while all digests are equal, nothing here sends a message of its own or affects who issues tokens.
 
 mod announcements;
 pub(crate) mod details;
-mod extension;
 pub(crate) mod settings;
 
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
 use self::{
-    announcements::{Announcement, Announcements, LIFETIME},
+    announcements::{Announcements, LIFETIME},
     details::Details,
-    extension::Extension,
-    settings::{Digest, Mismatch, Settings},
+    settings::{Mismatch, Settings},
 };
 use super::Cluster;
 use crate::{
     effects::Effects,
     ids::{LinkId, NodeId, SiteId},
-    message::{Echo, Heartbeat},
+    message::frame::{Announcement, Configuration, Digest},
     sorted::{ByNode, Map},
     time::{Instant, milliseconds},
 };
@@ -92,24 +90,29 @@ impl Cluster {
         }
     }
 
-    /// What to add to the echoes of a heartbeat, or of a status, which `passes_on` nothing.
-    pub(crate) fn extension(&self, now: Instant, issues: bool, passes_on: bool) -> Vec<Echo> {
-        let Some(agreement) = &self.agreement else { return Vec::new() };
+    /// This host's configuration for a heartbeat, or for a status, which `passes_on` nothing.
+    pub(crate) fn configuration(
+        &self,
+        now: Instant,
+        issues: bool,
+        passes_on: bool,
+    ) -> Option<Configuration> {
+        let agreement = self.agreement.as_ref()?;
         let stamp = (self.local.incarnation, milliseconds(now.since(self.local.started_at)));
         let (digest, site) = (agreement.own.digest(), self.local.site);
         let own = Announcement { issuer: self.local.me, site, digest, stamp };
         let others = self.announced(now).filter(|_| passes_on);
         let issuers = issues.then_some(own).into_iter().chain(others).collect();
-        Extension { digest, site, issuers }.to_echoes()
+        Some(Configuration { digest, site, issuers })
     }
 
-    /// Reads the extension of a heartbeat or status that has just been stored, and was true at `as_of`.
-    pub(super) fn read_extension(
+    /// Takes the configuration from a heartbeat or status that has just been stored, and was true at `as_of`.
+    pub(super) fn note_configuration(
         &mut self,
         now: Instant,
         as_of: Instant,
         from: NodeId,
-        report: &Heartbeat,
+        configuration: Option<&Configuration>,
     ) {
         if self.agreement.is_none() {
             return;
@@ -120,8 +123,7 @@ impl Cluster {
         if before.is_some_and(|peer| peer.as_of > as_of) {
             return;
         }
-        let Some(Extension { digest, site, issuers }) = Extension::from_echoes(&report.echoes)
-        else {
+        let Some(&Configuration { digest, site, ref issuers }) = configuration else {
             return agreement.peers.remove(&from);
         };
         let issues = issuers.iter().any(|one| one.issuer == from);
@@ -135,7 +137,7 @@ impl Cluster {
             agreement.announcements.withdraw(now, from);
         }
         let (mut is_news, mut differs) = (!was_disputed, digest != agreement.own.digest());
-        for one in issuers.into_iter().filter(|one| one.issuer != self.local.me) {
+        for one in issuers.iter().copied().filter(|one| one.issuer != self.local.me) {
             if let Some(adds_issuer) = agreement.announcements.note(now, one) {
                 is_news |= adds_issuer;
                 differs |= one.digest != agreement.own.digest();

@@ -9,16 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::{
     directory::Directory,
     ids::{NodeId, mixed},
+    message::frame::Digest,
     sorted::Map,
     wire,
 };
 
 /// With 10,000 hosts a bucket takes about 15 KiB.
 const BUCKETS: usize = 64;
-
-/// The hash of all of a host's settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct Digest(pub(super) u64);
 
 type Bucket = Vec<(String, String)>;
 

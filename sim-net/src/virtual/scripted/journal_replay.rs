@@ -9,7 +9,6 @@ use lifeboat_protocol::{
     Config, Directory, Incarnation, Input, Instant, Node, journal,
     output::{NoticeKind, Output},
     vm::Copy,
-    wire,
 };
 use std::time::Duration;
 
@@ -71,7 +70,7 @@ fn the_order_of_replay_does_not_matter() {
     let straight = made(&journal);
     journal.reverse();
     assert_eq!(made(&journal), straight);
-    journal.push((vec![wire::VERSION, 200], vec![]));
+    journal.push((vec![journal::VERSION, 200], vec![]));
     assert!(made(&journal).contains("unreadable"));
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use lifeboat_protocol::journal;
+use lifeboat_protocol::{journal, journal_12};
 
 use super::Target;
 use crate::world::{self, World};
@@ -26,6 +26,9 @@ pub(super) const REPLAY: Target = Target {
 
 fn run_record(bytes: &[u8]) {
     let Some((key, value, _)) = split(bytes) else { return };
+    if let Ok((key, value)) = journal_12::up(&[&[12], key].concat(), &[&[12], value].concat()) {
+        assert_eq!(journal::check(&key, &value), Ok(()));
+    }
     if let Ok((key, value)) = journal::read(&versioned(key), &versioned(value)) {
         let written = journal::change(&key, Some(&value));
         let again = journal::read(&written.key, &written.value.unwrap_or_default());
