@@ -20,7 +20,7 @@ use alloc::string::String;
 
 use crate::{
     arrivals::settled::{AllSettled, Settled},
-    effects::Effects,
+    effects::{Effects, Event},
     ids::{EvacuationId, MoveId, VmId},
     journal::ArrivalRecord,
     message::Direct,
@@ -77,7 +77,9 @@ pub struct Arrival {
     /// Whether the host's figures hold its memory already.
     pub counted: bool,
     /// Whether a former life of this daemon began it; it may have died just after the commit.
-    restored: bool,
+    pub(crate) restored: bool,
+    /// Whether an operator's declaration stood in for the commit.
+    is_forced: bool,
     /// Whether the source has said in this life of the daemon that its copy is gone.
     confirmed: bool,
     /// Whether the source keeps the commit back: a person has declared this host dead.
@@ -102,7 +104,7 @@ pub struct Arrival {
     /// Whether the hypervisor had something of it when it was last asked.
     seen: bool,
     /// Whether the last inspection found no guest. A definition may remain.
-    guest_is_gone: bool,
+    pub(crate) guest_is_gone: bool,
     /// Why it is not known whether all is ready for it, while that is so.
     doubt: Option<String>,
 }
@@ -279,19 +281,21 @@ impl Arrivals {
         }
     }
 
-    /// What has settled is no arrival any more. Returns the moves of that.
-    pub(crate) fn put_away(&mut self, now: Instant, fx: &mut Effects) -> alloc::vec::Vec<MoveId> {
+    /// What has settled is no arrival any more. Reports each.
+    pub(crate) fn put_away(&mut self, now: Instant, fx: &mut Effects) {
         let over = |arrival: &Arrival| arrival.phase == Phase::Settled;
         let vms: alloc::vec::Vec<VmId> =
             self.all.values().filter(|one| over(one)).map(|one| one.id.vm).collect();
-        let mut away = alloc::vec::Vec::new();
         for vm in vms {
             let Some(one) = self.all.remove(&vm) else { continue };
             let mut settled = Settled::new(now, one.id, one.evacuation, one.vm, one.downtime_ms);
             (settled.in_figures, settled.came_at) = (one.counted, one.since);
-            away.push(settled.id);
+            fx.emit(Event::Arrived {
+                id: one.id,
+                name: settled.vm.name.clone(),
+                is_forced: one.is_forced,
+            });
             self.settled.insert(settled, fx);
         }
-        away
     }
 }

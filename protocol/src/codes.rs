@@ -186,6 +186,8 @@ catalogue! {
     VmHeld = "vm-held",
     /// Another host has recovered the VM, so it must not start here.
     VmFenced = "vm-fenced",
+    /// Several hosts own the VM, and an operator has to choose one.
+    VmConflict = "vm-conflict",
     /// libvirt's hook is not installed, so a host that boots would start recovered VMs.
     GateMissing = "gate-missing",
     /// An argument is invalid.

@@ -37,8 +37,12 @@ pub(crate) enum Event {
     EvacuationForgotten(EvacuationId),
     /// A VM is no longer on this host.
     Left(VmId),
-    /// A migration to this host is complete.
-    Arrived(MoveId),
+    /// A migration to this host is complete. `is_forced`: without its source's commit.
+    Arrived {
+        id: MoveId,
+        name: String,
+        is_forced: bool,
+    },
     /// A migration from this host is complete.
     Completed(EvacuationId, Outcome),
     /// What it saved.

@@ -216,11 +216,15 @@ pub(crate) fn is_departure(change: &Change, is_decided: bool) -> bool {
     matches!(value, Some(Value::Departure(record)) if of(&record))
 }
 
-/// Checks that a node can read a stored pair, which need not be a [`Key`] and a [`Value`].
+/// Checks that a node can read a stored pair, which need not be a [`Key`] and a [`Value`]. Ownership records are
+/// left to [`crate::ownership::check_record`].
 ///
 /// # Errors
 /// [`wire::DecodeError`] if either is not what it should be.
 pub fn check(key: &[u8], value: &[u8]) -> Result<(), wire::DecodeError> {
+    if key.first() == Some(&wire::OWNERSHIP) {
+        return Ok(());
+    }
     if is_amendment(key) { Amendment::read(value).map(drop) } else { read(key, value).map(drop) }
 }
 

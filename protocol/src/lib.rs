@@ -52,6 +52,7 @@ pub mod node;
 pub mod order;
 mod outbox;
 pub mod output;
+pub mod ownership;
 pub mod pause;
 pub mod planted;
 pub mod preflight;

@@ -83,6 +83,10 @@ impl Outbox {
         self.written
     }
 
+    pub(crate) fn is_durable(&self, sequence: u64) -> bool {
+        sequence <= self.durable
+    }
+
     /// Releases what waited for the writes up to `sequence`. Returns whether that ends a hang.
     pub(crate) fn durable(&mut self, now: Instant, sequence: u64) -> bool {
         let has_progressed = sequence > self.durable;

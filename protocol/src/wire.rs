@@ -12,6 +12,8 @@ pub const VERSION: u8 = 14;
 pub(crate) const PREVIOUS: u8 = 13;
 /// Most bytes of one encoded thing.
 pub const LIMIT: usize = 64 * 1024;
+/// First byte of the messages and journal records about ownership.
+pub(crate) const OWNERSHIP: u8 = 0xf5;
 /// Bytes that are set aside for an encoded thing: most heartbeats are no longer.
 const USUAL: usize = 512;
 

@@ -51,6 +51,7 @@ impl Arrival {
             committed: false,
             counted: false,
             restored: false,
+            is_forced: false,
             confirmed: false,
             withheld: false,
             told_withheld: false,
@@ -491,7 +492,7 @@ impl Arrival {
     /// The operator gave his word that the source is dead.
     pub(crate) fn source_declared_dead(&mut self, now: Instant, fx: &mut Effects) {
         if matches!(self.phase, Phase::Complete { .. }) {
-            self.withheld = false;
+            (self.withheld, self.is_forced) = (false, self.is_forced || !self.committed);
             self.source_gone(now, None, fx);
         } else if self.vm.policy.post_copy {
             let text = Handover::SourceDeclaredDead { vm: &self.vm.name }.text();

@@ -23,9 +23,6 @@ use crate::{
     wire::{self, PREVIOUS, VERSION},
 };
 
-/// First byte of the messages about ownership, which version 13 lacks.
-const OWNERSHIP: u8 = 0xf5;
-
 /// The reserved nodes whose echoes hold the fields of version 14.
 const CONFIGURATION: NodeId = NodeId(0);
 const TRANSFERS: NodeId = NodeId(1);
@@ -54,7 +51,7 @@ pub fn up(bytes: Vec<u8>) -> Vec<u8> {
 
 /// Converts a message from version 14 to 13. `None` if it has no equivalent.
 pub fn down(bytes: Vec<u8>) -> Option<Vec<u8>> {
-    if bytes.first() == Some(&OWNERSHIP) {
+    if bytes.first() == Some(&wire::OWNERSHIP) {
         return None;
     }
     if let Ok(frame) = wire::decode_as::<Frame>(VERSION, &bytes) {

@@ -13,6 +13,7 @@ use crate::{
     arrivals::Arrival,
     effects::Effects,
     message::{Direct, Echo},
+    ownership::Fence,
     texts::Handover,
     time::Instant,
 };
@@ -31,7 +32,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             if commit.id.incarnation != self.local.incarnation && !self.has_all_inventories(now) {
                 continue;
             }
-            if self.claimant(commit.id.vm, commit.to).is_some() {
+            if self.claimant(commit.id.vm, commit.to).is_some()
+                || !self.ownership.may_commit(commit.id.vm, self.local.me)
+            {
                 continue;
             }
             let (id, paused_ms, resumes) = (commit.id, commit.paused_ms, commit.resumes);
@@ -66,6 +69,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         if let Some(node) = self.claimant(arrival.id.vm, source) {
             let node = self.local.directory.name(node);
             return Some(Handover::Claimed { node: &node }.text());
+        }
+        if !self.ownership.may_commit(arrival.id.vm, source) {
+            return Some(Fence::Displaced.text(&arrival.vm.name));
         }
         let up = self.cluster.membership().is_up(now, source);
         arrival.wants_confirmation(now, up).then(|| {

@@ -75,6 +75,16 @@ impl InDoubt {
         open.map(|one| one.departure.vm.name.clone())
     }
 
+    /// Those VMs, each with the host that it was committed to.
+    pub(super) fn destinations(&self) -> impl Iterator<Item = (VmId, NodeId)> {
+        self.all.iter().filter(|(_, one)| !one.found).map(|(id, one)| (id.vm, one.departure.to))
+    }
+
+    /// Another host has taken the VM.
+    pub(super) fn note_found(&mut self, vm: VmId) {
+        self.all.iter_mut().filter(|(id, _)| id.vm == vm).for_each(|(_, one)| one.found = true);
+    }
+
     pub(crate) fn restore(&mut self, id: MoveId, record: StrandedRecord) {
         let StrandedRecord { departure, gone_there } = record;
         self.all.insert(id, Revoked { departure, gone_there, found: false });

@@ -199,6 +199,7 @@ impl Migrations<'_, &mut State> {
             return;
         }
         let claimed = self.claimant(id.vm, from).is_some();
+        let is_handed_over = self.ownership.is_handed_over(id, from);
         let Some(departure) =
             self.state.departures.by_id(id).filter(|departure| departure.to == from)
         else {
@@ -219,6 +220,11 @@ impl Migrations<'_, &mut State> {
             return;
         };
         let ended = match direct {
+            // The request is repeated until the destination has the VM's ownership record.
+            Direct::Reserved { answer: Ok(()), .. } if !is_handed_over => {
+                departure.prepares();
+                Ended::No
+            }
             Direct::Reserved { answer, .. } => departure.answered(now, answer, fx),
             Direct::Preparing { .. } => {
                 departure.prepares();
@@ -312,8 +318,8 @@ impl Migrations<'_, &mut State> {
             } else if let Some(arrival) = self.state.arrivals.by_id(id) {
                 let nothing = arrival.has_no_guest(copy);
                 Some(Answer::Has(if nothing { Copy::Absent } else { copy }))
-            } else if copy == Copy::Absent {
-                Some(Answer::Has(copy))
+            } else if copy == Copy::Absent || self.ownership.was_taken_from(vm, id.source) {
+                Some(Answer::Has(Copy::Absent))
             } else if copy == Copy::Running {
                 Some(Answer::Settled)
             } else {

@@ -9,6 +9,7 @@ pub(crate) mod commit;
 pub(crate) mod in_doubt;
 pub(crate) mod local_vms;
 pub(crate) mod messages;
+mod owners;
 pub(crate) mod results;
 pub(crate) mod stalls;
 pub(crate) mod starts;
@@ -33,7 +34,7 @@ use crate::{
         Departures, GivingUp, Phase,
         step::{self, Ended},
     },
-    effects::{Effects, Event},
+    effects::Effects,
     evacuation,
     host::Host,
     ids::{EvacuationId, MoveId, NodeId, VmId},
@@ -45,6 +46,7 @@ use crate::{
     message::{Direct, HostReport},
     outbox::Outbox,
     output::Output,
+    ownership::Ownership,
     planted::Bug,
     preflight::Eligibility,
     requests::Requests,
@@ -103,6 +105,7 @@ pub(crate) struct Migrations<'a, S = &'a State> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) requests: &'a Requests,
     pub(crate) inventory: Inventories<'a>,
+    pub(crate) ownership: Ownership<'a>,
     pub(crate) bandwidth: Bandwidth<'a>,
 }
 
@@ -246,7 +249,8 @@ impl Migrations<'_, &mut State> {
             let wanted_by = self
                 .requests
                 .evacuation_for(now, self.host.vms().get(&vm).unwrap_or(&departure.vm), to)
-                .filter(|_| third.is_none() && !self.inventory.duplicates().contains_key(&vm));
+                .filter(|_| third.is_none() && !self.inventory.duplicates().contains_key(&vm))
+                .filter(|_| self.ownership.is_current(vm));
             let id = departure.id;
             let over = state.is_some_and(|state| state != evacuation::State::Active);
             let unstarted = over && self.withdraw(id, fx);
@@ -312,9 +316,7 @@ impl Migrations<'_, &mut State> {
     }
 
     pub(crate) fn settle_arrivals(&mut self, now: Instant, fx: &mut Effects) {
-        for id in self.state.arrivals.put_away(now, fx) {
-            fx.emit(Event::Arrived(id));
-        }
+        self.state.arrivals.put_away(now, fx);
     }
 
     /// Notes which incoming VMs the host's newest figures include.

@@ -71,8 +71,10 @@ impl Node {
                 let (me, incarnation) = (self.local.me, self.local.incarnation);
                 self.inventory_mut().hypervisor_is_up(me, incarnation);
                 self.inventory_mut().mark_changed();
+                self.ownership.set_vms(&vms);
                 let vms = self.migration_mut().reconcile(now, vms, fx);
                 fx.reschedule_if(self.host.set_vms(vms));
+                self.review_owners(now, fx);
             }
             Input::HypervisorDown(reason) => {
                 self.host.hypervisor_failed(reason, fx);

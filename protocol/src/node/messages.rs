@@ -22,6 +22,7 @@ use crate::{
         Addressed, Heartbeat,
         frame::{Extension, Frame, InventoryPart},
     },
+    ownership::frame::{check_message, is_ownership},
     texts::Rejection,
     time::{Instant, milliseconds},
     wire,
@@ -43,6 +44,9 @@ impl Node {
         if is_amendment(bytes) {
             return amendment::Frame::read(bytes).map(drop);
         }
+        if is_ownership(bytes) {
+            return check_message(bytes).map_err(|error| error.to_string());
+        }
         if is_enquiry(bytes) {
             return validate_enquiry(bytes);
         }
@@ -60,7 +64,16 @@ impl Node {
         if is_batch(bytes) {
             self.batch(now, from, bytes, fx);
             self.requests.offer_amendments(now, from, fx);
+            self.ownership_mut().offer(now, from, fx);
             return true;
+        }
+        if is_ownership(bytes) {
+            self.review_owners(now, fx);
+            if let Err(error) = self.ownership_mut().receive(now, from, bytes, fx) {
+                self.local.reject(from, Rejection::Malformed { error: &error.to_string() }, fx);
+            }
+            self.review_owners(now, fx);
+            return false;
         }
         if is_amendment(bytes) {
             match amendment::Frame::read(bytes) {

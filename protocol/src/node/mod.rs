@@ -10,6 +10,7 @@ mod api;
 mod inputs;
 mod links;
 mod messages;
+mod ownership;
 mod pace;
 mod reconfigure;
 mod replication;
@@ -41,6 +42,7 @@ use crate::{
     manifest, migration,
     outbox::Outbox,
     output::Output,
+    ownership::frame::is_ownership,
     report::{deadlines::DeadlineWarnings, publisher::Publisher},
     requests::Requests,
     scheduler,
@@ -60,6 +62,7 @@ pub struct Node {
     cluster: Cluster,
     requests: Requests,
     inventory: inventory::State,
+    ownership: crate::ownership::State,
     bandwidth: bandwidth::State,
     migration: migration::State,
     manifest: manifest::State,
@@ -93,6 +96,7 @@ impl Node {
             cluster: Cluster::new(&local),
             requests: Requests::new(&local),
             inventory: inventory::State::default(),
+            ownership: crate::ownership::State::default(),
             bandwidth: bandwidth::State::new(&local),
             migration: migration::State::default(),
             manifest: manifest::State::default(),
@@ -119,6 +123,10 @@ impl Node {
             self.requests.restore_amendment(now, &Amendment::read(value).map_err(unreadable)?);
         }
         for (key, value) in journal.iter().filter(|(key, _)| !is_amendment(key)) {
+            if is_ownership(key) {
+                self.ownership.restore(now, key, value).map_err(unreadable)?;
+                continue;
+            }
             let entry = match Entry::read(key, value).map_err(unreadable)? {
                 Entry::Public(key, value) => (key, value),
                 Entry::Savings(evacuation, vm, measured) => {

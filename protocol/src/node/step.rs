@@ -33,6 +33,7 @@ impl Node {
         }
         self.migration_mut().forget_reported_arrivals();
         self.schedule(now, fx);
+        self.review_owners(now, fx);
         self.pace.stepped(now);
         self.send(now, fx);
     }
@@ -157,7 +158,10 @@ impl Node {
                     self.migration_mut().forget_evacuation(id, fx);
                 }
                 Event::Left(vm) => self.host.remove_vm(vm),
-                Event::Arrived(id) => self.inventory_mut().left_its_source(now, id),
+                Event::Arrived { id, name, is_forced } => {
+                    self.inventory_mut().left_its_source(now, id);
+                    self.ownership_mut().arrived(now, id, name, is_forced, fx);
+                }
                 Event::Completed(evacuation, outcome) => {
                     self.requests.completed(evacuation, outcome)
                 }

@@ -7,6 +7,7 @@ use crate::{
     inventory::{self, Inventories},
     manifest::{self, Manifests},
     migration::{self, Migrations},
+    ownership::{self, Ownership},
     replication::{self, Replication},
     report::Report,
     scheduler::{self, Scheduler},
@@ -19,6 +20,16 @@ macro_rules! wire {
             state: $state,
             local: &$node.local,
             host: &$node.host,
+            cluster: &$node.cluster,
+        }
+    };
+    (ownership, $node:ident, $state:expr) => {
+        Ownership {
+            inventory: wire!(inventory, $node, &$node.inventory),
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            outbox: &$node.outbox,
             cluster: &$node.cluster,
         }
     };
@@ -37,6 +48,7 @@ macro_rules! wire {
     };
     (migration, $node:ident, $state:expr) => {
         Migrations {
+            ownership: wire!(ownership, $node, &$node.ownership),
             bandwidth: wire!(bandwidth, $node, &$node.bandwidth),
             inventory: wire!(inventory, $node, &$node.inventory),
             state: $state,
@@ -89,6 +101,14 @@ impl Node {
 
     pub(super) fn inventory_mut(&mut self) -> Inventories<'_, &mut inventory::State> {
         wire!(inventory, self, &mut self.inventory)
+    }
+
+    pub(super) fn ownership(&self) -> Ownership<'_> {
+        wire!(ownership, self, &self.ownership)
+    }
+
+    pub(super) fn ownership_mut(&mut self) -> Ownership<'_, &mut ownership::State> {
+        wire!(ownership, self, &mut self.ownership)
     }
 
     pub(super) fn bandwidth(&self) -> Bandwidth<'_> {

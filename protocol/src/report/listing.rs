@@ -61,7 +61,7 @@ impl Report<'_> {
             };
             let mut reasons = self.scheduler.reasons_if_blocked(now, targets.as_deref(), vm);
             if !leaves {
-                reasons.extend(self.migration.duplicate_reason(vm.id));
+                reasons.extend(self.migration.duplicate_reason(now, vm.id));
             }
             if let Some(departure) = self.migration.departures().get(vm.id) {
                 reasons.extend(self.migration.outgoing_problems(now, departure));

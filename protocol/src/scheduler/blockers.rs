@@ -76,7 +76,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         // Once a migration has started, the VM's obstacles neither block it nor help an operator.
         let begun = self.migration.departures().get(vm.id).is_some_and(Departure::begun);
         let mut reasons = if begun { Vec::new() } else { vm.obstacles.clone() };
-        reasons.extend(self.migration.duplicate_reason(vm.id));
+        reasons.extend(self.migration.duplicate_reason(now, vm.id));
         if self.host.hypervisor_down().is_some() {
             let name = self.local.directory.name(self.local.me);
             reasons.push(Blocker::SourceHypervisorDown { name: &name }.text());

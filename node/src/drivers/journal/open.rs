@@ -46,7 +46,8 @@ fn open_journal(path: &Path) -> anyhow::Result<(Journal, Incarnation, Vec<Record
         .and_then(|(_, value)| Some(u64::from_be_bytes(value.as_slice().try_into().ok()?)));
     records.retain(|(key, _)| key != LIVES);
     for (key, value) in &records {
-        lifeboat_protocol::journal::check(key, value).map_err(|error| {
+        let checked = lifeboat_protocol::journal::check(key, value);
+        checked.and(lifeboat_protocol::ownership::check_record(key, value)).map_err(|error| {
             let reason = format!("it has a record unknown to this version: {error}");
             JournalError::Damaged { path: path.to_owned(), reason }
         })?;

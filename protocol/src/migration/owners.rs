@@ -1,0 +1,94 @@
+//! Tells [`crate::ownership`] about the open migrations, and ends those that a recovery has overtaken.
+
+use alloc::collections::BTreeMap;
+use core::ops::Deref;
+
+use super::{Migrations, State};
+use crate::{
+    arrivals::Phase,
+    effects::Effects,
+    ids::VmId,
+    journal::Key,
+    output::Output,
+    ownership::{Handover, Order},
+    time::Instant,
+};
+
+impl<S: Deref<Target = State>> Migrations<'_, S> {
+    pub(crate) fn handovers(&self) -> BTreeMap<VmId, Handover> {
+        let State { departures, arrivals, in_doubt, .. } = &*self.state;
+        let revoked = in_doubt.destinations().map(|(vm, to)| (vm, Handover::Committed { to }));
+        let arrived =
+            arrivals.settled().filter(|one| one.is_new()).map(|one| (one.id.vm, Handover::Arrived));
+        let outgoing = departures.all().map(|one| {
+            let (id, to) = (one.id, one.to);
+            let handover = match (one.begun(), one.is_gone()) {
+                (false, _) => Handover::Reserving { id, to },
+                (true, false) => Handover::Sending { to },
+                (true, true) => Handover::Committed { to },
+            };
+            (id.vm, handover)
+        });
+        let incoming = arrivals.all().map(|one| {
+            let (from, is_restored, may_be_stale) =
+                (one.id.source, one.restored, one.may_be_stale());
+            (one.id.vm, Handover::Receiving { from, is_restored, may_be_stale })
+        });
+        revoked.chain(arrived).chain(outgoing).chain(incoming).collect()
+    }
+
+    /// When an incoming copy became complete, if this daemon saw that.
+    pub(crate) fn copied_at(&self, vm: VmId) -> Option<Instant> {
+        match self.state.arrivals.get(vm).filter(|one| !one.restored)?.phase {
+            Phase::Complete { since } => Some(since),
+            _ => None,
+        }
+    }
+}
+
+impl Migrations<'_, &mut State> {
+    pub(crate) fn obey(&mut self, now: Instant, vm: VmId, order: Order, fx: &mut Effects) {
+        let arrival = self.state.arrivals.get_mut(vm);
+        let abandons = match (order, arrival) {
+            (Order::AbandonDeparture, _) => return self.abandon_departure(vm, fx),
+            (_, None) => false,
+            (_, Some(one)) if matches!(one.phase, Phase::Discarding { .. } | Phase::Settled) => {
+                false
+            }
+            (Order::AbandonArrival, Some(_)) => true,
+            (Order::CommitArrival, Some(one)) => {
+                if !one.committed {
+                    one.source_declared_dead(now, fx);
+                }
+                false
+            }
+            // Its files may have writes that no other copy has.
+            (Order::DiscardArrival, Some(one))
+                if one.committed || matches!(one.phase, Phase::Complete { .. }) =>
+            {
+                one.guest_is_gone
+            }
+            (Order::DiscardArrival, Some(one)) => {
+                one.source_kept(now, fx);
+                false
+            }
+        };
+        if let Some(id) = self.state.arrivals.get(vm).map(|one| one.id).filter(|_| abandons) {
+            self.state.arrivals.remove(vm);
+            fx.drop_preparation(id);
+            fx.erase(&Key::Arrival(id));
+            fx.out(Output::CloseMove { id });
+            fx.urgent();
+        }
+    }
+
+    fn abandon_departure(&mut self, vm: VmId, fx: &mut Effects) {
+        self.state.in_doubt.note_found(vm);
+        if let Some(id) = self.state.departures.remove(vm).map(|one| one.id) {
+            self.withdraw(id, fx);
+            fx.erase(&Key::Departure(id));
+            fx.out(Output::CloseMove { id });
+            fx.urgent();
+        }
+    }
+}

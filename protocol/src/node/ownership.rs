@@ -1,0 +1,198 @@
+//! The driver's side of [`crate::ownership`]. Poll for outputs after each call that takes `&mut self`.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+
+use super::Node;
+use crate::{
+    effects::Effects,
+    ids::{EvacuationId, NodeId, VmId},
+    ownership::{
+        self, Duty, Facts, Fence, OlderClaim, OwnerView, Ownership, Probe, Progress, Recovery,
+        RecoveryOrder, Refusal,
+    },
+    time::{Instant, milliseconds},
+};
+
+impl Node {
+    /// Keeps ownership records from now on. Call it before the first input, and whenever the facts change. Either all
+    /// hosts of a cluster do, or none.
+    pub fn track_owners(&mut self, now: Instant, facts: Facts) {
+        if self.ownership.set_facts(facts) {
+            self.change_owners(now, |_, _| ());
+        }
+    }
+
+    /// The VMs, of any host, that must not start here after a boot until [`Self::fences`] or a [`Probe`] allows it.
+    /// Store them durably, and then report them as [`Facts::gated`].
+    pub fn guarded_vms(&self) -> BTreeSet<VmId> {
+        self.ownership.guarded()
+    }
+
+    /// How a guarded VM can start after the next boot before the daemon runs, if it can.
+    pub fn probe(&self, vm: VmId) -> Option<Probe> {
+        self.ownership().probe(vm)
+    }
+
+    /// The VMs that must not start here; all others may. `None` means that the last answer stands.
+    pub fn fences(&self, now: Instant) -> Option<Vec<(VmId, Fence)>> {
+        self.ownership().fences(now)
+    }
+
+    /// Whether the driver may boot a VM: one that it has recovered, or whose start was refused while it was held.
+    pub fn may_start(&self, now: Instant, vm: VmId) -> bool {
+        self.ownership().may_start(now, vm)
+    }
+
+    /// Whether the copy here is the VM's current one, so that it may be replicated and described to other hosts.
+    pub fn has_current_copy(&self, vm: VmId) -> bool {
+        self.ownership().is_ready() && self.ownership().is_current(vm)
+    }
+
+    /// Whether the VM's files here may have writes that its owner lacks, so that no clean-up may touch them.
+    pub fn may_have_diverged(&self, vm: VmId) -> bool {
+        self.ownership().may_have_diverged(vm)
+    }
+
+    /// What the driver must do now.
+    pub fn duties(&self, now: Instant) -> Vec<(VmId, Duty)> {
+        self.ownership().duties(now)
+    }
+
+    /// Reports that [`Duty::Retire`] is done.
+    pub fn retired(&mut self, now: Instant, vm: VmId) {
+        self.change_owners(now, |owners, _| owners.retired(vm));
+    }
+
+    /// Declares whether this host could recover a VM: it has or will get a replica, or shares the VM's storage.
+    pub fn stand_by(&mut self, now: Instant, vm: VmId, is_standby: bool) {
+        self.change_owners(now, |owners, fx| owners.set_standby(now, vm, is_standby, fx));
+    }
+
+    /// The VMs for which it has declared that.
+    pub fn standing_by(&self) -> BTreeSet<VmId> {
+        self.ownership.standing_by(self.local.me)
+    }
+
+    /// Whether `source` may send a replication round of a VM, and would ask this host after a boot.
+    pub fn stands_by_for(&self, vm: VmId, source: NodeId) -> bool {
+        self.ownership().stands_by_for(vm, source)
+    }
+
+    /// Checks a recovery onto any host against what this one knows. Changes nothing.
+    ///
+    /// # Errors
+    /// What forbids it.
+    pub fn check_recovery(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
+        self.ownership().check_recovery(now, order)
+    }
+
+    /// Begins to recover a VM onto this host. Follow it with [`Self::recovery_progress`].
+    ///
+    /// # Errors
+    /// What forbids it. Nothing has changed then.
+    pub fn recover(&mut self, now: Instant, order: RecoveryOrder) -> Result<(), Refusal> {
+        let evacuations = self.evacuations_awaiting(now, &order);
+        let copied_at = self.migration().copied_at(order.vm);
+        self.change_owners(now, |owners, fx| owners.recover(now, order, evacuations, copied_at, fx))
+    }
+
+    /// How far that recovery is.
+    pub fn recovery_progress(&self, vm: VmId) -> Progress {
+        self.ownership().progress(vm)
+    }
+
+    /// Reports that the driver will define nothing more. The hypervisor's list decides whether the VM was recovered.
+    pub fn end_recovery(&mut self, now: Instant, vm: VmId) {
+        self.change_owners(now, |owners, _| owners.end_recovery(vm));
+    }
+
+    /// Takes a held or fenced VM, which an operator has confirmed to run nowhere else.
+    ///
+    /// # Errors
+    /// Why not. Nothing has changed then.
+    pub fn unfence(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
+        self.change_owners(now, |owners, fx| owners.unfence(now, vm, fx))
+    }
+
+    /// Ends a conflict in favour of this host. The other owners stop their instances, and keep the disks.
+    ///
+    /// # Errors
+    /// Why not. Nothing has changed then.
+    pub fn keep_instance(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
+        self.change_owners(now, |owners, fx| owners.keep(now, vm, fx))
+    }
+
+    /// Whether every change of ownership so far would survive a power cut.
+    pub fn owners_are_durable(&self) -> bool {
+        self.ownership().is_durable()
+    }
+
+    /// Whether a host keeps ownership records; `None` until it has been heard of.
+    pub fn tracks_owners(&self, host: NodeId) -> Option<bool> {
+        self.cluster.wire_version(host).map(|_| !self.ownership().is_older(host))
+    }
+
+    /// Takes a host's complete list of the older releases' claims that fence this one. An error is no list.
+    pub fn set_older_claims(&mut self, now: Instant, from: NodeId, claims: Vec<OlderClaim>) {
+        self.change_owners(now, |owners, _| owners.set_older_claims(from, claims));
+    }
+
+    /// The ids of those that are in the records now, and must be left out of later lists.
+    pub fn settled_older_claims(&self) -> BTreeSet<u64> {
+        self.ownership().settled_older_claims()
+    }
+
+    /// Every VM that has a record.
+    pub fn owners_view(&self) -> Vec<OwnerView> {
+        self.ownership().views()
+    }
+
+    /// One of them.
+    pub fn owner_view(&self, vm: VmId) -> Option<OwnerView> {
+        self.ownership().view(vm)
+    }
+
+    /// The last recoveries of each VM, on all hosts.
+    pub fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
+        self.ownership.recoveries()
+    }
+
+    /// The evacuations that have yet to move a VM, each with its age in milliseconds.
+    fn evacuations_awaiting(
+        &self,
+        now: Instant,
+        order: &RecoveryOrder,
+    ) -> Vec<(EvacuationId, u64)> {
+        let awaits = |id| self.manifest().not_moved(id).is_some_and(|vms| vms.contains(&order.vm));
+        let all = self
+            .requests
+            .evacuations()
+            .active()
+            .into_iter()
+            .filter(|known| awaits(known.record.id));
+        all.map(|known| (known.record.id, milliseconds(known.age(now)))).collect()
+    }
+
+    fn change_owners<T>(
+        &mut self,
+        now: Instant,
+        change: impl FnOnce(&mut Ownership<'_, &mut ownership::State>, &mut Effects) -> T,
+    ) -> T {
+        let mut fx = Effects::default();
+        self.review_owners(now, &mut fx);
+        let result = change(&mut self.ownership_mut(), &mut fx);
+        self.review_owners(now, &mut fx);
+        self.flush(now, fx);
+        result
+    }
+
+    pub(super) fn review_owners(&mut self, now: Instant, fx: &mut Effects) {
+        if self.ownership.is_enabled() {
+            let handovers = self.migration().handovers();
+            self.ownership.set_handovers(handovers);
+            for (vm, order) in self.ownership_mut().tick(now, fx) {
+                self.migration_mut().obey(now, vm, order, fx);
+            }
+        }
+    }
+}

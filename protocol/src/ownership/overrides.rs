@@ -1,0 +1,105 @@
+//! Changes of ownership that are decided elsewhere: by an operator, or by a release without ownership records.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+use core::ops::Deref;
+
+use super::{
+    Handover, Ownership, State,
+    api::{Cause, Fence, OlderClaim, Refusal},
+    record::Fate,
+};
+use crate::{
+    effects::Effects,
+    ids::{NodeId, VmId},
+    time::Instant,
+};
+
+impl<S: Deref<Target = State>> Ownership<'_, S> {
+    /// Older releases' claims on a VM that this host has not dealt with.
+    pub(super) fn older_claims(&self, vm: VmId) -> impl Iterator<Item = &OlderClaim> {
+        let all = self.state.older.values().flatten();
+        all.filter(move |claim| claim.vm == vm && !self.state.older_taken.contains(&claim.id))
+    }
+
+    /// The ids of those that need not be reported again.
+    pub(crate) fn settled_older_claims(&self) -> BTreeSet<u64> {
+        let is_settled = |claim: &&OlderClaim| {
+            let is_absent = self.listed(claim.vm).is_none() && self.handover(claim.vm).is_none();
+            self.is_settled()
+                && (self.state.older_taken.contains(&claim.id) || claim.is_complete && is_absent)
+        };
+        self.state.older.values().flatten().filter(is_settled).map(|claim| claim.id).collect()
+    }
+}
+
+impl Ownership<'_, &mut State> {
+    /// An operator has confirmed that the VM runs nowhere else.
+    pub(crate) fn unfence(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        fx: &mut Effects,
+    ) -> Result<(), Refusal> {
+        let me = self.local.me;
+        if !self.is_ready() {
+            return Err(Refusal::NotReady);
+        }
+        self.listed(vm).ok_or(Refusal::NotHere)?;
+        let fence = self.fence(now, vm).ok_or(Refusal::NotFenced)?;
+        let (record, name) = (self.record(vm), |host| self.host_name(vm, host));
+        let owner = record.rivals(me).map(|(host, _)| host).find(|host| self.is_up(now, *host));
+        if let Some(host) = self.active_on(now, vm).next().or(owner) {
+            return Err(Refusal::Elsewhere(name(host)));
+        }
+        if let Some((host, _)) = record.intents().find(|(host, _)| self.is_up(now, *host)) {
+            return Err(Refusal::Recovering(name(host)));
+        }
+        if matches!(self.handover(vm), Some(Handover::Receiving { .. }))
+            && !matches!(fence, Fence::Held(_))
+        {
+            return Err(Refusal::Migrating(name(me)));
+        }
+        let older: Vec<u64> = self.older_claims(vm).map(|claim| claim.id).collect();
+        self.state.older_taken.extend(older);
+        self.claim(now, vm, Cause::Unfenced, Some(Fate::Displaced), fx);
+        self.set_confirmed(now, vm, true, fx);
+        self.dismiss_former_members(now, vm, fx);
+        Ok(())
+    }
+
+    /// An operator has chosen this host's instance of a VM with several owners.
+    pub(crate) fn keep(&mut self, now: Instant, vm: VmId, fx: &mut Effects) -> Result<(), Refusal> {
+        let record = self.record(vm);
+        if !self.is_ready() {
+            return Err(Refusal::NotReady);
+        }
+        if !record.is_owner(self.local.me) || record.owners().count() < 2 {
+            return Err(Refusal::NoConflict);
+        }
+        self.claim(now, vm, Cause::Chosen, Some(Fate::Rejected), fx);
+        // If it is shut off, it starts only when the others have stopped.
+        self.dismiss_former_members(now, vm, fx);
+        self.set_confirmed(now, vm, false, fx);
+        self.state.polls.remove(&vm);
+        Ok(())
+    }
+
+    /// Takes a host's complete list of the claims that fence this one.
+    pub(crate) fn set_older_claims(&mut self, from: NodeId, claims: Vec<OlderClaim>) {
+        self.state.older.insert(from, claims);
+        self.state.reviewed_at = None;
+    }
+
+    pub(super) fn take_older_claims(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        for claim in self.older_claims(vm).cloned().collect::<Vec<_>>() {
+            // A VM that runs on another host than the claim's source has migrated here since.
+            let has_come = self.is_active(vm) && claim.source != self.local.me;
+            if claim.is_complete && !has_come {
+                self.give_way(now, vm, Fate::Displaced, fx);
+            }
+            if claim.is_complete || self.is_active(vm) {
+                self.state.older_taken.insert(claim.id);
+            }
+        }
+    }
+}

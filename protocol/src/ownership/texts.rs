@@ -1,0 +1,145 @@
+//! The wording of fences, refusals and alarms.
+
+use alloc::{format, string::String};
+use core::fmt;
+
+use super::api::{Fence, Refusal};
+use crate::{
+    codes::Code,
+    effects::Effects,
+    ids::VmId,
+    output::{Notice, NoticeKind, Output},
+    texts::list,
+};
+
+pub(super) fn alarm(vm: VmId, text: String, fx: &mut Effects) {
+    fx.out(Output::Notice(Notice {
+        kind: NoticeKind::Alarm,
+        vm: Some(vm),
+        evacuation: None,
+        text,
+    }));
+}
+
+pub(super) fn taken_by_older(vm: &str) -> String {
+    Code::VmConflict.tag(format_args!(
+        "{vm} was recovered on a host of an older release while this host had power; stop one of the two, and \
+         undefine it"
+    ))
+}
+
+/// A VM's name as the last argument of a command that is safe to paste into a shell.
+fn argument(vm: &str) -> String {
+    let dashes = if vm.starts_with('-') { "-- " } else { "" };
+    match vm.chars().all(|sign| sign.is_alphanumeric() || "-_.".contains(sign)) {
+        true => format!("{dashes}{vm}"),
+        false => format!("{dashes}'{}'", vm.replace('\'', r"'\''")),
+    }
+}
+
+impl Fence {
+    /// Its kind of problem.
+    pub fn code(&self) -> Code {
+        match self {
+            Self::Held(_) | Self::Removed => Code::VmHeld,
+            Self::Recovering(_) | Self::Displaced | Self::Elsewhere(_) => Code::VmFenced,
+            Self::Conflict(_) => Code::VmConflict,
+        }
+    }
+
+    /// What is the matter with the VM of this name, and what to do.
+    pub fn explain(&self, vm: &str) -> (String, String) {
+        let argument = argument(vm);
+        let unfence = format!("if it runs nowhere else, run `lifeboat unfence {argument}`");
+        match self {
+            Self::Held(hosts) if hosts.is_empty() => (
+                format!(
+                    "{vm} is held, because another host may have recovered it while this one was off"
+                ),
+                format!("the daemon starts it once it has asked the others, or, {unfence}"),
+            ),
+            Self::Held(hosts) => (
+                format!(
+                    "{vm} is held, because {} may have taken it while this host was off",
+                    list::all(hosts)
+                ),
+                format!("restore the link to end the hold, or, {unfence}"),
+            ),
+            Self::Removed => (
+                format!(
+                    "{vm} is held, because this host was removed and cannot ask whether it was recovered"
+                ),
+                format!("undefine it here, or, {unfence}"),
+            ),
+            Self::Recovering(host) => (
+                format!("{vm} must not start here, because its recovery on {host} has not ended"),
+                format!("wait for {host}, or, {unfence}"),
+            ),
+            Self::Displaced => (
+                format!("{vm} must not start here, because another host has taken it over"),
+                format!("use it there, or, {unfence}"),
+            ),
+            Self::Elsewhere(host) => (
+                format!("{vm} must not start here, because {host} owns it"),
+                format!("undefine it here or shut it down there, or, {unfence}"),
+            ),
+            Self::Conflict(hosts) => (
+                format!("{vm} has instances on {}, and their data may differ", list::all(hosts)),
+                format!(
+                    "stop one of the two and keep its disks, with `lifeboat resolve --keep HOST {argument}`"
+                ),
+            ),
+        }
+    }
+
+    /// Both as one message, with the code.
+    pub fn text(&self, vm: &str) -> String {
+        let (what, fix) = self.explain(vm);
+        self.code().tag(format_args!("{what}; {fix}"))
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NotReady => f.write_str(
+                "libvirt or state_dir does not work on the host; see `lifeboat status` there",
+            ),
+            Self::Removed => {
+                f.write_str("this host was removed from the cluster; run the command on a member")
+            }
+            Self::Silent(hosts) => write!(
+                f,
+                "no answer from {}, where it may run or be recovered; restore the link, or make sure that neither \
+                 happens and add `--without {}`",
+                list::all(hosts),
+                hosts.join(",")
+            ),
+            Self::Elsewhere(host) => write!(f, "{host} has it; see `lifeboat owners`"),
+            Self::Alive(host) => {
+                write!(f, "{host} has it and is reachable; evacuate it, or power it off first")
+            }
+            Self::Recovering(host) => {
+                write!(
+                    f,
+                    "{host} has begun to recover it; wait for that, or, if {host} is off, recover from there too"
+                )
+            }
+            Self::Migrating(host) => {
+                write!(f, "{host} has an unfinished migration of it; see `lifeboat status` there")
+            }
+            Self::NotHeld(host) => write!(
+                f,
+                "after a boot, {host} would start it without asking any reachable host; make sure that it cannot, and \
+                 add --not-held"
+            ),
+            Self::NotHere => f.write_str("it is not defined on that host; see `lifeboat owners`"),
+            Self::NotFenced => f.write_str(
+                "it is neither held nor fenced on this host; start it with `virsh start`",
+            ),
+            Self::NoConflict => {
+                f.write_str("that host is not one of several owners; see `lifeboat owners`")
+            }
+        }
+    }
+}
