@@ -25,8 +25,12 @@ fn record(key: &str, value: &str) -> Record {
 
 /// A journal with a hundred records, closed.
 fn filled(dir: &tempfile::TempDir) -> PathBuf {
+    filled_as(dir, Format::CURRENT)
+}
+
+fn filled_as(dir: &tempfile::TempDir, format: Format) -> PathBuf {
     let path = journal_in(dir);
-    let mut journal = Journal::open(&path).unwrap();
+    let mut journal = Journal::open_with(&path, Box::new(open_file), format).unwrap();
     for batch in 0..10u8 {
         let changes: Vec<Change> =
             (0..10u8).map(|n| Change::Put { key: vec![batch, n], value: vec![n; 200] }).collect();
@@ -151,8 +155,15 @@ fn overwritten_bytes_never_cost_a_record_unnoticed() {
 /// Found by fuzzing: the store began to repair such a file before it saw that it could not.
 #[test]
 fn a_journal_whose_repair_fails_is_left_as_it_was() {
+    // Whether a repair fails depends on the layout of the pages, which the version table changes.
+    let refused = refused_with_torn_header(V12) + refused_with_torn_header(Format::CURRENT);
+    assert!(refused > 0, "some of them cannot be repaired");
+}
+
+/// Checks that each damaged file is either repaired whole or left as it was. Returns how many were refused.
+fn refused_with_torn_header(format: Format) -> usize {
     let dir = tempfile::tempdir().unwrap();
-    let path = filled(&dir);
+    let path = filled_as(&dir, format);
     let whole = fs::read(&path).unwrap();
     let expect = Journal::open(&path).unwrap().load().unwrap();
     let mut refused = 0;
@@ -169,7 +180,7 @@ fn a_journal_whose_repair_fails_is_left_as_it_was() {
             Err(error) => panic!("flags {flags}: {error}"),
         }
     }
-    assert!(refused > 0, "some of them cannot be repaired");
+    refused
 }
 
 #[tokio::test]
