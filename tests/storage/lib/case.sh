@@ -15,6 +15,7 @@ HOSTS=()
 . "$lib/lifeboat.sh"
 . "$lib/expect.sh"
 . "$lib/standby.sh"
+. "$lib/owners.sh"
 
 lab() { "$lib/../../lab/lab" "$@"; }
 on() { lab exec "$1" -- "${@:2}"; }

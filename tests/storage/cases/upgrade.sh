@@ -1,0 +1,91 @@
+#!/bin/bash
+# A cluster of the release OLD, with replicas and a recovered VM, is upgraded one host at a time. Migrations and
+# recoveries work between the releases in both directions, old recoveries still fence, and rounds stay incremental.
+. "$(dirname "$0")/../lib/case.sh"
+[[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release deba3da"
+new=$LB
+# A link, of which each host has its own.
+LB=/etc/lifeboat/release
+install_release() { ln -sfn "$(readlink -e "$2")" "$(host_path "$1" $LB)"; } # HOST BINARY
+reaches() { says "$1" status ".carrier_up and any(.hosts[]; .name == \"$2\" and .state == \"alive\" and .hypervisor_up)"; }
+
+upgrade() { # HOST
+    stop_daemon "$1"
+    lifeboat_at "$1" carrier --stop
+    install_release "$1" "$new"
+    start_daemon "$1"
+    eventually reaches a1 b1
+    eventually reaches b1 a1
+}
+
+lab_up A=a1,a2 B=b1
+for host in "${HOSTS[@]}"; do install_release "$host" "$OLD"; done
+image a1 "$IMAGES/db.qcow2" 64M 32
+boot a1 db --disk "$IMAGES/db.qcow2"
+virsh_at a1 autostart db
+local_vm a1 web
+local_vm a1 mail
+local_vm a2 lost
+join_cluster
+protect_once a1 B db mail
+protect_once a2 B lost
+lose b1 a2
+eventually recover_at b1 --from a2
+
+echo "== migrations between the releases"
+upgrade b1
+eventually says b1 doctor 'any(.. | objects; .code == "older-hosts" and (tostring | contains("a1")))'
+write_live a1 web 1
+lifeboat_at a1 evacuate --from a1 --to B --vm web --yes
+expect_runs_with b1 web 1
+write_live b1 web 2
+lifeboat_at b1 restore --yes
+expect_runs_with a1 web 2
+
+echo "== the old recovery fences a host that returns with the new release"
+install_release a2 "$new"
+boot_host a2
+eventually expect_only_at b1 lost running
+expect_starts a2 lost 1
+await_cluster
+
+echo "== a new host recovers a VM of an old host"
+expect_protected a1 mail b1 3
+lose b1 a1
+eventually misses a2 a1
+recover_at b1 --from a1 mail
+expect_runs_with b1 mail 3
+boot_host a1
+eventually expect_only_at b1 mail running
+eventually expect_only_at a1 db running
+expect_starts a1 mail 1
+await_cluster
+
+echo "== an old host recovers a VM of a new host"
+expect_protected b1 mail a1 4
+eventually keeps_definition a1 mail b1
+lose a1 b1
+eventually misses a2 b1
+recover_at a1 --from b1 mail
+expect_runs_with a1 mail 4
+boot_host b1
+eventually expect_only_at a1 mail running
+eventually expect_only_at b1 lost running
+expect_starts b1 mail 1
+await_cluster
+
+echo "== the last host continues its old replica"
+# The power cut has invalidated the bitmap.
+protect db
+upgrade a1
+await_cluster
+eventually says b1 doctor 'all(.. | objects; .code != "older-hosts")'
+write_live a1 db 7
+before=$(sent_mib)
+protect db
+expect_below "MiB sent by the round" $(($(sent_mib) - before)) 8
+for host in "${HOSTS[@]}"; do has_no_alarm "$host"; done
+lose b1 a1
+eventually misses a2 a1
+recover_at b1 --from a1 db
+expect_runs_with b1 db 7

@@ -1,0 +1,135 @@
+# Ownership: a cluster with the boot hook, lost hosts, and evidence from libvirt and the disks.
+
+# Starts the daemons with init, invite and join. Each host has the boot hook from its next boot on.
+join_cluster() {
+    local host
+    lifeboat_at a1 init a1 --site A --address "$(address a1):7420" >/dev/null
+    start_daemon a1
+    eventually lifeboat_at a1 status
+    for host in "${HOSTS[@]}"; do
+        install_gate "$host"
+        [[ $host == a1 ]] || join_host "$host" a1
+    done
+    await_cluster
+}
+
+join_host() { # HOST INVITER
+    local site=${1:0:1}
+    lifeboat_at "$1" join "$(lifeboat_at "$2" invite)" --site "${site^}" --name "$1" >/dev/null
+    start_daemon "$1"
+}
+
+await_cluster() {
+    local host
+    for host in "${HOSTS[@]}"; do
+        eventually says "$host" status ".carrier_up and [.hosts[] | select(.state == \"alive\" and .hypervisor_up)][$((${#HOSTS[@]} - 1))]"
+    done
+}
+
+stop_daemon() { # HOST
+    lab kill "$1" lifeboat TERM
+    eventually test -e "$(host_path "$1" /spawn/lifeboat.exit)"
+}
+
+# Cuts the power of hosts, and waits until the observer has noticed.
+lose() { # OBSERVER HOST...
+    local host
+    for host in "${@:2}"; do lab power-cut "$host"; done
+    for host in "${@:2}"; do eventually misses "$1" "$host"; done
+}
+
+# Whether a filter holds for a command's JSON, whatever its exit code. Leaves that in $WORK/COMMAND.json.
+says() { # HOST COMMAND FILTER
+    lifeboat_at "$1" "$2" --json >"$WORK/$2.json" || true
+    expect_json "$2" "$3"
+}
+
+misses() { says "$1" status "any(.hosts[]; .name == \"$2\" and .state != \"alive\" and .state != \"suspected\")"; } # AT HOST
+lists() { says "$1" vms "any(.[]; .name == \"$2\" and .host == \"$3\")"; } # AT VM HOST
+owned_by() { says "$1" owners "[.vms[] | select(.name == \"$2\") | .owners[].host] == [\"$3\"]"; } # AT VM HOST
+is_fenced() { says "$1" owners "any(.fenced[]; .name == \"$2\" and (.fence | tostring | test(\"$3\")))"; } # HOST VM PATTERN
+has_standby() { says "$1" owners "any(.vms[]; .name == \"$2\" and any(.standbys[]; . == \"$3\"))"; } # AT VM HOST
+keeps_definition() { grep "\"name\": *\"$2\"" "$(host_path "$1" "/var/lib/lifeboat/kept/$3/index.json")"; } # AT VM HOST
+has_alarm() { says "$1" status "any(.. | objects; .code == \"vm-conflict\" and (tostring | test(\"$2\")))"; } # HOST VM
+has_no_alarm() { says "$1" status 'all(.. | objects; .code != "vm-conflict")'; } # HOST
+
+# A running VM with autostart and the disk $IMAGES/NAME.qcow2.
+local_vm() { # HOST NAME [options of virt-install]
+    image "$1" "$IMAGES/$2.qcow2"
+    boot "$1" "$2" --disk "$IMAGES/$2.qcow2" "${@:3}"
+    virsh_at "$1" autostart "$2"
+}
+
+# Makes one recovery point of each VM. No other round follows by itself.
+protect_once() { # HOST TO VM...
+    local vm
+    for vm in "${@:3}"; do eventually lists "$1" "$vm" "$1"; done
+    lifeboat_at "$1" protect "${@:3}" --to "$2" --every 1h --wait
+}
+
+# Runs `recover` once. Leaves the result in $WORK/recover.json.
+recover_at() { # HOST [arguments]
+    lifeboat_at "$1" recover --source-is-off --json "${@:2}" | tee "$WORK/recover.json"
+}
+
+# Writes 8 MiB of random data through a running VM's first disk. They take a minute at 1 Mbit/s.
+write_noise() { # HOST VM
+    head -c 8M /dev/urandom >"$SHARED/noise"
+    virsh_at "$1" qemu-monitor-command "$2" --hmp \
+        "qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"write -q -s $SHARED/noise 16M 8M\""
+}
+
+# Whether an image has the data of `write_live`.
+has_write() { on "$1" qemu-io -r -U -c "read -q -P $3 4M 1M" "$2"; } # HOST FILE BYTE
+active_disk() { virsh_at "$1" domblklist "$2" | awk '$1 == "vda" { print $2 }'; } # HOST VM
+
+expect_state() { expect_equal "state of $2 at $1" "$(state "$1" "$2")" "$3"; } # HOST VM STATE
+
+expect_runs_with() { # HOST VM BYTE
+    expect_state "$1" "$2" running
+    has_write "$1" "$(active_disk "$1" "$2")" "$3" || fail "$2 at $1 lacks write $3"
+}
+
+# The write is in an image that is no replica, so no round will overwrite it.
+expect_write_kept() { # HOST VM BYTE
+    local file
+    for file in $(on "$1" find "$IMAGES" -name "*$2.qcow2*" ! -name '*.lifeboat-replica-*'); do
+        if has_write "$1" "$file" "$3"; then return; fi
+    done
+    fail "write $3 of $2 is in no image at $1: $(on "$1" ls -lA "$IMAGES")"
+}
+
+# A new write reaches the standby host, without the operator naming that host again.
+expect_protected() { # HOST VM STANDBY BYTE
+    write_live "$1" "$2" "$4"
+    eventually says "$1" replicas "any(.replicas[]; .name == \"$2\" and .host == \"$1\" and .replica_host == \"$3\")"
+    lifeboat_at "$1" protect "$2" --wait
+    eventually has_write "$3" "$(replica_file "$3" "$2.qcow2")" "$4"
+}
+
+# Counts the QEMU processes that libvirt has ever launched for a VM, so it also finds a short second instance.
+expect_starts() { # HOST VM COUNT
+    local starts
+    starts=$(grep -sc ': starting up libvirt' "$(host_path "$1" "/var/log/libvirt/qemu/$2.log")" || true)
+    expect_equal "starts of $2 at $1" "${starts:-0}" "$3"
+}
+
+expect_start_refused() { # HOST VM
+    if virsh_at "$1" start "$2" 2>"$WORK/refusal"; then fail "$2 started at $1"; fi
+    expect_output 'Hook script' cat "$WORK/refusal"
+}
+
+# Evacuates a host with one VM, and cuts its power when b1 has the complete copy but no commit.
+lose_at_handover() { # HOST VM
+    local events
+    exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
+    # The window is one round trip wide.
+    lab wan set --rtt 900ms
+    lifeboat_at "$1" evacuate --from "$1" --to B --yes --detach
+    grep -q Defined <&"$events"
+    # Faster than `lab power-cut`, which then waits for the host's end.
+    kill -KILL "$(<"$(host_path "$1" /pid)")"
+    lab wan set --rtt 10ms
+    lose b1 "$1"
+    expect_state b1 "$2" paused
+}
