@@ -136,6 +136,20 @@ pub struct Prospect {
     pub quiesced: bool,
     /// Problems and warnings.
     pub findings: Vec<Finding>,
+    /// An incoming migration of the VM that must be settled before it is recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub migration: Option<Unfinished>,
+}
+
+/// What an unfinished incoming migration has brought to this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Unfinished {
+    /// A copy that cannot run without its source, or only files.
+    Partial,
+    /// A whole copy, paused or shut off.
+    Complete,
 }
 
 /// A driver that keeps replicas. Dropping the future of a round interrupts that round.
@@ -199,4 +213,29 @@ pub trait Standby: Send + Sync {
     /// Undefines a shut-off VM that another host has recovered. Keeps its files and a copy of its definition. False
     /// if this host does not have it; refused if it is active.
     async fn retire(&self, vm: VmId) -> Result<bool, HypervisorError>;
+
+    /// Whether this host has all writable disks of a VM that lives elsewhere, by the evidence that a recovery accepts.
+    /// False for a pinned VM.
+    async fn shares_storage(&self, _kept: Definition) -> Result<bool, HypervisorError> {
+        Ok(false)
+    }
+
+    /// Powers a VM off, if it is active here. Keeps its files and its definition, or a copy of a transient one.
+    async fn stop(&self, _vm: VmId) -> Result<(), HypervisorError> {
+        Err(HypervisorError::Refused {
+            what: "power off a VM".into(),
+            reason: "this driver does not support it".into(),
+        })
+    }
+
+    /// Forgets the protection of a VM that now lives elsewhere. Its definition, its disks and its replica stay.
+    /// Refused if it is active here.
+    async fn release(&self, _vm: VmId) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// Whether a migration of the VM, in or out, has begun and has not been concluded.
+    fn is_migrating(&self, _vm: VmId) -> bool {
+        false
+    }
 }

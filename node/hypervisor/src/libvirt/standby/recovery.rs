@@ -119,6 +119,7 @@ fn plan(
         data_age_ms: with_disks.map(Point::age_ms),
         quiesced: with_disks.is_some_and(|point| point.quiesced),
         findings,
+        migration: None,
     };
     Ok(Plan { described, replica, decision, prospect })
 }
