@@ -71,6 +71,11 @@ pub mod units;
 pub mod vm;
 pub mod wire;
 
+/// The scheduler's choice among hosts, for a VM that is replicated or recovered.
+pub mod placement {
+    pub use crate::scheduler::placement::score::{Candidate, Ranked, rank};
+}
+
 /// What an evacuation would do: the order of all VMs, and when each would start and end.
 pub mod plan {
     pub use crate::report::plan::{Limit, Plan, PlannedVm, Terms};

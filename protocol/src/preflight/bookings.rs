@@ -12,7 +12,7 @@ use super::{FileCopy, Verdict};
 use crate::arrivals::too_little;
 use crate::texts::Blocker;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Bookings {
     names: BTreeSet<String>,
     /// By path: the VM that brings the file, and whether it writes to it.

@@ -4,25 +4,25 @@
 //! simulated one VM at a time at the estimated capacity, with the bytes that each is expected to put on the wire.
 //! Every blocked VM is listed with all its reasons.
 
+mod destinations;
+
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::time::Duration;
 
 use super::{Report, volumes::Volume};
 use crate::{
-    arrivals::{memory_needed, too_little},
-    ids::{EvacuationId, GroupId, LinkId, NodeId, SiteId, VmId},
+    ids::{EvacuationId, LinkId, NodeId, SiteId, VmId},
     inventory::duplicates::runs_too,
-    message::{Grouped, HeadVm, HostReport, InventoryVm, Stage, VmState},
+    message::{Grouped, HeadVm, InventoryVm, Stage, VmState},
     order::{Contender, common_order},
     pause::Pause,
-    preflight::{Bookings, Verdict, Verdicts},
-    scheduler::{blockers::Refusals, packing::places},
+    preflight::Verdicts,
     selection::Selection,
     sorted::{Map, Set},
     texts::{Blocker, Status, list},
     time::{Instant, milliseconds},
     units::BytesPerSec,
-    vm::{RunState, precopy_time},
+    vm::{RunState, precopy_time, rank},
 };
 
 /// Nine in ten forecasts err by less than the time to the predicted finish divided by this; measured, see
@@ -103,34 +103,6 @@ pub struct Terms {
     pub to: Vec<SiteId>,
     /// Deadline, in milliseconds.
     pub deadline_ms: Option<u64>,
-}
-
-/// What the VMs that were assigned so far have taken.
-#[derive(Debug, Default)]
-struct Assigned {
-    /// The host for each VM without a reservation, if memory is scarce.
-    places: Option<Map<VmId, NodeId>>,
-    /// Memory that is left at each host that takes VMs, bytes.
-    free: Map<NodeId, u64>,
-    /// Where the groups go.
-    sites: Map<GroupId, SiteId>,
-    /// Names, paths and disk space taken at each host.
-    bookings: Map<NodeId, Bookings>,
-}
-
-impl Assigned {
-    /// Why a host cannot take a VM that it has checked, alone or beside the others.
-    fn blockers(&self, node: NodeId, name: &str, verdict: &Verdict) -> Vec<String> {
-        match self.bookings.get(&node) {
-            Some(bookings) if verdict.blockers.is_empty() => bookings.conflicts(name, verdict),
-            _ => verdict.blockers.clone(),
-        }
-    }
-
-    /// Whether a VM fits whatever the others take.
-    fn has_place(&self, vm: VmId) -> bool {
-        self.places.as_ref().is_none_or(|places| places.contains_key(&vm))
-    }
 }
 
 /// Until when a link and the interfaces at both ends are busy with the VMs that were planned so far.
@@ -262,19 +234,18 @@ impl Report<'_> {
                     continue;
                 }
                 let mut candidate = Candidate::new(source, host.runtime_left_ms, one);
-                if let Some(it) = host.hindrance {
+                let is_kept = asked && candidate.is_kept();
+                // A drained host reports its own fault among the reasons.
+                if let Some(it) = host.hindrance.filter(|_| !is_kept) {
                     let reason = Status::PartFailed {
                         part: it.what(),
                         host: &entry.name,
                         wrong: it.wrong(),
                     }
                     .text();
-                    // Its host reports the same reason once it is drained.
-                    if !candidate.one.reasons.iter().any(|known| known.starts_with(&reason)) {
-                        candidate.reasons.push(it.problem(&reason));
-                    }
+                    candidate.reasons.push(it.problem(&reason));
                 }
-                if candidate.one.state == VmState::Unknown || asked && candidate.is_kept() {
+                if candidate.one.state == VmState::Unknown || is_kept {
                     candidate.stays(candidate.one.reasons.clone());
                 }
                 listed.entry(candidate.one.vm.id).or_default().push(candidate);
@@ -282,29 +253,11 @@ impl Report<'_> {
         }
         let mut candidates: Vec<Candidate> =
             listed.into_values().filter_map(|all| self.only_one(now, all)).collect();
-        candidates.sort_by_key(|candidate| {
-            let vm = &candidate.one.vm;
-            (core::cmp::Reverse(vm.policy.priority), vm.bytes(), vm.id)
-        });
+        candidates.sort_by_key(|candidate| rank(&candidate.one.vm));
         // A VM may return to a host from which others return.
         let returns = matches!(selection, Selection::MovedBy(_));
         let covers = |node, site| !returns && covers(node, site);
-        let mut assigned = self.places_for(now, terms, verdicts, &candidates, &covers);
-        // A VM without a host is shown the memory that remains after all the others are placed.
-        for has_place in [true, false] {
-            for candidate in candidates.iter_mut().filter(|one| !one.stays) {
-                if assigned.has_place(candidate.one.vm.id) == has_place {
-                    self.assign(
-                        now,
-                        (terms, selection),
-                        verdicts,
-                        candidate,
-                        &mut assigned,
-                        &covers,
-                    );
-                }
-            }
-        }
+        self.assign(now, (terms, selection), verdicts, &covers, &mut candidates);
         let going = candidates.iter().filter(|one| one.link.is_some());
         let going: Vec<_> = going.map(|it| (it.source, &it.one)).collect();
         let volumes = self.volumes(&sources, &under_way, &going);
@@ -366,184 +319,6 @@ impl Report<'_> {
             first.stays(reasons);
         }
         Some(first)
-    }
-
-    /// Whether a destination already has a VM, other than as an incoming migration.
-    fn has_already(&self, now: Instant, node: NodeId, candidate: &Candidate) -> bool {
-        let vm = candidate.one.vm.id;
-        if candidate.is_under_way() {
-            return false;
-        }
-        if node == self.local.me {
-            return self.host.vms().contains_key(&vm)
-                && self.migration.arrivals().get(vm).is_none();
-        }
-        let known =
-            self.inventory.hosts().get(&node).filter(|_| self.cluster.observed().is_up(now, node));
-        let is_it = |one: &InventoryVm| one.vm.id == vm && one.state == VmState::Resting;
-        known.is_some_and(|known| known.vms().any(is_it))
-    }
-
-    /// A destination's own figures, or why it takes no VM at all.
-    fn open_host(
-        &self,
-        now: Instant,
-        node: NodeId,
-        site: SiteId,
-        covers: &impl Fn(NodeId, SiteId) -> bool,
-    ) -> Result<HostReport, String> {
-        let host = if node == self.local.me {
-            Some(self.migration.host_report())
-        } else {
-            self.cluster.observed().up_peer(now, node).map(|peer| peer.heartbeat.host)
-        };
-        match host {
-            None => Err(Blocker::Unreachable.text()),
-            Some(_) if self.cluster.denies_site(node) => Err(Blocker::OtherSite.text()),
-            Some(HostReport { hindrance: Some(it), .. }) => {
-                Err(it.problem(&Blocker::PartFailed { part: it.what(), wrong: it.wrong() }.text()))
-            }
-            Some(_) if covers(node, site) => Err(Blocker::WouldBeDrained.text()),
-            Some(host) if !host.takes_arrivals => {
-                Err(self.scheduler.why_not_accepting(node, &host))
-            }
-            Some(host) => Ok(host),
-        }
-    }
-
-    /// What the destinations have free, and who gets it where that is scarce.
-    fn places_for(
-        &self,
-        now: Instant,
-        terms: &Terms,
-        verdicts: &Verdicts,
-        candidates: &[Candidate],
-        covers: &impl Fn(NodeId, SiteId) -> bool,
-    ) -> Assigned {
-        let named =
-            self.local.directory.nodes().filter(|(_, entry)| terms.to.contains(&entry.site));
-        let open = named.filter_map(|(node, entry)| {
-            Some((node, self.open_host(now, node, entry.site, covers).ok()?.memory_free))
-        });
-        let free: Map<NodeId, u64> = open.collect();
-        let wait = candidates.iter().filter(|one| {
-            let allowed = |to: &NodeId| {
-                verdicts.get(&(one.one.vm.id, *to)).is_none_or(|it| it.blockers.is_empty())
-            };
-            let blocked = !free.is_empty() && !free.keys().any(allowed);
-            !one.stays && !blocked && one.reasons.is_empty() && self.destination_of(one).is_none()
-        });
-        let wait = wait.map(|one| (one.one.vm.id, memory_needed(&one.one.vm)));
-        let vms: Vec<(VmId, u64)> = wait.collect();
-        let rooms: Vec<(NodeId, u64)> = free.iter().map(|(node, free)| (*node, *free)).collect();
-        Assigned { places: places(&vms, &rooms), free, ..Assigned::default() }
-    }
-
-    /// The host to which a VM is migrating, or at which it has a reservation.
-    fn destination_of(&self, candidate: &Candidate) -> Option<NodeId> {
-        let (vm, source) = (candidate.one.vm.id, candidate.source);
-        if source == self.local.me {
-            let has_room = |stage| !matches!(stage, None | Some(Stage::Queued));
-            let departure = self.migration.departures().get(vm).filter(|one| has_room(one.stage()));
-            return departure.map(|one| one.to);
-        }
-        let heads = &self.cluster.observed().peer(source)?.heartbeat.queue.head;
-        heads.iter().find(|one| one.vm == vm && one.stage != Stage::Queued)?.to
-    }
-
-    fn assign(
-        &self,
-        now: Instant,
-        (terms, selection): (&Terms, &Selection),
-        verdicts: &Verdicts,
-        candidate: &mut Candidate,
-        assigned: &mut Assigned,
-        covers: &impl Fn(NodeId, SiteId) -> bool,
-    ) {
-        let needed = memory_needed(&candidate.one.vm);
-        let from = self.local.directory.site_of(candidate.source).unwrap_or(self.local.site);
-        let mut reasons = Refusals::default();
-        let group = candidate.one.vm.policy.group();
-        let with_group = group.and_then(|group| assigned.sites.get(&group).copied());
-        let settled = self.destination_of(candidate);
-        let mut open: Vec<(NodeId, SiteId, LinkId, u64)> = Vec::new();
-        let mut reserved = None;
-        let (vm, waits) = (candidate.one.vm.id, !candidate.is_under_way());
-        let verdict = |node| verdicts.get(&(vm, node)).filter(|_| waits);
-        for (node, entry) in self.local.directory.nodes() {
-            if !terms.to.contains(&entry.site)
-                || node == candidate.source
-                || !self.requests.permits(selection, candidate.source, vm, node)
-            {
-                continue;
-            }
-            let mut refuse = |why: String| reasons.add(&entry.name, why);
-            let host = match self.open_host(now, node, entry.site, covers) {
-                Ok(host) => host,
-                Err(why) => {
-                    refuse(why);
-                    continue;
-                }
-            };
-            let Some(link) = self.local.directory.route(from, entry.site) else { continue };
-            if self.has_already(now, node, candidate) {
-                refuse(Blocker::UuidTaken.text());
-                continue;
-            }
-            let name = &candidate.one.vm.name;
-            let blockers = verdict(node).map_or(Vec::new(), |it| assigned.blockers(node, name, it));
-            let passes = blockers.is_empty();
-            blockers.into_iter().for_each(&mut refuse);
-            if passes && settled == Some(node) {
-                // It has a reservation there.
-                reserved = Some((node, link));
-                break;
-            }
-            let room = *assigned.free.entry(node).or_insert(host.memory_free);
-            if needed > room {
-                let (needed, free) = too_little(needed, room);
-                refuse(Blocker::WouldLackMemory { needed, free }.text());
-            } else if passes {
-                open.push((node, entry.site, link, room));
-            }
-        }
-        let place = assigned.places.as_ref().and_then(|places| places.get(&candidate.one.vm.id));
-        let home = self.requests.home(selection, vm);
-        let best = open.into_iter().rev().max_by_key(|(node, site, _, room)| {
-            (
-                home == Some(*node),
-                verdict(*node).is_some_and(|it| it.has_replica),
-                place == Some(node),
-                verdict(*node).is_some(),
-                with_group == Some(*site),
-                *room,
-            )
-        });
-        let best = reserved.or(best.map(|(node, _, link, _)| (node, link)));
-        let reasons = reasons.into_reasons();
-        match best {
-            Some((node, link)) if candidate.reasons.is_empty() => {
-                candidate.to = Some(node);
-                candidate.link = Some(link);
-                if let Some(verdict) = verdict(node) {
-                    let one = &mut candidate.one;
-                    one.vm.disk =
-                        assigned.bookings.entry(node).or_default().book(&one.vm.name, verdict);
-                    one.remaining = one.vm.bytes();
-                }
-                if let Some(room) = assigned.free.get_mut(&node).filter(|_| settled != Some(node)) {
-                    *room = room.saturating_sub(needed);
-                }
-                if let Some((group, site)) = group.zip(self.local.directory.site_of(node)) {
-                    assigned.sites.insert(group, site);
-                }
-            }
-            Some(_) => {}
-            None if reasons.is_empty() => {
-                candidate.reasons.push(Blocker::NoDestination.text());
-            }
-            None => candidate.reasons.extend(reasons),
-        }
     }
 
     fn walk(

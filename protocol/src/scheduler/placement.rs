@@ -5,13 +5,16 @@
 //!
 //! There is one hysteresis: a VM keeps its current choice unless another saves [`MARGIN`].
 
+pub(crate) mod score;
+
 use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
 
+use self::score::Score;
 use super::packing;
 use crate::{
     arrivals::memory_needed,
-    ids::{GroupId, LinkId, NodeId, SiteId, VmId, mixed},
+    ids::{GroupId, LinkId, NodeId, SiteId, VmId},
     sorted::Map,
     tuning::{Constant, Name},
     units::BytesPerSec,
@@ -80,6 +83,20 @@ pub(crate) enum Fit {
     Passed,
 }
 
+/// Which hosts take which VMs, apart from memory.
+pub(crate) trait Constraints: Clone {
+    fn fit(&self, vm: VmId, to: NodeId) -> Fit;
+
+    /// Notes a choice, which may block the host for later VMs.
+    fn place(&mut self, _vm: VmId, _to: NodeId) {}
+}
+
+impl<F: Fn(VmId, NodeId) -> Fit + Clone> Constraints for F {
+    fn fit(&self, vm: VmId, to: NodeId) -> Fit {
+        self(vm, to)
+    }
+}
+
 /// The destinations and their load.
 #[derive(Debug, Clone)]
 pub(crate) struct Destinations {
@@ -102,13 +119,13 @@ impl Placement {
     pub(crate) fn new(
         mut destinations: Destinations,
         mut jobs: Vec<Job>,
-        fit: impl Fn(VmId, NodeId) -> Fit,
+        constraints: impl Constraints,
         (margin, worth_saving): (Duration, u32),
     ) -> Self {
         jobs.sort_unstable_by_key(|job| rank(job.vm));
         jobs.dedup_by_key(|job| job.vm.id);
-        let packed = destinations.pack(&jobs, &fit);
-        let rule = Rule { fit, margin, packed };
+        let packed = destinations.pack(&jobs, &constraints);
+        let rule = Rule { constraints, margin, packed };
         let in_order = rule.place_all(destinations.clone(), &jobs);
         if rule.packed.is_some() || destinations.fastest_link_holds(&jobs) {
             return in_order;
@@ -136,13 +153,21 @@ impl Placement {
 }
 
 impl Destinations {
+    /// Queues a VM's bytes at a link and a host, and draws its group to that site.
+    pub(crate) fn load(&mut self, vm: &Vm, to: NodeId, link: LinkId) {
+        if let Some(link) = self.links.get_mut(&link) {
+            (link.backlog, link.hoped_rate) = (link.backlog.saturating_add(vm.bytes()), None);
+        }
+        let Some(host) = self.hosts.iter_mut().find(|host| host.node == to) else { return };
+        host.backlog = host.backlog.saturating_add(vm.bytes());
+        if let Some(group) = vm.policy.group() {
+            self.group_sites.entry(group).or_insert(host.site);
+        }
+    }
+
     /// Assigns hosts by memory alone if that is scarce. Reservations then count as free, so that a VM never loses
     /// its place to one that goes later.
-    fn pack(
-        &mut self,
-        jobs: &[Job],
-        fit: &impl Fn(VmId, NodeId) -> Fit,
-    ) -> Option<Map<VmId, NodeId>> {
+    fn pack(&mut self, jobs: &[Job], constraints: &impl Constraints) -> Option<Map<VmId, NodeId>> {
         let mut hosts = self.hosts.clone();
         for job in jobs {
             for host in
@@ -153,7 +178,9 @@ impl Destinations {
         }
         let has_a_host = |job: &&Job| {
             let fits = |host: &Host| host.free >= memory_needed(job.vm);
-            hosts.iter().any(|host| fits(host) && fit(job.vm.id, host.node) != Fit::Blocked)
+            hosts
+                .iter()
+                .any(|host| fits(host) && constraints.fit(job.vm.id, host.node) != Fit::Blocked)
         };
         let needs = jobs.iter().filter(has_a_host).map(|job| (job.vm.id, memory_needed(job.vm)));
         let rooms: Vec<(NodeId, u64)> = hosts.iter().map(|host| (host.node, host.free)).collect();
@@ -180,32 +207,30 @@ impl Destinations {
     }
 }
 
-struct Rule<F> {
-    fit: F,
+struct Rule<C> {
+    constraints: C,
     margin: Duration,
     packed: Option<Map<VmId, NodeId>>,
 }
 
-impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
+impl<C: Constraints> Rule<C> {
     fn place_all(&self, mut all: Destinations, jobs: &[Job]) -> Placement {
         let mut placement = Placement { is_scarce: self.packed.is_some(), ..Placement::default() };
         let earmarks: Vec<_> = jobs.iter().map(|job| self.earmark(&all, job)).collect();
         let mut earmarked = alloc::vec![0; all.hosts.len()];
         earmarks.iter().flatten().for_each(|(host, memory)| earmarked[*host] += memory);
+        let mut constraints = self.constraints.clone();
         for (job, earmark) in jobs.iter().zip(earmarks) {
             if let Some((host, memory)) = earmark {
                 earmarked[host] -= memory;
             }
-            let Some((index, finish)) = self.best(&all, &earmarked, job) else { continue };
-            let (host, bytes) = (&mut all.hosts[index], job.vm.bytes());
-            host.free -= self.needs(job, host);
-            host.backlog = host.backlog.saturating_add(bytes);
-            if let Some(link) = all.links.get_mut(&host.link) {
-                (link.backlog, link.hoped_rate) = (link.backlog.saturating_add(bytes), None);
-            }
-            if let Some(group) = job.vm.policy.group() {
-                all.group_sites.entry(group).or_insert(host.site);
-            }
+            let Some((index, finish)) = self.best(&all, &constraints, &earmarked, job) else {
+                continue;
+            };
+            let host = all.hosts[index];
+            all.hosts[index].free -= self.needs(job, &host);
+            all.load(job.vm, host.node, host.link);
+            constraints.place(job.vm.id, host.node);
             placement.hosts.insert(job.vm.id, (host.node, host.link));
             placement.end = placement.end.max(finish);
         }
@@ -224,13 +249,19 @@ impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
         let replica = job.replica?;
         let (index, host) = all.hosts.iter().enumerate().find(|(_, host)| host.node == replica)?;
         let needs = self.needs(job, host);
-        ((self.fit)(job.vm.id, replica) >= Fit::Unchecked && needs <= host.free)
+        (self.constraints.fit(job.vm.id, replica) >= Fit::Unchecked && needs <= host.free)
             .then_some((index, needs))
     }
 
     /// The index of the best host for a VM, and its predicted finish there. `earmarked` is the memory of each host that
     /// later VMs need to reach their replicas.
-    fn best(&self, all: &Destinations, earmarked: &[u64], job: &Job) -> Option<(usize, Duration)> {
+    fn best(
+        &self,
+        all: &Destinations,
+        constraints: &C,
+        earmarked: &[u64],
+        job: &Job,
+    ) -> Option<(usize, Duration)> {
         let vm = job.vm;
         let packed = match &self.packed {
             Some(packed) => Some(*packed.get(&vm.id)?),
@@ -238,38 +269,32 @@ impl<F: Fn(VmId, NodeId) -> Fit> Rule<F> {
         };
         let group_site = vm.policy.group().and_then(|group| all.group_sites.get(&group));
         let scored = all.hosts.iter().enumerate().filter_map(|(index, host)| {
-            let fit = (self.fit)(vm.id, host.node);
+            let fit = constraints.fit(vm.id, host.node);
             if fit < Fit::Unchecked || self.needs(job, host) > host.free {
                 return None;
             }
             let link = &all.links[&host.link];
             let is_reserved = job.current == Current::Reservation(host.node);
-            let preferences = (
-                link.works,
-                job.home == Some(host.node),
-                job.replica == Some(host.node),
-                packed == Some(host.node),
-                host.free - self.needs(job, host) >= earmarked[index],
-                fit == Fit::Passed || is_reserved,
-                group_site == Some(&host.site),
-            );
             let [by_link, by_host] = all.finish(vm, host);
             let finish = by_link.max(by_host);
             let is_current = is_reserved || job.current == Current::Link(host.link);
-            let score = finish.saturating_add(if is_current || job.is_overdue {
-                Duration::ZERO
-            } else {
-                self.margin
-            });
-            // Sources that choose at the same moment spread over equal hosts.
-            let tie_break = (
-                link.hoped_rate.is_none(),
-                host.backlog == 0,
+            let margin = if is_current || job.is_overdue { Duration::ZERO } else { self.margin };
+            let needed = self.needs(job, host);
+            let score = Score {
+                link_works: link.works,
+                is_home: job.home == Some(host.node),
+                // A migration brings the replica up to date.
+                replica_age: (job.replica == Some(host.node)).then_some(Reverse(Duration::ZERO)),
+                is_packed_here: packed == Some(host.node),
+                is_checked: fit == Fit::Passed || is_reserved,
+                is_at_group_site: group_site == Some(&host.site),
+                finish: Reverse(finish.saturating_add(margin)),
+                rate_is_known: link.hoped_rate.is_none(),
+                is_idle: host.backlog == 0,
                 is_reserved,
-                host.free.checked_ilog2(),
-                mixed(vm.id.spread(), host.node.0),
-            );
-            Some(((preferences, Reverse(score), tie_break), index, finish))
+                ..Score::by_memory(vm.id, host.node, needed, host.free, earmarked[index])
+            };
+            Some((score, index, finish))
         });
         scored.max().map(|(_, index, finish)| (index, finish))
     }

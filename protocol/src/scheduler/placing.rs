@@ -68,7 +68,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
     }
 
     /// The destinations, loaded with the migrations that have started.
-    fn snapshot(&self, now: Instant, targets: &[Target]) -> Destinations {
+    pub(crate) fn snapshot(&self, now: Instant, targets: &[Target]) -> Destinations {
         let others =
             self.cluster.observed().up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
         let others =

@@ -1,15 +1,16 @@
 //! `protect` and `unprotect`: chooses the VMs and their replicas' hosts, and tells the VMs' hosts.
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
 use lifeboat_hypervisor::{VmId, preflight::Assessment, standby::Terms};
 use lifeboat_protocol::{
-    codes::{Code, split},
+    NodeId,
+    codes::split,
     message::VmState,
+    placement::{Candidate, rank},
     problem,
     view::{NodeView, VmView},
 };
@@ -179,7 +180,7 @@ impl Known {
             host: view.host.clone(),
             group: vm.policy.group.clone(),
             memory_bytes: vm.memory,
-            is_pinned: vm.obstacles.iter().any(|it| Code::of(it) == Some(Code::VmPinned)),
+            is_pinned: vm.is_pinned(),
             is_named: false,
         }
     }
@@ -250,11 +251,6 @@ impl Booked {
         Self { memory: memory.collect(), disk: BTreeMap::new() }
     }
 
-    fn spare_memory(&self, host: &NodeView) -> i128 {
-        let free = host.host.map_or(0, |it| it.memory_free);
-        i128::from(free) - i128::from(self.memory.get(&host.name).copied().unwrap_or(0))
-    }
-
     /// Books a replica, or says why the host cannot have it.
     fn book(&mut self, host: &str, vm: &Known, assessment: &Assessment) -> Result<(), String> {
         // These concern only a live migration, and a recovery point is of use without one.
@@ -294,6 +290,22 @@ struct Placing<'a> {
 }
 
 impl Placing<'_> {
+    /// Best first. A host that lacks the memory now is included, because a replica needs none until its recovery.
+    fn ranked<'h>(&self, vm: &Known, hosts: &[&'h NodeView]) -> Vec<&'h NodeView> {
+        let candidates = hosts.iter().map(|host| {
+            let mut candidate = Candidate::new(host.id, host.host.map_or(0, |it| it.memory_free));
+            candidate.booked_bytes = self.booked.memory.get(&host.name).copied().unwrap_or(0);
+            let replica = self.reports[&host.name].replicas.iter().find(|it| it.vm == vm.id);
+            // An incomplete replica still saves a part of the first copy.
+            candidate.replica_age =
+                replica.map(|it| it.age_ms.map_or(Duration::MAX, Duration::from_millis));
+            candidate
+        });
+        let ranking = rank(convert::vm_id(vm.id), vm.memory_bytes, &Vec::from_iter(candidates));
+        let view = |node: NodeId| hosts.iter().copied().find(|host| host.id == node);
+        ranking.iter().filter_map(|it| view(it.node)).collect()
+    }
+
     /// A VM keeps its replica's host, unless the request excludes that or it is unreachable.
     async fn terms(&mut self, vm: &Known, every_s: Option<u64>) -> Result<Terms, String> {
         let source = self.reports.get(&vm.host).zip(self.seen.host(&vm.host));
@@ -321,9 +333,7 @@ impl Placing<'_> {
             return Err(format!("it is at site {} itself; name another with --to", source.site));
         }
         hosts.retain(|host| self.reports.contains_key(&host.name));
-        let holds =
-            |host: &NodeView| self.reports[&host.name].replicas.iter().any(|it| it.vm == vm.id);
-        hosts.sort_by_key(|host| (!holds(host), Reverse(self.booked.spare_memory(host))));
+        let hosts = self.ranked(vm, &hosts);
         let mut first_refusal = None;
         for some in hosts.chunks(CANDIDATES) {
             let names: Vec<String> = some.iter().map(|host| host.name.clone()).collect();

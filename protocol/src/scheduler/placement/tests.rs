@@ -1,4 +1,4 @@
-use super::*;
+use super::{score::Candidate, *};
 use crate::vm::sample;
 
 const GB: u64 = 1_000_000_000;
@@ -127,4 +127,33 @@ fn a_running_migration_restarts_only_to_halve_its_time_or_to_save_a_deadline() {
     assert_eq!(delay(Restart { switch: s(60), ..restart }), None);
     assert_eq!(delay(Restart { switch: s(60), time_left: Some(s(83)), ..restart }), Some(s(8)));
     assert_eq!(delay(Restart { time_left: Some(s(15)), ..restart }), None);
+}
+
+#[test]
+fn a_ranking_agrees_with_the_scheduler_where_links_are_equal() {
+    let vms = vms(&[1, 2, 2, 2, 3, 4, 4, 5]);
+    for free_gb in [[99, 99], [40, 999], [5, 99], [99, 1]] {
+        let mut all = destinations(free_gb);
+        all.hosts[1].link = all.hosts[0].link;
+        let mut hosts = Vec::from_iter(all.hosts.iter().map(|it| Candidate::new(it.node, it.free)));
+        for (vm, chosen) in vms.iter().zip(fresh(all, &vms)) {
+            let best = score::rank(vm.id, vm.memory, &hosts).into_iter().find(|it| it.fits);
+            assert_eq!(best.map(|it| it.node), chosen, "{free_gb:?}");
+            hosts.iter_mut().find(|it| Some(it.node) == chosen).unwrap().booked_bytes += vm.memory;
+        }
+    }
+}
+
+#[test]
+fn a_ranking_begins_with_the_newest_replica_and_says_where_memory_is_short() {
+    let hosts =
+        [(1, 1, None), (2, 99, None), (3, 9, Some(60)), (4, 2, Some(5))].map(|(id, gb, age)| {
+            Candidate {
+                replica_age: age.map(Duration::from_secs),
+                ..Candidate::new(NodeId(id), gb * GB)
+            }
+        });
+    let ranking = score::rank(VmId([1; 16]), 2 * GB, &hosts);
+    let ranking = Vec::from_iter(ranking.iter().map(|it| (it.node.0, it.fits)));
+    assert_eq!(ranking, [(4, false), (3, true), (2, true), (1, false)]);
 }

@@ -34,6 +34,7 @@ mod offline_and_paused;
 mod one_way_partition;
 mod partial;
 mod persons_word;
+mod planned_hosts;
 mod post_copy;
 mod preflight;
 mod replication;
