@@ -37,6 +37,9 @@ const RULES: &[(&str, &str)] = &[
     ("daemon/mod.rs", "compat::daemon"),
     // Errors as earlier releases word them.
     ("drivers/requests/", "compat::requests"),
+    ("cli/", "compat::messages"),
+    ("daemon/services/", "compat::messages"),
+    ("compat/messages.rs", "api"),
     ("compat/requests.rs", "drivers::requests"),
 ];
 

@@ -1,11 +1,12 @@
 //! A VM as the protocol sees it.
 
+mod compat;
+
 use alloc::string::String;
 use core::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    codes::Code,
     ids::{GroupId, VmId},
     tuning::{Constant, Name, Tuning},
     units::BytesPerSec,
@@ -103,7 +104,7 @@ impl Vm {
 
     /// Whether its policy says that it never migrates. The hypervisor reports that as an obstacle.
     pub fn is_pinned(&self) -> bool {
-        self.obstacles.iter().any(|obstacle| Code::of(obstacle) == Some(Code::VmPinned))
+        self.obstacles.iter().any(|obstacle| compat::is_pin(obstacle))
     }
 
     /// Whether its definition is all that travels.

@@ -1,6 +1,6 @@
 //! Compares this host's member list and shared settings with those of the other hosts.
 
-use std::{collections::BTreeSet, sync::Arc, time::SystemTime};
+use std::sync::Arc;
 
 use lifeboat_protocol::{
     Directory, Node,
@@ -11,19 +11,10 @@ use lifeboat_protocol::{
 use tracing::warn;
 
 use super::checks::Checks;
-use crate::{
-    api::{EventInfo, peer_data::DifferenceInfo},
-    config::Config,
-    drivers::clock,
-    legible,
-};
+use crate::{api::peer_data::DifferenceInfo, config::Config, drivers::clock, legible};
 
 /// The start of the setting that holds a host's key.
 const KEY_OF: &str = "key of ";
-/// How long a refused key is shown. A host that keeps trying is refused more often than this.
-const REFUSED_SHOWN_SECS: u64 = 120;
-/// Most refusals shown.
-const REFUSED_SHOWN: usize = 5;
 
 /// Gives the protocol and the checks a configuration, at start and after each change.
 pub(super) fn apply(
@@ -100,19 +91,4 @@ fn describe(mismatch: &Mismatch, me: &str, them: &str) -> Option<String> {
             format!("{name} is {other} on {them} and {own} on {me}")
         }
     })
-}
-
-/// The newest refusal of each key that has been refused lately and is still not listed.
-pub(super) fn refused_keys(events: &[EventInfo], config: &Config) -> Vec<String> {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let recent = events.iter().rev().take_while(|it| it.unix_seconds + REFUSED_SHOWN_SECS >= now);
-    let mut seen = BTreeSet::new();
-    let refused = recent.filter(|event| {
-        let key = || event.text.split([' ', ',', ';']).find_map(|word| word.parse().ok());
-        Code::of(&event.text) == Some(Code::UnknownPeer)
-            && key().is_some_and(|key: libp2p::PeerId| {
-                seen.insert(key) && config.nodes.iter().all(|node| node.peer != key)
-            })
-    });
-    refused.take(REFUSED_SHOWN).map(|event| event.text.clone()).collect()
 }

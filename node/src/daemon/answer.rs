@@ -54,6 +54,7 @@ pub(super) struct Handler<'a> {
     pub(super) hypervisor: &'a HypervisorDriver,
     pub(super) carrier: &'a Carrier,
     pub(super) problems: Vec<String>,
+    pub(super) rejected_keys: Vec<String>,
 }
 
 impl Handler<'_> {
@@ -242,7 +243,7 @@ impl Handler<'_> {
             daemon_problems: self.problems.clone(),
             incompatible_wire_versions: self.transport.incompatible_peers(),
             differences: agreement::differences(self.node),
-            refused_keys: agreement::refused_keys(&self.events.past(), self.config),
+            refused_keys: self.rejected_keys.clone(),
         }
     }
 

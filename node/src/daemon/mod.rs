@@ -201,6 +201,7 @@ impl Daemon {
             checks: &mut self.checks,
             config: &self.config,
             events: &self.events,
+            rejected_keys: self.membership.rejected_keys(&self.config),
             transport: &self.transport,
             journal: &self.journal,
             hypervisor: &self.hypervisor,
@@ -478,6 +479,10 @@ impl Daemon {
             match event {
                 carrier::Event::Input(input) => self.handle(input),
                 carrier::Event::Notice(kind, text) => self.notice(kind, text),
+                carrier::Event::UnknownPeer { peer, text } => {
+                    self.membership.rejected_unknown(&peer, &text);
+                    self.notice(NoticeKind::Rejected, text);
+                }
                 carrier::Event::PostCopy(id, to) => self.node.found_post_copy(clock::now(), id, to),
             }
         }

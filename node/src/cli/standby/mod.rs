@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     api::replicas::{Chosen, ReplicaRequest},
+    compat::messages::is_unknown_op,
     control::ClientError,
     legible,
 };
@@ -100,10 +101,6 @@ async fn request<T: DeserializeOwned>(
         Failure::Client(ClientError::Wrong(why)) => ClientError::Wrong(legible::text(&why)).into(),
         other => other,
     })
-}
-
-fn is_unknown_op(refusal: &str) -> bool {
-    refusal.starts_with("invalid request: unknown variant")
 }
 
 /// Fails with a line for each problem, if there is any. `code` is for those that have none.

@@ -1,7 +1,7 @@
 //! `lifeboat protect`: keeps standby replicas of VMs at another site.
 
 use clap::Args;
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::codes::Code;
 
 use super::{ChosenArgs, fail_with, request, wait};
 use crate::{
@@ -13,6 +13,7 @@ use crate::{
         output::{print, print_json},
     },
     legible,
+    problem::Problem,
     render::{
         replicas::{span, title},
         words::{size, time},
@@ -94,8 +95,8 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
             changed.replicas.push(one);
         }
         // The last problem gives the command its code.
-        of_contents.sort_by_key(|text| Code::of(text) == Some(Code::ReplicaDamaged));
-        changed.failures.append(&mut of_contents);
+        of_contents.sort_by_key(|problem| problem.code == Code::ReplicaDamaged);
+        changed.failures.extend(of_contents.iter().map(Problem::to_string));
     } else if changed.replicas.iter().any(|one| one.age_s.is_none()) {
         say(
             "There is no recovery point until the first round completes; see `lifeboat replicas`.",
@@ -114,19 +115,23 @@ fn completed(one: &ReplicaInfo) -> String {
     format!("{} has a new recovery point{}.", one.name, figures.unwrap_or_default())
 }
 
-fn verdict(one: &ReplicaInfo) -> Result<String, String> {
+fn verdict(one: &ReplicaInfo) -> Result<String, Problem> {
     let replica = title(one);
     match one.last_round.and_then(|round| round.repaired_bytes) {
         Some(0) => Ok(format!("The {replica} matched its disks.")),
-        Some(bytes) => Err(problem!(
-            ReplicaDamaged,
-            "the {replica} differed in {}, and has been repaired; find out what wrote to it",
-            size(bytes)
+        Some(bytes) => Err(Problem::new(
+            Code::ReplicaDamaged,
+            format!(
+                "the {replica} differed in {}, and has been repaired; find out what wrote to it",
+                size(bytes)
+            ),
         )),
-        None => Err(problem!(
-            ReplicationFailed,
-            "the {replica} has a new recovery point, but no result of a comparison; run \
+        None => Err(Problem::new(
+            Code::ReplicationFailed,
+            format!(
+                "the {replica} has a new recovery point, but no result of a comparison; run \
              `lifeboat protect --verify` again"
+            ),
         )),
     }
 }

@@ -12,6 +12,7 @@ use super::request;
 use crate::{
     api::replicas::{ReplicaInfo, ReplicaRequest, ReplicaState, Replicas},
     cli::{connect::Daemon, output::remark},
+    compat::messages,
     legible,
     render::{
         replicas::state_name,
@@ -51,7 +52,7 @@ impl Round {
             |one: &&ReplicaInfo| one.id == self.info.id && one.state != ReplicaState::Detached;
         if let Some(one) = listed.unwrap_or_default().iter().find(by_source) {
             (self.info, self.reported_at, self.end) = (one.clone(), now, end_of(one));
-            if one.problem.as_deref().and_then(Code::of) != Some(Code::HostUnreachable) {
+            if one.problem.as_deref().and_then(messages::code) != Some(Code::HostUnreachable) {
                 self.reachable_at = now;
             } else if now - self.reachable_at < UNREACHABLE_AT_MOST {
                 self.end.take_if(|end| end.is_err());

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::api::{HostInfo, Report, Status, VmInfo};
 use crate::cli::report;
+use crate::compat::messages;
 use crate::render::words::{self, time, vms};
 
 /// How long after its last arrival an evacuation that no longer drains a host stays in front.
@@ -200,7 +201,7 @@ impl Outlook {
 
 /// The VMs still at a source, without the definitions of VMs that run elsewhere.
 fn waiting(report: &Report) -> impl Iterator<Item = &VmInfo> {
-    let is_stale = |reason: &String| Code::of(reason) == Some(Code::StaleDefinition);
+    let is_stale = |reason: &String| messages::code(reason) == Some(Code::StaleDefinition);
     report.waiting.iter().filter(move |vm| !vm.reasons.iter().any(is_stale))
 }
 
@@ -211,8 +212,9 @@ fn doubt(report: &Report, problems: &[String]) -> Option<String> {
     if !unseen.is_empty() {
         return Some(format!("The VMs of {} are not known.", unseen.join(", ")));
     }
-    let differs =
-        |text: &String| matches!(Code::of(text), Some(Code::ConfigDiffers | Code::HostRemoved));
+    let differs = |text: &String| {
+        matches!(messages::code(text), Some(Code::ConfigDiffers | Code::HostRemoved))
+    };
     let detail = "The hosts disagree about the cluster, so VMs may be unaccounted for.";
     problems.iter().any(differs).then(|| detail.to_owned())
 }

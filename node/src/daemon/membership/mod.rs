@@ -7,6 +7,7 @@ mod ledger;
 mod network;
 mod peers;
 mod registry;
+mod rejections;
 mod reload;
 mod removal;
 mod spread;
@@ -16,10 +17,11 @@ mod tests;
 use std::{
     sync::{Arc, mpsc},
     thread,
+    time::Instant,
 };
 
 use anyhow::Context;
-use lifeboat_protocol::{Directory, Node, codes::Code, output::NoticeKind, problem};
+use lifeboat_protocol::{Directory, Node, output::NoticeKind, problem};
 use tokio::{
     signal::unix::Signal,
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
@@ -39,10 +41,12 @@ use crate::{
         membership::{Endpoint, listen},
     },
     identity::NodeIdentity,
+    legible,
 };
 use ledger::Ledger;
 pub(super) use peers::Peers;
 use registry::{Registry, Task, Tasks};
+use rejections::Rejections;
 
 pub(super) enum News {
     Config(Arc<Config>, Directory),
@@ -54,6 +58,8 @@ pub(super) enum News {
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Standing {
     problems: Vec<String>,
+    /// Whether this host is no longer a member.
+    is_removed: bool,
     /// The hosts that are no longer members.
     former: Vec<Member>,
 }
@@ -62,6 +68,7 @@ pub(super) struct Standing {
 pub(super) struct Membership {
     tasks: Tasks,
     standing: Standing,
+    rejections: Rejections,
     _listeners: JoinSet<()>,
 }
 
@@ -96,7 +103,10 @@ impl Membership {
             registry.run(&queue);
         });
         thread.context("cannot start the membership thread")?;
-        Ok((Self { tasks, standing, _listeners: listeners }, news))
+        Ok((
+            Self { tasks, standing, rejections: Rejections::default(), _listeners: listeners },
+            news,
+        ))
     }
 
     pub(super) fn set_standing(&mut self, standing: Standing) {
@@ -113,18 +123,34 @@ impl Membership {
         self.tasks.submit(Task::Seen(Key(peer)));
     }
 
+    /// Notes that the transport or the carrier has rejected a key that is not listed.
+    pub(super) fn rejected_unknown(&mut self, peer: &str, message: &str) {
+        self.rejections.add(Instant::now(), peer, legible::text(message));
+    }
+
+    /// A problem for each key that has been rejected lately and is still not listed.
+    pub(super) fn rejected_keys(&self, config: &Config) -> Vec<String> {
+        let is_listed = |key: &str| {
+            key.parse()
+                .is_ok_and(|key: libp2p::PeerId| config.nodes.iter().any(|node| node.peer == key))
+        };
+        self.rejections.messages(Instant::now(), is_listed)
+    }
+
     /// Notes that the transport has refused a key, and returns the problem to log. A removed host refuses all keys.
-    pub(super) fn refused(&self, peer: &str, address: &str) -> Option<String> {
-        if self.problems().iter().any(|text| Code::of(text) == Some(Code::HostRemoved)) {
+    pub(super) fn refused(&mut self, peer: &str, address: &str) -> Option<String> {
+        if self.standing.is_removed {
             return None;
         }
         let key = peer.parse().ok().map(Key);
         let Some(host) = self.standing.former.iter().find(|host| Some(host.peer) == key) else {
-            return Some(problem!(
+            let text = problem!(
                 UnknownPeer,
                 "rejected unknown peer {peer} at {address}; if the host is yours, add it with \
                  `lifeboat invite` or a [[node]] entry"
-            ));
+            );
+            self.rejected_unknown(peer, &text);
+            return Some(text);
         };
         self.tasks.submit(Task::Seen(host.peer));
         Some(problem!(UnknownPeer, "rejected the former member {}; stop its daemon", host.name))

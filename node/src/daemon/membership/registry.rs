@@ -401,7 +401,8 @@ impl Registry {
             for new in problems.iter().filter(|new| !self.standing.problems.contains(new)) {
                 self.notice(NoticeKind::Failed, new.clone());
             }
-            self.standing = Standing { problems, former: former.cloned().collect() };
+            let is_removed = self.ledger.exclusion().is_some();
+            self.standing = Standing { problems, is_removed, former: former.cloned().collect() };
             self.send(News::Standing(self.standing.clone()));
         }
     }

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     api::{EventInfo, Request, VmInfo},
+    compat::messages::arrival,
     config::services::ServiceSettings,
     control::{ControlClient, Reply},
 };
@@ -26,8 +27,6 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Events that wait to be examined.
 const BACKLOG: usize = 4096;
-/// The destination's event for a completed migration is the VM's name, then this.
-const ARRIVED: &str = " has arrived";
 
 pub(super) async fn run(context: Arc<Context>, queue: Queue) {
     let hook = |settings: &ServiceSettings| settings.hook.as_ref().map(|_| ());
@@ -55,11 +54,6 @@ async fn count(context: &Context) {
 async fn feed_hook(context: &Context, queue: &Queue) {
     let (sender, events) = mpsc::channel(BACKLOG);
     tokio::join!(follow(context, sender), translate(context, events, queue));
-}
-
-/// The VM's name, if the event says that it has arrived on this host.
-fn arrival(event: &EventInfo) -> Option<&str> {
-    event.text.strip_suffix(ARRIVED).filter(|_| event.kind == "vm")
 }
 
 fn is_failure(event: &EventInfo) -> bool {

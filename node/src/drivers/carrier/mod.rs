@@ -35,6 +35,11 @@ use supervisor::{Loss, Supervisor, is_open};
 pub(crate) enum Event {
     Input(Input),
     Notice(NoticeKind, String),
+    /// The carrier has rejected a key that is not listed.
+    UnknownPeer {
+        peer: String,
+        text: String,
+    },
     /// An outgoing post-copy migration that the protocol does not know, and its destination.
     PostCopy(MoveId, NodeId),
 }
@@ -233,7 +238,7 @@ impl Carrier {
             "the carrier rejected unknown peer {peer} at {address}; if the host is \
              yours, add it with `lifeboat invite` or a [[node]] entry"
         );
-        Some(Event::Notice(NoticeKind::Rejected, text))
+        Some(Event::UnknownPeer { peer: peer.to_owned(), text })
     }
 
     /// A carrier that was found running: moves that the protocol knows go on, others are closed.
