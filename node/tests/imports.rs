@@ -13,6 +13,8 @@ const RULES: &[(&str, &str)] = &[
         "daemon/",
         "drivers control api config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor",
     ),
+    ("gate/", "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId"),
+    ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),
     ("cli/", "api control config render"),
     ("demo/", "api control config render lifeboat_sim_net"),

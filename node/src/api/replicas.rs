@@ -129,6 +129,12 @@ pub(crate) struct Recover {
     pub(crate) vms: Vec<String>,
     /// The operator's confirmation. Without it nothing is changed, and the answer is a plan.
     pub(crate) source_is_off: bool,
+    /// Unreachable sites or hosts. Confirmed: the VMs do not run there, and are not recovered or unfenced there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) without: Vec<String>,
+    /// Confirmed: the VMs will not be started on their lost hosts, even if those would not hold them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) not_held: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

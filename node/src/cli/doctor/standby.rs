@@ -28,8 +28,8 @@ pub(super) fn of_gate(gate: &Gate, hook: &Path) -> Vec<Finding> {
     let is_installed =
         fs::metadata(hook).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o100 != 0);
     let hook = hook.display();
-    let set_up = match gate.recoverable() {
-        Ok(vms) if vms.is_empty() || is_installed => None,
+    let set_up = match gate.holds_any() {
+        Ok(holds_any) if !holds_any || is_installed => None,
         Ok(_) => Some(Finding::warning(
             Code::GateMissing.name(),
             format!(
@@ -92,15 +92,16 @@ mod tests {
             (Gate::new(directory.path(), directory.path()), directory.path().join("hook"));
         let codes = || of_gate(&gate, &hook).into_iter().map(|it| it.code).collect::<Vec<_>>();
         assert!(codes().is_empty());
-        gate.set_recoverable(&["web".to_owned()].into()).unwrap();
+        gate.set_exposed(&["web".to_owned()].into()).unwrap();
         assert_eq!(codes(), ["gate-missing"]);
         fs::write(&hook, "").unwrap();
         assert_eq!(codes(), ["gate-missing"]);
         fs::set_permissions(&hook, fs::Permissions::from_mode(0o755)).unwrap();
         assert!(codes().is_empty());
-        gate.ask("web").unwrap();
+        gate.ask(&crate::gate::Domain::new("web", "")).unwrap();
         assert_eq!(codes(), ["vm-held"]);
-        gate.set_fenced(&["web".to_owned()].into()).unwrap();
+        let fenced = ("web".to_owned(), crate::api::owners::Fence::Displaced);
+        gate.publish(&[(lifeboat_protocol::ids::VmId([1; 16]), fenced)].into()).unwrap();
         assert_eq!(codes(), ["vm-fenced"]);
         gate.release("web").unwrap();
         assert!(codes().is_empty());

@@ -13,13 +13,14 @@ use serde_json::json;
 
 use super::fail_with;
 use crate::{
+    api::owners::Fence,
     cli::{
         args::{ClientArgs, values::name},
         failure::Failure,
         output::{confirm, print, print_json, remark},
     },
     config::{Config, DEFAULT_PATH},
-    gate::{Gate, Refusal},
+    gate::{Domain, Gate},
     legible,
     render::replicas::Trouble,
 };
@@ -87,7 +88,7 @@ pub(super) fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), Failure
         return Ok(());
     }
     let vm = &args.name;
-    Err(Failure::NotDone(match open(config).ask(vm) {
+    Err(Failure::NotDone(match open(config).ask(&Domain::new(vm, "")) {
         Ok(None) => return Ok(()),
         Ok(Some(refusal)) => refusal_trouble(vm, refusal).to_string(),
         Err(error) => problem!(
@@ -100,14 +101,14 @@ pub(super) fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), Failure
     }))
 }
 
-pub(in crate::cli) fn refusal_trouble(vm: &str, refusal: Refusal) -> Trouble {
+pub(in crate::cli) fn refusal_trouble(vm: &str, refusal: Fence) -> Trouble {
     let (code, why, remedy) = match refusal {
-        Refusal::Held => (
+        Fence::Held(_) => (
             Code::VmHeld,
             "is held, because another site may have recovered it while this host was off",
             "it starts by itself once another site answers",
         ),
-        Refusal::Fenced => (
+        _ => (
             Code::VmFenced,
             "must not start here, because another host has recovered it",
             "use it there",
@@ -138,7 +139,7 @@ pub(super) fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), F
         confirm(&format!("Let {} start on this host?", legible::name(&args.vms.join(", "))))?;
     }
     let gate = open(config);
-    let (held, mut released, mut failures) = (gate.held(), Vec::new(), Vec::new());
+    let (held, mut released, mut failures) = (gate.refused(), Vec::new(), Vec::new());
     for vm in &args.vms {
         match gate.release(vm) {
             Ok(true) => released.push(vm),
@@ -153,7 +154,7 @@ pub(super) fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), F
         print_json(&json!({ "released": released, "failures": failures }))?;
     } else {
         for vm in released {
-            let next = match held.contains(vm) {
+            let next = match held.contains_key(vm) {
                 true => "The daemon starts it; if that is not running, use `virsh start`",
                 false => "Start it with `virsh start`",
             };

@@ -92,7 +92,7 @@ pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failu
 impl RecoverArgs {
     fn request(&self, vms: Vec<String>, source_is_off: bool) -> ReplicaRequest {
         let (from, to) = (self.from.clone(), self.to.clone());
-        ReplicaRequest::Recover(Recover { from, to, vms, source_is_off })
+        ReplicaRequest::Recover(Recover { from, to, vms, source_is_off, ..Recover::default() })
     }
 }
 

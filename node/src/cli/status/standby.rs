@@ -5,11 +5,12 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::{
+    api::owners::Fence,
     cli::{
         connect::Daemon,
         standby::{gate::refusal_trouble, overview::Overview},
     },
-    gate::{Gate, Refusal},
+    gate::Gate,
     legible,
     render::replicas::{evacuation_time, replica_table},
 };
@@ -32,9 +33,10 @@ impl Standby {
     pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
         let overview = Overview::take(daemon, PATIENCE).await;
         let mut refused = gate.map(|gate| gate.refused()).unwrap_or_default();
-        let of_gate = refused.iter().map(|(vm, refusal)| refusal_trouble(vm, *refusal).to_string());
+        let of_gate =
+            refused.iter().map(|(vm, refusal)| refusal_trouble(vm, refusal.clone()).to_string());
         let problems = of_gate.chain(overview.problems()).collect();
-        refused.retain(|_, refusal| *refusal == Refusal::Held);
+        refused.retain(|_, refusal| matches!(refusal, Fence::Held(_)));
         Self { overview, held_vms: refused.into_keys().collect(), problems }
     }
 

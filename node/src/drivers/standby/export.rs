@@ -82,8 +82,8 @@ impl Service {
         let gate = self.gate.clone();
         files::blocking(move || {
             // A VM whose definition cannot be read now stays listed.
-            names.extend(gate.recoverable().into_iter().flatten().filter(|_| !is_complete));
-            gate.set_recoverable(&names)
+            names.extend(gate.exposed().into_iter().flatten().filter(|_| !is_complete));
+            gate.set_exposed(&names)
         })
         .await?;
         Ok(all.into_iter().filter(|(vm, _)| self.speaks_for(*vm)).collect())

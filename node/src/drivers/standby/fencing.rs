@@ -48,7 +48,7 @@ impl Service {
             {
                 tracing::debug!(why, "cannot look for recovered VMs yet");
                 sleep(POLL).await;
-            } else if is_quiet && self.gate.held().is_empty() {
+            } else if is_quiet && self.gate.wanted().is_empty() {
                 // The sender lives as long as `self`.
                 let _ = reachable.changed().await;
             } else {
@@ -103,7 +103,6 @@ impl Service {
                 .find(|it| it.id == vm)
                 .map_or_else(|| claims[0].name.clone(), |it| it.name.clone())
         };
-        self.set_fenced(open.iter().map(|(vm, claims)| name(*vm, claims)).collect()).await?;
         let mut fenced = BTreeMap::new();
         for (vm, claims) in &open {
             if let Err(problem) =
@@ -115,12 +114,10 @@ impl Service {
                 fenced.insert(*vm, name(*vm, claims));
             }
         }
-        self.set_fenced(fenced.values().cloned().collect()).await?;
 
         let gate = self.gate.clone();
-        let has_nothing_to_hold = files::blocking(move || {
-            Ok(gate.is_cleared() || gate.recoverable().is_ok_and(|it| it.is_empty()))
-        });
+        let has_nothing_to_hold =
+            files::blocking(move || Ok(gate.exposed().is_ok_and(|it| it.is_empty())));
         let gives_up =
             waited >= ANY_AWAITED && config.replication().is_ok_and(|it| it.starts_without_peers);
         if has_nothing_to_hold.await?
@@ -128,7 +125,7 @@ impl Service {
             || has_heard_enough(config, &known.answers, waited)
         {
             let gate = self.gate.clone();
-            files::blocking(move || gate.clear()).await?;
+            files::blocking(move || gate.publish(&BTreeMap::new())).await?;
             self.fenced.send_replace(Some(fenced.into_keys().collect()));
         } else if waited >= ANY_AWAITED && known.told.insert(String::new()) {
             let text = problem!(
@@ -187,21 +184,19 @@ impl Service {
         files::blocking(move || store.settle(&ids)).await
     }
 
-    async fn set_fenced(&self, names: BTreeSet<String>) -> Result<(), String> {
-        let gate = self.gate.clone();
-        files::blocking(move || gate.set_fenced(&names)).await
-    }
-
     /// Starts the VMs that libvirt was asked to start while they were held, most urgent first.
     async fn start_held(&self) {
-        let held = self.gate.held();
+        let held = self.gate.wanted();
         let Some(mut vms) =
             async { if held.is_empty() { None } else { self.hypervisor.vms().await.ok() } }.await
         else {
             return;
         };
         vms.sort_by_key(|vm| std::cmp::Reverse(vm.policy.priority));
-        for Vm { id, name, .. } in vms.iter().filter(|vm| self.gate.take_startable(&vm.name)) {
+        for Vm { id, name, .. } in
+            vms.iter().filter(|vm| held.contains(&lifeboat_protocol::ids::VmId(vm.id.0)))
+        {
+            self.gate.forget_wanted(lifeboat_protocol::ids::VmId(id.0));
             match self.driver().start(*id).await.map_err(reason) {
                 Ok(()) => self.notify(
                     NoticeKind::Vm,
@@ -216,9 +211,6 @@ impl Service {
                     self.notify(NoticeKind::Failed, text);
                 }
             }
-        }
-        for gone in held.iter().filter(|name| vms.iter().all(|vm| vm.name != **name)) {
-            self.gate.take_startable(gone);
         }
     }
 }

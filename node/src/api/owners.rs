@@ -1,0 +1,94 @@
+//! Control requests about which host owns each VM.
+
+use std::time::Duration;
+
+use lifeboat_protocol::ownership::OwnerView;
+pub(crate) use lifeboat_protocol::ownership::{Cause, Fence};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+pub(crate) enum OwnerRequest {
+    /// Answer: [`Owners`], without asking another host.
+    Owners {},
+    /// Makes the asked host the owner. Answer: [`Unfenced`].
+    Unfence { vms: Vec<String> },
+    /// Ends a conflict in favour of the host `keep`. Answer: [`Resolved`].
+    Resolve { vm: String, keep: String },
+}
+
+impl OwnerRequest {
+    pub(crate) const OPS: [&str; 3] = ["owners", "unfence", "resolve"];
+    /// How long the daemon may take to change an owner.
+    pub(crate) const WITHIN: Duration = Duration::from_secs(120);
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Owners {
+    pub(crate) vms: Vec<OwnerInfo>,
+    /// The VMs that must not start on the asked host.
+    pub(crate) fenced: Vec<Fenced>,
+    /// The members whose release keeps no ownership records.
+    pub(crate) older_hosts: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Fenced {
+    pub(crate) name: String,
+    pub(crate) fence: Fence,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct OwnerInfo {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    /// Rises with each change of owner.
+    pub(crate) epoch: u64,
+    pub(crate) owners: Vec<Owner>,
+    /// Whether an operator has to choose among the owners.
+    pub(crate) conflict: bool,
+    /// The hosts with a copy that has yet to be undefined.
+    pub(crate) displaced: Vec<String>,
+    /// The hosts that could recover it.
+    pub(crate) standbys: Vec<String>,
+    /// The hosts that must answer before its owner starts it after a boot.
+    pub(crate) awaited: Vec<String>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Owner {
+    pub(crate) host: String,
+    pub(crate) cause: Cause,
+}
+
+impl From<OwnerView> for OwnerInfo {
+    fn from(view: OwnerView) -> Self {
+        Self {
+            id: view.vm.to_string(),
+            name: view.name,
+            epoch: view.epoch,
+            owners: view.owners.into_iter().map(|(host, cause)| Owner { host, cause }).collect(),
+            conflict: view.is_in_conflict,
+            displaced: view.displaced,
+            standbys: view.standbys,
+            awaited: view.awaited,
+        }
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Unfenced {
+    pub(crate) released: Vec<String>,
+    /// Why others were not released.
+    pub(crate) failures: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Resolved {
+    pub(crate) name: String,
+    pub(crate) kept_on: String,
+    /// The hosts that have powered off and undefined their instance.
+    pub(crate) retired_on: Vec<String>,
+    /// The hosts that have yet to.
+    pub(crate) pending_on: Vec<String>,
+}

@@ -1,0 +1,126 @@
+//! The files through which the daemon tells libvirt's hook which VMs may start on this host.
+//!
+//! They are files because the hook runs before the daemon does. Until the daemon has published this boot's fences,
+//! every VM that another host could have taken is held. All calls block.
+//!
+//! Invariant: an unreadable file never lets a VM start.
+
+mod formats;
+mod marks;
+mod starts;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use lifeboat_protocol::{ids::VmId, ownership::Fence};
+
+pub(crate) use self::{formats::Guarded, starts::Domain};
+use self::{
+    formats::{Boot, ByVm, parse_id, update},
+    marks::{Mark, Marks},
+};
+
+/// Where the packages put the script that runs `lifeboat libvirt-hook`.
+pub(crate) const HOOK: &str = "/etc/libvirt/hooks/qemu.d/lifeboat";
+
+const GUARDED: &str = "guarded.json";
+const EXPOSED: &str = "recoverable.json";
+const FENCES: &str = "fences.json";
+
+/// Each with its VM's name.
+type Fences = BTreeMap<VmId, (String, Fence)>;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Gate {
+    state_dir: PathBuf,
+    marks: Marks,
+}
+
+impl Gate {
+    pub(crate) fn new(state_dir: &Path, run_dir: &Path) -> Self {
+        Self { state_dir: state_dir.to_owned(), marks: Marks::new(run_dir) }
+    }
+
+    /// A random number that lasts until the next boot. A damaged file counts as a boot.
+    pub(crate) fn boot(&self) -> io::Result<u64> {
+        let path = self.marks.file("boot.json");
+        if let Ok(Some(Boot { id })) = lifeboat_store::read(&path) {
+            return Ok(id);
+        }
+        let id = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+        self.marks.create_directory()?;
+        update(&path, &Boot { id }).map(|()| id)
+    }
+
+    /// The VMs that are held after a boot. `None` until a daemon with ownership records has run.
+    pub(crate) fn guarded(&self) -> io::Result<Option<BTreeMap<VmId, Guarded>>> {
+        Ok(lifeboat_store::read(&self.state_dir.join(GUARDED))?.map(ByVm::into_map))
+    }
+
+    /// Durable once it returns.
+    pub(crate) fn set_guarded(&self, vms: &BTreeMap<VmId, Guarded>) -> io::Result<()> {
+        update(&self.state_dir.join(GUARDED), &ByVm::new(vms))?;
+        // An earlier release notes a refused start only by name.
+        let lacks_id = |name| self.marks.read(Mark::Held, name).is_some_and(|id| id.is_empty());
+        let mut unidentified = vms.iter().filter(|(_, it)| lacks_id(&it.name));
+        unidentified.try_for_each(|(vm, it)| self.marks.set(Mark::Held, &it.name, &vm.to_string()))
+    }
+
+    /// The names of the VMs that a host without ownership records could recover.
+    pub(crate) fn exposed(&self) -> io::Result<BTreeSet<String>> {
+        let path = self.state_dir.join(EXPOSED);
+        match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
+            read => read.map_err(|error| lifeboat_store::Error::reading(&path, error).into()),
+        }
+    }
+
+    /// Durable once it returns. The file has no header, because earlier releases read it as a list.
+    pub(crate) fn set_exposed(&self, vms: &BTreeSet<String>) -> io::Result<()> {
+        if self.exposed().is_ok_and(|known| known == *vms) {
+            return Ok(());
+        }
+        let (path, list) = (self.state_dir.join(EXPOSED), serde_json::to_vec(vms)?);
+        Ok(lifeboat_store::replace(&path, &list, lifeboat_store::PUBLIC)?)
+    }
+
+    /// From now on in this boot, exactly these VMs are refused.
+    pub(crate) fn publish(&self, fences: &Fences) -> io::Result<()> {
+        self.marks.create_directory()?;
+        update(&self.marks.file(FENCES), &ByVm::new(fences))
+    }
+
+    fn published(&self) -> io::Result<Option<Fences>> {
+        Ok(lifeboat_store::read(&self.marks.file(FENCES))?.map(ByVm::into_map))
+    }
+
+    /// The VMs whose start was refused for a reason that may pass.
+    pub(crate) fn wanted(&self) -> BTreeSet<VmId> {
+        self.held().filter_map(|domain| domain.id).collect()
+    }
+
+    pub(crate) fn forget_wanted(&self, vm: VmId) {
+        for domain in self.held().filter(|domain| domain.id == Some(vm)) {
+            self.marks.take(Mark::Held, &domain.name);
+        }
+    }
+
+    fn held(&self) -> impl Iterator<Item = Domain> {
+        self.marks.names(Mark::Held).into_iter().map(|name| {
+            let id = self.marks.read(Mark::Held, &name).and_then(|id| parse_id(&id));
+            Domain { name, id }
+        })
+    }
+
+    /// The names of the VMs that were unfenced in this boot while no daemon answered.
+    pub(crate) fn released(&self) -> BTreeSet<String> {
+        self.marks.names(Mark::Released)
+    }
+
+    pub(crate) fn forget_released(&self, name: &str) {
+        self.marks.take(Mark::Released, name);
+    }
+}
