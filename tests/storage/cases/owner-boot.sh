@@ -30,9 +30,7 @@ join_cluster
 protect_once a1 B saved
 eventually keeps_definition b1 lvm a1
 eventually has_standby a1 netdisk b1
-says a1 owners '[.vms[] | select(.awaited != []) | .name] | sort == ["netdisk", "saved"]'
-{ lifeboat doctor || true; } | tee "$WORK/shown"
-expect_output netdisk cat "$WORK/shown"
+says a1 doctor '[.ownership.held_after_boot[].name] == ["netdisk", "saved"]'
 
 stop_daemon a1
 virsh_at a1 'destroy netdisk; destroy lvm'
@@ -42,7 +40,7 @@ lab wan cut
 lab power-on a1
 eventually expect_state a1 lvm running
 # systemd skips ExecStop, which saves the guests, if the start of a unit has failed.
-libvirt_guests start
+libvirt_guests start || grep -x "SuccessExitStatus=$?" "$lib/../../../node/packaging/libvirt-guests.conf"
 start_daemon a1
 eventually is_fenced a1 netdisk held
 expect_start_refused a1 netdisk

@@ -22,7 +22,7 @@ lab wan set --rate 400mbit
 recover_at b1 --from A
 expect_runs_with b1 db 1
 
-reports_recovery() { says "$1" report '[.vms[] | [.name, .outcome, .data_age_s > 0]] == [["db", "recovered", true]]'; }
+reports_recovery() { says "$1" report '.arrived == [] and [.recovered[] | [.name, .to, .data_age_ms > 0]] == [["db", "b1", true]]'; }
 eventually reports_recovery b1
 eventually grep vm_recovered "$WORK/events"
 
@@ -35,6 +35,6 @@ for host in a1 b1; do
     if grep '1 of 1 VM arrived' "$WORK/shown"; then fail "$host counts db as arrived"; fi
 done
 jq -s . "$WORK/events" >"$WORK/hook.json"
-expect_json hook '[.[] | select(.event | IN("vm_recovered", "vm_arrived")) | [.event, .vm.name, .data_age_s > 0]] == [["vm_recovered", "db", true]]'
+expect_json hook '[.[] | select(.event | IN("vm_recovered", "vm_arrived")) | [.event, .vm.name, .recovery.data_age_ms > 0]] == [["vm_recovered", "db", true]]'
 expect_write_kept a1 db 7
 expect_starts a1 db 1

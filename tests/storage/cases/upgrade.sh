@@ -34,7 +34,7 @@ eventually recover_at b1 --from a2
 
 echo "== migrations between the releases"
 upgrade b1
-eventually says b1 doctor 'any(.. | objects; .code == "older-hosts" and (tostring | contains("a1")))'
+eventually says b1 doctor '.ownership | any(.older_hosts[]; . == "a1") and .pending_guarantees != []'
 write_live a1 web 1
 lifeboat_at a1 evacuate --from a1 --to B --vm web --yes
 expect_runs_with b1 web 1
@@ -79,7 +79,7 @@ echo "== the last host continues its old replica"
 protect db
 upgrade a1
 await_cluster
-eventually says b1 doctor 'all(.. | objects; .code != "older-hosts")'
+eventually says b1 doctor '.ownership | .older_hosts + .pending_guarantees == []'
 write_live a1 db 7
 before=$(sent_mib)
 protect db

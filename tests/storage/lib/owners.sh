@@ -50,8 +50,8 @@ owned_by() { says "$1" owners "[.vms[] | select(.name == \"$2\") | .owners[].hos
 is_fenced() { says "$1" owners "any(.fenced[]; .name == \"$2\" and (.fence | tostring | test(\"$3\")))"; } # HOST VM PATTERN
 has_standby() { says "$1" owners "any(.vms[]; .name == \"$2\" and any(.standbys[]; . == \"$3\"))"; } # AT VM HOST
 keeps_definition() { grep "\"name\": *\"$2\"" "$(host_path "$1" "/var/lib/lifeboat/kept/$3/index.json")"; } # AT VM HOST
-has_alarm() { says "$1" status "any(.. | objects; .code == \"vm-conflict\" and (tostring | test(\"$2\")))"; } # HOST VM
-has_no_alarm() { says "$1" status 'all(.. | objects; .code != "vm-conflict")'; } # HOST
+has_alarm() { says "$1" status "any(.. | strings; test(\"$2.*vm-conflict\"))"; } # HOST VM
+has_no_alarm() { says "$1" status '.conflicts == [] and (tostring | contains("vm-conflict") | not)'; } # HOST
 
 # A running VM with autostart and the disk $IMAGES/NAME.qcow2.
 local_vm() { # HOST NAME [options of virt-install]
