@@ -12,7 +12,6 @@ pub mod demo;
 #[cfg(test)]
 mod documents;
 mod drivers;
-mod durable;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod gate;

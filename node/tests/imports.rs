@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Any module may import these.
-const SHARED: &str = "units legible durable gate identity lifeline logging problem lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem";
+const SHARED: &str = "units legible gate identity lifeline logging problem lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem";
 
 /// A directory or file, and what it may import besides its own top-level module. Matching rows add up.
 const RULES: &[(&str, &str)] = &[

@@ -194,6 +194,12 @@ pub trait Preflight: Send + Sync {
     /// Problems of this host's hypervisor set-up.
     async fn check_host(&self) -> Vec<Finding>;
 
+    /// Reads the driver's stored records again, and reports those that are unreadable. Each blocks its VM until a
+    /// call finds it repaired or removed. Waits for the disk, so call it outside the runtime's threads.
+    fn check_records(&self) -> Vec<Finding> {
+        Vec::new()
+    }
+
     /// Source: describes a VM. Writes probe files beside its disks, which stay for [`PROBE_SECONDS`]; older
     /// requirements must not be assessed.
     async fn requirements(&self, vm: VmId) -> Result<Requirements, HypervisorError>;

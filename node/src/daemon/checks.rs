@@ -15,6 +15,7 @@ use tokio::{
 };
 use tracing::debug;
 
+pub(super) use self::links::store::check as check_links;
 use self::{links::Links, policy::PolicyJob};
 use super::{
     answer::{finish, wrong},

@@ -11,6 +11,7 @@ mod events;
 mod ids;
 mod infos;
 mod membership;
+mod records;
 mod report;
 mod services;
 mod standby;
@@ -81,6 +82,7 @@ struct Daemon {
     checks: Checks,
     standby: Standby,
     services: Services,
+    unreadable: records::Unreadable,
     membership: Membership,
     peers: Peers,
     events: EventLog,
@@ -196,6 +198,7 @@ impl Daemon {
         if estimates::Estimates::handles(&request) {
             return self.estimates.answer(request, &self.node, &self.config);
         }
+        let unreadable = Vec::from_iter(self.unreadable.borrow().iter().map(ToString::to_string));
         let mut handler = Handler {
             node: &mut self.node,
             checks: &mut self.checks,
@@ -206,7 +209,7 @@ impl Daemon {
             journal: &self.journal,
             hypervisor: &self.hypervisor,
             carrier: &self.carrier,
-            problems: [self.membership.problems(), &self.services.problems()].concat(),
+            problems: [self.membership.problems(), &self.services.problems(), &unreadable].concat(),
         };
         handler.answer(request);
     }

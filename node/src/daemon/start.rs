@@ -26,6 +26,7 @@ use super::{
     checks::Checks,
     events::EventLog,
     membership::{Membership, Peers},
+    records,
     services::Services,
     standby::Standby,
     watchdog::Watchdog,
@@ -72,6 +73,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     .await?;
 
     let hypervisor = hypervisor::connect(&config)?;
+    let unreadable = records::watch(Arc::clone(&config), Arc::clone(&hypervisor));
     let me = NodeId::of(&config.name);
     let directory = directory(&config).map_err(anyhow::Error::msg)?;
     let mut node =
@@ -119,6 +121,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         checks,
         standby,
         services: Services::start(&config)?,
+        unreadable,
         events: EventLog::new(),
         estimates: Default::default(),
         _control: control,

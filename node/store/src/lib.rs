@@ -12,6 +12,8 @@
 
 mod disk;
 mod error;
+#[cfg(feature = "testing")]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

@@ -24,7 +24,7 @@ fn fixture(name: &str) -> PathBuf {
 }
 
 /// Opens a copy of a recorded journal. The records are those of the protocol.
-fn open(name: &str) -> (TempDir, Journal, Vec<Record>) {
+pub(crate) fn open(name: &str) -> (TempDir, Journal, Vec<Record>) {
     let packed = fixture(name).join("journal.redb.gz");
     let unpacked = Command::new("gzip").arg("-dc").arg(packed).output().expect("gzip is installed");
     assert!(unpacked.status.success(), "{}", String::from_utf8_lossy(&unpacked.stderr));

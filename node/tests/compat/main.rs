@@ -3,5 +3,6 @@
 mod client;
 mod driver;
 mod journal;
+mod stores;
 #[rustfmt::skip]
 mod surface;

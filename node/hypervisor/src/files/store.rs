@@ -1,92 +1,188 @@
 //! Small durable records, one JSON file for each VM.
 
 use std::{
-    collections::BTreeMap,
-    fs::{self, File},
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    collections::{BTreeMap, BTreeSet},
+    io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use serde::{Serialize, de::DeserializeOwned};
+use lifeboat_store::{Cause, Error, Format, PRIVATE};
 
-use super::{at, if_present, paths};
 use crate::VmId;
 
-/// Replaces a file atomically and durably. Only its owner can read it, since definitions hold passwords.
+/// Replaces a file that only its owner may read, since definitions hold passwords.
 pub(crate) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let write = || {
-        let (directory, fresh) = (paths::directory(path), paths::sibling(path, "", ".new"));
-        if !directory.exists() {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-            File::open(paths::directory(directory))?.sync_all()?;
-        }
-        if_present(fs::remove_file(&fresh))?;
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&fresh)?;
-        file.write_all(contents)?;
-        file.sync_all()?;
-        fs::rename(&fresh, path)?;
-        File::open(directory)?.sync_all()
-    };
-    write().map_err(at(path))
+    Ok(lifeboat_store::replace(path, contents, PRIVATE)?)
 }
 
-/// The records of one directory. Reading never touches the disk.
+/// An unreadable record and its VM; `None` for a directory, which concerns every VM.
+pub(crate) type Fault = (Option<VmId>, Error);
+
+/// The records of one directory. Only changes and [`refresh`](Self::refresh) touch the disk.
+///
+/// A VM is known to have no record only if [`check`](Self::check) passes.
 pub(crate) struct Store<T> {
     directory: PathBuf,
-    records: Mutex<BTreeMap<VmId, T>>,
+    known: Mutex<Known<T>>,
+    /// Held from an access to a file until `known` has the result.
+    disk: Mutex<()>,
 }
 
-impl<T: Clone + Serialize + DeserializeOwned> Store<T> {
+struct Known<T> {
+    /// A record outlasts damage to its file, so that a guest that it says is frozen is still thawed.
+    records: BTreeMap<VmId, T>,
+    faults: BTreeMap<Option<VmId>, Error>,
+}
+
+impl<T: Clone + Format> Store<T> {
     pub(crate) fn open(directory: PathBuf) -> Self {
-        let read = |entry: fs::DirEntry| {
-            let vm = entry.file_name().to_str()?.strip_suffix(".json")?.parse().ok()?;
-            let path = entry.path();
-            let record = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
-            let warn = |error: &io::Error| {
-                tracing::warn!(
-                    "cannot read {}: {error}; check the files of VM {vm} by hand",
-                    path.display()
-                );
-            };
-            Some((vm, record.inspect_err(warn).ok()?))
-        };
-        let records = fs::read_dir(&directory).into_iter().flatten().flatten().filter_map(read);
-        Self { records: Mutex::new(records.collect()), directory }
+        let known = Mutex::new(Known { records: BTreeMap::new(), faults: BTreeMap::new() });
+        let store = Self { directory, known, disk: Mutex::default() };
+        store.refresh();
+        store
+    }
+
+    /// Notices damage, and takes up the files that were repaired or removed since. Returns what is unreadable now.
+    pub(crate) fn refresh(&self) -> Vec<Fault> {
+        match lifeboat_store::list(&self.directory) {
+            Ok(paths) => {
+                let mut vms: BTreeSet<VmId> = paths.iter().filter_map(|it| vm_of(it)).collect();
+                vms.extend(self.vms());
+                vms.extend(self.faults().into_iter().filter_map(|(vm, _)| vm));
+                vms.into_iter().for_each(|vm| self.reread(vm));
+                lock(&self.known).faults.remove(&None);
+            }
+            Err(error) => lock(&self.known).faults = [(None, error)].into(),
+        }
+        self.faults()
+    }
+
+    pub(crate) fn faults(&self) -> Vec<Fault> {
+        lock(&self.known).faults.clone().into_iter().collect()
+    }
+
+    /// Fails if the VM may have a record that cannot be read.
+    pub(crate) fn check(&self, vm: VmId) -> Result<(), Error> {
+        let faults = &lock(&self.known).faults;
+        faults.get(&None).or(faults.get(&Some(vm))).cloned().map_or(Ok(()), Err)
     }
 
     pub(crate) fn get(&self, vm: VmId) -> Option<T> {
-        self.records().get(&vm).cloned()
+        lock(&self.known).records.get(&vm).cloned()
     }
 
     pub(crate) fn contains(&self, vm: VmId) -> bool {
-        self.records().contains_key(&vm)
+        lock(&self.known).records.contains_key(&vm)
     }
 
     pub(crate) fn vms(&self) -> Vec<VmId> {
-        self.records().keys().copied().collect()
+        lock(&self.known).records.keys().copied().collect()
     }
 
     pub(crate) fn put(&self, vm: VmId, record: &T) -> io::Result<()> {
-        write_private(&self.path(vm), &serde_json::to_vec(record)?)?;
-        self.records().insert(vm, record.clone());
-        Ok(())
+        Ok(self.change(vm, Some(record))?)
     }
 
     pub(crate) fn remove(&self, vm: VmId) -> io::Result<()> {
-        if if_present(fs::remove_file(self.path(vm)))?.is_some() {
-            File::open(&self.directory)?.sync_all()?;
+        Ok(self.change(vm, None)?)
+    }
+
+    fn change(&self, vm: VmId, record: Option<&T>) -> Result<(), Error> {
+        let _alone = lock(&self.disk);
+        // The caller has not seen a file that was repaired after the last refresh.
+        self.check(vm)?;
+        let changed = match record {
+            Some(record) => lifeboat_store::write(&self.path(vm), record, PRIVATE),
+            None => lifeboat_store::remove::<T>(&self.path(vm)),
+        };
+        match &changed {
+            Ok(()) => self.learn(vm, Ok(record.cloned())),
+            Err(Error { cause: Cause::Write(_), .. }) => {}
+            Err(unreadable) => self.learn(vm, Err(unreadable.clone())),
         }
-        self.records().remove(&vm);
-        Ok(())
+        changed
+    }
+
+    fn reread(&self, vm: VmId) {
+        let _alone = lock(&self.disk);
+        let read = lifeboat_store::read(&self.path(vm));
+        // Work in progress relies on a record that was never reported as unreadable.
+        if read.is_err() || self.check(vm).is_err() || !self.contains(vm) {
+            self.learn(vm, read);
+        }
+    }
+
+    fn learn(&self, vm: VmId, file: Result<Option<T>, Error>) {
+        let mut known = lock(&self.known);
+        known.faults.remove(&Some(vm));
+        match file {
+            Ok(Some(record)) => drop(known.records.insert(vm, record)),
+            Ok(None) => drop(known.records.remove(&vm)),
+            Err(error) => drop(known.faults.insert(Some(vm), error)),
+        }
     }
 
     fn path(&self, vm: VmId) -> PathBuf {
         self.directory.join(format!("{vm}.json"))
     }
+}
 
-    fn records(&self) -> MutexGuard<'_, BTreeMap<VmId, T>> {
-        self.records.lock().expect("nothing panics under this lock")
+fn vm_of(path: &Path) -> Option<VmId> {
+    path.file_name()?.to_str()?.strip_suffix(".json")?.parse().ok()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::fs;
+
+    use lifeboat_store::testing;
+
+    use super::*;
+
+    /// Checks the store of `T` with the records in a directory of the fixtures.
+    pub(crate) fn check<T: Clone + Format>(fixture: &str) {
+        let record = testing::check::<T>(fixture).remove(0);
+        let (top, vm, other) = (tempfile::tempdir().unwrap(), VmId([1; 16]), VmId([2; 16]));
+        let directory = top.path().join("records");
+        let open = || Store::<T>::open(directory.clone());
+        open().put(vm, &record).unwrap();
+        let path = open().path(vm);
+        let sound = fs::read_to_string(&path).unwrap();
+
+        for text in testing::unreadable(&sound) {
+            let (writing, scanning) = (open(), open());
+            fs::write(&path, &text).unwrap();
+            assert_eq!(scanning.refresh()[0].0, Some(vm));
+            assert!(scanning.contains(vm));
+            for store in [writing, scanning, open()] {
+                fs::write(&path, &text).unwrap();
+                assert!(store.put(vm, &record).is_err() && store.remove(vm).is_err());
+                assert_eq!(store.check(vm).unwrap_err().path, path);
+                assert_eq!(fs::read_to_string(&path).unwrap(), text);
+                store.put(other, &record).unwrap();
+                fs::write(&path, &sound).unwrap();
+                assert!(store.refresh().is_empty() && store.contains(vm));
+            }
+        }
+
+        let store = open();
+        fs::write(&path, "").unwrap();
+        assert_eq!(store.refresh().len(), 1);
+        fs::rename(&path, path.with_extension("json.damaged")).unwrap();
+        assert!(store.refresh().is_empty());
+        assert_eq!(store.vms(), [other]);
+
+        let aside = top.path().join("aside");
+        fs::rename(&directory, &aside).and_then(|()| fs::write(&directory, "")).unwrap();
+        let store = open();
+        assert_eq!(store.check(vm).unwrap_err().path, directory);
+        fs::remove_file(&directory).and_then(|()| fs::rename(&aside, &directory)).unwrap();
+        assert!(store.refresh().is_empty());
+        assert_eq!(store.vms(), [other]);
     }
 }

@@ -56,6 +56,7 @@ mod preflight;
 mod process;
 mod questions;
 mod raw;
+mod records;
 mod snapshots;
 mod sockets;
 mod source;

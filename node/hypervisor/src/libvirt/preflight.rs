@@ -8,7 +8,7 @@ use super::{
     host_checks,
     list::refuse_if_it_hangs,
     needs::{Manifest, describe},
-    sockets,
+    records, sockets,
     transfer::{arrival::Absence, conclude::conclude},
 };
 use crate::{
@@ -30,6 +30,10 @@ impl Preflight for LibvirtHypervisor {
             )]
         };
         checked.await.unwrap_or_else(failed)
+    }
+
+    fn check_records(&self) -> Vec<Finding> {
+        records::refresh(&self.0)
     }
 
     async fn requirements(&self, vm: VmId) -> Result<Requirements, HypervisorError> {

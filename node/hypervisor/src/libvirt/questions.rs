@@ -123,7 +123,8 @@ impl Inner {
     }
 
     pub(super) async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {
-        let (part, departing) = (self.moves.part(vm), self.departures.contains(vm));
+        let part = self.moves.part(vm);
+        let departing = self.departures.contains(vm) || self.departures.check(vm).is_err();
         let asked = Instant::now();
         let copy =
             self.call_about(vm, "report a VM's state", QUICK, move |domain| {

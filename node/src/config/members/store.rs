@@ -1,20 +1,23 @@
-//! The membership files in `state_dir`: versioned JSON, replaced atomically.
+//! The files in `state_dir` that belong to this host's key.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
+use lifeboat_store::{Cause, Error, Format};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Changes, Key, Member, Resolved};
-use crate::{config::ConfigError, durable};
+use crate::config::ConfigError;
 
-const VERSION: u32 = 1;
-const MEMBERS: &str = "members.json";
-const ADDRESSES: &str = "addresses.json";
-/// Client commands read these files, and neither holds a secret.
-const PUBLIC: u32 = 0o644;
+/// What one of these files holds.
+pub(crate) trait Content: Clone + Default + Serialize + DeserializeOwned {
+    /// Names the format and the file.
+    const KIND: &'static str;
+    const VERSION: u32 = 1;
+    /// Client commands read those that hold no secret.
+    const MODE: u32 = lifeboat_store::PUBLIC;
+}
 
 /// What a host knows of the membership beside its configuration file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,31 +28,47 @@ pub(crate) struct Stored {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Envelope<T> {
-    version: u32,
+struct Owned<T> {
     /// The key of the host that wrote the file.
     owner: Key,
     data: T,
 }
 
+impl<T: Content> Format for Owned<T> {
+    const KIND: &'static str = T::KIND;
+    const VERSION: u32 = T::VERSION;
+}
+
+impl Content for Stored {
+    const KIND: &'static str = "members";
+}
+
+impl Content for Resolved {
+    const KIND: &'static str = "addresses";
+}
+
 impl Stored {
     /// A file that cannot be read is an error, since ignoring it would admit revoked keys.
     pub(crate) fn read(state_dir: &Path, owner: Key) -> Result<Self, ConfigError> {
-        let path = state_dir.join(MEMBERS);
-        read(&path, owner).map_err(|cause| match cause.kind() {
-            ErrorKind::InvalidData => {
-                let what = format!(
+        read(state_dir, owner).or_else(|Error { path, cause, .. }| {
+            let cause = match cause {
+                // The daemon reports a `state_dir` that is no directory.
+                Cause::Read(cause) if cause.kind() == ErrorKind::NotADirectory => {
+                    return Ok(Self::default());
+                }
+                Cause::Read(cause) => io::Error::new(cause.kind(), cause),
+                Cause::Newer { .. } => io::Error::new(ErrorKind::Unsupported, cause),
+                _ => io::Error::other(format!(
                     "{cause}; restore the file, or delete it so that the daemon fetches the \
                      membership changes from the other hosts"
-                );
-                ConfigError::Unreadable { path, cause: io::Error::other(what) }
-            }
-            _ => ConfigError::Unreadable { path, cause },
+                )),
+            };
+            Err(ConfigError::Unreadable { path, cause })
         })
     }
 
     pub(crate) fn write(&self, state_dir: &Path, owner: Key) -> io::Result<()> {
-        write(&state_dir.join(MEMBERS), owner, self, PUBLIC)
+        write(state_dir, owner, self)
     }
 
     /// Remembers the static hosts among `listed` that have signed a change.
@@ -61,44 +80,62 @@ impl Stored {
     }
 }
 
-/// The file is a cache, so one that cannot be read counts as empty.
+/// The file is a cache, so one that cannot be read counts as empty. The daemon reports it.
 pub(crate) fn read_addresses(state_dir: &Path, owner: Key) -> Resolved {
-    read(&state_dir.join(ADDRESSES), owner).unwrap_or_default()
+    read(state_dir, owner).unwrap_or_default()
 }
 
 pub(crate) fn write_addresses(state_dir: &Path, owner: Key, all: &Resolved) -> io::Result<()> {
-    write(&state_dir.join(ADDRESSES), owner, all, PUBLIC)
+    write(state_dir, owner, all)
 }
 
 /// Reads a file. One that is missing, or left by another key, gives the default.
-pub(crate) fn read<T: DeserializeOwned + Default>(path: &Path, owner: Key) -> io::Result<T> {
-    #[derive(Deserialize)]
-    struct Header {
-        version: u32,
-    }
-    let bytes = match fs::read(path) {
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(T::default());
-        }
-        bytes => bytes?,
-    };
-    let damaged = |why| io::Error::new(ErrorKind::InvalidData, format!("it is damaged ({why})"));
-    let Header { version } = serde_json::from_slice(&bytes).map_err(damaged)?;
-    if version != VERSION {
-        let what = format!("it has format {version}, which needs a newer release of lifeboat");
-        return Err(io::Error::new(ErrorKind::Unsupported, what));
-    }
-    let file: Envelope<T> = serde_json::from_slice(&bytes).map_err(damaged)?;
-    Ok(if file.owner == owner { file.data } else { T::default() })
+pub(crate) fn read<T: Content>(state_dir: &Path, owner: Key) -> Result<T, Error> {
+    let file = lifeboat_store::read::<Owned<T>>(&path::<T>(state_dir))?;
+    Ok(file.filter(|file| file.owner == owner).map(|file| file.data).unwrap_or_default())
 }
 
-/// Replaces a file. It is durable on return, and a crash leaves the old or the new content.
-pub(crate) fn write(path: &Path, owner: Key, data: &impl Serialize, mode: u32) -> io::Result<()> {
-    let written = || {
-        let contents = serde_json::to_vec_pretty(&Envelope { version: VERSION, owner, data })?;
-        durable::replace(path, &contents, mode)
-    };
-    written().map_err(|error| {
-        io::Error::new(error.kind(), format!("cannot write {}: {error}", path.display()))
-    })
+/// Fails if a file is unreadable.
+pub(crate) fn check<T: Content>(state_dir: &Path) -> Result<(), Error> {
+    lifeboat_store::read::<Owned<T>>(&path::<T>(state_dir)).map(drop)
+}
+
+/// Replaces a file durably, unless it is unreadable.
+pub(crate) fn write<T: Content>(state_dir: &Path, owner: Key, data: &T) -> io::Result<()> {
+    Ok(lifeboat_store::write(&path::<T>(state_dir), &Owned { owner, data: data.clone() }, T::MODE)?)
+}
+
+fn path<T: Content>(state_dir: &Path) -> PathBuf {
+    state_dir.join(format!("{}.json", T::KIND))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::fs;
+
+    use lifeboat_store::testing;
+
+    use super::*;
+
+    /// Checks the store of `T`, and returns what its fixture holds.
+    pub(crate) fn checked<T: Content>() -> T {
+        let Owned::<T> { owner, data } = testing::check(&format!("a1/{}.json", T::KIND)).remove(0);
+        let top = tempfile::tempdir().unwrap();
+        let (directory, path) = (top.path(), path::<T>(top.path()));
+        write(directory, owner, &data).unwrap();
+        for text in testing::unreadable(&fs::read_to_string(&path).unwrap()) {
+            fs::write(&path, &text).unwrap();
+            assert!(write(directory, owner, &data).is_err() && check::<T>(directory).is_err());
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        }
+        read(&testing::released("a1"), owner).unwrap()
+    }
+
+    #[test]
+    fn stored_members_and_addresses_open_whole_and_unreadable_ones_are_kept() {
+        let changes = checked::<Stored>().changes;
+        assert!(changes.iter().all(|(_, change)| change.is_authentic()));
+        assert_eq!(changes.joined().len(), 1);
+        assert!(checked::<Resolved>().contains_key("a1:7420"));
+    }
 }

@@ -1,6 +1,6 @@
 //! The links' capacities in the daemon: measures one on request, and keeps the estimates in `state_dir`.
 
-mod store;
+pub(super) mod store;
 
 use std::{sync::Arc, time::Duration};
 

@@ -20,28 +20,32 @@ struct Invitation {
     used_by: BTreeSet<Key>,
 }
 
-/// Every change is durable when its method returns. After an error nothing has changed.
+type Issued = BTreeMap<Hash, Invitation>;
+
+impl store::Content for Issued {
+    const KIND: &'static str = "invitations";
+    const MODE: u32 = lifeboat_store::PRIVATE;
+}
+
+/// Fails if the file is unreadable.
+pub(in crate::daemon) fn check(state_dir: &Path) -> Result<(), lifeboat_store::Error> {
+    store::check::<Issued>(state_dir)
+}
+
+/// Every change is durable when its method returns. While the file is unreadable, no token is issued or accepted.
 pub(super) struct Invitations {
-    file: PathBuf,
+    state_dir: PathBuf,
     owner: Key,
-    all: BTreeMap<Hash, Invitation>,
 }
 
 impl Invitations {
-    /// An unreadable file voids its tokens, and must not keep the daemon from starting.
     pub(super) fn open(state_dir: &Path, owner: Key) -> Self {
-        let file = state_dir.join("invitations.json");
-        let all = store::read(&file, owner).unwrap_or_else(|error| {
-            let file = file.display();
-            tracing::warn!("cannot read {file}: {error}; earlier join tokens are void");
-            BTreeMap::new()
-        });
-        Self { file, owner, all }
+        Self { state_dir: state_dir.to_owned(), owner }
     }
 
     pub(super) fn issue(&mut self, now_ms: u64, ttl_ms: u64, uses: u32) -> io::Result<Secret> {
         let secret = Secret::generate().map_err(|error| io::Error::other(error.to_string()))?;
-        let mut all = self.all.clone();
+        let mut all = self.read()?;
         all.retain(|_, old| old.expires_unix_ms.saturating_add(REMEMBERED_MS) > now_ms);
         let new = Invitation { expires_unix_ms: now_ms + ttl_ms, uses, used_by: BTreeSet::new() };
         all.insert(secret.hash(), new);
@@ -50,7 +54,10 @@ impl Invitations {
 
     /// Why the token does not admit `key`, if it does not. A key that has used it may repeat its join.
     pub(super) fn refusal(&self, now_ms: u64, secret: &Secret, key: Key) -> Option<&'static str> {
-        match self.all.get(&secret.hash()) {
+        let Ok(all) = self.read() else {
+            return Some("the inviter cannot read its invitations.json");
+        };
+        match all.get(&secret.hash()) {
             None => Some("the token is wrong"),
             Some(found) if now_ms >= found.expires_unix_ms => Some("the token has expired"),
             Some(found) if found.used_by.contains(&key) => None,
@@ -61,14 +68,27 @@ impl Invitations {
     }
 
     pub(super) fn spend(&mut self, secret: &Secret, key: Key) -> io::Result<()> {
-        let mut all = self.all.clone();
+        let mut all = self.read()?;
         all.entry(secret.hash()).and_modify(|found| _ = found.used_by.insert(key));
         self.store(all)
     }
 
-    fn store(&mut self, all: BTreeMap<Hash, Invitation>) -> io::Result<()> {
-        store::write(&self.file, self.owner, &all, 0o600)?;
-        self.all = all;
-        Ok(())
+    fn read(&self) -> Result<Issued, lifeboat_store::Error> {
+        store::read(&self.state_dir, self.owner)
+    }
+
+    fn store(&mut self, all: Issued) -> io::Result<()> {
+        store::write(&self.state_dir, self.owner, &all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_invitations_open_whole_and_unreadable_ones_are_kept() {
+        let all = store::tests::checked::<Issued>();
+        assert_eq!(Vec::from_iter(all.values().map(|it| (it.uses, it.used_by.len()))), [(1, 1)]);
     }
 }

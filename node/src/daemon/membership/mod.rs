@@ -14,6 +14,8 @@ mod spread;
 #[cfg(test)]
 mod tests;
 
+pub(super) use invitations::check as check_invitations;
+
 use std::{
     sync::{Arc, mpsc},
     thread,

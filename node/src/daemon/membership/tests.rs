@@ -66,7 +66,7 @@ fn the_loser_of_a_clash_does_not_inherit_the_name() {
 #[test]
 fn a_change_that_cannot_be_stored_has_no_effect() {
     let (dir, mut ledger) = ledger();
-    std::fs::create_dir(dir.path().join("members.new")).unwrap();
+    std::fs::create_dir(dir.path().join("members.json.new")).unwrap();
     assert!(ledger.join(host("b1", 1).1).is_err());
     assert_eq!(ledger.roster().members().len(), 1);
 }

@@ -11,7 +11,7 @@ mod monitoring;
 mod observer;
 mod power;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use lifeboat_protocol::{Instant, output::Notice, problem, time::milliseconds};
 use tokio::{
@@ -24,6 +24,7 @@ use crate::{
     drivers::host::{power::Power, ups::Ups},
 };
 use context::{Context, Topic};
+use memo::Memo;
 
 /// Dropping this ends the services.
 pub(super) struct Services {
@@ -88,6 +89,18 @@ impl Services {
     pub(super) fn problems(&self) -> Vec<String> {
         self.context.problems()
     }
+}
+
+/// Whether each service's file is readable, and what follows from giving it up.
+pub(super) fn check_memos(
+    run_dir: &Path,
+) -> [(Result<(), lifeboat_store::Error>, &'static str); 2] {
+    let hook = Memo::<hook::lifecycle::Phases>::new(run_dir);
+    let outage = Memo::<Option<power::rule::Outage>>::new(run_dir);
+    [
+        (hook.check(), "the hook may then miss the end of an evacuation"),
+        (outage.check(), "a power outage then counts as new after a restart"),
+    ]
 }
 
 /// The UPS's own figure where there is one, otherwise a count-down of the configured runtime.

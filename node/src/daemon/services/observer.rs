@@ -93,7 +93,7 @@ async fn follow(context: &Context, sender: mpsc::Sender<EventInfo>) {
 }
 
 async fn translate(context: &Context, mut events: mpsc::Receiver<EventInfo>, queue: &Queue) {
-    let memo = Memo(context.run_dir.join("hook.json"));
+    let memo = Memo::new(&context.run_dir);
     let (mut lifecycle, began) = (Lifecycle::new(memo.read(Duration::MAX).await), Instant::now());
     let mut batch = Vec::new();
     loop {
@@ -107,7 +107,7 @@ async fn translate(context: &Context, mut events: mpsc::Receiver<EventInfo>, que
         }
         let changes = lifecycle.update(&view, began.elapsed());
         if changes.remember {
-            memo.write(lifecycle.phases()).await;
+            memo.write(lifecycle.phases().clone()).await;
         }
         for evacuation in changes.started {
             queue.push(payload::of_evacuation("evacuation_started", &view, evacuation));

@@ -18,7 +18,7 @@ use anyhow::Context;
 use lifeboat_hypervisor::VmId;
 use serde::{Deserialize, Serialize};
 
-use super::{files, lock};
+use super::lock;
 
 /// Longer than it takes for a host that asks to be heard by the protocol too.
 const ASKED_LATELY: Duration = Duration::from_secs(10);
@@ -46,6 +46,11 @@ struct Record {
     settled: Vec<u64>,
 }
 
+impl lifeboat_store::Format for Record {
+    const KIND: &'static str = "recoveries";
+    const VERSION: u32 = 1;
+}
+
 pub(super) struct Claims {
     path: PathBuf,
     record: Mutex<Record>,
@@ -55,7 +60,7 @@ pub(super) struct Claims {
 
 impl Claims {
     pub(super) fn open(path: PathBuf) -> anyhow::Result<Self> {
-        let record = files::read(&path).context(
+        let record = lifeboat_store::read(&path).context(
             "cannot read the record of recovered VMs; make sure that no lost host starts them, then move the file away",
         )?;
         Ok(Self { path, record: Mutex::new(record.unwrap_or_default()), writing: Mutex::default() })
@@ -141,7 +146,7 @@ impl Claims {
         let mut record = before.clone();
         let result = change(&mut record, &mut asked)?;
         if record != before {
-            files::write(&self.path, &serde_json::to_vec(&record)?)?;
+            lifeboat_store::write(&self.path, &record, lifeboat_store::PRIVATE)?;
             *lock(&self.record) = record;
         }
         Ok(result)

@@ -73,7 +73,7 @@ fn an_outage_makes_one_evacuation_and_a_cancel_holds() {
         nut.set("OL CHRG", 300)?;
         until("the outage is over for a2", WITHIN, async || {
             let memo = std::fs::read_to_string(world.host_directory("a2").join("run/outage.json"))?;
-            Ok((memo == "null").then_some(()))
+            Ok(memo.ends_with(r#""data":null}"#).then_some(()))
         })
         .await?;
         nut.set("OB", 300)?;

@@ -26,6 +26,7 @@ use crate::{
     },
     libvirt::{
         needs::{Backend, Declared, Item, Kind, Local, Manifest, Role, residents::Use, survey},
+        records,
         transfer::arrival::Arrival,
     },
     preflight::{Finding, Mapping},
@@ -75,6 +76,8 @@ pub(super) struct Destination<'a> {
     pub(super) provenance: &'a Provenance,
     pub(super) digests: &'a Digests,
     pub(super) arrivals: &'a [Arrival],
+    /// Whether an unreadable record may name further uses, so that no file may be deleted.
+    pub(super) has_hidden_uses: bool,
     /// Called at most once, and not at all if everything is shared.
     pub(super) find_uses: &'a dyn Fn() -> Result<Vec<Use>, String>,
     pub(super) uses: OnceCell<Result<Vec<Use>, String>>,
@@ -173,7 +176,7 @@ impl Destination<'_> {
             unreadable(io::Error::other(format!("its users are unknown: {error}")))
         })?;
         let users: Vec<&Use> = uses.iter().filter(is_it).collect();
-        let origin = self.provenance.get(&resolved);
+        let origin = self.provenance.get(&resolved).map_err(|it| records::origin_blocker(&it))?;
         if let Some(own) =
             own.as_ref().filter(|own| self.may_reuse(item, theirs, own, origin.as_ref(), &users))
         {

@@ -35,7 +35,7 @@ use super::{
         pools::Pool,
         residents::{Resident, Use},
     },
-    raw,
+    raw, records,
     standby::{admit, replica},
     transfer::arrival::Arrival,
     xml,
@@ -68,6 +68,7 @@ pub(super) fn decide(
     let pools = Pool::all(connection)?;
     let arrivals = inner.incoming.others(manifest.vm);
     let mut findings = manifest.findings.clone();
+    findings.extend(records::blockers(inner, manifest.vm));
     findings.extend(clash(inner, connection, manifest, &arrivals)?);
     if manifest.run.is_some() {
         findings.extend(super::host_checks::check_name(connection, &manifest.name)?);
@@ -88,6 +89,7 @@ pub(super) fn decide(
         },
         uses: OnceCell::new(),
         arrivals: &arrivals,
+        has_hidden_uses: records::hide_uses(inner),
     };
     let mut actions: Vec<Action> =
         manifest.items.iter().map(|item| destination.decide(item, &mut findings)).collect();

@@ -79,14 +79,15 @@ pub(super) fn check(
     {
         return Err(in_use(&own.resolved, &format!("the image {}", overlay.display())));
     }
-    if !is_own {
+    let may_delete = is_own && !destination.has_hidden_uses;
+    if !may_delete {
         findings.push(Finding::warning(
             "file-kept",
             format!("the destination has an unused file at {path}, which will be renamed to {path}.lifeboat-kept-TIME"),
             "delete it if it is an old copy",
         ));
     }
-    Ok(Occupant { stamp: own.stamp, bytes: own.allocated, own: is_own, delete_first: false })
+    Ok(Occupant { stamp: own.stamp, bytes: own.allocated, own: may_delete, delete_first: false })
 }
 
 /// The images in the same directory that have this backing file, whether or not a VM uses them. Replicas say

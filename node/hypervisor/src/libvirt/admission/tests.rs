@@ -19,6 +19,7 @@ const OTHER: VmId = VmId([2; 16]);
 struct Hosts {
     top: tempfile::TempDir,
     provenance: Provenance,
+    has_hidden_uses: bool,
     uses: Vec<Use>,
 }
 
@@ -26,8 +27,12 @@ impl Hosts {
     /// The source `a` has an overlay on a base image; the destination `b` is empty.
     fn new() -> Self {
         let top = tempfile::tempdir().unwrap();
-        let hosts =
-            Self { provenance: Provenance::new(top.path().join("origins")), top, uses: Vec::new() };
+        let hosts = Self {
+            provenance: Provenance::new(top.path().join("origins")),
+            top,
+            uses: Vec::new(),
+            has_hidden_uses: false,
+        };
         for host in ["a", "b"] {
             fs::create_dir(hosts.path(host)).unwrap();
         }
@@ -114,6 +119,7 @@ impl Hosts {
             },
             allowed: &Allowed::new(&manifest, &[], &directories),
             provenance: &self.provenance,
+            has_hidden_uses: self.has_hidden_uses,
             digests: &digests,
             arrivals: &[],
             find_uses: &|| Ok(self.uses.clone()),
@@ -181,6 +187,17 @@ fn only_the_unchanged_earlier_copy_of_the_same_vm_is_replaced() {
     hosts.uses.clear();
     fs::write(&top, "edited since").unwrap();
     assert_eq!(hosts.decide()[0], "file-exists");
+}
+
+#[test]
+fn stored_records_that_are_unreadable_keep_an_earlier_copy() {
+    let hosts = Hosts { has_hidden_uses: true, ..Hosts::new() };
+    let top = hosts.path("b/top");
+    fs::write(&top, "earlier").unwrap();
+    hosts.provenance.set(&top, Stamp::read(&top).unwrap(), Origin::LeftBy(VM)).unwrap();
+    assert_eq!(hosts.decide()[0], "file-kept");
+    fs::write(&lifeboat_store::list(&hosts.path("origins")).unwrap()[0], "{").unwrap();
+    assert_eq!(hosts.decide(), ["record-unreadable", "copy"]);
 }
 
 #[test]

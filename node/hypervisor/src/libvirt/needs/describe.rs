@@ -22,7 +22,7 @@ use crate::{
         Inner, Storage,
         admission::machine,
         calls::Failure,
-        snapshots,
+        records, snapshots,
         standby::{bitmaps, handover, overlay},
         xml::{self, Query},
     },
@@ -57,6 +57,7 @@ pub(in crate::libvirt) fn manifest(
     };
     let (mut policy, mut findings, mut survey) =
         (StoragePolicy::default(), Vec::new(), Survey::default());
+    findings.extend(records::blockers(inner, vm));
     for text in manifest.definitions() {
         if let Err(problem) = policy.read(xml::parse(text)?.root_element()) {
             findings.push(Finding::blocker(

@@ -41,12 +41,15 @@ use self::{
 use super::{
     Inner, LibvirtConfig, LibvirtHypervisor,
     calls::{self, Failure, refused},
-    link,
+    link, records,
     transfer::{interrupt::Interrupt, receive},
 };
 use crate::{
     HypervisorError, VmId,
-    files::{channel::FileChannel, store::Store},
+    files::{
+        channel::FileChannel,
+        store::{Fault, Store},
+    },
     standby::{Definition, Prospect, Protected, Replica, Round, Standby, Terms},
 };
 
@@ -82,6 +85,20 @@ impl State {
         }
     }
 
+    /// The VM's protection, then its replica.
+    pub(super) fn check_records(&self, vm: VmId) -> [Result<(), lifeboat_store::Error>; 2] {
+        [self.protections.check(vm), self.replicas.check(vm)]
+    }
+
+    /// The protections, then the replicas.
+    pub(super) fn refresh_records(&self) -> [Vec<Fault>; 2] {
+        [self.protections.refresh(), self.replicas.refresh()]
+    }
+
+    pub(super) fn has_unreadable_replica(&self) -> bool {
+        !self.replicas.faults().is_empty()
+    }
+
     fn failed(&self) -> MutexGuard<'_, BTreeSet<VmId>> {
         lock(&self.failed)
     }
@@ -102,6 +119,7 @@ impl Standby for LibvirtHypervisor {
 
     async fn set_terms(&self, vm: VmId, terms: Option<Terms>) -> Result<(), HypervisorError> {
         let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+            records::check(inner, vm)?;
             let protections = &inner.standby.protections;
             let before = protections.get(vm).and_then(|record| record.terms);
             let same_host =
@@ -197,18 +215,25 @@ impl Standby for LibvirtHypervisor {
 
     async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError> {
         let (inner, what) = (Arc::clone(&self.0), "list the replicas");
-        if inner.standby.replicas.vms().is_empty() {
+        if inner.standby.replicas.vms().is_empty() && !inner.standby.has_unreadable_replica() {
             return Ok(Vec::new());
         }
         let list = self.0.storage.run(calls::QUICK, move || {
             let replicas = &inner.standby.replicas;
-            replicas.vms().into_iter().filter_map(|vm| Some(replicas.get(vm)?.report(vm))).collect()
+            let mut vms = BTreeSet::from_iter(replicas.vms());
+            vms.extend(replicas.faults().into_iter().filter_map(|(vm, _)| vm));
+            let report = |vm| match replicas.check(vm) {
+                Ok(()) => Some(replicas.get(vm)?.report(vm)),
+                Err(error) => Some(replica::report_unreadable(&inner, vm, &error)),
+            };
+            vms.into_iter().filter_map(report).collect()
         });
         list.await.map_err(|_| refused(what, "their storage does not answer"))
     }
 
     async fn delete_replica(&self, vm: VmId) -> Result<(), HypervisorError> {
         let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+            records::check(inner, vm)?;
             if inner.standby.replicas.get(vm).is_none() {
                 return Ok(());
             }
@@ -231,6 +256,7 @@ impl Standby for LibvirtHypervisor {
         kept: Option<Definition>,
     ) -> Result<Prospect, HypervisorError> {
         let work = move |inner: &Arc<Inner>, connection: &Connect| {
+            records::check(inner, vm)?;
             recovery::check(inner, connection, vm, kept)
         };
         self.0.on_storage_once(vm, "check a VM's recovery", work).await
@@ -243,6 +269,7 @@ impl Standby for LibvirtHypervisor {
     ) -> Result<Prospect, HypervisorError> {
         let qemu = self.0.owner.get().await?.map(|owner| (owner.user, owner.group));
         let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+            records::check(inner, vm)?;
             recovery::recover(inner, connection, vm, kept, qemu)
         };
         on_thread(&self.0, "recover a VM", work).await
@@ -250,6 +277,10 @@ impl Standby for LibvirtHypervisor {
 
     async fn start(&self, vm: VmId) -> Result<(), HypervisorError> {
         let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+            // An unreadable record may be that of an unfinished migration.
+            if inner.incoming.records.check(vm).and(inner.departures.check(vm)).is_err() {
+                records::check(inner, vm)?;
+            }
             // A merge locks its images.
             let _turn = inner.standby.turns.take(vm, "the VM is starting", TURN_WITHIN);
             if is_migrating(inner, vm) {
@@ -264,6 +295,7 @@ impl Standby for LibvirtHypervisor {
 
     async fn retire(&self, vm: VmId) -> Result<bool, HypervisorError> {
         let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+            records::check(inner, vm)?;
             recovery::retire(inner, connection, vm)
         };
         on_thread(&self.0, "undefine a recovered VM", work).await

@@ -15,7 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::pause::Pause;
 use crate::{
     VmId,
-    files::{status::Stamp, store::Store},
+    files::{
+        status::Stamp,
+        store::{Fault, Store},
+    },
     libvirt::needs::{Item, Manifest},
     standby::{Round, Terms},
 };
@@ -37,6 +40,11 @@ pub(super) struct Protection {
     /// Set while the guest may be paused to leave an overlay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) pause: Option<Pause>,
+}
+
+impl lifeboat_store::Format for Protection {
+    const KIND: &'static str = "protected";
+    const VERSION: u32 = 1;
 }
 
 /// The VM's disks, by name, at one recovery point.
@@ -164,9 +172,18 @@ impl Protections {
         self.records.vms()
     }
 
+    pub(super) fn check(&self, vm: VmId) -> Result<(), lifeboat_store::Error> {
+        self.records.check(vm)
+    }
+
+    pub(super) fn refresh(&self) -> Vec<Fault> {
+        self.records.refresh()
+    }
+
     /// Changes a record durably. One that has nothing left to say is removed.
     pub(super) fn change(&self, vm: VmId, change: impl FnOnce(&mut Protection)) -> io::Result<()> {
         let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check(vm)?;
         let mut record = self.records.get(vm).unwrap_or_default();
         change(&mut record);
         let is_spent = record.terms.is_none()
@@ -242,4 +259,12 @@ pub(in crate::libvirt) enum Purpose {
     Migration,
     /// A migration that must not use the replica.
     FullCopy,
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
+        crate::files::store::tests::check::<super::Protection>("a1/protected");
+    }
 }

@@ -29,6 +29,7 @@ use crate::{
         Inner, admission,
         calls::Failure,
         needs::{Item, pools::Pool, residents::Use},
+        records,
         transfer::arrival::Arrival,
     },
     standby,
@@ -52,6 +53,11 @@ pub(super) struct Replica {
     pub(super) brought: BTreeSet<PathBuf>,
     /// Replicas that only a full comparison can bring up to date.
     pub(super) doubted: BTreeSet<PathBuf>,
+}
+
+impl lifeboat_store::Format for Replica {
+    const KIND: &'static str = "replica";
+    const VERSION: u32 = 1;
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -190,7 +196,7 @@ impl Replica {
         vm: VmId,
     ) -> Result<(), Failure> {
         let spare: Vec<PathBuf> = self.brought.difference(&self.needs).cloned().collect();
-        if spare.is_empty() {
+        if spare.is_empty() || records::hide_uses(inner) {
             return Ok(());
         }
         let _alone = inner.incoming.admit_alone();
@@ -198,7 +204,7 @@ impl Replica {
         uses.extend(inner.incoming.others(vm).iter().flat_map(Arrival::uses));
         for path in spare {
             // Other hosts may use a file on a network file system.
-            let is_spare = matches!(inner.provenance.get(&path), Some(Origin::CopyOf { .. }))
+            let is_spare = matches!(inner.provenance.get(&path), Ok(Some(Origin::CopyOf { .. })))
                 && !Filesystem::of(&path)?.networked
                 && uses.iter().all(|other| other.path != path && !other.unreadable)
                 && admission::overlays_beside(&path).next().is_none();
@@ -210,6 +216,20 @@ impl Replica {
             self.brought.remove(&path);
         }
         Ok(inner.standby.replicas.put(vm, self)?)
+    }
+}
+
+/// Stands for a replica whose record cannot be read. It has no recovery point.
+pub(super) fn report_unreadable(
+    inner: &Inner,
+    vm: VmId,
+    error: &lifeboat_store::Error,
+) -> standby::Replica {
+    let known = inner.standby.replicas.get(vm);
+    let known = known.unwrap_or_else(|| Replica { name: vm.to_string(), ..Replica::default() });
+    standby::Replica {
+        damage: Some(error.to_string()),
+        ..Replica { point: None, ..known }.report(vm)
     }
 }
 
@@ -253,4 +273,37 @@ pub(super) fn remove_durably(file: &Path) -> io::Result<()> {
         fs::File::open(paths::directory(file))?.sync_all()?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use lifeboat_store::testing;
+
+    use super::*;
+
+    #[test]
+    fn stored_replica_files_are_found_under_the_same_names() {
+        let point = testing::check::<Replica>("b1/replicas").remove(0).point.unwrap();
+        let (held, base) = (&point.disks[0], &point.backings[0].0);
+        let item = point.item(held).unwrap();
+        assert_eq!(file_of(point.described.manifest.vm, &held.path, item, Some(base)), held.file);
+
+        let packed = testing::released(&format!(
+            "b1/images/{}.gz",
+            held.file.file_name().unwrap().display()
+        ));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, Command::new("gzip").arg("-dc").arg(packed).output().unwrap().stdout)
+            .unwrap();
+        let header = image::Qcow2::read(file.as_file()).unwrap().unwrap();
+        assert_eq!(Some(header.virtual_size), item.virtual_size());
+        assert_eq!(header.backing_path(&held.file).as_ref(), Some(base));
+    }
+
+    #[test]
+    fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
+        crate::files::store::tests::check::<Replica>("b1/replicas");
+    }
 }

@@ -22,7 +22,7 @@ use crate::{
         link,
         list::refuse_if_it_hangs,
         needs::describe,
-        raw,
+        raw, records,
     },
 };
 
@@ -31,6 +31,7 @@ pub(super) fn settle(inner: &Inner, vm: VmId, domain: Option<&Domain>) -> Result
     domain.map(refuse_if_it_hangs).transpose()?;
     merge::finish_switch(inner, vm, domain)?;
     capture::release(inner, domain, vm)?;
+    records::check(inner, vm)?;
     // QEMU has not activated the disks of a guest that arrived paused.
     if inner.unresumed.waited(vm).is_some() {
         return Ok(());

@@ -43,6 +43,11 @@ pub(in crate::libvirt) struct Arrival {
     pub(super) inherited: Option<Inherited>,
 }
 
+impl lifeboat_store::Format for Arrival {
+    const KIND: &'static str = "incoming";
+    const VERSION: u32 = 1;
+}
+
 /// A path that no other arrival may write.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Claim {
@@ -183,7 +188,7 @@ impl Arrival {
     /// The VM does not live here: frees its paths and puts back what was there. Can be repeated.
     pub(super) fn roll_back(&self, provenance: &Provenance, absence: Absence) -> io::Result<()> {
         for (path, placed) in self.placed() {
-            if provenance.get(path) == Some(self.pending()) {
+            if provenance.get(path)? == Some(self.pending()) {
                 match absence {
                     _ if placed.is_link && path.metadata()?.nlink() > 1 => {
                         fs::remove_file(path).map_err(at(path))?
@@ -234,6 +239,11 @@ pub(in crate::libvirt) fn allocated_at(path: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
+        crate::files::store::tests::check::<Arrival>("b1/incoming");
+    }
 
     /// The contents of the files that remain, `disk` first, if `end` runs twice on a stored record.
     fn after(

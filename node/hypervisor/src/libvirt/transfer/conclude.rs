@@ -10,9 +10,9 @@ use crate::{
     files::{if_present, paths, provenance::Origin, status::Stamp},
     libvirt::{
         Inner,
-        calls::{self, Failure},
+        calls::{self, Failure, refused},
         domain::{self, copy_here},
-        needs, raw, snapshots,
+        needs, raw, records, snapshots,
         standby::{handover, upkeep},
     },
 };
@@ -23,11 +23,13 @@ pub(in crate::libvirt) async fn conclude(
     vm: VmId,
     absence: Absence,
 ) -> Result<(), HypervisorError> {
+    let what = "clean up after a migration";
     if !inner.departures.contains(vm) && !inner.incoming.vms().contains(&vm) {
-        return Ok(());
+        return records::check(&inner, vm).map_err(|failure| refused(what, failure.to_string()));
     }
     let work = move |inner: &Arc<Inner>, connection: &Connect| {
         inner.incoming.stop(vm);
+        records::check(inner, vm)?;
         let domain = calls::find(connection, vm)?;
         let domain = match domain
             .as_ref()
@@ -46,7 +48,7 @@ pub(in crate::libvirt) async fn conclude(
         upkeep::settle_soon(inner, vm);
         Ok(())
     };
-    inner.on_storage_once(vm, "clean up after a migration", work).await
+    inner.on_storage_once(vm, what, work).await
 }
 
 fn arrival(
@@ -98,6 +100,7 @@ pub(in crate::libvirt) fn undefine(
             let migrated = (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_MIGRATED);
             if let Some(handover) = &mut record.handover
                 && raw::state(domain)? == migrated
+                && inner.departures.check(vm).is_ok()
             {
                 handover.note_complete();
                 inner.departures.put(vm, &record)?;

@@ -19,3 +19,16 @@ pub(in crate::libvirt) struct Departure {
     #[serde(default)]
     pub(super) handover: Option<Handover>,
 }
+
+impl lifeboat_store::Format for Departure {
+    const KIND: &'static str = "outgoing";
+    const VERSION: u32 = 1;
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
+        crate::files::store::tests::check::<super::Departure>("a1/outgoing");
+    }
+}

@@ -19,7 +19,7 @@ use crate::{
 };
 
 pub(in crate::libvirt) struct Incoming {
-    pub(super) records: Store<Arrival>,
+    pub(in crate::libvirt) records: Store<Arrival>,
     sessions: Mutex<BTreeMap<VmId, Arc<Session>>>,
     admitting: Mutex<()>,
 }

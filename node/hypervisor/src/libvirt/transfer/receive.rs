@@ -242,7 +242,7 @@ impl<'a> Receiver<'a> {
         let is_common = !item.writable && to.occupant.is_none();
         if is_common && to.path.try_exists()? {
             fs::remove_file(&staged.path)?;
-            let Some(Origin::CopyOf { digest, .. }) = self.inner.provenance.get(&to.path) else {
+            let Some(Origin::CopyOf { digest, .. }) = self.inner.provenance.get(&to.path)? else {
                 return Err(io::Error::other("another file has appeared at this path"));
             };
             return self.channel.send(&Request::Verify(index, digest)).map(|()| None);

@@ -1,6 +1,7 @@
 //! `links.json` in `state_dir`: each link's estimate, by name.
 //!
-//! The file is a cache. One that is missing, damaged or of a later format counts as empty, and is replaced.
+//! The file is a cache. One that is missing, damaged or of a later format counts as empty. An unreadable one is
+//! reported, and not replaced.
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -22,7 +23,6 @@ use crate::config::{
 };
 use crate::drivers::requests::RequestError;
 
-const FILE: &str = "links.json";
 /// A change of less than one part in so many is not worth a write. The probes of a full link stay below it.
 const NEGLIGIBLE: u64 = 10;
 /// How long a daemon that stops waits for the disk.
@@ -38,6 +38,15 @@ struct Entry {
 type Entries = BTreeMap<String, Entry>;
 type Written = oneshot::Sender<Result<(), RequestError>>;
 
+impl store::Content for Entries {
+    const KIND: &'static str = "links";
+}
+
+/// Fails if the file is unreadable.
+pub(in crate::daemon) fn check(state_dir: &Path) -> Result<(), lifeboat_store::Error> {
+    store::check::<Entries>(state_dir)
+}
+
 pub(super) struct Store {
     /// What was read or last handed to the writer.
     saved: Entries,
@@ -47,7 +56,7 @@ pub(super) struct Store {
 impl Store {
     /// Gives `node` what the file holds, and starts the task that writes it.
     pub(super) fn open(config: &Config, node: &mut Node) -> Self {
-        let (path, owner) = (config.state_dir.join(FILE), Key(config.own_node().peer));
+        let (path, owner) = (config.state_dir.clone(), Key(config.own_node().peer));
         for (link, entry) in read(&path, owner) {
             let measured = entry.measured_bytes_per_sec.map(BytesPerSec);
             node.recall_link(
@@ -59,7 +68,7 @@ impl Store {
         tokio::spawn(async move {
             while let Some((entries, written)) = queue.recv().await {
                 let path = path.clone();
-                let result = spawn_blocking(move || store::write(&path, owner, &entries, 0o644));
+                let result = spawn_blocking(move || store::write(&path, owner, &entries));
                 let result = result.await.unwrap_or_else(|error| Err(error.into()));
                 if let Err(error) = &result {
                     warn!(%error, "the links' capacities will not survive a restart");
@@ -93,11 +102,8 @@ impl Store {
     }
 }
 
-fn read(path: &Path, owner: Key) -> Entries {
-    store::read(path, owner).unwrap_or_else(|error| {
-        warn!(file = %path.display(), %error, "ignoring the stored capacities of the links");
-        Entries::new()
-    })
+fn read(state_dir: &Path, owner: Key) -> Entries {
+    store::read(state_dir, owner).unwrap_or_default()
 }
 
 fn entries(node: &Node) -> Entries {
@@ -126,6 +132,11 @@ mod tests {
     }
 
     #[test]
+    fn stored_links_open_whole_and_unreadable_ones_are_kept() {
+        assert!(store::tests::checked::<Entries>()["A>B"].measured_bytes_per_sec.is_some());
+    }
+
+    #[test]
     fn only_a_clear_change_is_written() {
         assert!(has_changed(&Entries::new(), &one(1000)));
         assert!(has_changed(&one(1000), &one(1200)) && has_changed(&one(1000), &one(800)));
@@ -135,8 +146,8 @@ mod tests {
     #[test]
     fn the_first_format_is_read_and_anything_else_counts_as_empty() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, peer) = (directory.path().join(FILE), libp2p::PeerId::random());
-        assert_eq!(read(&path, Key(peer)), Entries::new());
+        let (path, peer) = (directory.path().join("links.json"), libp2p::PeerId::random());
+        assert_eq!(read(directory.path(), Key(peer)), Entries::new());
         let good = format!(
             r#"{{"version": 1, "owner": "{peer}", "data": {{"a>b": {{"bytes_per_sec": 7, "later": 1}}}}}}"#
         );
@@ -147,7 +158,7 @@ mod tests {
             (good.replace(r#""version": 1"#, r#""version": 2"#), Entries::new()),
         ] {
             std::fs::write(&path, &text).unwrap();
-            assert_eq!(read(&path, Key(peer)), expect, "{text}");
+            assert_eq!(read(directory.path(), Key(peer)), expect, "{text}");
         }
     }
 }

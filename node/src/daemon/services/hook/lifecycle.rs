@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::client::View;
+use super::super::{client::View, memo};
 use crate::api::EvacuationInfo;
 
 /// An evacuation that started this long before the daemon, during its restart, is still new.
@@ -23,7 +23,11 @@ pub(in crate::daemon::services) enum Phase {
 }
 
 /// By evacuation id.
-type Phases = BTreeMap<String, Phase>;
+pub(in crate::daemon::services) type Phases = BTreeMap<String, Phase>;
+
+impl memo::Content for Phases {
+    const KIND: &'static str = "hook";
+}
 
 pub(in crate::daemon::services) struct Lifecycle {
     phases: Phases,

@@ -1,6 +1,6 @@
 //! Polls the UPS, reports its state, and applies the evacuation rule.
 
-mod rule;
+pub(super) mod rule;
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
     context::{Context, Topic},
-    memo::Memo,
+    memo::{self, Memo},
 };
 use crate::{
     api::{Request, Started, Terms},
@@ -106,16 +106,20 @@ fn seconds(time: Duration) -> String {
 /// Carries out the rule's decisions.
 struct Trigger<'a> {
     context: &'a Context,
-    memo: Memo,
+    memo: Memo<Option<Outage>>,
     outage: Option<Outage>,
     saved_at: Instant,
     /// The rule whose terms were last checked.
     checked: Option<PowerRule>,
 }
 
+impl memo::Content for Option<Outage> {
+    const KIND: &'static str = "outage";
+}
+
 impl<'a> Trigger<'a> {
     async fn new(context: &'a Context) -> Self {
-        let memo = Memo(context.run_dir.join("outage.json"));
+        let memo = Memo::<Option<Outage>>::new(&context.run_dir);
         let outage = memo.read(LOOK_BACK).await.flatten();
         Self { context, memo, outage, saved_at: Instant(0), checked: None }
     }
@@ -147,7 +151,7 @@ impl<'a> Trigger<'a> {
             self.context.clear(Topic::Refused);
             let is_over = rule.is_none_or(|rule| ups.steady_for() >= rule.after);
             if is_over && self.outage.take().is_some() {
-                self.memo.write(&self.outage).await;
+                self.memo.write(None).await;
             }
             return String::new();
         }
@@ -155,7 +159,7 @@ impl<'a> Trigger<'a> {
         let is_new = self.outage.is_none();
         let outage = self.outage.get_or_insert_with(|| Outage::begin(&view, ups, now));
         if is_new || now.since(self.saved_at) > LOOK_BACK / 60 {
-            self.memo.write(outage).await;
+            self.memo.write(Some(outage.clone())).await;
             self.saved_at = now;
         }
         let decision = rule.map(|rule| outage.decide(rule, &view, ups.steady_for()));

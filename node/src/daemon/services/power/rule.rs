@@ -26,8 +26,8 @@ pub(super) enum Decision {
 }
 
 /// Lasts from a loss of mains until mains has been steady for the rule's delay.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Outage {
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::daemon::services) struct Outage {
     cancelled_before: BTreeSet<String>,
 }
 

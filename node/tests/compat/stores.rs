@@ -1,0 +1,31 @@
+//! The journals among the stores of release `deba3da`. Each JSON store is tested in its own module.
+
+use std::fs;
+
+use lifeboat_protocol::{Config, Directory, Incarnation, Instant, Node, NodeId};
+use lifeboat_store::testing::released;
+use serde_json::{Value, json};
+
+#[test]
+fn stored_journals_keep_their_amendments_and_savings() {
+    let report: Value =
+        serde_json::from_slice(&fs::read(released("a1/report.json")).unwrap()).unwrap();
+    let hosts = [("a1", "A"), ("b1", "B")].map(|(name, site)| (name.to_owned(), site.to_owned()));
+    for (host, _) in &hosts {
+        let (_dir, _, records) = crate::journal::open(&format!("stores-deba3da/{host}"));
+        let (now, directory) = (Instant(10_000_000_000), Directory::new(&hosts, &[]).unwrap());
+        let (me, life) = (NodeId::of(host), Incarnation(1 << 60));
+        let node = Node::new(now, me, life, Config::default(), directory, &records).unwrap();
+        let [view] = &node.evacuations_view(now)[..] else { panic!("one evacuation is expected") };
+        assert_eq!(json!(view.deadline.unwrap().as_millis()), report["evacuation"]["deadline_ms"]);
+        assert_ne!(node.selection(view.id), &Default::default());
+        let savings = node.savings_view(view.id);
+        assert_eq!((node.outcomes_view(view.id).len(), savings.len()), (2, 2), "{host}");
+        for (vm, saved) in savings {
+            let expected = &report["savings"]["vms"][vm.to_string()];
+            assert_eq!(expected["zero_bytes"], saved.zero_bytes);
+            assert_eq!(expected["deduplicated_bytes"], saved.deduplicated_bytes);
+            assert_eq!(expected["compressed_bytes"], saved.compressed_bytes);
+        }
+    }
+}
