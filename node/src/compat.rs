@@ -1,7 +1,9 @@
 //! Released paths of public items that now live elsewhere. Each inline module is re-exported by the one it names.
 //! The files in `compat/` convert what earlier releases send and expect.
 
+pub(crate) mod claims;
 pub(crate) mod messages;
+pub(crate) mod recovery;
 pub(crate) mod requests;
 
 pub(crate) mod root {

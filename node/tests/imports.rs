@@ -43,6 +43,11 @@ const RULES: &[(&str, &str)] = &[
     ("daemon/services/", "compat::messages"),
     ("compat/messages.rs", "api"),
     ("compat/requests.rs", "drivers::requests"),
+    // Recovery beside hosts without ownership records.
+    ("drivers/standby/", "compat"),
+    ("daemon/standby/recover/", "compat::claims compat::recovery"),
+    ("compat/claims.rs", "drivers::standby lifeboat_hypervisor"),
+    ("compat/recovery.rs", "drivers lifeboat_protocol"),
 ];
 
 /// Files that only re-export or call the others.

@@ -193,7 +193,12 @@ impl Daemon {
             return self.membership.answer(request, &self.node, &self.config);
         }
         if Standby::handles(&request.value) {
-            return self.standby.answer(&self.node, request.value, request.responder);
+            return self.standby.answer(
+                &self.node,
+                &self.membership,
+                request.value,
+                request.responder,
+            );
         }
         if estimates::Estimates::handles(&request) {
             return self.estimates.answer(request, &self.node, &self.config);
@@ -217,13 +222,16 @@ impl Daemon {
     fn membership_news(&mut self, news: News) {
         match news {
             News::Notice(kind, text) => self.notice(kind, text),
-            News::Standing(standing) => self.membership.set_standing(standing),
+            News::Standing(standing) => {
+                self.membership.set_standing(standing);
+                self.standby.note_membership(&mut self.node, &self.membership);
+            }
             News::Config(config, directory) => {
                 self.drain();
                 self.peers = Peers::new(&config);
                 self.transport.set_peers(self.peers.for_transport());
                 agreement::apply(&mut self.node, &mut self.checks, &config, directory);
-                Standby::configure(&mut self.node, &config);
+                self.standby.configure(&mut self.node, &config);
                 self.services.reconfigure(&config);
                 self.carrier.reconfigure(&config);
                 self.hypervisor.reconfigure(&config);

@@ -39,7 +39,7 @@ use crate::{
         clock,
         hypervisor::{self, HypervisorDriver},
         journal::{JournalState, JournalWriter, open_in_time},
-        standby::Service,
+        standby::{Decider, Service},
         transport::{self, Limits},
     },
     identity::NodeIdentity,
@@ -85,7 +85,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound);
     let (notify, notices) = mpsc::unbounded_channel();
-    let service = Service::open(&config, &hypervisor, carrier.link(), notify)?;
+    let (decider, calls) = Decider::new();
+    let service = Service::open(&config, &hypervisor, carrier.link(), notify, decider, &node)?;
     let mut checks = Checks::new(
         Arc::clone(&config),
         Arc::clone(&hypervisor),
@@ -94,8 +95,9 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         service.clone(),
         &mut node,
     );
-    let standby = Standby::start(service, checks.client(), notices);
-    Standby::configure(&mut node, &config);
+    let standby = Standby::start(service, checks.client(), notices, calls);
+    standby.note_membership(&mut node, &membership);
+    standby.configure(&mut node, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);
     let (hypervisor, hypervisor_events) =
         HypervisorDriver::start(hypervisor, &config, incarnation, carrier.link(), inputs_sender);

@@ -115,6 +115,15 @@ impl Membership {
         self.standing = standing;
     }
 
+    pub(super) fn is_removed(&self) -> bool {
+        self.standing.is_removed
+    }
+
+    /// The names and sites of the hosts that are no longer members.
+    pub(super) fn former(&self) -> Vec<(String, String)> {
+        self.standing.former.iter().map(|host| (host.name.clone(), host.site.clone())).collect()
+    }
+
     /// Current problems, for `lifeboat status`.
     pub(super) fn problems(&self) -> &[String] {
         &self.standing.problems

@@ -345,8 +345,9 @@ impl Registry {
         self.names.watch(&addresses.filter_map(Address::name).collect(), Instant::now());
         self.spread.hurry_some(self.others(), fanout);
         let before = Arc::clone(&self.config);
-        self.publish();
+        // In this order, or a removed host would take the others for the removed ones.
         self.report();
+        self.publish();
         if self.ledger.exclusion().is_some() {
             return;
         }

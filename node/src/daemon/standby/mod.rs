@@ -1,14 +1,17 @@
 //! Runs the replication rounds that the protocol allows, and answers the operator's requests about replicas.
 
 mod list;
+mod owners;
 mod protect;
 mod recover;
 mod snapshot;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use lifeboat_protocol::{Node, NodeId, VmId, output::Notice, replication::Job, units::BytesPerSec};
-use serde_json::Value;
+use lifeboat_protocol::{
+    Node, NodeId, VmId, output::Notice, ownership::Facts, replication::Job, units::BytesPerSec,
+};
+use serde_json::{Value, json};
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     task::{AbortHandle, JoinSet},
@@ -17,16 +20,22 @@ use tokio::{
 use tracing::warn;
 
 use self::snapshot::Snapshot;
-use super::answer::{finish, refuse, wrong};
+use super::{
+    answer::{finish, refuse, wrong},
+    membership::Membership,
+};
 use crate::{
-    api::replicas::{ReplicaRequest, Replicas},
+    api::{
+        owners::{OwnerRequest, Owners},
+        replicas::{ReplicaRequest, Replicas},
+    },
     config::Config,
     control::Responder,
     drivers::{
         clock,
         hypervisor::convert,
         requests::Client,
-        standby::{self, Route, Service},
+        standby::{self, Call, Route, Service},
     },
 };
 
@@ -37,6 +46,7 @@ const HOSTS_EVERY: Duration = Duration::from_secs(1);
 pub(super) enum Event {
     Tick,
     Notice(Notice),
+    Call(Call),
     /// A round's task, its VM, and whether it completed.
     Ended(tokio::task::Id, VmId, bool),
 }
@@ -46,6 +56,7 @@ pub(super) struct Standby {
     service: Option<Arc<Service>>,
     client: Arc<Client>,
     notices: UnboundedReceiver<Notice>,
+    calls: UnboundedReceiver<Call>,
     ticks: Interval,
     hosts_due: Instant,
     rounds: JoinSet<(VmId, bool)>,
@@ -58,6 +69,7 @@ impl Standby {
         service: Option<Arc<Service>>,
         client: Arc<Client>,
         notices: UnboundedReceiver<Notice>,
+        calls: UnboundedReceiver<Call>,
     ) -> Self {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -66,6 +78,7 @@ impl Standby {
             service,
             client,
             notices,
+            calls,
             ticks,
             hosts_due: Instant::now(),
             rounds: JoinSet::new(),
@@ -74,13 +87,26 @@ impl Standby {
     }
 
     /// Applies `[replication]`, at the start and after each change.
-    pub(super) fn configure(node: &mut Node, config: &Config) {
+    pub(super) fn configure(&self, node: &mut Node, config: &Config) {
         match config.replication() {
             Ok(it) => {
+                if let Some(service) = &self.service {
+                    let change =
+                        |facts: &mut Facts| facts.starts_without_peers = it.starts_without_peers;
+                    service.gatekeeper().change_facts(node, clock::now(), change);
+                }
                 node.set_replication_ceiling(it.ceiling.map(|it| BytesPerSec(it.bytes_per_sec())))
             }
             Err(error) if config.file.is_file() => warn!(%error, "[replication] was not applied"),
             Err(_) => {}
+        }
+    }
+
+    /// Call it at the start, and before the node learns of a change of its own membership.
+    pub(super) fn note_membership(&self, node: &mut Node, membership: &Membership) {
+        if let Some(service) = &self.service {
+            let change = |facts: &mut Facts| facts.is_removed = membership.is_removed();
+            service.gatekeeper().change_facts(node, clock::now(), change);
         }
     }
 
@@ -91,6 +117,7 @@ impl Standby {
             tokio::select! {
                 _ = self.ticks.tick() => return Some(Event::Tick),
                 Some(notice) = self.notices.recv() => return Some(Event::Notice(notice)),
+                Some(call) = self.calls.recv() => return Some(Event::Call(call)),
                 Some(ended) = self.rounds.join_next_with_id() => {
                     if let Ok((task, (vm, completed))) = ended {
                         return Some(Event::Ended(task, vm, completed));
@@ -110,6 +137,10 @@ impl Standby {
                     node.round_ended(clock::now(), vm, completed);
                 }
             }
+            Event::Call(call) => {
+                call(node, clock::now());
+                return None;
+            }
             Event::Tick => {}
         }
         self.schedule(node);
@@ -124,7 +155,7 @@ impl Standby {
             service
                 .set_reachable(others.filter(snapshot::is_reachable).map(|it| it.name).collect());
         }
-        let due = service.due();
+        let due = service.due(|vm| node.has_current_copy(convert::vm_id(vm)));
         let job = |it: &standby::Due| {
             Job::new(convert::vm_id(it.vm), NodeId::of(&it.host), it.due_in)
                 .overdue_by(it.overdue_by)
@@ -166,45 +197,76 @@ impl Standby {
     }
 
     pub(super) fn handles(request: &Value) -> bool {
-        ReplicaRequest::OPS.iter().any(|op| request["op"] == *op)
+        ReplicaRequest::OPS.iter().chain(&OwnerRequest::OPS).any(|op| request["op"] == *op)
     }
 
     /// Answers once the hosts concerned have.
-    pub(super) fn answer(&self, node: &Node, request: Value, responder: Responder) {
-        let request = match serde_json::from_value(request) {
-            Ok(ReplicaRequest::Replicas { .. }) if self.service.is_none() => {
+    pub(super) fn answer(
+        &self,
+        node: &Node,
+        membership: &Membership,
+        request: Value,
+        responder: Responder,
+    ) {
+        let parsed = match OwnerRequest::OPS.iter().any(|op| request["op"] == *op) {
+            true => serde_json::from_value(request).map(Request::Owners),
+            false => serde_json::from_value(request).map(Request::Replicas),
+        };
+        let (request, service) = match (parsed, self.service.clone()) {
+            (Ok(request), Some(service)) => (request, service),
+            (Ok(Request::Replicas(ReplicaRequest::Replicas { .. })), None) => {
                 return finish(responder, &Replicas::default());
             }
-            Ok(_) if self.service.is_none() => {
-                return refuse(responder, standby::unsupported().to_string());
+            (Ok(Request::Owners(OwnerRequest::Owners {})), None) => {
+                return finish(responder, &Owners::default());
             }
-            Ok(request) => request,
-            Err(why) => return refuse(responder, format!("invalid request: {why}")),
+            (Ok(_), None) => return refuse(responder, standby::unsupported().to_string()),
+            (Err(why), _) => return refuse(responder, format!("invalid request: {why}")),
         };
-        let with_vms = !matches!(request, ReplicaRequest::Replicas { .. });
-        let (seen, client) = (Snapshot::of(node, with_vms), Arc::clone(&self.client));
+        let with_vms = !matches!(
+            request,
+            Request::Owners(_) | Request::Replicas(ReplicaRequest::Replicas { .. })
+        );
+        let (seen, client) =
+            (Snapshot::of(node, with_vms, membership.former()), Arc::clone(&self.client));
         tokio::spawn(async move {
-            let answer = match request {
-                ReplicaRequest::Replicas { local } => {
-                    Ok(serde_json::json!(list::replicas(&client, &seen, local).await))
-                }
-                ReplicaRequest::Protect(it) => {
-                    protect::protect(&client, &seen, it).await.map(|it| serde_json::json!(it))
-                }
-                ReplicaRequest::Unprotect(it) => {
-                    protect::unprotect(&client, &seen, &it).await.map(|it| serde_json::json!(it))
-                }
-                ReplicaRequest::Recover(it) => {
-                    recover::run(&client, &seen, &it).await.map(|it| serde_json::json!(it))
-                }
-            };
-            match answer {
+            match serve(&service, &client, &seen, request).await {
                 Ok(answer) => finish(responder, &answer),
                 Err(Refusal::Wrong(why)) => wrong(responder, why),
                 Err(Refusal::NotNow(why)) => refuse(responder, why),
             }
         });
     }
+}
+
+enum Request {
+    Replicas(ReplicaRequest),
+    Owners(OwnerRequest),
+}
+
+async fn serve(
+    service: &Service,
+    client: &Client,
+    seen: &Snapshot,
+    request: Request,
+) -> Result<Value, Refusal> {
+    Ok(match request {
+        Request::Replicas(request) => match request {
+            ReplicaRequest::Replicas { local } => json!(list::replicas(client, seen, local).await),
+            ReplicaRequest::Protect(it) => json!(protect::protect(client, seen, it).await?),
+            ReplicaRequest::Unprotect(it) => json!(protect::unprotect(client, seen, &it).await?),
+            ReplicaRequest::Recover(it) => {
+                json!(recover::run(client, service.decider(), seen, &it).await?)
+            }
+        },
+        Request::Owners(request) => match request {
+            OwnerRequest::Owners {} => json!(owners::list(service).await),
+            OwnerRequest::Unfence { vms } => json!(owners::unfence(service, vms).await),
+            OwnerRequest::Resolve { vm, keep } => {
+                json!(owners::resolve(service, client, &vm, keep).await?)
+            }
+        },
+    })
 }
 
 /// Why a request was not begun.

@@ -1,33 +1,58 @@
 //! What the protocol knew about the hosts and their VMs when a request came.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use lifeboat_hypervisor::VmId;
 use lifeboat_protocol::{
     Node,
     membership::Liveness,
+    ownership::OwnerView,
     view::{NodeView, VmView},
 };
 
 use super::Refusal;
-use crate::{drivers::clock, legible};
+use crate::{
+    drivers::{clock, hypervisor::convert},
+    legible,
+};
 
 pub(super) struct Snapshot {
     pub(super) me: String,
     /// By name.
     pub(super) hosts: Vec<NodeView>,
     pub(super) vms: Vec<VmView>,
+    pub(super) owners: BTreeMap<VmId, OwnerView>,
+    /// The hosts that are known to keep no ownership records.
+    pub(super) older: BTreeSet<String>,
+    /// The names and sites of removed hosts.
+    pub(super) former: Vec<(String, String)>,
 }
 
 pub(super) fn is_reachable(host: &NodeView) -> bool {
     matches!(host.liveness, Liveness::Alive | Liveness::Suspected)
 }
 
+pub(super) fn older(node: &Node) -> BTreeSet<String> {
+    let older =
+        node.directory().nodes().filter(|(host, _)| node.tracks_owners(*host) == Some(false));
+    older.map(|(_, host)| host.name.clone()).collect()
+}
+
 impl Snapshot {
-    pub(super) fn of(node: &Node, with_vms: bool) -> Self {
+    pub(super) fn of(node: &Node, with_vms: bool, former: Vec<(String, String)>) -> Self {
         let mut hosts = node.nodes_view(clock::now());
         hosts.sort_by(|one, other| one.name.cmp(&other.name));
         let vms = if with_vms { node.vms_view(clock::now()) } else { Vec::new() };
-        Self { me: node.directory().name(node.id()), hosts, vms }
+        let owners = with_vms.then(|| node.owners_view()).into_iter().flatten();
+        let owners = owners.map(|view| (convert::hypervisor_id(view.vm), view)).collect();
+        Self {
+            me: node.directory().name(node.id()),
+            hosts,
+            vms,
+            owners,
+            older: older(node),
+            former,
+        }
     }
 
     pub(super) fn reachable(&self) -> impl Iterator<Item = &NodeView> {

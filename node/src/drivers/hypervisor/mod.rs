@@ -101,6 +101,7 @@ impl HypervisorDriver {
         for vm in preflight.unconcluded().into_iter().map(convert::vm_id) {
             if node.departures().get(vm).is_none()
                 && node.arrivals().get(vm).is_none()
+                && !node.may_have_diverged(vm)
                 && let Some(ticket) = self.cleanups.admit(vm)
             {
                 self.queues.submit(vm, Task::Conclude(ticket));

@@ -1,6 +1,6 @@
-//! Keeps the definitions of this host's VMs at the other sites.
+//! Keeps the definitions of this host's VMs on other hosts.
 //!
-//! Invariant: the gate lists a VM as recoverable before its definition leaves this host.
+//! Invariant: the gate lists a VM as exposed before its definition goes to a host of an older release.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,10 +15,13 @@ use lifeboat_hypervisor::{
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use super::{ANSWER_WITHIN, Request, Service, ask, files, reason};
+use super::{ANSWER_WITHIN, Request, Service, ask};
 use crate::{
     config::Config,
-    drivers::requests::{Client, RequestError},
+    drivers::{
+        hypervisor::convert,
+        requests::{Client, RequestError},
+    },
 };
 
 const POLL: Duration = Duration::from_secs(2);
@@ -34,13 +37,10 @@ impl Service {
         loop {
             sleep(POLL).await;
             let keepers = keepers(&client.config(), &self.reachable.borrow());
-            if self.fenced.borrow().is_none() {
-                continue;
-            }
-            let definitions = match self.list_recoverable(&client.config()).await {
+            let definitions = match self.definitions(&client.config()).await {
                 Ok(definitions) => definitions,
                 Err(why) => {
-                    debug!(why, "cannot read the VMs' definitions");
+                    debug!(%why, "cannot read the VMs' definitions");
                     continue;
                 }
             };
@@ -64,29 +64,46 @@ impl Service {
         }
     }
 
-    /// Reads the definitions, and gives the gate the VMs that another site could recover from them.
-    async fn list_recoverable(
+    /// A copy that may be out of date is listed without its definition.
+    async fn definitions(
         &self,
         config: &Config,
-    ) -> Result<BTreeMap<VmId, Option<Definition>>, String> {
-        let all = self.driver().definitions().await.map_err(reason)?;
-        let is_complete = all.iter().all(|(_, definition)| definition.is_some());
-        let protected = self.driver().protected();
-        let is_recoverable = |it: &&Summary| {
-            protected.iter().any(|one| one.vm == it.vm)
-                || config.sites().len() > 1 && it.may_be_shared && !it.is_pinned
-        };
-        let summaries = all.iter().filter_map(|(_, it)| Some(&it.as_ref()?.summary));
-        let mut names: BTreeSet<String> =
-            summaries.filter(is_recoverable).map(|it| it.name.clone()).collect();
-        let gate = self.gate.clone();
-        files::blocking(move || {
-            // A VM whose definition cannot be read now stays listed.
-            names.extend(gate.exposed().into_iter().flatten().filter(|_| !is_complete));
-            gate.set_exposed(&names)
-        })
-        .await?;
-        Ok(all.into_iter().filter(|(vm, _)| self.speaks_for(*vm)).collect())
+    ) -> Result<BTreeMap<VmId, Option<Definition>>, RequestError> {
+        let all = self.driver().definitions().await?;
+        let vms: Vec<VmId> = all.iter().map(|(vm, _)| *vm).collect();
+        let known = self.decider.with(move |node, now| {
+            node.fences(now)?;
+            let unsure = vms.into_iter().filter(|vm| !node.has_current_copy(convert::vm_id(*vm)));
+            let name = |vm| node.owner_view(convert::vm_id(vm)).map(|view| view.name);
+            let others = node.directory().nodes().filter(|(host, _)| *host != node.id());
+            let tracking: BTreeSet<Option<bool>> =
+                others.map(|(host, _)| node.tracks_owners(host)).collect();
+            Some((unsure.map(|vm| (vm, name(vm))).collect::<BTreeMap<_, _>>(), tracking))
+        });
+        let (unsure, tracking) =
+            known.await.ok_or_else(|| RequestError::failed("their owners are not known"))?;
+        // An older release recovers these without declaring itself a standby.
+        let protected = self.driver().protected().into_iter().map(|it| it.name);
+        let may_be_shared =
+            |it: &&Summary| config.sites().len() > 1 && it.may_be_shared && !it.is_pinned;
+        let shared =
+            all.iter().filter_map(|(_, it)| Some(&it.as_ref()?.summary)).filter(may_be_shared);
+        let recoverable: Vec<String> = shared.map(|it| it.name.clone()).chain(protected).collect();
+        let has_older = tracking.contains(&Some(false));
+        let changed = self.gatekeeper.change_exposed(
+            unsure.values().flatten().cloned().collect(),
+            move |names| {
+                if has_older {
+                    names.extend(recoverable);
+                } else if tracking == [Some(true)].into() {
+                    names.clear();
+                }
+            },
+        );
+        changed
+            .await
+            .or_else(|error| if has_older { Err(RequestError::failed(error)) } else { Ok(()) })?;
+        Ok(all.into_iter().map(|(vm, it)| (vm, it.filter(|_| !unsure.contains_key(&vm)))).collect())
     }
 }
 
@@ -107,10 +124,10 @@ async fn send(
     result
 }
 
-/// The reachable hosts of each other site that rank highest for this host.
+/// The reachable hosts of each site that rank highest for this host. A cluster of one site has none.
 fn keepers(config: &Config, reachable: &BTreeSet<String>) -> BTreeSet<String> {
     let mut keepers = BTreeSet::new();
-    for site in config.sites().into_iter().filter(|site| *site != config.own_node().site) {
+    for site in config.sites().into_iter().filter(|_| config.sites().len() > 1) {
         let hosts =
             config.nodes.iter().filter(|it| it.site == site && reachable.contains(&it.name));
         let mut hosts: Vec<&String> = hosts.map(|it| &it.name).collect();

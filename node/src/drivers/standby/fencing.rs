@@ -1,253 +1,185 @@
-//! Finds out which of this host's VMs were recovered elsewhere, and opens the [gate](crate::gate) for the others.
+//! Carries out the protocol's decisions about this host's VMs: starts those that were held, and stops or undefines
+//! those that another host owns.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+
+use lifeboat_hypervisor::{HypervisorError, RunState};
+use lifeboat_protocol::{
+    VmId,
+    output::NoticeKind,
+    ownership::{Duty, Fence, Refusal},
+    problem,
 };
+use tokio::time::{Instant, sleep};
 
-use futures::future::join_all;
-use lifeboat_hypervisor::{RunState, Vm, VmId};
-use lifeboat_protocol::{output::NoticeKind, problem};
-use tokio::time::{Instant, sleep, timeout};
-use tracing::warn;
-
-use super::{ANSWER_WITHIN, Request, Service, ask, claims::Claim, files, reason};
+use super::{Service, reason};
 use crate::{
     config::Config,
-    drivers::requests::{Client, RequestError},
+    drivers::{hypervisor::convert, requests::RequestError},
+    legible,
 };
 
-const POLL: Duration = Duration::from_secs(1);
-/// How long all hosts of the other sites are waited for, before one of each site suffices.
-const ALL_AWAITED: Duration = Duration::from_secs(15);
-/// How long any is waited for with `boot_without_peers = "start"`.
-const ANY_AWAITED: Duration = Duration::from_secs(30);
-
-#[derive(Default)]
-struct Knowledge {
-    /// Each host's last answer.
-    answers: BTreeMap<String, Vec<Claim>>,
-    /// The hosts that have answered since they last became reachable.
-    current: BTreeSet<String>,
-    /// What has been said once.
-    told: BTreeSet<String>,
-}
+const POLL: Duration = Duration::from_millis(250);
+const RETRY: Duration = Duration::from_secs(2);
+/// How long a VM is held before that raises an alarm.
+const ALARM_AFTER: Duration = Duration::from_secs(30);
+/// How long a change of owner may take to reach the journal and the gate.
+const STORED_WITHIN: Duration = Duration::from_secs(8);
 
 impl Service {
-    pub(super) async fn fence(self: &Arc<Self>, client: &Client) {
-        let (started, mut known) = (Instant::now(), Knowledge::default());
-        let mut reachable = self.reachable.subscribe();
+    /// Keeps the gate up to date, and reports lasting fences.
+    pub(super) async fn keep_gate(&self) {
+        let (started, mut told) = (Instant::now(), BTreeSet::new());
         loop {
-            self.ask_for_claims(client, &mut known).await;
-            let is_quiet = self.fenced.borrow().as_ref().is_some_and(BTreeSet::is_empty)
-                && known.answers.values().all(Vec::is_empty)
-                && self.reachable.borrow().is_subset(&known.current);
-            if !is_quiet
-                && let Err(why) = self.apply(&client.config(), &mut known, started.elapsed()).await
-            {
-                tracing::debug!(why, "cannot look for recovered VMs yet");
-                sleep(POLL).await;
-            } else if is_quiet && self.gate.wanted().is_empty() {
-                // The sender lives as long as `self`.
-                let _ = reachable.changed().await;
-            } else {
-                self.start_held().await;
-                let _ = timeout(POLL, reachable.changed()).await;
-            }
-        }
-    }
-
-    async fn ask_for_claims(&self, client: &Client, known: &mut Knowledge) {
-        let reachable = self.reachable.borrow().clone();
-        known.current.retain(|host| reachable.contains(host));
-        let has_claims = |host: &String| known.answers.get(host).is_some_and(|it| !it.is_empty());
-        let due =
-            reachable.iter().filter(|host| !known.current.contains(*host) || has_claims(host));
-        let answers = due.map(|host| {
-            let ids = known.answers.get(host).into_iter().flatten().map(|claim| claim.id);
-            let request =
-                Request::Claims { settled: ids.filter(|id| self.claims.is_settled(*id)).collect() };
-            async move { (host, ask::<Vec<Claim>>(client, host, request, ANSWER_WITHIN).await) }
-        });
-        for (host, answer) in join_all(answers).await {
-            let answer = match answer {
-                // Such a host takes part in no recovery.
-                Err(RequestError::Unsupported(_)) => Ok(Vec::new()),
-                answer => answer,
-            };
-            if let Ok(claims) = answer {
-                known.answers.insert(host.clone(), claims);
-                known.current.insert(host.clone());
-            }
-        }
-    }
-
-    /// Undefines what was recovered, fences what is being recovered, and clears the host once enough is known.
-    async fn apply(
-        &self,
-        config: &Config,
-        known: &mut Knowledge,
-        waited: Duration,
-    ) -> Result<(), String> {
-        let mut open = BTreeMap::<VmId, Vec<Claim>>::new();
-        for claim in known.answers.values().flatten().filter(|it| !self.claims.is_settled(it.id)) {
-            open.entry(claim.vm).or_default().push(claim.clone());
-        }
-        let vms = match open.is_empty() {
-            true => Vec::new(),
-            false => self.hypervisor.vms().await.map_err(reason)?,
-        };
-        let name = |vm: VmId, claims: &[Claim]| {
-            vms.iter()
-                .find(|it| it.id == vm)
-                .map_or_else(|| claims[0].name.clone(), |it| it.name.clone())
-        };
-        let mut fenced = BTreeMap::new();
-        for (vm, claims) in &open {
-            if let Err(problem) =
-                self.settle(config, vms.iter().find(|it| it.id == *vm), claims).await
-            {
-                if known.told.insert(problem.clone()) {
-                    self.notify(NoticeKind::Alarm, problem);
+            let problems: BTreeSet<String> = match self.gatekeeper.update().await {
+                Ok(Some(fences)) if started.elapsed() >= ALARM_AFTER => {
+                    let wanted = self.gatekeeper.gate().wanted();
+                    let refused = fences.iter().filter(|(vm, _)| wanted.contains(vm));
+                    refused.map(|(_, (name, fence))| fence.text(&legible::name(name))).collect()
                 }
-                fenced.insert(*vm, name(*vm, claims));
-            }
+                Ok(_) => told.clone(),
+                Err(error) => [problem!(
+                    GateMissing,
+                    "cannot store which VMs to hold, so no further VM becomes recoverable: {error}; check state_dir \
+                     and run_dir"
+                )]
+                .into(),
+            };
+            problems
+                .difference(&told)
+                .for_each(|text| self.notify(NoticeKind::Alarm, text.clone()));
+            told = problems;
+            sleep(POLL).await;
         }
+    }
 
-        let gate = self.gate.clone();
-        let has_nothing_to_hold =
-            files::blocking(move || Ok(gate.exposed().is_ok_and(|it| it.is_empty())));
-        let gives_up =
-            waited >= ANY_AWAITED && config.replication().is_ok_and(|it| it.starts_without_peers);
-        if has_nothing_to_hold.await?
-            || gives_up
-            || has_heard_enough(config, &known.answers, waited)
-        {
-            let gate = self.gate.clone();
-            files::blocking(move || gate.publish(&BTreeMap::new())).await?;
-            self.fenced.send_replace(Some(fenced.into_keys().collect()));
-        } else if waited >= ANY_AWAITED && known.told.insert(String::new()) {
-            let text = problem!(
-                VmHeld,
-                "not every other site has answered since this host booted, so VMs that one could have recovered \
-                 cannot start; restore the link, or run `lifeboat unfence VM`"
-            );
-            self.notify(NoticeKind::Alarm, text);
+    /// Returns once the gate has every decision so far.
+    pub(super) async fn flush_gate(&self) -> Result<(), RequestError> {
+        let deadline = Instant::now() + STORED_WITHIN;
+        while self.gatekeeper.update().await.map_err(RequestError::unknown)?.is_none() {
+            if Instant::now() >= deadline {
+                return Err(RequestError::unknown(Refusal::NotReady));
+            }
+            sleep(POLL / 10).await;
         }
         Ok(())
     }
 
-    /// Deals with all claims about one VM, or says why the VM stays fenced.
-    async fn settle(
-        &self,
-        config: &Config,
-        here: Option<&Vm>,
-        claims: &[Claim],
-    ) -> Result<(), String> {
-        let completed = claims.iter().find(|claim| claim.completed);
-        let Claim { vm, name, source, target, .. } = completed.unwrap_or(&claims[0]);
-        let is_active = here.is_some_and(|vm| vm.state != RunState::ShutOff);
-        match completed {
-            // An operator has released it, or it has migrated here since.
-            _ if is_active && (completed.is_none() || *source != config.name) => {}
-            None if here.is_none() => return Ok(()),
-            None => {
-                return Err(problem!(
-                    VmFenced,
-                    "the recovery of {name} on {target} has not finished, so it cannot start here; if it is not \
-                     there, run `lifeboat unfence` here"
-                ));
-            }
-            Some(_) => match self.driver().retire(*vm).await.map_err(reason) {
-                Ok(false) => {}
-                Ok(true) => {
-                    let saved = config.state_dir.join(format!("definitions/{vm}.xml"));
-                    let text = problem!(
-                        VmFenced,
-                        "{name} was recovered on {target}, and is now undefined here; its disks are kept, and {} \
-                         names them",
-                        saved.display()
-                    );
-                    self.notify(NoticeKind::Vm, text);
-                }
-                Err(why) => {
-                    return Err(problem!(
-                        VmFenced,
-                        "{name} was recovered on {target}, and cannot be undefined here: {why}"
-                    ));
-                }
-            },
-        }
-        let (store, ids) =
-            (Arc::clone(&self.claims), Vec::from_iter(claims.iter().map(|it| it.id)));
-        files::blocking(move || store.settle(&ids)).await
+    /// Takes the VM of this name on an operator's confirmation.
+    pub(crate) async fn unfence(&self, name: &str) -> Result<(), RequestError> {
+        self.flush_gate().await?;
+        let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
+        let vm = vms.iter().find(|vm| vm.name == name).map(|vm| convert::vm_id(vm.id));
+        let unknown =
+            "it is neither held nor fenced on this host; check its name in `virsh list --all`";
+        let vm = vm.ok_or_else(|| RequestError::failed(unknown))?;
+        self.decider
+            .with(move |node, now| node.unfence(now, vm))
+            .await
+            .map_err(RequestError::failed)?;
+        self.flush_gate().await
     }
 
     /// Starts the VMs that libvirt was asked to start while they were held, most urgent first.
-    async fn start_held(&self) {
-        let held = self.gate.wanted();
-        let Some(mut vms) =
-            async { if held.is_empty() { None } else { self.hypervisor.vms().await.ok() } }.await
-        else {
-            return;
-        };
-        vms.sort_by_key(|vm| std::cmp::Reverse(vm.policy.priority));
-        for Vm { id, name, .. } in
-            vms.iter().filter(|vm| held.contains(&lifeboat_protocol::ids::VmId(vm.id.0)))
-        {
-            self.gate.forget_wanted(lifeboat_protocol::ids::VmId(id.0));
-            match self.driver().start(*id).await.map_err(reason) {
-                Ok(()) => self.notify(
-                    NoticeKind::Vm,
-                    format!("{name} was held after the boot, and has started"),
-                ),
-                Err(why) => {
-                    warn!(vm = name, why, "a held VM did not start");
-                    let text = problem!(
-                        VmHeld,
-                        "{name} was held after the boot, and did not start ({why}); run `virsh start`"
-                    );
-                    self.notify(NoticeKind::Failed, text);
+    pub(super) async fn start_held(&self) {
+        let gate = self.gatekeeper.gate();
+        loop {
+            sleep(POLL).await;
+            for name in gate.released() {
+                if !matches!(self.unfence(&name).await, Err(RequestError::OutcomeUnknown(_))) {
+                    gate.forget_released(&name);
                 }
+            }
+            let (wanted, fences) = (gate.wanted(), self.gatekeeper.fences().await);
+            let waits = |vm: &VmId| {
+                fences
+                    .get(vm)
+                    .is_some_and(|(_, it)| !matches!(it, Fence::Displaced | Fence::Elsewhere(_)))
+            };
+            let mut due: BTreeSet<VmId> = wanted.into_iter().filter(|vm| !waits(vm)).collect();
+            if due.is_empty() {
+                continue;
+            }
+            let Ok(mut vms) = self.hypervisor.vms().await else { continue };
+            vms.sort_by_key(|vm| Reverse(vm.policy.priority));
+            vms.retain(|vm| vm.state == RunState::ShutOff && due.remove(&convert::vm_id(vm.id)));
+            due.into_iter().for_each(|vm| gate.forget_wanted(vm));
+            for vm in vms {
+                self.replay_start(convert::vm_id(vm.id), &legible::name(&vm.name)).await;
             }
         }
     }
-}
 
-/// A recovery stores its claim on all hosts that it reaches, so one host of each other site normally knows of it.
-fn has_heard_enough<T>(config: &Config, answers: &BTreeMap<String, T>, waited: Duration) -> bool {
-    let own = &config.own_node().site;
-    let mut others = config.nodes.iter().filter(|node| node.site != *own);
-    let site_has_answered = |site: &str| {
-        config.nodes.iter().any(|it| it.site == site && answers.contains_key(&it.name))
-    };
-    others.all(|node| {
-        answers.contains_key(&node.name) || waited >= ALL_AWAITED && site_has_answered(&node.site)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_other_site_must_answer_and_all_its_hosts_are_awaited_for_a_while() {
-        let mut text = "name = 'a1'\n".to_owned();
-        for (port, host) in ["a1", "a2", "b1", "b2", "c1"].iter().enumerate() {
-            let (site, peer) = (&host[..1], libp2p::PeerId::random());
-            text += &format!(
-                "[[node]]\nname = '{host}'\nsite = '{site}'\npeer = '{peer}'\naddress = '10.0.0.1:{}'\n",
-                port + 1
-            );
+    async fn replay_start(&self, vm: VmId, name: &str) {
+        let decided = self.decider.with(move |node, now| {
+            let me = node.directory().name(node.id());
+            let owners = node.owner_view(vm).map(|view| view.owners).unwrap_or_default();
+            let is_anothers = !owners.is_empty() && owners.iter().all(|(host, _)| *host != me);
+            (node.may_start(now, vm), is_anothers)
+        });
+        let (may_start, is_anothers) = decided.await;
+        let there = convert::hypervisor_id(vm);
+        if is_anothers {
+            self.gatekeeper.gate().forget_wanted(vm);
+        } else if may_start && !self.driver().is_migrating(there) {
+            // If the gate cannot be written, the hook's refusal is reported below.
+            let _ = self.flush_gate().await;
+            match self.driver().start(there).await.map_err(reason) {
+                Ok(()) => self.notify(NoticeKind::Vm, format!("{name} was held after the boot, and has started")),
+                Err(why) => self.notify(
+                    NoticeKind::Failed,
+                    problem!(VmHeld, "{name} was held after the boot, and did not start ({why}); run `virsh start`"),
+                ),
+            }
+            self.gatekeeper.gate().forget_wanted(vm);
         }
-        let config = Config::parse(std::path::Path::new("x"), &text).unwrap();
-        let enough = |hosts: &[&str], seconds| {
-            let answers = hosts.iter().map(|host| (host.to_string(), ())).collect();
-            has_heard_enough(&config, &answers, Duration::from_secs(seconds))
-        };
-        assert!(enough(&["b1", "b2", "c1"], 0));
-        assert!(!enough(&["b1", "c1"], 14) && enough(&["b1", "c1"], 15));
-        assert!(!enough(&["a2", "b1", "b2"], 3600));
+    }
+
+    pub(super) async fn do_duties(&self, config: &Config) {
+        let mut told = BTreeSet::new();
+        loop {
+            let mut failures = BTreeSet::new();
+            for (vm, duty) in self.decider.with(|node, now| node.duties(now)).await {
+                // An earlier duty may have taken minutes.
+                let view = self.decider.with(move |node, now| {
+                    node.owner_view(vm).filter(|_| node.duties(now).contains(&(vm, duty)))
+                });
+                let Some(name) = view.await.map(|view| legible::name(&view.name)) else { continue };
+                if let Err(why) = self.do_duty(config, vm, &name, duty).await.map_err(reason) {
+                    failures.insert(problem!(
+                        VmFenced,
+                        "cannot remove the outdated instance of {name} ({why}); retrying"
+                    ));
+                }
+            }
+            failures
+                .difference(&told)
+                .for_each(|text| self.notify(NoticeKind::Failed, text.clone()));
+            told = failures;
+            sleep(if told.is_empty() { POLL } else { RETRY }).await;
+        }
+    }
+
+    async fn do_duty(
+        &self,
+        config: &Config,
+        vm: VmId,
+        name: &str,
+        duty: Duty,
+    ) -> Result<(), HypervisorError> {
+        if duty == Duty::Stop {
+            return self.driver().stop(convert::hypervisor_id(vm)).await;
+        }
+        if self.driver().retire(convert::hypervisor_id(vm)).await? {
+            let saved = config.state_dir.join(format!("definitions/{vm}.xml"));
+            let text = problem!(
+                VmFenced,
+                "another host has taken over {name}, which is now undefined here; its disks are kept, and {} names them",
+                saved.display()
+            );
+            self.notify(NoticeKind::Vm, text);
+        }
+        self.decider.with(move |node, now| node.retired(now, vm)).await;
+        Ok(())
     }
 }

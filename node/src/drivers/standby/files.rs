@@ -4,11 +4,13 @@ use std::{io, time::UNIX_EPOCH};
 
 use lifeboat_protocol::time::milliseconds;
 
+use crate::drivers::requests::RequestError;
+
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<T, String> {
-    let done = tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?;
-    done.map_err(|error| error.to_string())
+) -> Result<T, RequestError> {
+    let done = tokio::task::spawn_blocking(work).await.map_err(RequestError::failed)?;
+    done.map_err(RequestError::failed)
 }
 
 pub(super) fn now_ms() -> u64 {

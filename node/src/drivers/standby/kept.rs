@@ -21,10 +21,8 @@ use lifeboat_protocol::time::milliseconds;
 use lifeboat_store::{Error, Format, PRIVATE};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    claims::{Claim, Claims},
-    files, lock,
-};
+use super::{files, lock};
+use crate::compat::claims::Claim;
 
 const OUTLASTS_MS: u64 = 30 * 24 * 3600 * 1000;
 const INDEX: &str = "index.json";
@@ -127,21 +125,17 @@ impl Kept {
         })
     }
 
-    pub(super) fn listing(&self, host: &str, claims: &Claims) -> io::Result<Listing> {
-        let (now, claims) = (files::now_ms(), claims.open_for(host));
+    pub(super) fn listing(&self, host: &str) -> io::Result<Listing> {
+        let now = files::now_ms();
         let Some(index) = self.read::<Index>(host, INDEX)? else {
-            return Ok(Listing {
-                claims,
-                definitions: self.unindexed(host)?,
-                ..Listing::default()
-            });
+            return Ok(Listing { definitions: self.unindexed(host)?, ..Listing::default() });
         };
         let aged = |stored: Stored| (stored.summary, now.saturating_sub(stored.stored_at_ms));
         Ok(Listing {
             age_ms: Some(now.saturating_sub(index.received_at_ms)),
             present: index.present,
             definitions: index.stored.into_values().map(aged).collect(),
-            claims,
+            claims: Vec::new(),
         })
     }
 
@@ -249,7 +243,7 @@ mod tests {
     }
 
     fn listed(kept: &Kept, host: &str) -> io::Result<Vec<String>> {
-        let listing = kept.listing(host, &Claims::open(kept.directory.join("claims")).unwrap())?;
+        let listing = kept.listing(host)?;
         Ok(listing.definitions.into_iter().map(|(summary, _)| summary.name).collect())
     }
 
@@ -290,7 +284,6 @@ mod tests {
     #[test]
     fn a_definition_is_asked_for_once_and_outlasts_its_vm() {
         let directory = tempfile::tempdir().unwrap();
-        let claims = Claims::open(directory.path().join("claims")).unwrap();
         let kept = Kept::new(directory.path().join("kept"));
         let index = |digest: Option<&str>| {
             kept.index("a1", &[(VM, digest.map(String::from))].into()).unwrap()
@@ -302,7 +295,7 @@ mod tests {
         assert_eq!(file.permissions().mode() & 0o777, 0o600);
 
         kept.index("a1", &BTreeMap::new()).unwrap();
-        let listing = kept.listing("a1", &claims).unwrap();
+        let listing = kept.listing("a1").unwrap();
         assert_eq!((listing.present.len(), listing.definitions.len()), (0, 1));
         assert_eq!(kept.fetch("a1", VM).unwrap(), definition("1"));
         assert!(kept.fetch("../kept/a1", VM).is_err());

@@ -3,12 +3,16 @@
 //! Each [request](super::requests) can be repeated. Disk data goes through the
 //! carrier, on the link's tokens.
 
-pub(crate) mod claims;
+mod decider;
 mod export;
 mod fencing;
 mod files;
+mod follow;
+mod gatekeeper;
 pub(crate) mod kept;
 mod rounds;
+mod takeover;
+mod witness;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,11 +23,13 @@ use std::{
 use futures::future::BoxFuture;
 use lifeboat_hypervisor::{
     Hypervisor, HypervisorError, VmId,
-    standby::{Definition, Prospect, Protected, Replica, Standby, Terms},
+    standby::{Definition, Protected, Replica, Standby, Terms},
 };
 use lifeboat_protocol::{
+    Node,
     codes::Code,
     output::{Notice, NoticeKind},
+    ownership::RecoveryOrder,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -33,17 +39,25 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub(crate) use self::rounds::{Due, Route};
-use self::{
-    claims::{Claim, Claims},
-    kept::Kept,
-    rounds::Progress,
+pub(crate) use self::{
+    decider::{Call, Decider},
+    rounds::{Due, Route},
+    takeover::Recovered,
 };
+use self::{gatekeeper::Gatekeeper, kept::Kept, rounds::Progress, witness::Witness};
 use super::{
     carrier::CarrierLink,
     requests::{Client, RequestError},
 };
-use crate::{config::Config, gate::Gate, problem::Problem};
+use crate::{
+    compat::{
+        self,
+        claims::{Claim, Claims},
+    },
+    config::Config,
+    gate::Gate,
+    problem::Problem,
+};
 
 /// The name that wraps a [`Request`].
 pub(super) const SERVICE: &str = "standby";
@@ -85,12 +99,26 @@ pub(crate) enum Request {
         host: String,
         vm: VmId,
     },
-    /// Response: [`Prospect`].
+    /// Response: [`lifeboat_hypervisor::standby::Prospect`].
     CheckRecovery {
         vm: VmId,
         kept: Option<Box<Definition>>,
     },
-    /// To every reachable host, before and after a recovery.
+    /// To the host that is to recover a VM. Response: [`Recovered`].
+    TakeOver {
+        order: RecoveryOrder,
+        kept: Option<Box<Definition>>,
+    },
+    /// To the owner that an operator has chosen.
+    KeepInstance {
+        vm: lifeboat_protocol::VmId,
+    },
+    /// To a VM's new owner, from the host that protected it.
+    Inherit {
+        vm: VmId,
+        terms: Terms,
+    },
+    /// This and the following serve [`compat::recovery`]. To every reachable host, before and after a recovery.
     Claim(Claim),
     Withdraw {
         id: u64,
@@ -126,27 +154,18 @@ pub(crate) struct Status {
     pub(crate) problem: Option<String>,
 }
 
-/// A VM that is defined at its target.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Recovered {
-    /// `None` in the response to a repeated request.
-    pub(crate) prospect: Option<Prospect>,
-    /// Why it did not boot.
-    pub(crate) failure: Option<String>,
-}
-
 pub(crate) struct Service {
     hypervisor: Arc<dyn Hypervisor>,
     carrier: CarrierLink,
-    gate: Gate,
+    decider: Decider,
+    gatekeeper: Gatekeeper,
+    witness: Arc<Witness>,
     kept: Arc<Kept>,
     claims: Arc<Claims>,
     progress: Mutex<BTreeMap<VmId, Progress>>,
     /// The carrier move that each replica last accepted.
     accepted: Mutex<BTreeMap<VmId, (String, tokio::task::AbortHandle)>>,
     reachable: watch::Sender<BTreeSet<String>>,
-    /// `None` until this host may speak for its VMs; then those that it may not speak for.
-    fenced: watch::Sender<Option<BTreeSet<VmId>>>,
     notices: UnboundedSender<Notice>,
 }
 
@@ -154,26 +173,28 @@ impl Service {
     /// `None` if the hypervisor keeps no replicas.
     ///
     /// # Errors
-    /// If the record of recoveries cannot be read.
+    /// If the record of recoveries cannot be read, or `run_dir` cannot be written.
     pub(crate) fn open(
         config: &Config,
         hypervisor: &Arc<dyn Hypervisor>,
         carrier: CarrierLink,
         notices: UnboundedSender<Notice>,
+        decider: Decider,
+        node: &Node,
     ) -> anyhow::Result<Option<Arc<Self>>> {
-        if hypervisor.standby().is_none() {
-            return Ok(None);
-        }
+        let Some(driver) = hypervisor.standby() else { return Ok(None) };
+        let gate = Gate::new(&config.state_dir, &config.run_dir);
         Ok(Some(Arc::new(Self {
             hypervisor: Arc::clone(hypervisor),
             carrier,
-            gate: Gate::new(&config.state_dir, &config.run_dir),
+            gatekeeper: Gatekeeper::open(gate, decider.clone(), node, &driver.protected())?,
+            decider,
+            witness: Arc::default(),
             kept: Arc::new(Kept::new(config.state_dir.join("kept"))),
             claims: Arc::new(Claims::open(config.state_dir.join("recoveries.json"))?),
             progress: Mutex::default(),
             accepted: Mutex::default(),
             reachable: watch::Sender::default(),
-            fenced: watch::Sender::default(),
             notices,
         })))
     }
@@ -181,17 +202,18 @@ impl Service {
     /// The background work, which ends when the set is dropped.
     pub(crate) fn start(self: &Arc<Self>, client: &Arc<Client>) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
-        let both = || (Arc::clone(self), Arc::clone(client));
-        let ((a, fencing), (b, export), (c, deleting)) = (both(), both(), both());
-        tasks.spawn(async move { a.fence(&fencing).await });
-        tasks.spawn(async move { b.export(&export).await });
+        let (this, client) = (Arc::clone(self), Arc::clone(client));
         tasks.spawn(async move {
-            loop {
-                sleep(UPKEEP).await;
-                for protected in c.driver().protected() {
-                    c.delete_obsolete(&deleting, &protected).await;
-                }
-            }
+            let (config, reachable) = (client.config(), this.reachable.subscribe());
+            tokio::join!(
+                this.keep_gate(),
+                this.start_held(),
+                this.do_duties(&config),
+                this.declare_standby(),
+                this.export(&client),
+                this.tend_protections(&client),
+                compat::recovery::import(&client, &this.decider, &this.claims, reachable),
+            );
         });
         let this = Arc::clone(self);
         tasks.spawn(async move {
@@ -206,6 +228,14 @@ impl Service {
     /// The other hosts that the protocol hears.
     pub(crate) fn set_reachable(&self, hosts: BTreeSet<String>) {
         self.reachable.send_if_modified(|known| std::mem::replace(known, hosts) != *known);
+    }
+
+    pub(crate) fn decider(&self) -> &Decider {
+        &self.decider
+    }
+
+    pub(crate) fn gatekeeper(&self) -> &Gatekeeper {
+        &self.gatekeeper
     }
 
     pub(crate) fn driver(&self) -> &dyn Standby {
@@ -226,65 +256,85 @@ impl Service {
             Request::Report => json!(Report {
                 protected: self.statuses(),
                 replicas: self.driver().replicas().await?,
-                keeps: files::blocking(move || kept.hosts()).await.map_err(RequestError::failed)?,
+                keeps: files::blocking(move || kept.hosts()).await?,
             }),
             Request::SetTerms { vm, terms, verify } => {
                 json!(self.set_terms(client, vm, terms, verify).await?)
+            }
+            Request::Accept { vm, .. } if !self.stand_by(vm, &from).await => {
+                return Err(RequestError::failed(format!(
+                    "{} cannot confirm that {from} is its only owner; see `lifeboat owners`",
+                    config.name
+                )));
             }
             Request::Accept { vm, id } => {
                 json!(self.accept(&config, &from, vm, id).await.map_err(RequestError::failed)?)
             }
             Request::DeleteReplica { vm } => {
+                self.witness.withdraw(vm);
                 json!(self.driver().delete_replica(vm).await?)
             }
             Request::Index(index) => {
-                json!(
-                    files::blocking(move || kept.index(&from, &index))
-                        .await
-                        .map_err(RequestError::failed)?
-                )
+                json!(self.store_sent(from, move |host| kept.index(host, &index)).await?)
             }
             Request::Keep(definition) => {
-                json!(
-                    files::blocking(move || kept.keep(&from, &definition))
-                        .await
-                        .map_err(RequestError::failed)?
-                )
+                if self.shares_storage(&definition).await {
+                    self.stand_by(definition.summary.vm, &from).await;
+                }
+                json!(self.store_sent(from, move |host| kept.keep(host, &definition)).await?)
             }
             Request::Listing { host } => {
-                json!(
-                    files::blocking(move || kept.listing(&host, &claims))
-                        .await
-                        .map_err(RequestError::failed)?
-                )
+                let claims = claims.open_for(&host);
+                json!(kept::Listing {
+                    claims,
+                    ..files::blocking(move || kept.listing(&host)).await?
+                })
             }
             Request::Fetch { host, vm } => {
-                json!(
-                    files::blocking(move || kept.fetch(&host, vm))
-                        .await
-                        .map_err(RequestError::failed)?
-                )
+                json!(files::blocking(move || kept.fetch(&host, vm)).await?)
             }
             Request::CheckRecovery { vm, kept } => {
                 json!(self.driver().check_recovery(vm, kept.map(|it| *it)).await?)
             }
-            Request::Claim(claim) => {
-                json!(self.store_claim(claim).await.map_err(RequestError::failed)?)
+            Request::TakeOver { order, kept } => {
+                json!(self.take_over(order, kept.map(|it| *it)).await?)
             }
-            Request::Withdraw { id } => json!(
-                files::blocking(move || claims.withdraw(id)).await.map_err(RequestError::failed)?
-            ),
+            Request::KeepInstance { vm } => json!(self.keep_instance(vm).await?),
+            Request::Inherit { vm, terms } => json!(self.inherit(client, &from, vm, terms).await?),
+            Request::Claim(claim) => json!(self.store_claim(claim).await?),
+            Request::Withdraw { id } => json!(files::blocking(move || claims.withdraw(id)).await?),
             Request::Recover { claim, kept } => {
-                json!(self.recover(claim, kept.map(|it| *it)).await?)
+                json!(self.recover_for_older(claim, kept.map(|it| *it)).await?)
             }
             Request::Claims { settled } => {
-                json!(
-                    files::blocking(move || claims.about(&from, &settled))
-                        .await
-                        .map_err(RequestError::failed)?
-                )
+                json!(files::blocking(move || claims.about(&from, &settled)).await?)
             }
         })
+    }
+
+    /// Stores what a host has sent to its keeper.
+    async fn store_sent<T: Send + 'static>(
+        &self,
+        from: String,
+        store: impl FnOnce(&str) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let witness = Arc::clone(&self.witness);
+        files::blocking(move || store(&from).inspect(|_| witness.note_sent(&from))).await
+    }
+
+    async fn tend_protections(&self, client: &Client) {
+        loop {
+            sleep(UPKEEP).await;
+            for protected in self.driver().protected() {
+                let vm = lifeboat_protocol::VmId(protected.vm.0);
+                if !self.decider.with(move |node, _| node.may_have_diverged(vm)).await {
+                    self.delete_obsolete(client, &protected).await;
+                }
+                if let Err(why) = self.follow_owner(client, &protected).await {
+                    tracing::debug!(%vm, %why, "cannot pass on the VM's protection yet");
+                }
+            }
+        }
     }
 
     async fn set_terms(
@@ -310,7 +360,7 @@ impl Service {
         for host in &protected.obsolete {
             let request = Request::DeleteReplica { vm: protected.vm };
             let is_gone = client.config().node(host).is_none()
-                || self.is_reachable(host)
+                || (self.is_reachable(host) || *host == client.config().name)
                     && ask::<()>(client, host, request, WORK_WITHIN).await.is_ok();
             if is_gone {
                 // The next upkeep repeats it.
@@ -319,40 +369,31 @@ impl Service {
         }
     }
 
-    async fn store_claim(&self, claim: Claim) -> Result<(), String> {
+    async fn store_claim(&self, claim: Claim) -> Result<(), RequestError> {
         let (claims, is_heard) = (Arc::clone(&self.claims), self.is_reachable(&claim.source));
         files::blocking(move || claims.store(claim, is_heard)).await
     }
 
-    /// The claim is complete on this host's disk before the VM runs.
-    async fn recover(
+    /// An older host withdraws its claim after any error, so only a refusal is one.
+    async fn recover_for_older(
         &self,
         claim: Claim,
         kept: Option<Definition>,
     ) -> Result<Recovered, RequestError> {
-        if self.claims.is_completed(claim.id) {
-            return Ok(Recovered { prospect: None, failure: None });
+        self.store_claim(claim.clone()).await?;
+        let prospect = self.driver().check_recovery(claim.vm, kept.clone()).await?;
+        let mut order = compat::recovery::order(&claim);
+        (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
+        match self.take_over(order, kept).await {
+            Err(RequestError::OutcomeUnknown(why)) => {
+                Ok(Recovered { prospect: None, failure: Some(why.text) })
+            }
+            result => result,
         }
-        self.store_claim(claim.clone()).await.map_err(RequestError::failed)?;
-        let prospect = self.driver().recover(claim.vm, kept).await?;
-        let mut done = self.store_claim(Claim { completed: true, ..claim.clone() }).await;
-        if done.is_ok() && prospect.summary.is_active {
-            done = self.driver().start(claim.vm).await.map_err(reason);
-        }
-        self.notify(
-            NoticeKind::Vm,
-            format!("{} was recovered here from {}", claim.name, claim.source),
-        );
-        Ok(Recovered { prospect: Some(prospect), failure: done.err() })
     }
 
     fn is_reachable(&self, host: &str) -> bool {
         self.reachable.borrow().contains(host)
-    }
-
-    /// Whether this host's copy of a VM is known to be the current one.
-    fn speaks_for(&self, vm: VmId) -> bool {
-        self.fenced.borrow().as_ref().is_some_and(|fenced| !fenced.contains(&vm))
     }
 
     fn notify(&self, kind: NoticeKind, text: String) {
@@ -388,6 +429,6 @@ fn reason(error: HypervisorError) -> String {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -111,13 +111,14 @@ impl Service {
         (progress.is_new, progress.problem, progress.repaired_bytes) = (true, None, None);
     }
 
-    pub(crate) fn due(&self) -> Vec<Due> {
+    /// `is_current`: whether this host's copy of a VM may replace its replica.
+    pub(crate) fn due(&self, is_current: impl Fn(VmId) -> bool) -> Vec<Due> {
         let (protected, mut all) = (self.driver().protected(), lock(&self.progress));
         all.retain(|vm, it| {
             it.running > 0 || protected.iter().any(|one| one.vm == *vm && one.terms.is_some())
         });
         let due = |one: &Protected| {
-            let terms = one.terms.as_ref().filter(|_| self.speaks_for(one.vm))?;
+            let terms = one.terms.as_ref().filter(|_| is_current(one.vm))?;
             let progress = all.entry(one.vm).or_default();
             let every = Duration::from_secs(terms.every_s);
             let age = age_ms(one).map_or(every, Duration::from_millis);

@@ -1,4 +1,4 @@
-//! The durable record of recoveries. Every reachable host stores a *claim* before a VM is recovered.
+//! The recoveries that involve a host without ownership records. Every reachable host stores a *claim* first.
 //!
 //! Invariants:
 //! - a host stores no two open claims that send one VM from one source to different targets. Recoveries ask the
@@ -18,7 +18,7 @@ use anyhow::Context;
 use lifeboat_hypervisor::VmId;
 use serde::{Deserialize, Serialize};
 
-use super::lock;
+use crate::drivers::standby::lock;
 
 /// Longer than it takes for a host that asks to be heard by the protocol too.
 const ASKED_LATELY: Duration = Duration::from_secs(10);
@@ -51,7 +51,7 @@ impl lifeboat_store::Format for Record {
     const VERSION: u32 = 1;
 }
 
-pub(super) struct Claims {
+pub(crate) struct Claims {
     path: PathBuf,
     record: Mutex<Record>,
     /// Held from a decision until it is durable. Has when each host last asked.
@@ -59,7 +59,7 @@ pub(super) struct Claims {
 }
 
 impl Claims {
-    pub(super) fn open(path: PathBuf) -> anyhow::Result<Self> {
+    pub(crate) fn open(path: PathBuf) -> anyhow::Result<Self> {
         let record = lifeboat_store::read(&path).context(
             "cannot read the record of recovered VMs; make sure that no lost host starts them, then move the file away",
         )?;
@@ -67,7 +67,7 @@ impl Claims {
     }
 
     /// `is_heard`: whether the source is reachable from here.
-    pub(super) fn store(&self, claim: Claim, is_heard: bool) -> io::Result<()> {
+    pub(crate) fn store(&self, claim: Claim, is_heard: bool) -> io::Result<()> {
         self.change(|record, asked| {
             if let Some(known) = record.claims.iter_mut().find(|known| known.id == claim.id) {
                 known.completed |= claim.completed;
@@ -98,23 +98,19 @@ impl Claims {
         })
     }
 
-    pub(super) fn withdraw(&self, id: u64) -> io::Result<()> {
+    pub(crate) fn withdraw(&self, id: u64) -> io::Result<()> {
         self.change(|record, _| {
             record.claims.retain(|claim| claim.id != id || claim.completed);
             Ok(())
         })
     }
 
-    pub(super) fn is_completed(&self, id: u64) -> bool {
-        lock(&self.record).claims.iter().any(|claim| claim.id == id && claim.completed)
-    }
-
-    pub(super) fn open_for(&self, host: &str) -> Vec<Claim> {
+    pub(crate) fn open_for(&self, host: &str) -> Vec<Claim> {
         lock(&self.record).claims.iter().filter(|it| it.is_open_for(host)).cloned().collect()
     }
 
     /// The claims that fence a host, apart from those that it has `settled`.
-    pub(super) fn about(&self, host: &str, settled: &BTreeSet<u64>) -> io::Result<Vec<Claim>> {
+    pub(crate) fn about(&self, host: &str, settled: &BTreeSet<u64>) -> io::Result<Vec<Claim>> {
         self.change(|record, asked| {
             asked.insert(host.to_owned(), Instant::now());
             for claim in record.claims.iter_mut().filter(|claim| settled.contains(&claim.id)) {
@@ -125,11 +121,11 @@ impl Claims {
         })
     }
 
-    pub(super) fn is_settled(&self, id: u64) -> bool {
+    pub(crate) fn is_settled(&self, id: u64) -> bool {
         lock(&self.record).settled.contains(&id)
     }
 
-    pub(super) fn settle(&self, ids: &[u64]) -> io::Result<()> {
+    pub(crate) fn settle(&self, ids: &[u64]) -> io::Result<()> {
         self.change(|record, _| {
             record.settled.extend(ids);
             record.settled.drain(..record.settled.len().saturating_sub(SETTLED_KEPT));

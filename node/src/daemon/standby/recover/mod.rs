@@ -1,0 +1,316 @@
+//! `recover`: finds the VMs of lost hosts, chooses a host for each, and passes on what the operator has confirmed.
+//!
+//! Whether that host may take the VM is decided there, by [`lifeboat_protocol::ownership`].
+
+mod find;
+mod place;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    time::Duration,
+};
+
+use lifeboat_hypervisor::{
+    VmId,
+    standby::{Definition, Prospect},
+};
+use lifeboat_protocol::{
+    NodeId,
+    codes::Code,
+    message::VmState,
+    ownership::RecoveryOrder,
+    problem,
+    view::{NodeView, VmView},
+    vm::RunState,
+};
+
+use self::{find::Lost, place::Placed};
+use super::{
+    Refusal,
+    list::{self, Reports},
+    snapshot::{self, Snapshot},
+};
+use crate::{
+    api::replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome},
+    compat::{claims::Claim, recovery::announced},
+    drivers::{
+        hypervisor::convert,
+        requests::{Client, RequestError},
+        standby::{ANSWER_WITHIN, Decider, Recovered, Request, ask},
+    },
+    legible,
+};
+
+/// A recovery may have to wait for a merge.
+const RECOVERED_WITHIN: Duration = Duration::from_secs(900);
+
+struct Recovery<'a> {
+    client: &'a Client,
+    decider: &'a Decider,
+    seen: &'a Snapshot,
+    request: &'a Recover,
+    reports: Reports,
+    /// The hosts that the request's `from` and `without` stand for.
+    from: BTreeSet<String>,
+    without: BTreeSet<String>,
+    targets: Vec<&'a NodeView>,
+    /// The memory of the VMs that this recovery starts, by host.
+    booked: BTreeMap<String, u64>,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    decider: &Decider,
+    seen: &Snapshot,
+    request: &Recover,
+) -> Result<Recoveries, Refusal> {
+    if request.from.is_empty() {
+        return Err(Refusal::Wrong("name the lost site or hosts with --from".into()));
+    }
+    let allowed = seen.named(&request.to)?;
+    let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let (mut targets, unready): (Vec<_>, Vec<_>) =
+        seen.reachable().partition(|it| it.vms_told && reports.contains_key(&it.name));
+    targets.retain(|it| allowed.is_empty() || allowed.contains(&*it.name));
+    let (from, without, booked) = Default::default();
+    let mut recovery =
+        Recovery { client, decider, seen, request, reports, from, without, targets, booked };
+    (recovery.from, recovery.without) =
+        (recovery.hosts_named(&request.from)?, recovery.hosts_named(&request.without)?);
+    if let Some(NodeView { name, .. }) =
+        unready.into_iter().find(|it| !recovery.without.contains(&it.name))
+    {
+        return Err(Refusal::NotNow(problem!(
+            VmsUnknown,
+            "{name} has not listed its VMs and replicas; try again in a few seconds"
+        )));
+    }
+    let mut vms = Vec::new();
+    for vm in recovery.lost_vms().await? {
+        vms.push(recovery.one(&vm).await);
+    }
+    let has_loss =
+        |host: &&String| recovery.is_lost(host) || vms.iter().any(|vm| vm.from == **host);
+    Ok(Recoveries { lost_hosts: recovery.from.iter().filter(has_loss).cloned().collect(), vms })
+}
+
+impl Recovery<'_> {
+    fn is_reachable(&self, host: &str) -> bool {
+        self.seen.host(host).is_some_and(snapshot::is_reachable)
+    }
+
+    fn is_lost(&self, host: &str) -> bool {
+        self.from.contains(host) && !self.is_reachable(host)
+    }
+
+    fn lost(&self) -> impl Iterator<Item = &String> {
+        self.from.iter().filter(|host| self.is_lost(host))
+    }
+
+    /// The VM in the inventories of the hosts that are not lost.
+    fn listings(&self, vm: VmId) -> impl Iterator<Item = &VmView> {
+        self.seen
+            .vms
+            .iter()
+            .filter(move |it| it.vm.vm.id == convert::vm_id(vm) && !self.is_lost(&it.host))
+    }
+
+    fn owners(&self, vm: VmId) -> impl Iterator<Item = &String> {
+        self.seen.owners.get(&vm).into_iter().flat_map(|view| &view.owners).map(|(host, _)| host)
+    }
+
+    /// Whether an earlier recovery has defined the VM on a reachable host, where it has not booted.
+    fn awaits_boot(&self, vm: VmId) -> bool {
+        let is_due = self.seen.owners.get(&vm).is_some_and(|it| it.awaits_boot_from.is_some());
+        is_due && self.owners(vm).all(|host| self.is_reachable(host))
+    }
+
+    fn has_older_hosts(&self) -> bool {
+        self.seen.older.iter().any(|host| self.is_reachable(host))
+    }
+
+    fn order(&self, vm: &Lost) -> RecoveryOrder {
+        let ids = |hosts: &BTreeSet<String>| hosts.iter().map(|host| NodeId::of(host)).collect();
+        let mut order = RecoveryOrder::new(convert::vm_id(vm.id), &vm.name, &vm.source);
+        (order.lost, order.without) = (ids(&self.from), ids(&self.without));
+        // Beside an older release, hosts hold every VM that it might recover.
+        order.is_not_held = self.request.not_held || self.has_older_hosts();
+        order
+    }
+
+    async fn one(&mut self, vm: &Lost) -> RecoveryInfo {
+        let mut info = RecoveryInfo {
+            id: vm.id.to_string(),
+            name: vm.name.clone(),
+            from: vm.source.clone(),
+            to: None,
+            priority: vm.priority(self.seen),
+            data_age_s: None,
+            quiesced: false,
+            starts: vm.kept.as_ref().is_none_or(|kept| kept.summary.is_active),
+            outcome: RecoveryOutcome::Blocked,
+            reasons: Vec::new(),
+            warnings: Vec::new(),
+        };
+        let mut order = self.order(vm);
+        if let Some(host) = self.owners(vm.id).next().filter(|_| self.awaits_boot(vm.id)) {
+            let id = order.vm;
+            let age_ms = self.decider.with(move |node, _| {
+                node.recoveries().filter(|it| it.vm == id).max_by_key(|it| it.epoch)?.data_age_ms
+            });
+            (info.data_age_s, info.starts) = (age_ms.await.map(|age| age / 1000), true);
+            return self.carry_out(vm, host, order, None, info).await;
+        }
+        if let Some((why, is_safe)) = self.whereabouts(vm) {
+            if is_safe && !vm.is_named {
+                info.outcome = RecoveryOutcome::Elsewhere;
+            }
+            return RecoveryInfo { reasons: vec![why], ..info };
+        }
+        let Placed { host, kept, prospect } = match self.place(vm).await {
+            Ok(placed) => placed,
+            Err(reasons) => return RecoveryInfo { reasons, ..info },
+        };
+        (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
+        let checked =
+            self.decider.with(move |node, now| node.check_recovery(now, &order).map(|()| order));
+        let order = match checked.await {
+            Ok(order) => order,
+            Err(why) => return RecoveryInfo { reasons: vec![failed(why)], ..info },
+        };
+        describe(&mut info, &prospect);
+        info.warnings.extend(self.warnings(vm, host, &prospect));
+        let info = self.carry_out(vm, &host.name, order, kept, info).await;
+        if info.starts && info.outcome != RecoveryOutcome::Failed {
+            *self.booked.entry(host.name.clone()).or_default() += prospect.summary.memory_bytes;
+        }
+        info
+    }
+
+    fn warnings(&self, vm: &Lost, target: &NodeView, prospect: &Prospect) -> Vec<String> {
+        let name = &target.name;
+        let drained = target.host.is_some_and(|it| !it.takes_arrivals).then(|| {
+            problem!(NotAccepting, "{name} accepts no migrations; if an evacuation drains it, cancel that, or the VM will leave again")
+        });
+        let standbys = self.seen.owners.get(&vm.id).into_iter().flat_map(|view| &view.standbys);
+        let mut silent =
+            standbys.filter(|host| !self.is_reachable(host) && !self.from.contains(*host));
+        let newer = silent.next().filter(|_| prospect.data_age_ms.is_some()).map(|host| {
+            problem!(
+                HostUnreachable,
+                "{host} is unreachable, and may have a newer replica; check the data age"
+            )
+        });
+        drained.into_iter().chain(newer).collect()
+    }
+
+    /// What another host has of the VM, and whether that leaves nothing to do.
+    fn whereabouts(&self, vm: &Lost) -> Option<(String, bool)> {
+        let owner = self.owners(vm.id).find(|host| !self.is_lost(host));
+        let has_record = self.seen.owners.get(&vm.id).is_some_and(|view| view.epoch > 0);
+        // The record says whether a definition is the VM, and the recovery settles a migration.
+        let counts = |it: &&VmView| match it.heard {
+            _ if Some(&it.host) == owner => true,
+            false => !has_record && !self.without.contains(&it.host),
+            true if self.seen.older.contains(&it.host) => true,
+            true => !is_migrating(it) && (it.vm.vm.state != RunState::ShutOff || !has_record),
+        };
+        let listed = self.listings(vm.id).filter(counts).min_by_key(|it| !it.heard);
+        let host = listed.map(|it| &it.host).or(owner)?;
+        Some(match listed {
+            _ if !self.is_reachable(host) => (
+                failed(format!(
+                    "it was last seen on {host}, which is unreachable; if that is off too, add it to --from"
+                )),
+                false,
+            ),
+            Some(it) if is_migrating(it) => (
+                failed(format!(
+                    "{host} has an unfinished migration of it; see `lifeboat status` there"
+                )),
+                false,
+            ),
+            Some(it) if it.vm.vm.state == RunState::ShutOff => {
+                (format!("{host} has it, shut off"), true)
+            }
+            Some(_) => (format!("it runs on {host}"), true),
+            None => (format!("{host} has it"), true),
+        })
+    }
+
+    /// Without the operator's confirmation, this only completes the plan.
+    async fn carry_out(
+        &self,
+        vm: &Lost,
+        target: &str,
+        order: RecoveryOrder,
+        kept: Option<Box<Definition>>,
+        mut info: RecoveryInfo,
+    ) -> RecoveryInfo {
+        (info.to, info.outcome) = (Some(target.into()), RecoveryOutcome::Planned);
+        if !self.request.source_is_off {
+            return info;
+        }
+        let failure = match self.send(vm, target, order, kept).await {
+            Ok(Recovered { prospect, failure }) => {
+                prospect.inspect(|prospect| describe(&mut info, prospect));
+                failure.map(|why| format!("it is defined on {target}, but did not boot ({why}); fix that, and repeat this command"))
+            }
+            Err(why) => Some(why.problem().text.clone()),
+        };
+        info.outcome =
+            if failure.is_some() { RecoveryOutcome::Failed } else { RecoveryOutcome::Recovered };
+        info.reasons.extend(failure.map(failed));
+        info
+    }
+
+    async fn send(
+        &self,
+        vm: &Lost,
+        target: &str,
+        order: RecoveryOrder,
+        kept: Option<Box<Definition>>,
+    ) -> Result<Recovered, RequestError> {
+        let request = |it| ask::<Recovered>(self.client, target, it, RECOVERED_WITHIN);
+        let is_older = self.seen.older.contains(target);
+        // A source without a record of the VM may run an older release, which learns of a recovery only by its claim.
+        let is_unrecorded =
+            self.owners(vm.id).next().is_none() && self.seen.host(&vm.source).is_some();
+        let needs_claim = self.is_lost(&vm.source) && (self.has_older_hosts() || is_unrecorded);
+        let fences = self.lost().cloned().collect();
+        let unfinished = vm.claim.as_ref().filter(|it| !it.completed).map(|it| it.id);
+        if !is_older && !needs_claim && unfinished.is_none() {
+            return request(Request::TakeOver { order, kept }).await;
+        }
+        let id = unfinished.map_or_else(getrandom::u64, Ok).map_err(RequestError::failed)?;
+        let (name, source) = (vm.name.clone(), vm.source.clone());
+        let claim =
+            Claim { id, vm: vm.id, name, source, target: target.into(), fences, completed: false };
+        let recovery = match is_older {
+            true => Request::Recover { claim: claim.clone(), kept },
+            false => Request::TakeOver { order, kept },
+        };
+        let hosts: Vec<&String> = self.reports.keys().collect();
+        announced(self.client, &hosts, claim, !is_older && vm.claim.is_none(), request(recovery))
+            .await
+    }
+}
+
+fn is_migrating(listed: &VmView) -> bool {
+    matches!(listed.vm.state, VmState::Arriving | VmState::Committing | VmState::Unknown)
+}
+
+fn describe(info: &mut RecoveryInfo, prospect: &Prospect) {
+    info.data_age_s = prospect.data_age_ms.map(|age| age / 1000);
+    (info.quiesced, info.starts) = (prospect.quiesced, prospect.summary.is_active);
+    for warning in prospect.findings.iter().map(|it| legible::name(&it.to_string())) {
+        if !info.warnings.contains(&warning) {
+            info.warnings.push(warning);
+        }
+    }
+}
+
+fn failed(why: impl Display) -> String {
+    Code::RecoveryFailed.tag(legible::name(&why.to_string()))
+}

@@ -1,0 +1,145 @@
+//! Chooses the host that recovers a VM.
+
+use std::time::Duration;
+
+use lifeboat_hypervisor::standby::{Definition, Prospect, Unfinished};
+use lifeboat_protocol::{
+    placement::{self, Candidate},
+    problem,
+    view::NodeView,
+};
+
+use super::{Recovery, failed, find::Lost, is_migrating};
+use crate::{
+    drivers::{
+        hypervisor::convert,
+        requests::RequestError,
+        standby::{ANSWER_WITHIN, Request, WORK_WITHIN, ask},
+    },
+    legible,
+};
+
+/// Hosts that are checked for one VM.
+const CANDIDATES: usize = 8;
+
+pub(super) struct Placed<'a> {
+    pub(super) host: &'a NodeView,
+    pub(super) kept: Option<Box<Definition>>,
+    pub(super) prospect: Prospect,
+}
+
+impl<'a> Recovery<'a> {
+    /// A host with a complete copy from a migration, or else the first in the scheduler's ranking that passes the checks.
+    pub(super) async fn place(&self, vm: &Lost) -> Result<Placed<'a>, Vec<String>> {
+        let kept = match &vm.kept {
+            Some(kept) => {
+                let request = Request::Fetch { host: kept.of.clone(), vm: vm.id };
+                let fetched = ask(self.client, &kept.keeper, request, ANSWER_WITHIN).await;
+                Some(fetched.map_err(|why| vec![failed(&why.problem().text)])?)
+            }
+            None => None,
+        };
+        let check = |host: &'a NodeView| {
+            let request = Request::CheckRecovery { vm: vm.id, kept: kept.clone() };
+            ask::<Prospect>(self.client, &host.name, request, WORK_WITHIN)
+        };
+        for &host in &self.targets {
+            if self.listings(vm.id).any(|it| it.host == host.name && is_migrating(it))
+                && let Ok(prospect) = check(host).await
+                && prospect.migration == Some(Unfinished::Complete)
+            {
+                return Ok(Placed { host, kept, prospect });
+            }
+        }
+        let mut first_refusal = None;
+        for host in self.ranked(vm) {
+            let checked = check(host).await;
+            match (self.blockers(vm, host, &checked), checked) {
+                (blockers, Ok(prospect)) if blockers.is_empty() => {
+                    return Ok(Placed { host, kept, prospect });
+                }
+                (blockers, _) => {
+                    let at_host = |it: &String| legible::name(&format!("at {}: {it}", host.name));
+                    first_refusal.get_or_insert_with(|| blockers.iter().map(at_host).collect());
+                }
+            }
+        }
+        Err(first_refusal.unwrap_or_else(|| vec![failed(self.why_nowhere(vm))]))
+    }
+
+    fn candidate(&self, vm: &Lost, host: &NodeView) -> Candidate {
+        let mut candidate = Candidate::new(host.id, host.host.map_or(0, |it| it.memory_free));
+        let replica = self.reports[&host.name].replicas.iter().find(|it| it.vm == vm.id);
+        candidate.replica_age = replica.and_then(|it| it.age_ms).map(Duration::from_millis);
+        candidate.booked_bytes = self.booked.get(&host.name).copied().unwrap_or(0);
+        candidate
+    }
+
+    fn ranked(&self, vm: &Lost) -> Vec<&'a NodeView> {
+        let summary = vm.kept.as_ref().map(|kept| &kept.summary);
+        let hosts = self
+            .targets
+            .iter()
+            .filter(|host| vm.claim.as_ref().is_none_or(|it| it.target == host.name));
+        let mut candidates: Vec<Candidate> = hosts.map(|host| self.candidate(vm, host)).collect();
+        if summary.is_none_or(|it| it.is_pinned || !it.may_be_shared) {
+            candidates.retain(|it| it.replica_age.is_some());
+        }
+        let memory_bytes = summary.filter(|it| it.is_active).map_or(0, |it| it.memory_bytes);
+        let ranked = placement::rank(convert::vm_id(vm.id), memory_bytes, &candidates);
+        let host = |node| self.targets.iter().copied().find(|host| host.id == node);
+        ranked.iter().filter_map(|it| host(it.node)).take(CANDIDATES).collect()
+    }
+
+    fn blockers(
+        &self,
+        vm: &Lost,
+        host: &NodeView,
+        checked: &Result<Prospect, RequestError>,
+    ) -> Vec<String> {
+        let prospect = match checked {
+            Ok(prospect) => prospect,
+            Err(why) => return vec![failed(&why.problem().text)],
+        };
+        let mut blockers: Vec<String> =
+            prospect.findings.iter().filter(|it| it.blocks).map(ToString::to_string).collect();
+        // An unfinished migration has the memory already.
+        let needs_memory = prospect.summary.is_active && prospect.migration.is_none();
+        let ranked = placement::rank(
+            convert::vm_id(vm.id),
+            prospect.summary.memory_bytes,
+            &[self.candidate(vm, host)],
+        );
+        if needs_memory && !ranked.iter().any(|it| it.fits) {
+            blockers
+                .push(problem!(NoMemory, "not enough memory is free; stop or migrate another VM"));
+        }
+        blockers
+    }
+
+    fn why_nowhere(&self, vm: &Lost) -> String {
+        let holder = self
+            .reports
+            .iter()
+            .find(|(_, it)| it.replicas.iter().any(|it| it.vm == vm.id && it.age_ms.is_some()));
+        match (&vm.claim, holder, &vm.kept) {
+            (Some(claim), ..) => format!(
+                "its recovery on {} has begun, and can only be finished there",
+                claim.target
+            ),
+            (_, Some((host, _)), _) => format!("its replica is on {host}; add that host to --to"),
+            (_, _, None) => "no reachable host has its definition or a complete replica".into(),
+            (_, _, Some(kept)) => format!(
+                "{}, and no reachable host has a complete replica; its definition is on {}, as kept/{}/{}.xml in state_dir",
+                if kept.summary.is_pinned {
+                    "its policy pins it to its host"
+                } else {
+                    "its disks were local"
+                },
+                kept.keeper,
+                kept.of,
+                vm.id
+            ),
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Passes a VM's protection on to an owner that did not get it by a migration.
+
+use lifeboat_hypervisor::{
+    VmId,
+    standby::{Protected, Terms},
+};
+use lifeboat_protocol::ownership::Cause;
+
+use super::{Request, Service, WORK_WITHIN, ask};
+use crate::drivers::{
+    hypervisor::convert,
+    requests::{Client, RequestError},
+};
+
+impl Service {
+    /// Gives up the protection of a VM that has left by `virsh migrate`, or that lost a conflict.
+    pub(super) async fn follow_owner(
+        &self,
+        client: &Client,
+        protected: &Protected,
+    ) -> Result<(), RequestError> {
+        let (vm, id) = (protected.vm, convert::vm_id(protected.vm));
+        let view = self.decider.with(move |node, _| {
+            let is_idle = node.departures().get(id).is_none() && node.arrivals().get(id).is_none();
+            node.owner_view(id).filter(|_| is_idle && !node.may_have_diverged(id))
+        });
+        let owners = view.await.map(|view| view.owners).unwrap_or_default();
+        let [(owner, cause)] = &owners[..] else { return Ok(()) };
+        if !self.is_reachable(owner) || self.driver().is_migrating(vm) {
+            return Ok(());
+        }
+        let here = self.hypervisor.vms().await?.into_iter().find(|it| it.id == vm);
+        // Of two definitions that have never run, either may be the real VM.
+        if here.is_some_and(|it| {
+            it.state != lifeboat_hypervisor::RunState::ShutOff || *cause == Cause::Found
+        }) {
+            return Ok(());
+        }
+        if let Some(terms) = protected.terms.clone() {
+            ask::<()>(client, owner, Request::Inherit { vm, terms }, WORK_WITHIN).await?;
+        }
+        Ok(self.driver().release(vm).await?)
+    }
+
+    /// Continues the protection that `from` had, unless the VM has its own. At the replica's site it reverses.
+    pub(super) async fn inherit(
+        &self,
+        client: &Client,
+        from: &str,
+        vm: VmId,
+        terms: Terms,
+    ) -> Result<(), RequestError> {
+        let config = client.config();
+        let is_here = |terms: &Terms| terms.site == config.own_node().site;
+        let own = self.driver().protected().into_iter().find(|it| it.vm == vm);
+        if own.is_some_and(|it| !it.terms.as_ref().is_some_and(is_here)) {
+            return Ok(());
+        }
+        let back = config.node(from).filter(|_| is_here(&terms));
+        let back = back.map(|host| Terms::new(host.site.clone(), host.name.clone(), terms.every_s));
+        // The second terms make the first replica obsolete.
+        for terms in [terms].into_iter().chain(back) {
+            self.driver().set_terms(vm, Some(terms)).await?;
+        }
+        self.request_round(vm, false);
+        Ok(())
+    }
+}

@@ -1,0 +1,130 @@
+//! The target's part in a recovery: it defines and boots the VM when the protocol allows that.
+
+use std::time::Duration;
+
+use lifeboat_hypervisor::standby::{Definition, Prospect};
+use lifeboat_protocol::{
+    Node, VmId,
+    ownership::{Cause, Progress, RecoveryOrder, Refusal},
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::Service;
+use crate::drivers::{hypervisor::convert, requests::RequestError};
+
+/// Longer than the protocol waits for the other hosts.
+const DECIDED_WITHIN: Duration = Duration::from_secs(90);
+const READY_WITHIN: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(100);
+
+/// A VM that is defined at its target.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Recovered {
+    /// `None` if it was defined before.
+    pub(crate) prospect: Option<Prospect>,
+    /// Why it did not boot.
+    pub(crate) failure: Option<String>,
+}
+
+fn is_owned_by(node: &Node, vm: VmId, cause: Cause) -> bool {
+    node.owner_view(vm)
+        .is_some_and(|view| view.owners == [(node.directory().name(node.id()), cause)])
+}
+
+impl Service {
+    /// Can be repeated, and then boots a VM that has not run yet. After a refusal nothing is defined.
+    pub(super) async fn take_over(
+        &self,
+        order: RecoveryOrder,
+        kept: Option<Definition>,
+    ) -> Result<Recovered, RequestError> {
+        let vm = order.vm;
+        let prospect =
+            match self.decider.with(move |node, _| is_owned_by(node, vm, Cause::Recovered)).await {
+                true => None,
+                false => self.acquire(order, kept).await?,
+            };
+        let failure = self.boot(vm).await.err().map(|why| why.problem().text.clone());
+        Ok(Recovered { prospect, failure })
+    }
+
+    async fn acquire(
+        &self,
+        mut order: RecoveryOrder,
+        kept: Option<Definition>,
+    ) -> Result<Option<Prospect>, RequestError> {
+        let (vm, there) = (order.vm, convert::hypervisor_id(order.vm));
+        order.shares_disks = self.hypervisor.preflight().is_some_and(|it| it.shares_disks(there));
+        self.decider.with(move |node, now| node.recover(now, order)).await.map_err(
+            |why| match why {
+                Refusal::Recovering(_) => RequestError::unknown(why),
+                why => RequestError::failed(why),
+            },
+        )?;
+        let mut defined = None;
+        if self.next_step(vm).await == Progress::Define {
+            self.await_clean_up(vm).await;
+            defined = Some(self.driver().recover(there, kept).await);
+        }
+        self.decider.with(move |node, now| node.end_recovery(now, vm)).await;
+        match (self.next_step(vm).await, defined) {
+            (Progress::Owned, defined) => Ok(defined.and_then(Result::ok)),
+            (Progress::Refused(_), Some(Err(error))) => Err(error.into()),
+            (Progress::Refused(why), _) => Err(RequestError::failed(why)),
+            _ => Err(RequestError::unknown(Refusal::NotReady)),
+        }
+    }
+
+    async fn next_step(&self, vm: VmId) -> Progress {
+        self.decider
+            .until(DECIDED_WITHIN, move |node, _| node.recovery_progress(vm) != Progress::Waiting)
+            .await;
+        self.decider.with(move |node, _| node.recovery_progress(vm)).await
+    }
+
+    /// Waits for the driver to conclude a migration that the protocol has ended. If it does not, its next call says so.
+    async fn await_clean_up(&self, vm: VmId) {
+        let deadline = Instant::now() + READY_WITHIN;
+        while self.driver().is_migrating(convert::hypervisor_id(vm)) && Instant::now() < deadline {
+            sleep(POLL).await;
+        }
+    }
+
+    async fn boot(&self, vm: VmId) -> Result<(), RequestError> {
+        let is_due =
+            move |node: &Node| node.owner_view(vm).is_some_and(|it| it.awaits_boot_from.is_some());
+        self.await_clean_up(vm).await;
+        let may_start = self
+            .decider
+            .until(READY_WITHIN, move |node, now| !is_due(node) || node.may_start(now, vm))
+            .await;
+        self.flush_gate().await?;
+        if !may_start {
+            let fence = self
+                .gatekeeper
+                .fences()
+                .await
+                .remove(&vm)
+                .map(|(name, fence)| fence.explain(&name).0);
+            return Err(RequestError::failed(
+                fence.as_deref().unwrap_or("another host may be running it"),
+            ));
+        }
+        if self.decider.with(move |node, _| is_due(node)).await {
+            self.driver().start(convert::hypervisor_id(vm)).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends a conflict in favour of this host. Can be repeated.
+    pub(super) async fn keep_instance(&self, vm: VmId) -> Result<(), RequestError> {
+        let kept = self.decider.with(move |node, now| match is_owned_by(node, vm, Cause::Chosen) {
+            true => Ok(()),
+            false => node.keep_instance(now, vm),
+        });
+        kept.await.map_err(RequestError::failed)?;
+        self.request_round(convert::hypervisor_id(vm), false);
+        self.flush_gate().await
+    }
+}
