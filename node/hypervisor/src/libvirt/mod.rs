@@ -259,6 +259,9 @@ impl Inner {
             DomainEvent::Lifecycle { vm, event, detail } => {
                 let part = self.moves.lifecycle(vm, event, detail);
                 self.standby.definitions.outdate(vm);
+                if event == sys::VIR_DOMAIN_EVENT_STARTED {
+                    self.outgoing.forget_completion(vm);
+                }
                 if standby::pause::explains_event(self, vm, event, detail) {
                     return;
                 }

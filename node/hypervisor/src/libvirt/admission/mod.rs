@@ -173,7 +173,7 @@ pub(super) fn uses(
 }
 
 /// The configured mapping, and the directories of pools that have the same name and another path here.
-fn mapping(
+pub(super) fn mapping(
     inner: &Inner,
     manifest: &Manifest,
     pools: &[Pool],

@@ -67,15 +67,9 @@ pub(super) fn check(
             .filter_map(|item| paths::resolve(&destination.mapping.path(item.path())).ok());
         own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
     };
-    // An interrupted migration can leave its temporary overlay. That is of no use once the VM has left the image
-    // behind, or once it has been set aside.
-    let temporary = overlay::path(&own.resolved);
-    let is_leftover = |overlay: &PathBuf| {
-        overlay.to_string_lossy().starts_with(&*temporary.to_string_lossy())
-            && (is_own || *overlay != temporary)
-    };
-    if let Some(overlay) =
-        overlays_beside(&own.resolved).find(|it| is_foreign(it) && !is_leftover(it))
+    // An interrupted migration can leave its temporary overlay. That is kept with an image that is kept.
+    if let Some(overlay) = overlays_beside(&own.resolved)
+        .find(|it| is_foreign(it) && !overlay::is_leftover(it, &own.resolved))
     {
         return Err(in_use(&own.resolved, &format!("the image {}", overlay.display())));
     }

@@ -37,6 +37,11 @@ pub(in crate::libvirt) struct Reference {
 }
 
 impl Reference {
+    /// The name that its top image has in a manifest.
+    pub(in crate::libvirt) fn name(&self) -> Option<String> {
+        Some(super::survey::name_of(&self.layers.first()?.address))
+    }
+
     /// The path that the guest writes to, if there is one.
     pub(in crate::libvirt) fn written_path(&self) -> Option<&Path> {
         match &self.layers.first()?.address {

@@ -146,7 +146,7 @@ fn state_files(reference: &Reference) -> Option<Vec<Reference>> {
     )
 }
 
-fn name_of(address: &Address) -> String {
+pub(super) fn name_of(address: &Address) -> String {
     match address {
         Address::Path(path) => paths::normalize(path).to_string_lossy().into_owned(),
         Address::Network { name, .. } | Address::Opaque(name) => name.clone(),

@@ -54,7 +54,7 @@ pub(in crate::libvirt) struct Handover {
 
 impl Handover {
     pub(in crate::libvirt) fn note_complete(&mut self) {
-        self.completed_at_ms = Some(super::now_ms());
+        self.completed_at_ms.get_or_insert_with(super::now_ms);
     }
 }
 
@@ -161,7 +161,7 @@ impl Sender<'_> {
     }
 }
 
-/// Source: the VM has left. Its disks become its replica if they are known to be a state that it has had.
+/// Source: the VM has left. With the `handover` of a complete migration, its disks become its replica.
 /// Can be repeated.
 pub(in crate::libvirt) fn departed(
     inner: &Inner,
@@ -176,7 +176,7 @@ pub(in crate::libvirt) fn departed(
         let mut overlaid = disks().filter(|item| item.changing);
         overlaid.try_for_each(|item| merge::file_of(item.path()))?;
         let has_snapshots = disks().any(|item| item.header().is_some_and(|it| it.snapshots > 0));
-        if handover.completed_at_ms.is_some() && !has_snapshots {
+        if !has_snapshots {
             keep_as_replica(inner, vm, handover)?;
         }
     }

@@ -9,15 +9,18 @@ mod backup;
 pub(super) mod bitmaps;
 mod capture;
 mod definitions;
+mod evidence;
 pub(super) mod handover;
 mod merge;
 mod monitor;
 pub(super) mod overlay;
 pub(super) mod pause;
+mod promotion;
 pub(super) mod protection;
 mod raw;
 mod recovery;
 pub(super) mod replica;
+mod retirement;
 pub(super) mod round;
 pub(super) mod turns;
 pub(super) mod update;
@@ -166,8 +169,11 @@ impl Standby for LibvirtHypervisor {
     }
 
     async fn maintain(&self) {
-        if !self.0.standby.protections.vms().is_empty() {
+        if !self.0.standby.protections.vms().is_empty()
+            || !promotion::candidates(&self.0).is_empty()
+        {
             let work = |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+                promotion::maintain(inner, connection);
                 upkeep::run(inner, connection);
                 Ok(())
             };
@@ -197,7 +203,7 @@ impl Standby for LibvirtHypervisor {
 
     async fn receive(&self, vm: VmId, stream: UnixStream) -> Result<(), HypervisorError> {
         let qemu = self.0.owner.get().await?;
-        let work = move |inner: &Arc<Inner>, _: &Connect, interrupt: &Arc<Interrupt>| {
+        let work = move |inner: &Arc<Inner>, connection: &Connect, interrupt: &Arc<Interrupt>| {
             interrupt.watch(&stream)?;
             let channel = FileChannel::new(stream);
             let waits = || interrupt.check().is_ok() && !is_migrating(inner, vm);
@@ -205,7 +211,8 @@ impl Standby for LibvirtHypervisor {
                 inner.standby.turns.take_while(vm, "another round has begun", interrupt, waits)
             });
             let received = match turn.flatten() {
-                Some(_turn) if waits() => receive::run_round(inner, vm, &channel, qemu),
+                Some(_turn) if waits() => promotion::settle(inner, connection, vm)
+                    .and_then(|()| receive::run_round(inner, vm, &channel, qemu)),
                 _ => Err(busy()),
             };
             received.inspect_err(|failure| channel.fail_and_drain(&failure.to_string()))
@@ -222,6 +229,12 @@ impl Standby for LibvirtHypervisor {
             let replicas = &inner.standby.replicas;
             let mut vms = BTreeSet::from_iter(replicas.vms());
             vms.extend(replicas.faults().into_iter().filter_map(|(vm, _)| vm));
+            // Its files are then the VM's own.
+            vms.retain(|vm| {
+                inner.listed.vm(*vm).is_none()
+                    || is_migrating(&inner, *vm)
+                    || !replicas.get(*vm).is_some_and(|it| it.is_promoted())
+            });
             let report = |vm| match replicas.check(vm) {
                 Ok(()) => Some(replicas.get(vm)?.report(vm)),
                 Err(error) => Some(replica::report_unreadable(&inner, vm, &error)),
@@ -240,6 +253,8 @@ impl Standby for LibvirtHypervisor {
             let turn = (!is_migrating(inner, vm))
                 .then(|| inner.standby.turns.take(vm, "the replica is being deleted", TURN_WITHIN));
             let _turn = turn.flatten().filter(|_| !is_migrating(inner, vm)).ok_or_else(busy)?;
+            promotion::settle(inner, connection, vm)?;
+            inner.standby.replicas.get(vm).unwrap_or_default().refuse_if_used(inner, connection)?;
             // A VM that lives here needs the read-only files.
             replica::delete(inner, vm, calls::find(connection, vm)?.is_none().then_some(connection))
         };
@@ -282,9 +297,12 @@ impl Standby for LibvirtHypervisor {
                 records::check(inner, vm)?;
             }
             // A merge locks its images.
-            let _turn = inner.standby.turns.take(vm, "the VM is starting", TURN_WITHIN);
+            let turn = inner.standby.turns.take(vm, "the VM is starting", TURN_WITHIN);
             if is_migrating(inner, vm) {
                 return Err(busy());
+            }
+            if turn.is_some() {
+                promotion::try_settle(inner, connection, vm);
             }
             calls::about(connection, vm, |domain| {
                 if domain.is_active()? { Ok(()) } else { Ok(domain.create()?) }
@@ -296,9 +314,35 @@ impl Standby for LibvirtHypervisor {
     async fn retire(&self, vm: VmId) -> Result<bool, HypervisorError> {
         let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
             records::check(inner, vm)?;
-            recovery::retire(inner, connection, vm)
+            retirement::retire(inner, connection, vm)
         };
         on_thread(&self.0, "undefine a recovered VM", work).await
+    }
+
+    async fn shares_storage(&self, kept: Definition) -> Result<bool, HypervisorError> {
+        let vm = kept.summary.vm;
+        let work = move |inner: &Arc<Inner>, connection: &Connect| {
+            recovery::shares_storage(inner, connection, kept)
+        };
+        self.0.on_storage_once(vm, "look for a VM's shared disks", work).await
+    }
+
+    async fn stop(&self, vm: VmId) -> Result<(), HypervisorError> {
+        let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+            calls::about(connection, vm, |domain| retirement::stop(inner, vm, domain)).map(drop)
+        };
+        on_thread(&self.0, "power off a VM", work).await
+    }
+
+    async fn release(&self, vm: VmId) -> Result<(), HypervisorError> {
+        let work = move |inner: &Arc<Inner>, connection: &Connect, _: &Arc<Interrupt>| {
+            retirement::release(inner, connection, vm)
+        };
+        on_thread(&self.0, "forget a VM's protection", work).await
+    }
+
+    fn is_migrating(&self, vm: VmId) -> bool {
+        is_migrating(&self.0, vm)
     }
 }
 

@@ -115,6 +115,35 @@ pub(in crate::libvirt) fn set_aside(file: &Path) -> io::Result<()> {
     }
 }
 
+/// Whether `file` is an image's temporary overlay, or one that was being created or has been set aside.
+pub(in crate::libvirt) fn is_leftover(file: &Path, image: &Path) -> bool {
+    let temporary = path(image);
+    file.to_string_lossy().starts_with(&*temporary.to_string_lossy())
+        || file == paths::partial(&temporary)
+}
+
+/// Call it before another file takes an image's name. Sets the image's unmerged overlay aside, backed by a further
+/// name of the image, so that it stays readable at every step.
+pub(in crate::libvirt) fn keep_with_image(image: &Path) -> io::Result<()> {
+    let file = path(image);
+    let header = access::open(&file).and_then(|open| image::Qcow2::read(&open)).ok().flatten();
+    let Some(header) = header.filter(|_| image.exists()) else { return Ok(()) };
+    if header.backing_path(&file).and_then(|it| it.canonicalize().ok()).as_deref() == Some(image) {
+        let base = dated(image, "base");
+        fs::hard_link(image, &base).map_err(at(&base))?;
+        fs::File::open(paths::directory(&base))?.sync_all()?;
+        let format = header.backing_format.as_deref().unwrap_or("raw");
+        image::set_backing(&file, &base.to_string_lossy(), format).map_err(at(&file))?;
+        fs::File::open(&file)?.sync_all()?;
+        tracing::warn!(
+            "{0} may hold a VM's last writes; it is kept as {0}.lifeboat-kept-TIME, backed by {1}",
+            file.display(),
+            base.display()
+        );
+    }
+    set_aside(&file)
+}
+
 /// Whether a process, such as QEMU, has the file open as an image.
 pub(super) fn is_open(file: &Path) -> io::Result<bool> {
     Ok(if_present(access::open(file))?.is_some_and(|open| status::has_user(&open)))
@@ -170,4 +199,24 @@ pub(super) fn named_in(definition: &str) -> Result<Vec<Overlay>, Failure> {
         Some(Overlay { target: disk.attribute_at("target", "dev")?.to_owned(), file })
     };
     Ok(document.root_element().all("devices/disk").into_iter().filter_map(overlay).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unmerged_overlay_keeps_its_image_when_that_is_replaced() {
+        let top = tempfile::tempdir().unwrap();
+        let disk = top.path().join("disk");
+        fs::write(&disk, [7; 512]).unwrap();
+        image::create_overlay(&path(&disk), 512, &disk, "raw", false).unwrap();
+        keep_with_image(&disk).and_then(|()| keep_with_image(&disk)).unwrap();
+        fs::remove_file(&disk).unwrap();
+        let mut files = fs::read_dir(&top).unwrap().map(|entry| entry.unwrap().path());
+        let kept = files.find(|file| is_leftover(file, &disk)).unwrap();
+        assert_ne!(kept, path(&disk));
+        let header = image::Qcow2::read(&fs::File::open(&kept).unwrap()).unwrap().unwrap();
+        assert_eq!(fs::read(header.backing_path(&kept).unwrap()).unwrap(), [7; 512]);
+    }
 }

@@ -1,50 +1,32 @@
 //! Defines a lost host's VM here, from its replica or on shared storage.
-//!
-//! The source cannot prove anything any more, so a file that the VM writes to is used only on evidence that was
-//! recorded before.
 
-use std::{
-    fs, io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::time::Duration;
 
-use virt::connect::Connect;
+use virt::{connect::Connect, domain::Domain};
 
 use super::{
-    definitions::Described,
-    protection::Protection,
-    replica::{self, Held, Point, Replica},
-    upkeep,
+    definitions::{self, Described},
+    evidence::{self, CODE, Files},
+    promotion,
+    replica::{Point, Replica},
 };
 use crate::{
-    VmId,
-    files::{
-        access, at, if_present, paths, sharing,
-        status::{self, Filesystem},
-    },
+    Copy, VmId,
+    files::at,
     libvirt::{
         Inner,
         admission::{self, Decision},
         calls::{self, Failure},
-        domain::{self, definition_of},
-        needs::{
-            Backend, Declared, Item, Kind, Local, Manifest, Role, pools::Pool, residents::Use,
-            survey,
-        },
-        snapshots,
-        transfer::{
-            arrival::{Arrival, dated},
-            staging,
-        },
+        domain::{copy_here, sync_definitions},
+        needs::{Item, Manifest, Role, describe, pools::Pool},
+        transfer::{arrival::Arrival, staging},
     },
     preflight::Finding,
-    standby::{Definition, Prospect},
+    standby::{Definition, Prospect, Unfinished},
 };
 
 /// A round's merge cannot be interrupted.
-const TURN_WITHIN: Duration = Duration::from_secs(600);
-const CODE: &str = "recovery-failed";
+pub(super) const TURN_WITHIN: Duration = Duration::from_secs(600);
 
 struct Plan {
     described: Described,
@@ -59,27 +41,85 @@ pub(super) fn check(
     vm: VmId,
     kept: Option<Definition>,
 ) -> Result<Prospect, Failure> {
-    Ok(plan(inner, connection, vm, kept)?.prospect)
+    let domain = calls::find(connection, vm)?;
+    let copy = domain.as_ref().map(|it| copy_here(it, inner.moves.part(vm))).transpose()?;
+    let migration = unfinished(
+        copy.unwrap_or(Copy::Absent),
+        inner.incoming.vms().contains(&vm),
+        inner.incoming.has(vm),
+    );
+    match domain.filter(|_| migration == Some(Unfinished::Complete)) {
+        Some(domain) => complete_copy(inner, vm, &domain, kept),
+        None => Ok(plan(inner, connection, vm, kept, migration)?.prospect),
+    }
 }
 
+/// A domain that is here before the source's offer `is_accepted` is not the migration's.
+fn unfinished(copy: Copy, is_expected: bool, is_accepted: bool) -> Option<Unfinished> {
+    match copy {
+        Copy::Paused | Copy::ShutOff if is_accepted => Some(Unfinished::Complete),
+        Copy::Absent | Copy::Incoming if is_expected => Some(Unfinished::Partial),
+        _ => None,
+    }
+}
+
+fn complete_copy(
+    inner: &Inner,
+    vm: VmId,
+    domain: &Domain,
+    kept: Option<Definition>,
+) -> Result<Prospect, Failure> {
+    let mut summary =
+        definitions::describe(inner, domain, describe::manifest(inner, domain, vm)?)?.summary;
+    // A restart of this host leaves the copy of a running VM shut off.
+    let was_active = inner.incoming.records.get(vm).and_then(|arrival| arrival.was_active());
+    summary.is_active |= was_active.or(kept.map(|kept| kept.summary.is_active)) == Some(true);
+    Ok(Prospect {
+        summary,
+        data_age_ms: None,
+        quiesced: false,
+        findings: vec![settled_first("a complete")],
+        migration: Some(Unfinished::Complete),
+    })
+}
+
+fn settled_first(kind: &str) -> Finding {
+    let problem = format!("an unfinished migration has left {kind} copy of it on this host");
+    Finding::warning("migration-unfinished", problem, "the recovery settles that migration first")
+}
+
+pub(super) fn shares_storage(
+    inner: &Inner,
+    connection: &Connect,
+    kept: Definition,
+) -> Result<bool, Failure> {
+    let described = Described::from_definition(kept)?;
+    let manifest = &described.manifest;
+    let pools = Pool::if_named(connection, manifest.definitions())?;
+    let mapping = admission::mapping(inner, manifest, &pools, &mut Vec::new());
+    let replica = inner.standby.replicas.get(manifest.vm).unwrap_or_default();
+    Ok(Files { described: &described, replica: &replica, arrival: None }.are_shared(&mapping))
+}
+
+/// Disregards what the `migration` has here.
 fn plan(
     inner: &Inner,
     connection: &Connect,
     vm: VmId,
     kept: Option<Definition>,
+    migration: Option<Unfinished>,
 ) -> Result<Plan, Failure> {
     let replica = inner.standby.replicas.get(vm).unwrap_or_default();
     let point = replica.point.as_ref();
     let with_disks = point.filter(|point| !point.disks.is_empty());
     let kept = kept.map(Described::from_definition).transpose()?;
-    let latest = kept.as_ref().map(|kept| kept.summary.clone());
     // Only a recovery point's own definition is known to fit its disks.
-    let described = with_disks.map(|point| point.described.clone()).or(kept);
+    let described = with_disks.map(|point| point.described.clone()).or_else(|| kept.clone());
     let mut described =
         described.or(point.map(|point| point.described.clone())).ok_or_else(|| {
             Failure::Refused("no reachable host has its definition or a complete replica".into())
         })?;
-    if let Some(latest) = latest {
+    if let Some(Described { summary: latest, .. }) = &kept {
         (described.summary.is_active, described.summary.priority) =
             (latest.is_active, latest.priority);
     }
@@ -90,8 +130,11 @@ fn plan(
     let machine = Manifest { items: Vec::new(), ..described.manifest.clone() };
     let decision = admission::decide(inner, connection, &machine)?;
     let mut findings = decision.assessment.findings.clone();
-    if super::is_migrating(inner, vm) || calls::find(connection, vm)?.is_some() {
-        let fix = "if a paused copy waits there, resume it with `lifeboat cancel --declare-dead`; otherwise try again shortly";
+    let has_domain = calls::find(connection, vm)?.is_some();
+    if migration.is_some() {
+        findings.push(settled_first("a partial"));
+    } else if super::is_migrating(inner, vm) || has_domain {
+        let fix = "try again shortly; if the VM's definition there is outdated, remove it (virsh undefine)";
         findings.push(Finding::blocker(CODE, "the host has the VM, or part of its migration", fix));
     }
     if let Some(damage) = point.and_then(Point::damage) {
@@ -104,10 +147,18 @@ fn plan(
     }
     let mut uses = admission::uses(inner, connection, vm, &Pool::all(connection)?)?;
     uses.extend(inner.incoming.others(vm).iter().flat_map(Arrival::uses));
-    let files = Files { described: &described, replica: &replica, uses: &uses };
+    findings.extend(replica.check_unused(&uses));
+    let arrival = migration.and_then(|_| inner.incoming.records.get(vm));
+    let files = Files { described: &described, replica: &replica, arrival: arrival.as_ref() };
     for item in &described.manifest.items {
-        findings.extend(files.check(item, &decision.rewrite.mapping.path(item.path())));
+        let path = decision.rewrite.mapping.path(item.path());
+        findings.extend(
+            evidence::check_unused(item, &path, &uses, !has_domain)
+                .or_else(|| files.check_overlays(item, &path))
+                .or_else(|| files.check(item, &path)),
+        );
     }
+    findings.extend(files.lacking(kept.as_ref())?);
     let is_shared =
         |item: &Item| item.writable && item.role == Role::Disk && files.held(item).is_none();
     if with_disks.is_some() && described.manifest.items.iter().any(is_shared) {
@@ -119,121 +170,9 @@ fn plan(
         data_age_ms: with_disks.map(Point::age_ms),
         quiesced: with_disks.is_some_and(|point| point.quiesced),
         findings,
-        migration: None,
+        migration,
     };
     Ok(Plan { described, replica, decision, prospect })
-}
-
-/// What the decisions about one VM's files are based on.
-struct Files<'a> {
-    described: &'a Described,
-    replica: &'a Replica,
-    uses: &'a [Use],
-}
-
-impl Files<'_> {
-    fn held(&self, item: &Item) -> Option<&Held> {
-        let point = self.replica.point.as_ref()?;
-        point.disks.iter().chain(&point.state).find(|held| held.name == item.name)
-    }
-
-    /// `path` is where this host's definition names the item.
-    fn check(&self, item: &Item, path: &Path) -> Option<Finding> {
-        let blocked = |problem: String, fix: &str| Some(Finding::blocker(CODE, problem, fix));
-        let theirs = match &item.backend {
-            Backend::Local(theirs) => theirs,
-            Backend::Network { servers, .. }
-                if !sharing::is_reachable(&sharing::addresses(servers)) =>
-            {
-                return blocked(
-                    format!("the server of {} is unreachable", item.name),
-                    "restore that storage",
-                );
-            }
-            Backend::Network { .. } => return None,
-            Backend::Opaque if item.declared == Some(Declared::Shared) => return None,
-            Backend::Opaque => {
-                return blocked(
-                    format!("{} cannot be identified", item.name),
-                    "start the VM by hand",
-                );
-            }
-        };
-        let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
-        let own = survey::examine(path, item.format == "qcow2").ok();
-        if item.writable {
-            let user = self.uses.iter().find(|other| other.path == resolved && !item.shareable);
-            let is_locked =
-                !item.shareable && access::open(path).is_ok_and(|file| status::has_user(&file));
-            let user = user
-                .map(|user| format!("VM {}", user.vm_name))
-                .or(is_locked.then(|| "a process, perhaps on the lost host".into()));
-            let overlay = admission::overlays_beside(&resolved)
-                .next()
-                .map(|it| format!("the image {}", it.display()));
-            if let Some(user) = user.or(overlay) {
-                return Some(admission::in_use(path, &user));
-            }
-        }
-        match (self.held(item), own) {
-            (Some(held), _) if held.path != resolved => blocked(
-                format!("its replica was made for {}", held.path.display()),
-                "restore the earlier [[mapping]]",
-            ),
-            // It may belong to a shut-off VM of another host.
-            (Some(held), Some(own))
-                if Some(own.stamp) != held.stamp
-                    && Filesystem::of(path).is_ok_and(|it| it.networked) =>
-            {
-                blocked(
-                    format!("another file is at {}", path.display()),
-                    "move it away if nothing needs it",
-                )
-            }
-            (Some(_), _) => None,
-            (None, Some(own)) if self.is_same(item, theirs, &own) => None,
-            (None, own) if item.role == Role::DeviceState => Some(Finding::warning(
-                "state-lost",
-                format!(
-                    "its NVRAM or TPM state {} is {}",
-                    item.name,
-                    if own.is_some() { "an older copy" } else { "lost" }
-                ),
-                "have the guest's recovery keys ready; `lifeboat protect` keeps this state",
-            )),
-            (None, _) if item.writable => blocked(
-                format!(
-                    "{} has no replica here, and is not known to be on shared storage",
-                    item.name
-                ),
-                "restore it from a backup and define the VM from state_dir/kept/",
-            ),
-            (None, _) => blocked(
-                format!("{} is missing here, or may be another file", item.name),
-                "copy it here from a backup and define the VM from state_dir/kept/",
-            ),
-        }
-    }
-
-    /// Whether this host's file is the one that the VM had, or a verified copy of one that it only reads.
-    fn is_same(&self, item: &Item, theirs: &Local, own: &Local) -> bool {
-        let shape =
-            |it: &Local| it.header.as_ref().map(|header| header.virtual_size).ok_or(it.size);
-        let was_proven =
-            self.replica.point.as_ref().is_some_and(|it| it.shared.contains(&item.name));
-        let on_network = self.described.networked.contains(&item.name)
-            && Filesystem::of(&own.resolved).is_ok_and(|it| it.networked)
-            && own.stamp.inode == theirs.stamp.inode;
-        let is_copy = !item.writable
-            && (self.replica.needs.contains(&own.resolved)
-                || item.role == Role::Media && shape(own) == shape(theirs));
-        item.declared == Some(Declared::Shared)
-            || own.kind == theirs.kind
-                && (was_proven
-                    || on_network
-                    || is_copy
-                    || own.kind == Kind::Device && own.identity == theirs.identity)
-    }
 }
 
 pub(super) fn recover(
@@ -248,129 +187,50 @@ pub(super) fn recover(
         .turns
         .take(vm, "the VM is being recovered", TURN_WITHIN)
         .ok_or_else(super::busy)?;
+    promotion::settle(inner, connection, vm)?;
     inner.standby.replicas.get(vm).map(|mut it| it.resume_merge(inner, vm)).transpose()?;
     let _alone = inner.incoming.admit_alone();
-    let plan = plan(inner, connection, vm, kept)?;
+    let plan = plan(inner, connection, vm, kept, None)?;
     let blockers = plan.prospect.findings.iter().filter(|finding| finding.blocks);
     let blockers: Vec<String> = blockers.map(ToString::to_string).collect();
     if !blockers.is_empty() {
         return Err(Failure::Refused(blockers.join(". ")));
     }
-    let mut placed = Vec::new();
-    if let Err(failure) = define(&plan, connection, qemu, &mut placed) {
-        // Without an answer from libvirt, the VM may be defined all the same.
-        if calls::find(connection, vm)?.is_none() {
-            for (path, aside) in placed {
-                if_present(fs::remove_file(&path)).map_err(at(&path))?;
-                aside.map(|aside| paths::rename_new(&aside, &path)).transpose()?;
-            }
-        }
-        return Err(failure);
-    }
-    for held in plan.replica.point.iter().flat_map(|point| &point.disks) {
-        // An aborted migration leaves a bitmap, which costs only a little space. A raw image has none.
-        let _ = crate::files::image::reset_bitmaps(&held.path, None);
-    }
-    if let Some(terms) = plan.replica.source {
-        let name = plan.described.summary.name;
-        let record = Protection { name, terms: Some(terms), ..Protection::default() };
-        inner.standby.protections.change(vm, |stored| *stored = record)?;
-    }
-    replica::delete(inner, vm, None)?;
-    Ok(plan.prospect)
+    let defined =
+        promotion::begin(inner, vm, &plan.replica, qemu).and_then(|()| define(&plan, connection));
+    // Without an answer from libvirt, the VM may be defined all the same.
+    promotion::try_settle(inner, connection, vm);
+    defined.map(|()| plan.prospect)
 }
 
-/// Notes in `placed` each path that it fills, with the new name of the file that had it.
-fn define(
-    Plan { described, replica, decision, .. }: &Plan,
-    connection: &Connect,
-    qemu: Option<(u32, u32)>,
-    placed: &mut Vec<(PathBuf, Option<PathBuf>)>,
-) -> Result<(), Failure> {
-    if let Some(point) = &replica.point {
-        let files =
-            point.disks.iter().map(|it| (it, true)).chain(point.state.iter().map(|it| (it, false)));
-        for (held, is_disk) in files {
-            let local = point
-                .item(held)?
-                .local()
-                .ok_or_else(|| io::Error::other("a held file is not local"))?;
-            staging::create_directory(
-                paths::directory(&held.path),
-                Some(&local.directory_access),
-                qemu,
-            )?;
-            // An interrupted recovery has linked it already.
-            if is_disk && status::Stamp::read(&held.path).ok() == held.stamp {
-                fs::remove_file(&held.path)?;
-            }
-            let aside = held.path.try_exists()?.then(|| dated(&held.path, "kept"));
-            aside.as_ref().map(|aside| paths::rename_new(&held.path, aside)).transpose()?;
-            placed.push((held.path.clone(), aside));
-            match is_disk {
-                true => fs::hard_link(&held.file, &held.path),
-                false => fs::copy(&held.file, &held.path).map(drop),
-            }
-            .map_err(at(&held.path))?;
-            let file = fs::File::open(&held.path)?;
-            local.access.apply(&file, qemu)?;
-            file.sync_all()?;
-            fs::File::open(paths::directory(&held.path))?.sync_all()?;
-        }
-    }
+fn define(Plan { described, decision, .. }: &Plan, connection: &Connect) -> Result<(), Failure> {
     for directory in &decision.directories {
         staging::create_directory(directory, None, None).map_err(at(directory))?;
     }
     for pool in &described.manifest.pools {
         connection.lookup_storage_pool_by_name(&pool.name)?.refresh(0)?;
     }
-    Ok(connection.define_domain_xml(&decision.rewrite.apply(described.text())?).map(drop)?)
+    connection.define_domain_xml(&decision.rewrite.apply(described.text())?)?;
+    Ok(sync_definitions()?)
 }
 
-/// Undefines a VM that has been recovered elsewhere. Its files stay, and no later arrival deletes them.
-pub(super) fn retire(inner: &Inner, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
-    let _turn = inner
-        .standby
-        .turns
-        .take(vm, "the VM was recovered elsewhere", TURN_WITHIN)
-        .ok_or_else(super::busy)?;
-    let domain = calls::find(connection, vm)?;
-    if let Some(domain) = &domain {
-        if domain.is_active()? {
-            return Err(Failure::Refused("it is active here too; stop one of the two".into()));
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_a_migration_brought_counts_as_its_copy() {
+        for (copy, is_expected, is_accepted, expect) in [
+            (Copy::Absent, false, false, None),
+            (Copy::Absent, true, false, Some(Unfinished::Partial)),
+            (Copy::Incoming, true, true, Some(Unfinished::Partial)),
+            (Copy::Paused, true, true, Some(Unfinished::Complete)),
+            (Copy::ShutOff, true, true, Some(Unfinished::Complete)),
+            (Copy::ShutOff, true, false, None),
+            (Copy::MovedAway, true, true, None),
+            (Copy::Running, true, true, None),
+        ] {
+            assert_eq!(unfinished(copy, is_expected, is_accepted), expect, "{copy:?}");
         }
-        inner.departures.remove(vm)?;
-        if inner.standby.protections.get(vm).is_some() {
-            inner.standby.protections.change(vm, |record| record.baselines.clear())?;
-            // The saved definition names whatever could not be merged.
-            if let Err(failure) = upkeep::settle(inner, vm, Some(domain)) {
-                tracing::warn!(%vm, %failure, "cannot clean up after replication");
-            }
-        }
-        let save = |name: String, text: &str| {
-            crate::files::store::write_private(
-                &inner.config.definitions.join(name),
-                text.as_bytes(),
-            )
-        };
-        save(format!("{vm}.xml"), &definition_of(domain)?)?;
-        for (index, snapshot) in snapshots::read(domain)?.iter().enumerate() {
-            save(format!("{vm}.snapshot-{index}.xml"), &snapshot.xml)?;
-        }
-        let managed = crate::libvirt::needs::managed_save(&domain.name()?);
-        if managed.try_exists()? {
-            fs::hard_link(&managed, dated(&managed, "kept"))?;
-        }
-        domain::undefine(
-            domain,
-            virt::sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA
-                | virt::sys::VIR_DOMAIN_UNDEFINE_CHECKPOINTS_METADATA
-                | virt::sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE,
-        )?;
     }
-    if inner.standby.protections.get(vm).is_some() {
-        super::capture::release(inner, None, vm)?;
-        inner.standby.protections.change(vm, |record| *record = Protection::default())?;
-    }
-    Ok(domain.is_some())
 }

@@ -11,18 +11,20 @@
 use std::{
     collections::BTreeSet,
     fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
 use virt::connect::Connect;
 
-use super::{bitmaps, definitions::Described};
+use super::{bitmaps, definitions::Described, promotion::Promotion};
 use crate::{
     VmId,
     files::{
         at, if_present, image, paths,
         provenance::Origin,
+        sharing,
         status::{Filesystem, Stamp},
     },
     libvirt::{
@@ -32,6 +34,7 @@ use crate::{
         records,
         transfer::arrival::Arrival,
     },
+    preflight::Finding,
     standby,
 };
 
@@ -53,6 +56,9 @@ pub(super) struct Replica {
     pub(super) brought: BTreeSet<PathBuf>,
     /// Replicas that only a full comparison can bring up to date.
     pub(super) doubted: BTreeSet<PathBuf>,
+    /// Set while a recovery gives its files to the VM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) promotion: Option<Promotion>,
 }
 
 impl lifeboat_store::Format for Replica {
@@ -108,6 +114,14 @@ pub(super) fn state_file(inner: &Inner, vm: VmId, key: u64, index: usize) -> Pat
     super::directory(inner, "replicas").join(format!("{vm}.{key:016x}.{index}"))
 }
 
+impl Held {
+    /// Whether its file has the VM's path too.
+    pub(super) fn is_in_place(&self) -> bool {
+        let id = |path: &Path| path.symlink_metadata().ok().map(|it| (it.dev(), it.ino()));
+        id(&self.path).is_some_and(|named| Some(named) == id(&self.file))
+    }
+}
+
 impl Point {
     /// What has happened to its files, if anything.
     pub(super) fn damage(&self) -> Option<String> {
@@ -131,6 +145,39 @@ impl Point {
 }
 
 impl Replica {
+    /// Whether its files are the VM's own, if the VM is defined here.
+    pub(super) fn is_promoted(&self) -> bool {
+        self.promotion.is_some()
+            || self.point.iter().flat_map(|point| &point.disks).any(Held::is_in_place)
+    }
+
+    pub(super) fn disk_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.owned.iter().filter(|file| file.to_string_lossy().contains(MARK))
+    }
+
+    /// A blocker if one of its files is a VM's disk, under any name.
+    pub(super) fn check_unused(&self, uses: &[Use]) -> Option<Finding> {
+        self.disk_files().find_map(|file| {
+            let identity = sharing::identity(&file.metadata().ok()?).ok()?;
+            let user = uses.iter().find(|it| it.identity.as_ref() == Some(&identity))?;
+            Some(admission::in_use(file, &format!("VM {}", user.vm_name)))
+        })
+    }
+
+    /// Fails if one of its files is a disk of any VM of this host, its own included.
+    pub(super) fn refuse_if_used(
+        &self,
+        inner: &Inner,
+        connection: &Connect,
+    ) -> Result<(), Failure> {
+        if self.disk_files().next().is_none() {
+            return Ok(());
+        }
+        // libvirt gives no domain the nil UUID.
+        let uses = admission::uses(inner, connection, VmId([0; 16]), &Pool::all(connection)?)?;
+        self.check_unused(&uses).map_or(Ok(()), |it| Err(Failure::Refused(it.to_string())))
+    }
+
     pub(super) fn report(&self, vm: VmId) -> standby::Replica {
         let point = self.point.as_ref();
         standby::Replica {
@@ -276,7 +323,51 @@ pub(super) fn remove_durably(file: &Path) -> io::Result<()> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use super::*;
+    use crate::{files::access::Access, libvirt::needs::Backend};
+
+    /// A released record with one disk, whose file is in `directory`.
+    pub(in crate::libvirt::standby) fn stored_in(directory: &Path) -> Replica {
+        let name = "b1/replicas/00000000-0000-4000-8000-000000000001.json";
+        let text = fs::read_to_string(lifeboat_store::testing::released(name)).unwrap();
+        let text = text.replace("/var/lib/libvirt/images", directory.to_str().unwrap());
+        let mut replica: Replica = serde_json::from_str(&text).unwrap();
+        let point = replica.point.as_mut().unwrap();
+        let (held, item) = (&mut point.disks[0], &mut point.described.manifest.items[0]);
+        fs::write(&held.file, "replica").unwrap();
+        held.stamp = Stamp::read(&held.file).ok();
+        item.format = "raw".into();
+        let Backend::Local(local) = &mut item.backend else { panic!("the disk is a file") };
+        local.access = Access::of(&held.file.metadata().unwrap());
+        point.backings.clear();
+        replica
+    }
+
+    #[test]
+    fn a_replica_is_in_use_under_any_name() {
+        let top = tempfile::tempdir().unwrap();
+        let replica = stored_in(top.path());
+        let file = &replica.point.as_ref().unwrap().disks[0].file;
+        let (link, copy) = (top.path().join("link"), top.path().join("copy"));
+        fs::hard_link(file, &link).and_then(|()| fs::copy(file, &copy)).unwrap();
+        let blocks = |path: PathBuf| {
+            let identity = sharing::identity(&path.metadata().unwrap()).ok();
+            let (vm, vm_name) = (VmId([2; 16]), "other".into());
+            replica
+                .check_unused(&[Use {
+                    vm,
+                    vm_name,
+                    path,
+                    identity,
+                    writes: true,
+                    unreadable: false,
+                }])
+                .is_some()
+        };
+        assert_eq!([link, copy].map(blocks), [true, false]);
+    }
+
     use std::process::Command;
 
     use lifeboat_store::testing;

@@ -5,6 +5,7 @@ use std::{
     fs,
     hash::{BuildHasher, RandomState},
     io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -58,9 +59,10 @@ struct Disk<'a> {
 
 impl Update<'_> {
     /// Records what the round may create. Call it before any file is copied.
-    pub(in crate::libvirt) fn announce(&self) -> io::Result<()> {
+    pub(in crate::libvirt) fn announce(&self) -> Result<(), Failure> {
         let vm = self.manifest.vm;
         let mut replica = self.inner.standby.replicas.get(vm).unwrap_or_default();
+        replica.refuse_if_used(self.inner, self.connection)?;
         replica.resume_merge(self.inner, vm)?;
         replica.name.clone_from(&self.manifest.name);
         if let Some(protection) = &self.manifest.protection {
@@ -71,7 +73,7 @@ impl Update<'_> {
         replica.needs.extend(self.needs());
         let copied = self.decided().filter(|(_, item, _)| !item.writable);
         replica.brought.extend(copied.filter_map(|(_, _, it)| Some(it.placement()?.path.clone())));
-        self.inner.standby.replicas.put(vm, &replica)
+        Ok(self.inner.standby.replicas.put(vm, &replica)?)
     }
 
     /// Returns the lineage of the new recovery point.
@@ -163,6 +165,8 @@ impl Update<'_> {
             return Ok(true);
         }
         let is_usable = |path: &Path| {
+            // Under another name, it may hold writes that are nowhere else.
+            path.metadata().ok().filter(|it| it.nlink() == 1)?;
             let own = survey::examine(path, item.header().is_some()).ok()?;
             let plain = |header: &Qcow2| {
                 header.snapshots == 0 && header.data_file.is_none() && !header.encrypted

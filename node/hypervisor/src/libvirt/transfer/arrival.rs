@@ -41,6 +41,8 @@ pub(in crate::libvirt) struct Arrival {
     pub(super) snapshots: Vec<Snapshot>,
     #[serde(default)]
     pub(super) inherited: Option<Inherited>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    was_active: Option<bool>,
 }
 
 impl lifeboat_store::Format for Arrival {
@@ -112,11 +114,22 @@ impl Arrival {
                 !item.writable || matches!(action, Action::Copy(_) | Action::Identical(_))
             }),
             snapshots: Vec::new(),
+            was_active: Some(manifest.run.is_some()),
         }
     }
 
     pub(in crate::libvirt) fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether the VM ran or was paused at its source. Older records do not say.
+    pub(in crate::libvirt) fn was_active(&self) -> Option<bool> {
+        self.was_active
+    }
+
+    /// Whether it has put the file that now has this stamp at `path`.
+    pub(in crate::libvirt) fn has_placed(&self, path: &Path, stamp: Stamp) -> bool {
+        self.placed().any(|(own, placed)| own == path && placed.stamp.inode == stamp.inode)
     }
 
     pub(in crate::libvirt) fn uses(&self) -> impl Iterator<Item = Use> {
@@ -185,12 +198,24 @@ impl Arrival {
         Ok(())
     }
 
+    /// The VM may have run here: leaves all files where they are, as unknown ones. Can be repeated.
+    pub(super) fn abandon(&self, provenance: &Provenance) -> io::Result<()> {
+        for (path, _) in self.placed() {
+            if provenance.get(path)? == Some(self.pending()) {
+                provenance.clear(path)?;
+            }
+        }
+        Ok(())
+    }
+
     /// The VM does not live here: frees its paths and puts back what was there. Can be repeated.
     pub(super) fn roll_back(&self, provenance: &Provenance, absence: Absence) -> io::Result<()> {
         for (path, placed) in self.placed() {
             if provenance.get(path)? == Some(self.pending()) {
+                let is_spare =
+                    absence == Absence::KeptBySource || Stamp::read(path)? == placed.stamp;
                 match absence {
-                    _ if placed.is_link && path.metadata()?.nlink() > 1 => {
+                    _ if placed.is_link && is_spare && path.metadata()?.nlink() > 1 => {
                         fs::remove_file(path).map_err(at(path))?
                     }
                     Absence::KeptBySource if placed.origin.is_none() => {
@@ -279,6 +304,15 @@ mod tests {
             Arrival { attempt: 6, ..arrival.clone() }.roll_back(origins, Absence::KeptBySource)
         };
         assert_eq!(after(true, late), ["new", "old"]);
+    }
+
+    #[test]
+    fn no_rollback_touches_the_files_of_an_abandoned_arrival() {
+        let abandon = |arrival: &Arrival, origins: &Provenance| {
+            arrival.abandon(origins)?;
+            arrival.roll_back(origins, Absence::KeptBySource)
+        };
+        assert_eq!(after(true, abandon), ["new", "old"]);
     }
 
     #[test]

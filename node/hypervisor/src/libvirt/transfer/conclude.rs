@@ -51,6 +51,18 @@ pub(in crate::libvirt) async fn conclude(
     inner.on_storage_once(vm, what, work).await
 }
 
+/// Drops the records of a VM's migrations. All their files stay, and count as unknown.
+pub(in crate::libvirt) fn abandon(inner: &Inner, vm: VmId) -> Result<(), Failure> {
+    if inner.departures.contains(vm) {
+        inner.departures.remove(vm)?;
+    }
+    if let Some(record) = inner.incoming.records.get(vm) {
+        record.abandon(&inner.provenance)?;
+        inner.incoming.records.remove(vm)?;
+    }
+    Ok(())
+}
+
 fn arrival(
     inner: &Inner,
     vm: VmId,
@@ -71,9 +83,15 @@ fn arrival(
 
 fn departure(inner: &Inner, vm: VmId, domain: Option<&Domain>) -> Result<(), Failure> {
     let is_over = inner.outgoing.get(vm).is_none() && !inner.moves.is_under_way(vm);
-    let Some(record) = inner.departures.get(vm).filter(|_| is_over) else { return Ok(()) };
+    let Some(mut record) = inner.departures.get(vm).filter(|_| is_over) else { return Ok(()) };
+    // A transient VM vanishes without being undefined.
+    if domain.is_none() && !record.is_complete && inner.outgoing.has_completed(vm) {
+        record.set_complete(true);
+        inner.departures.put(vm, &record)?;
+    }
     match domain {
         Some(domain) => snapshots::attach(domain, &record.detached_snapshots)?,
+        None if !record.is_complete => handover::departed(inner, vm, None)?,
         None => {
             handover::departed(inner, vm, record.handover.as_ref())?;
             for path in record.files.iter().filter(|path| path.exists()) {
@@ -98,12 +116,14 @@ pub(in crate::libvirt) fn undefine(
     let keep_save = match inner.departures.get(vm) {
         Some(mut record) => {
             let migrated = (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_MIGRATED);
-            if let Some(handover) = &mut record.handover
-                && raw::state(domain)? == migrated
-                && inner.departures.check(vm).is_ok()
-            {
-                handover.note_complete();
-                inner.departures.put(vm, &record)?;
+            let is_complete = raw::state(domain)? == migrated || inner.outgoing.has_completed(vm);
+            if is_complete != record.is_complete && inner.departures.check(vm).is_ok() {
+                record.set_complete(is_complete);
+                // A full disk must not hold up a handover. The files then count as unknown.
+                inner
+                    .departures
+                    .put(vm, &record)
+                    .or_else(|error| if is_complete { Ok(()) } else { Err(error) })?;
             }
             record.shares_save
         }

@@ -18,6 +18,18 @@ pub(in crate::libvirt) struct Departure {
     /// Set if the disks went to the VM's replica.
     #[serde(default)]
     pub(super) handover: Option<Handover>,
+    /// Whether this host saw the migration complete. Otherwise its files may hold writes that are nowhere else.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_complete: bool,
+}
+
+impl Departure {
+    pub(super) fn set_complete(&mut self, is_complete: bool) {
+        self.is_complete = is_complete;
+        if let Some(handover) = self.handover.as_mut().filter(|_| is_complete) {
+            handover.note_complete();
+        }
+    }
 }
 
 impl lifeboat_store::Format for Departure {

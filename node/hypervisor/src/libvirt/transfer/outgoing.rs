@@ -21,6 +21,8 @@ pub(in crate::libvirt) struct Outgoing {
     transfers: Mutex<BTreeMap<VmId, Arc<Transfer>>>,
     /// VMs whose disk mirrors did not keep up in an earlier attempt.
     fast_writers: Mutex<BTreeSet<VmId>>,
+    /// VMs whose live migration succeeded, and that have not been started here since.
+    migrated: Mutex<BTreeSet<VmId>>,
 }
 
 pub(in crate::libvirt) struct Transfer {
@@ -63,10 +65,21 @@ impl Outgoing {
         if transfers.contains_key(&vm) {
             return None;
         }
+        self.forget_completion(vm);
         let synchronous = lock(&self.fast_writers).contains(&vm);
         let transfer =
             Transfer { shut_off, synchronous, interrupt: Arc::default(), state: Mutex::default() };
         Some(Arc::clone(transfers.entry(vm).or_insert(Arc::new(transfer))))
+    }
+
+    /// Whether this process saw the destination get all of the VM.
+    pub(super) fn has_completed(&self, vm: VmId) -> bool {
+        self.get(vm).is_some_and(|it| it.stage() == Stage::Delivered && it.check().is_ok())
+            || lock(&self.migrated).contains(&vm)
+    }
+
+    pub(in crate::libvirt) fn forget_completion(&self, vm: VmId) {
+        lock(&self.migrated).remove(&vm);
     }
 
     pub(in crate::libvirt) fn get(&self, vm: VmId) -> Option<Arc<Transfer>> {
@@ -81,6 +94,7 @@ impl Outgoing {
     pub(in crate::libvirt) fn end(&self, vm: VmId, succeeded: bool) {
         let transfer = lock(&self.transfers).remove(&vm);
         if succeeded {
+            lock(&self.migrated).insert(vm);
             lock(&self.fast_writers).remove(&vm);
         } else if transfer.is_some_and(|transfer| lock(&transfer.state).convergence.was_behind()) {
             lock(&self.fast_writers).insert(vm);
@@ -209,4 +223,24 @@ impl Transfer {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("nothing panics under this lock")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_attempt_counts_as_complete() {
+        let (outgoing, vm) = (Outgoing::default(), VmId([1; 16]));
+        for succeeded in [true, false] {
+            outgoing.start(vm, false).unwrap();
+            assert!(!outgoing.has_completed(vm));
+            outgoing.end(vm, succeeded);
+            assert_eq!(outgoing.has_completed(vm), succeeded);
+        }
+        outgoing.start(vm, true).unwrap().set_stage(Stage::Delivered);
+        assert!(outgoing.has_completed(vm));
+        outgoing.state_changed(vm);
+        assert!(!outgoing.has_completed(vm), "it was started after its delivery");
+    }
 }

@@ -132,6 +132,9 @@ impl<'a> Receiver<'a> {
         let replicated = self.manifest.items.iter().zip(&self.decision.actions);
         for (item, to) in replicated.filter_map(|(item, action)| Some((item, action.placement()?)))
         {
+            if to.occupant.as_ref().is_some_and(|occupant| !occupant.own) {
+                overlay::keep_with_image(&to.path)?;
+            }
             ready.extend(self.stage_replica(item, to).map_err(at(&to.path))?);
         }
         self.channel.send(&Request::Done)?;

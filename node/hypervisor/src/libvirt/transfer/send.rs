@@ -279,6 +279,7 @@ impl Sent {
                 .with(Disposition::Shared)
                 .any(|(item, _)| item.path() == needs::managed_save(name)),
             handover: self.handover.clone(),
+            is_complete: false,
         };
         Ok(inner.departures.put(*vm, &departure)?)
     }
