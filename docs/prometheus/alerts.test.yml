@@ -17,6 +17,8 @@ tests:
       - { series: 'lifeboat_replica_overdue{job="lifeboat",instance="a1",vm="web",uuid="1"}', values: 0x10 1x40 }
       - { series: 'lifeboat_replica_overdue{job="lifeboat",instance="a1",vm="db",uuid="2"}', values: 0x10 1x40 }
       - { series: 'lifeboat_replica_overdue{job="lifeboat",instance="a2",vm="mail",uuid="3"}', values: 0x50 }
+      - { series: 'lifeboat_vms_in_conflict{job="lifeboat",instance="a1"}', values: 0x10 1x40 }
+      - { series: 'lifeboat_vms_in_conflict{job="lifeboat",instance="b1"}', values: 0x10 1x40 }
     promql_expr_test:
       - expr: ALERTS
         eval_time: 10m
@@ -32,3 +34,4 @@ tests:
           - { labels: '{alertname="LifeboatEvacuationAtRisk"}', value: 1 }
           - { labels: '{alertname="LifeboatVmInDoubt"}', value: 1 }
           - { labels: '{alertname="LifeboatReplicaOverdue"}', value: 1 }
+          - { labels: '{alertname="LifeboatVmConflict"}', value: 1 }

@@ -50,6 +50,12 @@ groups:
         annotations:
           summary: "A VM's location is uncertain, or it runs twice. Run `lifeboat status`."
 
+      - alert: LifeboatVmConflict
+        expr: max by (job) (lifeboat_vms_in_conflict) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "VMs that several hosts own: {{ $value }}. Run `lifeboat owners`, then `lifeboat resolve`."
+
       - alert: LifeboatReplicaOverdue
         expr: count by (job, instance) (lifeboat_replica_overdue == 1)
         for: 5m

@@ -180,6 +180,8 @@ catalogue! {
     ReplicaOverdue = "replica-overdue",
     /// A replica's files were changed or removed, or differed from their disk.
     ReplicaDamaged = "replica-damaged",
+    /// A VM was recovered after the loss of its host, and may have lost writes.
+    VmRecovered = "vm-recovered",
     /// A lost VM cannot be recovered.
     RecoveryFailed = "recovery-failed",
     /// After a boot, a VM waits for another site to say that it has not recovered it.

@@ -43,6 +43,8 @@ pub(crate) enum Event {
         name: String,
         is_forced: bool,
     },
+    /// The ownership records have a new recovery.
+    Recovered,
     /// A migration from this host is complete.
     Completed(EvacuationId, Outcome),
     /// What it saved.
@@ -115,6 +117,11 @@ impl Effects {
 
     pub(crate) fn notice(&mut self, kind: NoticeKind, text: String) {
         self.now.push(Output::Notice(Notice { kind, vm: None, evacuation: None, text }));
+    }
+
+    /// Withdraws this step's notices of a VM's progress.
+    pub(crate) fn drop_progress_notices(&mut self, vm: VmId) {
+        self.now.retain(|it| !matches!(it, Output::Notice(it) if (it.kind, it.vm) == (NoticeKind::Vm, Some(vm))));
     }
 
     pub(crate) fn vm_notice(

@@ -29,6 +29,29 @@ describe("the dashboard", { concurrency: 3 }, () => {
     assert.equal(await demo.exited, 0, demo.output);
   });
 
+  const recovery = ({ id, name }) => ({ id, name, from: "a1", to: "b1", epoch: 2, data_age_ms: 42_000 });
+
+  test("a report with a recovered VM is not green", async t => {
+    const cluster = evacuating({ vms: 2, done: 2 });
+    const [one] = cluster.reports;
+    one.recovered = [recovery(one.arrived.pop())];
+    one.evacuation.vms_arrived = 1;
+    const { shows, check } = await report(t, cluster);
+    await shows("#verdict.warning #headline", "1 of 2 VMs arrived, 1 recovered");
+    await shows(row("vm-2"), /recovered a1 → b1 .* from data 42s old/);
+    await check("recovered");
+  });
+
+  test("recovered VMs and conflicts are shown without an evacuation", async t => {
+    const cluster = peacetime();
+    const [{ id, name }] = cluster.vms;
+    Object.assign(cluster.status, { recoveries: [recovery({ id, name })], conflicts: [{ id, name, hosts: ["a1", "b1"] }] });
+    const { shows, check } = await dashboard(t, cluster);
+    await shows("#recoveries", /vm-1 conflict a1, b1 .* vm-1 recovered a1 → b1 from data 42s old/);
+    await shows("#headline", "Needs attention");
+    await check("conflict");
+  });
+
   test("stale data is labelled and gives no verdict", async t => {
     const { page, daemon, web, shows, check } = await dashboard(t, evacuating());
     await shows("#headline", "On track");

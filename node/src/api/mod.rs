@@ -12,6 +12,7 @@ pub(crate) mod membership;
 pub(crate) mod owners;
 pub(crate) mod peer_data;
 pub(crate) mod policy;
+pub(crate) mod recovered;
 pub(crate) mod replicas;
 pub(crate) mod savings;
 pub(crate) mod steering;

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::Status;
+use crate::api::{
+    Status,
+    recovered::{Conflict, Recovered},
+};
 
 /// The daemon's answer to a status request.
 #[derive(Debug, Serialize, Deserialize)]
@@ -23,6 +26,11 @@ pub(crate) struct PeerData {
     pub(crate) data_age_ms: BTreeMap<String, u64>,
     /// What each partial evacuation moves, by its id.
     pub(crate) selections: BTreeMap<String, String>,
+    /// The last recoveries of each VM, oldest first.
+    pub(crate) recoveries: Vec<Recovered>,
+    /// How many VMs were recovered for each evacuation, by its id.
+    pub(crate) vms_recovered: BTreeMap<String, usize>,
+    pub(crate) conflicts: Vec<Conflict>,
     /// Problems that only the daemon knows of, such as those of its UPS.
     pub(crate) daemon_problems: Vec<String>,
     /// The hosts that share no wire version with this one, and the newest version of each.

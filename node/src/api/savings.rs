@@ -1,10 +1,10 @@
-//! What `report` says about savings beyond [`Report`], whose public type cannot gain fields.
+//! What `report` says beyond [`Report`], whose public type cannot gain fields.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Arrived, Report};
+use crate::api::{Arrived, Report, recovered::Recovered};
 
 /// The daemon's answer to a report request.
 #[derive(Debug, Serialize, Deserialize)]
@@ -14,6 +14,17 @@ pub(crate) struct FullReport {
     /// An older daemon sends none.
     #[serde(default)]
     pub(crate) savings: SavingsInfo,
+    /// None of these counts as arrived.
+    #[serde(default)]
+    pub(crate) recovered: Vec<Recovered>,
+}
+
+impl FullReport {
+    /// How many recovered VMs are out. One that was recovered on another source host still has to leave that.
+    pub(crate) fn recovered_out(&self) -> usize {
+        let waits = |id: &String| self.report.waiting.iter().any(|vm| vm.id == *id);
+        self.recovered.iter().filter(|one| !waits(&one.id)).count()
+    }
 }
 
 /// The savings of the VMs that have arrived.

@@ -10,7 +10,7 @@ use super::args::EventsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json_line};
-use crate::api::{EventInfo, Request, Status, VmInfo};
+use crate::api::{EventInfo, Request, Status, VmInfo, recovered::FullEvent};
 use crate::render::problems::with_code;
 use crate::render::words::moment;
 
@@ -20,12 +20,16 @@ pub(super) async fn run(daemon: &Daemon, args: &EventsArgs) -> Result<(), Failur
     let _: Status = daemon.ask(&Request::Status).await?;
     let mut events = daemon.stream(&Request::Events { follow: args.follow }).await?;
     let mut names = Names::default();
-    while let Some(event) = events.next::<EventInfo>().await? {
+    while let Some(FullEvent { event, recovery }) = events.next().await? {
         if !args.kind.is_empty() && !args.kind.contains(&event.kind) {
             continue;
         }
         if args.client.json {
-            print_json_line(&json(&event, names.of(daemon, &event).await))?;
+            let mut value = json(&event, names.of(daemon, &event).await);
+            if let Some(recovery) = recovery {
+                value["recovery"] = serde_json::json!(recovery);
+            }
+            print_json_line(&value)?;
         } else {
             print(&line(&event))?;
         }

@@ -18,7 +18,7 @@ use super::report::summary;
 use super::status::differences;
 use super::tracker::{Tracker, Verdict};
 use crate::api::peer_data::{DifferenceInfo, FullStatus};
-use crate::api::{EvacuationInfo, Request, savings::FullReport};
+use crate::api::{EvacuationInfo, Request, recovered::Recovered, savings::FullReport};
 use crate::control::ClientError;
 use crate::render::words;
 
@@ -90,7 +90,8 @@ pub(super) async fn to_the_end(
                     remark(&stays_empty(&report.evacuation));
                 }
             }
-            conclude(&report.evacuation, verdict).inspect_err(|_| {
+            let result = conclude(&report.evacuation, verdict);
+            with_recoveries(result, id, &full.recovered).inspect_err(|_| {
                 differences::problems(&differences).for_each(|text| remark(&format!("! {text}")));
             })?;
             differences::refuse(&differences, "VMs may have been left behind")
@@ -123,6 +124,22 @@ fn stays_empty(one: &EvacuationInfo) -> String {
         one.from.join(", "),
         one.id
     )
+}
+
+/// An evacuation that needed a recovery has failed, whatever became of its other VMs.
+fn with_recoveries(
+    result: Result<(), Failure>,
+    id: &str,
+    recovered: &[Recovered],
+) -> Result<(), Failure> {
+    if recovered.is_empty() {
+        return result;
+    }
+    result.and(Err(Failure::NotDone(problem!(
+        VmRecovered,
+        "not all VMs were migrated: {}; check the guests that `lifeboat report {id}` lists",
+        words::recovered(recovered)
+    ))))
 }
 
 fn conclude(one: &EvacuationInfo, verdict: Verdict) -> Result<(), Failure> {
@@ -175,8 +192,9 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                 if lost_at.take().is_some() {
                     display.remark("Reconnected to the daemon.")?;
                 }
+                let recovered = tracker.take_recovered(&full.recovered);
                 let (changes, verdict) = tracker.take(Instant::now(), &full.report);
-                for change in &changes {
+                for change in recovered.iter().chain(&changes) {
                     display.change(change)?;
                 }
                 display.progress(&full.report);
@@ -260,6 +278,13 @@ mod tests {
             text.contains("but the evacuation continues") && text.contains("cancel 7"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn a_recovery_is_no_success() {
+        assert!(with_recoveries(Ok(()), "7", &[]).is_ok());
+        let result = with_recoveries(Ok(()), "7", &[samples::recovered("db", None)]);
+        assert!(matches!(result, Err(Failure::NotDone(text)) if text.ends_with("[vm-recovered]")));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use super::failure::Failure;
 use super::follow;
 use super::output::{print, print_json, remark};
 use super::{vms, web};
+use crate::api::recovered::Recovered;
 use crate::api::savings::FullReport;
 use crate::api::{Arrived, EvacuationInfo, Report, Request, VmInfo};
 use crate::render::problems::with_problems;
@@ -53,15 +54,16 @@ pub(super) async fn html(daemon: &Daemon, args: &ReportArgs, file: &Path) -> Res
 
 /// The report with its problem codes.
 pub(super) fn json(full: &FullReport) -> serde_json::Value {
-    with_problems(full, &problems(&full.report))
+    with_problems(full, &problems(full))
 }
 
-pub(super) fn problems(report: &Report) -> Vec<String> {
+pub(super) fn problems(FullReport { report, recovered, .. }: &FullReport) -> Vec<String> {
     let one = &report.evacuation;
     let mut problems = words::unseen_sources(one);
     problems.extend(one.barred_by.iter().map(|by| words::barred(one, by)));
     problems.extend(vm_problems(report));
     problems.extend(words::gone(one.gone.iter().filter(|gone| gone.how != "elsewhere")));
+    problems.extend(recovered.iter().map(Recovered::problem));
     problems
 }
 
@@ -75,10 +77,13 @@ fn vm_problems(report: &Report) -> Vec<String> {
 }
 
 fn render(full: &FullReport) -> String {
-    let FullReport { report, savings } = full;
+    let FullReport { report, savings, recovered } = full;
     let mut out = heading(&report.evacuation);
     if !report.arrived.is_empty() {
         let _ = write!(out, "\n\nARRIVED\n{}", table_of_arrivals(&report.arrived));
+    }
+    if !recovered.is_empty() {
+        let _ = write!(out, "\n\nRECOVERED\n{}", table_of_recoveries(recovered));
     }
     if !savings.vms.is_empty() {
         let _ = write!(out, "\n\nBYTES SAVED\n{}", table_of_savings(&report.arrived, savings));
@@ -133,6 +138,15 @@ fn heading(one: &EvacuationInfo) -> String {
         let _ = write!(out, "\n{problem}");
     }
     out
+}
+
+fn table_of_recoveries(recovered: &[Recovered]) -> String {
+    let mut made = table(&["vm", "lost host", "recovered on", ">data age"]);
+    for one in recovered {
+        let age = one.data_age().unwrap_or_else(|| "shared storage".to_owned());
+        made.add_row(row([short(&one.name), one.from.clone(), one.to.clone(), age]));
+    }
+    text(made)
 }
 
 fn table_of_arrivals(arrived: &[Arrived]) -> String {

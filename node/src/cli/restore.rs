@@ -24,7 +24,8 @@ Examples:
   lifeboat restore --dry-run
   lifeboat restore 68f3a2c1 --yes
 
-Cancels the evacuation, so that its sources accept VMs again, and migrates back exactly the VMs that it moved. \
+Cancels the evacuation, so that its sources accept VMs again, and migrates back exactly the VMs that it moved, \
+or that were recovered instead. \
 Each goes to its original host, or else to another host of that site. The restore is a partial evacuation with an \
 ID of its own, for `status`, `report` and `cancel`.
 

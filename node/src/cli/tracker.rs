@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use lifeboat_protocol::{codes::Code, problem};
 use serde::Serialize;
 
-use crate::api::{Arrived, EvacuationInfo, GoneInfo, MovedInfo, Report, VmInfo};
+use crate::api::{
+    Arrived, EvacuationInfo, GoneInfo, MovedInfo, Report, VmInfo, recovered::Recovered,
+};
 use crate::render::words::{self, runs_twice, size, time, uncertain, uncertain_elsewhere, vms};
 
 /// For how long nothing may be left but what cannot go, or nobody may be heard who knows, before
@@ -70,6 +72,8 @@ pub(super) struct Tracker {
     /// What was listed of each VM by each host; a host may list one twice, once as uncertain.
     listed: BTreeMap<(String, String, bool), VmInfo>,
     arrived: BTreeSet<String>,
+    /// The lost host of each recovered VM.
+    recovered: BTreeMap<String, String>,
     /// VMs that it did not move and that have left the hosts that it empties all the same.
     gone: BTreeSet<String>,
     /// Those of them of which it was said that they run elsewhere.
@@ -96,6 +100,24 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
+    /// Takes in the recovered VMs of a report. Call it before [`Self::take`].
+    pub(super) fn take_recovered(&mut self, all: &[Recovered]) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for one in all {
+            self.arrived.remove(&one.id);
+            self.seen.remove(&one.id);
+            if self.recovered.insert(one.id.clone(), one.from.clone()).as_ref() != Some(&one.from) {
+                changes.push(Change {
+                    vm: Some(one.name.clone()),
+                    vm_id: Some(one.id.clone()),
+                    state: Some("recovered".to_owned()),
+                    text: one.problem(),
+                });
+            }
+        }
+        changes
+    }
+
     /// Takes in a report.
     pub(super) fn take(&mut self, now: Instant, report: &Report) -> (Vec<Change>, Verdict) {
         let mut changes = Vec::new();
@@ -186,7 +208,9 @@ impl Tracker {
             let fallen_silent = now
                 .difference(before)
                 .map(|host| code.tag(format!("{host}{lost}; run `lifeboat doctor` there")));
-            let back = before.difference(now).map(|host| format!("{host}{found}"));
+            // A report stops naming a lost host once its VMs are recovered.
+            let is_back = |host: &&String| !self.recovered.values().any(|lost| lost == *host);
+            let back = before.difference(now).filter(is_back).map(|host| format!("{host}{found}"));
             changes.extend(fallen_silent.chain(back).map(said));
         }
         self.never_heard.retain(|host| silent.contains(host));
@@ -279,8 +303,9 @@ impl Tracker {
             if !self.arrived.insert(one.id.clone()) {
                 continue;
             }
-            let waits = |id: &&String| !self.is_out(id);
-            let all = self.arrived.len() + self.seen.keys().filter(waits).count();
+            let waits = |id: &&String| !self.is_out(id) && !self.recovered.contains_key(*id);
+            let all =
+                self.arrived.len() + self.recovered.len() + self.seen.keys().filter(waits).count();
             let not_well = |ended: &&MovedInfo| self.arrived.contains(&ended.id);
             let well = self.arrived.len() - report.evacuation.ended.iter().filter(not_well).count();
             let done = format!("{well} of {} done", vms(all));

@@ -19,7 +19,7 @@ use super::{
     checks::{Checks, Purpose},
     events::EventLog,
     ids,
-    infos::{host_info, link_info, milliseconds, state_name, vm_info},
+    infos::{conflict, host_info, link_info, milliseconds, recovered, state_name, vm_info},
     report::Reporter,
     steering::select,
     survey::Survey,
@@ -237,8 +237,14 @@ impl Handler<'_> {
         let ages = self.node.directory().nodes().filter_map(|(id, entry)| {
             Some((entry.name.clone(), milliseconds(self.node.data_age(now, id)?)))
         });
+        let evacuations = self.node.evacuation_records().map(|record| record.id);
         PeerData {
             data_age_ms: ages.collect(),
+            recoveries: self.node.recoveries().map(recovered).collect(),
+            vms_recovered: evacuations
+                .map(|id| (id.to_string(), self.node.recovered_in(id).len()))
+                .collect(),
+            conflicts: self.node.owners_view().into_iter().filter_map(conflict).collect(),
             selections: select::descriptions(self.node),
             daemon_problems: self.problems.clone(),
             incompatible_wire_versions: self.transport.incompatible_peers(),
@@ -422,7 +428,7 @@ impl Handler<'_> {
     }
 
     fn tell_events(&self, responder: Responder, follow: bool) {
-        let past = self.events.past();
+        let past = self.events.past_in_full();
         let mut live = follow.then(|| self.events.follow());
         tokio::spawn(async move {
             for event in past {

@@ -1,15 +1,27 @@
 //! What happened lately, for `lifeboat events` and the log.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use lifeboat_protocol::output::{Notice, NoticeKind};
+use lifeboat_protocol::{
+    Node, NodeId, VmId,
+    output::{Notice, NoticeKind},
+    ownership::Recovery,
+};
 use tokio::sync::broadcast;
 use tracing::{Level, error, info, warn};
 
-use crate::{api::EventInfo, legible};
+use super::infos::recovered;
+use crate::{
+    api::{
+        EventInfo,
+        recovered::{FullEvent, RecoveryEvent},
+    },
+    drivers::clock,
+    legible,
+};
 
 /// Events remembered.
 const REMEMBERED: usize = 2000;
@@ -44,15 +56,19 @@ impl Refusals {
 
 /// The memory of events.
 pub(super) struct EventLog {
-    past: VecDeque<EventInfo>,
-    live: broadcast::Sender<EventInfo>,
+    past: VecDeque<FullEvent>,
+    live: broadcast::Sender<FullEvent>,
     refusals: Refusals,
+    /// Those that this daemon or an earlier one has logged.
+    recoveries: BTreeSet<(VmId, u64, NodeId)>,
 }
 
 impl EventLog {
-    pub(super) fn new() -> Self {
+    /// `known`: the recoveries in the journal at the start.
+    pub(super) fn new<'a>(known: impl IntoIterator<Item = &'a Recovery>) -> Self {
+        let recoveries = known.into_iter().map(identity).collect();
         let refusals = Refusals { since: Instant::now(), told: 0, untold: 0 };
-        Self { past: VecDeque::new(), live: broadcast::Sender::new(1024), refusals }
+        Self { past: VecDeque::new(), live: broadcast::Sender::new(1024), refusals, recoveries }
     }
 
     /// Remembers, logs and passes on. Of many refusals in a short time the first ones, and then their number.
@@ -70,6 +86,31 @@ impl EventLog {
             Level::WARN => warn!("{text}"),
             _ => info!("{text}"),
         }
+        self.record(Notice { text, ..notice }, None);
+    }
+
+    /// Logs each new recovery once it is in the journal, so that no later daemon logs it again.
+    pub(super) fn add_recoveries(&mut self, node: &Node, host: &str) {
+        for one in node.recoveries() {
+            if !node.owners_are_durable() || !self.recoveries.insert(identity(one)) {
+                continue;
+            }
+            // A reinstalled host learns of its former recoveries, without having their VMs.
+            let local = one.to == host
+                && node
+                    .vms_view(clock::now())
+                    .iter()
+                    .any(|it| it.host == host && it.vm.vm.id == one.vm);
+            let (vm, evacuations) = (recovered(one), one.evacuations.iter().map(|(id, _)| *id));
+            let evacuation = evacuations.clone().find(|id| node.goes_on(*id)).or(evacuations.max());
+            let text = vm.problem();
+            warn!("{text}");
+            let notice = Notice { kind: NoticeKind::Vm, vm: Some(one.vm), evacuation, text };
+            self.record(notice, Some(RecoveryEvent { vm, local }));
+        }
+    }
+
+    fn record(&mut self, notice: Notice, recovery: Option<RecoveryEvent>) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let event = EventInfo {
             unix_seconds: now.as_secs(),
@@ -77,8 +118,9 @@ impl EventLog {
             kind: kind_name(notice.kind).to_owned(),
             vm: notice.vm.map(|vm| vm.to_string()),
             evacuation: notice.evacuation.map(|id| id.to_string()),
-            text,
+            text: notice.text,
         };
+        let event = FullEvent { event, recovery };
         if self.past.len() == REMEMBERED {
             self.past.pop_front();
         }
@@ -89,13 +131,21 @@ impl EventLog {
 
     /// Everything remembered.
     pub(super) fn past(&self) -> Vec<EventInfo> {
+        self.past.iter().map(|full| full.event.clone()).collect()
+    }
+
+    pub(super) fn past_in_full(&self) -> Vec<FullEvent> {
         self.past.iter().cloned().collect()
     }
 
     /// What comes from now on.
-    pub(super) fn follow(&self) -> broadcast::Receiver<EventInfo> {
+    pub(super) fn follow(&self) -> broadcast::Receiver<FullEvent> {
         self.live.subscribe()
     }
+}
+
+fn identity(recovery: &Recovery) -> (VmId, u64, NodeId) {
+    (recovery.vm, recovery.epoch, NodeId::of(&recovery.to))
 }
 
 fn level(kind: NoticeKind) -> Level {
@@ -127,7 +177,7 @@ mod tests {
 
     #[test]
     fn of_many_refusals_the_first_ones_are_told() {
-        let mut log = EventLog::new();
+        let mut log = EventLog::new([]);
         let refused = |text: &str| Notice {
             kind: NoticeKind::Rejected,
             vm: None,

@@ -7,6 +7,7 @@ use lifeboat_protocol::{
     membership::Liveness,
     message::{HeldBack, VmState},
     node::foresight::Late,
+    ownership::{OwnerView, Recovery},
     plan::{self, Limit},
     view::{Fall, Fallen, Gone, LinkView, NodeView, VmView, Way},
     vm::{Outcome, RunState},
@@ -15,6 +16,7 @@ use lifeboat_protocol::{
 use crate::api::{
     Arrived, FallenInfo, GoneInfo, GuessInfo, HostInfo, IssuerInfo, LateInfo, LinkInfo, MovedInfo,
     PlanInfo, PlannedVmInfo, SenderInfo, VmInfo,
+    recovered::{Conflict, Recovered},
 };
 use crate::legible;
 
@@ -227,6 +229,25 @@ pub(super) fn gone_info(gone: Gone, config: &crate::config::Config) -> GoneInfo 
         how: how.to_owned(),
         unheard: gone.unheard,
     }
+}
+
+pub(super) fn recovered(recovery: &Recovery) -> Recovered {
+    Recovered {
+        id: recovery.vm.to_string(),
+        name: legible::name(&recovery.name),
+        from: recovery.from.clone(),
+        to: recovery.to.clone(),
+        epoch: recovery.epoch,
+        data_age_ms: recovery.data_age_ms,
+    }
+}
+
+pub(super) fn conflict(view: OwnerView) -> Option<Conflict> {
+    view.is_in_conflict.then(|| Conflict {
+        id: view.vm.to_string(),
+        name: legible::name(&view.name),
+        hosts: view.owners.into_iter().map(|(host, _)| host).collect(),
+    })
 }
 
 pub(super) fn arrived(outcome: Outcome) -> Arrived {

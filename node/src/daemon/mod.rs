@@ -272,6 +272,7 @@ impl Daemon {
         while let Some(output) = self.node.poll_output() {
             self.perform(output);
         }
+        self.events.add_recoveries(&self.node, &self.config.name);
     }
 
     fn perform(&mut self, output: Output) {

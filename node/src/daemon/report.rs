@@ -7,14 +7,15 @@ use lifeboat_protocol::{
     EvacuationId, LinkId, Node, NodeId, VmId,
     evacuation::State,
     message::VmState,
+    ownership::Recovery,
     savings::Savings,
     view::{EvacuationView, LinkView, NodeView, VmView},
     vm::{Outcome, RunState},
 };
 
 use super::infos::{
-    arrived, fallen_info, gone_info, late_info, link_info, milliseconds, moved_info, state_name,
-    vm_info,
+    arrived, fallen_info, gone_info, late_info, link_info, milliseconds, moved_info, recovered,
+    state_name, vm_info,
 };
 use crate::api::savings::{FullReport, Saved, SavingsInfo};
 use crate::api::{Arrived, DoubleInfo, EvacuationInfo, MovedBy, Report, VmInfo, measure};
@@ -97,12 +98,15 @@ impl<'a> Reporter<'a> {
                 let id = super::ids::resolve(id, views.iter().map(|view| view.id))?;
                 views.into_iter().find(|view| view.id == id).expect("it is one of them")
             }
-            None => latest(views).ok_or("no evacuation has been started yet")?,
+            None => latest(views, |id| !self.node.recovered_in(id).is_empty())
+                .ok_or("no evacuation has been started yet")?,
         };
         let arrived: Vec<Arrived> =
             self.node.outcomes_view(view.id).into_iter().map(arrived).collect();
         let sources = self.sources(&view);
-        let vms = self.node.vms_view(now);
+        let recoveries = self.node.recovered_in(view.id);
+        let mut vms = self.node.vms_view(now);
+        vms.retain(|one| !recoveries.iter().any(|recovery| is_replaced(one, recovery)));
         let had_to_leave = self.node.not_moved(view.id);
         // What has been started since it was ended is none of its business.
         let concerns = |one: &&VmView| {
@@ -173,7 +177,9 @@ impl<'a> Reporter<'a> {
             moved_by,
             measures,
         };
-        Ok(FullReport { report, savings })
+        let mut recovered: Vec<_> = recoveries.iter().map(recovered).collect();
+        recovered.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(FullReport { report, savings, recovered })
     }
 
     fn savings(&self, id: EvacuationId) -> SavingsInfo {
@@ -292,6 +298,13 @@ impl<'a> Reporter<'a> {
     }
 }
 
+/// Whether a listing is of the copy that a recovery has replaced. One that still runs stays in the report.
+fn is_replaced(one: &VmView, recovery: &Recovery) -> bool {
+    let runs =
+        one.heard && one.vm.vm.state != RunState::ShutOff && one.vm.state != VmState::Unknown;
+    one.vm.vm.id == recovery.vm && one.host == recovery.from && !runs
+}
+
 /// Whether a definition is what was left of a VM that runs on another host.
 fn is_left_over(one: &VmView, all: &[VmView]) -> bool {
     let runs_elsewhere = |other: &VmView| {
@@ -312,12 +325,15 @@ fn is_known_better(one: &VmView, all: &[VmView]) -> bool {
 /// The evacuation that is meant if none is named: the newest that is active or has moved something.
 /// One that another with the same terms moves the VMs of, or that found nothing to move, tells
 /// nothing.
-fn latest(mut views: Vec<EvacuationView>) -> Option<EvacuationView> {
+fn latest(
+    mut views: Vec<EvacuationView>,
+    has_recovered: impl Fn(EvacuationId) -> bool,
+) -> Option<EvacuationView> {
     // Ids grow with time; ages are not known to the second after restarts.
     views.sort_by_key(|view| view.id);
     let tells = |view: &EvacuationView| {
         let active = view.state == State::Active && !view.done;
-        view.merged_into.is_none() && (active || view.arrived > 0)
+        view.merged_into.is_none() && (active || view.arrived > 0 || has_recovered(view.id))
     };
     let told = views.iter().rposition(tells);
     told.map(|at| views.swap_remove(at)).or_else(|| views.pop())
@@ -363,9 +379,10 @@ mod tests {
     #[test]
     fn the_evacuation_that_is_meant_is_one_that_tells_something() {
         let check = |views: Vec<EvacuationView>, expect: Option<u64>| {
-            assert_eq!(latest(views).map(|view| view.id.0), expect);
+            assert_eq!(latest(views, |id| id.0 == 9).map(|view| view.id.0), expect);
         };
         check(Vec::new(), None);
+        check(vec![view(1, State::Active, true, 3), view(9, State::Active, true, 0)], Some(9));
         check(vec![view(1, State::Active, true, 0)], Some(1));
         check(vec![view(1, State::Active, true, 3), view(2, State::Active, true, 0)], Some(1));
         check(

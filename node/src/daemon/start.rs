@@ -112,6 +112,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         membership: membership_news,
     };
     let daemon = Daemon {
+        events: EventLog::new(node.recoveries()),
         membership,
         peers,
         node,
@@ -124,7 +125,6 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         standby,
         services: Services::start(&config)?,
         unreadable,
-        events: EventLog::new(),
         estimates: Default::default(),
         _control: control,
         config: Arc::clone(&config),

@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use lifeboat_protocol::problem;
 
-use crate::api::{DoubleInfo, EvacuationInfo, GoneInfo, LateInfo, MovedInfo, Report, VmInfo};
+use crate::api::{
+    DoubleInfo, EvacuationInfo, GoneInfo, LateInfo, MovedInfo, Report, VmInfo, recovered::Recovered,
+};
 use crate::units::{ByteSize, Rate, format_duration};
 
 /// Bytes.
@@ -117,6 +119,14 @@ pub(crate) fn runs_twice(double: &DoubleInfo) -> String {
     lifeboat_protocol::view::runs_twice(&double.name, &double.hosts)
 }
 
+/// How many VMs were recovered, and the age of the oldest data.
+pub(crate) fn recovered(all: &[Recovered]) -> String {
+    match all.iter().max_by_key(|one| one.data_age_ms).and_then(Recovered::data_age) {
+        Some(age) => format!("{} recovered from data up to {age} old", all.len()),
+        None => format!("{} recovered from shared storage", all.len()),
+    }
+}
+
 /// That a VM ended on its way, and what to do.
 pub(crate) fn ended(one: &MovedInfo) -> String {
     lifeboat_protocol::view::ended_on_its_way(&one.name, &one.from, &one.to)
@@ -133,9 +143,9 @@ pub(crate) fn fallen(one: &EvacuationInfo) -> Vec<String> {
         match now {
             "unheard" => problem!(
                 NotConfirmedRunning,
-                "{host} or its hypervisor does not answer, so these arrived VMs are not \
-                 confirmed running: {names}; run `lifeboat status` there, and boot them \
-                 elsewhere only if it is powered off for good (if a whole site is \
+                "{host} or its hypervisor does not answer, so these VMs are not \
+                 confirmed running: {names}; run `lifeboat status` there, and `lifeboat \
+                 recover` only if it is powered off for good (if a whole site is \
                  unreachable, the link is probably down and they still run)"
             ),
             "shut_off" => problem!(

@@ -7,6 +7,7 @@
 //!   forgotten, also after a restart;
 //! - after an evacuation has ended, only the VMs of hosts that had never reported are added.
 
+mod recovered;
 pub(crate) mod tracking;
 
 use alloc::vec::Vec;
@@ -15,6 +16,7 @@ use core::{ops::Deref, time::Duration};
 use crate::{
     due::{Due, Way},
     effects::Effects,
+    evacuation::Known,
     host::Host,
     ids::{EvacuationId, Incarnation, NodeId, VmId},
     inventory::Inventories,
@@ -130,8 +132,18 @@ impl<S: Deref<Target = State>> Manifests<'_, S> {
         let moved =
             |vm| movers.iter().any(|mover| self.requests.outcomes().contains_key(&(*mover, vm)));
         let known: Vec<_> = movers.iter().filter_map(|mover| self.state.due.get(mover)).collect();
-        let all = known.iter().flat_map(|due| due.iter()).filter(|(vm, _)| !moved(**vm));
+        let all = known
+            .iter()
+            .flat_map(|due| due.iter())
+            .filter(|(vm, _)| !moved(**vm) && !self.is_recovered(&movers, **vm));
         (!known.is_empty()).then(|| all.map(|(vm, due)| (*vm, due)).collect())
+    }
+
+    /// Whether an evacuation that started after this one had to move a VM, and has not migrated it.
+    pub(crate) fn is_due_after(&self, earlier: &Known, vm: VmId) -> bool {
+        let mut later =
+            self.requests.evacuations().all().filter(|it| it.started_at > earlier.started_at);
+        later.any(|it| self.state.due.get(&it.record.id).is_some_and(|due| due.contains_key(&vm)))
     }
 
     /// The VMs and bytes that a host still had to move when it last reported.

@@ -143,6 +143,7 @@ impl Node {
                 return Err(Invalid::RecordMismatch.text());
             }
         }
+        self.index_recoveries();
         self.flush(now, fx);
         Ok(())
     }

@@ -10,7 +10,7 @@ use crate::{
         self, Duty, Facts, Fence, OlderClaim, OwnerView, Ownership, Probe, Progress, Recovery,
         RecoveryOrder, Refusal,
     },
-    time::{Instant, milliseconds},
+    time::Instant,
 };
 
 impl Node {
@@ -91,7 +91,7 @@ impl Node {
     /// # Errors
     /// What forbids it. Nothing has changed then.
     pub fn recover(&mut self, now: Instant, order: RecoveryOrder) -> Result<(), Refusal> {
-        let evacuations = self.evacuations_awaiting(now, &order);
+        let evacuations = self.manifest().evacuations_awaiting(now, &order);
         let copied_at = self.migration().copied_at(order.vm);
         self.change_owners(now, |owners, fx| owners.recover(now, order, evacuations, copied_at, fx))
     }
@@ -154,23 +154,17 @@ impl Node {
 
     /// The last recoveries of each VM, on all hosts.
     pub fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
-        self.ownership.recoveries()
+        self.requests.recoveries()
     }
 
-    /// The evacuations that have yet to move a VM, each with its age in milliseconds.
-    fn evacuations_awaiting(
-        &self,
-        now: Instant,
-        order: &RecoveryOrder,
-    ) -> Vec<(EvacuationId, u64)> {
-        let awaits = |id| self.manifest().not_moved(id).is_some_and(|vms| vms.contains(&order.vm));
-        let all = self
-            .requests
-            .evacuations()
-            .active()
-            .into_iter()
-            .filter(|known| awaits(known.record.id));
-        all.map(|known| (known.record.id, milliseconds(known.age(now)))).collect()
+    /// The VMs that were recovered in place of an evacuation's migrations, each with its last recovery.
+    pub fn recovered_in(&self, evacuation: EvacuationId) -> Vec<Recovery> {
+        self.manifest().recovered(evacuation)
+    }
+
+    /// The host to which the restore of an evacuation returns a VM.
+    pub fn origin(&self, evacuation: EvacuationId, vm: VmId) -> Option<&str> {
+        self.requests.origin(&self.movers(evacuation), vm)
     }
 
     fn change_owners<T>(

@@ -162,6 +162,7 @@ impl Node {
                     self.inventory_mut().left_its_source(now, id);
                     self.ownership_mut().arrived(now, id, name, is_forced, fx);
                 }
+                Event::Recovered => self.index_recoveries(),
                 Event::Completed(evacuation, outcome) => {
                     self.requests.completed(evacuation, outcome)
                 }
@@ -171,6 +172,10 @@ impl Node {
                 Event::Withdraw(id) => self.outbox.withdraw(id),
             }
         }
+    }
+
+    pub(super) fn index_recoveries(&mut self) {
+        self.ownership.recoveries().for_each(|one| self.requests.note_recovery(one));
     }
 
     pub(super) fn flush(&mut self, now: Instant, mut fx: Effects) {

@@ -67,6 +67,8 @@ impl Ownership<'_, &mut State> {
         }
         let before = self.state.handovers.insert(vm, Handover::Arrived);
         if self.complete_recovery(now, vm, fx) {
+            // It is reported as recovered, and not as arrived.
+            fx.drop_progress_notices(vm);
             return;
         }
         let record = self.record(vm);

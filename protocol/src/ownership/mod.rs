@@ -52,7 +52,7 @@ use self::{
 };
 use crate::{
     cluster::Cluster,
-    effects::Effects,
+    effects::{Effects, Event},
     host::Host,
     ids::{MoveId, NodeId, VmId},
     inventory::Inventories,
@@ -351,6 +351,9 @@ impl Ownership<'_, &mut State> {
         change(&mut stored);
         let has_changed = self.state.ledger.get(vm).unwrap_or(&Stored::default()) != &stored;
         if has_changed {
+            if !stored.record.recoveries().eq(self.record(vm).recoveries()) {
+                fx.emit(Event::Recovered);
+            }
             self.state.ledger.put(now, vm, stored, fx);
             (self.state.written, self.state.reviewed_at) = (self.outbox.written() + 1, None);
         }

@@ -176,6 +176,10 @@ impl Record {
         all
     }
 
+    pub(super) fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
+        self.entries.values().flat_map(|entry| &entry.recoveries)
+    }
+
     pub(super) fn standbys(&self) -> impl Iterator<Item = (NodeId, Stamp)> {
         self.entries.iter().filter_map(|(host, entry)| Some((*host, entry.standby?)))
     }

@@ -13,8 +13,7 @@ use crate::ids::{NodeId, VmId};
 impl State {
     /// The recoveries that the records remember, on whichever host.
     pub(crate) fn recoveries(&self) -> impl Iterator<Item = &Recovery> {
-        let entries = self.ledger.records().flat_map(|(_, record)| record.entries.values());
-        entries.flat_map(|entry| &entry.recoveries)
+        self.ledger.records().flat_map(|(_, record)| record.recoveries())
     }
 
     pub(crate) fn guarded(&self) -> BTreeSet<VmId> {

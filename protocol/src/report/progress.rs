@@ -5,7 +5,7 @@ use core::time::Duration;
 
 use super::{
     Report,
-    missing::{Fallen, Gone},
+    missing::{Fall, Fallen, Gone},
     views::{NodeView, is_endless},
 };
 use crate::{
@@ -147,7 +147,13 @@ impl Report<'_> {
             done: false,
             remaining: None,
         };
+        view.ended.retain(|one| !self.manifest.is_recovered(&movers, one.vm));
+        view.fallen.retain(|one| !self.manifest.is_recovered(&movers, one.outcome.vm));
         if self.requests.evacuations().is_finished(record.id) {
+            // A later evacuation reports the VMs that it has left on an unreachable host.
+            view.fallen.retain(|one| {
+                one.fall != Fall::Unheard || !self.manifest.is_due_after(known, one.outcome.vm)
+            });
             return EvacuationView { state: State::Active, done: true, time_left: None, ..view };
         }
         // For hosts that are no longer listed, the manifest is all that will ever be known.
@@ -158,6 +164,12 @@ impl Report<'_> {
         for node in self.nodes_view(now) {
             let site = self.local.directory.site_of(node.id).unwrap_or(self.local.site);
             if !record.covers(node.id, site) {
+                continue;
+            }
+            if !self.cluster.is_up(now, node.id)
+                && self.manifest.is_emptied_by_recovery(record.id, &node.name)
+            {
+                heard = true;
                 continue;
             }
             if self.requests.evacuations().is_partial(record.id) {
@@ -297,7 +309,7 @@ impl Report<'_> {
                 let is_back = is_certain(one.state) && at + LISTED_STILL < told_at;
                 outcome.from == node.name && !is_back
             });
-            elsewhere.contains(&vm) || left
+            elsewhere.contains(&vm) || left || self.manifest.is_recovered(movers, vm)
         };
         let is_rest =
             |one: &InventoryVm| (one.vm.state, one.state) == (RunState::ShutOff, VmState::Resting);
@@ -342,6 +354,8 @@ impl Report<'_> {
             let unknown = unknown.filter(|one| one.state == VmState::Unknown).map(|one| one.vm.id);
             uncertain.extend(unknown.filter(|vm| covered || self.may_be_of(now, record, *vm)));
         }
+        let movers = self.manifest.merged_with(record.id);
+        uncertain.retain(|vm| !self.manifest.is_recovered(&movers, *vm));
         untold.saturating_add(uncertain.len().try_into().unwrap_or(u32::MAX))
     }
 
@@ -380,7 +394,7 @@ impl Report<'_> {
     }
 
     /// The outcome of each VM's last migration in these evacuations, with times from the start of the first of
-    /// them, and the evacuation that it belongs to.
+    /// them, and the evacuation that it belongs to. Recovered VMs have none.
     fn outcomes_of(&self, movers: &Set<EvacuationId>) -> Map<VmId, (EvacuationId, Outcome)> {
         let started = |id| self.requests.evacuations().get(id).map(|known| known.started_at);
         let first = self.first_start(movers);
@@ -396,6 +410,7 @@ impl Report<'_> {
                 last.insert(*vm, (*by, Outcome { start_ms, end_ms, ..outcome.clone() }));
             }
         }
+        last.retain(|vm, _| !self.manifest.is_recovered(movers, *vm));
         last
     }
 

@@ -2,6 +2,7 @@
 
 mod amending;
 pub(crate) mod outcomes;
+mod recoveries;
 mod selecting;
 
 use alloc::vec::Vec;
@@ -16,6 +17,7 @@ use crate::{
     local::Local,
     message::Heartbeat,
     output::{NoticeKind, Output},
+    ownership::Recovery,
     planted::Bug,
     savings::Measured,
     sorted::{ByNode, Map, Set},
@@ -37,6 +39,7 @@ pub(crate) struct Requests {
     amendments: Amendments,
     outcomes: Map<(EvacuationId, VmId), Outcome>,
     measured: Map<(EvacuationId, VmId), Measured>,
+    recoveries: Map<VmId, Vec<Recovery>>,
     known_by: ByNode<Set<EvacuationId>>,
     /// When the active evacuations, and when all, were last journalled.
     saved_at: Instant,
@@ -51,6 +54,7 @@ impl Requests {
             amendments: Amendments::default(),
             outcomes: Map::new(),
             measured: Map::new(),
+            recoveries: Map::new(),
             known_by: ByNode::default(),
             saved_at: local.started_at,
             all_saved_at: local.started_at,

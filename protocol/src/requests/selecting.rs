@@ -19,8 +19,7 @@ impl Requests {
     /// The host to which a selection returns a VM.
     pub(crate) fn home(&self, selection: &Selection, vm: VmId) -> Option<NodeId> {
         let Selection::MovedBy(movers) = selection else { return None };
-        let outcome = movers.iter().find_map(|mover| self.outcomes.get(&(*mover, vm)))?;
-        Some(NodeId::of(&outcome.from))
+        self.origin(movers, vm).map(NodeId::of)
     }
 
     /// Whether a selection includes a VM that is on the host `at`. None includes a pinned VM.
@@ -35,8 +34,11 @@ impl Requests {
 
     /// Whether an evacuation of the host `at` is to move a VM there. A partial one moves each VM once.
     pub(crate) fn selects(&self, id: EvacuationId, at: NodeId, vm: &Vm) -> bool {
-        let is_over =
-            || self.evacuations.is_finished(id) || self.outcomes.contains_key(&(id, vm.id));
+        let is_over = || {
+            self.evacuations.is_finished(id)
+                || self.outcomes.contains_key(&(id, vm.id))
+                || self.recoveries_in(id, vm.id).any(|it| NodeId::of(&it.from) == at)
+        };
         !(self.evacuations.is_partial(id) && is_over()) && self.includes(self.selection(id), at, vm)
     }
 

@@ -149,7 +149,7 @@ The evacuation continues if this command exits or the local daemon dies. Follow 
 Exit status:
   0  every VM arrived or is reported as stopped or removed; or --detach or Ctrl-C was used
   1  VMs are blocked, no source host is reachable, the evacuation was cancelled or declined,
-     or an arrived VM is not confirmed running
+     a VM had to be recovered, or an arrived VM is not confirmed running
   2  invalid arguments (such as an unknown site) or configuration, or no terminal and no --yes;
      nothing was started";
 

@@ -8,12 +8,16 @@ use crate::api::{DoubleInfo, EvacuationInfo, GoneInfo, Report};
 use crate::render::words::{self, time};
 
 /// What it came to.
-pub(in crate::cli) fn summary(FullReport { report, savings }: &FullReport) -> String {
+pub(in crate::cli) fn summary(full: &FullReport) -> String {
+    let FullReport { report, savings, recovered } = full;
     let one = &report.evacuation;
-    let mut out = how_many(report);
+    let mut out = how_many(report, full.recovered_out());
     out.push_str(&missed_deadline(report));
     if !one.ended.is_empty() {
         let _ = write!(out, ", {} of them stopped and arrived shut off", one.ended.len());
+    }
+    if !recovered.is_empty() {
+        let _ = write!(out, ", {}", words::recovered(recovered));
     }
     let count = |how: &[&str]| one.gone.iter().filter(|gone| how.contains(&&*gone.how)).count();
     let (nowhere, unheard) = (count(&["ended", "with_host", "unlisted"]), count(&["unheard"]));
@@ -59,20 +63,21 @@ pub(in crate::cli) fn summary(FullReport { report, savings }: &FullReport) -> St
             let table = table_of_measures(measures, savings.total.as_ref(), not_counted);
             let _ = write!(out, "\n\n{table}");
         }
+        None if !recovered.is_empty() => {}
         None => out.push_str("; there is nothing to measure yet"),
     }
     out
 }
 
 /// How many of how many have arrived: of those that had still to leave while it was active.
-fn how_many(report: &Report) -> String {
+fn how_many(report: &Report, recovered: usize) -> String {
     let one = &report.evacuation;
     if !has_ended(one) {
         let left = [one.vms_left, one.vms_stuck, one.vms_not_heard];
         let left = left.iter().map(|count| *count as usize).sum::<usize>();
         // What is left at silent hosts is counted there.
         let gone = one.gone.iter().filter(|gone| gone.how != "unheard").count();
-        let all = one.vms_arrived + gone + left.saturating_sub(counted_twice(report));
+        let all = one.vms_arrived + gone + recovered + left.saturating_sub(counted_twice(report));
         return format!("{} of {} arrived", one.vms_arrived, words::vms(all));
     }
     let stay = report.waiting.len();
@@ -86,8 +91,11 @@ fn how_many(report: &Report) -> String {
             report.goes_on.join(", ")
         );
     }
-    let mut out =
-        format!("{} of {} arrived", one.vms_arrived, words::vms(one.vms_arrived + stay + gone));
+    let mut out = format!(
+        "{} of {} arrived",
+        one.vms_arrived,
+        words::vms(one.vms_arrived + stay + gone + recovered)
+    );
     let not_heard = not_heard(report);
     if stay > not_heard {
         let _ = write!(out, ", {} stayed", stay - not_heard);

@@ -292,3 +292,20 @@ fn before_the_first_arrival_there_is_nothing_to_measure() {
     let text = summary(&samples::report());
     assert_eq!(text, "0 of 0 VMs arrived; there is nothing to measure yet");
 }
+
+#[test]
+fn recovered_vms_are_listed_with_their_data_age_and_have_not_arrived() {
+    let mut full = without_savings(&samples::report());
+    full.recovered = vec![samples::recovered("db", Some(41_200)), samples::recovered("web", None)];
+    for state in ["done", "cancelled"] {
+        full.report.evacuation.state = state.to_owned();
+        let text = squeezed(&super::render(&full));
+        assert!(text.contains("db a1 b1 42s web a1 b1 shared storage"), "{text}");
+        assert!(
+            text.ends_with("0 of 2 VMs arrived, 2 recovered from data up to 42s old"),
+            "{text}"
+        );
+    }
+    assert_eq!(json(&full)["recovered"][0]["data_age_ms"], 41_200);
+    assert_eq!(json(&full)["problems"][0]["code"], "vm-recovered");
+}

@@ -492,3 +492,16 @@ fn a_cancelled_one_has_ended() {
     report.evacuation.state = "cancelled".to_owned();
     assert_eq!(Play::new().take(&report).1, Verdict::Ended("cancelled".to_owned()));
 }
+
+#[test]
+fn a_recovery_ends_the_wait_for_a_dead_source() {
+    let (mut play, mut stranded) = (Play::new(), active(vec![vm("db", "a1", "moving")]));
+    stranded.evacuation.silent = vec!["a1".to_owned()];
+    assert_eq!(play.take(&stranded).1, Verdict::GoesOn);
+    let recovered = [crate::render::samples::recovered("db", Some(1000))];
+    assert_eq!(play.tracker.take_recovered(&recovered)[0].state.as_deref(), Some("recovered"));
+    assert_eq!(play.tracker.take_recovered(&recovered), []);
+    let mut over = active(Vec::new());
+    over.evacuation.state = "done".to_owned();
+    assert_eq!(play.take(&over), (Vec::new(), Verdict::Done));
+}

@@ -7,12 +7,13 @@ pub(super) const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
 /// ES modules, each after those that it imports. They are joined into one, so their top-level names must differ.
-const SCRIPTS: [&str; 9] = [
+const SCRIPTS: [&str; 10] = [
     include_str!("page/format.js"),
     include_str!("page/dom.js"),
     include_str!("page/summary.js"),
     include_str!("page/readiness.js"),
     include_str!("page/charts.js"),
+    include_str!("page/recoveries.js"),
     include_str!("page/vms.js"),
     include_str!("page/cluster.js"),
     include_str!("page/standby.js"),

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lifeboat_protocol::{codes::Code, problem};
 use serde::Serialize;
 
-use crate::api::{HostInfo, Report, Status, VmInfo};
+use crate::api::{HostInfo, Report, Status, VmInfo, savings::FullReport};
 use crate::cli::report;
 use crate::compat::messages;
 use crate::render::words::{self, time, vms};
@@ -35,6 +35,7 @@ pub(super) struct Outlook {
     pub(super) current: bool,
     partial: bool,
     vms_arrived: usize,
+    vms_recovered: usize,
     vms_remaining: usize,
     vms_total: usize,
     time_left_ms: Option<u64>,
@@ -66,11 +67,12 @@ type Verdict = (Level, String, String);
 impl Outlook {
     /// `problems`: those of the cluster.
     pub(super) fn new(
-        report: &Report,
+        full: &FullReport,
         status: &Status,
         problems: &[String],
         partial: bool,
     ) -> Self {
+        let FullReport { report, recovered, .. } = full;
         let one = &report.evacuation;
         let active = one.state == "active";
         let waiting: BTreeSet<&String> = waiting(report).map(|vm| &vm.id).collect();
@@ -82,7 +84,7 @@ impl Outlook {
         let gone = one.gone.iter().filter(|gone| gone.how != "unheard").count();
         let last_ms = report.arrived.iter().map(|vm| vm.end_ms).max().unwrap_or(0);
         let is_recent = one.age_ms + one.counted_from_ms <= last_ms + IN_FRONT_MS;
-        let mut own = report::problems(report);
+        let mut own = report::problems(full);
         own.retain(|text| !problems.iter().any(|known| known.ends_with(text)));
         if active && one.deadline_left_ms == Some(0) {
             own.push(problem!(
@@ -99,8 +101,9 @@ impl Outlook {
             current: active || (one.state == "done" && !partial) || is_recent,
             partial,
             vms_arrived: one.vms_arrived,
+            vms_recovered: recovered.len(),
             vms_remaining,
-            vms_total: one.vms_arrived + vms_remaining + gone,
+            vms_total: one.vms_arrived + vms_remaining + gone + full.recovered_out(),
             time_left_ms: words::time_left(one),
             battery: battery(report, &status.hosts).filter(|_| active),
             at_risk: risks(report),
@@ -109,6 +112,18 @@ impl Outlook {
         let doubt = doubt(report, problems);
         (outlook.level, outlook.headline, outlook.detail) =
             if active { outlook.forecast(report, doubt) } else { outlook.result(report, doubt) };
+        if !recovered.is_empty() {
+            let recovered = words::recovered(recovered);
+            if !active && outlook.level > Level::Warning {
+                outlook.headline =
+                    format!("{} of {} arrived", one.vms_arrived, vms(outlook.vms_total));
+                outlook.detail.clear();
+            }
+            outlook.level = outlook.level.min(Level::Warning);
+            outlook.headline += &format!(", {} recovered", outlook.vms_recovered);
+            outlook.detail =
+                format!("A host was lost: {recovered}. {}", outlook.detail).trim_end().to_owned();
+        }
         outlook
     }
 
@@ -303,6 +318,24 @@ mod tests {
         (report, status)
     }
 
+    fn full(report: &Report) -> FullReport {
+        FullReport { report: report.clone(), savings: Default::default(), recovered: Vec::new() }
+    }
+
+    #[test]
+    fn a_recovery_rules_out_success() {
+        for ((report, status), headline) in [
+            (under_way(), "On track, 1 recovered"),
+            (finished(), "1 of 2 VMs arrived, 1 recovered"),
+        ] {
+            let recovered = vec![samples::recovered("mail", Some(9000))];
+            let outlook =
+                Outlook::new(&FullReport { recovered, ..full(&report) }, &status, &[], false);
+            assert_eq!((outlook.level, &*outlook.headline), (Level::Warning, headline));
+            assert!(outlook.detail.contains("up to 9s old"), "{}", outlook.detail);
+        }
+    }
+
     #[track_caller]
     fn check(
         (mut report, mut status): (Report, Status),
@@ -311,7 +344,7 @@ mod tests {
         expect: &str,
     ) {
         change(&mut report, &mut status.hosts[0]);
-        let outlook = Outlook::new(&report, &status, &[], false);
+        let outlook = Outlook::new(&full(&report), &status, &[], false);
         let text = format!("{}: {}", outlook.headline, outlook.detail);
         assert!(outlook.level == level && text.contains(expect), "{:?} {text}", outlook.level);
     }
@@ -378,16 +411,19 @@ mod tests {
     fn hosts_that_disagree_rule_out_success() {
         for (report, status) in [under_way(), finished()] {
             let problems = [Code::ConfigDiffers.tag("b1 lists other hosts; compare the files")];
-            assert_eq!(Outlook::new(&report, &status, &problems, false).level, Level::Warning);
+            assert_eq!(
+                Outlook::new(&full(&report), &status, &problems, false).level,
+                Level::Warning
+            );
         }
     }
 
     #[test]
     fn an_old_drill_gives_way_to_readiness_but_a_drained_site_does_not() {
         let (mut report, status) = finished();
-        assert!(Outlook::new(&report, &status, &[], true).current);
+        assert!(Outlook::new(&full(&report), &status, &[], true).current);
         report.evacuation.age_ms += IN_FRONT_MS;
-        assert!(!Outlook::new(&report, &status, &[], true).current);
-        assert!(Outlook::new(&report, &status, &[], false).current);
+        assert!(!Outlook::new(&full(&report), &status, &[], true).current);
+        assert!(Outlook::new(&full(&report), &status, &[], false).current);
     }
 }

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use lifeboat_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::outlook::Outlook;
-use crate::api::{Report, Request, VmInfo, peer_data::FullStatus, savings::FullReport};
+use crate::api::{Request, VmInfo, peer_data::FullStatus, savings::FullReport};
 use crate::cli::{connect::Daemon, failure::Failure, status::problems};
 use crate::control::ClientError;
 use crate::render::words::moment;
@@ -57,13 +58,16 @@ impl Snapshot {
         }
         let mut vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
         if only.is_some() {
-            let ids = vm_ids(&reports[0].report);
+            let ids = vm_ids(&reports[0]);
             vms.retain(|vm| ids.contains(&vm.id));
         }
-        let problems = problems(&full.status, &full.peers);
+        let mut problems = problems(&full.status, &full.peers);
+        if !problems.iter().any(|text| Code::of(text) == Some(Code::VmConflict)) {
+            problems.splice(..0, full.peers.conflicts.iter().map(|it| it.problem()));
+        }
         let mut outlooks = Vec::new();
-        for FullReport { report, .. } in &reports {
-            let one = &report.evacuation;
+        for report in &reports {
+            let one = &report.report.evacuation;
             let outlook = Outlook::new(report, &full.status, &problems, is_partial(&one.id));
             outlooks.push(((!outlook.current, one.state != "active", outlook.level), outlook));
         }
@@ -82,8 +86,9 @@ impl Snapshot {
     }
 }
 
-fn vm_ids(report: &Report) -> BTreeSet<&String> {
+fn vm_ids(FullReport { report, recovered, .. }: &FullReport) -> BTreeSet<&String> {
     let listed = report.waiting.iter().chain(&report.uncertain).map(|vm| &vm.id);
     let gone = report.evacuation.gone.iter().map(|vm| &vm.id);
-    listed.chain(gone).chain(report.arrived.iter().map(|vm| &vm.id)).collect()
+    let recovered = recovered.iter().map(|vm| &vm.id);
+    listed.chain(gone).chain(recovered).chain(report.arrived.iter().map(|vm| &vm.id)).collect()
 }

@@ -1,13 +1,17 @@
 //! Requests to this host's own daemon.
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    time::Duration,
+};
 
 use anyhow::Context;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    api::{EvacuationInfo, HostInfo, Request, Status, peer_data::FullStatus},
+    api::{EvacuationInfo, HostInfo, Request, Status, peer_data::FullStatus, recovered::Recovered},
     control::ControlClient,
 };
 
@@ -23,6 +27,10 @@ pub(super) struct View {
     pub(super) daemon_problems: Vec<String>,
     /// Ids of the evacuations that move only selected VMs.
     pub(super) partial: BTreeSet<String>,
+    pub(super) recoveries: Vec<Recovered>,
+    /// By evacuation id.
+    pub(super) vms_recovered: BTreeMap<String, usize>,
+    pub(super) conflicts: usize,
 }
 
 impl Client {
@@ -51,7 +59,14 @@ impl View {
         let partial = evacuations.filter(|one| one["partial"] == true);
         let partial = partial.filter_map(|one| Some(one["id"].as_str()?.to_owned())).collect();
         let FullStatus { status, peers, .. } = serde_json::from_value(answer)?;
-        Ok(Self { status, daemon_problems: peers.daemon_problems, partial })
+        Ok(Self {
+            status,
+            daemon_problems: peers.daemon_problems,
+            partial,
+            recoveries: peers.recoveries,
+            vms_recovered: peers.vms_recovered,
+            conflicts: peers.conflicts.len(),
+        })
     }
 
     /// By site, then by name.

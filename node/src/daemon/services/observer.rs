@@ -17,7 +17,7 @@ use super::{
     memo::Memo,
 };
 use crate::{
-    api::{EventInfo, Request, VmInfo},
+    api::{EventInfo, Request, VmInfo, recovered::FullEvent},
     compat::messages::arrival,
     config::services::ServiceSettings,
     control::{ControlClient, Reply},
@@ -40,8 +40,10 @@ pub(super) async fn run(context: Arc<Context>, queue: Queue) {
 async fn count(context: &Context) {
     let (sender, mut events) = mpsc::channel(BACKLOG);
     let counting = async {
-        while let Some(event) = events.recv().await {
-            if arrival(&event).is_some() {
+        while let Some(FullEvent { event, recovery }) = events.recv().await {
+            if recovery.is_some_and(|it| it.local) {
+                context.counters.recoveries.inc();
+            } else if arrival(&event).is_some() {
                 context.counters.arrivals.inc();
             } else if is_failure(&event) {
                 context.counters.vm_failures.inc();
@@ -61,7 +63,7 @@ fn is_failure(event: &EventInfo) -> bool {
 }
 
 /// Passes on the events about VMs and evacuations, without those from before the service was configured.
-async fn follow(context: &Context, sender: mpsc::Sender<EventInfo>) {
+async fn follow(context: &Context, sender: mpsc::Sender<FullEvent>) {
     // Before the first reload all events count: a new daemon may settle an arrival before this task runs.
     let mut since = match context.settings.has_changed() {
         Ok(false) => Duration::ZERO,
@@ -73,13 +75,14 @@ async fn follow(context: &Context, sender: mpsc::Sender<EventInfo>) {
             client.request(&Request::Events { follow: true }).await?;
             let (skip_until, mut is_past) = (since, true);
             while let Reply::More(event) = client.next().await? {
-                let event: EventInfo = serde_json::from_value(event)?;
+                let full: FullEvent = serde_json::from_value(event)?;
+                let event = &full.event;
                 let time = Duration::from_secs(event.unix_seconds)
                     + Duration::from_millis(event.milliseconds.into());
                 is_past &= time <= skip_until;
                 if !is_past && (event.vm.is_some() || event.evacuation.is_some()) {
                     since = time;
-                    sender.send(event).await?;
+                    sender.send(full).await?;
                 }
             }
             Ok(())
@@ -92,7 +95,7 @@ async fn follow(context: &Context, sender: mpsc::Sender<EventInfo>) {
     }
 }
 
-async fn translate(context: &Context, mut events: mpsc::Receiver<EventInfo>, queue: &Queue) {
+async fn translate(context: &Context, mut events: mpsc::Receiver<FullEvent>, queue: &Queue) {
     let memo = Memo::new(&context.run_dir);
     let (mut lifecycle, began) = (Lifecycle::new(memo.read(Duration::MAX).await), Instant::now());
     let mut batch = Vec::new();
@@ -112,13 +115,15 @@ async fn translate(context: &Context, mut events: mpsc::Receiver<EventInfo>, que
         for evacuation in changes.started {
             queue.push(payload::of_evacuation("evacuation_started", &view, evacuation));
         }
-        let vms: Vec<VmInfo> = match batch.iter().any(is_failure) {
+        let vms: Vec<VmInfo> = match batch.iter().any(|it| is_failure(&it.event)) {
             true => context.daemon.ask(&Request::Vms).await.unwrap_or_default(),
             false => Vec::new(),
         };
         let had_events = !batch.is_empty();
-        for event in batch.drain(..) {
-            if let Some(name) = arrival(&event) {
+        for FullEvent { event, recovery } in batch.drain(..) {
+            if let Some(recovery) = recovery.filter(|it| it.local) {
+                queue.push(payload::of_recovery(&view, &event, &recovery.vm));
+            } else if let Some(name) = arrival(&event) {
                 queue.push(payload::of_vm("vm_arrived", &view, &event, Some(name)));
             } else if is_failure(&event) {
                 let vm = vms.iter().find(|vm| event.vm.as_ref() == Some(&vm.id));

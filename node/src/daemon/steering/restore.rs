@@ -66,7 +66,9 @@ impl Handler<'_> {
             return ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::Wrong);
         }
         let is_restore = |id| matches!(self.node.selection(id), Selection::MovedBy(_));
-        let newest = views.iter().rev().find(|view| view.arrived > 0 && !is_restore(view.id));
+        let has_moved =
+            |view: &EvacuationView| view.arrived > 0 || !self.node.recovered_in(view.id).is_empty();
+        let newest = views.iter().rev().find(|view| has_moved(view) && !is_restore(view.id));
         let none =
             "no evacuation has moved a VM; to reopen drained hosts, run `lifeboat cancel ID`";
         newest.map(|view| view.id).ok_or_else(|| Refusal::NotNow(none.to_owned()))
@@ -79,7 +81,7 @@ impl Handler<'_> {
         all.filter(|id| self.node.movers(*id).iter().any(|one| movers.contains(one))).collect()
     }
 
-    /// The moved VMs that are not on their original hosts, and the names of those that are nowhere.
+    /// The moved and recovered VMs that are not on their original hosts, and the names of those that are nowhere.
     fn returning(&self, of: &EvacuationView) -> (Vec<Returning>, Vec<String>) {
         let mut listed = self.node.vms_view(clock::now());
         // Both ends of a handover that has just ended may still be listed.
@@ -109,6 +111,19 @@ impl Handler<'_> {
                 from,
                 to: moved.from,
             });
+        }
+        for one in self.node.recovered_in(of.id) {
+            let to = self.node.origin(of.id, one.vm).unwrap_or(&one.from).to_owned();
+            // The lost host may still list the copy that the recovery has replaced.
+            let owner = self.node.owner_view(one.vm).and_then(|mut view| view.owners.pop());
+            let is_pinned = listed.get(&one.vm).is_some_and(|now| now.vm.vm.is_pinned());
+            match owner {
+                Some((from, _)) if from == to || is_pinned => {}
+                Some((from, _)) => {
+                    vms.push(Returning { id: one.vm.to_string(), name: one.name, from, to })
+                }
+                None => missing.push(one.name),
+            }
         }
         // One that has returned to another host of its site is as good as home, unless that is where it was drained to.
         let site = |host: &str| self.node.directory().site_of(NodeId::of(host));

@@ -4,7 +4,7 @@ pub(crate) mod demo;
 
 use crate::api::{
     Arrived, EvacuationInfo, FallenInfo, GoneInfo, HostInfo, LateInfo, LinkInfo, Measures,
-    MovedInfo, PlannedVmInfo, Report, Status, VmInfo,
+    MovedInfo, PlannedVmInfo, Report, Status, VmInfo, recovered::Recovered,
 };
 
 pub(crate) fn host(name: &str, site: &str) -> HostInfo {
@@ -229,4 +229,9 @@ pub(crate) fn gist(message: &str) -> String {
 /// The [`gist`] of each line.
 pub(crate) fn gists(text: &str) -> String {
     text.split('\n').map(gist).collect::<Vec<_>>().join("\n")
+}
+
+pub(crate) fn recovered(name: &str, data_age_ms: Option<u64>) -> Recovered {
+    let VmInfo { id, name, host: from, .. } = vm(name, "a1", "moving");
+    Recovered { id, name, from, to: "b1".to_owned(), epoch: 2, data_age_ms }
 }

@@ -5,6 +5,7 @@ import { showCluster } from "./cluster.js";
 import { byId, html, onButton, put, toggle } from "./dom.js";
 import { duration } from "./format.js";
 import { readinessSummary } from "./readiness.js";
+import { showRecoveries } from "./recoveries.js";
 import { showStandby } from "./standby.js";
 import { evacuationSummary, route, showSummary } from "./summary.js";
 import { evacuationRows, readinessRows, showVms } from "./vms.js";
@@ -63,6 +64,7 @@ function showState(state, stale) {
     showSummary(readinessSummary(state, readiness), stale);
     showVms(readinessRows(vms, readiness.diagnosis));
   }
+  showRecoveries(status);
   showStandby(state.standby);
   showCluster(status);
 }

@@ -23,6 +23,7 @@ export function evacuationSummary(state, outlook, report) {
     tile(active ? "Remaining" : "Not moved", count(remaining), active ? `${size(one.bytes_left)} to send` : ""),
     tile("At risk", count(risks.length), "", risks.length ? "bad" : ""),
   ];
+  if (outlook.vms_recovered) tiles.push(tile("Recovered", count(outlook.vms_recovered), "not migrated", "warning"));
   if (!active && measures) {
     tiles.push(
       tile("Total time", duration(measures.total_ms),
@@ -50,7 +51,7 @@ export function evacuationSummary(state, outlook, report) {
     ...outlook,
     detail: outlook.detail + (others ? ` Not included, and still running at the source: ${count(others)}.` : ""),
     subject: `${scope} ${one.id} · ${route(one)} · ${one.state} · started ${duration(one.age_ms)} ago${drained}`,
-    progress: bar([(arrived - unsafe) / total, "good"], [risks.length / total, "bad"]),
+    progress: bar([(arrived - unsafe) / total, "good"], [outlook.vms_recovered / total, "warning"], [risks.length / total, "bad"]),
     tiles,
     race: active ? race(outlook, one) : [],
     risksTitle: "VMs at risk",

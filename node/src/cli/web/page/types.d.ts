@@ -8,7 +8,7 @@ interface State {
   problems: string[];
   status: {
     node: string; site: string; hosts: Host[]; links: Link[]; evacuations: Evacuation[];
-    data_age_ms?: Record<string, number>;
+    data_age_ms?: Record<string, number>; recoveries?: Recovered[]; conflicts?: { name: string; hosts: string[] }[];
   };
   vms: Vm[];
   report: EvacuationReport | null;
@@ -59,10 +59,12 @@ interface Arrival {
   downtime_ms: number | null; bytes_sent: number | null; attempts: number;
 }
 
+interface Recovered { id: string; name: string; from: string; to: string; epoch: number; data_age_ms: number | null }
+
 interface Saved { zero_bytes: number; deduplicated_bytes: number; compressed_bytes: number }
 
 interface EvacuationReport {
-  evacuation: Evacuation; links: Link[]; arrived: Arrival[]; waiting: Vm[];
+  evacuation: Evacuation; links: Link[]; arrived: Arrival[]; waiting: Vm[]; recovered: Recovered[];
   measures: {
     total_ms: number; max_downtime_ms: number | null; pauses_not_known: number; bytes_sent: number | null;
     vms_not_counted: number;
@@ -72,7 +74,7 @@ interface EvacuationReport {
 
 interface Outlook {
   evacuation: string; level: Level; headline: string; detail: string; current: boolean; partial: boolean;
-  vms_arrived: number; vms_remaining: number; vms_total: number; time_left_ms: number | null;
+  vms_arrived: number; vms_recovered: number; vms_remaining: number; vms_total: number; time_left_ms: number | null;
   battery: { host: string; left_ms: number } | null;
   at_risk: { id: string; name: string; why: string }[];
   problems: string[];

@@ -3,6 +3,7 @@
 import { badge, bar, byId, html, note, onButton, put, table, toggle } from "./dom.js";
 import { byName, count, duration, optional, size } from "./format.js";
 import { findingsText } from "./readiness.js";
+import { recoveredFrom } from "./recoveries.js";
 
 const PAGE_ROWS = 50;
 /** The kinds of rows in their default order, each with its title and CSS class. */
@@ -10,6 +11,7 @@ const KINDS = new Map([
   ["risk", ["At risk", "bad"]],
   ["migrating", ["Migrating", "busy"]],
   ["waiting", ["Waiting", "neutral"]],
+  ["recovered", ["Recovered", "warning"]],
   ["arrived", ["Arrived", "good"]],
   ["ready", ["Ready", "good"]],
   ["other", ["Other", "neutral"]],
@@ -53,7 +55,7 @@ function baseRows(vms) {
 }
 
 /** @param {Vm[]} vms @param {Outlook} outlook @param {EvacuationReport} report */
-export function evacuationRows(vms, outlook, { evacuation, arrived, waiting }) {
+export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, recovered }) {
   const rows = baseRows(vms);
   /** A VM may be in the report although no host lists it. @param {{id: string, name: string}} vm */
   const rowOf = ({ id, name }) => {
@@ -71,6 +73,11 @@ export function evacuationRows(vms, outlook, { evacuation, arrived, waiting }) {
     Object.assign(rowOf(vm), {
       kind: "arrived", label: "arrived", host: `${vm.from} → ${vm.to}`, progress: undefined,
       detail: `at ${duration(vm.end_ms)}, took ${duration(vm.end_ms - vm.start_ms)}${downtime}${attempts}`,
+    });
+  }
+  for (const vm of recovered) {
+    Object.assign(rowOf(vm), {
+      kind: "recovered", label: "recovered", host: `${vm.from} → ${vm.to}`, progress: undefined, detail: recoveredFrom(vm),
     });
   }
   for (const risk of outlook.at_risk) Object.assign(rowOf(risk), { kind: "risk", detail: risk.why });

@@ -6,7 +6,7 @@ use lifeboat_protocol::codes;
 use serde_json::{Value, json};
 
 use super::super::client::View;
-use crate::api::{EvacuationInfo, EventInfo};
+use crate::api::{EvacuationInfo, EventInfo, recovered::Recovered};
 
 pub(in crate::daemon::services) fn of_evacuation(
     event: &str,
@@ -36,6 +36,16 @@ pub(in crate::daemon::services) fn of_vm(
     payload
 }
 
+pub(in crate::daemon::services) fn of_recovery(
+    view: &View,
+    cause: &EventInfo,
+    vm: &Recovered,
+) -> Value {
+    let mut payload = of_vm("vm_recovered", view, cause, Some(&vm.name));
+    payload["recovery"] = json!(vm);
+    payload
+}
+
 fn common(event: &str, view: &View, evacuation: Option<&EvacuationInfo>) -> Value {
     let evacuation = evacuation.map(|one| {
         json!({
@@ -46,6 +56,7 @@ fn common(event: &str, view: &View, evacuation: Option<&EvacuationInfo>) -> Valu
             "from": one.from,
             "to": one.to,
             "vms_arrived": one.vms_arrived,
+            "vms_recovered": view.vms_recovered.get(&one.id).unwrap_or(&0),
         })
     });
     json!({

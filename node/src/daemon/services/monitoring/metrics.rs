@@ -1,6 +1,7 @@
 //! The metrics. `docs/monitoring.md` lists them.
 //!
-//! Invariant: the number of series does not grow with the cluster. Only this host's replicas have series of their own.
+//! Invariant: the number of series does not grow with the cluster. Only this host's replicas and recoveries have
+//! series of their own.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +65,7 @@ pub(super) fn render(context: &Context, snapshot: &Snapshot, standby: &Standby) 
     cluster(&mut page, snapshot);
     links(&mut page, &snapshot.view);
     evacuations(&mut page, snapshot);
+    recoveries(&mut page, snapshot);
     standby.render(&mut page);
     if let Some(ups) = &*context.ups.borrow() {
         battery(&mut page, ups);
@@ -73,6 +75,7 @@ pub(super) fn render(context: &Context, snapshot: &Snapshot, standby: &Standby) 
     }
     let counters = &context.counters;
     page.counter("vm_arrivals", "VMs that arrived on this host", &counters.arrivals);
+    page.counter("vm_recoveries", "VMs that this host recovered", &counters.recoveries);
     page.counter("vm_failures", "Failures of VMs on this host", &counters.vm_failures);
     page.counter("hook_runs", "Runs of the hook", &counters.hook_runs);
     page.counter("hook_failures", "Failed or dropped runs of the hook", &counters.hook_failures);
@@ -190,11 +193,22 @@ fn evacuations(page: &mut Page, Snapshot { view, reports }: &Snapshot) {
         ("compressed", "Data that compression removed", &|it| Some(it.compressed_bytes as f64)),
     ];
     for (name, help, value) in savings {
-        let values = reports.iter().filter_map(|FullReport { report, savings }| {
+        let values = reports.iter().filter_map(|FullReport { report, savings, .. }| {
             Some((&*report.evacuation.id, value(&savings.total?)?))
         });
         page.gauges(&format!("evacuation_saved_{name}_bytes"), help, "evacuation", values);
     }
+}
+
+fn recoveries(page: &mut Page, Snapshot { view, reports }: &Snapshot) {
+    page.gauge("vms_in_conflict", "VMs that several hosts own", view.conflicts as f64);
+    let last: BTreeMap<_, _> = view.recoveries.iter().map(|it| (&it.id, it)).collect();
+    let own = last.values().filter(|it| it.to == view.status.node);
+    let ages = own.map(|it| ([&*it.name, &*it.id], seconds(it.data_age_ms.unwrap_or(0))));
+    let help = "Age of the data from which this host recovered a VM";
+    page.gauges_by("recovery_data_age_seconds", help, ["vm", "uuid"], ages);
+    let counts = reports.iter().map(|it| (&*it.report.evacuation.id, it.recovered.len() as f64));
+    page.gauges("evacuation_recovered_vms", "VMs that had to be recovered", "evacuation", counts);
 }
 
 /// Seconds until the deadline, or until a host that still has VMs loses power. Negative after the deadline.

@@ -38,6 +38,7 @@ const REUSED_FOR: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct Counters {
     pub(super) arrivals: Counter,
+    pub(super) recoveries: Counter,
     pub(super) vm_failures: Counter,
     pub(super) hook_runs: Counter,
     pub(super) hook_failures: Counter,
