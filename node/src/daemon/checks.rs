@@ -19,6 +19,7 @@ pub(super) use self::links::store::check as check_links;
 use self::{links::Links, policy::PolicyJob};
 use super::{
     answer::{finish, wrong},
+    records::Unreadable,
     survey::Survey,
 };
 use crate::{
@@ -76,13 +77,15 @@ impl Checks {
         transport: Transport,
         carrier: CarrierLink,
         standby: Option<Arc<Service>>,
+        unreadable: Unreadable,
         node: &mut Node,
     ) -> Self {
         let (sender, results) = unbounded_channel();
         let (inquire, inquiries) = unbounded_channel();
         let links = Links::start(&config, carrier, node);
         let dispatcher = Dispatcher {
-            checker: Checker::new(&config.name, Arc::clone(&hypervisor), sender),
+            checker: Checker::new(&config.name, Arc::clone(&hypervisor), sender)
+                .reporting(unreadable),
             policies: Policies { hypervisor, inquiries: inquire },
             measurer: links.measurer(),
             standby,

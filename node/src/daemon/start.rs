@@ -93,6 +93,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         transport.clone(),
         carrier.link(),
         service.clone(),
+        unreadable.clone(),
         &mut node,
     );
     let standby = Standby::start(service, checks.client(), notices, calls);

@@ -10,7 +10,7 @@ use lifeboat_hypervisor::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::{
-    sync::{Semaphore, mpsc::UnboundedSender},
+    sync::{Semaphore, mpsc::UnboundedSender, watch},
     time::{Instant, sleep, timeout_at},
 };
 
@@ -86,6 +86,7 @@ pub(crate) struct Checker {
     driver_calls: Semaphore,
     open_vms: Semaphore,
     results: UnboundedSender<(VmId, Answers)>,
+    unreadable: Option<watch::Receiver<Vec<Finding>>>,
 }
 
 impl Checker {
@@ -101,7 +102,13 @@ impl Checker {
             driver_calls: Semaphore::new(DRIVER_CALLS),
             open_vms: Semaphore::new(OPEN_VMS),
             results,
+            unreadable: None,
         }
+    }
+
+    /// Adds this host's unreadable records to its findings.
+    pub(crate) fn reporting(self, unreadable: watch::Receiver<Vec<Finding>>) -> Self {
+        Self { unreadable: Some(unreadable), ..self }
     }
 
     pub(in crate::drivers) async fn serve(
@@ -131,6 +138,7 @@ impl Checker {
         let config = client.config();
         let mut findings =
             ports::check(config.other_nodes().filter(|node| peers.contains(&node.name))).await;
+        findings.extend(self.unreadable.iter().flat_map(|it| it.borrow().clone()));
         if let Some(preflight) = self.driver.checks() {
             findings.extend(
                 self.in_driver(async { Ok(preflight.check_host().await) }, deadline).await?,
