@@ -34,6 +34,11 @@ const RULES: &[(&str, &str)] = &[
     ("cli/doctor.rs", "drivers::preflight::ports lifeboat_hypervisor::preflight"),
     // `join` runs before this host has a daemon.
     ("cli/membership/join.rs", "drivers::membership"),
+    // libvirt's hook runs before the daemon.
+    (
+        "cli/standby/probe.rs",
+        "drivers::transport lifeboat_protocol::ids lifeboat_protocol::ownership",
+    ),
     // Chooses the problem code when the daemon cannot start.
     ("cli/failure.rs", "drivers::journal::JournalError"),
     ("daemon/mod.rs", "compat::daemon"),

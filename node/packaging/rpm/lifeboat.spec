@@ -40,6 +40,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 %defattr(-,root,root,-)
 /etc/libvirt/hooks/qemu.d/lifeboat
 /usr/bin/lifeboat
+/usr/lib/systemd/system/libvirt-guests.service.d
 /usr/lib/systemd/system/lifeboat.service
 /usr/share/bash-completion/completions/lifeboat
 /usr/share/fish/vendor_completions.d/lifeboat.fish

@@ -61,6 +61,13 @@ pub(crate) struct Owner {
     pub(crate) cause: Cause,
 }
 
+impl OwnerInfo {
+    /// The names of its owners.
+    pub(crate) fn hosts(&self) -> Vec<String> {
+        self.owners.iter().map(|owner| owner.host.clone()).collect()
+    }
+}
+
 impl From<OwnerView> for OwnerInfo {
     fn from(view: OwnerView) -> Self {
         Self {

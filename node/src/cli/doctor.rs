@@ -1,5 +1,6 @@
 //! `lifeboat doctor`: whether hosts and VMs are ready for an evacuation, and what the links carry.
 
+mod ownership;
 mod standby;
 
 use std::fmt::Write as _;
@@ -63,7 +64,11 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         answer => answer?,
     };
     if let Some(gate) = gate::of_client(&args.client, config) {
-        warn_of_own_host(&mut diagnosis, config, standby::of_gate(&gate, Path::new(HOOK)));
+        warn_of_own_host(
+            &mut diagnosis,
+            config,
+            standby::of_gate(&gate, Path::new(HOOK), &overview),
+        );
     }
     match args.client.json {
         true => print_json(&with_keys(serde_json::json!(diagnosis), &standby::json(&overview))),
@@ -232,6 +237,7 @@ fn render(diagnosis: &Diagnosis, overview: &Overview) -> String {
         entry(&mut out, &link.name, &capacity(link), &link.findings);
     }
     out.push_str(&standby::section(overview));
+    out.push_str(&ownership::Ownership::of(&overview.owners).section());
     let ready_hosts = hosts.iter().filter(|host| host.ready).count();
     let ready_vms = vms.iter().filter(|vm| vm.ready).count();
     format!(

@@ -43,7 +43,7 @@ pub(super) async fn run(
     if !args.client.json {
         return print(&render(status, peers, &standby, args.all));
     }
-    let problems = [problems(status, peers), standby.problems.clone()].concat();
+    let problems = all_problems(status, peers, &standby);
     print_json(&with_keys(
         mark_partial(with_problems(&full, &problems), &peers.selections),
         &standby,
@@ -53,7 +53,7 @@ pub(super) async fn run(
 /// All of it; of the evacuations that ended long ago only if `all`.
 fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> String {
     let mut out = String::new();
-    let problems = [problems(status, peers), standby.problems.clone()].concat();
+    let problems = all_problems(status, peers, standby);
     if !problems.is_empty() {
         out.push_str("PROBLEMS\n");
         for problem in problems {
@@ -108,8 +108,13 @@ fn is_of_now(one: &EvacuationInfo, peers: &PeerData) -> bool {
     is_active(one) && !is_finished || one.age_ms <= SHOWN_FOR_MS
 }
 
-/// Everything that a person should look at, the worst first.
+/// The problems that need no knowledge of replicas and owners.
 pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
+    all_problems(status, peers, &Standby::default())
+}
+
+/// Everything that a person should look at, the worst first.
+fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<String> {
     let own = &status.node;
     let mut problems = Vec::new();
     if let Some(why) = &status.hypervisor_down {
@@ -166,14 +171,16 @@ pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
             "left" => {}
             "unseen" => problems.push(problem!(
                 HostUnreachable,
-                "{} has not been seen yet; run `lifeboat doctor` there",
-                host.name
+                "{} has not been seen yet; {}",
+                host.name,
+                standby.remedy(host)
             )),
             state => problems.push(problem!(
                 HostUnreachable,
-                "{} is {}; run `lifeboat doctor` there",
+                "{} is {}; {}",
                 host.name,
-                state_label(state)
+                state_label(state),
+                standby.remedy(host)
             )),
         }
         if is_heard(host) && !host.hypervisor_up {
@@ -213,6 +220,7 @@ pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
     }
     let shown = status.doubles.len() + status.uncertain.len().min(UNCERTAIN_SHOWN);
     status.evacuations.iter().for_each(|one| problems.extend(troubles(one, shown)));
+    problems.extend(standby.problems.iter().cloned());
     // Those that moved VMs for each other tell of the same.
     let mut told = BTreeSet::new();
     problems.retain(|problem| told.insert(problem.clone()));

@@ -8,6 +8,8 @@
 mod formats;
 mod marks;
 mod starts;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! What the gate's files mean for one start of a VM.
 
-use std::{collections::BTreeMap, fs, io, time::Duration};
+use std::{collections::BTreeMap, fs, io, os::unix::fs::OpenOptionsExt, time::Duration};
 
 use lifeboat_protocol::{
     ids::VmId,
@@ -133,6 +133,14 @@ impl Gate {
             && !self.exposed().ok()?.contains(&domain.name);
         let vm = domain.id.filter(|_| may_ask)?;
         Some((vm, self.guarded().ok()??.remove(&vm)?.probe?))
+    }
+
+    /// Waits until no other process probes, and keeps them out while the file is open.
+    pub(crate) fn lock_probes(&self) -> io::Result<fs::File> {
+        self.marks.create_directory()?;
+        let path = self.marks.file("probe.lock");
+        let file = fs::File::options().create(true).append(true).mode(0o600).open(path)?;
+        file.lock().map(|()| file)
     }
 
     /// Ends all probes of this boot, so that a silent host delays only one start.

@@ -44,7 +44,7 @@ impl Mock {
     }
 
     fn socket(&self) -> String {
-        format!("{}/sock", self.directory.path().display())
+        format!("{}/lifeboat.sock", self.directory.path().display())
     }
 
     fn words(&self, line: &str) -> Vec<String> {
@@ -294,6 +294,8 @@ fn the_gate_works_without_a_daemon_or_a_valid_configuration() {
     check(&held, 1, &[r"`lifeboat unfence -- '-w'\''eb'` [vm-held]"]);
     assert_eq!(held.text.lines().count(), 1);
     passes("-w'eb migrate");
+    passes("-w'eb prepare");
+    check(&lifeboat("libvirt-hook -- -w'eb prepare begin -"), 1, &["[vm-held]"]);
     passes("db prepare");
     check(&lifeboat("unfence -- -w'eb"), 2, &["runs twice", "--yes"]);
     check(&lifeboat("unfence --yes -- -w'eb db"), 1, &["-w'eb is released", "db is neither"]);
@@ -303,6 +305,107 @@ fn the_gate_works_without_a_daemon_or_a_valid_configuration() {
     check(&lifeboat("libvirt-hook -- db prepare begin -"), 1, &["cannot tell", "unfence db"]);
     assert_eq!(json_of(&lifeboat("unfence db --yes --json"))["released"], json!(["db"]));
     passes("db prepare");
+}
+
+#[test]
+fn recover_names_each_confirmation_in_its_prompt() {
+    let mock = recovering(&[("web", "planned")]);
+    let ended = mock.typing("recover --from a --without c,d1 --not-held", "off\n");
+    check(&ended, 0, &["be unfenced on: c, d1", "may not hold the VMs"]);
+    assert_eq!(mock.asked("without", json!(["c", "d1"])).len(), 2);
+    assert_eq!(mock.asked("not_held", true).len(), 2);
+}
+
+/// `web` is held here, `db` has two owners, and `mail` is on the unreachable host `c1`.
+fn owning(request: &Value) -> Value {
+    let vm = |name: &str, hosts: &[&str]| {
+        let owners = Vec::from_iter(hosts.iter().map(|it| json!({ "host": it, "cause": "found" })));
+        json!({
+            "id": format!("id-{name}"), "name": name, "epoch": 3, "owners": owners,
+            "conflict": hosts.len() > 1, "displaced": [], "standbys": ["b2"], "awaited": ["b2"],
+        })
+    };
+    match request["op"].as_str().unwrap() {
+        "owners" => json!({
+            "vms": [vm("web", &["a1"]), vm("db\u{1b}", &["a1", "b1"]), vm("mail", &["c1"])],
+            "fenced": [
+                { "name": "web", "fence": { "held": ["b2"] } },
+                { "name": "db\u{1b}", "fence": { "conflict": ["a1", "b1"] } },
+            ],
+            "older_hosts": ["b3"],
+        }),
+        "status" => {
+            let mut status = older_daemon(request);
+            let lost =
+                with(status["hosts"][0].clone(), &json!({ "name": "c1", "state": "unseen" }));
+            status["hosts"].as_array_mut().unwrap().push(lost);
+            status
+        }
+        "unfence" => json!({ "released": ["web"], "failures": ["b1 has db"] }),
+        "plan-removal" => json!({
+            "host": "c1", "site": "c", "peer": "key", "vms": [], "already_removed": false,
+        }),
+        _ => older_daemon(request),
+    }
+}
+
+#[test]
+fn owners_fences_and_conflicts_are_shown() {
+    let mock = Mock::new(owning);
+    for (command, says) in [
+        ("owners", ["web a1 3 b2 -", "earlier release runs on b3"]),
+        ("status", ["web is held, because b2", "1 VM with `lifeboat recover --from c1`"]),
+        (
+            "doctor",
+            ["web on a1: held after a boot, for an answer from b2", "last host is upgraded"],
+        ),
+    ] {
+        let ended = mock.run(command);
+        check(&ended, 0, &says);
+        assert_eq!(ended.text.matches("[vm-conflict]").count(), 1, "{ended:?}");
+        assert!(!ended.text.contains('\u{1b}'), "{ended:?}");
+    }
+    assert_eq!(json_of(&mock.run("status --json"))["held_vms"], json!(["web"]));
+    assert_eq!(json_of(&mock.run("owners --json"))["vms"][0]["conflict"], true);
+    let hold = json!({ "host": "a1", "name": "web", "awaited": ["b2"] });
+    assert_eq!(json_of(&mock.run("doctor --json"))["ownership"]["held_after_boot"][0], hold);
+    check(&mock.run("remove c1"), 2, &["recovered: mail;", "--from c1` still works"]);
+    check(&Mock::new(older_daemon).run("owners"), 1, &["restart it"]);
+}
+
+#[test]
+fn resolve_needs_confirmation_and_fails_while_a_host_is_pending() {
+    let mock = Mock::new(|request| match request["keep"] == "a1" {
+        true => json!({ "name": "db", "kept_on": "a1", "retired_on": ["b1"], "pending_on": [] }),
+        false => json!({ "name": "db", "kept_on": "b1", "retired_on": [], "pending_on": ["a1"] }),
+    });
+    check(&mock.run("resolve --keep a1 db"), 2, &["--yes"]);
+    check(&mock.typing("resolve --keep a1 db", "n\n"), 1, &["[not-confirmed]"]);
+    assert!(mock.asked("op", "resolve").is_empty());
+    check(&mock.typing("resolve --keep a1 db", "y\n"), 0, &["stays on a1", "undefined on b1"]);
+    let pending = mock.run("resolve --keep b1 db --yes --json");
+    check(&pending, 1, &["may still run on a1", "vm-conflict"]);
+    assert_eq!(json_of(&pending)["pending_on"], json!(["a1"]));
+}
+
+#[test]
+fn unfence_overrides_the_gate_only_if_the_daemon_cannot_decide() {
+    for (mock, code, says) in
+        [(Mock::new(owning), 1, "b1 has db"), (Mock::new(older_daemon), 0, "until the next boot")]
+    {
+        let at = mock.directory.path();
+        let mut options =
+            lifeboat::config::InitOptions::new("a", "127.0.0.1:7420".parse().unwrap());
+        (options.run_dir, options.state_dir) = (at.into(), at.into());
+        let config = lifeboat::config::init(at, "a1", &options).unwrap().config_file;
+        fs::write(at.join("recoverable.json"), r#"["web", "db"]"#).unwrap();
+        let lifeboat = |line: &str| {
+            let words = ["--config", config.to_str().unwrap()].into_iter().chain(line.split(' '));
+            run_program(&words.collect::<Vec<_>>()).unwrap()
+        };
+        check(&lifeboat("unfence web db --yes"), code, &["web is released", says]);
+        check(&lifeboat("libvirt-hook -- db prepare begin -"), code, &[]);
+    }
 }
 
 #[test]

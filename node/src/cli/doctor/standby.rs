@@ -7,15 +7,15 @@ use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt, path::Path};
 use lifeboat_protocol::codes::Code;
 use serde_json::{Value, json};
 
-use super::{Finding, entry};
+use super::{Finding, entry, ownership::Ownership};
 use crate::{
     api::replicas::ReplicaInfo,
-    cli::standby::{gate::refusal_trouble, overview::Overview},
+    cli::standby::{gate::fence_trouble, overview::Overview},
     gate::Gate,
     render::replicas::{Trouble, evacuation_time, span, title},
 };
 
-fn warning(Trouble { code, what, fix }: Trouble) -> Finding {
+pub(super) fn warning(Trouble { code, what, fix }: Trouble) -> Finding {
     Finding::warning(&code, what, fix)
 }
 
@@ -24,7 +24,7 @@ fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
 }
 
 /// `hook`: where libvirt looks for the gate's script.
-pub(super) fn of_gate(gate: &Gate, hook: &Path) -> Vec<Finding> {
+pub(super) fn of_gate(gate: &Gate, hook: &Path, overview: &Overview) -> Vec<Finding> {
     let is_installed =
         fs::metadata(hook).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o100 != 0);
     let hook = hook.display();
@@ -45,17 +45,18 @@ pub(super) fn of_gate(gate: &Gate, hook: &Path) -> Vec<Finding> {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
         Err(error) => Some(Finding::warning(
             Code::VmHeld.name(),
-            format!("recoverable.json cannot be read, so a boot would hold every VM: {error}"),
+            format!("a boot would hold every VM, because of {error}"),
             "check the disk of state_dir, and restart the daemon to write the file again",
         )),
     };
-    let refused = gate.refused().into_iter().map(|(vm, why)| warning(refusal_trouble(&vm, why)));
-    set_up.into_iter().chain(refused).collect()
+    let fences = overview.fences(Some(gate));
+    set_up.into_iter().chain(fences.iter().map(|(vm, it)| warning(fence_trouble(vm, it)))).collect()
 }
 
-/// The overview, with `findings` in each replica.
+/// The overview, with `findings` in each replica, and `ownership`.
 pub(super) fn json(overview: &Overview) -> Value {
     let mut value = json!(overview);
+    value["ownership"] = json!(Ownership::of(&overview.owners));
     for (at, one) in overview.replicas.iter().enumerate() {
         value["replicas"][at]["findings"] = json!(of_replica(one));
     }
@@ -90,7 +91,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (gate, hook) =
             (Gate::new(directory.path(), directory.path()), directory.path().join("hook"));
-        let codes = || of_gate(&gate, &hook).into_iter().map(|it| it.code).collect::<Vec<_>>();
+        let codes = || {
+            of_gate(&gate, &hook, &Overview::default())
+                .into_iter()
+                .map(|it| it.code)
+                .collect::<Vec<_>>()
+        };
         assert!(codes().is_empty());
         gate.set_exposed(&["web".to_owned()].into()).unwrap();
         assert_eq!(codes(), ["gate-missing"]);

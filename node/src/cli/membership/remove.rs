@@ -11,6 +11,8 @@ use crate::cli::args::ClientArgs;
 use crate::cli::connect::Daemon;
 use crate::cli::failure::Failure;
 use crate::cli::output::{ask, can_ask, print, print_json, remark};
+use crate::cli::standby::overview::Overview;
+use crate::legible;
 
 pub(super) const HELP: &str = "\
 Examples:
@@ -19,7 +21,7 @@ Examples:
 
 The key is revoked on all hosts, even where a [[node]] entry lists it. Hosts that are away learn of \
 it when they return. This cannot be undone: the host can only join again with a new key. Its VMs \
-keep running, and can no longer be evacuated.
+keep running, and can no longer be evacuated. If the host is lost, `lifeboat recover` still works.
 
 Exit status:
   0  the removal is stored on this host; members that have yet to confirm it are named
@@ -28,6 +30,8 @@ Exit status:
 
 /// How long the other hosts are given to confirm.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
+/// How long they are given to list their replicas.
+const LIST_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
@@ -50,12 +54,23 @@ struct Removed {
     removal: Removal,
     /// The members that have yet to confirm.
     unconfirmed: Vec<String>,
+    /// The VMs of the host that another could still recover.
+    unrecovered_vms: Vec<String>,
 }
 
 pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), Failure> {
     let (daemon, host, force) = (Daemon::find(&args.client, config)?, &args.host, args.force);
     let plan = MembershipRequest::PlanRemoval { host: host.clone(), force };
     let removal: Removal = daemon.ask(&plan).await?;
+    let unrecovered_vms =
+        Vec::from_iter(Overview::take(&daemon, LIST_WITHIN).await.recoverable_from(host));
+    if !unrecovered_vms.is_empty() && !(args.client.json && args.yes) {
+        remark(&format!(
+            "warning: these VMs of {host} have not been recovered: {}; if it is lost, `lifeboat recover --from \
+             {host}` still works after the removal",
+            legible::name(&unrecovered_vms.join(", "))
+        ));
+    }
     if !removal.already_removed {
         confirm(&removal, args.yes)?;
     }
@@ -71,7 +86,7 @@ pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), 
         tokio::time::sleep(LOOK_EVERY).await;
     };
     if args.client.json {
-        return print_json(&Removed { removal, unconfirmed });
+        return print_json(&Removed { removal, unconfirmed, unrecovered_vms });
     }
     let already = if removal.already_removed { " already" } else { "" };
     print(&format!("{host} is{already} removed, and its key is revoked."))?;

@@ -1,25 +1,26 @@
 //! The commands of the start gate: libvirt's hook, and `lifeboat unfence`.
 //!
-//! Invariant: they call neither the daemon, which may not run yet, nor libvirt, which waits for its hook.
+//! Invariant: the hook needs neither the daemon, which may not run yet, nor libvirt, which waits for it.
 
 use std::{
-    io::{self, IsTerminal},
+    io::{self, IsTerminal, Read},
     path::Path,
 };
 
 use clap::Args;
 use lifeboat_protocol::{codes::Code, problem};
-use serde_json::json;
 
-use super::fail_with;
+use super::{fail_with, is_unknown_op, probe, reworded};
 use crate::{
-    api::owners::Fence,
+    api::owners::{Fence, OwnerRequest, Owners, Unfenced},
     cli::{
         args::{ClientArgs, values::name},
+        connect::Daemon,
         failure::Failure,
         output::{confirm, print, print_json, remark},
     },
     config::{Config, DEFAULT_PATH},
+    control::ClientError,
     gate::{Domain, Gate},
     legible,
     render::replicas::Trouble,
@@ -30,11 +31,13 @@ Examples:
   lifeboat unfence web
   lifeboat unfence web db --yes
 
-After a boot, a VM that another site could have recovered is held until that site answers. A VM that was \
-recovered is fenced. This lets such a VM start on this host, until the next boot. Make sure first that it runs \
-nowhere else. Run it as root on the VM's host; it needs no daemon.
+After a boot, a VM is held until every host that could have taken it has answered. A VM that was taken is fenced. \
+This makes this host the owner of such a VM, so that it can start. It is refused while a reachable host owns or runs \
+the VM. Make sure first that no unreachable host does; otherwise the VM has two owners, and needs `lifeboat resolve`.
 
-A running daemon then starts a held VM by itself. Otherwise use `virsh start`.
+Run it on the VM's host. The daemon then repeats a start that was held. Otherwise use `virsh start`.
+
+If no daemon answers, run it as root. It then releases the VM until the next boot, without asking any host.
 
 Exit status:
   0  every VM is released
@@ -79,58 +82,51 @@ pub(in crate::cli) fn of_client(client: &ClientArgs, config: Option<&Path>) -> O
 }
 
 /// Prints nothing to stdout, which libvirt may take for the VM's definition.
-pub(super) fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), Failure> {
+pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), Failure> {
+    let mut xml = Vec::new();
     if !io::stdin().is_terminal() {
-        // The definition is not needed, so an error does not matter.
-        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        // Without the definition, the name identifies the VM.
+        let _ = io::stdin().read_to_end(&mut xml);
     }
-    if (&*args.operation, &*args.suboperation) != ("prepare", "begin") {
+    let domain = Domain::new(&args.name, &String::from_utf8_lossy(&xml));
+    match (&*args.operation, &*args.suboperation) {
+        ("prepare", "begin") => prepare(&domain, config).await,
+        ("migrate", "begin") => {
+            // Only a fenced VM needs the exemption, so a failure must not stop the others.
+            let _ = open(config).expect_incoming(&domain);
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn prepare(domain: &Domain, config: Option<&Path>) -> Result<(), Failure> {
+    let (gate, file) = (open(config), config.unwrap_or(Path::new(DEFAULT_PATH)));
+    if gate.take_incoming(domain) || probe::ends_hold(&gate, domain, file).await {
         return Ok(());
     }
-    let vm = &args.name;
-    Err(Failure::NotDone(match open(config).ask(&Domain::new(vm, "")) {
+    Err(Failure::NotDone(match gate.ask(domain) {
         Ok(None) => return Ok(()),
-        Ok(Some(refusal)) => refusal_trouble(vm, refusal).to_string(),
+        Ok(Some(fence)) => fence_trouble(&domain.name, &fence).to_string(),
         Err(error) => problem!(
             VmHeld,
-            "lifeboat cannot tell whether another site has recovered {}: {error}; check run_dir \
-             and recoverable.json in state_dir, or, if it runs nowhere else, run `{}`",
-            legible::name(vm),
-            unfence_command(vm)
+            "lifeboat cannot tell whether another host has taken {}: {error}; check run_dir and state_dir; {}",
+            legible::name(&domain.name),
+            fence_trouble(&domain.name, &Fence::Held(Vec::new())).fix
         ),
     }))
 }
 
-pub(in crate::cli) fn refusal_trouble(vm: &str, refusal: Fence) -> Trouble {
-    let (code, why, remedy) = match refusal {
-        Fence::Held(_) => (
-            Code::VmHeld,
-            "is held, because another site may have recovered it while this host was off",
-            "it starts by itself once another site answers",
-        ),
-        _ => (
-            Code::VmFenced,
-            "must not start here, because another host has recovered it",
-            "use it there",
-        ),
-    };
+pub(in crate::cli) fn fence_trouble(vm: &str, fence: &Fence) -> Trouble {
+    let (what, fix) = fence.explain(&legible::name(vm));
     Trouble {
-        code: code.name().to_owned(),
-        what: format!("{} {why}", legible::name(vm)),
-        fix: format!("{remedy}, or, if it runs nowhere else, run `{}`", unfence_command(vm)),
+        code: fence.code().name().to_owned(),
+        what: legible::name(&what),
+        fix: legible::name(&fix),
     }
 }
 
-/// A command that is safe to paste into a shell.
-fn unfence_command(vm: &str) -> String {
-    let (vm, dashes) = (legible::name(vm), if vm.starts_with('-') { "-- " } else { "" });
-    match vm.chars().all(|sign| sign.is_alphanumeric() || "-_.".contains(sign)) {
-        true => format!("lifeboat unfence {dashes}{vm}"),
-        false => format!("lifeboat unfence {dashes}'{}'", vm.replace('\'', r"'\''")),
-    }
-}
-
-pub(super) fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), Failure> {
+pub(super) async fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), Failure> {
     remark(
         "warning: if another host has recovered a released VM, the VM runs twice and can corrupt \
          its data",
@@ -139,10 +135,44 @@ pub(super) fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), F
         confirm(&format!("Let {} start on this host?", legible::name(&args.vms.join(", "))))?;
     }
     let gate = open(config);
-    let (held, mut released, mut failures) = (gate.refused(), Vec::new(), Vec::new());
-    for vm in &args.vms {
+    let refused = gate.refused();
+    let (done, extent) = match deciding_daemon(config).await {
+        Some(daemon) => {
+            let request = OwnerRequest::Unfence { vms: args.vms.clone() };
+            let done = daemon.call(&request, OwnerRequest::WITHIN).await.map_err(reworded)?;
+            (done, "and owned by this host")
+        }
+        None => (release(&gate, &args.vms), "until the next boot"),
+    };
+    if args.json {
+        print_json(&done)?;
+    } else {
+        for vm in &done.released {
+            let next = match refused.contains_key(vm) {
+                true => "The daemon starts it; if that is not running, use `virsh start`",
+                false => "Start it with `virsh start`",
+            };
+            print(&format!("{} is released {extent}. {next}.", legible::name(vm)))?;
+        }
+    }
+    fail_with(&done.failures, Code::CommandFailed)
+}
+
+/// This host's daemon, if it answers and keeps ownership records.
+async fn deciding_daemon(config: Option<&Path>) -> Option<Daemon> {
+    let daemon = Daemon::find(&ClientArgs { socket: None, json: false }, config).ok()?;
+    match daemon.ask::<Owners>(&OwnerRequest::Owners {}).await {
+        Ok(_) | Err(Failure::Client(ClientError::Garbled(_))) => Some(daemon),
+        Err(Failure::Client(ClientError::Refused(why))) if !is_unknown_op(&why) => Some(daemon),
+        Err(_) => None,
+    }
+}
+
+fn release(gate: &Gate, vms: &[String]) -> Unfenced {
+    let (mut released, mut failures) = (Vec::new(), Vec::new());
+    for vm in vms {
         match gate.release(vm) {
-            Ok(true) => released.push(vm),
+            Ok(true) => released.push(vm.clone()),
             Ok(false) => failures.push(format!(
                 "{vm} is neither held nor fenced on this host; check its name in `virsh list --all`"
             )),
@@ -150,16 +180,5 @@ pub(super) fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), F
                 .push(format!("cannot release {vm}: {error}; run this as root, and check run_dir")),
         }
     }
-    if args.json {
-        print_json(&json!({ "released": released, "failures": failures }))?;
-    } else {
-        for vm in released {
-            let next = match held.contains_key(vm) {
-                true => "The daemon starts it; if that is not running, use `virsh start`",
-                false => "Start it with `virsh start`",
-            };
-            print(&format!("{} is released until the next boot. {next}.", legible::name(vm)))?;
-        }
-    }
-    fail_with(&failures, Code::CommandFailed)
+    Unfenced { released, failures }
 }

@@ -3,6 +3,8 @@
 pub(super) mod gate;
 mod list;
 pub(super) mod overview;
+pub(super) mod owners;
+mod probe;
 mod protect;
 mod recover;
 mod unprotect;
@@ -32,6 +34,8 @@ pub(super) enum StandbyCommand {
     Unprotect(unprotect::UnprotectArgs),
     Replicas(list::ReplicasArgs),
     Recover(recover::RecoverArgs),
+    Owners(owners::OwnersArgs),
+    Resolve(owners::ResolveArgs),
     Unfence(gate::UnfenceArgs),
     LibvirtHook(gate::HookArgs),
 }
@@ -43,6 +47,8 @@ impl StandbyCommand {
             Self::Unprotect(args) => args.client.json,
             Self::Replicas(args) => args.client.json,
             Self::Recover(args) => args.client.json,
+            Self::Owners(args) => args.client.json,
+            Self::Resolve(args) => args.client.json,
             Self::Unfence(args) => args.json,
             Self::LibvirtHook(_) => false,
         }
@@ -55,8 +61,10 @@ impl StandbyCommand {
             Self::Unprotect(args) => unprotect::run(&daemon(&args.client)?, &args).await,
             Self::Replicas(args) => list::run(&daemon(&args.client)?, &args).await,
             Self::Recover(args) => recover::run(&daemon(&args.client)?, &args).await,
-            Self::Unfence(args) => gate::unfence(&args, config),
-            Self::LibvirtHook(args) => gate::hook(&args, config),
+            Self::Owners(args) => owners::list(&daemon(&args.client)?, &args).await,
+            Self::Resolve(args) => owners::resolve(&daemon(&args.client)?, &args).await,
+            Self::Unfence(args) => gate::unfence(&args, config).await,
+            Self::LibvirtHook(args) => gate::hook(&args, config).await,
         }
     }
 }
@@ -90,7 +98,12 @@ async fn request<T: DeserializeOwned>(
         ReplicaRequest::Replicas { .. } => daemon.ask(request).await,
         _ => daemon.call(request, ReplicaRequest::WITHIN).await,
     };
-    answer.map_err(|failure| match failure {
+    answer.map_err(reworded)
+}
+
+/// Makes the daemon's refusal fit to print.
+fn reworded(failure: Failure) -> Failure {
+    match failure {
         Failure::Client(ClientError::Refused(why)) if is_unknown_op(&why) => {
             let why = "the running daemon is too old for this command; restart it to upgrade it";
             ClientError::Refused(why.to_owned()).into()
@@ -100,7 +113,7 @@ async fn request<T: DeserializeOwned>(
         }
         Failure::Client(ClientError::Wrong(why)) => ClientError::Wrong(legible::text(&why)).into(),
         other => other,
-    })
+    }
 }
 
 /// Fails with a line for each problem, if there is any. `code` is for those that have none.

@@ -1,17 +1,23 @@
-//! The replicas as `status`, `doctor` and the dashboard show them.
+//! The replicas and owners as `status`, `doctor` and the dashboard show them.
 //!
 //! Invariant: collecting them never fails. A daemon that is too old or too slow has none to show.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::Serialize;
 
+use super::owners::conflicts;
 use crate::{
     api::{
         estimates::{EstimateRequest, EvacuationTime},
+        owners::{Fence, OwnerRequest, Owners},
         replicas::{ReplicaInfo, ReplicaRequest, Replicas},
     },
     cli::connect::Daemon,
+    gate::Gate,
     render::replicas,
 };
 
@@ -28,6 +34,8 @@ pub(in crate::cli) struct Overview {
     pub(in crate::cli) replicas_unknown_on: Vec<String>,
     /// Only if there are replicas, since the daemon has to plan for them.
     pub(in crate::cli) evacuation_times: Vec<EvacuationTime>,
+    #[serde(skip)]
+    pub(in crate::cli) owners: Owners,
 }
 
 impl Overview {
@@ -36,7 +44,8 @@ impl Overview {
         let list = async |local| {
             daemon.call::<Replicas>(&ReplicaRequest::Replicas { local }, patience).await.ok()
         };
-        let (all, own) = tokio::join!(list(false), list(true));
+        let owners = daemon.call::<Owners>(&OwnerRequest::Owners {}, PATIENT);
+        let (all, own, owners) = tokio::join!(list(false), list(true), owners);
         let Replicas { mut replicas, unreachable } = all.or(own).unwrap_or_default();
         replicas.sort_by_key(|one| {
             (!one.overdue, one.problem.is_none(), one.age_s.map(std::cmp::Reverse))
@@ -45,11 +54,40 @@ impl Overview {
             true => Vec::new(),
             false => evacuation_times(daemon, patience).await,
         };
-        Self { replicas, replicas_unknown_on: unreachable, evacuation_times }
+        Self {
+            replicas,
+            replicas_unknown_on: unreachable,
+            evacuation_times,
+            owners: owners.unwrap_or_default(),
+        }
     }
 
     pub(in crate::cli) fn problems(&self) -> Vec<String> {
-        replicas::problems(&self.replicas).take(PROBLEMS_SHOWN).collect()
+        let conflicts = conflicts(&self.owners).map(|trouble| trouble.to_string());
+        conflicts.chain(replicas::problems(&self.replicas).take(PROBLEMS_SHOWN)).collect()
+    }
+
+    /// This host's fences by VM name, apart from the listed conflicts. The gate knows some without a daemon.
+    pub(in crate::cli) fn fences(&self, gate: Option<&Gate>) -> BTreeMap<String, Fence> {
+        let mut all = gate.map(Gate::refused).unwrap_or_default();
+        all.extend(self.owners.fenced.iter().map(|it| (it.name.clone(), it.fence.clone())));
+        let is_listed =
+            |name: &str| self.owners.vms.iter().any(|vm| vm.conflict && vm.name == name);
+        all.retain(|name, fence| !(matches!(fence, Fence::Conflict(_)) && is_listed(name)));
+        all
+    }
+
+    /// The names of a host's VMs that another host could recover.
+    pub(in crate::cli) fn recoverable_from(&self, host: &str) -> BTreeSet<String> {
+        let vms = &self.owners.vms;
+        let owned = vms.iter().filter(|vm| vm.hosts() == [host] && !vm.standbys.is_empty());
+        // A host of an earlier release is recorded as no VM's owner.
+        let has_owner = |id: &str| vms.iter().any(|vm| vm.id == id && !vm.owners.is_empty());
+        let replicated = self
+            .replicas
+            .iter()
+            .filter(|it| it.host == host && it.age_s.is_some() && !has_owner(&it.id));
+        owned.map(|vm| vm.name.clone()).chain(replicated.map(|it| it.name.clone())).collect()
     }
 }
 

@@ -29,12 +29,20 @@ Examples:
   lifeboat recover --from a --dry-run
   lifeboat recover --from a
   lifeboat recover --from a1,a2 --to b2 web db --source-is-off
+  lifeboat recover --from a --without c
 
 Boots the VMs in priority order, from shared storage or from their replicas. Writes after a replica's recovery \
-point are lost; DATA AGE shows its age. A VM that a reachable host has is never recovered.
+point are lost; DATA AGE shows its age. A VM that a reachable host has is never recovered. \
+--from also takes removed and reinstalled hosts. Repeat the command to boot a recovered VM whose boot failed.
 
 An unreachable host may still run its VMs, and a VM that runs twice can corrupt its data. So power the lost hosts \
 off first, and keep them off until this command ends. Confirm that by typing `off`, or with --source-is-off.
+
+Every other member must be reachable, because it could recover the same VMs. Name one that is not with --without, \
+after making sure that the VMs do not run there, and that nobody recovers or unfences them there.
+
+A VM is blocked if its lost host would start it after a boot without asking a reachable host. Make sure that it \
+cannot, and add --not-held.
 
 Exit status:
   0  no VM is blocked or has failed
@@ -57,6 +65,12 @@ pub(in crate::cli) struct RecoverArgs {
     /// Confirm that the lost hosts are powered off and stay off. Read --help first.
     #[arg(long)]
     source_is_off: bool,
+    /// Go on without this unreachable site or host. May be repeated. Read --help first.
+    #[arg(long, value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
+    without: Vec<String>,
+    /// Also recover VMs that their lost host would not hold after a boot. Read --help first.
+    #[arg(long)]
+    not_held: bool,
     /// Only show what would be done.
     #[arg(long)]
     dry_run: bool,
@@ -75,7 +89,8 @@ pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failu
         true if acts && !args.source_is_off && can_ask() => remark(&render(&all)),
         _ => {}
     }
-    let confirmed = if acts && !args.source_is_off { confirm(&all.lost_hosts) } else { Ok(()) };
+    let confirmed =
+        if acts && !args.source_is_off { confirm(&all.lost_hosts, args) } else { Ok(()) };
     if acts && confirmed.is_ok() {
         remark(&format!("\nRecovering {}.", vms(planned.len())));
         merge(&mut all, &request(daemon, &args.request(planned, true)).await?);
@@ -92,7 +107,8 @@ pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failu
 impl RecoverArgs {
     fn request(&self, vms: Vec<String>, source_is_off: bool) -> ReplicaRequest {
         let (from, to) = (self.from.clone(), self.to.clone());
-        ReplicaRequest::Recover(Recover { from, to, vms, source_is_off, ..Recover::default() })
+        let (without, not_held) = (self.without.clone(), self.not_held);
+        ReplicaRequest::Recover(Recover { from, to, vms, source_is_off, without, not_held })
     }
 }
 
@@ -100,7 +116,7 @@ fn with(all: &Recoveries, outcome: RecoveryOutcome) -> impl Iterator<Item = &Rec
     all.vms.iter().filter(move |vm| vm.outcome == outcome)
 }
 
-fn confirm(lost_hosts: &[String]) -> Result<(), Failure> {
+fn confirm(lost_hosts: &[String], args: &RecoverArgs) -> Result<(), Failure> {
     let hosts = legible::name(&lost_hosts.join(", "));
     if !can_ask() {
         return Err(Failure::Usage(format!(
@@ -108,9 +124,17 @@ fn confirm(lost_hosts: &[String]) -> Result<(), Failure> {
              powered off and stay off: {hosts}; then add --source-is-off"
         )));
     }
+    let mut more = String::new();
+    if !args.without.is_empty() {
+        let without = legible::name(&args.without.join(", "));
+        more = format!("The VMs must not run, be recovered or be unfenced on: {without}\n");
+    }
+    if args.not_held {
+        more.push_str("The lost hosts may not hold the VMs after a boot. You must keep them from starting there.\n");
+    }
     let answer = prompt(&format!(
         "\nAn unreachable host may still run its VMs. They would then run twice, and can corrupt \
-         their data.\nThese hosts must be powered off and stay off: {hosts}\nType `off` to confirm:"
+         their data.\nThese hosts must be powered off and stay off: {hosts}\n{more}Type `off` to confirm:"
     ))?;
     match answer.as_str() {
         "off" => Ok(()),

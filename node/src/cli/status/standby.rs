@@ -1,18 +1,21 @@
-//! The part of `status` about replicas and held VMs.
+//! The part of `status` about replicas, fences and conflicts.
 
 use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::{
-    api::owners::Fence,
+    api::{HostInfo, owners::Fence},
     cli::{
         connect::Daemon,
-        standby::{gate::refusal_trouble, overview::Overview},
+        standby::{gate::fence_trouble, overview::Overview},
     },
     gate::Gate,
     legible,
-    render::replicas::{evacuation_time, replica_table},
+    render::{
+        replicas::{evacuation_time, replica_table},
+        words::vms,
+    },
 };
 
 /// Enough for a round trip to another site.
@@ -32,17 +35,29 @@ pub(super) struct Standby {
 impl Standby {
     pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
         let overview = Overview::take(daemon, PATIENCE).await;
-        let mut refused = gate.map(|gate| gate.refused()).unwrap_or_default();
-        let of_gate =
-            refused.iter().map(|(vm, refusal)| refusal_trouble(vm, refusal.clone()).to_string());
-        let problems = of_gate.chain(overview.problems()).collect();
-        refused.retain(|_, refusal| matches!(refusal, Fence::Held(_)));
-        Self { overview, held_vms: refused.into_keys().collect(), problems }
+        let mut fences = overview.fences(gate.as_ref());
+        let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).to_string());
+        let problems = of_fences.chain(overview.problems()).collect();
+        fences.retain(|_, fence| matches!(fence, Fence::Held(_) | Fence::Removed));
+        Self { overview, held_vms: fences.into_keys().collect(), problems }
+    }
+
+    /// What to do about a host that does not answer.
+    pub(super) fn remedy(&self, host: &HostInfo) -> String {
+        let count = self.overview.recoverable_from(&host.name).len();
+        match count == 0 || super::is_heard(host) {
+            true => "run `lifeboat doctor` there".to_owned(),
+            false => format!(
+                "if it is lost, power it off and recover {} with `lifeboat recover --from {}`",
+                vms(count),
+                host.name
+            ),
+        }
     }
 
     /// Empty without replicas.
     pub(super) fn section(&self) -> String {
-        let Overview { replicas, replicas_unknown_on, evacuation_times } = &self.overview;
+        let Overview { replicas, replicas_unknown_on, evacuation_times, .. } = &self.overview;
         if replicas.is_empty() {
             return String::new();
         }
