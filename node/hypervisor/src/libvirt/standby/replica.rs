@@ -324,13 +324,17 @@ pub(super) fn remove_durably(file: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use std::process::Command;
+
+    use lifeboat_store::testing;
+
     use super::*;
     use crate::{files::access::Access, libvirt::needs::Backend};
 
     /// A released record with one disk, whose file is in `directory`.
     pub(in crate::libvirt::standby) fn stored_in(directory: &Path) -> Replica {
         let name = "b1/replicas/00000000-0000-4000-8000-000000000001.json";
-        let text = fs::read_to_string(lifeboat_store::testing::released(name)).unwrap();
+        let text = fs::read_to_string(testing::released(name)).unwrap();
         let text = text.replace("/var/lib/libvirt/images", directory.to_str().unwrap());
         let mut replica: Replica = serde_json::from_str(&text).unwrap();
         let point = replica.point.as_mut().unwrap();
@@ -367,12 +371,6 @@ pub(super) mod tests {
         };
         assert_eq!([link, copy].map(blocks), [true, false]);
     }
-
-    use std::process::Command;
-
-    use lifeboat_store::testing;
-
-    use super::*;
 
     #[test]
     fn stored_replica_files_are_found_under_the_same_names() {
