@@ -428,7 +428,7 @@ impl Handler<'_> {
     }
 
     fn tell_events(&self, responder: Responder, follow: bool) {
-        let past = self.events.past_in_full();
+        let past = self.events.past();
         let mut live = follow.then(|| self.events.follow());
         tokio::spawn(async move {
             for event in past {

@@ -130,11 +130,7 @@ impl EventLog {
     }
 
     /// Everything remembered.
-    pub(super) fn past(&self) -> Vec<EventInfo> {
-        self.past.iter().map(|full| full.event.clone()).collect()
-    }
-
-    pub(super) fn past_in_full(&self) -> Vec<FullEvent> {
+    pub(super) fn past(&self) -> Vec<FullEvent> {
         self.past.iter().cloned().collect()
     }
 
@@ -189,6 +185,9 @@ mod tests {
         assert_eq!(log.past().len(), REFUSALS as usize + 1);
         log.refusals.since -= REFUSALS_EVERY;
         log.add(refused("nonsense"));
-        assert_eq!(log.past().last().unwrap().text, "(490 earlier rejections not shown) nonsense");
+        assert_eq!(
+            log.past().last().unwrap().event.text,
+            "(490 earlier rejections not shown) nonsense"
+        );
     }
 }

@@ -127,7 +127,8 @@ impl Ownership<'_, &mut State> {
         match self.record(vm).fate(me) {
             Some(Fate::Displaced) if self.had_power(vm) => self.contest(now, vm, fx),
             Some(Fate::Displaced | Fate::Rejected) => {
-                if self.listed(vm).is_none() && self.state.retired.remove(&vm) {
+                let is_gone = self.listed(vm).is_none() && self.state.retired.remove(&vm);
+                if is_gone {
                     self.set_holding(now, vm, Holding::Removed, fx);
                 }
             }

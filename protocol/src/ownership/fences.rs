@@ -204,6 +204,7 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         };
         is_current
             && !record.is_in_conflict()
+            && !record.is_displaced(self.local.me)
             && record.intents().next().is_none()
             && self.is_durable()
     }

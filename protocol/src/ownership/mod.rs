@@ -264,8 +264,11 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
     }
 
     fn is_up(&self, now: Instant, host: NodeId) -> bool {
-        let is_up = self.cluster.is_up(now, host) || self.cluster.membership().is_up(now, host);
-        is_up && self.is_member(host)
+        // Heartbeats come before a returning host's status, but rare ones time out long after it.
+        let heard = self.cluster.membership().up_peer(now, host);
+        let is_heard =
+            heard.is_some_and(|it| now.since(it.heard_at) <= self.local.config.dead_after);
+        (is_heard || self.cluster.is_up(now, host)) && self.is_member(host)
     }
 
     /// Whether a host is known to run a release without ownership records.

@@ -53,6 +53,8 @@ wan_plug() {
     local name=$1 host=$lab/hosts/$1 site gateway
     site=$(<"$host/site")
     gateway=10.77.$(<"$lab/sites/$site").254
+    # After a power cut in a partition, orphaned sockets keep the old namespace and its link alive.
+    wan_enter ip link delete "h-$name" 2>/dev/null || true
     wan_enter ip link add "h-$name" type veth peer name eth0 netns "/proc/$(<"$host/pid")/ns/net"
     wan_enter ip link set "h-$name" master "b-$site" up
     host_enter "$name" ip -batch - <<COMMANDS

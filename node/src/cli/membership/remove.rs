@@ -64,7 +64,7 @@ pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), 
     let removal: Removal = daemon.ask(&plan).await?;
     let unrecovered_vms =
         Vec::from_iter(Overview::take(&daemon, LIST_WITHIN).await.recoverable_from(host));
-    if !unrecovered_vms.is_empty() && !(args.client.json && args.yes) {
+    if !(unrecovered_vms.is_empty() || args.client.json && args.yes) {
         remark(&format!(
             "warning: these VMs of {host} have not been recovered: {}; if it is lost, `lifeboat recover --from \
              {host}` still works after the removal",
