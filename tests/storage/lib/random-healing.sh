@@ -1,0 +1,77 @@
+# Ends the faults of cases/random-owners.sh. With the runbook's commands alone, every VM must then run on one host,
+# have its writes, and be recoverable again.
+# shellcheck disable=SC2034 # random-steps.sh reads these variables.
+
+next_host() { tr abc bca <<<"$1"; }
+
+heal() {
+    local host vm
+    echo "== $(date +%T) the faults heal"
+    lab wan heal
+    isolated=()
+    for host in "${HOSTS[@]}"; do has_power "$host" || power_on "$host"; done
+    expect_guarantee
+    [[ -z $removed ]] || do_rejoin "$(next_host "$removed")" "$removed"
+    await_cluster
+    for host in "${HOSTS[@]}"; do cancel_evacuations "$host"; done
+    for vm in "${VMS[@]}"; do revive "$vm"; done
+    for vm in "${VMS[@]}"; do
+        host=$(runners "$vm")
+        eventually expect_current_disk "$host" "$vm"
+        await_standbys "$host" "$vm"
+    done
+    expect_guarantee
+    excluded=() had_removal=''
+}
+
+is_settled() { # VM
+    local host found
+    found=$(copies "$1")
+    [[ $found == ??' running' ]] || fail "copies of $1: ${found//$'\n'/, }"
+    for host in "${HOSTS[@]}"; do owned_by "$host" "$1" "${found% *}"; done
+}
+
+revive() { # VM
+    local deadline=$((SECONDS + PATIENCE))
+    until within 4 is_settled "$1"; do
+        expect_single_instances
+        ((SECONDS < deadline)) || fail "$1 has not settled within $PATIENCE s: $(lifeboat_at a1 owners)"
+        follow_runbook "$1" || true
+    done
+}
+
+follow_runbook() { # VM
+    local running host
+    local -a owners
+    running=$(runners "$1")
+    mapfile -t owners < <(lifeboat_at "${running:-a1}" owners --json | jq -r ".vms[] | select(.name == \"$1\") | .owners[].host")
+    if ((${#owners[@]} > 1)); then
+        host=${running:-${owners[RANDOM % ${#owners[@]}]}}
+        [[ -n $running ]] || allow_older_disk "$1"
+        operate "${HOSTS[RANDOM % 3]}" resolve --keep "$host" "$1" --yes && took_effect resolve
+    elif ((${#owners[@]} == 1)) && ! is_active_elsewhere '' "$1"; then
+        echo "${owners[0]}# virsh start $1"
+        start_at "${owners[0]}" "$1" && return
+        # A VM that waits for a removed host stays held.
+        [[ -n $had_removal ]] && operate "${owners[0]}" unfence "$1" --yes
+    fi
+}
+
+# Protection resumes by itself, unless a host was removed.
+await_standbys() { # HOST VM
+    local host
+    home[$2]=$1
+    if [[ $2 == shared ]]; then
+        standbys[$2]=${HOSTS[*]/$1/}
+        for host in ${standbys[$2]}; do
+            eventually keeps_definition "$host" "$2" "$1"
+            eventually says "$host" owners "any(.vms[]; .name == \"$2\" and any(.awaited[]; . == \"$host\"))"
+        done
+    else
+        [[ -z $had_removal ]] || eventually lifeboat_at "$1" protect "$2" --to "$(site_of "$(next_host "$1")")" --every 20s
+        eventually has_new_recovery_point "$1" "$2"
+        standbys[$2]=$(jq -r '.replicas[0].replica_host' "$WORK/protect.json")
+    fi
+}
+
+has_new_recovery_point() { lifeboat_at "$1" protect "$2" --wait --json >"$WORK/protect.json"; } # HOST VM
