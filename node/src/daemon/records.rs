@@ -21,6 +21,7 @@ use crate::{
         members::{Stored, store},
     },
     drivers::standby::kept,
+    gate::Gate,
     legible,
 };
 
@@ -56,11 +57,15 @@ fn scan(config: &Config, hypervisor: &dyn Hypervisor) -> Vec<Finding> {
     let state_dir = &config.state_dir;
     let mut findings = hypervisor.preflight().map(|it| it.check_records()).unwrap_or_default();
     findings.extend(kept::unreadable(&state_dir.join("kept")));
-    // These concern no VM.
+    // These block no migration.
     let others = [
         (
             store::check::<Stored>(state_dir),
             "then restart the daemon, which fetches the members from the other hosts",
+        ),
+        (
+            Gate::check(state_dir),
+            "until then every VM is held after a boot; restart the daemon to write it again",
         ),
         (store::check::<Resolved>(state_dir), "DNS is then needed at the next start"),
         (membership::check_invitations(state_dir), "this host's join tokens are then void"),

@@ -1,6 +1,10 @@
 //! The gate's versioned files. `samples/` has one of each version.
 
-use std::{collections::BTreeMap, fs, io, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::Path,
+};
 
 use lifeboat_hypervisor::VmId as Uuid;
 use lifeboat_protocol::{
@@ -53,6 +57,20 @@ impl Format for Boot {
     const VERSION: u32 = 1;
 }
 
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Exposed {
+    pub(super) vms: BTreeSet<String>,
+}
+
+impl Format for Exposed {
+    const KIND: &'static str = "recoverable";
+    const VERSION: u32 = 1;
+
+    fn upgrade(_: u32, file: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(file).map(|vms| Self { vms })
+    }
+}
+
 pub(super) fn parse_id(text: &str) -> Option<VmId> {
     text.trim().parse().ok().map(|Uuid(bytes)| VmId(bytes))
 }
@@ -63,6 +81,7 @@ pub(super) fn update<T: Format + PartialEq>(path: &Path, record: &T) -> io::Resu
         Ok(Some(known)) if known == *record => Ok(()),
         // The file is never missing in between, because a missing one holds nothing.
         Err(error) if matches!(error.cause, Cause::Damaged(_)) => {
+            tracing::warn!("replacing {error}");
             let repaired = path.with_extension("repaired");
             lifeboat_store::write(&repaired, record, PUBLIC)?;
             fs::rename(repaired, path)

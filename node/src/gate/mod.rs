@@ -13,7 +13,7 @@ mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     path::{Path, PathBuf},
 };
 
@@ -21,7 +21,7 @@ use lifeboat_protocol::{ids::VmId, ownership::Fence};
 
 pub(crate) use self::{formats::Guarded, starts::Domain};
 use self::{
-    formats::{Boot, ByVm, parse_id, update},
+    formats::{Boot, ByVm, Exposed, parse_id, update},
     marks::{Mark, Marks},
 };
 
@@ -73,20 +73,18 @@ impl Gate {
 
     /// The names of the VMs that a host without ownership records could recover.
     pub(crate) fn exposed(&self) -> io::Result<BTreeSet<String>> {
-        let path = self.state_dir.join(EXPOSED);
-        match fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeSet::new()),
-            read => read.map_err(|error| lifeboat_store::Error::reading(&path, error).into()),
-        }
+        Ok(lifeboat_store::read::<Exposed>(&self.state_dir.join(EXPOSED))?.unwrap_or_default().vms)
     }
 
-    /// Durable once it returns. The file has no header, because earlier releases read it as a list.
+    /// Durable once it returns.
     pub(crate) fn set_exposed(&self, vms: &BTreeSet<String>) -> io::Result<()> {
-        if self.exposed().is_ok_and(|known| known == *vms) {
-            return Ok(());
-        }
-        let (path, list) = (self.state_dir.join(EXPOSED), serde_json::to_vec(vms)?);
-        Ok(lifeboat_store::replace(&path, &list, lifeboat_store::PUBLIC)?)
+        update(&self.state_dir.join(EXPOSED), &Exposed { vms: vms.clone() })
+    }
+
+    /// Reads the durable files.
+    pub(crate) fn check(state_dir: &Path) -> Result<(), lifeboat_store::Error> {
+        lifeboat_store::read::<ByVm<Guarded>>(&state_dir.join(GUARDED))?;
+        lifeboat_store::read::<Exposed>(&state_dir.join(EXPOSED)).map(drop)
     }
 
     /// From now on in this boot, exactly these VMs are refused.

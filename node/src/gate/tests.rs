@@ -1,4 +1,7 @@
-use std::time::{Duration, SystemTime};
+use std::{
+    fs,
+    time::{Duration, SystemTime},
+};
 
 use super::*;
 
@@ -133,5 +136,20 @@ fn a_probe_is_offered_only_while_nothing_newer_is_known() {
         assert!(gate.probe(&domain("web", 1)).is_some() && gate.probe(&domain("db", 2)).is_none());
         change(&gate).unwrap();
         assert!(gate.probe(&domain("web", 1)).is_none());
+    }
+}
+
+#[test]
+fn the_exposed_vms_open_with_and_without_a_header() {
+    let directory = tempfile::tempdir().unwrap();
+    let gate = Gate::new(directory.path(), directory.path());
+    let released = include_str!("../../../tests/compat/stores-deba3da/a1/recoverable.json");
+    let files = [
+        (released, serde_json::from_str(released).unwrap()),
+        (include_str!("samples/recoverable-1.json"), BTreeSet::from(["web".to_owned()])),
+    ];
+    for (file, names) in files {
+        fs::write(directory.path().join(EXPOSED), file).unwrap();
+        assert_eq!(gate.exposed().unwrap(), names);
     }
 }
