@@ -173,6 +173,15 @@ mod tests {
     }
 
     #[test]
+    fn stored_claims_of_the_previous_release_open_whole() {
+        let [settled, open] = ["a1", "b1"].map(|host| {
+            lifeboat_store::testing::check::<Record>(&format!("{host}/recoveries.json")).remove(0)
+        });
+        assert!(open.claims[0].completed);
+        assert_eq!(settled.settled, [open.claims[0].id]);
+    }
+
+    #[test]
     fn one_vm_has_one_target_until_the_claim_is_withdrawn_also_after_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let open = || Claims::open(directory.path().join("claims")).unwrap();

@@ -280,7 +280,7 @@ pub(crate) fn not_heard_from(evacuation: &EvacuationInfo) -> String {
         left => problem!(
             HostUnreachable,
             "unreachable, with {} remaining at the last report: {hosts}; run `lifeboat \
-             doctor` there",
+             doctor` there, or `lifeboat recover` if it is off",
             vms(left as usize)
         ),
     }

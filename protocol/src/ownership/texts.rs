@@ -86,7 +86,7 @@ impl Fence {
             Self::Conflict(hosts) => (
                 format!("{vm} has instances on {}, and their data may differ", list::all(hosts)),
                 format!(
-                    "stop one of the two and keep its disks, with `lifeboat resolve --keep HOST {argument}`"
+                    "to stop one of the two, name the host whose instance stays: `lifeboat resolve --keep HOST {argument}`"
                 ),
             ),
         }
@@ -115,7 +115,10 @@ impl fmt::Display for Refusal {
                 list::all(hosts),
                 hosts.join(",")
             ),
-            Self::Elsewhere(host) => write!(f, "{host} has it; see `lifeboat owners`"),
+            Self::Elsewhere(host) => write!(
+                f,
+                "{host} has it; see `lifeboat owners`, and `lifeboat resolve` if that shows two"
+            ),
             Self::Alive(host) => {
                 write!(f, "{host} has it and is reachable; evacuate it, or power it off first")
             }
@@ -134,9 +137,7 @@ impl fmt::Display for Refusal {
                  add --not-held"
             ),
             Self::NotHere => f.write_str("it is not defined on that host; see `lifeboat owners`"),
-            Self::NotFenced => f.write_str(
-                "it is neither held nor fenced on this host; start it with `virsh start`",
-            ),
+            Self::NotFenced => f.write_str("it is neither held nor fenced on this host"),
             Self::NoConflict => {
                 f.write_str("that host is not one of several owners; see `lifeboat owners`")
             }

@@ -355,10 +355,7 @@ fn owners_fences_and_conflicts_are_shown() {
     for (command, says) in [
         ("owners", ["web a1 3 b2 -", "earlier release runs on b3"]),
         ("status", ["web is held, because b2", "1 VM with `lifeboat recover --from c1`"]),
-        (
-            "doctor",
-            ["web on a1: held after a boot, for an answer from b2", "last host is upgraded"],
-        ),
+        ("doctor", ["web on a1: after a boot it would wait for b2", "last host is upgraded"]),
     ] {
         let ended = mock.run(command);
         check(&ended, 0, &says);

@@ -81,10 +81,17 @@ fn pool_findings(directory: &Path, changes_owners: bool) -> Vec<Finding> {
     }
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
-        if [".lifeboat-part", ".lifeboat-kept-", ".lifeboat-incomplete-"]
-            .iter()
-            .any(|mark| name.to_string_lossy().contains(mark))
-        {
+        let has = |mark| name.to_string_lossy().contains(mark);
+        if has(".lifeboat-kept-") || has(".lifeboat-base-") {
+            findings.push(Finding::warning(
+                "leftover-file",
+                format!(
+                    "{} is an earlier disk of a VM, and may have writes that no other copy has",
+                    entry.path().display()
+                ),
+                "copy out what you need, and only then delete it",
+            ));
+        } else if has(".lifeboat-part") || has(".lifeboat-incomplete-") {
             let problem = format!("a migration has left {}", entry.path().display());
             findings.push(Finding::warning(
                 "leftover-file",

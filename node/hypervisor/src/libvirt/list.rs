@@ -228,7 +228,12 @@ fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure>
     let (state, reason) = raw::state(domain)?;
     // Of a post-copy that libvirt calls failed only the one who moves it knows what it is.
     let is_left = state::is_half(state, reason) && !inner.moves.is_under_way(id);
-    if is_left || matches!(copy_here(domain, part)?, Copy::Incoming | Copy::MovedAway) {
+    let copy = copy_here(domain, part)?;
+    // A defined VM stays listed while it starts, or its owner would take it for deleted.
+    let starts = (state, reason) == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_STARTING_UP)
+        || state == sys::VIR_DOMAIN_SHUTOFF && copy == Copy::Incoming;
+    let boots = starts && !has_porter && !part.incoming && domain.is_persistent()?;
+    if is_left || !boots && matches!(copy, Copy::Incoming | Copy::MovedAway) {
         return Ok(None);
     }
     // Whether it has moved away libvirt says when it has cleared up.
@@ -236,7 +241,7 @@ fn bare(inner: &Inner, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure>
         return Ok(None);
     }
     let state = match state::run_state_of(state, reason) {
-        _ if has_porter => RunState::ShutOff,
+        _ if has_porter || boots => RunState::ShutOff,
         RunState::Paused if pause::explains_state(inner, id, asked) => RunState::Running,
         state => state,
     };

@@ -60,8 +60,7 @@ impl Ownership {
         }
         for Hold { host, name, awaited } in &self.held_after_boot {
             let (name, host, awaited) = (legible::name(name), legible::name(host), hosts(awaited));
-            let _ =
-                writeln!(out, "{name} on {host}: held after a boot, for an answer from {awaited}");
+            let _ = writeln!(out, "{name} on {host}: after a boot it would wait for {awaited}");
         }
         if !self.older_hosts.is_empty() {
             let _ = writeln!(

@@ -67,7 +67,8 @@ fn a_report_is_complete() {
     for expect in [
         "evacuation 68f3a2c100000007 of a to b: active, started on a1 10s ago",
         "10m left until its deadline",
-        "unreachable, with 1 VM remaining at the last report: a3; run `lifeboat doctor` there \
+        "unreachable, with 1 VM remaining at the last report: a3; run `lifeboat doctor` there, or \
+         `lifeboat recover` if it is off \
              [host-unreachable]",
         "db a1 b1 1.0s 26s 25s 80ms 1.1 GiB 1 GiB 109% 1",
         "web a2 queued running 50 1 GiB 1 GiB b1: no room",

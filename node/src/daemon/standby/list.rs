@@ -128,7 +128,7 @@ fn damage(replica: &Replica) -> Option<String> {
     let what = legible::name(replica.damage.as_ref()?);
     Some(problem!(
         ReplicaDamaged,
-        "{what}, so there is no recovery point; `lifeboat protect` repairs it now"
+        "{what}, so there is no recovery point; `lifeboat protect` repairs a changed disk now"
     ))
 }
 

@@ -66,7 +66,8 @@ pub(super) async fn resolve(
     let (vm, name) = (view.vm, legible::name(&view.name));
     if view.owners.iter().all(|(host, _)| *host != keep) {
         return wrong(format!(
-            "{keep} has no instance of {name}; `lifeboat owners` shows the hosts that do"
+            "{keep} is not known to own {name}; name a host from `lifeboat owners`, where a conflict shows once the \
+             link is back"
         ));
     }
     ask::<()>(client, &keep, Request::KeepInstance { vm }, WORK_WITHIN).await.map_err(|why| {

@@ -216,7 +216,7 @@ impl Recovery<'_> {
                 {
                     Ok(listing) => all.push((&**source, &**keeper, listing)),
                     Err(RequestError::Unsupported(_)) => {}
-                    Err(why) => return Err(Refusal::NotNow(why.to_string())),
+                    Err(why) => return Err(Refusal::NotNow(format!("on {keeper}, {why}"))),
                 }
             }
         }

@@ -122,6 +122,14 @@ impl<'a> Recovery<'a> {
             .reports
             .iter()
             .find(|(_, it)| it.replicas.iter().any(|it| it.vm == vm.id && it.age_ms.is_some()));
+        let damaged = self.reports.iter().find_map(|(host, report)| {
+            Some((host, report.replicas.iter().find(|it| it.vm == vm.id)?.damage.as_ref()?))
+        });
+        if let Some((host, damage)) = damaged.filter(|_| holder.is_none()) {
+            return format!(
+                "its replica on {host} is unusable ({damage}); see `lifeboat status` there"
+            );
+        }
         match (&vm.claim, holder, &vm.kept) {
             (Some(claim), ..) => format!(
                 "its recovery on {} has begun, and can only be finished there",
@@ -130,7 +138,7 @@ impl<'a> Recovery<'a> {
             (_, Some((host, _)), _) => format!("its replica is on {host}; add that host to --to"),
             (_, _, None) => "no reachable host has its definition or a complete replica".into(),
             (_, _, Some(kept)) => format!(
-                "{}, and no reachable host has a complete replica; its definition is on {}, as kept/{}/{}.xml in state_dir",
+                "{}, and no reachable host has a complete replica; restore it from a backup; its definition is on {}, as kept/{}/{}.xml in state_dir",
                 if kept.summary.is_pinned {
                     "its policy pins it to its host"
                 } else {
