@@ -80,6 +80,8 @@ pub struct Arrival {
     pub(crate) restored: bool,
     /// Whether an operator's declaration stood in for the commit.
     is_forced: bool,
+    /// Whether its source has kept the VM, although the guest may have run here before a power cut.
+    pub(crate) is_disowned: bool,
     /// Whether the source has said in this life of the daemon that its copy is gone.
     confirmed: bool,
     /// Whether the source keeps the commit back: a person has declared this host dead.

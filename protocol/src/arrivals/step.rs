@@ -52,6 +52,7 @@ impl Arrival {
             counted: false,
             restored: false,
             is_forced: false,
+            is_disowned: false,
             confirmed: false,
             withheld: false,
             told_withheld: false,

@@ -177,6 +177,14 @@ impl Migrations<'_, &mut State> {
                 let paused_ms = paused_ms.map(|before| before.saturating_add(on_its_way_ms));
                 arrival.source_gone(now, paused_ms, fx);
             }
+            // A guest is resumed before either end has journalled the commit, so its disks may have newer writes.
+            Direct::SourceKept { .. }
+                if arrival.restored
+                    && arrival.vm.state.resumes()
+                    && self.ownership.may_have_stopped_copy(id.vm) =>
+            {
+                arrival.is_disowned = self.ownership.is_ready();
+            }
             Direct::SourceKept { .. } => arrival.source_kept(now, fx),
             Direct::Withheld { .. } => arrival.source_withholds(fx),
             Direct::Ask { .. } => {
@@ -230,6 +238,8 @@ impl Migrations<'_, &mut State> {
                 departure.prepares();
                 Ended::No
             }
+            // The copy may have been resumed by a recovery. The destination repeats the message.
+            Direct::Settled { .. } if self.ownership.may_have_diverged(id.vm) => Ended::No,
             Direct::Settled { downtime_ms, ago_ms, .. } => {
                 departure.settled(downtime_ms, ago_ms, fx)
             }

@@ -32,7 +32,15 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let incoming = arrivals.all().map(|one| {
             let (from, is_restored, may_be_stale) =
                 (one.id.source, one.restored, one.may_be_stale());
-            (one.id.vm, Handover::Receiving { from, is_restored, may_be_stale })
+            (
+                one.id.vm,
+                Handover::Receiving {
+                    from,
+                    is_restored,
+                    may_be_stale,
+                    is_disowned: one.is_disowned,
+                },
+            )
         });
         revoked.chain(arrived).chain(outgoing).chain(incoming).collect()
     }

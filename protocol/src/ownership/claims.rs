@@ -101,10 +101,15 @@ impl Ownership<'_, &mut State> {
             return;
         }
         match self.handover(vm) {
-            Some(Handover::Receiving { from, .. }) => {
+            Some(Handover::Receiving { from, is_restored, is_disowned, .. }) => {
                 // A complete copy of a displaced VM is displaced too.
                 let record = self.record(vm);
-                if self.is_overtaken(vm, from)
+                // The source's claim may have been replaced since, so that only the new owner shows it.
+                let has_moved_on = is_restored
+                    && !self.is_active(vm)
+                    && record.is_guarded()
+                    && record.rivals(me).any(|(host, _)| host != from);
+                if (self.is_overtaken(vm, from) || is_disowned || has_moved_on)
                     && self.listed(vm).is_some()
                     && !record.is_displaced(me)
                 {

@@ -160,6 +160,12 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
             && (record.is_displaced(me) || !self.is_confirmed(vm))
     }
 
+    /// Whether a guarded or recovered VM is shut off here, or the hypervisor has yet to say so.
+    pub(crate) fn may_have_stopped_copy(&self, vm: VmId) -> bool {
+        (self.is_guarded(vm) || self.record(vm).recoveries().next().is_some())
+            && (!self.is_ready() || self.listed(vm).is_some() && !self.is_active(vm))
+    }
+
     /// Whether the destination of a migration knows whom to ask after a boot.
     pub(crate) fn is_handed_over(&self, id: MoveId, to: NodeId) -> bool {
         !self.is_guarded(id.vm)

@@ -25,6 +25,8 @@ mod overrides;
 mod probe;
 mod record;
 mod recovery;
+#[cfg(test)]
+mod tests;
 mod texts;
 mod views;
 
@@ -90,6 +92,8 @@ pub(crate) enum Handover {
         from: NodeId,
         is_restored: bool,
         may_be_stale: bool,
+        /// Its source has kept the VM, and the disks here must be kept too.
+        is_disowned: bool,
     },
     /// It has settled here, and the hypervisor has yet to list it.
     Arrived,
