@@ -11,7 +11,8 @@ write_live a1 db 7
 lose_at_handover a1 db
 
 recover_at b1 --from A
-expect_runs_with b1 db 7
+# The merge of the overlay pauses the guest briefly.
+eventually expect_runs_with b1 db 7
 
 boot_host a1
 eventually expect_only_at b1 db running

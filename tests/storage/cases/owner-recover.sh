@@ -29,6 +29,7 @@ expect_state b1 db 'shut off'
 on b1 chmod 711 "$IMAGES"
 recover_at b1 --from A
 expect_runs_with b1 db 1
+says b1 owners '[.vms[].owners[] | [.host, .cause]] == [["b1", "recovered"], ["b1", "recovered"]]'
 write_live b1 db 3
 
 echo "== an unfence in ignorance of the recovery"

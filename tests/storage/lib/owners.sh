@@ -123,9 +123,11 @@ expect_start_refused() { # HOST VM
 lose_at_handover() { # HOST VM
     local events
     exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
-    # The window is one round trip wide.
-    lab wan set --rtt 900ms
+    lab wan set --rate 1mbit
     lifeboat_at "$1" evacuate --from "$1" --to B --yes --detach
+    grep -q Started <&"$events"
+    # The window is one round trip wide. An earlier delay would slow all the preparation.
+    lab wan set --rate 400mbit --rtt 900ms
     grep -q Defined <&"$events"
     # Faster than `lab power-cut`, which then waits for the host's end.
     kill -KILL "$(<"$(host_path "$1" /pid)")"
