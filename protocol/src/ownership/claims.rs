@@ -162,13 +162,25 @@ impl Ownership<'_, &mut State> {
         let is_old = self.listed(vm).is_some_and(|it| it.was_in_first_list);
         if self.is_active(vm) && record.claims().next().is_some() {
             self.claim(now, vm, Cause::Observed, Some(Fate::Moved), fx);
-        } else if record.owners().next().is_none() {
+        } else if self.is_vacant(now, vm) {
             self.claim(now, vm, Cause::Found, None, fx);
         } else if is_old && record.is_guarded() {
             // It may have come by `virsh migrate` just before the power failed.
             self.claim(now, vm, Cause::Found, None, fx);
             self.give_way(now, vm, Fate::Spare, fx);
         }
+    }
+
+    /// Whether a mere definition may take the VM. A guarded one that is migrating or awaits its recovery has no owner
+    /// either, but has newer data elsewhere.
+    fn is_vacant(&self, now: Instant, vm: VmId) -> bool {
+        let (me, record) = (self.local.me, self.record(vm));
+        let is_elsewhere = || {
+            record.current().any(|(host, it)| host != me && it.holding != Holding::Removed)
+                || record.intents().next().is_some()
+                || self.active_on(now, vm).next().is_some()
+        };
+        record.owners().next().is_none() && !(record.is_guarded() && is_elsewhere())
     }
 
     /// Ends a second ownership that needs no operator.
@@ -218,7 +230,7 @@ impl Ownership<'_, &mut State> {
         let (has_started, stays, name) =
             (listed.has_started, listed.runs_unowned.is_some_and(stays), listed.name.clone());
         let record = self.record(vm);
-        let is_last = record.fate(me) == Some(Fate::Spare) && record.owners().next().is_none();
+        let is_last = record.fate(me) == Some(Fate::Spare) && self.is_vacant(now, vm);
         if is_owner {
             self.change_claim(now, vm, fx, |claim| {
                 (claim.name, claim.awaits_boot) = (name, claim.awaits_boot && !is_active);
@@ -299,8 +311,10 @@ impl Ownership<'_, &mut State> {
     pub(super) fn raise_alarms(&mut self, fx: &mut Effects) {
         let conflicts = self.state.ledger.records().filter(|(_, record)| record.is_in_conflict());
         // Two definitions of one VM settle by themselves.
-        let lasting =
-            conflicts.filter(|(_, record)| record.owners().any(|(_, it)| it.cause.is_forced()));
+        let lasting = conflicts.filter(|(_, record)| {
+            let causes = || record.owners().map(|(_, it)| it.cause);
+            causes().any(Cause::is_forced) || causes().filter(|it| *it != Cause::Found).count() > 1
+        });
         let conflicts: BTreeSet<VmId> = lasting.map(|(vm, _)| vm).collect();
         for &vm in conflicts.difference(&self.state.alarmed) {
             let record = self.record(vm);

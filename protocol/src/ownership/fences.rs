@@ -149,7 +149,7 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
 
     /// Whether the copy here is only what a guarded VM has left behind.
     pub(crate) fn is_left_over(&self, vm: VmId) -> bool {
-        self.is_guarded(vm) && self.record(vm).fate(self.local.me) >= Some(Fate::Moved)
+        self.is_guarded(vm) && self.record(vm).is_left_over(self.local.me)
     }
 
     /// Whether the copy here is displaced, or may turn out to be.
@@ -206,7 +206,7 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         let record = self.record(vm);
         let is_current = match self.is_older(source) {
             true => record.owners().all(|(_, claim)| !claim.cause.is_forced()),
-            false => record.asks(source, self.local.me) && record.fate(source) < Some(Fate::Moved),
+            false => record.asks(source, self.local.me) && !record.is_left_over(source),
         };
         is_current
             && !record.is_in_conflict()

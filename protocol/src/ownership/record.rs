@@ -141,6 +141,12 @@ impl Record {
         self.fate(host) >= Some(Fate::Displaced)
     }
 
+    /// Whether a host's copy is out of date. Of two definitions of a VM that has never moved, neither is.
+    pub(super) fn is_left_over(&self, host: NodeId) -> bool {
+        let has_moved = || self.claims().any(|(_, claim)| claim.cause != Cause::Found);
+        self.fate(host).is_some_and(|fate| fate >= Fate::Moved || has_moved())
+    }
+
     /// The claims that nothing has superseded, with or without a copy.
     pub(super) fn current(&self) -> impl Iterator<Item = (NodeId, &Claim)> {
         self.claims().filter(|(host, claim)| self.fate_at(*host, claim.stamp).is_none())
