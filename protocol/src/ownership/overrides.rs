@@ -47,7 +47,12 @@ impl Ownership<'_, &mut State> {
         self.listed(vm).ok_or(Refusal::NotHere)?;
         let fence = self.fence(now, vm).ok_or(Refusal::NotFenced)?;
         let (record, name) = (self.record(vm), |host| self.host_name(vm, host));
-        let owner = record.rivals(me).map(|(host, _)| host).find(|host| self.is_up(now, *host));
+        // An owner may not know of a spare definition, and would then not ask this host after a boot.
+        let is_spare = record.fate(me) == Some(Fate::Spare);
+        let objects = |host: &NodeId| {
+            self.is_up(now, *host) || is_spare && self.is_member(*host) && !record.asks(*host, me)
+        };
+        let owner = record.rivals(me).map(|(host, _)| host).find(objects);
         if let Some(host) = self.active_on(now, vm).next().or(owner) {
             return Err(Refusal::Elsewhere(name(host)));
         }
