@@ -1,7 +1,9 @@
 //! Small worlds of the protocol, searched whole; and bugs put back around the shipped code, each of
 //! which the search must see. `lifeboat-model` searches larger ones.
 
-use lifeboat_sim_net::model::{Report, Size, handover, names, run, search, tested, tokens};
+use lifeboat_sim_net::model::{
+    Report, Size, handover, names, ownership, run, search, tested, tokens,
+};
 
 /// What was searched is shown with `--nocapture`.
 fn searched(name: &str) -> Report {
@@ -211,4 +213,44 @@ fn planted_commit_from_before_the_word_believed() {
 fn planted_commit_of_a_former_life_believed() {
     let report = declared_with(handover::Planted::FormerCommitBelieved);
     seen(&report, "never two running");
+}
+
+#[test]
+fn a_vm_has_one_owner_on_three_sites() {
+    for name in ownership::names() {
+        let report = searched(name);
+        assert!(report.holds(), "{report}");
+    }
+}
+
+#[test]
+fn planted_faults_of_recovery_and_fencing() {
+    use ownership::{Planted::*, Rule::*};
+    for (bug, model, rule) in [
+        (RemovedHostStarts, "membership", OneInstance),
+        (MovedVmNotHeld, "virsh", OneInstance),
+        (ReplayIgnoresOthers, "replay", OneInstance),
+        (UnfenceUnrecorded, "unfence", OneInstance),
+        (SilenceIgnored, "two-recoveries", OneInstance),
+        (ChoiceIgnored, "wrong-confirmation", NothingStopped),
+        (RecoveryIsArrival, "handover", TruthfulReport),
+        (DivergedDiskReused, "handover", WritesKept),
+        (RemovedHostUnknown, "membership", RunsAgain),
+        (LocalDeviceHeld, "unprotected", NoNeedlessHold),
+        (RepeatDoesNotBoot, "failed-recovery", RunsAgain),
+        (PartialRecoveryWithdrawn, "failed-recovery", OneInstance),
+        (UndecodableIsConsent, "unreadable", OneInstance),
+        (DamageSkipped, "unreadable", OneInstance),
+    ] {
+        println!("{bug:?}");
+        let report = ownership::run(&format!("ownership-{model}"), Size::Small, Some(bug), 1);
+        seen(&report.expect("a model of the catalogue"), rule.text());
+    }
+}
+
+#[test]
+fn an_ownership_walk_replays_from_its_seed() {
+    let walk = ownership::walk(1, true);
+    assert_eq!(walk, ownership::walk(1, true));
+    assert_ne!(walk.trace, ownership::walk(2, true).trace);
 }

@@ -1,6 +1,6 @@
 //! The worlds that are searched, by name, in three sizes.
 
-use super::{handover, report::Report, search::search, tokens};
+use super::{handover, ownership, report::Report, search::search, tokens};
 use lifeboat_protocol::units::LINK_TOKENS;
 use std::fmt;
 
@@ -234,13 +234,17 @@ const HANDOVERS: [Named<handover::Bounds>; 8] = [
 
 /// All models.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    TOKENS.iter().map(|(name, _)| *name).chain(HANDOVERS.iter().map(|(name, _)| *name))
+    TOKENS
+        .iter()
+        .map(|(name, _)| *name)
+        .chain(HANDOVERS.iter().map(|(name, _)| *name))
+        .chain(ownership::names())
 }
 
 /// The largest size of a model that is searched in about a minute: what the tests search.
 pub fn tested(name: &str) -> Size {
     let takes_long = ["tokens-1x2-restarted-one-way", "tokens-2x2"].contains(&name);
-    match name.starts_with("handover") || takes_long {
+    match !name.starts_with("tokens") || takes_long {
         true => Size::Small,
         false => Size::Ci,
     }
@@ -261,5 +265,5 @@ pub fn run(name: &str, size: Size, threads: usize) -> Result<Report, NoSuchModel
         let model = handover::Handover::new(bounds(size), handover::Planted::Nothing);
         return Ok(search(name, model, threads));
     }
-    Err(NoSuchModel)
+    ownership::run(name, size, None, threads)
 }

@@ -11,6 +11,7 @@ mod seed_list;
 mod sweep;
 mod terminal;
 mod verify;
+mod walk;
 mod warm;
 
 use std::process::ExitCode;

@@ -196,13 +196,14 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, summary: &Mutex<
     }
 }
 
-/// Runs the scenario of a seed. Some seeds run twice, and fail if the runs differ.
+/// Runs the scenario and the ownership walk of a seed. Some scenarios run twice, and fail if the runs differ.
 pub(crate) fn run_drawn(seed: u64, world: &Spec) -> Outcome {
     let run = || run_spec(world).expect("every drawn world is a cluster");
     let mut outcome = run();
     if seed.is_multiple_of(TWICE_EVERY) && run().hash != outcome.hash {
         outcome.failure = Some(Failure::Panic("the same seed gave a different run".into()));
     }
+    crate::walk::add_to(&mut outcome, seed);
     outcome
 }
 
@@ -252,7 +253,8 @@ pub(crate) fn replay(options: &ReplayOptions) -> anyhow::Result<ExitCode> {
     if let Some(what) = &report.violation {
         println!("{}", printable(what));
     }
-    Ok(ExitCode::from(u8::from(report.violation.is_some())))
+    let walk_fails = options.seed.is_some_and(crate::walk::replay);
+    Ok(ExitCode::from(u8::from(report.violation.is_some() || walk_fails)))
 }
 
 pub(crate) fn shrink(options: &ShrinkOptions) -> anyhow::Result<ExitCode> {

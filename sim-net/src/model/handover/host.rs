@@ -259,7 +259,7 @@ impl Hash for Host {
 }
 
 /// A hash of anything.
-pub(super) fn mark<T: Hash>(value: &T) -> u64 {
+pub(in crate::model) fn mark<T: Hash>(value: &T) -> u64 {
     let mut bytes = Bytes(Vec::with_capacity(8192));
     value.hash(&mut bytes);
     bytes.finish()

@@ -19,6 +19,7 @@ pub use planted::Planted;
 pub use world::{Action, World};
 
 use host::Place;
+pub(super) use host::mark;
 use stateright::{Model, Property};
 use world::{DESTINATION, Rules, SOURCE};
 

@@ -1,0 +1,272 @@
+//! Faults and operators' commands.
+
+use lifeboat_protocol::{
+    EvacuationId, Input, SiteId,
+    command::Command,
+    ownership::{RecoveryOrder, Refusal},
+    vm::Copy,
+};
+
+use super::{
+    checks::Mark,
+    host::{Failing, Host, Name, Recovering, VM, VM_NAME},
+    network::Network,
+    planted::Planted,
+    world::{Event, World},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Action {
+    /// See [`World::step`].
+    Step,
+    /// Steps until the world is at rest.
+    Settle,
+    PowerCut(Name),
+    Boot(Name),
+    RestartDaemon(Name),
+    Isolate(Name),
+    /// The host cannot decode ownership messages.
+    Corrupt(Name),
+    /// Messages are lost, delayed and repeated, as this seed decides.
+    Lose(u64),
+    /// Ends the three faults above.
+    Reconnect,
+    /// The ownership record in the host's journal becomes unreadable.
+    Damage(Name),
+    /// The host's next recovery fails.
+    Fail(Name, Failing),
+    /// A replication round becomes due.
+    Round,
+    /// `lifeboat evacuate` to this host's site.
+    Evacuate(Name),
+    /// `lifeboat recover` onto this host. `--from` names the owner, whether it is off or not, and all hosts that are.
+    Recover(Name),
+    /// The same, but `--without` names all unreachable hosts except the owner.
+    RecoverWithout(Name),
+    /// `lifeboat unfence` and a start, whether the VM runs elsewhere or not.
+    Unfence(Name),
+    /// `lifeboat resolve --keep`.
+    Resolve(Name),
+    /// `lifeboat remove` of a host that is off.
+    Remove(Name),
+    /// A host that is off boots with empty disks.
+    Reinstall(Name),
+    /// `virsh start`.
+    Start(Name),
+    /// `virsh define` and `virsh start` on shared storage, while the VM runs nowhere.
+    DefineAndStart(Name),
+    VirshMigrate {
+        to: Name,
+        undefines: bool,
+    },
+    /// See [`World::heal`].
+    Heal,
+}
+
+impl World {
+    /// Returns false if the action is impossible or refused.
+    pub(super) fn apply(&mut self, action: Action) -> bool {
+        let is_waiting = matches!(action, Action::Step | Action::Settle);
+        if !is_waiting {
+            self.log(|_| format!("{action:?}"));
+        }
+        let is_done = self.attempt(action).is_some();
+        if is_done && !is_waiting {
+            self.note_action();
+        }
+        is_done
+    }
+
+    fn attempt(&mut self, action: Action) -> Option<()> {
+        match action {
+            Action::Step => self.step(),
+            Action::Settle => self.settle(),
+            Action::PowerCut(host) => self[host].has_power.then(|| self.cut_power(host))?,
+            Action::Boot(host) => (!self[host].has_power).then(|| self.boot(host))?,
+            Action::RestartDaemon(host) => self[host].has_power.then(|| self.stop_daemon(host))?,
+            Action::Isolate(host) => require(self.network.isolate(host))?,
+            Action::Corrupt(host) => require(self.network.corrupt(host))?,
+            Action::Lose(seed) => self.network.lose(seed),
+            Action::Reconnect => self.network = Network::default(),
+            Action::Damage(host) => self[host].is_damaged = true,
+            Action::Fail(host, step) => self[host].failing = Some(step),
+            Action::Round => self.names().for_each(|host| self[host].is_round_due = true),
+            Action::Evacuate(to) => self.evacuate(to)?,
+            Action::Recover(host) => self.recover(host, false)?,
+            Action::RecoverWithout(host) => self.recover(host, true)?,
+            Action::Unfence(host) => self.unfence(host)?,
+            Action::Resolve(host) => self.resolve(host)?,
+            Action::Remove(host) => self.remove(host)?,
+            Action::Reinstall(host) => self.reinstall(host)?,
+            Action::Start(host) => self.start(host)?,
+            Action::DefineAndStart(host) => self.define_and_start(host)?,
+            Action::VirshMigrate { to, undefines } => self.virsh_migrate(to, undefines)?,
+            Action::Heal => self.heal(),
+        }
+        Some(())
+    }
+
+    fn cut_power(&mut self, host: Name) {
+        self.stop_daemon(host);
+        let one = &mut self[host];
+        (one.has_power, one.probing, one.prepared) = (false, None, None);
+        (one.gate.published, one.gate.is_wanted) = (None, false);
+        // libvirt forgets why a domain is shut off.
+        one.domain = one.domain.filter(|it| *it != Copy::Incoming).map(|_| Copy::ShutOff);
+        self.break_migration_of(host);
+    }
+
+    fn evacuate(&mut self, to: Name) -> Option<()> {
+        let from = self.members().find(|it| self[*it].runs() && it.site() != to.site())?;
+        require(self[from].daemon.is_some() && !self[to].is_removed)?;
+        self.cancel_evacuations();
+        self.evacuations += 1;
+        let command = Command::Evacuate {
+            id: EvacuationId(self.evacuations),
+            from_sites: Vec::new(),
+            from_hosts: vec![from.id()],
+            to: vec![SiteId::of(to.site())],
+            deadline_ms: None,
+        };
+        self.input(from, Input::Command(command));
+        Some(())
+    }
+
+    pub(super) fn cancel_evacuations(&mut self) {
+        for id in (1..=self.evacuations).map(EvacuationId) {
+            for host in self.names() {
+                if self[host].asks(|node| node.goes_on(id)) {
+                    self.input(host, Input::Command(Command::Cancel { id, abort: false }));
+                }
+            }
+        }
+    }
+
+    fn recover(&mut self, host: Name, names_silent: bool) -> Option<()> {
+        let (one, now) = (&self[host], self.now);
+        require(one.recovering.is_none())?;
+        if one.view()?.awaits_boot_from.is_some() && one.owners() == [host] {
+            let boots = !self.has(Planted::RepeatDoesNotBoot);
+            self[host].recovering = boots.then_some(Recovering::Ended);
+            return Some(());
+        }
+        let arrival = one.daemon.as_ref()?.arrivals().get(VM).map(|it| Name::of(it.id.source));
+        require(one.replica.is_some() || arrival.is_some() && one.domain.is_some())?;
+        let source = arrival.or(one.replica.as_ref().map(|(source, _)| *source));
+        let from = one.owners().into_iter().find(|it| *it != host).or(source)?;
+        require(!(self[from].is_removed && self.has(Planted::RemovedHostUnknown)))?;
+        let silent = || self.others(host).filter(|it| *it != from && !self.reaches(host, *it));
+        let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
+        order.shares_disks = self.setup.shares_disks;
+        if names_silent {
+            order.without.extend(silent().map(Name::id));
+        } else {
+            order.lost.extend(silent().filter(|it| !self[*it].has_power).map(Name::id));
+        }
+        let confirmed = order.clone();
+        order.without.extend(silent().filter(|_| self.has(Planted::SilenceIgnored)).map(Name::id));
+        let result = self.call(host, |node| node.recover(now, order))?;
+        self.accepted(host, result)?;
+        self.judge_recovery(host, &confirmed);
+        self[host].recovering = Some(Recovering::Announced);
+        Some(())
+    }
+
+    fn unfence(&mut self, host: Name) -> Option<()> {
+        require(self[host].is_shut_off() && !self[host].is_removed)?;
+        let now = self.now;
+        if self.has(Planted::UnfenceUnrecorded) {
+            self[host].misreported = Some(Some(Copy::ShutOff));
+            self.judge_unfence(host);
+            self.run_guest(host);
+            return Some(());
+        }
+        let result = self.call(host, |node| node.unfence(now, VM))?;
+        self.accepted(host, result)?;
+        self.judge_unfence(host);
+        self[host].gate.is_wanted = true;
+        Some(())
+    }
+
+    fn resolve(&mut self, keep: Name) -> Option<()> {
+        let (now, owners) = (self.now, self[keep].owners());
+        let rival = owners.iter().copied().find(|it| *it != keep)?;
+        let host = if self.has(Planted::ChoiceIgnored) { rival } else { keep };
+        let result = self.call(host, |node| node.keep_instance(now, VM))?;
+        self.accepted(host, result)?;
+        self.audit.note_choice(keep, owners);
+        Some(())
+    }
+
+    fn accepted(&mut self, host: Name, result: Result<(), Refusal>) -> Option<()> {
+        self.post(host, Event::Drive);
+        result.inspect_err(|why| self.log(|_| format!("  {host:?} refuses: {why:?}"))).ok()
+    }
+
+    fn remove(&mut self, host: Name) -> Option<()> {
+        require(!self[host].has_power && self.members().count() == self.setup.hosts)?;
+        self[host].is_removed = true;
+        self.audit.mark(Mark::Removed);
+        for other in self.others(host) {
+            let (now, directory) = (self.now, self.directory(other));
+            self.call(other, |node| node.reconfigure(now, directory, Vec::new()).expect("listed"));
+        }
+        Some(())
+    }
+
+    /// Joining needs a member that answers.
+    fn reinstall(&mut self, host: Name) -> Option<()> {
+        require(!self[host].has_power && !self[host].is_removed)?;
+        let invites = |it: Name| self[it].view().is_some() && self.network.connects(host, it);
+        require(self.members().any(invites))?;
+        let wiped: Host = std::mem::take(&mut self[host]);
+        self.audit.note_wipe(wiped);
+        self.boot(host);
+        Some(())
+    }
+
+    /// A careless start is tried only where the hook is responsible: on a copy that is in use, or against a fence.
+    fn start(&mut self, host: Name) -> Option<()> {
+        let one = &self[host];
+        let is_alone = !self.others(host).any(|it| self[it].is_active());
+        let is_in_use = one.owners() == [host] && (one.gate.is_guarded || is_alone)
+            || one.autostarts && one.gate.is_guarded && is_alone;
+        let arrival = one.daemon.as_ref().and_then(|node| node.arrivals().get(VM));
+        // The alarm about a guest that died after its commit asks for this start.
+        let committed = arrival.filter(|it| it.committed && one.owners().is_empty() && is_alone);
+        let source = committed.map(|it| Name::of(it.id.source));
+        require(one.is_shut_off() && (is_in_use || source.is_some() || !one.gate.allows_start()))?;
+        source.inspect(|source| self.note_resume(*source, host));
+        self.start_through_hook(host);
+        Some(())
+    }
+
+    fn define_and_start(&mut self, host: Name) -> Option<()> {
+        require(self.setup.shares_disks && !self.names().any(|it| self[it].is_active()))?;
+        require(self[host].has_power && self[host].domain.is_none())?;
+        self.set_domain(host, Some(Copy::ShutOff));
+        self.start_through_hook(host);
+        Some(())
+    }
+
+    fn virsh_migrate(&mut self, to: Name, undefines: bool) -> Option<()> {
+        let from = self.others(to).find(|it| self[*it].runs() && self.reaches(*it, to))?;
+        let is_idle = |host: &Host| {
+            host.gate.published == Some(None) && host.daemon.is_some() && !host.is_migrating()
+        };
+        require(is_idle(&self[from]) && is_idle(&self[to]) && !self[to].is_active())?;
+        // It is one step here, but takes longer than the journal writes that are pending when it begins.
+        require(!self.has_pending_io(from) && !self.has_pending_io(to))?;
+        self[to].set_disk_aside();
+        self[to].disk = self[from].disk.clone();
+        self[from].autostarts = false;
+        self.set_domain(from, (!undefines).then_some(Copy::MovedAway));
+        self.run_guest(to);
+        self.audit.mark(Mark::MovedByVirsh);
+        Some(())
+    }
+}
+
+fn require(condition: bool) -> Option<()> {
+    condition.then_some(())
+}

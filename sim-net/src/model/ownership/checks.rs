@@ -1,0 +1,229 @@
+//! The guarantee, judged from the domains and the disks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lifeboat_protocol::{EvacuationId, ownership::RecoveryOrder, vm::Copy};
+
+use super::{
+    host::{Host, Name, Writes},
+    world::World,
+};
+
+/// What must always hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Rule {
+    /// No second instance starts while all confirmations are true.
+    OneInstance,
+    /// The only copy of a write is never discarded, whatever was confirmed.
+    WritesKept,
+    /// Only an instance that an operator has rejected is stopped.
+    NothingStopped,
+    /// Two instances raise the alarm on both hosts.
+    BothAlarm,
+    /// A recovery is never reported as an arrival.
+    TruthfulReport,
+    /// A VM that no other host could recover is never held.
+    NoNeedlessHold,
+    /// After healing, a recoverable VM runs once and is protected.
+    RunsAgain,
+}
+
+impl Rule {
+    /// The name of the property in a model's report.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::OneInstance => "no second instance starts while all confirmations are true",
+            Self::WritesKept => "the only copy of a write is never discarded",
+            Self::NothingStopped => "only a rejected instance is stopped",
+            Self::BothAlarm => "two instances raise the alarm on both hosts",
+            Self::TruthfulReport => "a recovery is never reported as an arrival",
+            Self::NoNeedlessHold => "an unrecoverable VM is never held",
+            Self::RunsAgain => "after healing, a recoverable VM runs once and is protected",
+        }
+    }
+}
+
+/// Something that has happened. Shows that a search or a sweep is not vacuous.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Mark {
+    Migrated,
+    MovedByVirsh,
+    Recovered,
+    Retired,
+    Probed,
+    Replayed,
+    Unfenced,
+    Removed,
+    Reinstalled,
+    RanTwice,
+    Resolved,
+    Healed,
+}
+
+impl Mark {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Migrated => "ownership: migrated",
+            Self::MovedByVirsh => "ownership: moved by virsh",
+            Self::Recovered => "ownership: recovered",
+            Self::Retired => "ownership: displaced copy retired",
+            Self::Probed => "ownership: started by the hook's probe",
+            Self::Replayed => "ownership: held start replayed",
+            Self::Unfenced => "ownership: unfenced",
+            Self::Removed => "ownership: host removed",
+            Self::Reinstalled => "ownership: host reinstalled",
+            Self::RanTwice => "ownership: ran twice after a wrong confirmation",
+            Self::Resolved => "ownership: conflict resolved",
+            Self::Healed => "ownership: ran once after healing",
+        }
+    }
+}
+
+/// What the checks remember.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Audit {
+    broken: Option<(Rule, String)>,
+    marks: BTreeSet<Mark>,
+    /// Whether a confirmation was wrong since the last healing.
+    is_misled: bool,
+    /// Hosts that `--without` has named, each with the epoch then. Nobody may take the VM there in ignorance.
+    excluded: BTreeMap<Name, u64>,
+    rejected: BTreeSet<Name>,
+    writes: u32,
+    /// Writes whose disk an operator has erased.
+    wiped: Writes,
+    /// The sources and destinations of the copies that were resumed with all writes.
+    arrivals: BTreeSet<(Name, Name)>,
+}
+
+impl Audit {
+    pub(super) fn broken(&self) -> Option<&(Rule, String)> {
+        self.broken.as_ref()
+    }
+
+    pub(super) fn marks(&self) -> &BTreeSet<Mark> {
+        &self.marks
+    }
+
+    pub(super) fn mark(&mut self, mark: Mark) {
+        self.marks.insert(mark);
+    }
+
+    pub(super) fn note_choice(&mut self, keep: Name, owners: Vec<Name>) {
+        self.rejected.extend(owners.into_iter().filter(|it| *it != keep));
+        self.mark(Mark::Resolved);
+    }
+
+    pub(super) fn note_wipe(&mut self, host: Host) {
+        self.wiped.extend(host.disk.into_iter().chain(host.kept));
+        self.mark(Mark::Reinstalled);
+    }
+
+    pub(super) fn note_healing(&mut self) {
+        self.is_misled = false;
+        self.excluded.clear();
+        self.rejected.clear();
+        self.mark(Mark::Healed);
+    }
+}
+
+impl World {
+    pub(super) fn fail(&mut self, rule: Rule, what: String) {
+        self.log(|_| format!("BROKEN: {}: {what}", rule.text()));
+        self.audit.broken.get_or_insert((rule, what));
+    }
+
+    /// Called after each start and each copy, so that a running guest always has a write that exists nowhere else.
+    pub(super) fn write(&mut self, host: Name) {
+        if self[host].runs() && !self.setup.shares_disks {
+            self.audit.writes += 1;
+            let write = self.audit.writes;
+            self[host].disk.insert(write);
+        }
+    }
+
+    pub(super) fn check_start(&mut self, host: Name) {
+        match self.others(host).find(|other| self[*other].runs()) {
+            Some(_) if self.audit.is_misled => self.audit.mark(Mark::RanTwice),
+            Some(other) => self.fail(Rule::OneInstance, format!("{host:?} beside {other:?}")),
+            None => {}
+        }
+    }
+
+    pub(super) fn check_stop(&mut self, host: Name) {
+        if self[host].domain == Some(Copy::Running) && !self.audit.rejected.contains(&host) {
+            self.fail(Rule::NothingStopped, format!("{host:?} stops its guest"));
+        }
+    }
+
+    pub(super) fn check_deletion(&mut self, host: Name, deleted: &Writes) {
+        let is_lost = |write: &&u32| !self.names().any(|it| self[it].has_write(write));
+        if let Some(write) = deleted.difference(&self.audit.wiped).find(is_lost) {
+            self.fail(Rule::WritesKept, format!("{host:?} deletes write {write}"));
+        }
+    }
+
+    pub(super) fn check_hold(&mut self, host: Name) {
+        if self.setup.standbys == 0 {
+            self.fail(Rule::NoNeedlessHold, format!("{host:?} refuses the start"));
+        }
+    }
+
+    pub(super) fn note_resume(&mut self, from: Name, to: Name) {
+        if self[from].disk.is_subset(&self[to].disk) {
+            self.audit.arrivals.insert((from, to));
+        }
+    }
+
+    pub(super) fn check_reports(&mut self) {
+        let nodes = self.names().filter_map(|host| self[host].daemon.as_deref());
+        let ids = || (1..=self.evacuations).map(EvacuationId);
+        // A node has no name for a host that is not in its list.
+        let fits = |text: &str, host: Name| self.others(host).all(|it| it.text() != text);
+        let invented = nodes
+            .flat_map(|node| ids().flat_map(|id| node.outcomes_view(id)))
+            .map(|outcome| (outcome.from, outcome.to))
+            .find(|(from, to)| {
+                !self.audit.arrivals.iter().any(|it| fits(from, it.0) && fits(to, it.1))
+            });
+        if let Some((from, to)) = invented {
+            self.fail(Rule::TruthfulReport, format!("no migration from {from:?} reached {to:?}"));
+        }
+    }
+
+    fn has_or_takes_vm(&self, host: Name) -> bool {
+        self[host].domain.is_some_and(|it| it != Copy::MovedAway) || self[host].recovering.is_some()
+    }
+
+    fn epoch(&self, host: Name) -> u64 {
+        self[host].view().map_or(0, |view| view.epoch)
+    }
+
+    fn judge(&mut self, host: Name, is_wrong: bool) {
+        let is_excluded = self.audit.excluded.get(&host).is_some_and(|at| self.epoch(host) <= *at);
+        if is_wrong || is_excluded {
+            self.log(|_| "  a confirmation is wrong".into());
+            self.audit.is_misled = true;
+        }
+    }
+
+    /// Confirmed: the lost hosts are off or reinstalled, and those of `--without` neither have nor take the VM.
+    pub(super) fn judge_recovery(&mut self, host: Name, order: &RecoveryOrder) {
+        let without = || order.without.iter().copied().map(Name::of);
+        let mut lost = order.lost.iter().copied().map(Name::of);
+        let is_wrong = lost
+            .any(|it| self[it].has_power && (self.has_or_takes_vm(it) || !self.reaches(host, it)))
+            || without().any(|it| self.has_or_takes_vm(it));
+        self.judge(host, is_wrong);
+        let epoch = self.epoch(host);
+        self.audit.excluded.extend(without().map(|it| (it, epoch)));
+    }
+
+    /// Confirmed: no host with power has or takes the VM.
+    pub(super) fn judge_unfence(&mut self, host: Name) {
+        let is_wrong = self.others(host).any(|it| self[it].has_power && self.has_or_takes_vm(it));
+        self.judge(host, is_wrong);
+        self.audit.mark(Mark::Unfenced);
+    }
+}

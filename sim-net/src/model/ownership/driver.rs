@@ -1,0 +1,263 @@
+//! What the hook and the daemon do around the node. Every decision is the node's, unless a bug is injected.
+
+use std::sync::Arc;
+
+use lifeboat_protocol::{
+    Config, Directory, Incarnation, Node,
+    ownership::{Duty, Facts, Fence, Probe, Progress},
+    vm::Copy,
+};
+
+use super::{
+    checks::Mark,
+    host::{Failing, Name, Recovering, VM},
+    network::is_ownership,
+    planted::Planted,
+    world::{Event, World},
+};
+
+impl World {
+    /// libvirt's autostart comes first. The daemon starts with the next tick.
+    pub(super) fn boot(&mut self, host: Name) {
+        let boot = self.serial();
+        (self[host].has_power, self[host].boot) = (true, boot);
+        if self[host].is_shut_off() && self[host].autostarts && !self.start_through_hook(host) {
+            let Some(probe) = self[host].gate.probe.clone() else { return };
+            for awaited in probe.awaited() {
+                self.send(host, Name::parse(awaited), Probe::question(VM, boot));
+            }
+            self.continue_probe(host, probe);
+        }
+    }
+
+    pub(super) fn start_through_hook(&mut self, host: Name) -> bool {
+        if self[host].gate.allows_start() || self.hook_overlooks_vm(host) {
+            self.run_guest(host);
+            return true;
+        }
+        self.check_hold(host);
+        let gate = &mut self[host].gate;
+        gate.is_wanted |= matches!(
+            gate.published,
+            None | Some(Some(Fence::Held(_) | Fence::Removed | Fence::Recovering(_)))
+        );
+        false
+    }
+
+    pub(super) fn answer_probe(&mut self, host: Name, from: Name, bytes: &[u8]) {
+        let Some(mut probe) = self[host].probing.take() else { return };
+        if self.has(Planted::UndecodableIsConsent) && Node::validate_message(bytes).is_err() {
+            self.run_guest(host);
+        } else if probe.receive(from.text(), self[host].boot, bytes) {
+            self.continue_probe(host, probe);
+        }
+    }
+
+    fn continue_probe(&mut self, host: Name, probe: Probe) {
+        if probe.awaited().is_empty() {
+            self.audit.mark(Mark::Probed);
+            self.run_guest(host);
+        } else {
+            self[host].probing = Some(probe);
+        }
+    }
+
+    /// A removed host lists only itself.
+    pub(super) fn directory(&self, host: Name) -> Directory {
+        let listed = if self[host].is_removed { vec![host] } else { self.members().collect() };
+        let nodes: Vec<_> = listed.iter().map(|it| (it.text().into(), it.site().into())).collect();
+        Directory::new(&nodes, &[]).expect("the names differ")
+    }
+
+    pub(super) fn start_daemon(&mut self, host: Name) {
+        self[host].probing = None;
+        let mut journal: Vec<_> = (*self[host].journal).clone().into_iter().collect();
+        if self[host].is_damaged {
+            journal.retain(|(key, _)| !(is_ownership(key) && self.has(Planted::DamageSkipped)));
+            journal.iter_mut().filter(|(key, _)| is_ownership(key)).for_each(|it| _ = it.1.pop());
+        }
+        let (incarnation, directory) = (Incarnation(self.serial()), self.directory(host));
+        match Node::new(self.now, host.id(), incarnation, Config::default(), directory, &journal) {
+            Ok(node) => self[host].daemon = Some(Arc::new(node)),
+            Err(error) => return assert!(self[host].is_damaged, "{error}"),
+        }
+        self.inject_at_start(host);
+        self.report_facts(host);
+        self.post(host, Event::List);
+    }
+
+    pub(super) fn stop_daemon(&mut self, host: Name) {
+        self.drop_events(host);
+        let one = &mut self[host];
+        (one.daemon, one.recovering, one.has_alarmed) = (None, None, false);
+    }
+
+    fn report_facts(&mut self, host: Name) {
+        let (mut facts, now) = (Facts::default(), self.now);
+        (facts.boot, facts.is_removed) = (self[host].boot, self[host].is_removed);
+        facts.gated.extend(self[host].gate.is_guarded.then_some(VM));
+        self.call(host, |node| node.track_owners(now, facts));
+    }
+
+    /// Does one thing that is due, so that a fault can strike before the next.
+    pub(super) fn drive(&mut self, host: Name) {
+        let has_acted = self.store_gate(host)
+            || self.do_duty(host)
+            || self.continue_recovery(host)
+            || self.replay_start(host)
+            || self.clean_up(host)
+            || self.protect(host);
+        if has_acted {
+            self.note_change();
+            self.post(host, Event::Drive);
+        }
+    }
+
+    fn store_gate(&mut self, host: Name) -> bool {
+        let Some(node) = self[host].daemon.as_deref() else { return false };
+        let Some(mut fences) = node.fences(self.now) else { return false };
+        let (is_guarded, probe) = (node.guarded_vms().contains(&VM), node.probe(VM));
+        let fence = fences.pop().map(|(_, fence)| fence);
+        if self[host].gate.published.as_ref() != Some(&fence) {
+            self.log(|_| format!("  {host:?} publishes the fence {fence:?}"));
+        }
+        let gate = &mut self[host].gate;
+        let has_changed = gate.is_guarded != is_guarded;
+        (gate.is_guarded, gate.probe, gate.published) = (is_guarded, probe, Some(fence));
+        if has_changed {
+            self.report_facts(host);
+        }
+        has_changed
+    }
+
+    fn do_duty(&mut self, host: Name) -> bool {
+        let now = self.now;
+        match self[host].daemon.as_ref().and_then(|node| node.duties(now).pop()) {
+            Some((_, Duty::Stop)) if self[host].is_active() => {
+                self.check_stop(host);
+                self.set_domain(host, Some(Copy::ShutOff));
+            }
+            Some((_, Duty::Retire)) if !self[host].is_active() => {
+                self.set_domain(host, None);
+                self[host].set_disk_aside();
+                self[host].gate.is_wanted = false;
+                self.call(host, |node| node.retired(now, VM));
+                self.audit.mark(Mark::Retired);
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn continue_recovery(&mut self, host: Name) -> bool {
+        let (Some(stage), Some(node)) = (self[host].recovering, &self[host].daemon) else {
+            return false;
+        };
+        let (now, may_start) = (self.now, node.may_start(self.now, VM));
+        self[host].recovering = match (stage, node.recovery_progress(VM)) {
+            (Recovering::Announced, Progress::Define) => {
+                self.define(host);
+                Some(Recovering::Defined)
+            }
+            (Recovering::Defined, _) => {
+                self.call(host, |node| node.end_recovery(now, VM));
+                let failure = self[host].failing.take_if(|it| *it != Failing::Boot);
+                failure.is_none().then_some(Recovering::Ended)
+            }
+            (_, Progress::Owned) if may_start || self[host].runs() => {
+                if self[host].failing.take().is_none() && self[host].is_shut_off() {
+                    self.start_through_hook(host);
+                    self.audit.mark(Mark::Recovered);
+                }
+                None
+            }
+            (_, Progress::Refused(why)) => {
+                self.log(|_| format!("  {host:?} ends its recovery: {why:?}"));
+                None
+            }
+            _ => return false,
+        };
+        true
+    }
+
+    fn define(&mut self, host: Name) {
+        let hides = self.has(Planted::PartialRecoveryWithdrawn);
+        let one = &mut self[host];
+        let can_define = one.failing != Some(Failing::BeforeDefining) && one.domain.is_none();
+        let Some((_, writes)) = one.replica.take_if(|_| can_define) else { return };
+        one.set_disk_aside();
+        (one.disk, one.autostarts) = (writes, true);
+        if hides && one.failing == Some(Failing::AfterDefining) {
+            one.misreported = Some(None);
+        }
+        self.set_domain(host, Some(Copy::ShutOff));
+    }
+
+    fn replay_start(&mut self, host: Name) -> bool {
+        let one = &self[host];
+        let starts = one.gate.is_wanted
+            && one.is_shut_off()
+            && (one.asks(|node| node.may_start(self.now, VM)) || self.replays_wrongly(host));
+        if starts {
+            self.audit.mark(Mark::Replayed);
+            self.run_guest(host);
+        }
+        starts
+    }
+
+    fn clean_up(&mut self, host: Name) -> bool {
+        let is_due = self[host].has_departed && self[host].asks(|node| !node.may_have_diverged(VM));
+        if is_due {
+            self.delete_disk(host);
+        }
+        is_due
+    }
+
+    /// The hosts that the VM is replicated to while `source` has it.
+    pub(super) fn standbys_of(&self, source: Name) -> Vec<Name> {
+        let is_free = |host: &Name| host.site() != source.site() && self[*host].domain.is_none();
+        self.members().filter(is_free).take(self.setup.standbys).collect()
+    }
+
+    /// Sends the rounds that are due. A host that runs the VM is no longer its standby.
+    fn protect(&mut self, source: Name) -> bool {
+        let (one, now) = (&self[source], self.now);
+        let is_current = (one.runs() || one.is_shut_off())
+            && !one.is_migrating()
+            && !self.is_list_due(source)
+            && one.misreported.is_none()
+            && one.asks(|node| node.has_current_copy(VM));
+        if !is_current {
+            return false;
+        }
+        if one.runs() && one.asks(|node| node.standing_by().contains(&VM)) {
+            let replica = self[source].replica.take();
+            replica.inspect(|(_, writes)| self.check_deletion(source, writes));
+            self.call(source, |node| node.stand_by(now, VM, false));
+        }
+        self.standbys_of(source).into_iter().any(|standby| self.send_round(source, standby))
+    }
+
+    /// Returns whether the standby has had its first round from this source.
+    fn send_round(&mut self, source: Name, standby: Name) -> bool {
+        let (one, now) = (&self[standby], self.now);
+        let is_first = one.replica.as_ref().is_none_or(|(from, _)| *from != source);
+        if !(is_first || one.is_round_due) || !self.reaches(source, standby) {
+            return false;
+        }
+        let is_accepted = self.call(standby, |node| {
+            node.stand_by(now, VM, true);
+            node.stands_by_for(VM, source.id())
+        });
+        if is_accepted != Some(true) {
+            return false;
+        }
+        self.log(|_| format!("  {source:?} replicates to {standby:?}"));
+        let point = (source, self[source].disk.clone());
+        let replaced = self[standby].replica.replace(point);
+        replaced.inspect(|(_, writes)| self.check_deletion(standby, writes));
+        self[standby].is_round_due = false;
+        self.write(source);
+        is_first
+    }
+}

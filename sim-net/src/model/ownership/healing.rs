@@ -1,0 +1,79 @@
+//! Ends all faults, follows the runbook, and requires that the VM runs once and is protected.
+
+use super::{
+    actions::Action,
+    checks::{Mark, Rule},
+    host::Name,
+    world::World,
+};
+
+/// How often the operator waits and looks again. Enough for the longest timeout of a recovery.
+const PATIENCE: usize = 12;
+
+impl World {
+    pub(super) fn heal(&mut self) {
+        self.apply(Action::Reconnect);
+        for host in self.names() {
+            (self[host].is_damaged, self[host].failing) = (false, None);
+            if !self[host].has_power {
+                self.apply(Action::Boot(host));
+            }
+        }
+        for _ in 0..PATIENCE {
+            self.apply(Action::Round);
+            self.apply(Action::Settle);
+            if self.is_healthy() {
+                return self.audit.note_healing();
+            }
+            if self.audit.broken().is_some() || !self.is_recoverable() {
+                return;
+            }
+            self.cancel_evacuations();
+            self.intervene();
+        }
+        let states: Vec<_> = self.members().map(|it| (it, self[it].domain)).collect();
+        let rule = if self.running().len() > 1 { Rule::BothAlarm } else { Rule::RunsAgain };
+        self.fail(rule, format!("{states:?}"));
+    }
+
+    fn running(&self) -> Vec<Name> {
+        self.members().filter(|host| self[*host].runs()).collect()
+    }
+
+    fn is_recoverable(&self) -> bool {
+        self.members().any(|it| self[it].replica.is_some() || self[it].owners().contains(&it))
+    }
+
+    fn is_healthy(&self) -> bool {
+        let [owner] = self.running()[..] else { return false };
+        let is_protected = |standby: Name| {
+            let source = self[standby].replica.as_ref().map(|(source, _)| *source);
+            source == Some(owner) && !self[standby].is_round_due
+        };
+        self.members().all(|host| self[host].owners() == [owner])
+            && self.standbys_of(owner).into_iter().all(is_protected)
+    }
+
+    /// Gives the first command that the situation calls for and that is accepted.
+    fn intervene(&mut self) {
+        let (members, running) = (self.members().collect::<Vec<_>>(), self.running());
+        let mut commands = Vec::new();
+        if running.iter().all(|host| self[*host].has_alarmed) {
+            commands.extend(running.iter().chain(&members).copied().map(Action::Resolve));
+        }
+        if running.is_empty() {
+            let is_plain = |host: &Name| {
+                let awaits_boot =
+                    self[*host].view().is_some_and(|it| it.awaits_boot_from.is_some());
+                self[*host].gate.allows_start() && !awaits_boot
+            };
+            commands.extend(members.iter().copied().filter(is_plain).map(Action::Start));
+            commands.extend(members.iter().copied().map(Action::Recover));
+            // Only a host that is gone for good may make this necessary.
+            if [Mark::Removed, Mark::Reinstalled].iter().any(|it| self.audit.marks().contains(it)) {
+                commands.extend(members.iter().copied().map(Action::Unfence));
+            }
+        }
+        _ = commands.into_iter().any(|command| self.apply(command));
+    }
+}

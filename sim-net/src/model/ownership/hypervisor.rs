@@ -1,0 +1,189 @@
+//! libvirt and its driver, reduced to one domain and its live migration.
+
+use std::mem;
+
+use lifeboat_protocol::{
+    Input, MoveId,
+    input::{ArrivalEvent, DepartureEvent, HostSample},
+    output::Output,
+    vm::{Copy, Policy, RunState, Vm},
+};
+
+use super::{
+    checks::Mark,
+    host::{Name, VM, VM_NAME},
+    world::{Event, World},
+};
+
+/// A running job. The domains at its two ends show how far it is.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(super) struct Migration {
+    id: MoveId,
+    from: Name,
+    to: Name,
+}
+
+fn describe(state: RunState) -> Vm {
+    let obstacle = (state == RunState::ShutOff).then(|| "only running VMs migrate here".into());
+    Vm {
+        id: VM,
+        name: VM_NAME.into(),
+        state,
+        memory: 1 << 20,
+        processors: 1,
+        disk: 0,
+        dirty_rate: 0,
+        working_set: 0,
+        policy: Policy::default(),
+        obstacles: obstacle.into_iter().collect(),
+    }
+}
+
+impl World {
+    pub(super) fn set_domain(&mut self, host: Name, domain: Option<Copy>) {
+        if mem::replace(&mut self[host].domain, domain) != domain {
+            self.log(|_| format!("  {host:?} is {:?}", domain.unwrap_or(Copy::Absent)));
+            self.note_change();
+            self.post(host, Event::List);
+        }
+    }
+
+    /// Boots or resumes the guest, which writes at once.
+    pub(super) fn run_guest(&mut self, host: Name) {
+        self.check_start(host);
+        self.set_domain(host, Some(Copy::Running));
+        (self[host].autostarts, self[host].gate.is_wanted) = (true, false);
+        self.write(host);
+    }
+
+    /// Lists neither an incomplete incoming guest nor one that has migrated away.
+    pub(super) fn list(&mut self, host: Name) {
+        let state = match self[host].misreported.unwrap_or(self[host].domain) {
+            Some(Copy::Running) => Some(RunState::Running),
+            Some(Copy::Paused | Copy::Switching) => Some(RunState::Paused),
+            Some(Copy::ShutOff) => Some(RunState::ShutOff),
+            _ => None,
+        };
+        let sample = HostSample {
+            memory_total: 8 << 30,
+            memory_free: 6 << 30,
+            processors: 4,
+            cpu_free_permille: 900,
+            ..HostSample::default()
+        };
+        self.input(host, Input::Vms(state.map(describe).into_iter().collect()));
+        self.input(host, Input::Host(sample));
+    }
+
+    pub(super) fn look(&mut self, host: Name) {
+        let outgoing = self.migration.is_some_and(|job| job.from == host);
+        let copy = self[host].domain.unwrap_or(Copy::Absent);
+        self.input(host, Input::Looked { vm: VM, copy, outgoing });
+    }
+
+    pub(super) fn execute(&mut self, host: Name, output: Output) {
+        match (output, self[host].domain) {
+            (Output::Look { .. }, _) => self.post(host, Event::Look),
+            (Output::BeginMove { id, to, .. }, _) => self.begin(id, host, Name::of(to)),
+            (Output::AbortMove { .. }, _) => self.break_migration_of(host),
+            (Output::ReadDefinition { id }, _) => {
+                self.tell_source(id, DepartureEvent::Definition(Err("it is shut off".into())));
+            }
+            (Output::DestroySource { .. }, Some(Copy::Running | Copy::Switching)) => {
+                self.check_stop(host);
+                self.set_domain(host, Some(Copy::ShutOff));
+            }
+            (Output::Forget { .. }, Some(Copy::MovedAway | Copy::ShutOff)) => {
+                self.set_domain(host, None);
+                self[host].has_departed = true;
+            }
+            (Output::Restore { .. }, Some(Copy::ShutOff)) => self[host].autostarts = true,
+            (Output::PrepareArrival { id, .. }, _) => {
+                self[host].prepared = Some(id);
+                self.tell_destination(host, id, ArrivalEvent::Prepared(Ok(())));
+            }
+            (Output::Resume { id }, Some(Copy::Paused)) => {
+                self.note_resume(Name::of(id.source), host);
+                self.run_guest(host);
+                self.tell_destination(host, id, ArrivalEvent::Resumed(Ok(())));
+            }
+            (Output::Resume { id }, _) => {
+                self.tell_destination(host, id, ArrivalEvent::Resumed(Err("no guest".into())));
+            }
+            (Output::Discard { .. }, Some(_)) => {
+                self.check_stop(host);
+                self.set_domain(host, None);
+                self.delete_disk(host);
+                self.break_migration_of(host);
+            }
+            (Output::CloseMove { id }, _) => _ = self[host].prepared.take_if(|it| *it == id),
+            _ => {}
+        }
+    }
+
+    pub(super) fn delete_disk(&mut self, host: Name) {
+        let deleted = mem::take(&mut self[host].disk);
+        self[host].has_departed = false;
+        self.check_deletion(host, &deleted);
+    }
+
+    fn tell_source(&mut self, id: MoveId, event: DepartureEvent) {
+        self.post(Name::of(id.source), Event::Input(Input::Departure(id, event)));
+    }
+
+    fn tell_destination(&mut self, host: Name, id: MoveId, event: ArrivalEvent) {
+        self.post(host, Event::Input(Input::Arrival(id, event)));
+    }
+
+    fn begin(&mut self, id: MoveId, from: Name, to: Name) {
+        let is_ready = self[to].prepared == Some(id) && self[to].domain.is_none();
+        if !is_ready || !self[from].runs() || self.migration.is_some() {
+            return self.tell_source(id, DepartureEvent::Begun(Err("it cannot start".into())));
+        }
+        self.migration = Some(Migration { id, from, to });
+        (self[from].autostarts, self[to].autostarts) = (false, false);
+        self[to].set_disk_aside();
+        self.set_domain(to, Some(Copy::Incoming));
+        self.tell_source(id, DepartureEvent::Begun(Ok(())));
+    }
+
+    pub(super) fn advance_migration(&mut self) {
+        let Some(Migration { id, from, to }) = self.migration else { return };
+        match (self[from].domain, self[to].domain) {
+            _ if !self.reaches(from, to) => self.break_migration_of(from),
+            (Some(Copy::Running), Some(Copy::Incoming)) => {
+                self.tell_source(id, DepartureEvent::GuestPaused);
+                self.set_domain(from, Some(Copy::Switching));
+            }
+            (Some(Copy::Switching), Some(Copy::Incoming)) => {
+                self[to].disk = self[from].disk.clone();
+                self.tell_destination(to, id, ArrivalEvent::Complete);
+                self.set_domain(to, Some(Copy::Paused));
+            }
+            (Some(Copy::Switching), Some(Copy::Paused)) => {
+                self.migration = None;
+                self.tell_source(id, DepartureEvent::SourceGone);
+                self.tell_source(id, DepartureEvent::JobEnded(Ok(())));
+                self.set_domain(from, Some(Copy::MovedAway));
+                self.audit.mark(Mark::Migrated);
+            }
+            _ => self.break_migration_of(from),
+        }
+    }
+
+    /// The guest continues at its source. A complete copy stays at the destination.
+    pub(super) fn break_migration_of(&mut self, host: Name) {
+        let job = self.migration.take_if(|job| job.from == host || job.to == host);
+        let Some(Migration { id, from, to }) = job else { return };
+        if self[from].domain == Some(Copy::Switching) {
+            self.tell_source(id, DepartureEvent::GuestResumed);
+        }
+        if self[from].runs() {
+            self.run_guest(from);
+        }
+        self.tell_source(id, DepartureEvent::JobEnded(Err("the stream broke".into())));
+        if self[to].domain == Some(Copy::Incoming) {
+            self.set_domain(to, None);
+        }
+    }
+}

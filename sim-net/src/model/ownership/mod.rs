@@ -1,0 +1,23 @@
+//! One VM on three sites: shipped nodes with their journals, gates, replicas and disks, under faults and operators'
+//! commands.
+//!
+//! [`run`] searches short sequences exhaustively, with a fault between any two steps. [`walk()`] follows a long random
+//! one. Both check every [`Rule`].
+
+mod actions;
+mod checks;
+mod driver;
+mod exhaustive;
+mod healing;
+mod host;
+mod hypervisor;
+mod network;
+mod planted;
+mod scripts;
+mod walk;
+mod world;
+
+pub use checks::Rule;
+pub use exhaustive::{names, run};
+pub use planted::Planted;
+pub use walk::{Walk, walk};
