@@ -100,6 +100,10 @@ impl Ownership<'_, &mut State> {
             // A VM that runs on another host than the claim's source has migrated here since.
             let has_come = self.is_active(vm) && claim.source != self.local.me;
             if claim.is_complete && !has_come {
+                // A definition beside a known owner's has no claim yet.
+                if self.listed(vm).is_some() && self.record(vm).copy(self.local.me).is_none() {
+                    self.claim(now, vm, Cause::Found, None, fx);
+                }
                 self.give_way(now, vm, Fate::Displaced, fx);
             }
             if claim.is_complete || self.is_active(vm) {

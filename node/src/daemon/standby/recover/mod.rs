@@ -16,7 +16,7 @@ use lifeboat_hypervisor::{
     standby::{Definition, Prospect},
 };
 use lifeboat_protocol::{
-    NodeId,
+    Node, NodeId,
     codes::Code,
     message::VmState,
     ownership::RecoveryOrder,
@@ -155,11 +155,7 @@ impl Recovery<'_> {
         };
         let mut order = self.order(vm);
         if let Some(host) = self.owners(vm.id).next().filter(|_| self.awaits_boot(vm.id)) {
-            let id = order.vm;
-            let age_ms = self.decider.with(move |node, _| {
-                node.recoveries().filter(|it| it.vm == id).max_by_key(|it| it.epoch)?.data_age_ms
-            });
-            (info.data_age_s, info.starts) = (age_ms.await.map(|age| age / 1000), true);
+            (info.data_age_s, info.starts) = (self.recorded_age_s(vm, host).await, true);
             return self.carry_out(vm, host, order, None, info).await;
         }
         if let Some((why, is_safe)) = self.whereabouts(vm) {
@@ -186,6 +182,18 @@ impl Recovery<'_> {
             *self.booked.entry(host.name.clone()).or_default() += prospect.summary.memory_bytes;
         }
         info
+    }
+
+    /// The data age of the VM's recovery onto `host`, once its record has arrived here.
+    async fn recorded_age_s(&self, vm: &Lost, host: &str) -> Option<u64> {
+        let (id, host) = (convert::vm_id(vm.id), host.to_owned());
+        let age_ms = move |node: &Node| {
+            let last = node.recoveries().filter(|it| it.vm == id).max_by_key(|it| it.epoch);
+            last.filter(|it| it.to == host).map(|it| it.data_age_ms)
+        };
+        let is_known = age_ms.clone();
+        self.decider.until(ANSWER_WITHIN, move |node, _| is_known(node).is_some()).await;
+        Some(self.decider.with(move |node, _| age_ms(node)).await?? / 1000)
     }
 
     fn warnings(&self, vm: &Lost, target: &NodeView, prospect: &Prospect) -> Vec<String> {
@@ -254,7 +262,12 @@ impl Recovery<'_> {
         }
         let failure = match self.send(vm, target, order, kept).await {
             Ok(Recovered { prospect, failure }) => {
-                prospect.inspect(|prospect| describe(&mut info, prospect));
+                match prospect {
+                    Some(prospect) => describe(&mut info, &prospect),
+                    None => {
+                        info.data_age_s = self.recorded_age_s(vm, target).await.or(info.data_age_s)
+                    }
+                }
                 failure.map(|why| format!("it is defined on {target}, but did not boot ({why}); fix that, and repeat this command"))
             }
             Err(why) => Some(why.problem().text.clone()),
