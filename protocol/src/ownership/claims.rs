@@ -139,8 +139,7 @@ impl Ownership<'_, &mut State> {
             }
             _ if self.listed(vm).is_some() => self.follow_guest(now, vm, fx),
             _ if self.handover(vm).is_none() => {
-                let was_sent =
-                    self.record(vm).copy(me).is_some_and(|it| it.holding == Holding::Sent);
+                let was_sent = self.record(vm).has_sent(me);
                 let was_seen = self.state.unlisted.remove(&vm) || was_sent;
                 self.set_holding(
                     now,

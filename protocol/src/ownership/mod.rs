@@ -280,11 +280,14 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         self.cluster.wire_version(host).is_some_and(|version| version < FIRST_WIRE_VERSION)
     }
 
-    /// The other reachable hosts whose inventories list the VM as running or paused.
+    /// The other reachable hosts whose inventories list the VM as running or paused. A source lists it so until its
+    /// migration is closed, although the guest is gone.
     fn active_on(&self, now: Instant, vm: VmId) -> impl Iterator<Item = NodeId> {
         let lists =
             self.inventory.hosts().iter().filter(move |(_, known)| known.live.contains(&vm));
-        lists.map(|(host, _)| *host).filter(move |host| self.is_up(now, *host))
+        lists
+            .map(|(host, _)| *host)
+            .filter(move |host| self.is_up(now, *host) && !self.record(vm).has_sent(*host))
     }
 
     fn host_name(&self, vm: VmId, host: NodeId) -> String {

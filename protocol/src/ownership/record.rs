@@ -141,10 +141,13 @@ impl Record {
         self.fate(host) >= Some(Fate::Displaced)
     }
 
-    /// Whether a host's copy is out of date. Of two definitions of a VM that has never moved, neither is.
+    /// Whether a host's copy may be out of date.
     pub(super) fn is_left_over(&self, host: NodeId) -> bool {
-        let has_moved = || self.claims().any(|(_, claim)| claim.cause != Cause::Found);
-        self.fate(host).is_some_and(|fate| fate >= Fate::Moved || has_moved())
+        self.copy(host).is_some() && !self.is_owner(host)
+    }
+
+    pub(super) fn has_sent(&self, host: NodeId) -> bool {
+        self.copy(host).is_some_and(|claim| claim.holding == Holding::Sent)
     }
 
     /// The claims that nothing has superseded, with or without a copy.

@@ -36,6 +36,17 @@ stop_daemon a1
 virsh_at a1 'destroy netdisk; destroy lvm'
 libvirt_guests stop
 lab power-cut a1
+
+echo "== with the link up, the hook needs no daemon"
+lab power-on a1
+eventually expect_state a1 lvm running
+libvirt_guests start
+expect_output 'running (restored)' virsh_at a1 domstate saved --reason
+virsh_at a1 destroy lvm
+libvirt_guests stop
+lab power-cut a1
+
+echo "== with the link down, recoverable VMs are held"
 lab wan cut
 lab power-on a1
 eventually expect_state a1 lvm running
