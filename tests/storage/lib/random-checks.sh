@@ -7,7 +7,8 @@ VMS=(db web shared)
 
 has_power() { [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/pid ]]; }
 is_active() { has_power "$1" && [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/run/libvirt/qemu/$2.pid ]]; } # HOST VM
-has_copy() { [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/etc/libvirt/qemu/$2.xml ]] || is_active "$@"; } # HOST VM
+is_defined() { [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/etc/libvirt/qemu/$2.xml ]]; } # HOST VM
+has_copy() { is_defined "$@" || is_active "$@"; } # HOST VM
 
 # Prints the hosts where a VM runs.
 runners() { # VM
@@ -55,8 +56,8 @@ missing_writes() { # LIST IMAGE...
     missing=$(<"$1")
     for file in "${@:2}"; do
         [[ -n $missing ]] || break
-        qemu-img convert -O raw --image-opts "driver=qcow2,backing=,file.locking=off,file.filename=$file" "$WORK/raw" 2>/dev/null ||
-            continue
+        qemu-img convert -O raw "json:{'driver':'qcow2','backing':null,'file.locking':'off','file.filename':'$file'}" \
+            "$WORK/raw" 2>/dev/null || continue
         missing=$(grep -vxFf <(LC_ALL=C grep -ao 'write-[0-9a-z-]*' "$WORK/raw") <<<"$missing" || true)
     done
     echo "$missing"

@@ -3,12 +3,13 @@
 
 # KIND:WEIGHT
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 virsh_migrate:2
-    recover:8 recover_again:2 cut_recovery:4 unfence:6 remove:2 rejoin:6)
+    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
 # home[VM], standbys[VM]: where it ran and who could recover it when the faults last healed, unless that may have changed.
-declare -A isolated=() excluded=() home=() standbys=()
+# destination[VM]: where it was last evacuated to.
+declare -A isolated=() excluded=() home=() standbys=() destination=()
 # The host that is removed now, and whether any was since the faults last healed.
 removed='' had_removal=''
 
@@ -85,6 +86,17 @@ do_reboot() {
     took_effect reboot
 }
 
+# Waits for a random time, or until a host defines the VM: few random times would fall between that and its start.
+await_cut() { # HOST VM MILLISECONDS
+    local deadline=$((SECONDS + 20))
+    if ((RANDOM % 3)); then
+        until is_defined "$1" "$2" || ((SECONDS > deadline)); do sleep 0.02; done
+        pause_up_to 300
+    else
+        pause_up_to "$3"
+    fi
+}
+
 can_partition() { [[ -z ${isolated[$1]:-} ]] && ((${#isolated[@]} < 2)); }
 do_partition() {
     lab wan cut --to "$(site_of "$1")"
@@ -104,8 +116,15 @@ do_reconnect() {
 
 has_moved() { ! has_copy "$1" "$3" && [[ $(state "$2" "$3") == running ]]; }
 start_moving() {
+    destination[$3]=$2
     within 10 lifeboat_at "$1" evacuate --from "$1" --to "$(site_of "$2")" --vm "$3" --yes --detach &&
         within 20 is_active "$2" "$3"
+}
+
+# Follows the advice of `copy-lost`, which a destination raises if it lost power during the switchover.
+start_lost_copy() { # VM
+    local host=${destination[$1]:-}
+    [[ -n $host && $(lifeboat_at "$host" status || true) == *"$1"*'[copy-lost]'* ]] && start_at "$host" "$1"
 }
 
 cancel_evacuations() { # HOST
@@ -128,7 +147,7 @@ do_cut_migration() {
     ((RANDOM % 3)) || victim=$2 survivor=$1
     # A longer round trip widens each phase of the handover.
     lab wan set --rtt 200ms
-    if start_moving "$@"; then pause_up_to 3000; else operate "$1" report || true; fi
+    if start_moving "$@"; then await_cut "$2" "$3" 3000; else operate "$1" report || true; fi
     if has_copy "$1" "$3" && is_active "$2" "$3"; then took_effect cut_migration; fi
     lab power-cut "$victim"
     echo "$(date +%T.%N) $victim lost power"
@@ -245,7 +264,7 @@ do_cut_recovery() {
     lab wan set --rtt 200ms
     (operate "${target:-$1}" "${recovery[@]}" || exit) &
     command=$!
-    pause_up_to 1500
+    if [[ -n $target ]]; then await_cut "$target" "$3" 2000; fi
     lab power-cut "${target:-$1}"
     echo "$(date +%T.%N) ${target:-$1} lost power"
     if ! wait "$command" && [[ -n $target ]]; then took_effect cut_recovery; fi
@@ -267,6 +286,17 @@ do_unfence() {
     operate "$1" unfence "$3" --yes || return 0
     eventually start_at "$1" "$3"
     took_effect unfence
+}
+
+# The new owner loses power, and the VM is unfenced on the former one. It runs once, but may have two owners.
+can_unfence_former() { ! has_power "$1" && [[ $1 != "$removed" ]] && has_copy "$1" "$3" && is_active "$2" "$3"; }
+do_unfence_former() {
+    do_power_cut "$2"
+    if can_partition "$1"; then do_partition "$1"; fi
+    power_on "$1"
+    can_unfence "$@" || return 0
+    do_unfence "$@"
+    if runs "$3"; then took_effect unfence_former; fi
 }
 
 start_at() { virsh_at "$1" start "$2" || [[ $(state "$1" "$2") == running ]]; } # HOST VM
