@@ -40,6 +40,11 @@ revive() { # VM
     done
 }
 
+# A paused copy elsewhere may be about to resume, unless the owner reports it as orphaned.
+needs_start() { # OWNER VM
+    ! is_active_elsewhere '' "$2" || grep -q "$2 on $1 .*\[orphaned-copy\]" <<<"$(lifeboat_at "$1" status || true)"
+}
+
 follow_runbook() { # VM
     local running host
     local -a owners
@@ -49,7 +54,7 @@ follow_runbook() { # VM
         host=${running:-${owners[RANDOM % ${#owners[@]}]}}
         [[ -n $running ]] || allow_older_disk "$1"
         operate "${HOSTS[RANDOM % 3]}" resolve --keep "$host" "$1" --yes && took_effect resolve
-    elif ((${#owners[@]} == 1)) && ! is_active_elsewhere '' "$1"; then
+    elif ((${#owners[@]} == 1)) && needs_start "${owners[0]}" "$1"; then
         echo "${owners[0]}# virsh start $1"
         start_at "${owners[0]}" "$1" && return
         # A VM that waits for a removed host stays held.
