@@ -41,8 +41,14 @@ revive() { # VM
 }
 
 # A paused copy elsewhere may be about to resume, unless the owner reports it as orphaned.
-needs_start() { # OWNER VM
-    ! is_active_elsewhere '' "$2" || grep -q "$2 on $1 .*\[orphaned-copy\]" <<<"$(lifeboat_at "$1" status || true)"
+# It locks a shared disk, so it is destroyed first.
+clear_for_start() { # OWNER VM
+    local host
+    is_active_elsewhere '' "$2" || return 0
+    grep -q "$2 on $1 .*\[orphaned-copy\]" <<<"$(lifeboat_at "$1" status || true)" || return 1
+    for host in "${HOSTS[@]}"; do
+        if [[ $2 == shared && $(state "$host" "$2") == paused ]]; then virsh_at "$host" destroy "$2"; fi
+    done
 }
 
 follow_runbook() { # VM
@@ -54,7 +60,7 @@ follow_runbook() { # VM
         host=${running:-${owners[RANDOM % ${#owners[@]}]}}
         [[ -n $running ]] || allow_older_disk "$1"
         operate "${HOSTS[RANDOM % 3]}" resolve --keep "$host" "$1" --yes && took_effect resolve
-    elif ((${#owners[@]} == 1)) && needs_start "${owners[0]}" "$1"; then
+    elif ((${#owners[@]} == 1)) && clear_for_start "${owners[0]}" "$1"; then
         echo "${owners[0]}# virsh start $1"
         start_at "${owners[0]}" "$1" && return
         # A VM that waits for a removed host stays held.
