@@ -83,6 +83,9 @@ impl Cluster {
         let Some(mut node) = self.hosts[host].node.take() else { return };
         node.handle(self.now, Input::Vms(self.hosts[host].vms.clone()));
         node.handle(self.now, Input::Wake);
+        let mut facts = Facts::default();
+        facts.gated = node.guarded_vms();
+        node.track_owners(self.now, facts);
         while let Some(output) = node.poll_output() {
             match output {
                 Output::Broadcast(bytes) => self.send(host, None, &bytes),

@@ -83,7 +83,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     daemon.cluster.status.hosts[3].state = "dead";
     await shows("#headline", "Needs attention");
     await shows("#problems", "b1 is unreachable host-unreachable Next: run lifeboat doctor there");
-    assert.deepEqual(daemon.ops.filter(op => !["status", "vms", "replicas"].includes(op)), ["doctor"]);
+    assert.deepEqual(daemon.ops.filter(op => !["status", "vms", "replicas", "owners"].includes(op)), ["doctor"]);
     assert.ok(await page.locator("#standby").isHidden(), "this daemon rejects `replicas`");
   });
 
@@ -150,7 +150,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
 
     daemon.cluster = evacuating({ done: 12 });
     await shows("#headline", "12 of 12 VMs arrived");
-    assert.deepEqual(new Set(daemon.ops), new Set(["status", "vms", "report", "replicas"]));
+    assert.deepEqual(new Set(daemon.ops), new Set(["status", "vms", "report", "replicas", "owners"]));
   });
 
   test("VMs at risk are named, also behind a newer drill that went well", async t => {

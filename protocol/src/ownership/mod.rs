@@ -286,8 +286,11 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         let lists =
             self.inventory.hosts().iter().filter(move |(_, known)| known.live.contains(&vm));
         lists
+            .filter(move |(host, known)| {
+                known.running.contains(&vm) || !self.record(vm).is_left_over(**host)
+            })
             .map(|(host, _)| *host)
-            .filter(move |host| self.is_up(now, *host) && !self.record(vm).has_sent(*host))
+            .filter(move |host| self.is_up(now, *host))
     }
 
     fn host_name(&self, vm: VmId, host: NodeId) -> String {
