@@ -59,9 +59,11 @@ impl Replacement {
             }
             self.differs = differs;
         }
+        // With another key it cannot serve the migrations in the journal, which would then never end.
+        let has_migrations =
+            node.departures().all().next().is_some() || node.arrivals().all().next().is_some();
         let works = status.moves.iter().any(|one| is_open(one.state))
-            || node.departures().all().next().is_some()
-            || node.arrivals().all().next().is_some();
+            || has_migrations && status.peer_id == wanted[KEY];
         let process = link.client().ok().and_then(|client| client.process());
         let outdated = self.differs.is_some() || process.is_some_and(predates_upgrade);
         if !outdated || works || self.replaced {
