@@ -353,9 +353,6 @@ impl Departure {
         }
         fx.erase(&self.key());
         fx.out(Output::CloseMove { id: self.id });
-        if !self.offline() {
-            fx.out(Output::Forget { id: self.id });
-        }
         fx.send_after_durable(self.to, Direct::Closed { id: self.id });
         fx.urgent();
         Ended::Settled { downtime_ms, ago_ms }

@@ -35,6 +35,8 @@ pub(super) enum RevokeReason {
     LostThere,
     /// The VM was started on this very host.
     StartedHere,
+    /// An operator has unfenced the VM on this host.
+    Unfenced,
 }
 
 /// A VM whose commit is revoked.
@@ -80,7 +82,7 @@ impl InDoubt {
         self.all.iter().filter(|(_, one)| !one.found).map(|(id, one)| (id.vm, one.departure.to))
     }
 
-    /// Another host has taken the VM.
+    /// A host has taken the VM.
     pub(super) fn note_found(&mut self, vm: VmId) {
         self.all.iter_mut().filter(|(id, _)| id.vm == vm).for_each(|(_, one)| one.found = true);
     }
@@ -187,7 +189,7 @@ impl Migrations<'_, &mut State> {
         fx.out(Output::CloseMove { id });
         let (name, to) = (&departure.vm.name, self.local.directory.name(departure.to));
         let said = match why {
-            RevokeReason::LostThere => None,
+            RevokeReason::LostThere | RevokeReason::Unfenced => None,
             RevokeReason::DeclaredDead => {
                 Some((NoticeKind::Unknown, Handover::Revoked { name, to: &to }.text()))
             }

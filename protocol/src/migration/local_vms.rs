@@ -15,6 +15,7 @@ use crate::{
     ids::{MoveId, VmId},
     journal::{Key, Value},
     output::Output,
+    ownership::Leftover,
     sorted::Map,
     texts::Transfer,
     time::Instant,
@@ -192,9 +193,13 @@ impl Migrations<'_, &mut State> {
             return;
         }
         self.state.stale_cleared_at = now;
-        for (vm, id) in &self.state.stale_definitions {
-            fx.out(Output::Forget { id: *id });
-            fx.out(Output::Look { vm: *vm });
+        for id in self.state.stale_definitions.values().copied().collect::<Vec<_>>() {
+            match self.ownership.leftover(now, id) {
+                Leftover::Outdated => fx.out(Output::Forget { id }),
+                Leftover::Last => self.forget_stale_definition(id.vm, fx),
+                Leftover::Unknown => {}
+            }
+            fx.out(Output::Look { vm: id.vm });
         }
     }
 }

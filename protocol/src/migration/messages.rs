@@ -15,6 +15,7 @@ use crate::{
     journal::{Decided, DepartureRecord, Key},
     message::Direct,
     output::Output,
+    ownership::Leftover,
     planted::Bug,
     texts::{Blocker, Refusal, Rejection},
     time::{Instant, milliseconds},
@@ -240,6 +241,10 @@ impl Migrations<'_, &mut State> {
             }
             // The copy may have been resumed by a recovery. The destination repeats the message.
             Direct::Settled { .. } if self.ownership.may_have_diverged(id.vm) => Ended::No,
+            // The driver can undefine a VM with snapshots only while its migration is open.
+            Direct::Settled { .. } if self.ownership.leftover(now, id) == Leftover::Unknown => {
+                Ended::No
+            }
             Direct::Settled { downtime_ms, ago_ms, .. } => {
                 departure.settled(downtime_ms, ago_ms, fx)
             }

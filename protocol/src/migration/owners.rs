@@ -3,7 +3,7 @@
 use alloc::collections::BTreeMap;
 use core::ops::Deref;
 
-use super::{Migrations, State};
+use super::{Migrations, State, in_doubt::RevokeReason};
 use crate::{
     arrivals::Phase,
     effects::Effects,
@@ -17,7 +17,7 @@ use crate::{
 impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn handovers(&self) -> BTreeMap<VmId, Handover> {
         let State { departures, arrivals, in_doubt, .. } = &*self.state;
-        let revoked = in_doubt.destinations().map(|(vm, to)| (vm, Handover::Committed { to }));
+        let revoked = in_doubt.destinations().map(|(vm, to)| (vm, Handover::Revoked { to }));
         let arrived =
             arrivals.settled().filter(|one| one.is_new()).map(|one| (one.id.vm, Handover::Arrived));
         let outgoing = departures.all().map(|one| {
@@ -25,7 +25,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             let handover = match (one.begun(), one.is_gone()) {
                 (false, _) => Handover::Reserving { id, to },
                 (true, false) => Handover::Sending { to },
-                (true, true) => Handover::Committed { to },
+                (true, true) => Handover::Committed { to, is_lost: one.lost_there },
             };
             (id.vm, handover)
         });
@@ -39,6 +39,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                     is_restored,
                     may_be_stale,
                     is_disowned: one.is_disowned,
+                    is_lost: one.lost && one.committed,
                 },
             )
         });
@@ -88,6 +89,15 @@ impl Migrations<'_, &mut State> {
             fx.out(Output::CloseMove { id });
             fx.urgent();
         }
+    }
+
+    /// An operator has taken the VM here, so its commit must not be repeated.
+    pub(crate) fn unfenced(&mut self, vm: VmId, fx: &mut Effects) {
+        if self.state.departures.get(vm).is_some_and(|one| one.is_gone()) {
+            self.revoke(vm, RevokeReason::Unfenced, fx);
+        }
+        self.state.in_doubt.note_found(vm);
+        self.forget_stale_definition(vm, fx);
     }
 
     fn abandon_departure(&mut self, vm: VmId, fx: &mut Effects) {

@@ -11,7 +11,8 @@ use crate::{
     effects::{Effects, Event},
     ids::{EvacuationId, NodeId, VmId},
     journal::{Decided, Key, Value},
-    output::NoticeKind,
+    output::{NoticeKind, Output},
+    ownership::Leftover,
     requests::Requests,
     savings::{self, Measured},
     sorted::Map,
@@ -115,6 +116,11 @@ impl Migrations<'_, &mut State> {
             Ended::Settled { downtime_ms, ago_ms } => {
                 let Some(departure) = self.state.departures.remove(vm) else { return };
                 fx.emit(Event::Left(vm));
+                if !departure.offline()
+                    && self.ownership.leftover(now, departure.id) == Leftover::Outdated
+                {
+                    fx.out(Output::Forget { id: departure.id });
+                }
                 self.note_stale_definition(departure.id, fx);
                 let in_vain = self.state.retries.remove(&vm).map_or(0, |retry| retry.sent);
                 let at = Instant(now.0.saturating_sub(nanoseconds(Duration::from_millis(ago_ms))));

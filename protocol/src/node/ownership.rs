@@ -111,7 +111,11 @@ impl Node {
     /// # Errors
     /// Why not. Nothing has changed then.
     pub fn unfence(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
-        self.change_owners(now, |owners, fx| owners.unfence(now, vm, fx))
+        self.between_reviews(now, |node, fx| {
+            node.ownership_mut().unfence(now, vm, fx)?;
+            node.migration_mut().unfenced(vm, fx);
+            Ok(())
+        })
     }
 
     /// Ends a conflict in favour of this host. The other owners stop their instances, and keep the disks.
@@ -172,9 +176,17 @@ impl Node {
         now: Instant,
         change: impl FnOnce(&mut Ownership<'_, &mut ownership::State>, &mut Effects) -> T,
     ) -> T {
+        self.between_reviews(now, |node, fx| change(&mut node.ownership_mut(), fx))
+    }
+
+    fn between_reviews<T>(
+        &mut self,
+        now: Instant,
+        change: impl FnOnce(&mut Self, &mut Effects) -> T,
+    ) -> T {
         let mut fx = Effects::default();
         self.review_owners(now, &mut fx);
-        let result = change(&mut self.ownership_mut(), &mut fx);
+        let result = change(self, &mut fx);
         self.review_owners(now, &mut fx);
         self.flush(now, fx);
         result

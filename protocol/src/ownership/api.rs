@@ -83,6 +83,8 @@ pub enum Fence {
     Elsewhere(String),
     /// All these hosts own it.
     Conflict(Vec<String>),
+    /// A migration has handed it over to this host, whose disks may be newer.
+    HandedOver(String),
 }
 
 /// Something that the driver must do. It is listed until it has been done.

@@ -101,7 +101,7 @@ impl Ownership<'_, &mut State> {
             return;
         }
         match self.handover(vm) {
-            Some(Handover::Receiving { from, is_restored, is_disowned, .. }) => {
+            Some(Handover::Receiving { from, is_restored, is_disowned, is_lost, .. }) => {
                 // A complete copy of a displaced VM is displaced too.
                 let record = self.record(vm);
                 // The source's claim may have been replaced since, so that only the new owner shows it.
@@ -115,6 +115,9 @@ impl Ownership<'_, &mut State> {
                 {
                     self.claim(now, vm, Cause::Migrated, None, fx);
                     self.give_way(now, vm, Fate::Displaced, fx);
+                } else if is_lost && self.is_unclaimed(vm) {
+                    // The disks here are the newest. The migration settles when the VM is started.
+                    self.claim(now, vm, Cause::Migrated, None, fx);
                 }
                 return;
             }
@@ -153,6 +156,16 @@ impl Ownership<'_, &mut State> {
         if let Some(listed) = self.state.listed.as_mut().and_then(|all| all.get_mut(&vm)) {
             listed.has_started = false;
         }
+    }
+
+    /// Whether the VM is defined here, and no host owns it or could have taken it unseen.
+    fn is_unclaimed(&self, vm: VmId) -> bool {
+        let record = self.record(vm);
+        self.listed(vm).is_some()
+            && self.is_confirmed(vm)
+            && !record.is_displaced(self.local.me)
+            && record.owners().next().is_none()
+            && record.intents().next().is_none()
     }
 
     /// Claims a VM that has appeared without Lifeboat.

@@ -105,11 +105,24 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
             let held = || Fence::Held(self.host_names(vm, self.unanswered(vm)));
             return Some(if self.is_removed() { Fence::Removed } else { held() });
         }
+        if let Some(host) = self.recipient(vm) {
+            return Some(Fence::HandedOver(self.host_name(vm, host)));
+        }
         let may_run = |host: &NodeId| {
             !self.is_up(now, *host) || self.active_on(now, vm).any(|it| it == *host)
         };
         let owner = record.rivals(me).map(|(host, _)| host).find(may_run);
         owner.map(|host| Fence::Elsewhere(self.host_name(vm, host)))
+    }
+
+    /// The host that has, or may have, a VM that this one has committed.
+    fn recipient(&self, vm: VmId) -> Option<NodeId> {
+        let (me, record) = (self.local.me, self.record(vm));
+        let pending = match self.handover(vm) {
+            Some(Handover::Committed { to, is_lost: false }) => Some(to),
+            _ => None,
+        };
+        record.rivals(me).map(|(host, _)| host).next().or(pending).filter(|_| record.has_sent(me))
     }
 
     /// `None` while they are not known, or rest on a change that is not durable.
@@ -160,9 +173,9 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
             && (record.is_displaced(me) || !self.is_confirmed(vm))
     }
 
-    /// Whether a guarded or recovered VM is shut off here, or the hypervisor has yet to say so.
+    /// Whether the VM is shut off here, or the hypervisor has yet to say so.
     pub(crate) fn may_have_stopped_copy(&self, vm: VmId) -> bool {
-        (self.is_guarded(vm) || self.record(vm).recoveries().next().is_some())
+        self.state.is_enabled()
             && (!self.is_ready() || self.listed(vm).is_some() && !self.is_active(vm))
     }
 

@@ -21,6 +21,7 @@ mod exchange;
 mod fences;
 pub(crate) mod frame;
 mod ledger;
+mod leftovers;
 mod overrides;
 mod probe;
 mod record;
@@ -37,6 +38,7 @@ use alloc::{
 };
 use core::{ops::Deref, time::Duration};
 
+pub(crate) use self::leftovers::Leftover;
 pub use self::{
     api::{
         Cause, Duty, Exposed, Facts, Fence, OlderClaim, OwnerView, Progress, Recovery,
@@ -86,6 +88,12 @@ pub(crate) enum Handover {
     },
     Committed {
         to: NodeId,
+        /// The destination has reported that it has no guest.
+        is_lost: bool,
+    },
+    /// The commit was withdrawn.
+    Revoked {
+        to: NodeId,
     },
     /// `is_restored`: it began before this daemon. `may_be_stale`: its source may have resumed the guest since.
     Receiving {
@@ -94,6 +102,8 @@ pub(crate) enum Handover {
         may_be_stale: bool,
         /// Its source has kept the VM, and the disks here must be kept too.
         is_disowned: bool,
+        /// Its source has committed, and the guest has stopped here.
+        is_lost: bool,
     },
     /// It has settled here, and the hypervisor has yet to list it.
     Arrived,
@@ -102,7 +112,10 @@ pub(crate) enum Handover {
 impl Handover {
     fn destination(self) -> Option<NodeId> {
         match self {
-            Self::Reserving { to, .. } | Self::Sending { to } | Self::Committed { to } => Some(to),
+            Self::Reserving { to, .. }
+            | Self::Sending { to }
+            | Self::Committed { to, .. }
+            | Self::Revoked { to } => Some(to),
             Self::Receiving { .. } | Self::Arrived => None,
         }
     }

@@ -42,7 +42,9 @@ impl Fence {
     pub fn code(&self) -> Code {
         match self {
             Self::Held(_) | Self::Removed => Code::VmHeld,
-            Self::Recovering(_) | Self::Displaced | Self::Elsewhere(_) => Code::VmFenced,
+            Self::Recovering(_) | Self::Displaced | Self::Elsewhere(_) | Self::HandedOver(_) => {
+                Code::VmFenced
+            }
             Self::Conflict(_) => Code::VmConflict,
         }
     }
@@ -82,6 +84,10 @@ impl Fence {
             Self::Elsewhere(host) => (
                 format!("{vm} must not start here, because {host} owns it"),
                 format!("undefine it here or shut it down there, or, {unfence}"),
+            ),
+            Self::HandedOver(host) => (
+                format!("{vm} must not start here, because it was handed over to {host}"),
+                format!("start it there, or see `lifeboat status` if {host} is lost"),
             ),
             Self::Conflict(hosts) => (
                 format!("{vm} has instances on {}, and their data may differ", list::all(hosts)),

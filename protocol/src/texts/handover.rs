@@ -23,8 +23,8 @@ texts! {
         "{vm} was resumed manually here before its source committed; run `virsh list --all` on \
          both hosts",
     MissingAfterCommit { vm: &'a str } [CopyLost] =>
-        "{vm} was handed over by its source but is missing here; boot it from its disks with \
-         `virsh start`",
+        "{vm} was handed over by its source but has stopped here; boot it from its disks with \
+         `virsh start`, here if it is defined here, and otherwise on its source",
     HeldUntilCommit { vm: &'a str, source: &'a str } [AwaitingCommit] =>
         "{vm} is held here until {source} confirms the handover; if {source} may be down, run \
          `lifeboat status` here",
@@ -33,7 +33,7 @@ texts! {
          arrived; if it stops, boot it with `virsh start`",
     DestinationLostCopy { vm: &'a str } [CopyLost] =>
         "the destination lost its complete copy of {vm}; boot it from its disks with `virsh \
-         start`",
+         start`, there if it is defined there, and otherwise here",
     RunsWithoutCommit { vm: &'a str } [HandoverConflict] =>
         "the destination reports that it runs {vm}, but this host has not committed; run `virsh \
          list --all` on both hosts",
@@ -71,7 +71,8 @@ texts! {
         "{third} reports running it, so the commit to {to} is withheld; `virsh destroy` one of \
          the two copies",
     CopyLostThere { to: &'a str } [CopyLost] =>
-        "{to} lost its complete copy; boot the VM from its disks with `virsh start`",
+        "{to} lost its complete copy; boot the VM from its disks with `virsh start`, on {to} if it \
+         is defined there, and otherwise on its source",
     UnconfirmedByUnreachable { to: &'a str, me: &'a str } [HandoverUnconfirmed] =>
         "handed over to {to}, which is unreachable; only if {to} is powered off for good, \
          run `lifeboat cancel --declare-dead {to}` on {me}, then boot it from its disks on \
@@ -84,8 +85,8 @@ texts! {
         "handed over to {to}, which has not confirmed it; run `lifeboat events` on {to}",
     OrphanedCopy { to: &'a str } [OrphanedCopy] =>
         "it is not running here, and {to} has a complete paused copy from before this daemon \
-         restarted; if this host lost power during the switchover, `virsh resume` that copy on \
-         {to} (booting the VM here discards it)",
+         restarted; `virsh destroy` that copy and boot the VM here, or, only if this host lost \
+         power during the switchover and no disk is shared, `virsh resume` that copy on {to}",
     Deciding { to: &'a str, reason: &'a str } [VmInDoubt] =>
         "checking the outcome of its migration to {to}: {reason}; do not start it, and \
          watch `lifeboat status`",
@@ -94,7 +95,7 @@ texts! {
          start it, and watch `lifeboat status`",
     CopyLostHere { source: &'a str } [CopyLost] =>
         "{source} handed it over, but it is missing here; boot it from its disks with `virsh \
-         start`",
+         start`, here if it is defined here, and otherwise on {source}",
     RevokedAndRunning { copy: HeldCopy, others: &'a str, remove: Virsh } [CommitWithheld] =>
         "{copy}, but {others} reports running the VM; `{remove}` the copy here",
     RevokedHere { copy: HeldCopy, source: &'a str, remove: Virsh, start: Virsh } [CommitWithheld] =>
@@ -108,8 +109,8 @@ texts! {
     SourceHypervisorDown { waits: &'a str } [AwaitingCommit] =>
         "{waits} because its hypervisor does not answer; restart libvirt there",
     SourceAlive { waits: &'a str, source: &'a str, start: Virsh } [AwaitingCommit] =>
-        "{waits}; run `lifeboat status` on {source}, and if it lost power during the switchover \
-         and the VM has not been started since, `{start}` it here",
+        "{waits}; run `lifeboat status` on {source}, and if it lost power during the switchover, \
+         no disk is shared and the VM has not been started since, `{start}` it here",
     SourceStopped { waits: &'a str } [AwaitingCommit] =>
         "{waits} because its daemon was stopped; run `systemctl start lifeboat` there",
     SourceSiteUnreachable { waits: &'a str, site: &'a str, source: &'a str, me: &'a str } [AwaitingCommit] =>

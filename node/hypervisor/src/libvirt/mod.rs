@@ -192,7 +192,10 @@ impl LibvirtHypervisor {
     pub fn connect_with(config: LibvirtConfig, settings: Settings) -> Arc<Self> {
         let inner = Arc::new(Inner {
             settings,
-            incoming: Incoming::open(config.definitions.with_file_name("incoming")),
+            incoming: Incoming::open(
+                config.definitions.with_file_name("incoming"),
+                &config.run_directory,
+            ),
             outgoing: Outgoing::default(),
             departures: Store::open(config.definitions.with_file_name("outgoing")),
             provenance: Provenance::new(config.definitions.with_file_name("origins")),
@@ -486,7 +489,7 @@ impl Hypervisor for LibvirtHypervisor {
         };
         self.0.on_storage_once(vm, DISCARD, discard).await?;
         self.0.arrivals.over(vm);
-        conclude(Arc::clone(&self.0), vm, Absence::KeptBySource).await
+        conclude(Arc::clone(&self.0), vm, self.0.incoming.kept_by_source(vm)).await
     }
 
     async fn forget(&self, vm: VmId) -> Result<(), HypervisorError> {

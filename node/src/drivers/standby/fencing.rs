@@ -92,9 +92,9 @@ impl Service {
             }
             let (wanted, fences) = (gate.wanted(), self.gatekeeper.fences().await);
             let waits = |vm: &VmId| {
-                fences
-                    .get(vm)
-                    .is_some_and(|(_, it)| !matches!(it, Fence::Displaced | Fence::Elsewhere(_)))
+                fences.get(vm).is_some_and(|(_, it)| {
+                    !matches!(it, Fence::Displaced | Fence::Elsewhere(_) | Fence::HandedOver(_))
+                })
             };
             let mut due: BTreeSet<VmId> = wanted.into_iter().filter(|vm| !waits(vm)).collect();
             if due.is_empty() {

@@ -232,10 +232,8 @@ impl World {
         let is_in_use = one.owners() == [host] && (one.gate.is_guarded || is_alone)
             || one.autostarts && one.gate.is_guarded && is_alone;
         let arrival = one.daemon.as_ref().and_then(|node| node.arrivals().get(VM));
-        // The alarm about a guest that died after its commit asks for this start.
-        let committed = arrival.filter(|it| it.committed && one.owners().is_empty() && is_alone);
-        let source = committed.map(|it| Name::of(it.id.source));
-        require(one.is_shut_off() && (is_in_use || source.is_some() || !one.gate.allows_start()))?;
+        let source = arrival.filter(|it| it.committed).map(|it| Name::of(it.id.source));
+        require(one.is_shut_off() && (is_in_use || !one.gate.allows_start()))?;
         source.inspect(|source| self.note_resume(*source, host));
         self.start_through_hook(host);
         Some(())
@@ -255,8 +253,6 @@ impl World {
             host.gate.published == Some(None) && host.daemon.is_some() && !host.is_migrating()
         };
         require(is_idle(&self[from]) && is_idle(&self[to]) && !self[to].is_active())?;
-        // It is one step here, but takes longer than the journal writes that are pending when it begins.
-        require(!self.has_pending_io(from) && !self.has_pending_io(to))?;
         self[to].set_disk_aside();
         self[to].disk = self[from].disk.clone();
         self[from].autostarts = false;

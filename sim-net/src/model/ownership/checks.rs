@@ -164,6 +164,14 @@ impl World {
         }
     }
 
+    pub(super) fn check_undefine(&mut self, host: Name) {
+        if self.others(host).all(|it| self[it].domain.is_none())
+            && !self.audit.marks.contains(&Mark::Reinstalled)
+        {
+            self.fail(Rule::WritesKept, format!("{host:?} removes the last definition"));
+        }
+    }
+
     pub(super) fn check_hold(&mut self, host: Name) {
         if self.setup.standbys == 0 {
             self.fail(Rule::NoNeedlessHold, format!("{host:?} refuses the start"));

@@ -93,9 +93,15 @@ impl World {
                 self.check_stop(host);
                 self.set_domain(host, Some(Copy::ShutOff));
             }
-            (Output::Forget { .. }, Some(Copy::MovedAway | Copy::ShutOff)) => {
+            (Output::Forget { .. }, Some(Copy::MovedAway)) => {
                 self.set_domain(host, None);
                 self[host].has_departed = true;
+            }
+            // The driver reuses disks only while libvirt says that their guest has migrated.
+            (Output::Forget { .. }, Some(Copy::ShutOff)) => {
+                self.check_undefine(host);
+                self.set_domain(host, None);
+                self[host].set_disk_aside();
             }
             (Output::Restore { .. }, Some(Copy::ShutOff)) => self[host].autostarts = true,
             (Output::PrepareArrival { id, .. }, _) => {

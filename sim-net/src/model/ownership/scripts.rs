@@ -196,4 +196,24 @@ pub(super) const SCRIPTS: &[Script] = &[
         ],
         reaches: &[Mark::Migrated],
     },
+    Script {
+        name: "ownership-both-ends-lost",
+        setup: Setup { standbys: 0, ..ONE_REPLICA },
+        choices: &[
+            (AtOnce, &[Evacuate(B1)]),
+            (AnyStep, &[PowerCut(B1)]),
+            (AtOnce, &[PowerCut(A1), RestartDaemon(A1)]),
+        ],
+        reaches: &[Mark::Migrated],
+    },
+    Script {
+        name: "ownership-virsh-back",
+        setup: ONE_REPLICA,
+        choices: &[
+            (AtOnce, &[Evacuate(B1)]),
+            (AnyStep, &[VirshMigrate { to: A1, undefines: true }]),
+            (AtOnce, &[PowerCut(A1)]),
+        ],
+        reaches: &[Mark::Migrated, Mark::MovedByVirsh],
+    },
 ];

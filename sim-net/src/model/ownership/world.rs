@@ -222,12 +222,6 @@ impl World {
         }
     }
 
-    pub(super) fn has_pending_io(&self, host: Name) -> bool {
-        self.queue
-            .iter()
-            .any(|(at, event)| *at == host && matches!(event, Event::Sync(..) | Event::Look))
-    }
-
     pub(super) fn is_list_due(&self, host: Name) -> bool {
         self.queue.contains(&(host, Event::List))
     }

@@ -80,6 +80,8 @@ pub(super) struct Placed {
 pub(in crate::libvirt) enum Absence {
     /// Its source has confirmed that it keeps the VM.
     KeptBySource,
+    /// The same, but this host has booted since. The guest may have run here before either host had journalled that.
+    KeptAfterBoot,
     /// The files might be the only copy, so none is deleted.
     Unexplained,
 }
@@ -212,20 +214,21 @@ impl Arrival {
     pub(super) fn roll_back(&self, provenance: &Provenance, absence: Absence) -> io::Result<()> {
         for (path, placed) in self.placed() {
             if provenance.get(path)? == Some(self.pending()) {
-                let is_spare =
-                    absence == Absence::KeptBySource || Stamp::read(path)? == placed.stamp;
-                match absence {
+                let is_unchanged = Stamp::read(path)? == placed.stamp;
+                let has_no_writes = match absence {
+                    Absence::KeptBySource => true,
+                    Absence::KeptAfterBoot => is_unchanged && placed.origin.is_some(),
+                    Absence::Unexplained => false,
+                };
+                let is_spare = has_no_writes || is_unchanged;
+                match has_no_writes {
                     _ if placed.is_link && is_spare && path.metadata()?.nlink() > 1 => {
                         fs::remove_file(path).map_err(at(path))?
                     }
-                    Absence::KeptBySource if placed.origin.is_none() => {
-                        fs::remove_file(path).map_err(at(path))?
-                    }
+                    true if placed.origin.is_none() => fs::remove_file(path).map_err(at(path))?,
                     // The next attempt resumes from it.
-                    Absence::KeptBySource => {
-                        fs::rename(path, paths::partial(path)).map_err(at(path))?
-                    }
-                    Absence::Unexplained => {
+                    true => fs::rename(path, paths::partial(path)).map_err(at(path))?,
+                    false => {
                         let kept = dated(path, "incomplete");
                         paths::rename_new(path, &kept)?;
                         tracing::warn!(
@@ -327,9 +330,11 @@ mod tests {
             after(true, |arrival, origins| arrival.roll_back(origins, Absence::KeptBySource)),
             ["old"]
         );
-        assert_eq!(
-            after(true, |arrival, origins| arrival.roll_back(origins, Absence::Unexplained)),
-            ["old", "new"]
-        );
+        for absence in [Absence::Unexplained, Absence::KeptAfterBoot] {
+            assert_eq!(
+                after(true, |arrival, origins| arrival.roll_back(origins, absence)),
+                ["old", "new"]
+            );
+        }
     }
 }

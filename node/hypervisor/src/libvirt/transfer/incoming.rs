@@ -11,7 +11,11 @@ use std::{
 
 use rustix::{net::sockopt::socket_peercred, process::geteuid};
 
-use super::{arrival::Arrival, interrupt::Interrupt, receive};
+use super::{
+    arrival::{Absence, Arrival},
+    interrupt::Interrupt,
+    receive,
+};
 use crate::{
     VmId,
     files::{channel::FileChannel, if_present, store::Store},
@@ -22,6 +26,8 @@ pub(in crate::libvirt) struct Incoming {
     pub(in crate::libvirt) records: Store<Arrival>,
     sessions: Mutex<BTreeMap<VmId, Arc<Session>>>,
     admitting: Mutex<()>,
+    /// Has a file for each VM whose last transfer began in this boot.
+    begun: PathBuf,
 }
 
 struct Session {
@@ -32,11 +38,12 @@ struct Session {
 }
 
 impl Incoming {
-    pub(in crate::libvirt) fn open(directory: PathBuf) -> Self {
+    pub(in crate::libvirt) fn open(directory: PathBuf, run_directory: &Path) -> Self {
         Self {
             records: Store::open(directory),
             sessions: Mutex::default(),
             admitting: Mutex::default(),
+            begun: run_directory.join("lifeboat-incoming"),
         }
     }
 
@@ -47,6 +54,14 @@ impl Incoming {
     /// Whether a VM is known to write only to copies on this host.
     pub(in crate::libvirt) fn is_independent(&self, vm: VmId) -> bool {
         self.records.get(vm).is_some_and(|arrival| arrival.is_independent)
+    }
+
+    /// What it means for a VM's files that its source keeps it.
+    pub(in crate::libvirt) fn kept_by_source(&self, vm: VmId) -> Absence {
+        match self.begun.join(vm.to_string()).exists() {
+            true => Absence::KeptBySource,
+            false => Absence::KeptAfterBoot,
+        }
     }
 
     /// The VMs that have a thread or a record.
@@ -76,6 +91,8 @@ impl Incoming {
         socket: &Path,
         qemu: Option<Owner>,
     ) -> io::Result<()> {
+        fs::create_dir_all(&self.begun)?;
+        fs::write(self.begun.join(vm.to_string()), "")?;
         if_present(fs::remove_file(socket))?;
         let listener = UnixListener::bind(socket)?;
         fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
