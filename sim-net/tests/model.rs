@@ -255,10 +255,10 @@ fn an_ownership_walk_replays_from_its_seed() {
     assert_ne!(walk.trace, ownership::walk(2, true).trace);
 }
 
-/// In these a former source kept a recovered VM off, or replaced its replica.
+/// In these a former source kept a recovered VM off, replaced its replica, or undefined it after its return.
 #[test]
 fn ownership_walks_with_left_over_copies_hold() {
-    for seed in [322, 404, 450, 515, 784, 1041] {
+    for seed in [181, 322, 404, 450, 515, 784, 1041] {
         let walk = ownership::walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }

@@ -27,6 +27,17 @@ pub fn check<T: Format>(name: &str) -> Vec<T> {
     paths.iter().map(|path| check_file(path)).collect()
 }
 
+/// Checks a fixture with fields that no released record has.
+///
+/// # Panics
+///
+/// Unless it opens whole.
+pub fn check_optional<T: Format>() {
+    let name = format!("stores-v{}/optional/{}.json", T::VERSION, T::KIND);
+    let stored = fs::read(fixtures().join(name)).unwrap();
+    assert_eq!(json(&encode(&decode::<T>(&stored).unwrap()).unwrap()), json(&stored));
+}
+
 /// A damaged and a newer variant of a file of version 1.
 pub fn unreadable(sound: &str) -> [String; 2] {
     [sound[..sound.len() / 2].to_owned(), sound.replacen(r#""version":1"#, r#""version":99"#, 1)]

@@ -287,7 +287,8 @@ impl Migrations<'_, &mut State> {
         let is_named = !matches!(giving_up, None | Some(GivingUp::Asked));
         retry.reason =
             if is_named { reason } else { Blocker::Host { host: &there, why: &reason }.text() };
-        if tells {
+        // A VM that was recovered elsewhere does not stay here.
+        if tells && !self.ownership.is_left_over(vm) {
             fx.vm_notice(NoticeKind::Failed, vm, evacuation, text);
         }
         fx.urgent();

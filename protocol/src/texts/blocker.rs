@@ -8,8 +8,8 @@ texts! {
     NeedsMemory { needed: u64, free: u64 } =>
         "it needs {needed} MiB of memory and {free} MiB are free",
     AlsoRuns { others: &'a str } [VmDuplicate] =>
-        "it also runs on {others} and cannot migrate; unless `virsh domjobinfo` shows a migration, \
-         `virsh destroy` one instance",
+        "it also runs on {others} and cannot migrate; if `lifeboat owners` shows a conflict, run `lifeboat \
+         resolve`; otherwise, unless `virsh domjobinfo` shows a migration, `virsh destroy` one instance",
     StaleDefinition { others: &'a str } [StaleDefinition] =>
         "it runs on {others}, so this definition is stale; remove it with `virsh undefine` if \
          unwanted",

@@ -38,10 +38,10 @@ texts! {
         "the destination reports that it runs {vm}, but this host has not committed; run `virsh \
          list --all` on both hosts",
     RunsTwice { name: &'a str, hosts: &'a str } [VmDuplicate] =>
-        "{name} runs twice, on {hosts}; unless `virsh domjobinfo` shows a migration, \
+        "{name} runs twice, on {hosts}; if `lifeboat owners` shows a conflict, run `lifeboat resolve`; \
+         otherwise, unless `virsh domjobinfo` shows a migration, \
          `virsh destroy` one instance now, or if one host is lost, name it to \
-         `lifeboat cancel --declare-dead` on the other; if `lifeboat owners` shows a conflict, use \
-         `lifeboat resolve` instead",
+         `lifeboat cancel --declare-dead` on the other",
     Claimed { node: &'a str } => "{node} also runs it, so `virsh destroy` one instance",
     AwaitsRepeatedCommit { source: &'a str } =>
         "this daemon restarted and is waiting for {source} to repeat its commit",

@@ -11,7 +11,7 @@ texts! {
         "link {name}: estimated capacity {estimate}Mbit/s, excluding other traffic",
     HostAlive { name: &'a str } => "{name} is alive",
     HostUnreachable { name: &'a str } [HostUnreachable] =>
-        "{name} is unreachable; run `lifeboat doctor` there",
+        "{name} is unreachable; run `lifeboat doctor` there, or `lifeboat recover` if it is off",
     DaemonStopped { name: &'a str } => "the daemon on {name} has stopped",
     HypervisorDown { reason: &'a str } [HypervisorDown] =>
         "the local hypervisor does not answer ({reason}); run `lifeboat doctor`",

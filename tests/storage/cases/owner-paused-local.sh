@@ -10,7 +10,10 @@ protect_once a1 B db
 write_live a1 db 7
 lose_at_handover a1 db
 
+lifeboat_at b1 recover --from A --dry-run --json >"$WORK/recover.json"
+expect_json recover '.vms[0].data_age_s > 0'
 recover_at b1 --from A
+expect_json recover '.vms[0].data_age_s > 0'
 # The merge of the overlay pauses the guest briefly.
 eventually expect_runs_with b1 db 7
 

@@ -10,6 +10,7 @@ virsh_at a1 attach-disk files "$IMAGES/hotplugged.qcow2" vdb --subdriver qcow2
 for vm in db files; do write_live a1 $vm 1; done
 join_cluster
 protect_once a1 B db files
+lifeboat_at a1 policy files --priority 77
 virsh_at a1 attach-disk files "$IMAGES/newer.qcow2" vdc --subdriver qcow2 --persistent
 eventually grep -r newer.qcow2 "$(host_path b1 /var/lib/lifeboat/kept)"
 write_live a1 db 2
@@ -18,6 +19,7 @@ lose b1 a1
 echo "== each disk is attached or named"
 lifeboat_at b1 recover --from A files --source-is-off 2>&1 | tee "$WORK/shown"
 expect_runs_with b1 files 1
+expect_output 'priority="77"' virsh_at b1 dumpxml files
 virsh_at b1 domblklist files >>"$WORK/shown"
 for disk in hotplugged newer; do expect_output $disk.qcow2 cat "$WORK/shown"; done
 
@@ -53,3 +55,9 @@ expect_write_kept b1 db 3
 expect_starts b1 db 0
 expect_starts a1 db 2
 expect_starts a1 files 1
+
+echo "== the saved definition names the kept disk after the VM has returned"
+lifeboat_at a1 evacuate --from a1 --to B --yes
+saved=$(host_path b1 "/var/lib/lifeboat/definitions/$(virsh_at b1 domuuid db).xml")
+eventually grep lifeboat-kept "$saved"
+has_write b1 "$(grep -o "$IMAGES/db[^']*" "$saved")" 3

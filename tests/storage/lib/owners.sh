@@ -119,8 +119,8 @@ expect_start_refused() { # HOST VM
     expect_output 'Hook script' cat "$WORK/refusal"
 }
 
-# Evacuates a host with one VM, and cuts its power when b1 has the complete copy but no commit.
-lose_at_handover() { # HOST VM
+# Evacuates a host with one VM, and returns when b1 has the complete copy but no commit.
+evacuate_until_handover() { # HOST
     local events
     exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
     lab wan set --rate 1mbit
@@ -129,6 +129,10 @@ lose_at_handover() { # HOST VM
     # The window is one round trip wide. An earlier delay would slow all the preparation.
     lab wan set --rate 400mbit --rtt 900ms
     grep -q Defined <&"$events"
+}
+
+lose_at_handover() { # HOST VM
+    evacuate_until_handover "$1"
     # Faster than `lab power-cut`, which then waits for the host's end.
     kill -KILL "$(<"$(host_path "$1" /pid)")"
     lab wan set --rtt 10ms

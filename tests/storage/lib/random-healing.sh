@@ -65,8 +65,6 @@ follow_runbook() { # VM
         start_at "${owners[0]}" "$1" && return
         # A VM that waits for a removed host stays held.
         [[ -n $had_removal ]] && operate "${owners[0]}" unfence "$1" --yes
-    elif ! is_active_elsewhere '' "$1"; then
-        start_lost_copy "$1"
     fi
 }
 

@@ -8,8 +8,7 @@ KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_mi
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
 # home[VM], standbys[VM]: where it ran and who could recover it when the faults last healed, unless that may have changed.
-# destination[VM]: where it was last evacuated to.
-declare -A isolated=() excluded=() home=() standbys=() destination=()
+declare -A isolated=() excluded=() home=() standbys=()
 # The host that is removed now, and whether any was since the faults last healed.
 removed='' had_removal=''
 
@@ -116,15 +115,8 @@ do_reconnect() {
 
 has_moved() { ! has_copy "$1" "$3" && [[ $(state "$2" "$3") == running ]]; }
 start_moving() {
-    destination[$3]=$2
     within 10 lifeboat_at "$1" evacuate --from "$1" --to "$(site_of "$2")" --vm "$3" --yes --detach &&
         within 20 is_active "$2" "$3"
-}
-
-# Follows the advice of `copy-lost`, which a destination raises if it lost power during the switchover.
-start_lost_copy() { # VM
-    local host=${destination[$1]:-}
-    [[ -n $host && $(lifeboat_at "$host" status || true) == *"$1"*'[copy-lost]'* ]] && start_at "$host" "$1"
 }
 
 cancel_evacuations() { # HOST

@@ -57,6 +57,7 @@ mod process;
 mod questions;
 mod raw;
 mod records;
+mod retired;
 mod snapshots;
 mod sockets;
 mod source;

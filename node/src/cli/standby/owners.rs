@@ -114,12 +114,26 @@ pub(in crate::cli) fn conflicts(all: &Owners) -> impl Iterator<Item = Trouble> {
     vms.map(|vm| fence_trouble(&vm.name, &Fence::Conflict(vm.hosts())))
 }
 
+/// Names the instances that would be stopped.
+fn question(all: &Owners, vm: &str, keep: &str) -> Result<String, Failure> {
+    let named = all.vms.iter().filter(|it| it.name == vm || it.id.eq_ignore_ascii_case(vm));
+    let (kept, others): (Vec<_>, Vec<_>) = named.flat_map(OwnerInfo::hosts).partition(|host| host == keep);
+    if kept.is_empty() {
+        return Err(Failure::Usage(legible::name(&format!(
+            "{keep} is not known to own a VM {vm}; see `lifeboat owners`, where a conflict shows once the link is back"
+        ))));
+    }
+    let others = if others.is_empty() { "any other host".to_owned() } else { others.join(", ") };
+    Ok(legible::name(&format!(
+        "Keep {vm} on {keep}, and power it off and undefine it on {others}? Its disks there are kept."
+    )))
+}
+
 pub(super) async fn resolve(daemon: &Daemon, args: &ResolveArgs) -> Result<(), Failure> {
     let (vm, keep) = (args.vm.clone(), args.keep.clone());
     if !args.yes {
-        confirm(&legible::name(&format!(
-            "Keep {vm} on {keep}, and power off and undefine its other instances? Their disks are kept."
-        )))?;
+        let all: Owners = daemon.ask(&OwnerRequest::Owners {}).await.map_err(reworded)?;
+        confirm(&question(&all, &vm, &keep)?)?;
     }
     let request = OwnerRequest::Resolve { vm, keep };
     let done: Resolved = daemon.call(&request, OwnerRequest::WITHIN).await.map_err(reworded)?;

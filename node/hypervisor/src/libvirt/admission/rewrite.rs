@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     libvirt::{
         calls::Failure,
+        domain_xml::NAMESPACE,
         needs::Kind,
         xml::{self, Query},
     },
@@ -226,6 +227,30 @@ pub(in crate::libvirt) fn drop_top_image(text: &str, target: &str) -> Result<Str
     }
 }
 
+/// Gives a definition the policy of another.
+pub(in crate::libvirt) fn copy_policy(text: &str, from: &str) -> Result<String, Failure> {
+    fn policy<'a>(domain: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
+        domain.first("metadata")?.children().find(|it| it.tag_name().namespace() == Some(NAMESPACE))
+    }
+    let (document, other) = (xml::parse(text)?, xml::parse(from)?);
+    let (domain, new) = (document.root_element(), policy(other.root_element()));
+    let new = new.map_or("", xml::source_text);
+    let before = |node: Node<'_, '_>| node.range().start..node.range().start;
+    let metadata = domain.first("metadata");
+    let edit = match (policy(domain), metadata.and_then(|it| it.first_child())) {
+        (Some(old), _) => Some((old.range(), new.to_owned())),
+        _ if new.is_empty() => None,
+        (None, Some(sibling)) => Some((before(sibling), new.to_owned())),
+        (None, None) => metadata
+            .map(|it| it.range())
+            .or(domain.first_child().map(before))
+            .map(|range| (range, format!("<metadata>{new}</metadata>"))),
+    };
+    let edited = splice(text, edit.into_iter().collect());
+    // The other definition may declare the namespace outside the element.
+    Ok(if xml::parse(&edited).is_ok() { edited } else { text.to_owned() })
+}
+
 fn edit_disk(
     text: &str,
     target: &str,
@@ -251,6 +276,18 @@ fn splice(text: &str, mut edits: Edits) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_policy_is_added_replaced_or_removed_and_other_metadata_stays() {
+        let policy = |priority| format!("<l:policy xmlns:l='{NAMESPACE}' priority='{priority}'/>");
+        let domain = |inside: &str| format!("<domain><metadata>{inside}</metadata><name/></domain>");
+        let (old, new) = (domain(&policy(1)), domain(&policy(2)));
+        for text in [&old, &domain(""), "<domain><name/></domain>"] {
+            assert_eq!(copy_policy(text, &new).unwrap(), new);
+        }
+        assert_eq!(copy_policy(&domain("<x/>"), &new).unwrap(), domain(&(policy(2) + "<x/>")));
+        assert_eq!(copy_policy(&old, "<domain/>").unwrap(), domain(""));
+    }
 
     #[test]
     fn only_mapped_names_change_and_they_stay_text() {

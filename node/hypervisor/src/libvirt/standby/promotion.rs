@@ -21,7 +21,7 @@ use crate::{
         Inner,
         calls::{self, Failure},
         domain::sync_definitions,
-        records,
+        records, retired,
         transfer::{arrival::dated, staging},
     },
 };
@@ -166,6 +166,8 @@ fn finish(inner: &Inner, vm: VmId, domain: &Domain, replica: Replica) -> Result<
         }
     }
     keep_unplaced(&replica)?;
+    let renamed = replica.promotion.clone().unwrap_or_default().asides;
+    retired::follow_renames(&inner.config.definitions, vm, renamed);
     if let Some(terms) = replica.source {
         let name = domain.name()?;
         inner.standby.protections.change(vm, |record| {

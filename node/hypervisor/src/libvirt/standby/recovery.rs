@@ -15,7 +15,7 @@ use crate::{
     files::at,
     libvirt::{
         Inner,
-        admission::{self, Decision},
+        admission::{self, Decision, rewrite},
         calls::{self, Failure},
         domain::{copy_here, sync_definitions},
         needs::{Item, Manifest, Role, describe, pools::Pool},
@@ -72,11 +72,12 @@ fn complete_copy(
     let mut summary =
         definitions::describe(inner, domain, describe::manifest(inner, domain, vm)?)?.summary;
     // A restart of this host leaves the copy of a running VM shut off.
-    let was_active = inner.incoming.records.get(vm).and_then(|arrival| arrival.was_active());
+    let arrival = inner.incoming.records.get(vm);
+    let was_active = arrival.as_ref().and_then(Arrival::was_active);
     summary.is_active |= was_active.or(kept.map(|kept| kept.summary.is_active)) == Some(true);
     Ok(Prospect {
         summary,
-        data_age_ms: None,
+        data_age_ms: arrival.as_ref().and_then(Arrival::data_age_ms),
         quiesced: false,
         findings: vec![settled_first("a complete")],
         migration: Some(Unfinished::Complete),
@@ -119,9 +120,10 @@ fn plan(
         described.or(point.map(|point| point.described.clone())).ok_or_else(|| {
             Failure::Refused("no reachable host has its definition or a complete replica".into())
         })?;
-    if let Some(Described { summary: latest, .. }) = &kept {
+    if let Some(latest) = &kept {
         (described.summary.is_active, described.summary.priority) =
-            (latest.is_active, latest.priority);
+            (latest.summary.is_active, latest.summary.priority);
+        described.manifest.persistent_xml = Some(rewrite::copy_policy(described.text(), latest.text())?);
     }
     if described.manifest.vm != vm {
         return Err(Failure::Refused("the definition is of another VM".into()));

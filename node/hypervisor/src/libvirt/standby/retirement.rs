@@ -9,13 +9,13 @@ use super::{
 };
 use crate::{
     VmId,
-    files::{provenance::Origin, store},
+    files::provenance::Origin,
     libvirt::{
         Inner,
         calls::{self, Failure},
         domain::{self, definition_of},
         needs::{pools::Pool, references},
-        snapshots, teardown,
+        retired, teardown,
         transfer::{arrival::dated, conclude},
         xml,
     },
@@ -26,7 +26,7 @@ pub(super) fn stop(inner: &Inner, vm: VmId, domain: &Domain) -> Result<(), Failu
         return Ok(());
     }
     if !domain.is_persistent()? {
-        save_definition(inner, vm, domain)?;
+        retired::save(&inner.config.definitions, vm, domain)?;
     }
     teardown::destroy(domain, &inner.config.run_directory)
 }
@@ -59,7 +59,7 @@ pub(super) fn retire(inner: &Inner, connection: &Connect, vm: VmId) -> Result<bo
             }
         }
         forget_origins(inner, vm, domain)?;
-        save_definition(inner, vm, domain)?;
+        retired::save(&inner.config.definitions, vm, domain)?;
         let managed = crate::libvirt::needs::managed_save(&domain.name()?);
         if managed.try_exists()? {
             fs::hard_link(&managed, dated(&managed, "kept"))?;
@@ -102,17 +102,6 @@ fn forget_origins(inner: &Inner, vm: VmId, domain: &Domain) -> Result<(), Failur
         if inner.provenance.get(path).map_err(io::Error::from)? == Some(Origin::LeftBy(vm)) {
             inner.provenance.clear(path)?;
         }
-    }
-    Ok(())
-}
-
-fn save_definition(inner: &Inner, vm: VmId, domain: &Domain) -> Result<(), Failure> {
-    let save = |name: String, text: &str| {
-        store::write_private(&inner.config.definitions.join(name), text.as_bytes())
-    };
-    save(format!("{vm}.xml"), &definition_of(domain)?)?;
-    for (index, snapshot) in snapshots::read(domain)?.iter().enumerate() {
-        save(format!("{vm}.snapshot-{index}.xml"), &snapshot.xml)?;
     }
     Ok(())
 }

@@ -177,6 +177,19 @@ impl Arrival {
         self.claims.iter().filter_map(|claim| Some((claim.path.as_path(), claim.placed.as_ref()?)))
     }
 
+    /// The old and new names of the files that were in its way and stay.
+    pub(super) fn kept_files(&self) -> impl Iterator<Item = (PathBuf, PathBuf)> {
+        let kept = self.placed().filter(|(_, placed)| placed.earlier_copy.is_none());
+        kept.filter_map(|(path, placed)| Some((path.to_owned(), placed.aside.clone()?)))
+    }
+
+    /// The time since its copies were last written. `None` if the guest writes to shared storage.
+    pub(in crate::libvirt) fn data_age_ms(&self) -> Option<u64> {
+        let written = self.placed().filter_map(|(path, _)| path.metadata().ok()?.modified().ok());
+        let age = written.max().filter(|_| self.is_independent)?.elapsed().unwrap_or_default();
+        age.as_millis().try_into().ok()
+    }
+
     /// The VM lives here: deletes its earlier copies. Can be repeated.
     pub(super) fn commit(&self, provenance: &Provenance) -> io::Result<()> {
         for (path, placed) in self.placed() {
@@ -271,6 +284,7 @@ mod tests {
     #[test]
     fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
         crate::files::store::tests::check::<Arrival>("b1/incoming");
+lifeboat_store::testing::check_optional::<Arrival>();
     }
 
     /// The contents of the files that remain, `disk` first, if `end` runs twice on a stored record.

@@ -12,7 +12,7 @@ use crate::{
         Inner,
         calls::{self, Failure, refused},
         domain::{self, copy_here},
-        needs, raw, records, snapshots,
+        needs, raw, records, retired, snapshots,
         standby::{handover, upkeep},
     },
 };
@@ -74,6 +74,7 @@ fn arrival(
         Some(domain) => {
             snapshots::attach(domain, &record.snapshots)?;
             record.commit(&inner.provenance)?;
+            retired::follow_renames(&inner.config.definitions, vm, record.kept_files().collect());
             handover::arrived(inner, vm, domain, record.inherited.as_ref())?;
         }
         None => record.roll_back(&inner.provenance, absence)?,
