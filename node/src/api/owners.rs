@@ -12,7 +12,11 @@ pub(crate) enum OwnerRequest {
     /// Answer: [`Owners`], without asking another host.
     Owners {},
     /// Makes the asked host the owner. Answer: [`Unfenced`].
-    Unfence { vms: Vec<String> },
+    Unfence {
+        vms: Vec<String>,
+        #[serde(default)]
+        not_held: bool,
+    },
     /// Ends a conflict in favour of the host `keep`. Answer: [`Resolved`].
     Resolve { vm: String, keep: String },
 }

@@ -111,8 +111,20 @@ impl Node {
     /// # Errors
     /// Why not. Nothing has changed then.
     pub fn unfence(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
+        self.take_fenced(now, vm, false)
+    }
+
+    /// The same after [`Refusal::NotHeld`], once the operator has confirmed that nothing will start the VM elsewhere.
+    ///
+    /// # Errors
+    /// Why not. Nothing has changed then.
+    pub fn unfence_not_held(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
+        self.take_fenced(now, vm, true)
+    }
+
+    fn take_fenced(&mut self, now: Instant, vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
         self.between_reviews(now, |node, fx| {
-            node.ownership_mut().unfence(now, vm, fx)?;
+            node.ownership_mut().unfence(now, vm, is_not_held, fx)?;
             node.migration_mut().unfenced(vm, fx);
             Ok(())
         })

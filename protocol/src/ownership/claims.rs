@@ -250,7 +250,14 @@ impl Ownership<'_, &mut State> {
         } else if has_started {
             self.claim(now, vm, Cause::Observed, Some(Fate::Moved), fx);
         } else if stays {
-            self.claim(now, vm, Cause::Observed, None, fx);
+            let is_contested = record.is_guarded() && record.rivals(me).next().is_some();
+            self.claim(
+                now,
+                vm,
+                if is_contested { Cause::Contested } else { Cause::Observed },
+                None,
+                fx,
+            );
         } else if is_last {
             self.claim(now, vm, Cause::Found, None, fx);
         }
@@ -270,6 +277,7 @@ impl Ownership<'_, &mut State> {
         self.change_claim(now, vm, fx, |claim| claim.holding = holding);
         if self.record(vm).copy(self.local.me).is_none() {
             self.set_confirmed(now, vm, false, fx);
+            self.store(now, vm, fx, |stored| stored.informed.clear());
         }
     }
 

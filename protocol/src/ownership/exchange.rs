@@ -40,6 +40,8 @@ pub(super) enum Purpose {
     Recovery(Stamp),
     /// Store the record before the VM comes.
     Handover(MoveId),
+    /// Store that this host has a copy.
+    Inform,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -86,13 +88,36 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
             ));
         }
         let has_copy = self.listed(vm).is_some() || self.record(vm).copy(self.local.me).is_some();
-        (has_copy && !self.is_confirmed(vm)).then(|| (Purpose::Boot, self.unanswered(vm)))
+        if has_copy && !self.is_confirmed(vm) {
+            return Some((Purpose::Boot, self.unanswered(vm)));
+        }
+        self.record(vm).copy(self.local.me)?;
+        let hosts: BTreeSet<NodeId> = self.uninformed(vm).collect();
+        (!hosts.is_empty()).then_some((Purpose::Inform, hosts))
+    }
+
+    /// The standbys that could take the VM without knowing of the copy here.
+    pub(super) fn uninformed(&self, vm: VmId) -> impl Iterator<Item = NodeId> {
+        let (record, stored) = (self.record(vm), self.state.ledger.get(vm));
+        record.standbys().map(|(host, _)| host).filter(move |host| {
+            *host != self.local.me
+                && record.copy(*host).is_none()
+                && stored.is_none_or(|it| !it.informed.contains(host))
+        })
     }
 
     fn presence(&self, now: Instant, vm: VmId) -> Presence {
         let reached =
             self.record(vm).rivals(self.local.me).find(|(host, _)| self.is_up(now, *host));
+        let is_lost = |host| self.record(vm).intents().any(|(_, it)| it.lost.contains(&host));
+        let is_shut_off = self.listed(vm).is_some() && !self.is_active(vm);
         match self.handover(vm) {
+            // The intent fences such a copy. Two of them would otherwise block each other's recovery.
+            Some(Handover::Receiving { from, .. })
+                if is_shut_off && is_lost(from) && reached.is_none() =>
+            {
+                Presence::Inactive
+            }
             Some(Handover::Receiving { .. } | Handover::Arrived) => Presence::Migrating,
             _ if self.is_active(vm) => Presence::Active,
             _ => reached.map_or(Presence::Inactive, |(host, _)| Presence::Reaches(host)),
@@ -169,7 +194,7 @@ impl Ownership<'_, &mut State> {
             Frame::Records(all) => {
                 let mut newer = Vec::new();
                 for (vm, record) in all {
-                    self.merge(now, vm, &record, fx);
+                    self.merge(now, from, vm, &record, fx);
                     // Digests do not show a tombstone.
                     if self.record(vm).is_tombstone() && !record.is_tombstone() {
                         newer.push((vm, self.record(vm).clone()));
@@ -181,7 +206,7 @@ impl Ownership<'_, &mut State> {
             Frame::Questions(all) => {
                 let mut answers = Vec::new();
                 for Question { id, vm, record } in all {
-                    self.merge(now, vm, &record, fx);
+                    self.merge(now, from, vm, &record, fx);
                     self.review(now, vm, fx);
                     let (record, presence) = (self.record(vm).clone(), self.presence(now, vm));
                     answers.push(Answer { id, vm, record, presence });
@@ -190,7 +215,7 @@ impl Ownership<'_, &mut State> {
             }
             Frame::Answers(all) => {
                 for Answer { id, vm, record, presence } in all {
-                    self.merge(now, vm, &record, fx);
+                    self.merge(now, from, vm, &record, fx);
                     if let Some(poll) = self.state.polls.get_mut(&vm).filter(|poll| poll.id == id) {
                         poll.answers.insert(from, presence);
                         self.state.reviewed_at = None;
@@ -201,8 +226,16 @@ impl Ownership<'_, &mut State> {
         Ok(())
     }
 
-    fn merge(&mut self, now: Instant, vm: VmId, record: &Record, fx: &mut Effects) {
-        self.store(now, vm, fx, |stored| stored.record.merge(record));
+    fn merge(&mut self, now: Instant, from: NodeId, vm: VmId, record: &Record, fx: &mut Effects) {
+        let me = self.local.me;
+        let own = |record: &Record| record.copy(me).map(|claim| claim.stamp);
+        self.store(now, vm, fx, |stored| {
+            stored.record.merge(record);
+            let is_standby = stored.record.standbys().any(|(host, _)| host == from);
+            if is_standby && own(record).is_some() && own(record) == own(&stored.record) {
+                stored.informed.insert(from);
+            }
+        });
     }
 
     fn compare(&mut self, now: Instant, with: NodeId, theirs: &[u64], fx: &mut Effects) {

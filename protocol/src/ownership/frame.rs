@@ -11,6 +11,8 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
+/// The version of journal values. Version 1 lacks [`Stored::informed`].
+const STORED_VERSION: u8 = 2;
 /// A message is closed once its items have reached this size.
 const PAGE_BYTES: usize = 16 * 1024;
 
@@ -61,6 +63,24 @@ pub(super) struct Stored {
     pub(super) confirmed_in: Option<u64>,
     /// Hosts that left the cluster while that was known. They are not awaited.
     pub(super) dismissed: BTreeSet<NodeId>,
+    /// Standbys that have stored that this host has a copy.
+    pub(super) informed: BTreeSet<NodeId>,
+}
+
+impl Stored {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        [&[TAG], &wire::encode_as(STORED_VERSION, self)[..]].concat()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        if let [TAG, body @ ..] = bytes
+            && body.first() == Some(&STORED_VERSION)
+        {
+            return wire::decode_as(STORED_VERSION, body);
+        }
+        let (record, confirmed_in, dismissed) = decode(bytes)?;
+        Ok(Self { record, confirmed_in, dismissed, informed: BTreeSet::new() })
+    }
 }
 
 /// Whether a message or a journal key belongs to this component.
@@ -74,7 +94,7 @@ pub(crate) fn is_ownership(bytes: &[u8]) -> bool {
 /// [`DecodeError`] if it is damaged, or of a newer release.
 pub fn check_record(key: &[u8], value: &[u8]) -> Result<(), DecodeError> {
     match is_ownership(key) {
-        true => decode::<VmId>(key).and_then(|_| decode::<Stored>(value)).map(drop),
+        true => decode::<VmId>(key).and_then(|_| Stored::decode(value)).map(drop),
         false => Ok(()),
     }
 }

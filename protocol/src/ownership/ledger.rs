@@ -58,12 +58,12 @@ impl Ledger {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), DecodeError> {
-        self.insert(now, frame::decode(key)?, frame::decode(value)?);
+        self.insert(now, frame::decode(key)?, Stored::decode(value)?);
         Ok(())
     }
 
     pub(super) fn put(&mut self, now: Instant, vm: VmId, stored: Stored, fx: &mut Effects) {
-        fx.changes.push(Change { key: frame::encode(&vm), value: Some(frame::encode(&stored)) });
+        fx.changes.push(Change { key: frame::encode(&vm), value: Some(stored.encode()) });
         self.insert(now, vm, stored);
     }
 

@@ -21,7 +21,19 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         all.filter(move |claim| claim.vm == vm && !self.state.older_taken.contains(&claim.id))
     }
 
-    /// The ids of those that need not be reported again.
+    /// A host that may own the VM without knowing of the copy here, and so would not ask this host after a boot.
+    fn would_not_ask(&self, vm: VmId) -> Option<NodeId> {
+        let (me, record) = (self.local.me, self.record(vm));
+        let is_spare = record.fate(me) == Some(Fate::Spare);
+        let mut owners = record.rivals(me).map(|(host, _)| host).filter(|_| is_spare);
+        let was_off = |host| record.copy(me).is_some_and(|claim| claim.lost.contains(&host));
+        let silent = self.unanswered(vm);
+        owners
+            .find(|host| !record.asks(*host, me))
+            .or_else(|| self.uninformed(vm).find(|host| silent.contains(host) && !was_off(*host)))
+    }
+
+    /// The ids of the older claims that need not be reported again.
     pub(crate) fn settled_older_claims(&self) -> BTreeSet<u64> {
         let is_settled = |claim: &&OlderClaim| {
             let is_absent = self.listed(claim.vm).is_none() && self.handover(claim.vm).is_none();
@@ -33,11 +45,12 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
 }
 
 impl Ownership<'_, &mut State> {
-    /// An operator has confirmed that the VM runs nowhere else.
+    /// An operator has confirmed that the VM runs nowhere else. `is_not_held`: and that nothing will start it there.
     pub(crate) fn unfence(
         &mut self,
         now: Instant,
         vm: VmId,
+        is_not_held: bool,
         fx: &mut Effects,
     ) -> Result<(), Refusal> {
         let me = self.local.me;
@@ -47,12 +60,7 @@ impl Ownership<'_, &mut State> {
         self.listed(vm).ok_or(Refusal::NotHere)?;
         let fence = self.fence(now, vm).ok_or(Refusal::NotFenced)?;
         let (record, name) = (self.record(vm), |host| self.host_name(vm, host));
-        // An owner may not know of a spare definition, and would then not ask this host after a boot.
-        let is_spare = record.fate(me) == Some(Fate::Spare);
-        let objects = |host: &NodeId| {
-            self.is_up(now, *host) || is_spare && self.is_member(*host) && !record.asks(*host, me)
-        };
-        let owner = record.rivals(me).map(|(host, _)| host).find(objects);
+        let owner = record.rivals(me).map(|(host, _)| host).find(|host| self.is_up(now, *host));
         if let Some(host) = self.active_on(now, vm).next().or(owner) {
             return Err(Refusal::Elsewhere(name(host)));
         }
@@ -63,6 +71,9 @@ impl Ownership<'_, &mut State> {
             && !matches!(fence, Fence::Held(_))
         {
             return Err(Refusal::Migrating(name(me)));
+        }
+        if let Some(host) = self.would_not_ask(vm).filter(|_| !is_not_held) {
+            return Err(Refusal::NotHeld(name(host)));
         }
         let older: Vec<u64> = self.older_claims(vm).map(|claim| claim.id).collect();
         self.state.older_taken.extend(older);

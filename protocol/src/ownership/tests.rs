@@ -59,7 +59,12 @@ fn stored() -> Stored {
         entries: [(NodeId(1), entry(6))].into(),
         superseded: [(NodeId(8), (stamp(7), Fate::Displaced))].into(),
     };
-    Stored { record, confirmed_in: Some(16), dismissed: [NodeId(17)].into() }
+    Stored {
+        record,
+        confirmed_in: Some(16),
+        dismissed: [NodeId(17)].into(),
+        informed: [NodeId(18)].into(),
+    }
 }
 
 fn hex(value: &impl serde::Serialize) -> String {
@@ -79,8 +84,16 @@ const RECORD: &str = "010101020162\
 #[test]
 fn the_journal_record_keeps_its_bytes() {
     assert_eq!(hex(&VM), format!("f501{ID}"));
-    assert_eq!(hex(&stored()), format!("f501{RECORD}01100111"));
-    assert_eq!(frame::decode(&frame::encode(&stored())).ok(), Some(stored()));
+    let bytes = |hex: String| -> Vec<u8> {
+        (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+            .collect()
+    };
+    assert_eq!(stored().encode(), bytes(format!("f502{RECORD}011001110112")));
+    assert_eq!(Stored::decode(&stored().encode()).ok(), Some(stored()));
+    let first = Stored::decode(&bytes(format!("f501{RECORD}01100111")));
+    assert_eq!(first.ok(), Some(Stored { informed: [].into(), ..stored() }));
 }
 
 #[test]
@@ -114,7 +127,7 @@ fn the_variants_keep_their_numbers() {
 
 #[test]
 fn a_truncated_or_newer_record_is_refused() {
-    let (key, mut value) = (frame::encode(&VM), frame::encode(&stored()));
+    let (key, mut value) = (frame::encode(&VM), stored().encode());
     assert!(frame::check_record(&key, &value).is_ok());
     for length in 0..value.len() {
         assert!(frame::check_record(&key, &value[..length]).is_err(), "{length} bytes");

@@ -139,7 +139,7 @@ impl fmt::Display for Refusal {
             }
             Self::NotHeld(host) => write!(
                 f,
-                "after a boot, {host} would start it without asking any reachable host; make sure that it cannot, and \
+                "after a boot, {host} could start it without asking any reachable host; make sure that it cannot, and \
                  add --not-held"
             ),
             Self::NotHere => f.write_str("it is not defined on that host; see `lifeboat owners`"),

@@ -6,6 +6,10 @@ lab_up A=a1 B=b1
 local_vm a1 db
 policy a1 db '<policy max-downtime-ms="5000"/>'
 join_cluster
+# libvirt finds the hook when it starts.
+lab power-cut a1
+boot_host a1
+await_cluster
 protect_once a1 B db
 evacuate_until_handover a1
 lab kill b1 lifeboat STOP

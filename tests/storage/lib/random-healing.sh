@@ -64,7 +64,7 @@ follow_runbook() { # VM
         echo "${owners[0]}# virsh start $1"
         start_at "${owners[0]}" "$1" && return
         # A VM that waits for a removed host stays held.
-        [[ -n $had_removal ]] && operate "${owners[0]}" unfence "$1" --yes
+        [[ -n $had_removal ]] && operate "${owners[0]}" unfence "$1" --yes --not-held
     fi
 }
 

@@ -37,7 +37,8 @@ the VM. Make sure first that no unreachable host does; otherwise the VM has two 
 
 Run it on the VM's host. The daemon then repeats a start that was held. Otherwise use `virsh start`.
 
-If no daemon answers, run it as root. It then releases the VM until the next boot, without asking any host.
+If no daemon answers, run it as root. It then releases the VM until the next boot, without asking any host, and \
+implies --not-held.
 
 Exit status:
   0  every VM is released
@@ -51,6 +52,9 @@ pub(in crate::cli) struct UnfenceArgs {
     /// VMs, by name.
     #[arg(value_name = "VM", required = true, value_parser = name)]
     vms: Vec<String>,
+    /// Confirm that nothing will start the VM on an unreachable host that does not know of this copy.
+    #[arg(long)]
+    not_held: bool,
     /// Do not ask for confirmation.
     #[arg(long, short)]
     yes: bool,
@@ -138,7 +142,7 @@ pub(super) async fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result
     let refused = gate.refused();
     let (done, extent) = match deciding_daemon(config).await {
         Some(daemon) => {
-            let request = OwnerRequest::Unfence { vms: args.vms.clone() };
+            let request = OwnerRequest::Unfence { vms: args.vms.clone(), not_held: args.not_held };
             let done = daemon.call(&request, OwnerRequest::WITHIN).await.map_err(reworded)?;
             (done, "and owned by this host")
         }

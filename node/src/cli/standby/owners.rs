@@ -117,7 +117,8 @@ pub(in crate::cli) fn conflicts(all: &Owners) -> impl Iterator<Item = Trouble> {
 /// Names the instances that would be stopped.
 fn question(all: &Owners, vm: &str, keep: &str) -> Result<String, Failure> {
     let named = all.vms.iter().filter(|it| it.name == vm || it.id.eq_ignore_ascii_case(vm));
-    let (kept, others): (Vec<_>, Vec<_>) = named.flat_map(OwnerInfo::hosts).partition(|host| host == keep);
+    let (kept, others): (Vec<_>, Vec<_>) =
+        named.flat_map(OwnerInfo::hosts).partition(|host| host == keep);
     if kept.is_empty() {
         return Err(Failure::Usage(legible::name(&format!(
             "{keep} is not known to own a VM {vm}; see `lifeboat owners`, where a conflict shows once the link is back"

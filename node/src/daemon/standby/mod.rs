@@ -261,7 +261,9 @@ async fn serve(
         },
         Request::Owners(request) => match request {
             OwnerRequest::Owners {} => json!(owners::list(service).await),
-            OwnerRequest::Unfence { vms } => json!(owners::unfence(service, vms).await),
+            OwnerRequest::Unfence { vms, not_held } => {
+                json!(owners::unfence(service, vms, not_held).await)
+            }
             OwnerRequest::Resolve { vm, keep } => {
                 json!(owners::resolve(service, client, &vm, keep).await?)
             }

@@ -34,10 +34,10 @@ pub(super) async fn list(service: &Service) -> Owners {
     }
 }
 
-pub(super) async fn unfence(service: &Service, vms: Vec<String>) -> Unfenced {
+pub(super) async fn unfence(service: &Service, vms: Vec<String>, not_held: bool) -> Unfenced {
     let (mut released, mut failures) = (Vec::new(), Vec::new());
     for vm in vms {
-        match service.unfence(&vm).await {
+        match service.unfence(&vm, not_held).await {
             Ok(()) => released.push(vm),
             Err(why) => failures.push(legible::name(&format!("cannot release {vm}: {why}"))),
         }

@@ -66,7 +66,7 @@ impl Service {
     }
 
     /// Takes the VM of this name on an operator's confirmation.
-    pub(crate) async fn unfence(&self, name: &str) -> Result<(), RequestError> {
+    pub(crate) async fn unfence(&self, name: &str, not_held: bool) -> Result<(), RequestError> {
         self.flush_gate().await?;
         let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
         let vm = vms.iter().find(|vm| vm.name == name).map(|vm| convert::vm_id(vm.id));
@@ -74,7 +74,11 @@ impl Service {
             "it is neither held nor fenced on this host; check its name in `virsh list --all`";
         let vm = vm.ok_or_else(|| RequestError::failed(unknown))?;
         self.decider
-            .with(move |node, now| node.unfence(now, vm))
+            .with(
+                move |node, now| {
+                    if not_held { node.unfence_not_held(now, vm) } else { node.unfence(now, vm) }
+                },
+            )
             .await
             .map_err(RequestError::failed)?;
         self.flush_gate().await
@@ -86,7 +90,8 @@ impl Service {
         loop {
             sleep(POLL).await;
             for name in gate.released() {
-                if !matches!(self.unfence(&name).await, Err(RequestError::OutcomeUnknown(_))) {
+                if !matches!(self.unfence(&name, true).await, Err(RequestError::OutcomeUnknown(_)))
+                {
                     gate.forget_released(&name);
                 }
             }

@@ -45,6 +45,12 @@ pub(super) enum Action {
     RecoverWithout(Name),
     /// `lifeboat unfence` and a start, whether the VM runs elsewhere or not.
     Unfence(Name),
+    /// The same with `--not-held`. The operator first disables autostart on all other hosts.
+    UnfenceNotHeld(Name),
+    /// `virsh destroy` of a paused copy that `resolve` has made the owner.
+    DestroyPaused(Name),
+    /// `virsh undefine` of an outdated definition that is in the way of a recovery.
+    Undefine(Name),
     /// `lifeboat resolve --keep`.
     Resolve(Name),
     /// `lifeboat remove` of a host that is off.
@@ -94,7 +100,19 @@ impl World {
             Action::Evacuate(to) => self.evacuate(to)?,
             Action::Recover(host) => self.recover(host, false)?,
             Action::RecoverWithout(host) => self.recover(host, true)?,
-            Action::Unfence(host) => self.unfence(host)?,
+            Action::Unfence(host) => self.unfence(host, false)?,
+            Action::UnfenceNotHeld(host) => self.unfence(host, true)?,
+            Action::DestroyPaused(host) => {
+                require(self[host].domain == Some(Copy::Paused) && self[host].owners() == [host])?;
+                self.set_domain(host, Some(Copy::ShutOff));
+            }
+            Action::Undefine(host) => {
+                let one = &self[host];
+                require(one.is_shut_off() && one.replica.is_some() && !one.is_migrating())?;
+                require(!one.owners().contains(&host))?;
+                self.set_domain(host, None);
+                self[host].set_disk_aside();
+            }
             Action::Resolve(host) => self.resolve(host)?,
             Action::Remove(host) => self.remove(host)?,
             Action::Reinstall(host) => self.reinstall(host)?,
@@ -172,8 +190,10 @@ impl World {
         Some(())
     }
 
-    fn unfence(&mut self, host: Name) -> Option<()> {
-        require(self[host].is_shut_off() && !self[host].is_removed)?;
+    fn unfence(&mut self, host: Name, is_not_held: bool) -> Option<()> {
+        // The unfinished recovery of a removed host fences a running VM too.
+        let one = &self[host];
+        require((one.is_shut_off() || is_not_held && one.runs()) && !one.is_removed)?;
         let now = self.now;
         if self.has(Planted::UnfenceUnrecorded) {
             self[host].misreported = Some(Some(Copy::ShutOff));
@@ -181,10 +201,16 @@ impl World {
             self.run_guest(host);
             return Some(());
         }
-        let result = self.call(host, |node| node.unfence(now, VM))?;
+        let result = self.call(host, |node| match is_not_held {
+            true => node.unfence_not_held(now, VM),
+            false => node.unfence(now, VM),
+        })?;
         self.accepted(host, result)?;
+        for other in self.others(host).filter(|_| is_not_held) {
+            self[other].autostarts = false;
+        }
         self.judge_unfence(host);
-        self[host].gate.is_wanted = true;
+        self[host].gate.is_wanted = self[host].is_shut_off();
         Some(())
     }
 

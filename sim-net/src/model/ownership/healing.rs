@@ -68,10 +68,22 @@ impl World {
                 self[*host].gate.allows_start() && !awaits_boot
             };
             commands.extend(members.iter().copied().filter(is_plain).map(Action::Start));
-            commands.extend(members.iter().copied().map(Action::Recover));
-            // Only a host that is gone for good may make this necessary.
-            if [Mark::Removed, Mark::Reinstalled].iter().any(|it| self.audit.marks().contains(it)) {
-                commands.extend(members.iter().copied().map(Action::Unfence));
+            commands.extend(members.iter().copied().map(Action::DestroyPaused));
+            // `recover` prefers a host with a migration's complete copy.
+            let mut targets = members.clone();
+            targets.sort_by_key(|host| (!self[*host].is_active(), self[*host].domain.is_none()));
+            commands.extend(targets.into_iter().map(Action::Recover));
+        }
+        // Only a host that is gone for good may make this necessary.
+        if [Mark::Removed, Mark::Reinstalled].iter().any(|it| self.audit.marks().contains(it)) {
+            let hosts = if running.is_empty() { &members } else { &running };
+            commands.extend(hosts.iter().copied().map(Action::Unfence));
+            commands.extend(hosts.iter().copied().map(Action::UnfenceNotHeld));
+            if running.is_empty() {
+                // `recover` can then name it as lost.
+                commands
+                    .extend(self.names().filter(|it| self[*it].is_removed).map(Action::PowerCut));
+                commands.extend(members.iter().copied().map(Action::Undefine));
             }
         }
         _ = commands.into_iter().any(|command| self.apply(command));

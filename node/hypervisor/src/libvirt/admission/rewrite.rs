@@ -280,7 +280,8 @@ mod tests {
     #[test]
     fn a_policy_is_added_replaced_or_removed_and_other_metadata_stays() {
         let policy = |priority| format!("<l:policy xmlns:l='{NAMESPACE}' priority='{priority}'/>");
-        let domain = |inside: &str| format!("<domain><metadata>{inside}</metadata><name/></domain>");
+        let domain =
+            |inside: &str| format!("<domain><metadata>{inside}</metadata><name/></domain>");
         let (old, new) = (domain(&policy(1)), domain(&policy(2)));
         for text in [&old, &domain(""), "<domain><name/></domain>"] {
             assert_eq!(copy_policy(text, &new).unwrap(), new);

@@ -123,7 +123,8 @@ fn plan(
     if let Some(latest) = &kept {
         (described.summary.is_active, described.summary.priority) =
             (latest.summary.is_active, latest.summary.priority);
-        described.manifest.persistent_xml = Some(rewrite::copy_policy(described.text(), latest.text())?);
+        described.manifest.persistent_xml =
+            Some(rewrite::copy_policy(described.text(), latest.text())?);
     }
     if described.manifest.vm != vm {
         return Err(Failure::Refused("the definition is of another VM".into()));

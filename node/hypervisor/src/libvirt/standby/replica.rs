@@ -394,6 +394,6 @@ pub(super) mod tests {
     #[test]
     fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
         crate::files::store::tests::check::<Replica>("b1/replicas");
-lifeboat_store::testing::check_optional::<Replica>();
+        lifeboat_store::testing::check_optional::<Replica>();
     }
 }

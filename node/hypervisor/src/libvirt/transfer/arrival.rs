@@ -284,7 +284,7 @@ mod tests {
     #[test]
     fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
         crate::files::store::tests::check::<Arrival>("b1/incoming");
-lifeboat_store::testing::check_optional::<Arrival>();
+        lifeboat_store::testing::check_optional::<Arrival>();
     }
 
     /// The contents of the files that remain, `disk` first, if `end` runs twice on a stored record.

@@ -42,6 +42,6 @@ mod tests {
     #[test]
     fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
         crate::files::store::tests::check::<super::Departure>("a1/outgoing");
-lifeboat_store::testing::check_optional::<super::Departure>();
+        lifeboat_store::testing::check_optional::<super::Departure>();
     }
 }
