@@ -19,7 +19,7 @@ pub mod embedded;
 // The driver around it needs libvirt; it does not. With both features it is compiled twice.
 #[cfg(feature = "fuzz")]
 #[allow(clippy::duplicate_mod)]
-#[path = "libvirt/domain_xml.rs"]
+#[path = "libvirt/api/domain_xml.rs"]
 mod domain_xml;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;

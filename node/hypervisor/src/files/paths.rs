@@ -74,6 +74,12 @@ pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     .map_err(at(to))
 }
 
+/// `PATH.lifeboat-LABEL-TIME`.
+pub(crate) fn dated(path: &Path, label: &str) -> PathBuf {
+    let seconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    sibling(path, "", &format!(".lifeboat-{label}-{seconds}"))
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;

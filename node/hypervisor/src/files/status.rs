@@ -117,3 +117,8 @@ impl Filesystem {
         })
     }
 }
+
+/// 0 for a missing file.
+pub(crate) fn allocated_at(path: &Path) -> u64 {
+    path.symlink_metadata().map_or(0, |metadata| allocated(&metadata))
+}

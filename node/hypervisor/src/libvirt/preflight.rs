@@ -2,26 +2,31 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use super::{
-    LibvirtHypervisor, admission,
-    calls::{self, Failure, refused},
-    host_checks,
-    list::refuse_if_it_hangs,
-    needs::{Manifest, describe},
-    records, sockets,
-    transfer::{arrival::Absence, conclude::conclude},
-};
 use crate::{
     Channel, HypervisorError, HypervisorEvent, VmId,
+    libvirt::{
+        LibvirtHypervisor, admission,
+        api::{
+            calls::{self, refused},
+            domain::refuse_if_it_hangs,
+            failure::Failure,
+            sockets,
+        },
+        host::{describe, host_checks},
+        migration::conclude::conclude,
+        needs::Manifest,
+        records::arrival::Absence,
+    },
     preflight::{Assessment, Finding, PROBE_SECONDS, Preflight, Requirements},
 };
 
 #[async_trait::async_trait]
 impl Preflight for LibvirtHypervisor {
     async fn check_host(&self) -> Vec<Finding> {
-        let checked = self.0.on_storage("check the host", |inner, connection| {
-            host_checks::run(&inner.config, connection)
-        });
+        let checked =
+            self.host.client.on_storage(&self.host, "check the host", |host, connection| {
+                host_checks::run(&host.config, connection)
+            });
         let failed = |error: HypervisorError| {
             vec![Finding::blocker(
                 "libvirt-unavailable",
@@ -33,20 +38,26 @@ impl Preflight for LibvirtHypervisor {
     }
 
     fn check_records(&self) -> Vec<Finding> {
-        records::refresh(&self.0)
+        self.host
+            .records
+            .refresh(|vm| self.host.listed.vm(vm).map_or(vm.to_string(), |known| known.name))
     }
 
     async fn requirements(&self, vm: VmId) -> Result<Requirements, HypervisorError> {
-        let described =
-            self.0.on_storage_once(vm, "examine a VM's files", move |inner, connection| {
+        let probes = Arc::clone(&self.probes);
+        let described = self.host.client.on_storage_once(
+            &self.host,
+            vm,
+            "examine a VM's files",
+            move |host, connection| {
                 let Some(domain) = calls::find(connection, vm)? else { return Ok(None) };
                 refuse_if_it_hangs(&domain)?;
-                let mut manifest = describe::manifest(inner, &domain, vm)?;
+                let mut manifest = describe::manifest(host, &domain, vm)?;
                 describe::disregard_merges(&mut manifest);
-                inner.estimates.measure(&manifest);
-                let probes = describe::add_evidence(inner, &domain, &mut manifest, &inner.probes)?;
-                describe::add_digests(inner, &mut manifest, &inner.estimates.compared(vm))?;
-                inner.runtime.spawn(async move {
+                host.estimates.measure(&manifest);
+                let probes = describe::add_evidence(host, &domain, &mut manifest, &probes)?;
+                describe::add_digests(host, &mut manifest, &host.estimates.compared(vm))?;
+                host.client.runtime.spawn(async move {
                     tokio::time::sleep(Duration::from_secs(PROBE_SECONDS)).await;
                     // Removing them waits for their storage.
                     let _ = std::thread::Builder::new().spawn(move || drop(probes));
@@ -54,7 +65,8 @@ impl Preflight for LibvirtHypervisor {
                 serde_json::to_value(manifest)
                     .map(Some)
                     .map_err(|error| Failure::Refused(error.to_string()))
-            });
+            },
+        );
         described.await?.map(Requirements::new).ok_or(HypervisorError::NoSuchVm(vm))
     }
 
@@ -64,38 +76,41 @@ impl Preflight for LibvirtHypervisor {
             serde_json::from_value(requirements.manifest).map_err(|error| {
                 refused(what, format!("{error}; run the same lifeboat version on both hosts"))
             })?;
-        let assessed = self.0.on_storage_once(manifest.vm, what, move |inner, connection| {
-            Ok(admission::decide(inner, connection, &manifest)?.assessment)
-        });
+        let assessed = self.host.client.on_storage_once(
+            &self.host,
+            manifest.vm,
+            what,
+            move |host, connection| Ok(admission::decide(host, connection, &manifest)?.assessment),
+        );
         assessed.await
     }
 
     fn learn(&self, vm: VmId, assessments: &[Assessment]) {
-        let before = self.0.estimates.bytes(vm);
-        self.0.estimates.learn(vm, assessments);
-        if self.0.estimates.bytes(vm) != before {
-            self.0.subscribers.publish(&HypervisorEvent::Changed(vm));
+        let before = self.host.estimates.bytes(vm);
+        self.host.estimates.learn(vm, assessments);
+        if self.host.estimates.bytes(vm) != before {
+            self.host.subscribers.publish(&HypervisorEvent::Changed(vm));
         }
     }
 
     fn confine(&self, channels: &mut [Channel], vm: VmId, name: &str) -> io::Result<()> {
-        let directory = self.0.config.run_directory.join("lifeboat");
+        let directory = self.host.config.run_directory.join("lifeboat");
         sockets::confine(channels, &directory, vm, name);
         sockets::create_directory(&directory)
     }
 
     fn shares_disks(&self, vm: VmId) -> bool {
-        !self.0.incoming.is_independent(vm)
+        !self.host.records.is_independent(vm)
     }
 
     fn unconcluded(&self) -> Vec<VmId> {
-        let mut vms = [self.0.incoming.vms(), self.0.departures.vms()].concat();
+        let mut vms = [self.host.activity.arriving(), self.host.records.departures.vms()].concat();
         vms.sort_unstable();
         vms.dedup();
         vms
     }
 
     async fn conclude(&self, vm: VmId) -> Result<(), HypervisorError> {
-        conclude(Arc::clone(&self.0), vm, Absence::Unexplained).await
+        conclude(Arc::clone(&self.migrations), vm, Absence::Unexplained).await
     }
 }

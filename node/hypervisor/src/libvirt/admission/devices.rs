@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use roxmltree::Node;
 use virt::{connect::Connect, sys};
 
-use crate::{libvirt::xml::Query, preflight::Finding};
+use crate::{libvirt::api::xml::Query, preflight::Finding};
 
 pub(super) fn check<'a>(connection: &Connect, domain: Node<'a, 'a>) -> Vec<Finding> {
     domain

@@ -5,16 +5,9 @@
 //! - A path that another VM has anywhere in its chains is never written.
 //! - The only file that may be deleted is the VM's own earlier copy, unchanged since the VM left.
 
-use std::{
-    cell::OnceCell,
-    io,
-    path::{Path, PathBuf},
-};
+use std::{cell::OnceCell, io, path::Path};
 
-use super::{
-    allowed::Allowed,
-    occupant::{self, Occupant},
-};
+use super::{allowed::Allowed, occupant};
 use crate::{
     files::{
         access,
@@ -25,48 +18,16 @@ use crate::{
         status::{self, Filesystem},
     },
     libvirt::{
-        needs::{Backend, Declared, Item, Kind, Local, Manifest, Role, residents::Use, survey},
-        records,
-        transfer::arrival::Arrival,
+        needs::{
+            Backend, Declared, Item, Kind, Local, Manifest, Role,
+            placement::{Action, Placement},
+            residents::Use,
+            survey,
+        },
+        records::{self, arrival::Arrival},
     },
     preflight::{Finding, Mapping},
 };
-
-#[derive(Debug)]
-pub(in crate::libvirt) enum Action {
-    Shared,
-    Identical(PathBuf),
-    Comparing,
-    Copy(Placement),
-    Blocked,
-}
-
-impl Action {
-    pub(in crate::libvirt) fn placement(&self) -> Option<&Placement> {
-        if let Self::Copy(placement) = self { Some(placement) } else { None }
-    }
-
-    /// Where this host has the item, or will, unless it is shared.
-    pub(in crate::libvirt) fn path(&self) -> Option<&Path> {
-        match self {
-            Self::Identical(path) | Self::Copy(Placement { path, .. }) => Some(path),
-            Self::Shared | Self::Comparing | Self::Blocked => None,
-        }
-    }
-}
-
-/// Where a copy goes.
-#[derive(Debug)]
-pub(in crate::libvirt) struct Placement {
-    /// With all links followed.
-    pub(in crate::libvirt) path: PathBuf,
-    pub(in crate::libvirt) bytes: u64,
-    /// `None` for a block device, which is written in place.
-    pub(in crate::libvirt) filesystem: Option<Filesystem>,
-    pub(in crate::libvirt) occupant: Option<Occupant>,
-    /// The replica that the copy starts from.
-    pub(in crate::libvirt) replica: Option<PathBuf>,
-}
 
 /// What the decisions about one VM's items are based on.
 pub(super) struct Destination<'a> {
@@ -432,7 +393,7 @@ fn unknown(item: &Item, why: &str) -> Finding {
     )
 }
 
-pub(in crate::libvirt) fn in_use(path: &Path, user: &str) -> Finding {
+pub(crate) fn in_use(path: &Path, user: &str) -> Finding {
     let problem = format!("{} at the destination is used by {user}", path.display());
     Finding::blocker(
         "file-in-use",

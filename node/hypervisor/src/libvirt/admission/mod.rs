@@ -5,10 +5,10 @@
 mod allowed;
 mod devices;
 mod files;
-pub(super) mod machine;
 mod occupant;
-pub(super) mod rewrite;
+pub(super) mod replicas;
 mod space;
+
 #[cfg(test)]
 mod tests;
 
@@ -16,35 +16,30 @@ use std::{
     cell::OnceCell,
     hash::{DefaultHasher, Hash, Hasher},
     path::PathBuf,
-    sync::atomic::Ordering::Relaxed,
 };
 
 use virt::{connect::Connect, error::ErrorNumber, sys};
 
-use self::{allowed::Allowed, files::Destination, rewrite::Rewrite};
-pub(super) use self::{
-    files::{Action, Placement, in_use},
-    occupant::{Occupant, overlays_beside},
-};
-use super::{
-    Inner,
-    calls::{self, Failure},
-    domain::id_of,
-    needs::{
-        self, Manifest,
-        pools::Pool,
-        residents::{Resident, Use},
-    },
-    raw, records,
-    standby::{admit, replica},
-    transfer::arrival::Arrival,
-    xml,
-};
+use self::{allowed::Allowed, files::Destination};
 use crate::{
     VmId,
     files::paths,
+    libvirt::{
+        api::{calls, domain::id_of, failure::Failure, raw, xml},
+        host::{Host, autostart, host_checks},
+        needs::{
+            self, Manifest, machine,
+            placement::Action,
+            pools::Pool,
+            residents::{Resident, Use},
+            rewrite::Rewrite,
+        },
+        records::arrival::Arrival,
+    },
     preflight::{Assessment, Disposition, FileDecision, Finding, Mapping},
 };
+
+pub(super) use self::{files::in_use, occupant::overlays_beside};
 
 /// The libvirt version that introduced `migrate_disks_detect_zeroes`.
 const MIRRORS_HOLES_SINCE: u32 = 10_009_000;
@@ -61,39 +56,39 @@ pub(super) struct Decision {
 }
 
 pub(super) fn decide(
-    inner: &Inner,
+    host: &Host,
     connection: &Connect,
     manifest: &Manifest,
 ) -> Result<Decision, Failure> {
     let pools = Pool::all(connection)?;
-    let arrivals = inner.incoming.others(manifest.vm);
+    let arrivals = host.records.other_arrivals(manifest.vm);
     let mut findings = manifest.findings.clone();
-    findings.extend(records::blockers(inner, manifest.vm));
-    findings.extend(clash(inner, connection, manifest, &arrivals)?);
+    findings.extend(host.records.blockers(manifest.vm));
+    findings.extend(clash(host, connection, manifest, &arrivals)?);
     if manifest.run.is_some() {
-        findings.extend(super::host_checks::check_name(connection, &manifest.name)?);
+        findings.extend(host_checks::check_name(connection, &manifest.name)?);
     }
     let mut rewrite =
-        Rewrite { mapping: mapping(inner, manifest, &pools, &mut findings), ..Rewrite::default() };
+        Rewrite { mapping: mapping(host, manifest, &pools, &mut findings), ..Rewrite::default() };
 
     let mapping = rewrite.mapping.clone();
-    let allowed = Allowed::new(manifest, &pools, &inner.settings.directories);
+    let allowed = Allowed::new(manifest, &pools, &host.settings.directories);
     let destination = Destination {
         manifest,
         mapping: &mapping,
         allowed: &allowed,
-        provenance: &inner.provenance,
-        digests: &inner.digests,
+        provenance: &host.records.provenance,
+        digests: &host.digests,
         find_uses: &|| {
-            uses(inner, connection, manifest.vm, &pools).map_err(|failure| failure.to_string())
+            uses(host, connection, manifest.vm, &pools).map_err(|failure| failure.to_string())
         },
         uses: OnceCell::new(),
         arrivals: &arrivals,
-        has_hidden_uses: records::hide_uses(inner),
+        has_hidden_uses: host.records.hide_uses(),
     };
     let mut actions: Vec<Action> =
         manifest.items.iter().map(|item| destination.decide(item, &mut findings)).collect();
-    admit::use_replica(inner, manifest, &mapping, &mut actions, &mut findings);
+    replicas::use_replica(host, manifest, &mapping, &mut actions, &mut findings);
     let mirrors_holes =
         connection.lib_version()?.min(manifest.libvirt_version) >= MIRRORS_HOLES_SINCE;
     if !mirrors_holes {
@@ -119,7 +114,7 @@ pub(super) fn decide(
         findings.extend(rewrite.adapt_consoles(
             domain,
             &manifest.addresses,
-            &inner.settings.addresses,
+            &host.settings.addresses,
             running,
         ));
         for directory in devices::missing_directories(domain) {
@@ -132,7 +127,7 @@ pub(super) fn decide(
 
     let mut assessment = Assessment {
         free_bytes,
-        fingerprint: fingerprint(inner, manifest),
+        fingerprint: fingerprint(host, manifest),
         ..Assessment::default()
     };
     for (item, action) in manifest.items.iter().zip(&actions) {
@@ -163,24 +158,28 @@ pub(super) fn decide(
 
 /// Everything that the other VMs of this host, and other replicas, have in their chains.
 pub(super) fn uses(
-    inner: &Inner,
+    host: &Host,
     connection: &Connect,
     vm: VmId,
     pools: &[Pool],
 ) -> Result<Vec<Use>, Failure> {
-    let residents = Resident::all_but(vm, connection, &inner.config.run_directory, pools)?;
-    Ok(residents.into_iter().flat_map(Resident::uses).chain(replica::uses(inner, vm)).collect())
+    let residents = Resident::all_but(vm, connection, &host.config.run_directory, pools)?;
+    Ok(residents
+        .into_iter()
+        .flat_map(Resident::uses)
+        .chain(host.records.replica_uses(vm))
+        .collect())
 }
 
 /// The configured mapping, and the directories of pools that have the same name and another path here.
 pub(super) fn mapping(
-    inner: &Inner,
+    host: &Host,
     manifest: &Manifest,
     pools: &[Pool],
     findings: &mut Vec<Finding>,
 ) -> Mapping {
-    let site = &inner.settings.site;
-    let mut mapping = inner
+    let site = &host.settings.site;
+    let mut mapping = host
         .settings
         .mappings
         .get(site)
@@ -209,7 +208,7 @@ pub(super) fn mapping(
 }
 
 fn clash(
-    inner: &Inner,
+    host: &Host,
     connection: &Connect,
     manifest: &Manifest,
     arrivals: &[Arrival],
@@ -230,7 +229,7 @@ fn clash(
     }
     let migrated_away = (sys::VIR_DOMAIN_SHUTOFF, sys::VIR_DOMAIN_SHUTOFF_MIGRATED);
     if let Some(domain) = calls::find(connection, *vm)?
-        && !inner.incoming.has(*vm)
+        && !host.records.arrivals.contains(*vm)
         && raw::state(&domain)? != migrated_away
     {
         let problem =
@@ -254,11 +253,11 @@ fn clash(
 }
 
 /// Leaves out the live definition, which every attempt changes.
-fn fingerprint(inner: &Inner, manifest: &Manifest) -> u64 {
+fn fingerprint(host: &Host, manifest: &Manifest) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (inner.connections.load(Relaxed), std::process::id(), manifest.run).hash(&mut hasher);
+    (host.client.connections(), std::process::id(), manifest.run).hash(&mut hasher);
     let lines = manifest.persistent_xml.iter().flat_map(|xml| xml.lines()).map(str::trim);
-    let is_mark = |line: &&str| super::autostart::is_marked(line) || line.ends_with("metadata>");
+    let is_mark = |line: &&str| autostart::is_marked(line) || line.ends_with("metadata>");
     lines.filter(|line| !is_mark(line)).for_each(|line| line.hash(&mut hasher));
     manifest.items.iter().for_each(|item| item.name.hash(&mut hasher));
     hasher.finish()

@@ -7,30 +7,14 @@ use std::{
 
 use super::files::{Destination, in_use};
 use crate::{
-    files::{
-        access,
-        image::Qcow2,
-        paths,
-        provenance::Origin,
-        status::{Filesystem, Stamp},
-    },
+    files::{access, image::Qcow2, paths, provenance::Origin, status::Filesystem},
     libvirt::{
-        needs::{Item, Kind, Local, Role},
-        standby::{overlay, replica},
+        disks::overlay,
+        needs::{Item, Kind, Local, Role, placement::Occupant},
+        records::replica,
     },
     preflight::Finding,
 };
-
-/// An unused file that has the path now. It is renamed to make way.
-#[derive(Debug)]
-pub(in crate::libvirt) struct Occupant {
-    pub(in crate::libvirt) stamp: Stamp,
-    pub(in crate::libvirt) bytes: u64,
-    /// It is the VM's own earlier copy, and is deleted once the VM has arrived.
-    pub(in crate::libvirt) own: bool,
-    /// There is no room for both, so that earlier copy is deleted beforehand.
-    pub(in crate::libvirt) delete_first: bool,
-}
 
 /// `theirs` is the item at the source, `own` the file here, and `origin` where that came from.
 pub(super) fn check(
@@ -86,7 +70,7 @@ pub(super) fn check(
 
 /// The images in the same directory that have this backing file, whether or not a VM uses them. Replicas say
 /// themselves what they need.
-pub(in crate::libvirt) fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
+pub(crate) fn overlays_beside(path: &Path) -> impl Iterator<Item = PathBuf> {
     let backing = |image: &Path| {
         Qcow2::read(&access::open(image).ok()?).ok()??.backing_path(image)?.canonicalize().ok()
     };

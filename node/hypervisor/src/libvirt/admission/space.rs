@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use super::{Action, Placement};
 use crate::{
-    files::{paths, sharing, status::Filesystem},
+    files::{
+        paths, sharing,
+        status::{self, Filesystem},
+    },
     libvirt::{
-        needs::Item,
-        transfer::arrival::{self, Arrival},
+        needs::{
+            Item,
+            placement::{Action, Placement},
+        },
+        records::arrival::Arrival,
     },
     preflight::Finding,
 };
@@ -33,7 +38,7 @@ pub(super) fn check(
             arrivals.iter().flat_map(|arrival| arrival.outstanding(id)).collect();
         reserved.retain(|path, _| placements.iter().all(|own| own.path != *path));
         let resumed =
-            sum(placements.iter().map(|own| arrival::allocated_at(&paths::partial(&own.path))));
+            sum(placements.iter().map(|own| status::allocated_at(&paths::partial(&own.path))));
         let free = filesystem
             .free_bytes
             .saturating_add(resumed)

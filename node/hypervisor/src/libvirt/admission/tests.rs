@@ -10,7 +10,12 @@ use crate::{
         sharing::Probes,
         status::Stamp,
     },
-    libvirt::needs::{Backend, Declared, Item, references, survey::Survey},
+    libvirt::needs::{
+        Backend, Declared, Item,
+        placement::{Occupant, Placement},
+        references,
+        survey::Survey,
+    },
 };
 
 const VM: VmId = VmId([1; 16]);

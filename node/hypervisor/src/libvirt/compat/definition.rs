@@ -8,31 +8,35 @@ use super::disk_files;
 use crate::{
     HypervisorError, RunState, VmId,
     libvirt::{
-        DEFINE, Inner, Storage, autostart,
-        calls::{self, Failure, refused},
-        domain::refuse_over_saved_state,
-        domain_xml,
-        needs::{Role, describe},
-        obstacles::{self, Versions},
-        raw, xml,
+        api::{
+            calls::{self, refused},
+            client::DEFINE,
+            domain::refuse_over_saved_state,
+            domain_xml,
+            failure::Failure,
+            raw, xml,
+        },
+        config::Storage,
+        host::{
+            Host, autostart, describe,
+            obstacles::{self, Versions},
+        },
+        needs::Role,
     },
 };
 
 /// Refuses a VM that has more than its definition would carry.
-pub(in crate::libvirt) async fn export(
-    inner: &Arc<Inner>,
-    vm: VmId,
-) -> Result<String, HypervisorError> {
-    let work = move |inner: &Arc<Inner>, connection: &Connect| {
-        calls::about(connection, vm, |domain| read(inner, domain, vm))
+pub(crate) async fn export(host: &Arc<Host>, vm: VmId) -> Result<String, HypervisorError> {
+    let work = move |host: &Arc<Host>, connection: &Connect| {
+        calls::about(connection, vm, |domain| read(host, domain, vm))
     };
-    inner
-        .on_storage_once(vm, "give a VM's definition", work)
+    host.client
+        .on_storage_once(host, vm, "give a VM's definition", work)
         .await?
         .ok_or(HypervisorError::NoSuchVm(vm))
 }
 
-fn read(inner: &Inner, domain: &Domain, vm: VmId) -> Result<String, Failure> {
+fn read(host: &Host, domain: &Domain, vm: VmId) -> Result<String, Failure> {
     if domain.is_active()? {
         return Err(Failure::Refused("it is not shut off".into()));
     }
@@ -40,14 +44,14 @@ fn read(inner: &Inner, domain: &Domain, vm: VmId) -> Result<String, Failure> {
         sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE | sys::VIR_DOMAIN_XML_MIGRATABLE,
     )?;
     let described = domain_xml::describe(&text).map_err(Failure::Refused)?;
-    let manifest = describe::manifest(inner, domain, vm)?;
+    let manifest = describe::manifest(host, domain, vm)?;
     let has_disks =
         manifest.items.iter().any(|item| item.role == Role::Disk && item.path().is_absolute());
     let more = [
         (manifest.live_xml.is_some() || domain.has_managed_save(0)?, "its saved state"),
         (domain.num_snapshots(0)? > 0, "its snapshots"),
         (raw::checkpoints(domain)? > 0, "its checkpoints"),
-        (has_disks && inner.config.storage == Storage::Local, "its disks"),
+        (has_disks && host.config.storage == Storage::Local, "its disks"),
     ];
     if let Some(what) = more
         .iter()
@@ -69,14 +73,11 @@ fn read(inner: &Inner, domain: &Domain, vm: VmId) -> Result<String, Failure> {
     Ok(disk_files::noted(&text, &disk_files::of(&domain.connect()?, &described)))
 }
 
-pub(in crate::libvirt) async fn import(
-    inner: &Arc<Inner>,
-    definition: String,
-) -> Result<(), HypervisorError> {
+pub(crate) async fn import(host: &Arc<Host>, definition: String) -> Result<(), HypervisorError> {
     let described =
         domain_xml::describe(&definition).map_err(|problem| refused(DEFINE, problem))?;
-    let question = described.id.map(|vm| inner.open_question(vm, DEFINE)).transpose()?;
-    let define = move |_: &Arc<Inner>, connection: &Connect| {
+    let question = described.id.map(|vm| host.client.open_question(vm, DEFINE)).transpose()?;
+    let define = move |_: &Arc<Host>, connection: &Connect| {
         let _question = question;
         if let Some(missing) =
             disk_files::missing_here(&definition, &disk_files::of(connection, &described))
@@ -94,5 +95,5 @@ pub(in crate::libvirt) async fn import(
         }
         Ok(connection.define_domain_xml(&definition).map(drop)?)
     };
-    inner.on_storage(DEFINE, define).await
+    host.client.on_storage(host, DEFINE, define).await
 }

@@ -10,13 +10,14 @@
 use std::{
     fs::{self, OpenOptions},
     io::{self, ErrorKind},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
+use rustix::fs::MetadataExt;
 use virt::connect::Connect;
 
-use crate::libvirt::domain_xml::{Description, Disk};
+use crate::libvirt::api::domain_xml::{Description, Disk};
 
 /// Begins the note. libvirt drops comments when it takes a definition.
 const NOTE: &str = "<!-- lifeboat disks:";
@@ -155,7 +156,7 @@ fn read(definition: &str) -> Vec<(usize, Seen)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::libvirt::domain_xml;
+    use crate::libvirt::api::domain_xml;
 
     const DEFINITION: &str = "<domain type='qemu'><name>web</name></domain>";
 

@@ -5,26 +5,23 @@
 
 use std::sync::Arc;
 
-use virt::{
-    domain::Domain,
-    error::{Error, ErrorNumber},
-    sys,
-};
+use virt::{domain::Domain, error::Error};
 
 use crate::{
     VmId,
     libvirt::{
-        Inner,
-        calls::{self, Failure},
-        domain::{definition_of, job_side, undefine},
+        api::{
+            calls,
+            domain::{definition_of, is_porter, job_side, undefine},
+            failure::Failure,
+        },
+        host::Host,
     },
 };
 
-const NAMESPACE: &str = "urn:lifeboat:porter:1";
-
 /// A porter that libvirt refuses early stays in its memory in the VM's place, with the definition set aside.
 fn clear_unstarted(domain: &Domain) -> Result<(), Failure> {
-    if domain.is_active()? || !is_one(domain)? {
+    if domain.is_active()? || !is_porter(domain)? {
         return Ok(());
     }
     let (connection, definition) = (domain.connect()?, definition_of(domain)?);
@@ -35,21 +32,12 @@ fn clear_unstarted(domain: &Domain) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether a domain's process is a porter. libvirt answers that without the process.
-pub(in crate::libvirt) fn is_one(domain: &Domain) -> Result<bool, Error> {
-    let kind = i32::try_from(sys::VIR_DOMAIN_METADATA_ELEMENT).expect("a small number");
-    match domain.metadata(kind, Some(NAMESPACE), sys::VIR_DOMAIN_AFFECT_CURRENT) {
-        Ok(_) => Ok(true),
-        Err(error) if error.code() == ErrorNumber::NoDomainMetadata.into() => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
 /// Ends a VM's porter, if it has one that carries nothing.
-pub(in crate::libvirt) async fn dismiss(inner: Arc<Inner>, vm: VmId) {
-    let asking = Arc::clone(&inner);
+pub(crate) async fn dismiss(host: Arc<Host>, vm: VmId) {
+    let asking = Arc::clone(&host);
     let end = move |domain: &Domain| {
-        let may_be_idle = || Ok::<_, Error>(is_one(domain)? && !asking.moves.is_under_way(vm));
+        let may_be_idle =
+            || Ok::<_, Error>(is_porter(domain)? && !asking.activity.moves.is_under_way(vm));
         // Twice: the answer about its job may take long.
         if !(may_be_idle()? && job_side(domain)?.is_none() && may_be_idle()?) {
             return Ok(());
@@ -60,7 +48,9 @@ pub(in crate::libvirt) async fn dismiss(inner: Arc<Inner>, vm: VmId) {
             Ok(()) => Ok(()),
         }
     };
-    if let Err(error) = inner.call_once_about(vm, "close the disks of a shut-off VM", end).await {
+    if let Err(error) =
+        host.client.call_once_about(vm, "close the disks of a shut-off VM", end).await
+    {
         tracing::debug!(%vm, %error, "it is tried again with the next list");
     }
 }

@@ -5,7 +5,7 @@ use std::time::Instant;
 use tokio::time::sleep;
 
 use super::{DEADLINE, FAST, Lab, SLOW, ended, guest, output_of, under_way, virsh};
-use crate::{Copy, Hypervisor, VmId, libvirt::autostart};
+use crate::{Copy, Hypervisor, VmId, libvirt::host::autostart};
 
 #[tokio::test]
 #[ignore = "needs the lab"]

@@ -83,7 +83,7 @@ impl Lab {
         lab.source.capacity().await.unwrap();
         // A new host's libvirt probes its emulators first, and arrivals are refused until then.
         let since = Instant::now();
-        while let Err(error) = lab.destination.0.owner.get().await {
+        while let Err(error) = lab.destination.host.owner.get().await {
             assert!(since.elapsed() < PROBES_WITHIN, "{error}");
             sleep(Duration::from_millis(100)).await;
         }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Lab, SLOW, ended, expect, guest, output_of, under_way, virsh};
 use crate::{
-    Hypervisor, HypervisorError, HypervisorEvent, Vm, VmId, libvirt::domain_xml::NAMESPACE,
+    Hypervisor, HypervisorError, HypervisorEvent, Vm, VmId, libvirt::api::domain_xml::NAMESPACE,
     policy::StoredPolicy,
 };
 

@@ -19,7 +19,7 @@ const FRESH_FOR: Duration = Duration::from_secs(30);
 const SMALLEST_DELTA: u64 = 1 << 20;
 
 #[derive(Default)]
-pub(in crate::libvirt) struct Estimates(Mutex<BTreeMap<VmId, Estimate>>);
+pub(crate) struct Estimates(Mutex<BTreeMap<VmId, Estimate>>);
 
 #[derive(Default)]
 struct Estimate {
@@ -35,11 +35,13 @@ struct Estimate {
     pending: BTreeMap<String, u64>,
     /// Whether the destinations that answered last would not use a replica.
     lacks_replica: bool,
+    /// What the present round has gone through.
+    done: u64,
 }
 
 impl Estimates {
     /// Whether to measure the VM now. Says so once for each change or interval.
-    pub(in crate::libvirt) fn take_due(&self, vm: VmId, definition: blake3::Hash) -> bool {
+    pub(crate) fn take_due(&self, vm: VmId, definition: blake3::Hash) -> bool {
         let mut table = self.table();
         let checked = &mut table.entry(vm).or_default().checked;
         let due = checked.is_none_or(|(at, known)| known != definition || at.elapsed() > FRESH_FOR);
@@ -49,7 +51,7 @@ impl Estimates {
         due
     }
 
-    pub(in crate::libvirt) fn measure(&self, manifest: &Manifest) {
+    pub(crate) fn measure(&self, manifest: &Manifest) {
         let size = |item: &Item| {
             let local = item.local()?;
             let is_local = local.kind == Kind::File
@@ -64,7 +66,7 @@ impl Estimates {
         self.table().entry(manifest.vm).or_default().items = Some(items);
     }
 
-    pub(in crate::libvirt) fn learn(&self, vm: VmId, assessments: &[Assessment]) {
+    pub(crate) fn learn(&self, vm: VmId, assessments: &[Assessment]) {
         let (mut answers, mut compared) = (BTreeMap::new(), Vec::new());
         // Placement prefers the replica's host.
         let is_preferred =
@@ -87,7 +89,7 @@ impl Estimates {
     }
 
     /// A round has ended, so the replica's host has all files that the VM only reads.
-    pub(in crate::libvirt) fn learn_from_round(&self, vm: VmId, assessment: &Assessment) {
+    pub(crate) fn learn_from_round(&self, vm: VmId, assessment: &Assessment) {
         let mut assessment = assessment.clone();
         for file in assessment.files.iter_mut().filter(|file| !file.writable) {
             file.disposition = Disposition::Identical;
@@ -95,16 +97,33 @@ impl Estimates {
         self.learn(vm, &[assessment]);
     }
 
-    pub(in crate::libvirt) fn set_pending(&self, vm: VmId, pending: BTreeMap<String, u64>) {
-        self.table().entry(vm).or_default().pending = pending;
+    pub(crate) fn set_pending(&self, vm: VmId, pending: Option<BTreeMap<String, u64>>) {
+        let mut table = self.table();
+        let estimate = table.entry(vm).or_default();
+        (estimate.pending, estimate.done) = (pending.unwrap_or_default(), 0);
     }
 
-    pub(in crate::libvirt) fn compared(&self, vm: VmId) -> Vec<String> {
+    pub(crate) fn pending(&self, vm: VmId) -> BTreeMap<String, u64> {
+        self.table().get(&vm).map(|estimate| estimate.pending.clone()).unwrap_or_default()
+    }
+
+    /// A round has gone through so many more bytes.
+    pub(crate) fn count_down(&self, vm: VmId, bytes: u64) {
+        self.table().entry(vm).or_default().done += bytes;
+    }
+
+    /// What the present or next round has left to do.
+    pub(crate) fn left_in_round(&self, vm: VmId) -> Option<u64> {
+        let done = self.table().get(&vm)?.done;
+        Some(self.bytes(vm)?.saturating_sub(done))
+    }
+
+    pub(crate) fn compared(&self, vm: VmId) -> Vec<String> {
         self.table().get(&vm).map(|estimate| estimate.compared.clone()).unwrap_or_default()
     }
 
     /// `None` until the VM has been measured.
-    pub(in crate::libvirt) fn bytes(&self, vm: VmId) -> Option<u64> {
+    pub(crate) fn bytes(&self, vm: VmId) -> Option<u64> {
         let table = self.table();
         let Estimate { items, answers, pending, lacks_replica, .. } = table.get(&vm)?;
         let copied =
@@ -118,7 +137,7 @@ impl Estimates {
         )
     }
 
-    pub(in crate::libvirt) fn keep(&self, present: &BTreeSet<VmId>) {
+    pub(crate) fn keep(&self, present: &BTreeSet<VmId>) {
         self.table().retain(|vm, _| present.contains(vm));
     }
 

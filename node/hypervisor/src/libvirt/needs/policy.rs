@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 use roxmltree::Node;
 
 use super::Declared;
-use crate::libvirt::xml::Query;
+use crate::libvirt::api::xml::Query;
 
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct StoragePolicy {
-    pub(super) may_lose_snapshots: bool,
-    pub(super) may_lose_checkpoints: bool,
-    pub(super) may_lose_managed_save: bool,
+pub(crate) struct StoragePolicy {
+    pub(crate) may_lose_snapshots: bool,
+    pub(crate) may_lose_checkpoints: bool,
+    pub(crate) may_lose_managed_save: bool,
     /// By the disk's target.
-    pub(super) disks: BTreeMap<String, Declared>,
+    pub(crate) disks: BTreeMap<String, Declared>,
 }
 
 impl StoragePolicy {
     /// Adds what one definition says.
-    pub(super) fn read<'a>(&mut self, domain: Node<'a, 'a>) -> Result<(), String> {
+    pub(crate) fn read<'a>(&mut self, domain: Node<'a, 'a>) -> Result<(), String> {
         let is_ours =
             |node: &Node<'_, '_>| node.tag_name().namespace() == Some("urn:lifeboat:domain:1");
         let Some(policy) = domain.all("metadata/policy").into_iter().find(is_ours) else {

@@ -6,24 +6,24 @@ use serde::{Deserialize, Serialize};
 use virt::connect::Connect;
 
 use super::references::{self, Address};
-use crate::libvirt::{
-    calls::Failure,
+use crate::libvirt::api::{
+    failure::Failure,
     xml::{self, Query},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::libvirt) struct Pool {
-    pub(in crate::libvirt) name: String,
-    pub(in crate::libvirt) kind: String,
-    pub(in crate::libvirt) active: bool,
+pub(crate) struct Pool {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) active: bool,
     /// Where its volumes appear in the file system.
-    pub(in crate::libvirt) directory: Option<PathBuf>,
+    pub(crate) directory: Option<PathBuf>,
     /// For a pool on a storage server: its name there, and the servers.
-    pub(in crate::libvirt) remote: Option<(String, Vec<(String, u16)>)>,
+    pub(crate) remote: Option<(String, Vec<(String, u16)>)>,
 }
 
 impl Pool {
-    pub(in crate::libvirt) fn all(connection: &Connect) -> Result<Vec<Self>, Failure> {
+    pub(crate) fn all(connection: &Connect) -> Result<Vec<Self>, Failure> {
         let pools = match connection.list_all_storage_pools(0) {
             Ok(pools) => pools,
             // The storage driver is optional. Without it, every volume blocks its VM.
@@ -59,7 +59,7 @@ impl Pool {
     }
 
     /// The pools, unless no definition names one.
-    pub(in crate::libvirt) fn if_named<'a>(
+    pub(crate) fn if_named<'a>(
         connection: &Connect,
         mut definitions: impl Iterator<Item = &'a str>,
     ) -> Result<Vec<Self>, Failure> {
@@ -70,7 +70,7 @@ impl Pool {
         }
     }
 
-    pub(in crate::libvirt) fn holds_files(&self) -> bool {
+    pub(crate) fn holds_files(&self) -> bool {
         ["dir", "fs", "netfs", "vstorage"].contains(&self.kind.as_str())
     }
 

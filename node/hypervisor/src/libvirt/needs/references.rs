@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 
 use roxmltree::Node;
 
-use super::{Role, pools::Pool, tpm_directory};
-use crate::libvirt::xml::Query;
+use super::{Role, pools::Pool, survey, tpm_directory};
+use crate::libvirt::api::xml::Query;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::libvirt) enum Address {
+pub(crate) enum Address {
     Path(PathBuf),
     Network { name: String, servers: Vec<(String, u16)> },
     Opaque(String),
@@ -16,13 +16,13 @@ pub(in crate::libvirt) enum Address {
 
 /// One image of a backing chain.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::libvirt) struct Layer {
+pub(crate) struct Layer {
     pub(super) address: Address,
     pub(super) format: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::libvirt) struct Reference {
+pub(crate) struct Reference {
     pub(super) role: Role,
     pub(super) target: Option<String>,
     /// The chain from the top, as far as the definition gives it.
@@ -38,19 +38,19 @@ pub(in crate::libvirt) struct Reference {
 
 impl Reference {
     /// The name that its top image has in a manifest.
-    pub(in crate::libvirt) fn name(&self) -> Option<String> {
-        Some(super::survey::name_of(&self.layers.first()?.address))
+    pub(crate) fn name(&self) -> Option<String> {
+        Some(survey::name_of(&self.layers.first()?.address))
     }
 
     /// The path that the guest writes to, if there is one.
-    pub(in crate::libvirt) fn written_path(&self) -> Option<&Path> {
+    pub(crate) fn written_path(&self) -> Option<&Path> {
         match &self.layers.first()?.address {
             Address::Path(path) if self.writable => Some(path),
             _ => None,
         }
     }
 
-    pub(in crate::libvirt) fn file(role: Role, path: impl Into<PathBuf>, writable: bool) -> Self {
+    pub(crate) fn file(role: Role, path: impl Into<PathBuf>, writable: bool) -> Self {
         let layers =
             vec![Layer { address: Address::Path(path.into()), format: Some("raw".into()) }];
         // libvirt creates device state at the first start.
@@ -68,7 +68,7 @@ impl Reference {
     }
 }
 
-pub(in crate::libvirt) fn of_domain<'a>(domain: Node<'a, 'a>, pools: &[Pool]) -> Vec<Reference> {
+pub(crate) fn of_domain<'a>(domain: Node<'a, 'a>, pools: &[Pool]) -> Vec<Reference> {
     let disks = domain.all("devices/disk").into_iter();
     let mut found: Vec<Reference> = disks.filter_map(|node| disk(node, pools)).collect();
     let texts = |paths: &[&str]| -> Vec<&str> {
@@ -108,10 +108,7 @@ pub(in crate::libvirt) fn of_domain<'a>(domain: Node<'a, 'a>, pools: &[Pool]) ->
 }
 
 /// What reverting to a snapshot needs. A file that is already gone at the source does not block the VM.
-pub(in crate::libvirt) fn of_snapshot<'a>(
-    snapshot: Node<'a, 'a>,
-    pools: &[Pool],
-) -> Vec<Reference> {
+pub(crate) fn of_snapshot<'a>(snapshot: Node<'a, 'a>, pools: &[Pool]) -> Vec<Reference> {
     let domains = ["domain", "inactiveDomain"].into_iter().filter_map(|name| snapshot.first(name));
     let overlays =
         ["disks/disk", "revertDisks/disk"].into_iter().flat_map(|path| snapshot.all(path));

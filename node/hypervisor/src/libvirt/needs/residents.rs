@@ -18,15 +18,16 @@ use super::{
 use crate::{
     VmId,
     files::{if_present, paths},
-    libvirt::{
-        calls::{self, Failure},
+    libvirt::api::{
+        calls,
         domain::{DEFINITIONS, id_of},
+        failure::Failure,
         snapshots,
         xml::{self, Query},
     },
 };
 
-pub(in crate::libvirt) struct Resident {
+pub(crate) struct Resident {
     vm: VmId,
     name: String,
     references: Vec<Reference>,
@@ -34,19 +35,19 @@ pub(in crate::libvirt) struct Resident {
 
 /// One VM's use of one file or device.
 #[derive(Debug, Clone)]
-pub(in crate::libvirt) struct Use {
-    pub(in crate::libvirt) vm: VmId,
-    pub(in crate::libvirt) vm_name: String,
+pub(crate) struct Use {
+    pub(crate) vm: VmId,
+    pub(crate) vm_name: String,
     /// With all links followed. The file may be missing.
-    pub(in crate::libvirt) path: PathBuf,
-    pub(in crate::libvirt) identity: Option<String>,
-    pub(in crate::libvirt) writes: bool,
+    pub(crate) path: PathBuf,
+    pub(crate) identity: Option<String>,
+    pub(crate) writes: bool,
     /// The image cannot be read, so its backing files are unknown.
-    pub(in crate::libvirt) unreadable: bool,
+    pub(crate) unreadable: bool,
 }
 
 impl Resident {
-    pub(in crate::libvirt) fn all_but(
+    pub(crate) fn all_but(
         except: VmId,
         connection: &Connect,
         run_directory: &Path,
@@ -74,12 +75,12 @@ impl Resident {
     }
 
     /// The VM's name, if its definition has it write to this path. Does not touch its storage, which may hang.
-    pub(super) fn writes(&self, path: &Path) -> Option<&str> {
+    pub(crate) fn writes(&self, path: &Path) -> Option<&str> {
         self.references.iter().any(|one| one.written_path() == Some(path)).then_some(&self.name)
     }
 
     /// Everything in its chains.
-    pub(in crate::libvirt) fn uses(self) -> Vec<Use> {
+    pub(crate) fn uses(self) -> Vec<Use> {
         let mut survey = Survey::default();
         let named = self.references.into_iter().map(|one| Reference { optional: false, ..one });
         survey.add(named.collect(), false);

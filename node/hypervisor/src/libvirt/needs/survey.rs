@@ -22,16 +22,16 @@ use crate::files::{
 const LONGEST_CHAIN: usize = 200;
 
 #[derive(Default)]
-pub(in crate::libvirt) struct Survey {
+pub(crate) struct Survey {
     /// Each one once, however many definitions name it.
-    pub(in crate::libvirt) items: Vec<Item>,
+    pub(crate) items: Vec<Item>,
     /// The names of the items that could not be examined, and why.
-    pub(in crate::libvirt) errors: Vec<(String, io::Error)>,
+    pub(crate) errors: Vec<(String, io::Error)>,
 }
 
 impl Survey {
     /// `running`: whether the references are those of a running guest. Add those first.
-    pub(in crate::libvirt) fn add(&mut self, references: Vec<Reference>, running: bool) {
+    pub(crate) fn add(&mut self, references: Vec<Reference>, running: bool) {
         for reference in references {
             match state_files(&reference) {
                 Some(files) => self.add(files, running),
@@ -103,7 +103,7 @@ impl Survey {
 
     /// Finds deleted CD-ROM images among the open files of the guest's QEMU. `virt-install --cloud-init` deletes
     /// its image as soon as the guest has started.
-    pub(super) fn recover_deleted_media(&mut self, qemu_pid: u32) {
+    pub(crate) fn recover_deleted_media(&mut self, qemu_pid: u32) {
         for item in self.items.iter_mut().filter(|item| {
             item.role == Role::Media && item.format == "raw" && item.local().is_none()
         }) {
@@ -146,7 +146,7 @@ fn state_files(reference: &Reference) -> Option<Vec<Reference>> {
     )
 }
 
-pub(super) fn name_of(address: &Address) -> String {
+pub(crate) fn name_of(address: &Address) -> String {
     match address {
         Address::Path(path) => paths::normalize(path).to_string_lossy().into_owned(),
         Address::Network { name, .. } | Address::Opaque(name) => name.clone(),
@@ -180,7 +180,7 @@ fn backend(layer: &Layer, mirrored: bool) -> io::Result<Backend> {
     }
 }
 
-pub(in crate::libvirt) fn examine(path: &Path, may_be_qcow2: bool) -> io::Result<Local> {
+pub(crate) fn examine(path: &Path, may_be_qcow2: bool) -> io::Result<Local> {
     examine_at(path, fs::canonicalize(path)?, may_be_qcow2)
 }
 

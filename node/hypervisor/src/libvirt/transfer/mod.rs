@@ -6,7 +6,7 @@
 //!                          <-     Compare(names), and the offer is repeated; or Accept
 //!                          <-     Send(item), for each file that QEMU does not mirror
 //!   the file               ->
-//!                          <-     Replicate, if it has a replica: a round of `standby` follows
+//!                          <-     Replicate, if it has a replica: a round follows
 //!                          <-     Done
 //!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM
 //!                          <-     ()
@@ -15,22 +15,20 @@
 //! libvirt then migrates a running guest. Either side may answer with an error instead. The exchange does not decide
 //! where the VM lives: both ends keep a durable record until the handover protocol has.
 
-pub(super) mod arrival;
-pub(super) mod conclude;
-mod convergence;
-pub(super) mod departure;
-pub(super) mod incoming;
-pub(super) mod interrupt;
 mod offer;
-pub(super) mod outgoing;
-pub(super) mod receive;
-pub(super) mod send;
-pub(super) mod staging;
+pub(super) mod receiver;
+pub(super) mod sender;
 
 use serde::{Deserialize, Serialize};
 
-use super::{admission::rewrite::Rewrite, needs::Manifest, snapshots::Snapshot};
-use crate::{files::digests::Digest, preflight::Assessment};
+use crate::{
+    files::digests::Digest,
+    libvirt::{
+        api::snapshots::Snapshot,
+        needs::{Manifest, rewrite::Rewrite},
+    },
+    preflight::Assessment,
+};
 
 /// The variant is the version of the exchange.
 #[derive(Serialize, Deserialize)]
@@ -48,13 +46,13 @@ enum Answer {
 #[derive(Serialize, Deserialize)]
 pub(super) struct Acceptance {
     pub(super) assessment: Assessment,
-    rewrite: Rewrite,
-    mirrors_holes: bool,
+    pub(crate) rewrite: Rewrite,
+    pub(crate) mirrors_holes: bool,
 }
 
 /// Items are given by their index in the manifest.
 #[derive(Serialize, Deserialize)]
-enum Request {
+pub(crate) enum Request {
     Send(usize),
     /// Another VM has brought a file of this name meanwhile. The source gives up unless its own is equal.
     Verify(usize, Digest),
@@ -65,8 +63,8 @@ enum Request {
 
 /// Already rewritten for the destination.
 #[derive(Serialize, Deserialize)]
-struct Finish {
+pub(crate) struct Finish {
     /// The definition of a shut-off VM.
-    definition: Option<String>,
-    snapshots: Vec<Snapshot>,
+    pub(crate) definition: Option<String>,
+    pub(crate) snapshots: Vec<Snapshot>,
 }

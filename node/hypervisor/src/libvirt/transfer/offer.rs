@@ -2,22 +2,23 @@
 
 use virt::connect::Connect;
 
-use super::{Acceptance, Answer, Offer, arrival::Arrival};
+use super::{Acceptance, Answer, Offer};
 use crate::{
     VmId,
     files::channel::FileChannel,
     libvirt::{
-        Inner,
         admission::{self, Decision},
-        calls::Failure,
+        api::failure::Failure,
+        host::Host,
         needs::Manifest,
+        records::arrival::Arrival,
     },
     preflight::Disposition,
 };
 
 /// Accepts an offer or fails. For a migration, it reserves the paths and the space first.
 pub(super) fn accept(
-    inner: &Inner,
+    host: &Host,
     connection: &Connect,
     vm: VmId,
     channel: &FileChannel,
@@ -30,17 +31,10 @@ pub(super) fn accept(
                 "the offer is for another VM than the reservation".into(),
             ));
         }
-        let alone = inner.incoming.admit_alone();
-        let decision = admission::decide(inner, connection, &manifest)?;
+        let alone = host.records.admit_alone();
+        let decision = admission::decide(host, connection, &manifest)?;
         let assessment = decision.assessment.clone();
-        if !assessment.passes() {
-            let blockers = assessment
-                .findings
-                .iter()
-                .filter(|finding| finding.blocks)
-                .map(ToString::to_string);
-            return Err(Failure::Refused(Vec::from_iter(blockers).join(". ")));
-        }
+        Failure::unless_clear(assessment.findings.clone())?;
         if assessment.is_provisional() {
             drop(alone);
             let compared = assessment
@@ -51,7 +45,7 @@ pub(super) fn accept(
             continue;
         }
         if !is_round {
-            inner.incoming.records.put(vm, &Arrival::new(&manifest, &decision.actions))?;
+            host.records.arrivals.put(vm, &Arrival::new(&manifest, &decision.actions))?;
         }
         drop(alone);
         channel.send(&Answer::Accept(Box::new(Acceptance {

@@ -1,0 +1,101 @@
+//! The threads of this host's incoming transfers.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::{fs::PermissionsExt, net::UnixListener},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    thread,
+};
+
+use rustix::{net::sockopt::socket_peercred, process::geteuid};
+
+use super::interrupt::Interrupt;
+use crate::{
+    VmId,
+    files::{channel::FileChannel, if_present},
+    libvirt::{api::failure::Failure, records::arrival::Absence, support::lock},
+};
+
+pub(crate) struct Incoming {
+    sessions: Mutex<BTreeMap<VmId, Arc<Session>>>,
+
+    /// Has a file for each VM whose last transfer began in this boot.
+    begun: PathBuf,
+}
+
+struct Session {
+    socket: PathBuf,
+    interrupt: Interrupt,
+    /// Held while its thread may change anything.
+    working: Mutex<()>,
+}
+
+impl Incoming {
+    pub(crate) fn new(run_directory: &Path) -> Self {
+        Self { sessions: Mutex::default(), begun: run_directory.join("lifeboat-incoming") }
+    }
+
+    /// What it means for a VM's files that its source keeps it.
+    pub(crate) fn kept_by_source(&self, vm: VmId) -> Absence {
+        match self.begun.join(vm.to_string()).exists() {
+            true => Absence::KeptBySource,
+            false => Absence::KeptAfterBoot,
+        }
+    }
+
+    /// The VMs that have a thread.
+    pub(crate) fn vms(&self) -> Vec<VmId> {
+        lock(&self.sessions).keys().copied().collect()
+    }
+
+    /// Serves the first connection to `socket` on a new thread.
+    pub(crate) fn listen(
+        &self,
+
+        vm: VmId,
+        socket: &Path,
+        receive: impl FnOnce(&FileChannel) -> Result<(), Failure> + Send + 'static,
+    ) -> io::Result<()> {
+        fs::create_dir_all(&self.begun)?;
+        fs::write(self.begun.join(vm.to_string()), "")?;
+        if_present(fs::remove_file(socket))?;
+        let listener = UnixListener::bind(socket)?;
+        fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
+        let session = Arc::new(Session {
+            socket: socket.into(),
+            interrupt: Interrupt::default(),
+            working: Mutex::default(),
+        });
+        session.interrupt.watch(&listener)?;
+        lock(&self.sessions).insert(vm, Arc::clone(&session));
+        let serve = move || {
+            let mut streams = listener.incoming().map_while(Result::ok);
+            let stream = streams
+                .find(|stream| socket_peercred(stream).is_ok_and(|peer| peer.uid == geteuid()));
+            let _working = lock(&session.working);
+            if let Some(stream) = stream
+                && session.interrupt.watch(&stream).is_ok()
+            {
+                let channel = FileChannel::new(stream);
+                if let Err(failure) = receive(&channel) {
+                    tracing::info!(%vm, %failure, "an incoming transfer ended");
+                    channel.fail(&failure.to_string());
+                }
+            }
+            session.interrupt.close_sockets();
+        };
+        thread::Builder::new().name("receive-files".into()).spawn(serve).map(drop)
+    }
+
+    /// Returns once the VM's thread can change nothing more.
+    pub(crate) fn stop(&self, vm: VmId) {
+        let Some(session) = lock(&self.sessions).get(&vm).cloned() else { return };
+        session.interrupt.trigger("the migration was cancelled");
+        drop(lock(&session.working));
+        // The next listener replaces a socket that stays.
+        let _ = fs::remove_file(&session.socket);
+        lock(&self.sessions).remove(&vm);
+    }
+}

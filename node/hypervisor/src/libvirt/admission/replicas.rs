@@ -1,0 +1,105 @@
+//! What replicas add to a destination's decision about a VM.
+
+use crate::{
+    files::{paths, status::allocated_at},
+    libvirt::{
+        disks::overlay,
+        host::Host,
+        needs::{self, Item, Kind, Manifest, Purpose, Role, Travelling, placement::Action},
+        records::replica,
+    },
+    preflight::{Finding, Mapping},
+};
+
+/// Device state is held in memory. Firmware variables take up to 64 MiB.
+pub(crate) const LARGEST_STATE: u64 = 128 << 20;
+
+/// Destination: has the VM's writable disks go to its replica, in a round or if a migration finds one here.
+pub(crate) fn use_replica(
+    host: &Host,
+    manifest: &Manifest,
+    mapping: &Mapping,
+    actions: &mut [Action],
+    findings: &mut Vec<Finding>,
+) {
+    let Some(Travelling { purpose, pending, .. }) = &manifest.protection else { return };
+    let replica = host.records.replicas.get(manifest.vm);
+    let decided = || manifest.items.iter().zip(actions.iter());
+    let obstacle =
+        decided().find_map(|(item, action)| Some((item, obstacle(manifest, item, action)?)));
+    match (purpose, obstacle) {
+        (Purpose::Round, None) => {}
+        (Purpose::Round, Some((item, why))) => {
+            return findings.push(Finding::blocker(
+                "replica-unsupported",
+                format!("{} cannot have a replica: {why}", item.name),
+                "move it to shared storage, or make it a plain raw or qcow2 file",
+            ));
+        }
+        (Purpose::Migration, None)
+            if replica.is_some()
+                && decided().all(|(item, action)| suits_migration(item, mapping, action)) => {}
+        _ => return,
+    }
+    let point = replica.and_then(|replica| replica.point);
+    for (item, action) in manifest.items.iter().zip(actions) {
+        let Action::Copy(to) = action else { continue };
+        if item.writable && item.role == Role::Disk {
+            let backing = item.backing.as_ref().map(|name| mapping.path(name.as_ref()));
+            let file = replica::file_of(manifest.vm, &to.path, item, backing.as_deref());
+            let is_held = point.iter().flat_map(|point| &point.disks).any(|held| held.file == file);
+            let own = to.occupant.as_ref().filter(|it| it.own).map_or(0, |it| it.bytes);
+            to.bytes = match pending.get(&item.name) {
+                Some(bytes) if is_held && file.exists() => to.bytes.min(*bytes),
+                _ => to.bytes.saturating_sub(allocated_at(&file).max(own)),
+            }
+            .max(1);
+            to.replica = Some(file);
+        }
+    }
+}
+
+/// Why an item keeps its VM from having a replica.
+fn obstacle(manifest: &Manifest, item: &Item, action: &Action) -> Option<&'static str> {
+    let local = item.local().filter(|_| item.writable && action.placement().is_some())?;
+    let names_backing =
+        |one: &Item| one.header().is_some_and(|header| header.backing_file.is_some());
+    let mut chain = [item].into_iter().chain(manifest.backing_chain(item));
+    if local.kind != Kind::File {
+        Some("it is a block device")
+    } else if needs::is_state(item) {
+        (local.size > LARGEST_STATE).then_some("it is device state of more than 128 MiB")
+    } else if item.role != Role::Disk {
+        None
+    } else if item.name.ends_with(overlay::SUFFIX) {
+        Some("it is a temporary overlay that has not been merged yet")
+    } else if manifest.items.iter().any(|other| other.backing.as_ref() == Some(&item.name)) {
+        Some("it is written to, and backs another image too")
+    } else if item.encrypted || manifest.backing_chain(item).any(|one| one.encrypted) {
+        Some("QEMU encrypts it")
+    } else {
+        let differs = |one: &Item| {
+            one.local().is_some()
+                && !one.backing_in_header
+                && (one.backing.is_some() || names_backing(one))
+        };
+        chain.any(differs).then_some("its definition and its header give different backing images")
+    }
+}
+
+fn suits_migration(item: &Item, mapping: &Mapping, action: &Action) -> bool {
+    match action {
+        _ if item.role != Role::Disk => true,
+        Action::Shared => true,
+        Action::Identical(_) => !item.writable,
+        // The replica would be opened before its backing image has replaced the file.
+        Action::Copy(to) if !item.writable => to.occupant.is_none(),
+        Action::Copy(to) if item.changing => {
+            let named = paths::resolve(&overlay::path(&mapping.path(item.path())));
+            named.is_ok_and(|named| named == overlay::path(&to.path))
+        }
+        // A file copy keeps internal snapshots.
+        Action::Copy(_) => item.header().is_none_or(|header| header.snapshots == 0),
+        Action::Comparing | Action::Blocked => !item.writable,
+    }
+}

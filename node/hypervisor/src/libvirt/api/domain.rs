@@ -1,0 +1,193 @@
+//! What libvirt has of one domain, and what ends it.
+
+use std::{fs::File, io, path::Path, time::Duration};
+
+use virt::{
+    domain::Domain,
+    error::{Error, ErrorNumber},
+    sys,
+};
+
+use super::{
+    calls,
+    events::Part,
+    failure::Failure,
+    raw::{self, Busy, Job},
+    state::{self, Side},
+};
+use crate::{
+    Copy, Progress, VmId,
+    files::{at, if_present},
+};
+
+/// Where libvirt keeps persistent definitions.
+pub(crate) const DEFINITIONS: &str = "/etc/libvirt/qemu";
+/// The libvirt version that introduced `VIR_DOMAIN_UNDEFINE_KEEP_TPM`.
+const KEEPS_TPM_SINCE: u32 = 8_009_000;
+
+/// What this host has of a domain.
+///
+/// Asks as little as possible: a QEMU that is frozen in its migration answers nothing, and libvirt
+/// waits for it where its monitor is needed.
+pub(crate) fn copy_here(domain: &Domain, part: Part) -> Result<Copy, Failure> {
+    // Before its state: a porter that ends between the two questions must not pass for a paused guest.
+    if is_porter(domain)? {
+        let comes = part.incoming || !part.outgoing && !domain.is_persistent()?;
+        return Ok(if comes { Copy::Incoming } else { Copy::Switching });
+    }
+    let (state, reason) = raw::state(domain)?;
+    if part.exited && state::side_matters(state, reason) {
+        // libvirt is about to notice: it clears up behind the process.
+        return Ok(Copy::ShutOff);
+    }
+    let side = if !state::side_matters(state, reason) || part.outgoing {
+        Side::Source
+    } else if part.incoming {
+        Side::Destination
+    } else if domain.is_persistent()? {
+        // An arrival is transient until it is complete.
+        Side::Source
+    } else {
+        job_side(domain)?.unwrap_or(Side::Destination)
+    };
+    let copy = state::copy_of(state, reason, side);
+    // A guest that runs ahead of its memory may be paused for its storage.
+    if copy == Copy::Paused && part.incoming && job_side(domain)? == Some(Side::Destination) {
+        return Ok(Copy::Incoming);
+    }
+    Ok(copy)
+}
+
+/// The side of a domain's migration, if it has one under way.
+pub(crate) fn job_side(domain: &Domain) -> Result<Option<Side>, virt::error::Error> {
+    match raw::job(domain) {
+        Ok(job) => Ok(match (job.kind, job.operation) {
+            (sys::VIR_DOMAIN_JOB_BOUNDED | sys::VIR_DOMAIN_JOB_UNBOUNDED, operation) => {
+                match operation {
+                    sys::VIR_DOMAIN_JOB_OPERATION_MIGRATION_OUT => Some(Side::Source),
+                    sys::VIR_DOMAIN_JOB_OPERATION_MIGRATION_IN => Some(Side::Destination),
+                    _ => None,
+                }
+            }
+            _ => None,
+        }),
+        // libvirt counts a migration at its source only, and says so at the destination.
+        Err(error) if error.code() == ErrorNumber::OperationUnsupported.into() => {
+            Ok(Some(Side::Destination))
+        }
+        Err(error) if calls::is_wrong_state(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+pub(crate) fn progress_of(job: &Job, switchover_bandwidth: Option<u64>) -> Progress {
+    Progress {
+        remaining: job.memory_remaining + job.disk_remaining,
+        sent: job.memory_processed + job.disk_processed,
+        total: job.memory_total + job.disk_total,
+        // Measured from the second pass on.
+        dirty_rate: (job.pass > 1).then_some(job.dirty_rate * job.page_size),
+        pass: u32::try_from(job.pass).unwrap_or(u32::MAX).max(1),
+        rewritten_counted: false,
+        downtime_ms: job.downtime_ms,
+        switchover_bandwidth,
+    }
+}
+
+/// Ends what is left at the source of a guest that ran at its destination.
+pub(crate) fn end_half(domain: &Domain) -> Result<(), Failure> {
+    let (state, reason) = raw::state(domain)?;
+    if state::is_half(state, reason) { Ok(domain.destroy()?) } else { Ok(()) }
+}
+
+/// All that it takes to define a domain again.
+pub(crate) fn definition_of(domain: &Domain) -> Result<String, virt::error::Error> {
+    domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)
+}
+
+/// Makes changed definitions survive a power cut. libvirt syncs the file, but not its directory.
+pub(crate) fn sync_definitions() -> io::Result<()> {
+    let directory = Path::new(DEFINITIONS);
+    if_present(File::open(directory).and_then(|it| it.sync_all())).map(drop).map_err(at(directory))
+}
+
+/// Removes a definition and keeps its NVRAM and TPM state. Without further `flags` libvirt refuses it for a domain
+/// with a managed save, snapshots or checkpoints.
+pub(crate) fn undefine(domain: &Domain, flags: u32) -> Result<(), Failure> {
+    let (connection, flags) = (domain.connect()?, flags | sys::VIR_DOMAIN_UNDEFINE_KEEP_NVRAM);
+    if connection.lib_version()? >= KEEPS_TPM_SINCE {
+        return Ok(domain.undefine_flags(flags | sys::VIR_DOMAIN_UNDEFINE_KEEP_TPM)?);
+    }
+    let (definition, backend) = (definition_of(domain)?, "<backend type='emulator'");
+    if definition.contains(backend) && !definition.contains("persistent_state=") {
+        connection.define_domain_xml(
+            &definition.replace(backend, &format!("{backend} persistent_state='yes'")),
+        )?;
+    }
+    Ok(domain.undefine_flags(flags)?)
+}
+
+/// Whether libvirt tried to resume the guest after a failed migration and could not. The usual cause is that the
+/// destination's complete copy holds the locks of shared images.
+pub(crate) fn failed_to_resume(domain: &Domain) -> Result<bool, Failure> {
+    Ok(raw::state(domain)? == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_API_ERROR))
+}
+
+/// Has the guest agent correct the clock, which under KVM continues where it stopped.
+pub(crate) fn set_clock(domain: &Domain) -> Result<(), Failure> {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Ok(domain.set_time(now.as_secs().cast_signed(), now.subsec_nanos().cast_signed(), 0)?)
+}
+
+/// libvirt would start the VM from that state when it is next started here, in place of its own.
+pub(crate) fn refuse_over_saved_state(domain: &Domain) -> Result<(), Failure> {
+    if domain.has_managed_save(0)? {
+        return Err(Failure::Refused(
+            "this host has a managed save image of it; if that is obsolete, run `virsh \
+             managedsave-remove`"
+                .into(),
+        ));
+    }
+    Ok(())
+}
+
+pub(crate) fn id_of(domain: &Domain) -> Option<VmId> {
+    domain.uuid_string().ok()?.parse().ok()
+}
+
+/// How long libvirt may wait for a QEMU until it counts as one that hangs.
+pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(3);
+
+/// Why such a VM stays.
+pub(crate) const HANGS: &str =
+    "its QEMU does not answer libvirt; check its storage and its process [vm-obstacle]";
+
+/// Whether a domain's QEMU hangs.
+pub(crate) fn hangs(busy: Busy) -> bool {
+    matches!(busy, Busy::Occupied(time) if time >= HANGS_AFTER)
+}
+
+/// Refuses what would wait with libvirt for a QEMU that hangs.
+pub(crate) fn refuse_if_it_hangs(domain: &Domain) -> Result<(), Failure> {
+    match raw::busy(domain)? {
+        Some(busy) if hangs(busy) => Err(Failure::Refused(HANGS.into())),
+        _ => Ok(()),
+    }
+}
+
+pub(crate) const PORTER_NAMESPACE: &str = "urn:lifeboat:porter:1";
+
+/// Whether a domain's process is a porter. libvirt answers that without the process.
+pub(crate) fn is_porter(domain: &Domain) -> Result<bool, Error> {
+    let kind = i32::try_from(sys::VIR_DOMAIN_METADATA_ELEMENT).expect("a small number");
+    match domain.metadata(kind, Some(PORTER_NAMESPACE), sys::VIR_DOMAIN_AFFECT_CURRENT) {
+        Ok(_) => Ok(true),
+        Err(error) if error.code() == ErrorNumber::NoDomainMetadata.into() => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// The bytes that a running guest has written to a disk; 0 if that is unknown.
+pub(crate) fn written(domain: &Domain, target: &str) -> u64 {
+    domain.block_stats(target).map_or(0, |stats| stats.wr_bytes.try_into().unwrap_or(0))
+}

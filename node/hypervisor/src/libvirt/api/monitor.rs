@@ -1,0 +1,96 @@
+//! Works on an overlay through QEMU's monitor, where libvirt's record of it may be wrong.
+//!
+//! That happens only when libvirtd crashes while QEMU switches to an overlay or away from it.
+
+use std::{path::Path, thread, time::Duration};
+
+use serde_json::{Value, json};
+use virt::domain::Domain;
+
+use super::failure::Failure;
+
+const JOB: &str = "lifeboat-merge";
+const POLL: Duration = Duration::from_millis(20);
+
+/// Has QEMU close an overlay, if it has it open. False if the guest or a job uses it.
+pub(crate) fn close(domain: &Domain, overlay: &Path) -> Result<bool, Failure> {
+    for name in nodes_of(&nodes(domain)?, overlay) {
+        match execute(domain, "blockdev-del", json!({ "node-name": name })) {
+            Ok(_) => {}
+            Err(Failure::Monitor { .. }) => return Ok(false),
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(true)
+}
+
+/// Starts to merge `overlay` into `image`, unless that job runs already, and waits until it can be completed.
+pub(crate) fn commit_until_ready(
+    domain: &Domain,
+    overlay: &Path,
+    image: &Path,
+) -> Result<(), Failure> {
+    if is_ready(domain)?.is_none() {
+        let nodes = nodes(domain)?;
+        let node = |file: &Path| {
+            let missing = || Failure::Refused(format!("QEMU has not opened {}", file.display()));
+            nodes_of(&nodes, file).first().copied().ok_or_else(missing)
+        };
+        let commit = json!({ "job-id": JOB, "device": node(overlay)?, "base-node": node(image)? });
+        execute(domain, "block-commit", commit)?;
+    }
+    loop {
+        match is_ready(domain)? {
+            Some(true) => return Ok(()),
+            Some(false) => thread::sleep(POLL),
+            None => return Err(Failure::Refused("its block job ended early".into())),
+        }
+    }
+}
+
+/// Ends that job. Unless it fails, the guest then writes to the image.
+pub(crate) fn complete(domain: &Domain) -> Result<(), Failure> {
+    execute(domain, "job-complete", json!({ "id": JOB }))?;
+    while is_ready(domain)?.is_some() {
+        thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+/// `None` without a job.
+fn is_ready(domain: &Domain) -> Result<Option<bool>, Failure> {
+    let jobs = execute(domain, "query-jobs", json!({}))?;
+    Ok(items(&jobs).find(|job| job["id"] == JOB).map(|job| job["status"] == "ready"))
+}
+
+fn nodes(domain: &Domain) -> Result<Value, Failure> {
+    execute(domain, "query-named-block-nodes", json!({ "flat": true }))
+}
+
+/// The names of an image's nodes: its format's, and then its file's.
+fn nodes_of<'a>(nodes: &'a Value, image: &Path) -> Vec<&'a Value> {
+    let is_of_image = |node: &&Value| {
+        let name = node["file"].as_str().unwrap_or_default();
+        // A node whose backing image is not the one in its header is named by its options.
+        let options = name.strip_prefix("json:").and_then(|it| serde_json::from_str(it).ok());
+        let options: Value = options.unwrap_or_default();
+        Path::new(options["file"]["filename"].as_str().unwrap_or(name)) == image
+    };
+    let mut found: Vec<&Value> = items(nodes).filter(is_of_image).collect();
+    found.sort_by_key(|node| node["drv"] == "file");
+    found.into_iter().map(|node| &node["node-name"]).collect()
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+fn execute(domain: &Domain, command: &str, arguments: Value) -> Result<Value, Failure> {
+    let request = json!({ "execute": command, "arguments": arguments });
+    let text = domain.qemu_monitor_command(&request.to_string(), 0)?;
+    let mut reply: Value = serde_json::from_str(&text).unwrap_or_default();
+    reply.get_mut("return").map(Value::take).ok_or_else(|| {
+        let reason = reply["error"]["desc"].as_str().unwrap_or(&text);
+        Failure::Monitor { command: command.into(), reason: reason.into() }
+    })
+}

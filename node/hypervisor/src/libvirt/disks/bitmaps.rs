@@ -1,0 +1,79 @@
+//! The dirty bitmaps that track a guest's writes since a recovery point.
+//!
+//! libvirt makes and uses them through checkpoints. Those exist only for the moment of a call: a checkpoint that
+//! stayed would join other tools' checkpoint chains, and make libvirt refuse to undefine or rename the VM.
+
+use quick_xml::escape::escape;
+use virt::{domain::Domain, error::Error, sys};
+
+use crate::{
+    files::image,
+    libvirt::{
+        api::{failure::Failure, jobs::Checkpoint},
+        needs::{Item, Manifest},
+    },
+};
+
+const PREFIX: &str = "lifeboat-";
+
+/// The name of a lineage's checkpoint and bitmaps.
+pub(crate) fn name(lineage: u64) -> String {
+    format!("{PREFIX}{lineage:016x}")
+}
+
+/// The number of checkpoints that other tools have made.
+pub(crate) fn foreign_checkpoints(domain: &Domain) -> Result<usize, Error> {
+    Ok(Checkpoint::all(domain)?.iter().filter(|one| !one.name().starts_with(PREFIX)).count())
+}
+
+/// Whether to give an image a bitmap. QEMU refuses to revert to an internal snapshot of an image that has one.
+pub(crate) fn can_track(item: &Item) -> bool {
+    let has_no_snapshots = item.header().is_some_and(|header| header.snapshots == 0);
+    item.changing && item.target.is_some() && has_no_snapshots
+}
+
+/// A checkpoint that covers these disks and no others. `None` without any.
+pub(crate) fn checkpoint<'a>(
+    lineage: u64,
+    disks: impl Iterator<Item = &'a Item>,
+) -> Option<String> {
+    let name = name(lineage);
+    let disk = |target: &str| {
+        format!("<disk name='{}' checkpoint='bitmap' bitmap='{name}'/>", escape(target))
+    };
+    let disks: String = disks.filter_map(|item| item.target.as_deref()).map(disk).collect();
+    (!disks.is_empty()).then(|| {
+        format!(
+            "<domaincheckpoint><name>{name}</name><creationTime>0</creationTime>\
+             <disks>{disks}</disks></domaincheckpoint>"
+        )
+    })
+}
+
+/// Tells libvirt of existing bitmaps, until [`forget_checkpoints`].
+pub(crate) fn declare(domain: &Domain, checkpoint: &str) -> Result<Checkpoint, Error> {
+    Checkpoint::create(domain, checkpoint, sys::VIR_DOMAIN_CHECKPOINT_CREATE_REDEFINE)
+}
+
+/// Removes Lifeboat's checkpoints and keeps their bitmaps.
+pub(crate) fn forget_checkpoints(domain: &Domain) -> Result<(), Error> {
+    let ours = Checkpoint::all(domain)?.into_iter().filter(|one| one.name().starts_with(PREFIX));
+    ours.into_iter().try_for_each(|one| one.delete(sys::VIR_DOMAIN_CHECKPOINT_DELETE_METADATA_ONLY))
+}
+
+/// Removes a lineage's bitmaps from all of a VM's images that have one.
+pub(crate) fn remove(domain: &Domain, manifest: &Manifest, lineage: u64) -> Result<(), Failure> {
+    for item in manifest.items.iter().filter(|item| item.writable && item.header().is_some()) {
+        if !item.changing {
+            image::remove_bitmap(item.path(), &name(lineage))?;
+        } else if let Some(xml) = checkpoint(lineage, std::iter::once(item)) {
+            // libvirt deletes nothing if one disk lacks the bitmap, so each disk has a call of its own.
+            let deleted = declare(domain, &xml)?.delete(0);
+            forget_checkpoints(domain)?;
+            deleted.or_else(|error| {
+                if error.message().contains("not found") { Ok(()) } else { Err(error) }
+            })?;
+        }
+    }
+    Ok(())
+}

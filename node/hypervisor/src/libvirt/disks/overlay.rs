@@ -1,0 +1,224 @@
+//! The temporary overlay that a disk has while it migrates onto its replica.
+//!
+//! It takes the guest's writes, so that the image below is unchanged and libvirt mirrors the overlay alone. Wherever
+//! the VM ends up, it is merged again. An overlay is known by its name. The persistent definition names it before
+//! the guest writes to it, so a boot after a crash finds those writes.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use quick_xml::escape::escape;
+use roxmltree::Node;
+use serde::{Deserialize, Serialize};
+use virt::{domain::Domain, sys};
+
+use crate::{
+    files::{
+        access::{self, Access},
+        at, if_present, image,
+        paths::{self, dated},
+        status,
+    },
+    libvirt::{
+        api::{
+            domain::{definition_of, sync_definitions},
+            failure::Failure,
+            xml::{self, Query},
+        },
+        needs::{Item, rewrite},
+    },
+};
+
+/// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
+pub(crate) const SUFFIX: &str = ".lifeboat-overlay.qcow2";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Overlay {
+    /// The disk, such as `vda`.
+    pub(crate) target: String,
+    pub(crate) file: PathBuf,
+}
+
+impl Overlay {
+    /// The image below.
+    pub(crate) fn image(&self) -> PathBuf {
+        let file = self.file.to_string_lossy();
+        file.strip_suffix(SUFFIX).unwrap_or(&file).into()
+    }
+}
+
+pub(crate) fn path(image: &Path) -> PathBuf {
+    paths::sibling(image, "", SUFFIX)
+}
+
+/// The overlay that is a `<disk>`'s top image, if it is one.
+pub(crate) fn of_disk<'a>(disk: Node<'a, 'a>) -> Option<&'a str> {
+    disk.attribute_at("source", "file").filter(|file| file.ends_with(SUFFIX))
+}
+
+/// Puts an overlay on each of a running guest's `disks`, at one instant.
+pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
+    let live = domain.xml_desc(0)?;
+    let document = xml::parse(&live)?;
+    let mut entries = String::new();
+    for disk in document.root_element().all("devices/disk") {
+        let target = disk.attribute_at("target", "dev");
+        let name = escape(target.unwrap_or_default());
+        entries += &match disks.iter().find(|item| item.target.as_deref() == target) {
+            Some(item) => {
+                let file = path(item.path());
+                create_file(item, &file).map_err(at(&file))?;
+                add_to_definition(domain, disk, &file)?;
+                format!(
+                    "<disk name='{name}' snapshot='external' type='file'><driver type='qcow2'/><source file='{}'/></disk>",
+                    escape(file.to_string_lossy())
+                )
+            }
+            None => format!("<disk name='{name}' snapshot='no'/>"),
+        };
+    }
+    let flags = sys::VIR_DOMAIN_SNAPSHOT_CREATE_DISK_ONLY
+        | sys::VIR_DOMAIN_SNAPSHOT_CREATE_NO_METADATA
+        | sys::VIR_DOMAIN_SNAPSHOT_CREATE_REUSE_EXT
+        | sys::VIR_DOMAIN_SNAPSHOT_CREATE_ATOMIC;
+    let snapshot = format!("<domainsnapshot><disks>{entries}</disks></domainsnapshot>");
+    Ok(domain.create_snapshot_xml(&snapshot, flags).map(drop)?)
+}
+
+fn create_file(item: &Item, file: &Path) -> io::Result<()> {
+    set_aside(file)?;
+    let size = item.virtual_size().unwrap_or(0);
+    image::create_overlay(file, size, item.path(), &item.format, false)?;
+    let open = fs::File::open(file)?;
+    Access::of(&access::open(item.path())?.metadata()?).apply(&open, None)?;
+    open.sync_all()?;
+    fs::File::open(paths::directory(file))?.sync_all()
+}
+
+/// libvirt would do that only after QEMU has switched.
+fn add_to_definition<'a>(domain: &Domain, live: Node<'a, 'a>, file: &Path) -> Result<(), Failure> {
+    let before = definition_of(domain)?;
+    let after = rewrite::add_top_image(&before, live, file)?;
+    if after != before && domain.is_persistent()? {
+        domain.connect()?.define_domain_xml(&after)?;
+        sync_definitions()?;
+    }
+    Ok(())
+}
+
+/// Frees an overlay's name. A file that has it may hold writes that are nowhere else, so it is kept.
+pub(crate) fn set_aside(file: &Path) -> io::Result<()> {
+    match if_present(access::open(file))? {
+        None => Ok(()),
+        Some(open) if status::has_user(&open) => Err(at(file)(io::Error::other("it is in use"))),
+        Some(_) => paths::rename_new(file, &dated(file, "kept")),
+    }
+}
+
+/// Whether `file` is an image's temporary overlay, or one that was being created or has been set aside.
+pub(crate) fn is_leftover(file: &Path, image: &Path) -> bool {
+    let temporary = path(image);
+    file.to_string_lossy().starts_with(&*temporary.to_string_lossy())
+        || file == paths::partial(&temporary)
+}
+
+/// Call it before another file takes an image's name. Sets the image's unmerged overlay aside, backed by a further
+/// name of the image, so that it stays readable at every step.
+pub(crate) fn keep_with_image(image: &Path) -> io::Result<()> {
+    let file = path(image);
+    let header = access::open(&file).and_then(|open| image::Qcow2::read(&open)).ok().flatten();
+    let Some(header) = header.filter(|_| image.exists()) else { return Ok(()) };
+    if header.backing_path(&file).and_then(|it| it.canonicalize().ok()).as_deref() == Some(image) {
+        let base = dated(image, "base");
+        fs::hard_link(image, &base).map_err(at(&base))?;
+        fs::File::open(paths::directory(&base))?.sync_all()?;
+        let format = header.backing_format.as_deref().unwrap_or("raw");
+        image::set_backing(&file, &base.to_string_lossy(), format).map_err(at(&file))?;
+        fs::File::open(&file)?.sync_all()?;
+        tracing::warn!(
+            "{0} may hold a VM's last writes; it is kept as {0}.lifeboat-kept-TIME, backed by {1}",
+            file.display(),
+            base.display()
+        );
+    }
+    set_aside(&file)
+}
+
+/// Whether a process, such as QEMU, has the file open as an image.
+pub(crate) fn is_open(file: &Path) -> io::Result<bool> {
+    Ok(if_present(access::open(file))?.is_some_and(|open| status::has_user(&open)))
+}
+
+/// Whether a domain has an overlay.
+pub(crate) fn is_on(domain: &Domain) -> Result<bool, Failure> {
+    Ok(!named_in(&domain.xml_desc(0)?)?.is_empty() || !unconfirmed(domain)?.is_empty())
+}
+
+/// Fails if libvirt may be wrong about the image that the guest writes to, and so would migrate another.
+pub(crate) fn refuse_if_lost(domain: &Domain) -> Result<(), Failure> {
+    let unconfirmed = unconfirmed(domain)?.first().map(lost_track_of);
+    match unconfirmed.or(obstacle(domain, &domain.xml_desc(0)?)?) {
+        None => Ok(()),
+        Some(reason) => Err(Failure::Refused(reason)),
+    }
+}
+
+/// Says so if a domain's `live` definition names an overlay that QEMU has left. Only a new QEMU process ends that.
+pub(crate) fn obstacle(domain: &Domain, live: &str) -> Result<Option<String>, Failure> {
+    for overlay in named_in(live)? {
+        // The last question rules out a merge that has just ended.
+        if !named_in(&definition_of(domain)?)?.contains(&overlay)
+            && !overlay.file.try_exists().unwrap_or(true)
+            && named_in(&domain.xml_desc(0)?)?.contains(&overlay)
+        {
+            return Ok(Some(lost_track_of(&overlay)));
+        }
+    }
+    Ok(None)
+}
+
+fn lost_track_of(overlay: &Overlay) -> String {
+    let file = overlay.file.display();
+    format!("libvirt has lost track of {file}; if this lasts, shut the VM down and start it again")
+}
+
+/// The overlays that the persistent definition has and the live one lacks.
+pub(crate) fn unconfirmed(domain: &Domain) -> Result<Vec<Overlay>, Failure> {
+    let mut defined = named_in(&definition_of(domain)?)?;
+    if !defined.is_empty() {
+        let live = named_in(&domain.xml_desc(0)?)?;
+        defined.retain(|overlay| !live.contains(overlay));
+    }
+    Ok(defined)
+}
+
+pub(crate) fn named_in(definition: &str) -> Result<Vec<Overlay>, Failure> {
+    let document = xml::parse(definition)?;
+    let overlay = |disk| {
+        let file = of_disk(disk)?.into();
+        Some(Overlay { target: disk.attribute_at("target", "dev")?.to_owned(), file })
+    };
+    Ok(document.root_element().all("devices/disk").into_iter().filter_map(overlay).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unmerged_overlay_keeps_its_image_when_that_is_replaced() {
+        let top = tempfile::tempdir().unwrap();
+        let disk = top.path().join("disk");
+        fs::write(&disk, [7; 512]).unwrap();
+        image::create_overlay(&path(&disk), 512, &disk, "raw", false).unwrap();
+        keep_with_image(&disk).and_then(|()| keep_with_image(&disk)).unwrap();
+        fs::remove_file(&disk).unwrap();
+        let mut files = fs::read_dir(&top).unwrap().map(|entry| entry.unwrap().path());
+        let kept = files.find(|file| is_leftover(file, &disk)).unwrap();
+        assert_ne!(kept, path(&disk));
+        let header = image::Qcow2::read(&fs::File::open(&kept).unwrap()).unwrap().unwrap();
+        assert_eq!(fs::read(header.backing_path(&kept).unwrap()).unwrap(), [7; 512]);
+    }
+}

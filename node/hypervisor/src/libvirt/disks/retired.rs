@@ -1,0 +1,51 @@
+//! The saved definitions of instances that were undefined because another host owns their VM.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use virt::domain::Domain;
+
+use crate::{
+    VmId,
+    files::{if_present, store::write_private},
+    libvirt::{
+        api::{domain::definition_of, failure::Failure, snapshots},
+        needs::rewrite::Rewrite,
+    },
+};
+
+pub(crate) fn save(directory: &Path, vm: VmId, domain: &Domain) -> Result<(), Failure> {
+    let snapshots = snapshots::read(domain)?.into_iter().map(|snapshot| snapshot.xml);
+    let texts = [definition_of(domain)?].into_iter().chain(snapshots);
+    for (file, text) in files(directory, vm).zip(texts) {
+        write_private(&file, text.as_bytes())?;
+    }
+    Ok(())
+}
+
+/// The VM has returned and taken the paths of its kept disks. Their definition must not name its live ones.
+pub(crate) fn follow_renames(directory: &Path, vm: VmId, renamed: BTreeMap<PathBuf, PathBuf>) {
+    let mut rewrite = Rewrite::default();
+    rewrite.mapping.directories = renamed;
+    for file in files(directory, vm).take_while(|file| file.exists()) {
+        let update = || -> Result<(), Failure> {
+            let Some(before) = if_present(fs::read_to_string(&file))? else { return Ok(()) };
+            let after = rewrite.apply(&before)?;
+            if after != before {
+                write_private(&file, after.as_bytes())?;
+            }
+            Ok(())
+        };
+        if let Err(failure) = update() {
+            tracing::warn!(%vm, %failure, "cannot update {}, which now names live disks; delete it", file.display());
+        }
+    }
+}
+
+fn files(directory: &Path, vm: VmId) -> impl Iterator<Item = PathBuf> {
+    let snapshots = (0_u32..).map(move |index| format!("{vm}.snapshot-{index}.xml"));
+    [format!("{vm}.xml")].into_iter().chain(snapshots).map(|name| directory.join(name))
+}

@@ -1,0 +1,240 @@
+//! Builds the [`Manifest`] of a VM of this host.
+
+use std::{path::PathBuf, sync::Arc};
+
+use virt::{domain::Domain, sys};
+
+use super::Host;
+use crate::{
+    VmId,
+    files::{
+        sharing::{self, Probe, Probes},
+        status::Filesystem,
+    },
+    libvirt::{
+        api::{
+            failure::Failure,
+            snapshots,
+            xml::{self, Query},
+        },
+        config::Storage,
+        disks::{bitmaps, overlay},
+        needs::{
+            Backend, Declared, Item, Manifest, Purpose, Role, Travelling, machine, managed_save,
+            policy::StoragePolicy,
+            pools::Pool,
+            references::{self, Reference},
+            residents::Resident,
+            survey::Survey,
+        },
+        records::protection::Protection,
+    },
+    preflight::Finding,
+    standby::Terms,
+};
+
+/// The manifest without the evidence that [`add_evidence`] adds.
+pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifest, Failure> {
+    let (connection, name, run) = (domain.connect()?, domain.name()?, domain.id());
+    let persistent_xml =
+        domain.is_persistent()?.then(|| domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE));
+    let mut manifest = Manifest {
+        vm,
+        run,
+        live_xml: run.map(|_| domain.xml_desc(0)).transpose()?,
+        persistent_xml: persistent_xml.transpose()?,
+        items: Vec::new(),
+        findings: Vec::new(),
+        pools: Vec::new(),
+        copy_storage: host.config.storage == Storage::Local,
+        may_lose_snapshots: false,
+        host_cpu: None,
+        libvirt_version: connection.lib_version()?,
+        addresses: host.settings.addresses.clone(),
+        mappings: host.settings.mappings.clone(),
+        protection: travelling(host, vm),
+        name,
+    };
+    let (mut policy, mut findings, mut survey) =
+        (StoragePolicy::default(), Vec::new(), Survey::default());
+    findings.extend(host.records.blockers(vm));
+    for text in manifest.definitions() {
+        if let Err(problem) = policy.read(xml::parse(text)?.root_element()) {
+            findings.push(Finding::blocker(
+                "policy-invalid",
+                format!("the VM's policy is invalid: {problem}"),
+                "correct it with virsh metadata",
+            ));
+        }
+    }
+    // libvirt restores from this file even when it does not report a managed save, as after an arrival.
+    let save = managed_save(&manifest.name);
+    if run.is_none() && (domain.has_managed_save(0)? || save.try_exists()?) {
+        let fix = "start the VM to migrate it live, or set accept-loss='managed-save' in its policy to leave the save behind";
+        match connection.save_image_xml_desc(&save.to_string_lossy(), 0) {
+            _ if policy.may_lose_managed_save => {
+                findings.push(accepted("managed-save-lost", "its managed save"))
+            }
+            Ok(saved) => {
+                manifest.live_xml = Some(saved);
+                survey.add(vec![Reference::file(Role::SavedMemory, save, true)], false);
+            }
+            Err(error) => findings.push(Finding::blocker(
+                "managed-save-lost",
+                format!("its managed save is unreadable: {}", error.message()),
+                fix,
+            )),
+        }
+    }
+    if bitmaps::foreign_checkpoints(domain)? > 0 {
+        findings.push(match policy.may_lose_checkpoints {
+            true => accepted("checkpoints-lost", "its backup checkpoints"),
+            false => Finding::blocker(
+                "checkpoints-lost",
+                "its backup checkpoints would be lost, so the next backup would be a full one",
+                "delete them (virsh checkpoint-delete), or set accept-loss='checkpoints' in its policy",
+            ),
+        });
+    }
+
+    let snapshots = snapshots::read(domain)?;
+    let texts =
+        manifest.definitions().chain(snapshots.iter().map(|snapshot| snapshot.xml.as_str()));
+    let pools = Pool::if_named(&connection, texts)?;
+    let mut named_pools = Vec::new();
+    for (index, text) in manifest.definitions().enumerate() {
+        let document = xml::parse(text)?;
+        let root = document.root_element();
+        survey.add(references::of_domain(root, &pools), run.is_some() && index == 0);
+        named_pools
+            .extend(root.elements().filter_map(|node| node.attribute("pool")).map(String::from));
+    }
+    for snapshot in &snapshots {
+        survey
+            .add(references::of_snapshot(xml::parse(&snapshot.xml)?.root_element(), &pools), false);
+    }
+    let pid_file = host.config.run_directory.join(format!("{}.pid", manifest.name));
+    if let Some(pid) = run.and_then(|_| std::fs::read_to_string(pid_file).ok()?.trim().parse().ok())
+    {
+        survey.recover_deleted_media(pid);
+    }
+    for item in &mut survey.items {
+        item.declared = item.target.as_ref().and_then(|target| policy.disks.get(target)).copied();
+        let error = survey.errors.iter().find(|(name, _)| *name == item.name);
+        if let Some((name, error)) = error.filter(|_| item.declared != Some(Declared::Shared)) {
+            let fix = match item.changing && name.ends_with(overlay::SUFFIX) {
+                true => "if this lasts, shut the VM down and start it again",
+                false => "restore it, or detach it from the VM",
+            };
+            let problem = format!("the source cannot read {name}: {error}");
+            findings.push(Finding::blocker("file-unreadable", problem, fix));
+        }
+    }
+    manifest.pools = pools.into_iter().filter(|pool| named_pools.contains(&pool.name)).collect();
+    Ok(Manifest {
+        items: survey.items,
+        findings,
+        may_lose_snapshots: policy.may_lose_snapshots,
+        ..manifest
+    })
+}
+
+fn accepted(code: &str, what: &str) -> Finding {
+    Finding::warning(
+        code,
+        format!("{what} will not be migrated"),
+        "its policy accepts this with accept-loss",
+    )
+}
+
+/// For a forecast: the VM's own QEMU writes to the image below an overlay, in a merge that a migration waits for.
+pub(crate) fn disregard_merges(manifest: &mut Manifest) {
+    let tops = manifest.items.iter().filter(|item| item.changing);
+    let tops: Vec<PathBuf> = tops.map(|item| item.path().into()).collect();
+    for item in &mut manifest.items {
+        if tops.contains(&overlay::path(item.path()))
+            && let Backend::Local(local) = &mut item.backend
+        {
+            local.has_writer = false;
+        }
+    }
+}
+
+/// Adds what lets a destination recognise shared storage, identical files and an equal CPU. The manifest is valid
+/// for as long as the returned probes are held.
+pub(crate) fn add_evidence(
+    host: &Host,
+    domain: &Domain,
+    manifest: &mut Manifest,
+    probes: &Probes,
+) -> Result<Vec<Arc<Probe>>, Failure> {
+    let connection = domain.connect()?;
+    let host_cpu =
+        manifest.definitions().next().map(|text| machine::offered_cpu(&connection, text));
+    manifest.host_cpu = host_cpu.transpose()?.flatten();
+    let residents = match manifest.items.iter().any(|item| item.role == Role::Disk) {
+        true => Resident::all_but(
+            manifest.vm,
+            &connection,
+            &host.config.run_directory,
+            &Pool::all(&connection)?,
+        )?,
+        false => Vec::new(),
+    };
+    let mut held = Vec::new();
+    for Item { name, backend, writable, shareable, .. } in &mut manifest.items {
+        match backend {
+            Backend::Local(local) => {
+                let probe = local
+                    .kind
+                    .probe_directory(&local.resolved)
+                    .and_then(|directory| probes.get(directory));
+                local.probe = probe.as_deref().map(Probe::nonce);
+                held.extend(probe);
+                local.digest = host.digests.known(&local.resolved, local.stamp);
+                let writer = residents.iter().find_map(|other| {
+                    other.writes(name.as_ref()).or(other.writes(&local.resolved))
+                });
+                let on_other_hosts = *shareable && Filesystem::of(&local.resolved)?.networked;
+                let unseen = on_other_hosts.then(|| "a VM of another host probably".into());
+                local.other_writer =
+                    writer.map(|name| format!("VM {name}")).or(unseen).filter(|_| *writable);
+            }
+            Backend::Network { servers, addresses } => *addresses = sharing::addresses(servers),
+            Backend::Opaque => {}
+        }
+    }
+    Ok(held)
+}
+
+/// Starts computing the checksums of the named items, and fills in those that are ready.
+pub(crate) fn add_digests(
+    host: &Host,
+    manifest: &mut Manifest,
+    names: &[String],
+) -> Result<(), Failure> {
+    for item in manifest.items.iter_mut().filter(|item| names.contains(&item.name)) {
+        if let Backend::Local(local) = &mut item.backend {
+            local.digest =
+                host.digests.get(&local.resolved).map_err(crate::files::at(&local.resolved))?;
+        }
+    }
+    Ok(())
+}
+
+/// Source: what to tell destinations; `None` for a VM without protection.
+fn travelling(host: &Host, vm: VmId) -> Option<Travelling> {
+    let Protection { terms, obsolete, bitmaps, .. } = host.records.protections.get(vm)?;
+    let every_s = terms.as_ref().map_or(0, |terms| terms.every_s);
+    // QEMU has not activated the disks of a guest that arrived paused.
+    let is_usable = terms.is_some() && host.activity.unresumed.waited(vm).is_none();
+    Some(Travelling {
+        reversed: Terms::new(host.settings.site.clone(), host.settings.host.clone(), every_s),
+        pending: host.estimates.pending(vm),
+        memory_bytes: host.listed.vm(vm).map_or(0, |known| known.memory),
+        purpose: if is_usable { Purpose::Migration } else { Purpose::FullCopy },
+        terms,
+        obsolete,
+        bitmaps,
+    })
+}

@@ -1,0 +1,50 @@
+//! The VMs as the last list found them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, MutexGuard},
+};
+
+use crate::{Vm, VmId};
+
+/// What earlier lists told.
+#[derive(Default)]
+pub(crate) struct Listed(Mutex<Tables>);
+
+#[derive(Default)]
+struct Tables {
+    vms: BTreeMap<VmId, Vm>,
+    /// Complaints about policies that were made already.
+    complaints: BTreeSet<(VmId, String)>,
+}
+
+impl Listed {
+    pub(crate) fn vm(&self, vm: VmId) -> Option<Vm> {
+        self.tables().vms.get(&vm).cloned()
+    }
+
+    pub(crate) fn know(&self, vm: Vm) {
+        self.tables().vms.insert(vm.id, vm);
+    }
+
+    /// Forgets what was known of VMs that are not here any more.
+    pub(crate) fn keep(&self, present: &BTreeSet<VmId>) {
+        let mut tables = self.tables();
+        tables.vms.retain(|vm, _| present.contains(vm));
+    }
+
+    /// Logs what is wrong with a policy, once.
+    pub(crate) fn complain(&self, vm: VmId, name: &str, problem: String) {
+        if self.tables().complaints.insert((vm, problem.clone())) {
+            tracing::warn!(
+                "the policy in the metadata of VM {name} ({vm}) is not valid: {problem}; \
+                 the default applies until you correct it with `lifeboat policy` or `virsh metadata` \
+                 [policy-invalid]"
+            );
+        }
+    }
+
+    fn tables(&self) -> MutexGuard<'_, Tables> {
+        self.0.lock().expect("nothing panics while it holds this")
+    }
+}

@@ -1,0 +1,60 @@
+//! This host's configuration, records and caches, and how it describes its own VMs.
+
+pub(super) mod autostart;
+pub(super) mod describe;
+pub(super) mod host_checks;
+pub(super) mod listed;
+pub(super) mod metadata;
+pub(super) mod obstacles;
+
+use std::{path::PathBuf, sync::Arc};
+
+use self::listed::Listed;
+use crate::{
+    files::digests::Digests,
+    libvirt::{
+        activity::Activity,
+        api::{client::Client, events::Subscribers, owner},
+        config::LibvirtConfig,
+        needs::estimates::Estimates,
+        records::Records,
+    },
+    preflight::Settings,
+};
+
+pub(crate) struct Host {
+    pub(crate) config: LibvirtConfig,
+    pub(crate) settings: Settings,
+    pub(crate) client: Arc<Client>,
+    pub(crate) records: Arc<Records>,
+    pub(crate) activity: Activity,
+    pub(crate) digests: Digests,
+    pub(crate) estimates: Estimates,
+    pub(crate) listed: Listed,
+    pub(crate) subscribers: Subscribers,
+    /// The user that QEMU runs as.
+    pub(crate) owner: Arc<owner::Known>,
+}
+
+impl Host {
+    pub(crate) fn open(config: LibvirtConfig, settings: Settings) -> Arc<Self> {
+        let records = Arc::new(Records::open(&config.definitions, settings.host.clone()));
+        Arc::new(Self {
+            client: Client::new(config.uri.clone()),
+            activity: Activity::new(Arc::clone(&records), &config.run_directory),
+            digests: Digests::default(),
+            estimates: Estimates::default(),
+            listed: Listed::default(),
+            subscribers: Subscribers::default(),
+            owner: Arc::default(),
+            config,
+            settings,
+            records,
+        })
+    }
+
+    /// The directory for the sockets of `qemu-nbd`.
+    pub(crate) fn nbd_sockets(&self) -> PathBuf {
+        self.config.run_directory.join("lifeboat-nbd")
+    }
+}

@@ -1,0 +1,181 @@
+//! The destination's side of a migration's transfer.
+
+use std::{io, sync::Arc};
+
+use virt::sys;
+
+use crate::{
+    VmId,
+    files::{at, channel::FileChannel, image, paths, status::Stamp},
+    libvirt::{
+        activity::phase::Work,
+        admission,
+        api::{calls, client::DEFINE, domain_xml, failure::Failure, owner::Owner, snapshots},
+        disks::{
+            overlay,
+            staging::{self, Staged},
+        },
+        host::Host,
+        needs::{self, Item, placement::Placement, pools::Pool},
+        records::arrival::{Arrival, Placed},
+        replicas::update,
+        transfer::{
+            Finish, Request,
+            receiver::{Ready, Receiver, check_unchanged},
+        },
+    },
+};
+
+pub(super) fn run(
+    host: &Arc<Host>,
+    vm: VmId,
+    channel: &FileChannel,
+    qemu: Option<Owner>,
+) -> Result<(), Failure> {
+    let receiver = Receiver::accept(host, vm, channel, qemu, false)?;
+    let waits = |_| channel.check_open().is_ok();
+    let _turn = host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits)?;
+    receiver.receive()
+}
+
+impl Receiver<'_> {
+    fn receive(&self) -> Result<(), Failure> {
+        let (mut ready, lineage) = update::obtain_all(self)?;
+        let replicated = self.manifest.items.iter().zip(&self.decision.actions);
+        for (item, to) in replicated.filter_map(|(item, action)| Some((item, action.placement()?)))
+        {
+            if to.occupant.as_ref().is_some_and(|occupant| !occupant.own) {
+                overlay::keep_with_image(&to.path)?;
+            }
+            ready.extend(self.stage_replica(item, to).map_err(at(&to.path))?);
+        }
+        self.channel.send(&Request::Done)?;
+
+        let finish: Finish = self.channel.receive()?;
+        self.place(ready, &finish, lineage)?;
+        for directory in &self.decision.directories {
+            staging::create_directory(directory, None, None).map_err(at(directory))?;
+        }
+        self.refresh_pools()?;
+        if let Some(definition) = &finish.definition {
+            self.define(definition, &finish)?;
+        }
+        Ok(self.channel.send(&())?)
+    }
+
+    /// A disk's replica under the disk's name, and for a running guest an empty overlay for QEMU to mirror into.
+    fn stage_replica<'p>(&self, item: &Item, to: &'p Placement) -> io::Result<Vec<Ready<'p>>> {
+        let Some((replica, local)) = to.replica.as_ref().zip(item.local()) else {
+            return Ok(Vec::new());
+        };
+        let mut staged = Staged::open(&to.path, self.channel)?;
+        staged.replace_by_link(replica)?;
+        let mut ready = vec![Ready { is_link: true, ..Ready::new(to, staged, None) }];
+        if item.changing {
+            let (path, size) = (overlay::path(&to.path), item.virtual_size().unwrap_or(0));
+            overlay::set_aside(&path)?;
+            let staged = Staged::open(&path, self.channel)?;
+            image::create_overlay(&staged.path, size, &to.path, &item.format, false)?;
+            ready.push(Ready { path, occupant: None, staged, origin: None, is_link: false });
+        }
+        for Ready { staged, .. } in &ready {
+            local.access.apply(&staged.file, self.qemu)?;
+            staged.file.sync_all()?;
+        }
+        Ok(ready)
+    }
+
+    fn place(
+        &self,
+        ready: Vec<Ready<'_>>,
+        finish: &Finish,
+        lineage: Option<u64>,
+    ) -> Result<(), Failure> {
+        if ready.is_empty() && finish.snapshots.is_empty() {
+            return Ok(());
+        }
+        let vm = self.manifest.vm;
+        let mut record = Arrival::new(&self.manifest, &self.decision.actions);
+        if finish.definition.is_none() {
+            record.snapshots.clone_from(&finish.snapshots);
+        }
+        if let Some(inherited) = &mut record.inherited {
+            inherited.lineage = lineage;
+        }
+        // The copy may have taken hours.
+        let uses = admission::uses(self.host, &self.connection, vm, &Pool::all(&self.connection)?)?;
+        let mut asides = Vec::new();
+        for Ready { path, occupant, staged, origin, is_link } in &ready {
+            if let Some(user) = uses.iter().find(|user| user.path == *path) {
+                return Err(Failure::Refused(format!(
+                    "VM {} has begun to use {}",
+                    user.vm_name,
+                    path.display()
+                )));
+            }
+            let occupant = occupant.filter(|_| path.exists());
+            occupant.map(|occupant| check_unchanged(path, occupant)).transpose()?;
+            let aside = occupant.map(|_| paths::dated(path, "kept"));
+            asides.extend(aside.clone().map(|aside| (path.clone(), aside)));
+            let earlier_copy =
+                occupant.filter(|occupant| occupant.own).map(|occupant| occupant.stamp);
+            record.note_placed(
+                path,
+                Placed {
+                    stamp: Stamp::read(&staged.path)?,
+                    origin: origin.clone(),
+                    aside,
+                    earlier_copy,
+                    is_link: *is_link,
+                },
+            );
+        }
+        self.host.records.arrivals.put(vm, &record)?;
+        asides.iter().try_for_each(|(path, aside)| paths::rename_new(path, aside))?;
+        Ok(ready.into_iter().try_for_each(|ready| {
+            self.rename_into_place(Ready { origin: Some(record.pending()), ..ready })
+        })?)
+    }
+
+    /// libvirt knows a new volume only after a refresh.
+    fn refresh_pools(&self) -> Result<(), Failure> {
+        for pool in Pool::all(&self.connection)?.into_iter().filter(|pool| pool.active) {
+            let mut copies = self.decision.actions.iter().filter_map(|action| action.placement());
+            let has_copy = copies.any(|to| to.path.parent() == pool.directory.as_deref());
+            let is_named = self.manifest.pools.iter().any(|named| named.name == pool.name);
+            if is_named || has_copy {
+                let refreshed = self.connection.lookup_storage_pool_by_name(&pool.name)?.refresh(0);
+                refreshed.or_else(|error| if is_named { Err(error) } else { Ok(()) })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn define(&self, definition: &str, finish: &Finish) -> Result<(), Failure> {
+        let (vm, connection) = (self.manifest.vm, &self.connection);
+        if domain_xml::describe(definition).map_err(Failure::Refused)?.id != Some(vm)
+            || calls::find(connection, vm)?.is_some()
+        {
+            return Err(Failure::Refused("the definition would replace that of another VM".into()));
+        }
+        if self.manifest.live_xml.is_some() {
+            let save = needs::managed_save(&self.manifest.name);
+            let saved = connection.save_image_xml_desc(
+                &save.to_string_lossy(),
+                sys::VIR_DOMAIN_SAVE_IMAGE_XML_SECURE,
+            )?;
+            let adapted = self.decision.rewrite.apply(&saved)?;
+            if adapted != saved {
+                connection.save_image_define_xml(&save.to_string_lossy(), &adapted, 0)?;
+            }
+        }
+        // The VM is reported neither as absent nor as complete until this is done.
+        let _order = self
+            .host
+            .client
+            .open_question(vm, DEFINE)
+            .map_err(|error| Failure::Refused(error.to_string()))?;
+        self.channel.check_open()?;
+        Ok(snapshots::attach(&connection.define_domain_xml(definition)?, &finish.snapshots)?)
+    }
+}

@@ -1,0 +1,265 @@
+//! The source's side of a transfer. Never writes to a VM's files.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    thread,
+};
+
+use tokio::sync::oneshot;
+use virt::{connect::Connect, domain::Domain, sys};
+
+use super::{Migrations, call::StoragePlan};
+use crate::{
+    MigrationOrder, VmId,
+    files::{at, sharing::Probes, store},
+    libvirt::{
+        activity::outgoing::{Sent, Transfer},
+        api::{
+            calls,
+            domain::definition_of,
+            failure::Failure,
+            link,
+            snapshots::{self, Snapshot},
+        },
+        disks::overlay,
+        host::{Host, describe},
+        needs::{self, Item, Kind, Local, Manifest, rewrite},
+        records::departure::Departure,
+        replicas::{handover, round::Sender},
+        transfer::{
+            Acceptance, Finish,
+            sender::{offer, serve},
+        },
+    },
+    preflight::Disposition,
+};
+
+const EXPORTED: u32 = sys::VIR_DOMAIN_XML_MIGRATABLE | sys::VIR_DOMAIN_XML_SECURE;
+
+/// Runs the exchange on a thread of its own. The plan says what is left for libvirt to do.
+pub(crate) async fn run(
+    migrations: &Arc<Migrations>,
+    order: &MigrationOrder,
+    socket: PathBuf,
+    transfer: &Arc<Transfer>,
+) -> Result<(Sent, StoragePlan), String> {
+    let (migrations, order, transfer) =
+        (Arc::clone(migrations), order.clone(), Arc::clone(transfer));
+    let (sender, receiver) = oneshot::channel();
+    let work = move || {
+        let result = exchange(&migrations, &order, &socket, &transfer);
+        transfer.disconnect();
+        // Nobody waits if the driver was dropped.
+        let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
+    };
+    thread::Builder::new()
+        .name("send-files".into())
+        .spawn(work)
+        .map_err(|error| error.to_string())?;
+    receiver.await.map_err(|error| error.to_string())?.map_err(|failure| failure.to_string())
+}
+
+fn exchange(
+    migrations: &Migrations,
+    order: &MigrationOrder,
+    socket: &Path,
+    transfer: &Transfer,
+) -> Result<(Sent, StoragePlan), Failure> {
+    let (vm, connection) = (order.vm, link::open(&migrations.host.config.uri)?);
+    let domain = find(&connection, vm)?;
+    let _turn = handover::make_ready(&migrations.replication, vm, &domain, transfer)?;
+    let mut manifest = Manifest {
+        copy_storage: order.copy_storage,
+        ..describe::manifest(&migrations.host, &domain, vm)?
+    };
+    handover::avoid_replica_once(&migrations.replication, &mut manifest);
+    if manifest.run.is_none() != order.shut_off {
+        return Err(Failure::Changed("its state".into()));
+    }
+    let snapshots = snapshots::read(&domain)?;
+    let memory_bytes = if order.shut_off { 0 } else { domain.info()?.max_mem * 1024 };
+    // New probes: an older one might have reached another site by replication.
+    let probes =
+        describe::add_evidence(&migrations.host, &domain, &mut manifest, &Probes::default())?;
+    let channel = transfer.connect(socket).map_err(at(socket))?;
+    let Acceptance { assessment, rewrite, mirrors_holes } =
+        offer(&migrations.host, &channel, &mut manifest)?;
+    drop(probes);
+    migrations.host.estimates.learn(vm, std::slice::from_ref(&assessment));
+    let mut sent = Sent { manifest, snapshots, assessment, rewrite, handover: None };
+
+    let bytes = |mirrored| {
+        sent.with(Disposition::Copy)
+            .filter(|(item, _)| item.needs_mirror() == mirrored && !sent.has_replica(item))
+            .map(|(_, local)| local.allocated)
+            .sum::<u64>()
+    };
+    let replicated = sent.assessment.files.iter().filter(|file| file.replica);
+    let lacking: u64 = replicated.map(|file| file.bytes).sum();
+    transfer.expect(bytes(false) + lacking, bytes(true), memory_bytes);
+    let Sent { manifest, assessment, handover, .. } = &mut sent;
+    let sender =
+        Sender { host: &migrations.host, domain: &domain, manifest, channel: &channel, transfer };
+    serve(&migrations.host, manifest, &channel, transfer, || {
+        sender.hand_over(&migrations.replication, assessment).map(|done| *handover = Some(done))
+    })?;
+    sent.check_current(&migrations.host, &connection)?;
+
+    let definition = domain
+        .is_persistent()?
+        .then(|| domain.xml_desc(EXPORTED | sys::VIR_DOMAIN_XML_INACTIVE))
+        .transpose()?;
+    let adapted = definition.as_deref().map(|text| sent.rewrite.apply(text)).transpose()?;
+    sent.record(&migrations.host, &domain)?;
+    channel.send(&Finish {
+        definition: adapted.filter(|_| order.shut_off),
+        snapshots: sent.travelling_snapshots()?,
+    })?;
+    channel.receive::<()>()?;
+    if order.shut_off {
+        return Ok((sent, StoragePlan::default()));
+    }
+    snapshots::detach(&domain)?;
+    let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
+    Ok((sent, plan))
+}
+
+impl Sent {
+    fn with(&self, disposition: Disposition) -> impl Iterator<Item = (&Item, &Local)> {
+        let decided = self.manifest.items.iter().zip(&self.assessment.files);
+        decided
+            .filter(move |(_, file)| file.disposition == disposition)
+            .filter_map(|(item, _)| Some((item, item.local()?)))
+    }
+
+    fn duplicated(&self) -> impl Iterator<Item = (&Item, &Local)> {
+        self.with(Disposition::Copy).chain(self.with(Disposition::Identical))
+    }
+
+    fn has_replica(&self, item: &Item) -> bool {
+        self.assessment.files.iter().any(|file| file.replica && file.source == item.name)
+    }
+
+    /// Fails if the VM, or a file that was copied as it lay, has changed since.
+    pub(crate) fn check_current(&self, host: &Host, connection: &Connect) -> Result<(), Failure> {
+        let (then, domain) = (&self.manifest, find(connection, self.manifest.vm)?);
+        let mut now = describe::manifest(host, &domain, then.vm)?;
+        now.items.retain(|item| self.handover.is_none() || !item.name.ends_with(overlay::SUFFIX));
+        let storage = |manifest: &Manifest| {
+            Vec::from_iter(manifest.items.iter().map(|item| {
+                (
+                    item.name.clone(),
+                    item.target.clone(),
+                    item.header().map(|header| header.snapshots),
+                )
+            }))
+        };
+        if now.run != then.run {
+            return Err(Failure::Changed("its state".into()));
+        }
+        let edited = then.run.is_none() && now.persistent_xml != then.persistent_xml;
+        if edited
+            || storage(&now) != storage(then)
+            || now.findings != then.findings
+            || snapshots::read(&domain)? != self.snapshots
+        {
+            return Err(Failure::Changed("its definition".into()));
+        }
+        for (item, local) in self.duplicated().filter(|(item, _)| !item.changing) {
+            let current =
+                now.items.iter().find(|other| other.name == item.name).and_then(Item::local);
+            if current.map(|current| current.stamp) != Some(local.stamp) {
+                return Err(Failure::Changed(item.name.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes what this host needs if it crashes now, and what an operator needs if the destination does.
+    fn record(&self, host: &Host, domain: &Domain) -> Result<(), Failure> {
+        let Manifest { vm, name, run, .. } = &self.manifest;
+        let save = |name: String, text: &str| {
+            store::write_private(&host.config.definitions.join(name), text.as_bytes())
+        };
+        if run.is_none() {
+            save(format!("{vm}.xml"), &definition_of(domain)?)?;
+        }
+        for (index, snapshot) in self.snapshots.iter().enumerate() {
+            save(format!("{vm}.snapshot-{index}.xml"), &snapshot.xml)?;
+        }
+        let own =
+            self.duplicated().filter(|(item, local)| item.writable && local.kind == Kind::File);
+        let departure = Departure {
+            files: own.map(|(_, local)| local.resolved.clone()).collect(),
+            detached_snapshots: if run.is_some() { self.snapshots.clone() } else { Vec::new() },
+            shares_save: self
+                .with(Disposition::Shared)
+                .any(|(item, _)| item.path() == needs::managed_save(name)),
+            handover: self.handover.clone(),
+            is_complete: false,
+        };
+        Ok(host.records.departures.put(*vm, &departure)?)
+    }
+
+    fn travelling_snapshots(&self) -> Result<Vec<Snapshot>, Failure> {
+        let loses_data = |item: &Item| {
+            item.needs_mirror() && item.header().is_some_and(|header| header.snapshots > 0)
+        };
+        if self.with(Disposition::Copy).any(|(item, _)| loses_data(item)) {
+            return Ok(Vec::new());
+        }
+        self.snapshots
+            .iter()
+            .map(|one| Ok(Snapshot { xml: self.rewrite.apply(&one.xml)?, current: one.current }))
+            .collect()
+    }
+
+    fn plan(
+        &self,
+        domain: &Domain,
+        definition: Option<&str>,
+        synchronous: bool,
+        mirrors_holes: bool,
+    ) -> Result<StoragePlan, Failure> {
+        let mirrored = || self.with(Disposition::Copy).filter(|(item, _)| item.needs_mirror());
+        let top_only = mirrored().any(|(item, _)| item.backing.is_some() || self.has_replica(item));
+        let whole = || mirrored().filter(|(item, _)| !self.has_replica(item));
+        let live = domain.xml_desc(EXPORTED)?;
+        let mut adapted = self.rewrite.apply(&live)?;
+        for (item, local) in whole() {
+            let Some(target) = &item.target else { continue };
+            if mirrors_holes && local.is_sparse_raw() {
+                adapted = rewrite::allow_holes(&adapted, target)?;
+            }
+            if top_only {
+                adapted = rewrite::name_volume_by_path(
+                    &adapted,
+                    target,
+                    &self.rewrite.mapping.path(item.path()),
+                    local.kind,
+                )?;
+            }
+        }
+        // Both or neither: given only a live definition, some versions of libvirt make it the persistent one.
+        let definition = definition.unwrap_or(&live);
+        let persistent = self.rewrite.apply(definition)?;
+        let differs = adapted != live || persistent != definition;
+        let thin = whole().filter(|(_, local)| {
+            mirrors_holes && (local.is_sparse_raw() || local.header.is_some())
+        });
+        Ok(StoragePlan {
+            thin: thin.filter_map(|(item, _)| item.target.clone()).collect(),
+            mirrored: mirrored().filter_map(|(item, _)| item.target.clone()).collect(),
+            top_only,
+            synchronous,
+            sharing_proven: self.with(Disposition::Shared).any(|(item, _)| item.changing),
+            live_xml: differs.then_some(adapted),
+            persistent_xml: differs.then_some(persistent),
+        })
+    }
+}
+
+fn find(connection: &Connect, vm: VmId) -> Result<Domain, Failure> {
+    calls::find(connection, vm)?.ok_or(Failure::Gone)
+}

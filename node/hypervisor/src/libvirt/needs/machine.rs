@@ -1,0 +1,256 @@
+//! Whether this host offers a VM's emulator, machine type, CPU, firmware and huge pages.
+
+use std::{fs, path::Path};
+
+use roxmltree::Node;
+use virt::{connect::Connect, error::Error};
+
+use super::{Manifest, Role};
+use crate::{
+    libvirt::api::{
+        failure::Failure,
+        raw,
+        xml::{self, Query},
+    },
+    preflight::Finding,
+};
+
+/// `has_memory`: whether the guest continues from its memory, and so needs exactly the CPU that it has now.
+pub(crate) fn check<'a>(
+    connection: &Connect,
+    domain: Node<'a, 'a>,
+    manifest: &Manifest,
+    has_memory: bool,
+) -> Result<Vec<Finding>, Failure> {
+    let mut findings = Vec::new();
+    let has_variables = manifest.items.iter().any(|item| item.role == Role::DeviceState);
+    let template = domain.attribute_at("os/nvram", "template").filter(|_| !has_variables);
+    let roms =
+        domain.all("devices/interface/rom").into_iter().filter_map(|rom| rom.attribute("file"));
+    for file in domain.text_at("os/loader").into_iter().chain(template).chain(roms) {
+        if !Path::new(file).exists() {
+            findings.push(Finding::blocker(
+                "firmware-missing",
+                format!("the destination lacks the firmware {file}"),
+                "install the same firmware package there",
+            ));
+        }
+    }
+    if has_memory && manifest.run.is_some() {
+        findings.extend(huge_pages(domain, Path::new("/sys/kernel/mm/hugepages")));
+    }
+    let text = match capabilities(connection, domain) {
+        Ok(text) => text,
+        Err(error) if !connection.is_alive()? => return Err(error.into()),
+        Err(error) => {
+            let problem = format!(
+                "the destination cannot run its emulator or machine type: {}",
+                error.message()
+            );
+            findings.push(Finding::blocker(
+                "machine-unsupported",
+                problem,
+                "install the same or a newer QEMU there",
+            ));
+            return Ok(findings);
+        }
+    };
+    let document = xml::parse(&text)?;
+    let offered = document.root_element();
+    findings.extend(unsupported_devices(domain, offered));
+    findings.extend(missing_cpu(domain));
+    let backends = offered.all("devices/tpm/enum/value");
+    if domain.attribute_at("devices/tpm/backend", "type") == Some("emulator")
+        && offered.first("devices/tpm").is_some()
+        && backends.iter().all(|value| value.text() != Some("emulator"))
+    {
+        findings.push(Finding::blocker(
+            "tpm-missing",
+            "the destination cannot emulate a TPM",
+            "install swtpm and swtpm-tools there",
+        ));
+    }
+    if let Some(cpu) = required_cpu(domain, manifest.host_cpu.as_deref(), has_memory)
+        && (manifest.host_cpu.is_none() || host_model(offered) != manifest.host_cpu)
+        && let Err(error) = raw::compare_cpu(connection, platform(domain), &cpu)
+    {
+        findings.push(Finding::blocker(
+            "cpu-incompatible",
+            format!("the destination's CPU cannot run it: {}", error.message()),
+            "give the VM a CPU model that both hosts support (virsh hypervisor-cpu-baseline) and restart it",
+        ));
+    }
+    Ok(findings)
+}
+
+/// The CPU that this host can give a domain of this kind, as a `<cpu>` element.
+pub(crate) fn offered_cpu(
+    connection: &Connect,
+    definition: &str,
+) -> Result<Option<String>, Failure> {
+    match capabilities(connection, xml::parse(definition)?.root_element()) {
+        Ok(text) => Ok(host_model(xml::parse(&text)?.root_element())),
+        // The source's QEMU may have been upgraded or removed since the VM was defined.
+        Err(_) => Ok(None),
+    }
+}
+
+/// Emulator, architecture, machine type and accelerator.
+fn platform<'a>(domain: Node<'a, 'a>) -> [Option<&'a str>; 4] {
+    let os = |name| domain.attribute_at("os/type", name);
+    [domain.text_at("devices/emulator"), os("arch"), os("machine"), domain.attribute("type")]
+}
+
+fn capabilities<'a>(connection: &Connect, domain: Node<'a, 'a>) -> Result<String, Error> {
+    let [emulator, architecture, machine, accelerator] = platform(domain);
+    connection.domain_capabilities(emulator, architecture, machine, accelerator, 0)
+}
+
+fn host_model<'a>(capabilities: Node<'a, 'a>) -> Option<String> {
+    let mode = capabilities
+        .all("cpu/mode")
+        .into_iter()
+        .find(|mode| mode.attribute("name") == Some("host-model"))?;
+    // Guests get `invtsc` only if they ask for it.
+    let features = mode
+        .all("feature")
+        .into_iter()
+        .filter(|feature| feature.attribute("name") != Some("invtsc"));
+    let parts = [mode.first("model")?].into_iter().chain(mode.first("vendor")).chain(features);
+    Some(format!(
+        "<cpu mode='custom' match='exact'>{}</cpu>",
+        parts.map(xml::source_text).collect::<String>()
+    ))
+}
+
+fn required_cpu<'a>(
+    domain: Node<'a, 'a>,
+    source_cpu: Option<&'a str>,
+    has_memory: bool,
+) -> Option<String> {
+    let cpu = domain.first("cpu")?;
+    if cpu.attribute("mode").is_some_and(|mode| mode != "custom") {
+        return source_cpu.filter(|_| has_memory).map(Into::into);
+    }
+    let is_enforced = has_memory || cpu.attribute("check") != Some("none");
+    // libvirt's comparison skips forced features, but a guest that has one cannot lose it.
+    let forced = if has_memory { "policy='require'" } else { "policy='force'" };
+    (is_enforced && cpu.first("model").is_some())
+        .then(|| xml::source_text(cpu).replace("policy='force'", forced))
+}
+
+/// Distributions package SPICE and some video devices apart from QEMU.
+fn unsupported_devices<'a>(domain: Node<'a, 'a>, offered: Node<'a, 'a>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (device, path) in [("graphics", "devices/graphics"), ("video", "devices/video/model")] {
+        let known = offered.all(&format!("devices/{device}/enum/value"));
+        for kind in domain.all(path).iter().filter_map(|node| node.attribute("type")) {
+            if !known.is_empty() && known.iter().all(|value| value.text() != Some(kind)) {
+                let problem = format!("the destination's QEMU has no {kind} {device} device");
+                findings.push(Finding::blocker(
+                    "machine-unsupported",
+                    problem,
+                    "install the same QEMU modules there",
+                ));
+            }
+        }
+    }
+    findings
+}
+
+fn missing_cpu<'a>(domain: Node<'a, 'a>) -> Option<Finding> {
+    let sets = domain.elements().filter_map(|node| node.attribute("cpuset"));
+    let highest: u32 =
+        sets.flat_map(|set| set.split([',', '-'])).filter_map(|cpu| cpu.parse().ok()).max()?;
+    let problem = format!("it is pinned to CPU {highest}, which the destination does not have");
+    let missing = !Path::new(&format!("/sys/devices/system/cpu/cpu{highest}")).exists();
+    missing.then(|| {
+        Finding::blocker(
+            "cpu-incompatible",
+            problem,
+            "change the pinning (virsh vcpupin, virsh emulatorpin)",
+        )
+    })
+}
+
+fn huge_pages<'a>(domain: Node<'a, 'a>, sysfs: &Path) -> Option<Finding> {
+    let pages = domain.first("memoryBacking/hugepages")?.all("page");
+    let mut sizes_kib: Vec<u64> =
+        pages.iter().filter_map(|page| page.attribute("size")?.parse().ok()).collect();
+    if sizes_kib.is_empty() {
+        let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
+        let mut words = meminfo.split_whitespace().skip_while(|word| *word != "Hugepagesize:");
+        sizes_kib.extend(words.nth(1).and_then(|size| size.parse::<u64>().ok()));
+    }
+    sizes_kib.sort_unstable();
+    sizes_kib.dedup();
+    let free = |size: &u64| {
+        let count =
+            fs::read_to_string(sysfs.join(format!("hugepages-{size}kB/free_hugepages"))).ok()?;
+        count.trim().parse::<u64>().ok()?.checked_mul(*size)
+    };
+    let free_kib: u64 = sizes_kib.iter().filter_map(free).sum();
+    let needed_kib: u64 = domain.text_at("memory")?.parse().ok()?;
+    (needed_kib > free_kib).then(|| {
+        let problem = format!(
+            "it needs {} MiB of huge pages, and the destination has {} MiB free",
+            needed_kib >> 10,
+            free_kib >> 10
+        );
+        Finding::blocker("hugepages-missing", problem, "allocate more there (virsh allocpages)")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use roxmltree::Document;
+
+    use super::*;
+
+    #[test]
+    fn a_passed_through_cpu_matters_only_for_a_guest_with_memory() {
+        let document = Document::parse("<domain><cpu mode='host-passthrough'/></domain>").unwrap();
+        assert_eq!(
+            required_cpu(document.root_element(), Some("source"), true).as_deref(),
+            Some("source")
+        );
+        assert_eq!(required_cpu(document.root_element(), Some("source"), false), None);
+    }
+
+    #[test]
+    fn display_devices_and_pinned_cpus_must_exist() {
+        let offered = Document::parse(
+            "<c><devices><graphics><enum><value>vnc</value></enum></graphics></devices></c>",
+        )
+        .unwrap();
+        for (kind, cpus, fits) in [("vnc", "0", true), ("spice", "0,2-99999", false)] {
+            let xml = format!(
+                "<domain><vcpu cpuset='{cpus}'/><devices><graphics type='{kind}'/></devices></domain>"
+            );
+            let domain = Document::parse(&xml).unwrap();
+            assert_eq!(
+                unsupported_devices(domain.root_element(), offered.root_element()).is_empty(),
+                fits
+            );
+            assert_eq!(missing_cpu(domain.root_element()).is_none(), fits);
+        }
+    }
+
+    #[test]
+    fn huge_pages_of_the_right_size_must_be_free() {
+        let sysfs = tempfile::tempdir().unwrap();
+        fs::create_dir(sysfs.path().join("hugepages-2048kB")).unwrap();
+        fs::write(sysfs.path().join("hugepages-2048kB/free_hugepages"), "2\n").unwrap();
+        for (memory, size, fits) in
+            [(4096, 2048, true), (6144, 2048, false), (4096, 1048576, false)]
+        {
+            let xml = format!(
+                "<domain><memory>{memory}</memory><memoryBacking><hugepages><page size='{size}'/></hugepages></memoryBacking></domain>"
+            );
+            assert_eq!(
+                huge_pages(Document::parse(&xml).unwrap().root_element(), sysfs.path()).is_none(),
+                fits
+            );
+        }
+    }
+}

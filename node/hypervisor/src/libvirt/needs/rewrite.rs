@@ -1,0 +1,352 @@
+//! Adapts a definition to its destination. Everything else in the XML stays byte for byte.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::ErrorKind,
+    net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket},
+    ops::Range,
+    path::Path,
+};
+
+use quick_xml::escape::escape;
+use roxmltree::Node;
+use serde::{Deserialize, Serialize};
+
+use super::Kind;
+use crate::{
+    libvirt::api::{
+        domain_xml::NAMESPACE,
+        failure::Failure,
+        xml::{self, Query},
+    },
+    preflight::{Finding, Mapping},
+};
+
+/// The changes that a destination asks for.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Rewrite {
+    pub(crate) mapping: Mapping,
+    /// Console addresses that the destination does not have, with their replacements.
+    pub(crate) listen: BTreeMap<String, String>,
+    /// Fixed ports of graphical consoles that are in use at the destination.
+    pub(crate) busy_ports: BTreeSet<String>,
+}
+
+impl Rewrite {
+    /// Finds replacements for the console addresses and ports that this host cannot listen on.
+    ///
+    /// Only a console on the source's cluster address gets this host's. Any other becomes local, so that no console
+    /// is exposed to a network that could not reach it before.
+    pub(crate) fn adapt_consoles<'a>(
+        &mut self,
+        domain: Node<'a, 'a>,
+        theirs: &[IpAddr],
+        own: &[IpAddr],
+        running: bool,
+    ) -> Vec<Finding> {
+        let mut changes = Vec::new();
+        for node in domain.elements() {
+            let Some(old) = listen_attribute(node).and_then(|name| node.attribute(name)) else {
+                continue;
+            };
+            if UdpSocket::bind((old, 0)).is_err() {
+                let on_cluster = old.parse().is_ok_and(|address| theirs.contains(&address));
+                let usable = own
+                    .iter()
+                    .find(|address| on_cluster && UdpSocket::bind((**address, 0)).is_ok());
+                let new = usable.copied().unwrap_or(Ipv4Addr::LOCALHOST.into());
+                changes.push(format!("its console will listen on {new} instead of {old}"));
+                self.listen.insert(old.into(), new.to_string());
+            }
+            let address = self.listen.get(old).map_or(old, String::as_str);
+            if running
+                && node.attribute("autoport") == Some("no")
+                && let Some(port) = node.attribute("port").and_then(|port| port.parse::<u16>().ok())
+                && TcpListener::bind((address, port))
+                    .is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
+            {
+                changes.push(format!(
+                    "its console will get an automatic port, since {port} is in use"
+                ));
+                self.busy_ports.insert(port.to_string());
+            }
+        }
+        let warn = |change| {
+            Finding::warning(
+                "console-moved",
+                change,
+                "virsh domdisplay shows it after the migration",
+            )
+        };
+        changes.into_iter().map(warn).collect()
+    }
+
+    /// Rewrites the XML of a domain or snapshot.
+    pub(crate) fn apply(&self, text: &str) -> Result<String, Failure> {
+        let document = xml::parse(text)?;
+        let mut edits = Vec::new();
+        for node in document.root_element().elements() {
+            for attribute in node.attributes() {
+                let new = self.attribute(node, attribute.name(), attribute.value());
+                edits.extend(new.map(|new| (attribute.range_value(), escape(new).into_owned())));
+            }
+            let holds_path =
+                ["kernel", "initrd", "dtb", "shim", "table", "nvram", "loader", "emulator", "path"]
+                    .contains(&node.tag_name().name());
+            if let Some(content) = node.first_child().filter(|child| holds_path && child.is_text())
+            {
+                let new = content.text().and_then(|path| self.path(path));
+                edits.extend(new.map(|new| (content.range(), escape(new).into_owned())));
+            }
+        }
+        Ok(splice(text, edits))
+    }
+
+    fn attribute(&self, node: Node<'_, '_>, name: &str, value: &str) -> Option<String> {
+        let in_interface = node.parent().is_some_and(|parent| parent.has_tag_name("interface"));
+        match (node.tag_name().name(), name) {
+            _ if listen_attribute(node) == Some(name) => self.listen.get(value).cloned(),
+            ("graphics", "autoport") => {
+                self.busy_ports.contains(node.attribute("port")?).then(|| "yes".into())
+            }
+            ("source", "bridge" | "dev") if in_interface => {
+                self.mapping.bridges.get(value).cloned()
+            }
+            ("source" | "listen", "network") => self.mapping.networks.get(value).cloned(),
+            ("source", "file" | "dev" | "dir" | "path")
+            | ("log" | "memory" | "rom" | "entry", "file")
+            | ("nvram", "template") => self.path(value),
+            _ => None,
+        }
+    }
+
+    fn path(&self, old: &str) -> Option<String> {
+        let plain = crate::files::paths::normalize(Path::new(old));
+        let new = self.mapping.path(&plain);
+        (new != plain).then(|| new.to_string_lossy().into_owned())
+    }
+}
+
+/// The attribute of this element that holds an address to listen on.
+fn listen_attribute(node: Node<'_, '_>) -> Option<&'static str> {
+    match node.tag_name().name() {
+        "graphics" => Some("listen"),
+        "listen" => Some("address"),
+        "source" if node.attribute("mode") == Some("bind") => Some("host"),
+        _ => None,
+    }
+}
+
+/// Sets `discard='unmap'` on a disk. Without it QEMU allocates all the zeros that a mirror writes to a raw file.
+pub(crate) fn allow_holes(text: &str, target: &str) -> Result<String, Failure> {
+    edit_disk(text, target, |disk| {
+        let driver = disk.first("driver")?;
+        let after_name = driver.range().start + "<driver".len();
+        Some(vec![match driver.attribute_node("discard") {
+            Some(discard) => (discard.range_value(), "unmap".into()),
+            None => (after_name..after_name, " discard='unmap'".into()),
+        }])
+    })
+}
+
+/// Gives a volume disk by its path. When only top images are mirrored, libvirt overlooks an existing volume and
+/// refuses to create one.
+pub(crate) fn name_volume_by_path(
+    text: &str,
+    target: &str,
+    path: &Path,
+    kind: Kind,
+) -> Result<String, Failure> {
+    let (kind, attribute) = if kind == Kind::Device { ("block", "dev") } else { ("file", "file") };
+    edit_disk(text, target, |disk| {
+        let source = disk.first("source")?;
+        Some(vec![
+            (disk.attribute_node("type")?.range_value(), kind.into()),
+            (
+                source.attribute_node("pool")?.range(),
+                format!("{attribute}='{}'", escape(path.to_string_lossy())),
+            ),
+            (source.attribute_node("volume")?.range(), String::new()),
+        ])
+    })
+}
+
+/// Puts a qcow2 `file` on top of the disk that has the same target and image as `live`, if there is one.
+pub(crate) fn add_top_image<'l>(
+    text: &str,
+    live: Node<'l, 'l>,
+    file: &Path,
+) -> Result<String, Failure> {
+    edit_disk(text, live.attribute_at("target", "dev").unwrap_or_default(), |disk| {
+        let (source, driver) = (disk.first("source")?, disk.first("driver")?);
+        let is_same = |name: &&str| source.attribute(*name) == live.attribute_at("source", name);
+        if !["file", "dev", "pool", "volume"].iter().all(is_same) {
+            return None;
+        }
+        let (kind, format) = (disk.attribute_node("type")?, driver.attribute_node("type")?);
+        let below = disk.first("backingStore");
+        let policy = source.attribute_node("startupPolicy").map_or("", |it| &text[it.range()]);
+        let chain = format!(
+            "<source file='{}' {policy}/><backingStore type='{}'><format type='{}'>{}</format>{}{}</backingStore>",
+            escape(file.to_string_lossy()),
+            escape(kind.value()),
+            escape(format.value()),
+            driver.first("metadata_cache").map_or("", xml::source_text),
+            xml::source_text(source),
+            below.map_or("", xml::source_text),
+        );
+        let mut edits = vec![
+            (kind.range_value(), "file".into()),
+            (format.range_value(), "qcow2".into()),
+            (source.range(), chain),
+        ];
+        edits.extend(below.map(|below| (below.range(), String::new())));
+        Some(edits)
+    })
+}
+
+/// Makes the second image of a disk's chain its first.
+pub(crate) fn drop_top_image(text: &str, target: &str) -> Result<String, Failure> {
+    let edited = edit_disk(text, target, |disk| {
+        let below = disk.first("backingStore")?;
+        Some(vec![
+            (disk.attribute_node("type")?.range_value(), escape(below.attribute("type")?).into()),
+            (
+                disk.first("driver")?.attribute_node("type")?.range_value(),
+                escape(below.attribute_at("format", "type")?).into(),
+            ),
+            (disk.first("source")?.range(), xml::source_text(below.first("source")?).into()),
+            (below.range(), below.first("backingStore").map_or("", xml::source_text).into()),
+        ])
+    })?;
+    match edited == text {
+        true => {
+            Err(Failure::Refused(format!("its definition gives no backing image for {target}")))
+        }
+        false => Ok(edited),
+    }
+}
+
+/// Gives a definition the policy of another.
+pub(crate) fn copy_policy(text: &str, from: &str) -> Result<String, Failure> {
+    fn policy<'a>(domain: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
+        domain.first("metadata")?.children().find(|it| it.tag_name().namespace() == Some(NAMESPACE))
+    }
+    let (document, other) = (xml::parse(text)?, xml::parse(from)?);
+    let (domain, new) = (document.root_element(), policy(other.root_element()));
+    let new = new.map_or("", xml::source_text);
+    let before = |node: Node<'_, '_>| node.range().start..node.range().start;
+    let metadata = domain.first("metadata");
+    let edit = match (policy(domain), metadata.and_then(|it| it.first_child())) {
+        (Some(old), _) => Some((old.range(), new.to_owned())),
+        _ if new.is_empty() => None,
+        (None, Some(sibling)) => Some((before(sibling), new.to_owned())),
+        (None, None) => metadata
+            .map(|it| it.range())
+            .or(domain.first_child().map(before))
+            .map(|range| (range, format!("<metadata>{new}</metadata>"))),
+    };
+    let edited = splice(text, edit.into_iter().collect());
+    // The other definition may declare the namespace outside the element.
+    Ok(if xml::parse(&edited).is_ok() { edited } else { text.to_owned() })
+}
+
+fn edit_disk(
+    text: &str,
+    target: &str,
+    edit: impl for<'a> Fn(Node<'a, 'a>) -> Option<Edits>,
+) -> Result<String, Failure> {
+    let document = xml::parse(text)?;
+    let mut disks = document.root_element().all("devices/disk").into_iter();
+    let disk = disks.find(|disk| disk.attribute_at("target", "dev") == Some(target));
+    Ok(splice(text, disk.and_then(edit).unwrap_or_default()))
+}
+
+type Edits = Vec<(Range<usize>, String)>;
+
+fn splice(text: &str, mut edits: Edits) -> String {
+    edits.sort_by_key(|(range, _)| range.start);
+    let mut text = text.to_owned();
+    for (range, new) in edits.into_iter().rev() {
+        text.replace_range(range, &new);
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_is_added_replaced_or_removed_and_other_metadata_stays() {
+        let policy = |priority| format!("<l:policy xmlns:l='{NAMESPACE}' priority='{priority}'/>");
+        let domain =
+            |inside: &str| format!("<domain><metadata>{inside}</metadata><name/></domain>");
+        let (old, new) = (domain(&policy(1)), domain(&policy(2)));
+        for text in [&old, &domain(""), "<domain><name/></domain>"] {
+            assert_eq!(copy_policy(text, &new).unwrap(), new);
+        }
+        assert_eq!(copy_policy(&domain("<x/>"), &new).unwrap(), domain(&(policy(2) + "<x/>")));
+        assert_eq!(copy_policy(&old, "<domain/>").unwrap(), domain(""));
+    }
+
+    #[test]
+    fn only_mapped_names_change_and_they_stay_text() {
+        let mut rewrite = Rewrite::default();
+        rewrite.mapping.bridges.insert("br0".into(), "br1".into());
+        rewrite
+            .mapping
+            .directories
+            .extend([("/a".into(), "/b'<".into()), ("/a/deep".into(), "/c".into())]);
+        let xml = |kernel: &str, disk: &str, bridge: &str| {
+            format!(
+            "<domain><metadata><source file='/a/x'/></metadata><os><kernel>{kernel}</kernel></os><devices>
+             <disk><source file='{disk}'/></disk><disk><source file='/ab/x'/></disk>
+             <interface><source bridge='{bridge}'/><target dev='br0'/></interface></devices></domain>"
+        )
+        };
+        assert_eq!(
+            rewrite.apply(&xml("/a/deep/k&amp;l", "/a/x", "br0")).unwrap(),
+            xml("/c/k&amp;l", "/b&apos;&lt;/x", "br1")
+        );
+    }
+
+    #[test]
+    fn a_top_image_is_added_only_to_the_same_disk_and_can_be_dropped() {
+        let xml = |volume: &str| {
+            format!(
+                "<domain><devices><disk type='volume'><driver type='raw'/>\
+                 <source pool='p' volume='{volume}'/><target dev='vda'/></disk></devices></domain>"
+            )
+        };
+        let (live, top) = (xml("a"), Path::new("/it's"));
+        let document = xml::parse(&live).unwrap();
+        let disk = document.root_element().first("devices/disk").unwrap();
+        assert_eq!(add_top_image(&xml("b"), disk, top).unwrap(), xml("b"));
+
+        let added = add_top_image(&live, disk, top).unwrap();
+        let document = xml::parse(&added).unwrap();
+        assert_eq!(
+            document.root_element().attribute_at("devices/disk/source", "file"),
+            top.to_str()
+        );
+        assert_eq!(drop_top_image(&added, "vda").unwrap(), live);
+    }
+
+    #[test]
+    fn a_console_follows_the_cluster_address_or_becomes_local() {
+        let xml = |address: &str| {
+            format!(
+                "<domain><graphics listen='{address}'><listen address='{address}'/></graphics></domain>"
+            )
+        };
+        let (theirs, own) = (["192.0.2.1".parse().unwrap()], ["127.0.0.2".parse().unwrap()]);
+        for (old, new) in
+            [("192.0.2.1", "127.0.0.2"), ("192.0.2.9", "127.0.0.1"), ("0.0.0.0", "0.0.0.0")]
+        {
+            let (mut rewrite, text) = (Rewrite::default(), xml(old));
+            rewrite.adapt_consoles(xml::parse(&text).unwrap().root_element(), &theirs, &own, true);
+            assert_eq!(rewrite.apply(&text).unwrap(), xml(new));
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! The source's durable record of a protected VM, and when it trusts what it knows about the VM's writes.
+//!
+//! Each recovery point has a random *lineage* number, which both hosts store. A disk is compared in full unless the
+//! replica names a lineage for which this record has a [`Mark`] that still holds.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    VmId,
+    files::{
+        status::Stamp,
+        store::{Fault, Store},
+    },
+    libvirt::{
+        disks::overlay::Overlay,
+        needs::{Item, Manifest},
+    },
+    standby::{Round, Terms},
+};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Protection {
+    pub(crate) name: String,
+    pub(crate) terms: Option<Terms>,
+    pub(crate) obsolete: BTreeSet<String>,
+    /// The lineages whose bitmaps may be in the VM's images. Noted before they are created.
+    pub(crate) bitmaps: BTreeSet<u64>,
+    /// The last recovery point that the replica confirmed, and then the one that was last attempted.
+    pub(crate) baselines: Vec<Baseline>,
+    /// Whether the guest's file systems may be frozen. Noted before they are.
+    pub(crate) frozen: bool,
+    /// The scratch files of a backup job that may be running. Noted before it starts.
+    pub(crate) scratch: Vec<PathBuf>,
+    pub(crate) last: Option<Round>,
+    /// Set while the guest may be paused to leave an overlay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pause: Option<Pause>,
+}
+
+impl lifeboat_store::Format for Protection {
+    const KIND: &'static str = "protected";
+    const VERSION: u32 = 1;
+}
+
+/// The VM's disks, by name, at one recovery point.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Baseline {
+    pub(crate) lineage: u64,
+    pub(crate) disks: BTreeMap<String, Mark>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Mark {
+    shape: Shape,
+    since: Since,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+enum Since {
+    /// No guest had the file open.
+    Resting(Stamp),
+    /// This QEMU process had written so many bytes to this target.
+    Running { run: String, target: String, written: u64, has_bitmap: bool },
+}
+
+/// What a dirty bitmap does not record.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Shape {
+    inode: u64,
+    size: u64,
+    snapshots: u64,
+    backing: Vec<(String, Option<Stamp>)>,
+}
+
+/// What is known to have changed on a disk since a recovery point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Changes {
+    None,
+    /// What is set in that point's bitmap.
+    InBitmap,
+    Unknown,
+}
+
+impl Mark {
+    pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
+        Some(Self { shape: shape(manifest, item)?, since: Since::Resting(item.local()?.stamp) })
+    }
+
+    pub(crate) fn running(
+        manifest: &Manifest,
+        item: &Item,
+        run: &str,
+        written: u64,
+        has_bitmap: bool,
+    ) -> Option<Self> {
+        let since =
+            Since::Running { run: run.into(), target: item.target.clone()?, written, has_bitmap };
+        Some(Self { shape: shape(manifest, item)?, since })
+    }
+
+    /// A bitmap is trusted only within one QEMU process. Whatever else can change an image unrecorded, such as an
+    /// offline edit, a restored file or a reverted snapshot, ends that process.
+    pub(crate) fn changes(&self, manifest: &Manifest, item: &Item, run: Option<&str>) -> Changes {
+        match &self.since {
+            _ if shape(manifest, item).as_ref() != Some(&self.shape) => Changes::Unknown,
+            Since::Resting(stamp)
+                if !item.changing && item.local().is_some_and(|local| local.stamp == *stamp) =>
+            {
+                Changes::None
+            }
+            Since::Running { run: then, has_bitmap: true, .. }
+                if item.changing && run == Some(then) =>
+            {
+                Changes::InBitmap
+            }
+            _ => Changes::Unknown,
+        }
+    }
+
+    /// An upper bound of what the running guest has changed since. `written` gives a target's counter.
+    pub(crate) fn written_since(&self, run: Option<&str>, written: impl Fn(&str) -> u64) -> u64 {
+        match &self.since {
+            Since::Running { run: then, target, written: before, .. } => {
+                written(target).saturating_sub(if run == Some(then) { *before } else { 0 })
+            }
+            Since::Resting(_) => 0,
+        }
+    }
+}
+
+fn shape(manifest: &Manifest, item: &Item) -> Option<Shape> {
+    let stamp = |one: &Item| (one.name.clone(), one.local().map(|local| local.stamp));
+    Some(Shape {
+        inode: item.local()?.stamp.inode,
+        size: item.virtual_size()?,
+        snapshots: item.header().map_or(0, |header| header.snapshots),
+        backing: manifest.backing_chain(item).map(stamp).collect(),
+    })
+}
+
+/// Identifies a domain's QEMU process among all that ever ran on this host.
+pub(crate) fn run_of(run_directory: &Path, name: &str) -> Option<String> {
+    let pid = fs::read_to_string(run_directory.join(format!("{name}.pid"))).ok()?;
+    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).ok()?;
+    // The 22nd field; the second is a name in parentheses.
+    let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    Some(format!("{} {} {started}", boot.trim(), pid.trim()))
+}
+
+/// The records of this host's VMs.
+pub(crate) struct Protections {
+    records: Store<Protection>,
+    writing: Mutex<()>,
+}
+
+impl Protections {
+    pub(crate) fn open(directory: PathBuf) -> Self {
+        Self { records: Store::open(directory), writing: Mutex::default() }
+    }
+
+    pub(crate) fn get(&self, vm: VmId) -> Option<Protection> {
+        self.records.get(vm)
+    }
+
+    pub(crate) fn vms(&self) -> Vec<VmId> {
+        self.records.vms()
+    }
+
+    pub(crate) fn check(&self, vm: VmId) -> Result<(), lifeboat_store::Error> {
+        self.records.check(vm)
+    }
+
+    pub(crate) fn refresh(&self) -> Vec<Fault> {
+        self.records.refresh()
+    }
+
+    /// Changes a record durably. One that has nothing left to say is removed.
+    pub(crate) fn change(&self, vm: VmId, change: impl FnOnce(&mut Protection)) -> io::Result<()> {
+        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        self.check(vm)?;
+        let mut record = self.records.get(vm).unwrap_or_default();
+        change(&mut record);
+        let is_spent = record.terms.is_none()
+            && record.obsolete.is_empty()
+            && record.bitmaps.is_empty()
+            && record.scratch.is_empty()
+            && record.pause.is_none()
+            && !record.frozen;
+        if is_spent { self.records.remove(vm) } else { self.records.put(vm, &record) }
+    }
+}
+
+impl Protection {
+    /// A replica on another host than the new terms name becomes obsolete.
+    pub(crate) fn set_terms(&mut self, terms: Option<Terms>) {
+        let host = |terms: &Option<Terms>| terms.as_ref().map(|terms| terms.host.clone());
+        if host(&self.terms) != host(&terms) {
+            self.obsolete.extend(host(&self.terms));
+            self.obsolete.retain(|other| Some(other) != host(&terms).as_ref());
+            (self.baselines, self.last) = (Vec::new(), None);
+        }
+        self.terms = terms;
+    }
+
+    /// The bitmaps that no baseline needs while this QEMU process runs.
+    pub(crate) fn spare_bitmaps(&self, run: Option<&str>) -> Vec<u64> {
+        let tracks = |mark: &Mark| matches!(&mark.since, Since::Running { run: then, has_bitmap: true, .. } if run == Some(then));
+        let is_needed = |lineage: &u64| {
+            self.baselines
+                .iter()
+                .any(|one| one.lineage == *lineage && one.disks.values().any(tracks))
+        };
+        self.bitmaps.iter().copied().filter(|lineage| !is_needed(lineage)).collect()
+    }
+
+    /// The images of its baselines.
+    pub(crate) fn images(&self, only_tracked: bool) -> impl Iterator<Item = &Path> {
+        let marks = self.baselines.iter().flat_map(|baseline| &baseline.disks);
+        let is_tracked =
+            |mark: &Mark| matches!(mark.since, Since::Running { has_bitmap: true, .. });
+        marks
+            .filter(move |(_, mark)| !only_tracked || is_tracked(mark))
+            .map(|(name, _)| Path::new(name))
+    }
+
+    /// No bitmap is trusted from now on.
+    pub(crate) fn stop_tracking(&mut self) {
+        for mark in self.baselines.iter_mut().flat_map(|baseline| baseline.disks.values_mut()) {
+            if let Since::Running { has_bitmap, .. } = &mut mark.since {
+                *has_bitmap = false;
+            }
+        }
+    }
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Pause {
+    pub(crate) overlay: Overlay,
+    /// The QEMU process.
+    pub(crate) run: Option<String>,
+    /// False if the guest was paused already, and stays so.
+    pub(crate) was_running: bool,
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
+        crate::files::store::tests::check::<super::Protection>("a1/protected");
+    }
+}

@@ -1,0 +1,277 @@
+//! The replicas on this host: their files, and a durable record of each one's recovery point.
+//!
+//! A disk's replica lies beside the path that the disk will have, under a hidden name. A round writes to a qcow2
+//! *delta* on top of it.
+//!
+//! Invariants:
+//! - a file is recorded before it is created, so that it can be deleted;
+//! - while `merging` is set, the recovery point is the replicas with their deltas, and merging can be repeated.
+//!   Otherwise it is the replicas alone, and a delta is only what an interrupted round has sent.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    VmId,
+    files::{image, paths, sharing, status::Stamp},
+    libvirt::{
+        api::failure::Failure,
+        needs::{Item, Manifest, residents::Use},
+        support::now_ms,
+    },
+    standby::{self, Definition, Summary},
+};
+
+/// Part of the name of every replica and delta.
+pub(crate) const MARK: &str = ".lifeboat-replica-";
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Replica {
+    pub(crate) name: String,
+    pub(crate) memory_bytes: u64,
+    /// The terms that lead back to the source.
+    pub(crate) source: Option<standby::Terms>,
+    pub(crate) point: Option<Point>,
+    /// Every replica and state file that may exist.
+    pub(crate) owned: BTreeSet<PathBuf>,
+    /// The read-only files that it needs, at their final paths.
+    pub(crate) needs: BTreeSet<PathBuf>,
+    /// The read-only files that its rounds have copied.
+    pub(crate) brought: BTreeSet<PathBuf>,
+    /// Replicas that only a full comparison can bring up to date.
+    pub(crate) doubted: BTreeSet<PathBuf>,
+    /// Set while a recovery gives its files to the VM.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) promotion: Option<Promotion>,
+}
+
+impl lifeboat_store::Format for Replica {
+    const KIND: &'static str = "replica";
+    const VERSION: u32 = 1;
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Point {
+    /// Random, and new for each recovery point, so a missed round shows as well as a foreign replica.
+    pub(crate) lineage: u64,
+    /// Unix time on this host.
+    pub(crate) captured_at_ms: u64,
+    pub(crate) quiesced: bool,
+    pub(crate) described: Described,
+    pub(crate) disks: Vec<Held>,
+    pub(crate) state: Vec<Held>,
+    /// The images that the disks are backed by.
+    pub(crate) backings: Vec<(PathBuf, Stamp)>,
+    /// The items that were proven to be on storage that this host shares.
+    pub(crate) shared: BTreeSet<String>,
+    pub(crate) merging: bool,
+}
+
+/// One item of a recovery point.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Held {
+    /// Its name in the point's manifest.
+    pub(crate) name: String,
+    /// Where the VM will have it, with all links followed.
+    pub(crate) path: PathBuf,
+    /// Where it is until then.
+    pub(crate) file: PathBuf,
+    /// `None` while it is being merged.
+    pub(crate) stamp: Option<Stamp>,
+}
+
+/// The replica of a disk that will be at `path`. A disk of another VM, format or backing image has another, so that
+/// a round never has to replace the file of a recovery point.
+pub(crate) fn file_of(vm: VmId, path: &Path, item: &Item, backing: Option<&Path>) -> PathBuf {
+    let backing = backing.map(|path| paths::resolve(path).unwrap_or_else(|_| path.to_owned()));
+    let backing = backing.unwrap_or_default();
+    let key = blake3::hash(format!("{vm} {} {}", item.format, backing.display()).as_bytes());
+    paths::sibling(path, ".", &format!("{MARK}{}", &key.to_hex()[..12]))
+}
+
+pub(crate) fn delta_of(file: &Path) -> PathBuf {
+    paths::sibling(file, "", ".delta")
+}
+
+impl Held {
+    /// Whether its file has the VM's path too.
+    pub(crate) fn is_in_place(&self) -> bool {
+        let id = |path: &Path| path.symlink_metadata().ok().map(|it| (it.dev(), it.ino()));
+        id(&self.path).is_some_and(|named| Some(named) == id(&self.file))
+    }
+}
+
+impl Point {
+    /// What has happened to its files, if anything.
+    pub(crate) fn damage(&self) -> Option<String> {
+        let own = self.disks.iter().chain(&self.state).filter_map(|it| Some((&it.file, it.stamp?)));
+        let mut files = own.chain(self.backings.iter().map(|(path, stamp)| (path, *stamp)));
+        files.find_map(|(path, stamp)| match Stamp::read(path) {
+            Ok(now) if now == stamp => None,
+            Ok(_) => Some(format!("{} was changed", path.display())),
+            Err(error) => Some(format!("{} cannot be read: {error}", path.display())),
+        })
+    }
+
+    pub(crate) fn item(&self, held: &Held) -> io::Result<&Item> {
+        let item = self.described.manifest.items.iter().find(|item| item.name == held.name);
+        item.ok_or_else(|| io::Error::other(format!("the definition does not have {}", held.name)))
+    }
+
+    pub(crate) fn age_ms(&self) -> u64 {
+        now_ms().saturating_sub(self.captured_at_ms)
+    }
+}
+
+impl Replica {
+    /// Whether its files are the VM's own, if the VM is defined here.
+    pub(crate) fn is_promoted(&self) -> bool {
+        self.promotion.is_some()
+            || self.point.iter().flat_map(|point| &point.disks).any(Held::is_in_place)
+    }
+
+    pub(crate) fn disk_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.owned.iter().filter(|file| file.to_string_lossy().contains(MARK))
+    }
+
+    pub(crate) fn report(&self, vm: VmId) -> standby::Replica {
+        let point = self.point.as_ref();
+        standby::Replica {
+            vm,
+            name: self.name.clone(),
+            memory_bytes: self.memory_bytes,
+            source: self.source.as_ref().map(|terms| terms.host.clone()).unwrap_or_default(),
+            every_s: self.source.as_ref().map_or(0, |terms| terms.every_s),
+            age_ms: point.map(Point::age_ms),
+            quiesced: point.is_some_and(|point| point.quiesced),
+            damage: point.and_then(Point::damage),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Promotion {
+    /// The new name of each file that is in the way, by its path.
+    pub(crate) asides: BTreeMap<PathBuf, PathBuf>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Commit {
+    pub(crate) lineage: u64,
+    /// The time since the capture. The hosts' clocks may differ.
+    pub(crate) age_ms: u64,
+    pub(crate) quiesced: bool,
+    pub(crate) described: Described,
+}
+
+/// A VM as it would boot.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Described {
+    pub(crate) summary: Summary,
+    /// As of a shut-off VM. Its definition has its passwords.
+    pub(crate) manifest: Manifest,
+    /// The items that are on network file systems.
+    pub(crate) networked: BTreeSet<String>,
+}
+
+impl Described {
+    pub(crate) fn text(&self) -> &str {
+        self.manifest.persistent_xml.as_deref().unwrap_or_default()
+    }
+
+    pub(crate) fn into_definition(mut self) -> Result<Definition, Failure> {
+        let text = self.manifest.persistent_xml.take().unwrap_or_default();
+        let details = serde_json::to_value(&self).map_err(std::io::Error::from)?;
+        Ok(Definition { summary: self.summary, text, details })
+    }
+
+    pub(crate) fn from_definition(definition: Definition) -> Result<Self, Failure> {
+        let mut described: Self = serde_json::from_value(definition.details).map_err(|error| {
+            Failure::Refused(format!("its stored definition is unreadable: {error}"))
+        })?;
+        described.manifest.persistent_xml = Some(definition.text);
+        Ok(described)
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::process::Command;
+
+    use lifeboat_store::testing;
+
+    use super::*;
+    use crate::{files::access::Access, libvirt::needs::Backend};
+
+    /// A released record with one disk, whose file is in `directory`.
+    pub(crate) fn stored_in(directory: &Path) -> Replica {
+        let name = "b1/replicas/00000000-0000-4000-8000-000000000001.json";
+        let text = fs::read_to_string(testing::released(name)).unwrap();
+        let text = text.replace("/var/lib/libvirt/images", directory.to_str().unwrap());
+        let mut replica: Replica = serde_json::from_str(&text).unwrap();
+        let point = replica.point.as_mut().unwrap();
+        let (held, item) = (&mut point.disks[0], &mut point.described.manifest.items[0]);
+        fs::write(&held.file, "replica").unwrap();
+        held.stamp = Stamp::read(&held.file).ok();
+        item.format = "raw".into();
+        let Backend::Local(local) = &mut item.backend else { panic!("the disk is a file") };
+        local.access = Access::of(&held.file.metadata().unwrap());
+        point.backings.clear();
+        replica
+    }
+
+    #[test]
+    fn a_replica_is_in_use_under_any_name() {
+        let top = tempfile::tempdir().unwrap();
+        let replica = stored_in(top.path());
+        let file = &replica.point.as_ref().unwrap().disks[0].file;
+        let (link, copy) = (top.path().join("link"), top.path().join("copy"));
+        fs::hard_link(file, &link).and_then(|()| fs::copy(file, &copy)).unwrap();
+        let blocks = |path: PathBuf| {
+            let identity = sharing::identity(&path.metadata().unwrap()).ok();
+            let (vm, vm_name) = (VmId([2; 16]), "other".into());
+            replica
+                .check_unused(&[Use {
+                    vm,
+                    vm_name,
+                    path,
+                    identity,
+                    writes: true,
+                    unreadable: false,
+                }])
+                .is_some()
+        };
+        assert_eq!([link, copy].map(blocks), [true, false]);
+    }
+
+    #[test]
+    fn stored_replica_files_are_found_under_the_same_names() {
+        let point = testing::check::<Replica>("b1/replicas").remove(0).point.unwrap();
+        let (held, base) = (&point.disks[0], &point.backings[0].0);
+        let item = point.item(held).unwrap();
+        assert_eq!(file_of(point.described.manifest.vm, &held.path, item, Some(base)), held.file);
+
+        let packed = testing::released(&format!(
+            "b1/images/{}.gz",
+            held.file.file_name().unwrap().display()
+        ));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, Command::new("gzip").arg("-dc").arg(packed).output().unwrap().stdout)
+            .unwrap();
+        let header = image::Qcow2::read(file.as_file()).unwrap().unwrap();
+        assert_eq!(Some(header.virtual_size), item.virtual_size());
+        assert_eq!(header.backing_path(&held.file).as_ref(), Some(base));
+    }
+
+    #[test]
+    fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
+        crate::files::store::tests::check::<Replica>("b1/replicas");
+        lifeboat_store::testing::check_optional::<Replica>();
+    }
+}

@@ -1,0 +1,159 @@
+//! A libvirt backup job in pull mode, which serves a running guest's disks as they were at one instant.
+//!
+//! Before the guest overwrites a block, QEMU saves the old one in a scratch file. If that failed for lack of space,
+//! so would the guest's write. So the job ends before space runs out.
+
+use std::{
+    fs, io,
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+    sync::{Arc, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+use quick_xml::escape::escape;
+use virt::domain::Domain;
+
+use crate::{
+    files::{
+        at, if_present,
+        nbd::{Context, Nbd},
+        paths,
+        status::Filesystem,
+    },
+    libvirt::{
+        activity::interrupt::Interrupt,
+        api::{failure::Failure, jobs, raw},
+        disks::bitmaps,
+        needs::Item,
+    },
+};
+
+/// QEMU's security profile allows sockets in its domain's directory here.
+const DOMAIN_DIRECTORIES: &str = "/var/lib/libvirt/qemu";
+const SOCKET: &str = "lifeboat.sock";
+const EXPORTED_BITMAP: &str = "lifeboat-export";
+/// More than a guest writes between two looks and while the job ends.
+const SPARE_BYTES: u64 = 256 << 20;
+const SPACE_POLL: Duration = Duration::from_millis(100);
+const END_POLL: Duration = Duration::from_millis(20);
+const ENDS_WITHIN: Duration = Duration::from_secs(15);
+pub(super) const LOW_ON_SPACE: &str =
+    "less than 256 MiB are free beside the VM's disks at the source; free some space there";
+
+/// A job that has begun. [`end`] ends it.
+pub(super) struct Backup {
+    socket: PathBuf,
+    interrupt: Arc<Interrupt>,
+    /// Dropping it stops the thread that watches the free space.
+    _watching: mpsc::Sender<()>,
+}
+
+/// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
+pub(super) fn scratch(item: &Item) -> PathBuf {
+    paths::sibling(item.path(), "", ".lifeboat-scratch.qcow2")
+}
+
+pub(super) fn has_space(files: &[PathBuf]) -> bool {
+    files.iter().all(|file| Filesystem::of(file).is_ok_and(|it| it.free_bytes >= SPARE_BYTES))
+}
+
+impl Backup {
+    /// Each disk comes with the lineage whose bitmap to export, if any. `checkpoint` is created at the same instant.
+    pub(super) fn begin(
+        domain: &Domain,
+        disks: &[(&Item, Option<u64>)],
+        checkpoint: Option<&str>,
+        interrupt: &Arc<Interrupt>,
+    ) -> Result<Self, Failure> {
+        let socket = socket(domain)?;
+        let files: Vec<PathBuf> = disks.iter().map(|(item, _)| scratch(item)).collect();
+        remove_all(files.iter().chain([&socket]))?;
+        let since = disks.iter().find_map(|(_, since)| *since);
+        let tracked = disks.iter().filter(|(_, since)| since.is_some()).map(|(item, _)| *item);
+        let declared = since.and_then(|lineage| bitmaps::checkpoint(lineage, tracked));
+        declared.map(|xml| bitmaps::declare(domain, &xml)).transpose()?;
+        let begun = jobs::begin_backup(domain, &describe(&socket, disks), checkpoint);
+        bitmaps::forget_checkpoints(domain)?;
+        begun?;
+
+        let ((watching, stopped), watched) = (mpsc::channel(), Arc::clone(interrupt));
+        thread::Builder::new().name("backup-space".into()).spawn(move || {
+            while stopped.recv_timeout(SPACE_POLL) == Err(mpsc::RecvTimeoutError::Timeout) {
+                if !has_space(&files) {
+                    watched.trigger(LOW_ON_SPACE);
+                }
+            }
+        })?;
+        Ok(Self { socket, interrupt: Arc::clone(interrupt), _watching: watching })
+    }
+
+    /// `dirty`: with the bitmap that the disk was begun with.
+    pub(super) fn open(&self, item: &Item, dirty: bool) -> io::Result<Nbd> {
+        let stream = UnixStream::connect(&self.socket).map_err(at(&self.socket))?;
+        self.interrupt.watch(&stream)?;
+        let context = if dirty { Context::Dirty(EXPORTED_BITMAP) } else { Context::Zeros };
+        Nbd::open(stream, item.target.as_deref().unwrap_or_default(), context)
+    }
+}
+
+/// Ends Lifeboat's backup job, if one runs, and removes its scratch files. Leaves another tool's job alone.
+pub(super) fn end(domain: Option<&Domain>, scratch: &[PathBuf]) -> Result<(), Failure> {
+    if let Some(domain) = domain {
+        let runs = || jobs::backup(domain).map(|xml| xml.is_some_and(|xml| xml.contains(SOCKET)));
+        if runs()? {
+            raw::abort_job(domain)?;
+        }
+        let asked = Instant::now();
+        while runs()? {
+            if asked.elapsed() > ENDS_WITHIN {
+                return Err(Failure::Refused("libvirt does not end the backup job".into()));
+            }
+            thread::sleep(END_POLL);
+        }
+        bitmaps::forget_checkpoints(domain)?;
+    }
+    Ok(remove_all(scratch)?)
+}
+
+fn remove_all<'a>(files: impl IntoIterator<Item = &'a PathBuf>) -> io::Result<()> {
+    files.into_iter().try_for_each(|it| if_present(fs::remove_file(it)).map(drop).map_err(at(it)))
+}
+
+fn socket(domain: &Domain) -> Result<PathBuf, Failure> {
+    let id = domain.id().ok_or_else(|| Failure::Refused("the VM has been shut off".into()))?;
+    let (prefix, name) = (format!("domain-{id}-"), domain.name()?);
+    // libvirt shortens the VM's name. A power cut leaves directories of earlier boots, with the same numbers.
+    let is_its = |path: &PathBuf| {
+        let short = path.file_name().and_then(|file| file.to_str()?.strip_prefix(&prefix));
+        short.is_some_and(|short| name.starts_with(short))
+    };
+    let top = Path::new(DOMAIN_DIRECTORIES);
+    let entries = fs::read_dir(top).map_err(at(top))?.flatten().map(|entry| entry.path());
+    let directory = entries.filter(is_its).max().ok_or_else(|| {
+        Failure::Refused(format!("libvirt has no directory for the VM in {DOMAIN_DIRECTORIES}"))
+    })?;
+    Ok(directory.join(SOCKET))
+}
+
+fn describe(socket: &Path, disks: &[(&Item, Option<u64>)]) -> String {
+    let disk = |(item, since): &(&Item, Option<u64>)| {
+        let mode = since.map_or("backupmode='full'".to_owned(), |lineage| {
+            format!(
+                "backupmode='incremental' incremental='{}' exportbitmap='{EXPORTED_BITMAP}'",
+                bitmaps::name(lineage)
+            )
+        });
+        format!(
+            "<disk name='{}' backup='yes' type='file' {mode}><driver type='qcow2'/><scratch file='{}'/></disk>",
+            escape(item.target.as_deref().unwrap_or_default()),
+            escape(scratch(item).to_string_lossy())
+        )
+    };
+    format!(
+        "<domainbackup mode='pull'><server transport='unix' socket='{}'/><disks>{}</disks></domainbackup>",
+        escape(socket.to_string_lossy()),
+        disks.iter().map(disk).collect::<String>()
+    )
+}

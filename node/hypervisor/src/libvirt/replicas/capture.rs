@@ -1,0 +1,313 @@
+//! Holds a VM's disks and device state as they were at one instant, and notes what will tell later changes.
+
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
+    io::{self, Read},
+    path::PathBuf,
+    sync::Arc,
+    time::Instant,
+};
+
+use virt::{domain::Domain, sys};
+
+use super::backup::{self, Backup};
+use crate::{
+    files::{
+        access, at,
+        blocks::Extents,
+        export::{Export, Mode},
+        nbd::{Context, Nbd},
+        status::Stamp,
+    },
+    libvirt::{
+        activity::interrupt::Interrupt,
+        api::{
+            domain,
+            failure::Failure,
+            jobs::{self, Checkpoint},
+            raw,
+            xml::{self, Query},
+        },
+        disks::{bitmaps, overlay},
+        host::Host,
+        needs::{Item, Manifest},
+        records::protection::{self, Baseline, Changes, Mark},
+    },
+};
+
+/// How often a capture is repeated because device state changed in its instant.
+const TRIES: usize = 3;
+
+/// How a running guest's disks are held.
+#[derive(Clone, Copy)]
+pub(super) enum Hold<'a> {
+    /// By a backup job, which ends with the round.
+    Backup(&'a Arc<Interrupt>),
+    /// By overlays, which stay for the migration.
+    Overlays,
+}
+
+/// What to capture.
+pub(super) struct Subject<'a> {
+    pub(super) host: &'a Host,
+    pub(super) domain: &'a Domain,
+    pub(super) manifest: &'a Manifest,
+    /// Each with whether the replica has it, unchanged since `lineage`.
+    pub(super) disks: Vec<(&'a Item, bool)>,
+    pub(super) state: Vec<&'a Item>,
+    /// That of the replica's recovery point.
+    pub(super) lineage: Option<u64>,
+}
+
+pub(super) struct Capture<'a> {
+    subject: &'a Subject<'a>,
+    pub(super) lineage: u64,
+    pub(super) at: Instant,
+    pub(super) quiesced: bool,
+    /// One for each of the subject's disks.
+    pub(super) changes: Vec<Changes>,
+    /// The contents of the subject's device state.
+    pub(super) state: Vec<Vec<u8>>,
+    backup: Option<Backup>,
+}
+
+/// A captured disk, open for reading.
+pub(super) enum Reader {
+    Job(Nbd),
+    File(Export),
+}
+
+impl Reader {
+    pub(super) fn nbd(&mut self) -> &mut Nbd {
+        match self {
+            Self::Job(nbd) | Self::File(Export { nbd, .. }) => nbd,
+        }
+    }
+}
+
+impl<'a> Capture<'a> {
+    /// Whatever the outcome, call [`release`] afterwards.
+    pub(super) fn take(subject: &'a Subject<'a>, hold: Hold<'_>) -> Result<Self, Failure> {
+        let Subject { host, domain, manifest, .. } = *subject;
+        let run = protection::run_of(&host.config.run_directory, &manifest.name);
+        let known = host.records.protections.get(manifest.vm).unwrap_or_default().baselines;
+        let known = known.into_iter().find(|one| Some(one.lineage) == subject.lineage);
+        let changes = |(item, is_held): &(&Item, bool)| {
+            let mark = known.as_ref().filter(|_| *is_held).and_then(|it| it.disks.get(&item.name));
+            mark.map_or(Changes::Unknown, |mark| mark.changes(manifest, item, run.as_deref()))
+        };
+        let mut capture = Self {
+            subject,
+            lineage: 0,
+            at: Instant::now(),
+            quiesced: false,
+            changes: subject.disks.iter().map(changes).collect(),
+            state: Vec::new(),
+            backup: None,
+        };
+        // libvirt would wait half a minute for it, with the guest frozen.
+        if capture.live().next().is_some() && raw::job(domain)?.kind != sys::VIR_DOMAIN_JOB_NONE {
+            return Err(Failure::Refused(
+                "another job, such as a backup, is running for the VM".into(),
+            ));
+        }
+        let (mut tries, mut tracks) = (0, run.is_some());
+        loop {
+            tries += 1;
+            match capture.attempt(hold, known.as_ref(), run.as_deref(), tracks) {
+                Ok(true) => return Ok(capture),
+                // The migration stream brings the final device state.
+                Ok(false) if matches!(hold, Hold::Overlays) => return Ok(capture),
+                Ok(false) if tries < TRIES => {}
+                Ok(false) => {
+                    return Err(Failure::Refused("its NVRAM or TPM state keeps changing".into()));
+                }
+                // A bitmap may be missing or inconsistent.
+                Err(Failure::Libvirt(error))
+                    if capture.changes.contains(&Changes::InBitmap)
+                        && matches!(hold, Hold::Backup(_)) =>
+                {
+                    tracing::info!(
+                        vm = manifest.name,
+                        reason = error.message(),
+                        "comparing disks in full"
+                    );
+                    capture.changes.fill(Changes::Unknown);
+                }
+                // The image may be of a version without bitmaps.
+                Err(Failure::Libvirt(error)) if tracks && error.message().contains("bitmap") => {
+                    tracks = false
+                }
+                Err(failure) => return Err(failure),
+            }
+            capture.backup = None;
+            release(host, Some(domain), manifest.vm)?;
+        }
+    }
+
+    /// False if the device state changed meanwhile.
+    fn attempt(
+        &mut self,
+        hold: Hold<'_>,
+        known: Option<&Baseline>,
+        run: Option<&str>,
+        tracks: bool,
+    ) -> Result<bool, Failure> {
+        let Subject { host, domain, manifest, .. } = *self.subject;
+        self.lineage = RandomState::new().hash_one(Instant::now());
+        let live: Vec<(&Item, Option<u64>)> = self.live().collect();
+        let scratch: Vec<PathBuf> = live.iter().map(|(item, _)| backup::scratch(item)).collect();
+        if !backup::has_space(&scratch) {
+            return Err(Failure::Refused(backup::LOW_ON_SPACE.into()));
+        }
+        let tracked =
+            live.iter().map(|(item, _)| *item).filter(|it| tracks && bitmaps::can_track(it));
+        let checkpoint = bitmaps::checkpoint(self.lineage, tracked);
+        let baseline = Baseline { lineage: self.lineage, disks: self.marks(run, tracks) };
+        // A migration must not wait for an agent, and its recovery point is of use for seconds only.
+        let freezes = matches!(hold, Hold::Backup(_)) && !live.is_empty() && has_agent(domain)?;
+        host.records.protections.change(manifest.vm, |record| {
+            record.baselines = known.cloned().into_iter().chain([baseline]).collect();
+            record.bitmaps.extend(checkpoint.as_ref().map(|_| self.lineage));
+            (record.scratch, record.frozen) = (scratch, freezes);
+        })?;
+
+        self.quiesced = freezes && freeze(host, domain, manifest)?;
+        self.state = self.read_state()?;
+        self.at = Instant::now();
+        match hold {
+            _ if live.is_empty() => {}
+            Hold::Backup(interrupt) => {
+                self.backup = Some(Backup::begin(domain, &live, checkpoint.as_deref(), interrupt)?);
+            }
+            Hold::Overlays => {
+                checkpoint.map(|xml| Checkpoint::create(domain, &xml, 0)).transpose()?;
+                bitmaps::forget_checkpoints(domain)?;
+                overlay::create(domain, &Vec::from_iter(live.iter().map(|(item, _)| *item)))?;
+            }
+        }
+        let is_consistent = self.read_state()? == self.state;
+        thaw(host, Some(domain), manifest.vm)?;
+        if run != protection::run_of(&host.config.run_directory, &manifest.name).as_deref() {
+            return Err(Failure::Refused("the VM was started or stopped meanwhile".into()));
+        }
+        Ok(is_consistent)
+    }
+
+    /// The disks that the guest writes to, each with the lineage whose bitmap tells its changes.
+    fn live(&self) -> impl Iterator<Item = (&'a Item, Option<u64>)> {
+        let disks = self.subject.disks.iter().zip(&self.changes);
+        disks.filter(|((item, _), _)| item.changing).map(|((item, _), changes)| {
+            (*item, self.subject.lineage.filter(|_| *changes == Changes::InBitmap))
+        })
+    }
+
+    fn marks(&self, run: Option<&str>, tracks: bool) -> BTreeMap<String, Mark> {
+        let Subject { domain, manifest, .. } = *self.subject;
+        let mark = |(item, _): &(&Item, bool)| {
+            let mark = if item.changing {
+                let written = domain::written(domain, item.target.as_deref()?);
+                Mark::running(manifest, item, run?, written, tracks && bitmaps::can_track(item))
+            } else {
+                Mark::resting(manifest, item)
+            };
+            Some((item.name.clone(), mark?))
+        };
+        self.subject.disks.iter().filter_map(mark).collect()
+    }
+
+    fn read_state(&self) -> io::Result<Vec<Vec<u8>>> {
+        let read = |item: &&Item| {
+            let mut bytes = Vec::new();
+            let read = access::open(item.path()).and_then(|mut file| file.read_to_end(&mut bytes));
+            read.map(|_| bytes).map_err(at(item.path()))
+        };
+        self.subject.state.iter().map(read).collect()
+    }
+
+    /// A disk and all of its parts.
+    pub(super) fn open_whole(&self, item: &Item) -> io::Result<(Reader, Extents)> {
+        let mut reader = self.open(item, None)?;
+        let extents = Extents::whole(reader.nbd())?;
+        Ok((reader, extents))
+    }
+
+    /// A disk with [`Changes::InBitmap`], and the parts that have changed.
+    pub(super) fn open_dirty(&self, item: &Item) -> io::Result<(Reader, Extents)> {
+        let bitmap = self.subject.lineage.map(bitmaps::name).unwrap_or_default();
+        let mut reader = self.open(item, Some(&bitmap))?;
+        let extents = Extents::dirty(reader.nbd())?;
+        Ok((reader, extents))
+    }
+
+    fn open(&self, item: &Item, bitmap: Option<&str>) -> io::Result<Reader> {
+        if let Some(backup) = self.backup.as_ref().filter(|_| item.changing) {
+            return backup.open(item, bitmap.is_some()).map(Reader::Job);
+        }
+        let mode = Mode::Read(bitmap.map_or(Context::Zeros, Context::Dirty));
+        let sockets = self.subject.host.nbd_sockets();
+        Export::open(&sockets, item.path(), &item.format, mode).map(Reader::File)
+    }
+
+    /// Fails if a disk that was read as a file has changed since it was examined.
+    pub(super) fn check_unchanged(&self) -> Result<(), Failure> {
+        for (item, _) in self.subject.disks.iter().filter(|(item, _)| !item.changing) {
+            if item.local().map(|local| local.stamp) != Some(Stamp::read(item.path())?) {
+                return Err(Failure::Refused(format!("{} changed while it was read", item.name)));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Thaws the guest and ends the backup job, as far as the VM's record says that this may be needed.
+pub(super) fn release(
+    host: &Host,
+    domain: Option<&Domain>,
+    vm: crate::VmId,
+) -> Result<(), Failure> {
+    let thawed = thaw(host, domain, vm);
+    let scratch = host.records.protections.get(vm).unwrap_or_default().scratch;
+    if !scratch.is_empty() {
+        backup::end(domain, &scratch)?;
+        host.records.protections.change(vm, |record| record.scratch.clear())?;
+    }
+    thawed
+}
+
+fn has_agent(domain: &Domain) -> Result<bool, Failure> {
+    let live = domain.xml_desc(0)?;
+    let document = xml::parse(&live)?;
+    let is_connected = document.root_element().all("devices/channel/target").iter().any(|target| {
+        target.attribute("name") == Some("org.qemu.guest_agent.0")
+            && target.attribute("state") == Some("connected")
+    });
+    Ok(is_connected && raw::state(domain)?.0 == sys::VIR_DOMAIN_RUNNING)
+}
+
+/// False if the agent does not do it.
+fn freeze(host: &Host, domain: &Domain, manifest: &Manifest) -> Result<bool, Failure> {
+    let Err(error) = jobs::freeze(domain) else { return Ok(true) };
+    tracing::info!(vm = manifest.name, reason = error.message(), "the guest was not quiesced");
+    // Another tool's freeze is not ours to end. After a timeout, though, ours may still take effect.
+    if error.message().contains("unable to execute") {
+        host.records.protections.change(manifest.vm, |record| record.frozen = false)?;
+    }
+    Ok(false)
+}
+
+/// An agent that does not answer is asked again by the upkeep.
+fn thaw(host: &Host, domain: Option<&Domain>, vm: crate::VmId) -> Result<(), Failure> {
+    if !host.records.protections.get(vm).is_some_and(|record| record.frozen) {
+        return Ok(());
+    }
+    if let Some(domain) = domain.filter(|domain| domain.id().is_some())
+        && let Err(error) = jobs::thaw(domain)
+        && domain.is_active()?
+    {
+        tracing::warn!(%vm, reason = error.message(), "cannot thaw the guest's file systems; retrying");
+        return Ok(());
+    }
+    Ok(host.records.protections.change(vm, |record| record.frozen = false)?)
+}

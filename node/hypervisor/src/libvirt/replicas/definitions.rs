@@ -1,0 +1,163 @@
+//! Describes this host's VMs so that another host can start them once this one is lost.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use virt::domain::Domain;
+
+use super::Replication;
+use crate::{
+    HypervisorError, RunState, VmId,
+    files::status::Filesystem,
+    libvirt::{
+        activity::phase::{Phase, Work},
+        api::{
+            calls::{self, QUICK},
+            domain::{definition_of, id_of, refuse_if_it_hangs},
+            domain_xml,
+            failure::Failure,
+        },
+        disks::overlay,
+        host::{Host, autostart, describe, metadata},
+        needs::{Declared, Item, Kind, Manifest, Role},
+        records::replica::Described,
+    },
+    standby::{Definition, Summary},
+};
+
+/// How soon a change is noticed that libvirt sends no event for, such as that of autostart.
+const FRESH_FOR: Duration = Duration::from_secs(60);
+/// How long one VM's storage may hold up the others.
+const DESCRIBED_WITHIN: Duration = Duration::from_secs(2);
+
+pub(super) fn describe(
+    host: &Host,
+    domain: &Domain,
+    manifest: Manifest,
+) -> Result<Described, Failure> {
+    let text = definition_of(domain)?;
+    let text = if domain.autostart()? { autostart::marked(&text) } else { text };
+    let is_networked = |item: &&Item| {
+        item.local().is_some_and(|it| Filesystem::of(&it.resolved).is_ok_and(|it| it.networked))
+    };
+    let networked: BTreeSet<String> =
+        manifest.items.iter().filter(is_networked).map(|item| item.name.clone()).collect();
+    let may_be_shared = |item: &Item| match item.declared {
+        Some(declared) => declared == Declared::Shared,
+        None => {
+            networked.contains(&item.name) || item.local().is_none_or(|it| it.kind != Kind::File)
+        }
+    };
+    let policy =
+        domain_xml::describe(&text).ok().and_then(|it| it.policy?.ok()).unwrap_or_default();
+    let mut written = manifest.items.iter().filter(|item| item.writable && item.role == Role::Disk);
+    let mut summary = Summary {
+        vm: manifest.vm,
+        name: manifest.name.clone(),
+        memory_bytes: domain.info()?.max_mem * 1024,
+        priority: policy.priority,
+        is_active: manifest.run.is_some(),
+        is_pinned: metadata::pin(domain)?.is_some(),
+        may_be_shared: written.all(may_be_shared),
+        digest: String::new(),
+    };
+    let files = manifest.items.iter().map(|it| (&it.name, it.local().map(|it| it.stamp.inode)));
+    let lasting = format!(
+        "{summary:?} {text} {networked:?} {:?} {:?}",
+        Vec::from_iter(files),
+        host.settings.mappings
+    );
+    summary.digest = blake3::hash(lasting.as_bytes()).to_hex()[..32].to_owned();
+    let mut manifest = Manifest {
+        run: None,
+        live_xml: None,
+        persistent_xml: Some(text),
+        findings: Vec::new(),
+        protection: None,
+        ..manifest
+    };
+    manifest.items.retain(|item| item.role != Role::SavedMemory);
+    Ok(Described { summary, manifest, networked })
+}
+
+/// The definitions that were last read.
+#[derive(Default)]
+pub(crate) struct Definitions(Mutex<BTreeMap<VmId, Cached>>);
+
+#[derive(Default)]
+struct Cached {
+    /// When it was last asked for, and the VM's state and priority then.
+    asked: Option<(Instant, RunState, u8)>,
+    definition: Option<Definition>,
+}
+
+impl Definitions {
+    pub(crate) fn outdate(&self, vm: VmId) {
+        self.table().entry(vm).and_modify(|cached| cached.asked = None);
+    }
+
+    /// Says so once for each change or interval.
+    fn take_due(&self, vm: &crate::Vm) -> bool {
+        let mut table = self.table();
+        let asked = &mut table.entry(vm.id).or_default().asked;
+        let is_due = asked.is_none_or(|(at, state, priority)| {
+            at.elapsed() > FRESH_FOR || (state, priority) != (vm.state, vm.policy.priority)
+        });
+        if is_due {
+            *asked = Some((Instant::now(), vm.state, vm.policy.priority));
+        }
+        is_due
+    }
+
+    fn table(&self) -> MutexGuard<'_, BTreeMap<VmId, Cached>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) async fn all(
+    replication: &Arc<Replication>,
+) -> Result<Vec<(VmId, Option<Definition>)>, HypervisorError> {
+    let present = replication.host.client.call("list the VMs", QUICK, |connection| {
+        Ok(connection.list_all_domains(0)?.iter().filter_map(id_of).collect::<BTreeSet<_>>())
+    });
+    let (present, cache) = (present.await?, &replication.definitions);
+    for vm in present.iter().copied().filter(|vm| !replication.host.activity.is_migrating(*vm)) {
+        if replication.host.listed.vm(vm).is_some_and(|known| cache.take_due(&known)) {
+            let read = replication.host.client.on_storage_once(
+                replication,
+                vm,
+                "read a VM's definition",
+                move |replication, connection| {
+                    let read =
+                        calls::about(connection, vm, |domain| read(&replication.host, domain, vm));
+                    let mut table = replication.definitions.table();
+                    let cached = table.entry(vm).or_default();
+                    match read {
+                        Ok(Some(definition)) => cached.definition = Some(definition),
+                        _ => cached.asked = None,
+                    }
+                    Ok(())
+                },
+            );
+            // The work goes on, and a later call has its result.
+            let _ = tokio::time::timeout(DESCRIBED_WITHIN, read).await;
+        }
+    }
+    let mut table = cache.table();
+    table.retain(|vm, _| present.contains(vm));
+    Ok(present
+        .into_iter()
+        .map(|vm| (vm, table.get(&vm).and_then(|it| it.definition.clone())))
+        .collect())
+}
+
+fn read(host: &Host, domain: &Domain, vm: VmId) -> Result<Definition, Failure> {
+    refuse_if_it_hangs(domain)?;
+    if overlay::is_on(domain)? {
+        return Err(Phase::Working(Work::CleanUp).into());
+    }
+    describe(host, domain, describe::manifest(host, domain, vm)?)?.into_definition()
+}

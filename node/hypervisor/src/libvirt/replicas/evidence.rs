@@ -1,0 +1,264 @@
+//! Decides which of a VM's files this host has, without asking the VM's host.
+//!
+//! A lost host cannot prove anything, so a file that the VM writes to is used only on evidence that was recorded
+//! before.
+
+use std::{collections::BTreeSet, path::Path};
+
+use crate::{
+    files::{
+        access, paths, sharing,
+        status::{self, Filesystem},
+    },
+    libvirt::{
+        admission,
+        api::{failure::Failure, xml},
+        disks::overlay,
+        needs::{
+            Backend, Declared, Item, Kind, Local, Role,
+            references::{self, Reference},
+            residents::Use,
+            survey,
+        },
+        records::{
+            arrival::Arrival,
+            replica::{Described, Held, Replica},
+        },
+    },
+    preflight::{Finding, Mapping},
+};
+
+pub(super) const CODE: &str = "recovery-failed";
+
+/// What the decisions about one VM's files are based on.
+pub(super) struct Files<'a> {
+    pub(super) described: &'a Described,
+    pub(super) replica: &'a Replica,
+    /// An unfinished incoming migration, whose files will be gone before the recovery.
+    pub(super) arrival: Option<&'a Arrival>,
+}
+
+impl Files<'_> {
+    /// Whether the VM could be recovered here on the very disks that it writes to.
+    pub(super) fn are_shared(&self, mapping: &Mapping) -> bool {
+        let is_shared = |item: &Item| {
+            item.declared == Some(Declared::Shared)
+                || self.held(item).is_none()
+                    && self.check(item, &mapping.path(item.path())).is_none()
+        };
+        let items = self.described.manifest.items.iter();
+        !self.described.summary.is_pinned
+            && items.filter(|item| item.writable && item.role == Role::Disk).all(is_shared)
+    }
+
+    /// A warning for each disk that the VM had, then or in its `latest` description, and will not boot with.
+    pub(super) fn lacking(&self, latest: Option<&Described>) -> Result<Vec<Finding>, Failure> {
+        let document = xml::parse(self.described.text())?;
+        let attached =
+            references::of_domain(document.root_element(), &self.described.manifest.pools);
+        let mut seen: BTreeSet<String> = attached.iter().filter_map(Reference::name).collect();
+        let mut findings = Vec::new();
+        for described in [self.described].into_iter().chain(latest) {
+            let mut targets = BTreeSet::new();
+            let has_data_file =
+                |item: &&Item| item.header().is_some_and(|it| it.data_file.is_some());
+            let disks = described.manifest.items.iter().filter(|item| item.role == Role::Disk);
+            for item in disks.clone() {
+                let is_data_file = !has_data_file(&item)
+                    && disks.clone().filter(has_data_file).any(|it| it.target == item.target);
+                // A chain is listed from its top.
+                let is_top = !is_data_file && (targets.insert(&item.target) || item.writable);
+                if is_top && seen.insert(item.name.clone()) {
+                    let fix = match self.held(item) {
+                        Some(held) => format!(
+                            "its replica is kept as {}; attach it with `virsh attach-disk`",
+                            held.path.display()
+                        ),
+                        None => {
+                            "attach it from shared storage or a backup with `virsh attach-disk`"
+                                .into()
+                        }
+                    };
+                    let problem = format!(
+                        "the recovered VM lacks the disk {}, which the recovered definition does not have",
+                        item.name
+                    );
+                    findings.push(Finding::warning("disk-missing", problem, fix));
+                }
+            }
+        }
+        Ok(findings)
+    }
+
+    /// A blocker if another image is backed by a file that the VM writes to.
+    pub(super) fn check_overlays(&self, item: &Item, path: &Path) -> Option<Finding> {
+        item.local().filter(|_| item.writable)?;
+        let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
+        // A file that a replica replaces is kept together with its temporary overlay.
+        let is_replaced = self.held(item).is_some();
+        let image = admission::overlays_beside(&resolved)
+            .find(|it| !(is_replaced && overlay::is_leftover(it, &resolved)))?;
+        Some(admission::in_use(path, &format!("the image {}", image.display())))
+    }
+
+    pub(super) fn held(&self, item: &Item) -> Option<&Held> {
+        let point = self.replica.point.as_ref()?;
+        point.disks.iter().chain(&point.state).find(|held| held.name == item.name)
+    }
+
+    /// `path` is where this host's definition names the item.
+    pub(super) fn check(&self, item: &Item, path: &Path) -> Option<Finding> {
+        let blocked = |problem: String, fix: &str| Some(Finding::blocker(CODE, problem, fix));
+        let theirs = match &item.backend {
+            Backend::Local(theirs) => theirs,
+            Backend::Network { servers, .. }
+                if !sharing::is_reachable(&sharing::addresses(servers)) =>
+            {
+                return blocked(
+                    format!("the server of {} is unreachable", item.name),
+                    "restore that storage",
+                );
+            }
+            Backend::Network { .. } => return None,
+            Backend::Opaque if item.declared == Some(Declared::Shared) => return None,
+            Backend::Opaque => {
+                return blocked(
+                    format!("{} cannot be identified", item.name),
+                    "start the VM by hand",
+                );
+            }
+        };
+        let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
+        let own = survey::examine(path, item.format == "qcow2").ok();
+        let own =
+            own.filter(|own| !self.arrival.is_some_and(|it| it.has_placed(&resolved, own.stamp)));
+        match (self.held(item), own) {
+            (Some(held), _) if held.path != resolved => blocked(
+                format!("its replica was made for {}", held.path.display()),
+                "restore the earlier [[mapping]]",
+            ),
+            // It may belong to a shut-off VM of another host.
+            (Some(held), Some(own))
+                if Some(own.stamp) != held.stamp
+                    && Filesystem::of(path).is_ok_and(|it| it.networked) =>
+            {
+                blocked(
+                    format!("another file is at {}", path.display()),
+                    "move it away if nothing needs it",
+                )
+            }
+            (Some(_), _) => None,
+            (None, Some(own)) if self.is_same(item, theirs, &own) => None,
+            (None, own) if item.role == Role::DeviceState => Some(Finding::warning(
+                "state-lost",
+                format!(
+                    "its NVRAM or TPM state {} is {}",
+                    item.name,
+                    if own.is_some() { "an older copy" } else { "lost" }
+                ),
+                "have the guest's recovery keys ready; `lifeboat protect` keeps this state",
+            )),
+            (None, _) if item.writable => blocked(
+                format!(
+                    "{} has no replica here, and is not known to be on shared storage",
+                    item.name
+                ),
+                "restore it from a backup and define the VM from state_dir/kept/",
+            ),
+            (None, _) => blocked(
+                format!("{} is missing here, or may be another file", item.name),
+                "copy it here from a backup and define the VM from state_dir/kept/",
+            ),
+        }
+    }
+
+    /// Whether this host's file is the one that the VM had, or a verified copy of one that it only reads.
+    fn is_same(&self, item: &Item, theirs: &Local, own: &Local) -> bool {
+        let shape =
+            |it: &Local| it.header.as_ref().map(|header| header.virtual_size).ok_or(it.size);
+        let was_proven =
+            self.replica.point.as_ref().is_some_and(|it| it.shared.contains(&item.name));
+        let on_network = self.described.networked.contains(&item.name)
+            && Filesystem::of(&own.resolved).is_ok_and(|it| it.networked)
+            && own.stamp.inode == theirs.stamp.inode;
+        let is_copy = !item.writable
+            && (self.replica.needs.contains(&own.resolved)
+                || item.role == Role::Media && shape(own) == shape(theirs));
+        item.declared == Some(Declared::Shared)
+            || own.kind == theirs.kind
+                && (was_proven
+                    || on_network
+                    || is_copy
+                    || own.kind == Kind::Device && own.identity == theirs.identity)
+    }
+}
+
+/// A blocker if something else uses a file that the VM writes to. An incoming guest holds locks itself, so they count
+/// only with `heed_locks`.
+pub(super) fn check_unused(
+    item: &Item,
+    path: &Path,
+    uses: &[Use],
+    heed_locks: bool,
+) -> Option<Finding> {
+    item.local().filter(|_| item.writable)?;
+    let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
+    let user = uses.iter().find(|other| other.path == resolved && !item.shareable);
+    let is_locked = heed_locks
+        && !item.shareable
+        && access::open(path).is_ok_and(|file| status::has_user(&file));
+    let user = user
+        .map(|user| format!("VM {}", user.vm_name))
+        .or(is_locked.then(|| "a process, perhaps on the lost host".into()))?;
+    Some(admission::in_use(path, &user))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::libvirt::records::replica::tests::stored_in;
+
+    #[test]
+    fn storage_is_shared_only_on_evidence() {
+        let top = tempfile::tempdir().unwrap();
+        let replica = stored_in(top.path());
+        let point = replica.point.as_ref().unwrap();
+        let mut described = point.described.clone();
+        let shares = |described: &Described, replica: &Replica| {
+            Files { described, replica, arrival: None }.are_shared(&Mapping::default())
+        };
+        std::fs::copy(&point.disks[0].file, &point.disks[0].path).unwrap();
+        assert!(!shares(&described, &Replica::default()), "a local file of the same name");
+        assert!(!shares(&described, &replica), "a replica");
+        described.manifest.items[0].declared = Some(Declared::Shared);
+        assert!(shares(&described, &Replica::default()));
+        described.summary.is_pinned = true;
+        assert!(!shares(&described, &Replica::default()));
+    }
+
+    #[test]
+    fn each_disk_outside_the_definition_is_named_once() {
+        let top = tempfile::tempdir().unwrap();
+        let replica = stored_in(top.path());
+        let mut described = replica.point.as_ref().unwrap().described.clone();
+        let lacking = |described: &Described, latest: &Described| {
+            let files = Files { described, replica: &replica, arrival: None };
+            Vec::from_iter(files.lacking(Some(latest)).unwrap().iter().map(ToString::to_string))
+        };
+        assert_eq!(lacking(&described, &described), [""; 0]);
+        let attach = |described: &mut Described, name: &str, target: &str, writable| {
+            let items = &mut described.manifest.items;
+            items.push(Item {
+                name: name.into(),
+                target: Some(target.into()),
+                writable,
+                ..items[0].clone()
+            });
+        };
+        attach(&mut described, "/images/live-only", "vdx", true);
+        let mut latest = described.clone();
+        attach(&mut latest, "/images/newer", "vdy", false);
+        let [first, second] = lacking(&described, &latest).try_into().unwrap();
+        assert!(first.contains("/images/live-only") && second.contains("/images/newer"));
+    }
+}

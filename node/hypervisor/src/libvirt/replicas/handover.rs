@@ -1,0 +1,298 @@
+//! What a migration does with a VM's protection: it takes it along, uses the replica, and reverses the two ends.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use virt::domain::Domain;
+
+use super::{
+    Replication,
+    capture::{self, Hold},
+    merge, pause,
+    round::Sender,
+    storage, upkeep,
+};
+use crate::{
+    VmId,
+    files::{at, if_present, image, paths, status::Stamp, store},
+    libvirt::{
+        activity::{Turn, outgoing::Transfer, phase::Work},
+        api::{calls, failure::Failure},
+        disks::overlay,
+        host::{Host, describe},
+        needs::{self, Item, Manifest, Purpose},
+        records::{
+            arrival::Inherited,
+            departure::Handover,
+            protection::{self, Baseline, Mark, Protection},
+            replica::{self, Held, Point, Replica},
+        },
+        support::{lock, now_ms},
+    },
+    preflight::{Assessment, Disposition},
+    standby::Round,
+};
+
+/// How long the start of a migration waits for a round to end.
+const GIVES_WAY_WITHIN: Duration = Duration::from_secs(10);
+const TURN_WITHIN: Duration = Duration::from_secs(20);
+
+/// Source: ends a round's backup job, which would block the migration. No round starts while the turn is held.
+pub(crate) async fn give_way(host: &Arc<Host>, vm: VmId) -> Option<Turn> {
+    host.records.protections.get(vm)?;
+    let work = host.client.on_storage(host, "end a replication round", move |host, connection| {
+        let turn = host
+            .activity
+            .begin_while(vm, Work::Migration, &Arc::default(), |waited| waited < GIVES_WAY_WITHIN)
+            .ok();
+        if turn.is_some() {
+            capture::release(host, calls::find(connection, vm)?.as_ref(), vm)?;
+        }
+        Ok(turn)
+    });
+    // The migration reports what still stands in its way.
+    work.await.ok().flatten()
+}
+
+/// Source: waits until nothing else works on the VM, and merges the overlays of an earlier attempt.
+pub(crate) fn make_ready(
+    replication: &Replication,
+    vm: VmId,
+    domain: &Domain,
+    transfer: &Transfer,
+) -> Result<Option<Turn>, Failure> {
+    if replication.host.records.protections.get(vm).is_none() {
+        return Ok(None);
+    }
+    let waits = |_| transfer.check().is_ok();
+    let turn = replication.host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits);
+    transfer.check()?;
+    let turn = Some(turn?);
+    if let Err(failure) = upkeep::settle(replication, vm, Some(domain)) {
+        tracing::warn!(%vm, %failure, "cannot clean up after replication before the migration");
+        overlay::refuse_if_lost(domain)?;
+        // The guest may still be paused for the merge.
+        if pause::overlay(&replication.host, vm).is_some() {
+            return Err(failure);
+        }
+    }
+    Ok(turn)
+}
+
+/// Source: has the attempt after a failure of [`Sender::hand_over`] make a full copy.
+pub(crate) fn avoid_replica_once(replication: &Replication, manifest: &mut Manifest) {
+    let has_failed = lock(&replication.failed).remove(&manifest.vm);
+    if let Some(protection) = manifest.protection.as_mut().filter(|_| has_failed) {
+        protection.purpose = Purpose::FullCopy;
+    }
+}
+
+impl Sender<'_> {
+    /// Puts overlays on a running guest's disks, and makes the replica equal to the images below.
+    pub(crate) fn hand_over(
+        &self,
+        replication: &Replication,
+        assessment: &Assessment,
+    ) -> Result<Handover, Failure> {
+        let manifest = self.manifest;
+        let terms = manifest.protection.as_ref().and_then(|it| it.terms.clone());
+        let terms = terms.ok_or_else(|| Failure::Refused("the VM is not protected".into()))?;
+        let (_, commit) = self.send(assessment, Hold::Overlays, false).inspect_err(|_| {
+            if self.transfer.check().is_ok() && !self.channel.is_lost() {
+                lock(&replication.failed).insert(manifest.vm);
+            }
+        })?;
+        let named = |which: fn(&crate::preflight::FileDecision) -> bool| {
+            assessment
+                .files
+                .iter()
+                .filter(|file| which(file))
+                .map(|file| file.source.clone())
+                .collect()
+        };
+        Ok(Handover {
+            commit,
+            terms,
+            disks: named(|file| file.replica),
+            shared: named(|file| file.disposition == Disposition::Shared),
+            completed_at_ms: manifest.run.is_none().then(now_ms),
+        })
+    }
+}
+
+/// Source: the VM has left. With the `handover` of a complete migration, its disks become its replica.
+/// Can be repeated.
+pub(crate) fn departed(host: &Host, vm: VmId, handover: Option<&Handover>) -> Result<(), Failure> {
+    if let Some(handover) = handover {
+        let _turn = host
+            .activity
+            .begin_while(vm, Work::Migration, &Arc::default(), |waited| waited < TURN_WITHIN)?;
+        let manifest = &handover.commit.described.manifest;
+        let disks = || manifest.items.iter().filter(|item| handover.disks.contains(&item.name));
+        // A shut-off VM got no overlay, so a file of that name is an outdated leftover.
+        let mut overlaid = disks().filter(|item| item.changing);
+        overlaid.try_for_each(|item| merge::file_of(item.path()))?;
+        let has_snapshots = disks().any(|item| item.header().is_some_and(|it| it.snapshots > 0));
+        if !has_snapshots {
+            keep_as_replica(host, vm, handover)?;
+        }
+    }
+    host.estimates.set_pending(vm, None);
+    if host.records.protections.get(vm).is_some() {
+        host.records.protections.change(vm, |record| *record = Protection::default())?;
+    }
+    Ok(())
+}
+
+fn keep_as_replica(host: &Host, vm: VmId, handover: &Handover) -> Result<(), Failure> {
+    let stored = host.records.replicas.get(vm).and_then(|replica| replica.point);
+    let point = match stored.filter(|point| point.lineage == handover.commit.lineage) {
+        Some(point) => point,
+        None => {
+            storage::delete(host, vm, None)?;
+            adopt_files(host, vm, handover)?
+        }
+    };
+    for Held { path, stamp, .. } in &point.disks {
+        if Stamp::read(path).ok() == *stamp {
+            storage::remove_durably(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives the disks their replicas' names in addition, copies the device state, and records the recovery point.
+fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> {
+    let Handover { commit, shared, .. } = handover;
+    let manifest = &commit.described.manifest;
+    let resolved = |item: &Item| paths::resolve(item.path()).map_err(at(item.path()));
+    let (mut disks, mut state, mut needs) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for (index, item) in manifest.items.iter().enumerate() {
+        let held = |file| {
+            Ok::<_, io::Error>(Held {
+                name: item.name.clone(),
+                path: resolved(item)?,
+                file,
+                stamp: None,
+            })
+        };
+        if handover.disks.contains(&item.name) {
+            let backing = item.backing.as_deref().map(Path::new);
+            disks.push(held(replica::file_of(vm, &resolved(item)?, item, backing))?);
+        } else if shared.contains(&item.name) {
+            continue;
+        } else if needs::is_state(item) {
+            state.push(held(storage::state_file(host, vm, commit.lineage, index))?);
+        } else if !item.writable {
+            needs.insert(resolved(item)?);
+        }
+    }
+    let mut replica = Replica {
+        name: manifest.name.clone(),
+        memory_bytes: commit.described.summary.memory_bytes,
+        source: Some(handover.terms.clone()),
+        owned: disks.iter().chain(&state).map(|held| held.file.clone()).collect(),
+        needs,
+        ..Replica::default()
+    };
+    host.records.replicas.put(vm, &replica)?;
+    let mut backings = Vec::new();
+    for (item, held) in
+        manifest.items.iter().filter(|it| handover.disks.contains(&it.name)).zip(&mut disks)
+    {
+        if item.header().is_some() {
+            image::reset_bitmaps(&held.path, None)?;
+        }
+        if_present(fs::remove_file(&held.file))?;
+        fs::hard_link(&held.path, &held.file).map_err(at(&held.path))?;
+        fs::File::open(paths::directory(&held.file))?.sync_all()?;
+        held.stamp = Some(Stamp::read(&held.file)?);
+        let chain = manifest.backing_chain(item).filter_map(|it| Some((it.path(), it.local()?)));
+        backings.extend(chain.map(|(path, local)| (PathBuf::from(path), local.stamp)));
+    }
+    for held in &mut state {
+        store::write_private(&held.file, &fs::read(&held.path).map_err(at(&held.path))?)?;
+        held.stamp = Some(Stamp::read(&held.file)?);
+    }
+    // The disks hold the guest's writes up to its switchover. The destination's bitmaps cover those too.
+    let point = Point {
+        lineage: commit.lineage,
+        captured_at_ms: handover.completed_at_ms.unwrap_or(0),
+        quiesced: false,
+        described: commit.described.clone(),
+        disks,
+        state,
+        backings,
+        shared: shared.clone(),
+        merging: false,
+    };
+    replica.point = Some(point.clone());
+    host.records.replicas.put(vm, &replica).map(|()| point)
+}
+
+/// Destination: the VM lives here. Its protection goes on, towards its former host if it has reached the site of its
+/// replica. Can be repeated.
+pub(crate) fn arrived(
+    host: &Host,
+    vm: VmId,
+    domain: &Domain,
+    inherited: Option<&Inherited>,
+) -> Result<(), Failure> {
+    let point = host.records.replicas.get(vm).and_then(|replica| replica.point);
+    if let Some(Inherited { protection, lineage }) = inherited
+        && (point.is_some() || host.records.protections.get(vm).is_none())
+    {
+        let point = point.filter(|point| Some(point.lineage) == *lineage);
+        let baseline = point.map(|point| baseline(host, vm, domain, &point)).transpose()?;
+        let mut record = Protection {
+            name: domain.name()?,
+            terms: protection.terms.clone(),
+            obsolete: protection.obsolete.clone(),
+            bitmaps: protection.bitmaps.iter().chain(lineage).copied().collect(),
+            ..Protection::default()
+        };
+        if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings.site) {
+            record.set_terms(Some(protection.reversed.clone()));
+        }
+        record.obsolete.remove(&host.settings.host);
+        if let Some(baseline) = baseline {
+            record.baselines = vec![baseline];
+            record.last = Some(Round { captured_at_ms: now_ms(), ..Round::default() });
+        }
+        host.records.protections.change(vm, |stored| *stored = record)?;
+    }
+    storage::delete(host, vm, None)
+}
+
+/// The marks of the disks that are still exactly the recovery point, with all later writes in their overlays.
+fn baseline(host: &Host, vm: VmId, domain: &Domain, point: &Point) -> Result<Baseline, Failure> {
+    let manifest = describe::manifest(host, domain, vm)?;
+    let run = protection::run_of(&host.config.run_directory, &manifest.name);
+    let mut disks = BTreeMap::new();
+    for item in &manifest.items {
+        let Some(local) = item.local() else { continue };
+        if !point
+            .disks
+            .iter()
+            .any(|held| held.path == local.resolved && held.stamp == Some(local.stamp))
+        {
+            continue;
+        }
+        let overlay = overlay::path(item.path());
+        let mark = match manifest.items.iter().find(|top| top.path() == overlay) {
+            Some(top) => run
+                .as_deref()
+                .filter(|_| top.changing)
+                .and_then(|run| Mark::running(&manifest, item, run, 0, item.header().is_some())),
+            None if item.changing => None,
+            None => Mark::resting(&manifest, item),
+        };
+        disks.extend(mark.map(|mark| (item.name.clone(), mark)));
+    }
+    Ok(Baseline { lineage: point.lineage, disks })
+}

@@ -1,0 +1,194 @@
+//! Merges a migration's overlays into the images below. Every step can be repeated after a crash.
+//!
+//! QEMU and the persistent definition cannot leave an overlay at the same instant, and a boot on an outdated overlay
+//! would hide newer writes. So the guest is paused from before QEMU's switch until nothing can boot on the overlay.
+//! Meanwhile the disk has the same contents with it and without.
+
+use std::{fs, io, path::Path, thread, time::Duration};
+
+use quick_xml::escape::escape;
+use virt::domain::Domain;
+
+use super::{Replication, apparmor, pause};
+use crate::{
+    VmId,
+    files::{access, at, if_present, image, paths},
+    libvirt::{
+        api::{
+            domain::{definition_of, sync_definitions},
+            failure::Failure,
+            jobs, monitor,
+            xml::{self, Query},
+        },
+        disks::overlay::{self, Overlay},
+        needs::{self, rewrite},
+    },
+};
+
+const READY_POLL: Duration = Duration::from_millis(50);
+
+/// Merges all of a domain's overlays, and gives it its own chains back.
+pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Result<(), Failure> {
+    for overlay in overlay::unconfirmed(domain)? {
+        // libvirt answers this only after a snapshot that it is still taking.
+        domain.block_stats(&overlay.target)?;
+        if overlay::unconfirmed(domain)?.contains(&overlay) {
+            merge_unconfirmed(replication, vm, domain, &overlay)?;
+        }
+    }
+    overlay::refuse_if_lost(domain)?;
+    for overlay in overlay::named_in(&domain.xml_desc(0)?)? {
+        if domain.is_active()? {
+            commit_until_ready(domain, &overlay)?;
+            switch(replication, vm, domain, &overlay, || {
+                Ok(jobs::pivot(domain, &overlay.target)?)
+            })?;
+        } else {
+            merge_shut_off(domain, &overlay)?;
+        }
+        let file = &overlay.file;
+        if is_named(domain, file)? {
+            return Err(Failure::Refused(format!("its definition still names {}", file.display())));
+        }
+        if_present(fs::remove_file(file)).map_err(at(file))?;
+    }
+    Ok(())
+}
+
+/// Merges the overlay of an image whose VM has left.
+pub(super) fn file_of(image: &Path) -> io::Result<()> {
+    let file = overlay::path(image);
+    if file.try_exists()? {
+        image::commit(&file)?;
+        fs::remove_file(&file).map_err(at(&file))?;
+    }
+    Ok(())
+}
+
+/// Has `complete` end a commit job that is ready.
+fn switch(
+    replication: &Replication,
+    vm: VmId,
+    domain: &Domain,
+    overlay: &Overlay,
+    complete: impl FnOnce() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let switched = pause::begin(&replication.host, vm, domain, overlay).and_then(|()| complete());
+    finish_switch(replication, vm, Some(domain))?;
+    switched
+}
+
+/// Lets the guest continue, on whichever image a switch has left it. Does nothing unless one has begun.
+pub(super) fn finish_switch(
+    replication: &Replication,
+    vm: VmId,
+    domain: Option<&Domain>,
+) -> Result<(), Failure> {
+    let (Some(domain), Some(overlay)) = (domain, pause::overlay(&replication.host, vm)) else {
+        return pause::end(replication, vm, domain);
+    };
+    if !domain.is_active()? {
+        return pause::end(replication, vm, None);
+    }
+    let file = &overlay.file;
+    // After a crash of libvirtd, only QEMU knows which image the guest is on.
+    let is_in_doubt = is_named(domain, file)? || overlay::is_open(file)?;
+    if is_in_doubt && (!monitor::close(domain, file)? || overlay::is_open(file)?) {
+        return pause::end(replication, vm, Some(domain));
+    }
+    // While it is open, its blocks are not freed. That can take long, and waits until the guest runs.
+    let _open = if_present(access::open(file)).map_err(at(file))?;
+    // Either step keeps a boot off the overlay. The second also covers a managed save.
+    let dropped = drop_from_definition(domain, &overlay);
+    let removed = if_present(fs::remove_file(file))
+        .and_then(|_| fs::File::open(paths::directory(file))?.sync_all())
+        .map_err(at(file));
+    if dropped.is_ok() || removed.is_ok() {
+        pause::end(replication, vm, Some(domain))?;
+    }
+    dropped.and(removed.map_err(Failure::from))
+}
+
+fn is_named(domain: &Domain, file: &Path) -> Result<bool, Failure> {
+    let definitions = [domain.xml_desc(0)?, definition_of(domain)?];
+    Ok(definitions.iter().any(|text| text.contains(&*escape(file.to_string_lossy()))))
+}
+
+fn drop_from_definition(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
+    let definition = definition_of(domain)?;
+    if overlay::named_in(&definition)?.contains(overlay) && domain.is_persistent()? {
+        let definition = rewrite::drop_top_image(&definition, &overlay.target)?;
+        domain.connect()?.define_domain_xml(&definition)?;
+    }
+    Ok(sync_definitions()?)
+}
+
+fn merge_unconfirmed(
+    replication: &Replication,
+    vm: VmId,
+    domain: &Domain,
+    overlay: &Overlay,
+) -> Result<(), Failure> {
+    let file = &overlay.file;
+    let was_open = overlay::is_open(file)?;
+    if was_open {
+        if !monitor::close(domain, file)? {
+            monitor::commit_until_ready(domain, file, &overlay.image())?;
+            return switch(replication, vm, domain, overlay, || monitor::complete(domain));
+        }
+        if overlay::is_open(file)? {
+            return Err(Failure::Refused(format!("{} is in use", file.display())));
+        }
+    } else if !overlay::unconfirmed(domain)?.contains(overlay) {
+        // The guest has stopped meanwhile, and may have left writes in it.
+        return Ok(());
+    }
+    drop_from_definition(domain, overlay)?;
+    Ok(if was_open { fs::remove_file(file).map_err(at(file)) } else { overlay::set_aside(file) }?)
+}
+
+fn commit_until_ready(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
+    let target = overlay.target.as_str();
+    // `None` without a job.
+    let is_ready = || -> Result<Option<bool>, Failure> {
+        let live = domain.xml_desc(0)?;
+        let document = xml::parse(&live)?;
+        let disks = document.root_element().all("devices/disk");
+        let disk =
+            disks.into_iter().find(|disk| disk.attribute_at("target", "dev") == Some(target));
+        match disk.and_then(|disk| disk.first("mirror")) {
+            Some(job) if job.attribute("job") != Some("active-commit") => {
+                Err(Failure::Refused("another block job is running".into()))
+            }
+            job => Ok(job.map(|job| job.attribute("ready") == Some("yes"))),
+        }
+    };
+    if is_ready()?.is_none() {
+        apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), &overlay.image())?;
+        jobs::commit_top(domain, target)?;
+    }
+    loop {
+        match is_ready()? {
+            Some(true) => return Ok(()),
+            Some(false) => thread::sleep(READY_POLL),
+            None => return Err(Failure::Refused("its block job ended early".into())),
+        }
+    }
+}
+
+fn merge_shut_off(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
+    if needs::managed_save(&domain.name()?).try_exists()? {
+        return Err(Failure::Refused("its managed save needs the overlay".into()));
+    }
+    let before = definition_of(domain)?;
+    let after = rewrite::drop_top_image(&before, &overlay.target)?;
+    image::commit(&overlay.file)?;
+    let connection = domain.connect()?;
+    connection.define_domain_xml(&after)?;
+    // Started in between, it writes to the overlay.
+    if overlay::named_in(&domain.xml_desc(0)?)?.contains(overlay) {
+        connection.define_domain_xml(&before)?;
+        return Err(Failure::Refused("it was started meanwhile".into()));
+    }
+    Ok(sync_definitions()?)
+}

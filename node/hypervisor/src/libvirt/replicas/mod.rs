@@ -1,0 +1,56 @@
+//! Replicas: rounds, their use in a migration, and recovery.
+//!
+//! At the source, `capture` holds a VM still and `round` sends it. At the destination, `update` receives and `storage`
+//! merges. `handover` ties both to a migration. `operations` has the entry points.
+
+mod apparmor;
+mod backup;
+mod capture;
+mod definitions;
+mod evidence;
+pub(super) mod handover;
+mod merge;
+mod operations;
+pub(super) mod pause;
+mod promotion;
+mod recovery;
+mod retirement;
+pub(super) mod round;
+mod storage;
+pub(super) mod update;
+pub(super) mod upkeep;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+};
+
+use self::{definitions::Definitions, pause::Pauses};
+use crate::{VmId, libvirt::host::Host};
+
+pub(crate) struct Replication {
+    host: Arc<Host>,
+    definitions: Definitions,
+    pauses: Pauses,
+    /// VMs whose last migration failed while it updated the replica.
+    failed: Mutex<BTreeSet<VmId>>,
+    /// What was last logged about a VM's upkeep.
+    complaints: Mutex<BTreeMap<VmId, String>>,
+}
+
+impl Replication {
+    pub(crate) fn new(host: Arc<Host>) -> Arc<Self> {
+        Arc::new(Self {
+            host,
+            definitions: Definitions::default(),
+            pauses: Pauses::default(),
+            failed: Mutex::default(),
+            complaints: Mutex::default(),
+        })
+    }
+
+    /// libvirt has reported an event about a VM.
+    pub(crate) fn note_event(&self, vm: VmId) {
+        self.definitions.outdate(vm);
+    }
+}

@@ -1,0 +1,347 @@
+//! The operations of [`crate::standby::Standby`].
+
+use std::{
+    collections::BTreeSet,
+    os::unix::net::UnixStream,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
+
+use tokio::sync::oneshot;
+use virt::connect::Connect;
+
+use super::{
+    Replication, definitions, promotion, recovery, retirement, round, storage, update, upkeep,
+};
+use crate::{
+    HypervisorError, VmId,
+    files::channel::FileChannel,
+    libvirt::{
+        activity::{interrupt::Interrupt, phase::Work},
+        api::{
+            calls::{self, refused},
+            failure::Failure,
+            link,
+        },
+        disks::overlay,
+        records::protection,
+    },
+    standby::{Definition, Prospect, Protected, Replica, Round, Terms},
+};
+
+const WINDS_DOWN_WITHIN: Duration = Duration::from_secs(5);
+const WIND_DOWN_POLL: Duration = Duration::from_millis(20);
+
+impl Replication {
+    pub(crate) fn protected(&self) -> Vec<Protected> {
+        let protected = |vm| {
+            let protection::Protection { name, terms, obsolete, last, .. } =
+                self.host.records.protections.get(vm)?;
+            let pending_bytes = self.host.estimates.left_in_round(vm);
+            Some(Protected { vm, name, terms, obsolete, last, pending_bytes })
+        };
+        self.host.records.protections.vms().into_iter().filter_map(protected).collect()
+    }
+
+    pub(crate) async fn set_terms(
+        self: &Arc<Self>,
+        vm: VmId,
+        terms: Option<Terms>,
+    ) -> Result<(), HypervisorError> {
+        let work =
+            move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
+                replication.host.records.check(vm)?;
+                let protections = &replication.host.records.protections;
+                let before = protections.get(vm).and_then(|record| record.terms);
+                let same_host =
+                    before.zip(terms.as_ref()).is_some_and(|(old, new)| old.host == new.host);
+                // A new interval does not interrupt a round.
+                let needs_turn = !same_host || replication.host.activity.is_migrating(vm);
+                let _turn = needs_turn
+                    .then(|| replication.host.activity.begin(vm, Work::Change))
+                    .transpose()?;
+                let domain = calls::find(connection, vm)?;
+                let name = domain.as_ref().map(virt::domain::Domain::name).transpose()?;
+                if terms.is_none() {
+                    // An overlay is looked for only while the VM has a record.
+                    upkeep::settle(replication, vm, domain.as_ref())?;
+                    if domain.as_ref().map(overlay::is_on).transpose()? == Some(true) {
+                        return Err(Failure::Refused(
+                            "it has a temporary overlay until it is resumed".into(),
+                        ));
+                    }
+                } else if name.is_none() {
+                    return Err(Failure::Refused("the VM is not on this host".into()));
+                }
+                protections.change(vm, |record| {
+                    record.name = name.unwrap_or_else(|| record.name.clone());
+                    record.set_terms(terms);
+                })?;
+                if !same_host {
+                    replication.host.estimates.set_pending(vm, None);
+                    upkeep::settle(replication, vm, domain.as_ref())?;
+                }
+                Ok(())
+            };
+        on_thread(self, "change a VM's protection", work).await
+    }
+
+    pub(crate) async fn forget_obsolete(
+        self: &Arc<Self>,
+        vm: VmId,
+        host: String,
+    ) -> Result<(), HypervisorError> {
+        let work = move |replication: &Arc<Replication>, _: &Connect| {
+            Ok(replication
+                .host
+                .records
+                .protections
+                .change(vm, |record| record.obsolete.retain(|it| *it != host))?)
+        };
+        self.host.client.on_storage(self, "change a VM's protection", work).await
+    }
+
+    pub(crate) async fn maintain(self: &Arc<Self>) {
+        if !self.host.records.protections.vms().is_empty()
+            || !promotion::candidates(&self.host).is_empty()
+        {
+            let work =
+                |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
+                    promotion::maintain(&replication.host, connection);
+                    upkeep::run(replication, connection);
+                    Ok(())
+                };
+            // The loss of libvirt is reported elsewhere.
+            let _ = on_thread(self, "look at protected VMs", work).await;
+        }
+    }
+
+    pub(crate) async fn replicate(
+        self: &Arc<Self>,
+        vm: VmId,
+        stream: UnixStream,
+        verify: bool,
+    ) -> Result<Round, HypervisorError> {
+        let work = move |replication: &Arc<Replication>,
+                         connection: &Connect,
+                         interrupt: &Arc<Interrupt>| {
+            round::run(replication, connection, vm, stream, interrupt, verify)
+        };
+        on_thread(self, "replicate a VM", work).await
+    }
+
+    pub(crate) async fn wind_down(self: &Arc<Self>) {
+        let asked = Instant::now();
+        while self.host.activity.any_winds_down() && asked.elapsed() < WINDS_DOWN_WITHIN {
+            tokio::time::sleep(WIND_DOWN_POLL).await;
+        }
+    }
+
+    pub(crate) async fn receive(
+        self: &Arc<Self>,
+        vm: VmId,
+        stream: UnixStream,
+    ) -> Result<(), HypervisorError> {
+        let qemu = self.host.owner.get().await?;
+        let work = move |replication: &Arc<Replication>,
+                         connection: &Connect,
+                         interrupt: &Arc<Interrupt>| {
+            interrupt.watch(&stream)?;
+            let channel = FileChannel::new(stream);
+            let turn = replication.host.activity.begin_while(vm, Work::Round, interrupt, |_| true);
+            let received = turn.map_err(Failure::from).and_then(|_turn| {
+                promotion::settle(&replication.host, connection, vm)?;
+                update::run_round(&replication.host, vm, &channel, qemu)
+            });
+            received.inspect_err(|failure| channel.fail_and_drain(&failure.to_string()))
+        };
+        on_thread(self, "update a replica", work).await
+    }
+
+    pub(crate) async fn replicas(self: &Arc<Self>) -> Result<Vec<Replica>, HypervisorError> {
+        let (replication, what) = (Arc::clone(self), "list the replicas");
+        if replication.host.records.replicas.vms().is_empty()
+            && replication.host.records.replicas.faults().is_empty()
+        {
+            return Ok(Vec::new());
+        }
+        let list = self.host.client.storage.run(calls::QUICK, move || {
+            let replicas = &replication.host.records.replicas;
+            let mut vms = BTreeSet::from_iter(replicas.vms());
+            vms.extend(replicas.faults().into_iter().filter_map(|(vm, _)| vm));
+            // Its files are then the VM's own.
+            vms.retain(|vm| {
+                replication.host.listed.vm(*vm).is_none()
+                    || replication.host.activity.is_migrating(*vm)
+                    || !replicas.get(*vm).is_some_and(|it| it.is_promoted())
+            });
+            let report = |vm| match replicas.check(vm) {
+                Ok(()) => Some(replicas.get(vm)?.report(vm)),
+                Err(error) => Some(storage::report_unreadable(&replication.host, vm, &error)),
+            };
+            vms.into_iter().filter_map(report).collect()
+        });
+        list.await.map_err(|_| refused(what, "their storage does not answer"))
+    }
+
+    pub(crate) async fn delete_replica(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
+        let work =
+            move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
+                replication.host.records.check(vm)?;
+                if replication.host.records.replicas.get(vm).is_none() {
+                    return Ok(());
+                }
+                let _turn = replication.host.activity.begin(vm, Work::Change)?;
+                promotion::settle(&replication.host, connection, vm)?;
+                replication
+                    .host
+                    .records
+                    .replicas
+                    .get(vm)
+                    .unwrap_or_default()
+                    .refuse_if_used(&replication.host, connection)?;
+                // A VM that lives here needs the read-only files.
+                storage::delete(
+                    &replication.host,
+                    vm,
+                    calls::find(connection, vm)?.is_none().then_some(connection),
+                )
+            };
+        on_thread(self, "delete a replica", work).await
+    }
+
+    pub(crate) async fn definitions(
+        self: &Arc<Self>,
+    ) -> Result<Vec<(VmId, Option<Definition>)>, HypervisorError> {
+        definitions::all(self).await
+    }
+
+    pub(crate) async fn check_recovery(
+        self: &Arc<Self>,
+        vm: VmId,
+        kept: Option<Definition>,
+    ) -> Result<Prospect, HypervisorError> {
+        let work = move |replication: &Arc<Replication>, connection: &Connect| {
+            replication.host.records.check(vm)?;
+            recovery::check(&replication.host, connection, vm, kept)
+        };
+        self.host.client.on_storage_once(self, vm, "check a VM's recovery", work).await
+    }
+
+    pub(crate) async fn recover(
+        self: &Arc<Self>,
+        vm: VmId,
+        kept: Option<Definition>,
+    ) -> Result<Prospect, HypervisorError> {
+        let qemu = self.host.owner.get().await?.map(|owner| (owner.user, owner.group));
+        let work =
+            move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
+                replication.host.records.check(vm)?;
+                recovery::recover(&replication.host, connection, vm, kept, qemu)
+            };
+        on_thread(self, "recover a VM", work).await
+    }
+
+    pub(crate) async fn start(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
+        let work =
+            move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
+                // An unreadable record may be that of an unfinished migration.
+                if replication
+                    .host
+                    .records
+                    .arrivals
+                    .check(vm)
+                    .and(replication.host.records.departures.check(vm))
+                    .is_err()
+                {
+                    replication.host.records.check(vm)?;
+                }
+                // A merge locks its images.
+                let turn = replication.host.activity.begin(vm, Work::Start);
+                if let Err(phase) = turn
+                    && phase.is_migration()
+                {
+                    return Err(phase.into());
+                }
+                if turn.is_ok() {
+                    promotion::try_settle(&replication.host, connection, vm);
+                }
+                calls::about(connection, vm, |domain| {
+                    if domain.is_active()? { Ok(()) } else { Ok(domain.create()?) }
+                })
+            };
+        on_thread(self, "start a VM", work).await?.ok_or(HypervisorError::NoSuchVm(vm))
+    }
+
+    pub(crate) async fn retire(self: &Arc<Self>, vm: VmId) -> Result<bool, HypervisorError> {
+        let work =
+            move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
+                replication.host.records.check(vm)?;
+                retirement::retire(replication, connection, vm)
+            };
+        on_thread(self, "undefine a recovered VM", work).await
+    }
+
+    pub(crate) async fn shares_storage(
+        self: &Arc<Self>,
+        kept: Definition,
+    ) -> Result<bool, HypervisorError> {
+        let vm = kept.summary.vm;
+        let work = move |replication: &Arc<Replication>, connection: &Connect| {
+            recovery::shares_storage(&replication.host, connection, kept)
+        };
+        self.host.client.on_storage_once(self, vm, "look for a VM's shared disks", work).await
+    }
+
+    pub(crate) async fn stop(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
+        let work = move |replication: &Arc<Replication>,
+                         connection: &Connect,
+                         _: &Arc<Interrupt>| {
+            calls::about(connection, vm, |domain| retirement::stop(&replication.host, vm, domain))
+                .map(drop)
+        };
+        on_thread(self, "power off a VM", work).await
+    }
+
+    pub(crate) async fn release(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
+        let work =
+            move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
+                retirement::release(&replication.host, connection, vm)
+            };
+        on_thread(self, "forget a VM's protection", work).await
+    }
+
+    pub(crate) fn is_migrating(&self, vm: VmId) -> bool {
+        self.host.activity.is_migrating(vm)
+    }
+}
+
+/// Runs work without a deadline, on a thread and a connection of its own. Dropping the future interrupts it.
+async fn on_thread<T: Send + 'static>(
+    replication: &Arc<Replication>,
+    what: &'static str,
+    work: impl FnOnce(&Arc<Replication>, &Connect, &Arc<Interrupt>) -> Result<T, Failure>
+    + Send
+    + 'static,
+) -> Result<T, HypervisorError> {
+    struct Guard(Arc<Interrupt>);
+    impl Drop for Guard {
+        fn drop(&mut self) {
+            self.0.trigger("it was interrupted");
+        }
+    }
+    let (guard, (sender, receiver)) = (Guard(Arc::default()), oneshot::channel());
+    let (replication, interrupt) = (Arc::clone(replication), Arc::clone(&guard.0));
+    let spawned = thread::Builder::new().name("standby".into()).spawn(move || {
+        let connection = link::open(&replication.host.config.uri).map_err(Failure::from);
+        let result = connection.and_then(|connection| work(&replication, &connection, &interrupt));
+        let why = |failure: Failure| {
+            interrupt.check().map_or_else(|why| why.to_string(), |()| failure.to_string())
+        };
+        // Nobody waits if the future was dropped.
+        let _ = sender.send(result.map_err(why));
+    });
+    spawned.map_err(|error| refused(what, error.to_string()))?;
+    receiver.await.unwrap_or_else(|error| Err(error.to_string())).map_err(|why| refused(what, why))
+}

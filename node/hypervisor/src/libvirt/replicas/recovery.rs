@@ -1,0 +1,233 @@
+//! Defines a lost host's VM here, from its replica or on shared storage.
+
+use virt::{connect::Connect, domain::Domain};
+
+use super::{
+    definitions,
+    evidence::{self, CODE, Files},
+    promotion,
+};
+use crate::{
+    Copy, VmId,
+    files::at,
+    libvirt::{
+        activity::phase::Work,
+        admission::{self, Decision},
+        api::{
+            calls,
+            domain::{copy_here, sync_definitions},
+            failure::Failure,
+        },
+        disks::staging,
+        host::{Host, describe},
+        needs::{Item, Manifest, Role, pools::Pool, rewrite},
+        records::{
+            arrival::Arrival,
+            replica::{Described, Point, Replica},
+        },
+    },
+    preflight::Finding,
+    standby::{Definition, Prospect, Unfinished},
+};
+
+struct Plan {
+    described: Described,
+    replica: Replica,
+    decision: Decision,
+    prospect: Prospect,
+}
+
+pub(super) fn check(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    kept: Option<Definition>,
+) -> Result<Prospect, Failure> {
+    let domain = calls::find(connection, vm)?;
+    let copy = domain.as_ref().map(|it| copy_here(it, host.activity.moves.part(vm))).transpose()?;
+    let migration = unfinished(
+        copy.unwrap_or(Copy::Absent),
+        host.activity.arriving().contains(&vm),
+        host.records.arrivals.contains(vm),
+    );
+    match domain.filter(|_| migration == Some(Unfinished::Complete)) {
+        Some(domain) => complete_copy(host, vm, &domain, kept),
+        None => Ok(plan(host, connection, vm, kept, migration)?.prospect),
+    }
+}
+
+/// A domain that is here before the source's offer `is_accepted` is not the migration's.
+fn unfinished(copy: Copy, is_expected: bool, is_accepted: bool) -> Option<Unfinished> {
+    match copy {
+        Copy::Paused | Copy::ShutOff if is_accepted => Some(Unfinished::Complete),
+        Copy::Absent | Copy::Incoming if is_expected => Some(Unfinished::Partial),
+        _ => None,
+    }
+}
+
+fn complete_copy(
+    host: &Host,
+    vm: VmId,
+    domain: &Domain,
+    kept: Option<Definition>,
+) -> Result<Prospect, Failure> {
+    let mut summary =
+        definitions::describe(host, domain, describe::manifest(host, domain, vm)?)?.summary;
+    // A restart of this host leaves the copy of a running VM shut off.
+    let arrival = host.records.arrivals.get(vm);
+    let was_active = arrival.as_ref().and_then(Arrival::was_active);
+    summary.is_active |= was_active.or(kept.map(|kept| kept.summary.is_active)) == Some(true);
+    Ok(Prospect {
+        summary,
+        data_age_ms: arrival.as_ref().and_then(Arrival::data_age_ms),
+        quiesced: false,
+        findings: vec![settled_first("a complete")],
+        migration: Some(Unfinished::Complete),
+    })
+}
+
+fn settled_first(kind: &str) -> Finding {
+    let problem = format!("an unfinished migration has left {kind} copy of it on this host");
+    Finding::warning("migration-unfinished", problem, "the recovery settles that migration first")
+}
+
+pub(super) fn shares_storage(
+    host: &Host,
+    connection: &Connect,
+    kept: Definition,
+) -> Result<bool, Failure> {
+    let described = Described::from_definition(kept)?;
+    let manifest = &described.manifest;
+    let pools = Pool::if_named(connection, manifest.definitions())?;
+    let mapping = admission::mapping(host, manifest, &pools, &mut Vec::new());
+    let replica = host.records.replicas.get(manifest.vm).unwrap_or_default();
+    Ok(Files { described: &described, replica: &replica, arrival: None }.are_shared(&mapping))
+}
+
+/// Disregards what the `migration` has here.
+fn plan(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    kept: Option<Definition>,
+    migration: Option<Unfinished>,
+) -> Result<Plan, Failure> {
+    let replica = host.records.replicas.get(vm).unwrap_or_default();
+    let point = replica.point.as_ref();
+    let with_disks = point.filter(|point| !point.disks.is_empty());
+    let kept = kept.map(Described::from_definition).transpose()?;
+    // Only a recovery point's own definition is known to fit its disks.
+    let described = with_disks.map(|point| point.described.clone()).or_else(|| kept.clone());
+    let mut described =
+        described.or(point.map(|point| point.described.clone())).ok_or_else(|| {
+            Failure::Refused("no reachable host has its definition or a complete replica".into())
+        })?;
+    if let Some(latest) = &kept {
+        (described.summary.is_active, described.summary.priority) =
+            (latest.summary.is_active, latest.summary.priority);
+        described.manifest.persistent_xml =
+            Some(rewrite::copy_policy(described.text(), latest.text())?);
+    }
+    if described.manifest.vm != vm {
+        return Err(Failure::Refused("the definition is of another VM".into()));
+    }
+
+    let machine = Manifest { items: Vec::new(), ..described.manifest.clone() };
+    let decision = admission::decide(host, connection, &machine)?;
+    let mut findings = decision.assessment.findings.clone();
+    let has_domain = calls::find(connection, vm)?.is_some();
+    if migration.is_some() {
+        findings.push(settled_first("a partial"));
+    } else if host.activity.is_migrating(vm) || has_domain {
+        let fix = "try again shortly; if the VM's definition there is outdated, remove it (virsh undefine)";
+        findings.push(Finding::blocker(CODE, "the host has the VM, or part of its migration", fix));
+    }
+    if let Some(damage) = point.and_then(Point::damage) {
+        let problem = format!("its replica is no longer a recovery point: {damage}");
+        findings.push(Finding::blocker(
+            "replica-damaged",
+            problem,
+            "inspect the file, and start the VM by hand if it is sound",
+        ));
+    }
+    let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
+    uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
+    findings.extend(replica.check_unused(&uses));
+    let arrival = migration.and_then(|_| host.records.arrivals.get(vm));
+    let files = Files { described: &described, replica: &replica, arrival: arrival.as_ref() };
+    for item in &described.manifest.items {
+        let path = decision.rewrite.mapping.path(item.path());
+        findings.extend(
+            evidence::check_unused(item, &path, &uses, !has_domain)
+                .or_else(|| files.check_overlays(item, &path))
+                .or_else(|| files.check(item, &path)),
+        );
+    }
+    findings.extend(files.lacking(kept.as_ref())?);
+    let is_shared =
+        |item: &Item| item.writable && item.role == Role::Disk && files.held(item).is_none();
+    if with_disks.is_some() && described.manifest.items.iter().any(is_shared) {
+        let problem = "its disks on shared storage are newer than those from the replica";
+        findings.push(Finding::warning("disks-differ-in-age", problem, "check the guest's data"));
+    }
+    let prospect = Prospect {
+        summary: described.summary.clone(),
+        data_age_ms: with_disks.map(Point::age_ms),
+        quiesced: with_disks.is_some_and(|point| point.quiesced),
+        findings,
+        migration,
+    };
+    Ok(Plan { described, replica, decision, prospect })
+}
+
+pub(super) fn recover(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    kept: Option<Definition>,
+    qemu: Option<(u32, u32)>,
+) -> Result<Prospect, Failure> {
+    let _turn = host.activity.begin(vm, Work::Recovery)?;
+    promotion::settle(host, connection, vm)?;
+    host.records.replicas.get(vm).map(|mut it| it.resume_merge(host, vm)).transpose()?;
+    let _alone = host.records.admit_alone();
+    let plan = plan(host, connection, vm, kept, None)?;
+    Failure::unless_clear(plan.prospect.findings.clone())?;
+    let defined =
+        promotion::begin(host, vm, &plan.replica, qemu).and_then(|()| define(&plan, connection));
+    // Without an answer from libvirt, the VM may be defined all the same.
+    promotion::try_settle(host, connection, vm);
+    defined.map(|()| plan.prospect)
+}
+
+fn define(Plan { described, decision, .. }: &Plan, connection: &Connect) -> Result<(), Failure> {
+    for directory in &decision.directories {
+        staging::create_directory(directory, None, None).map_err(at(directory))?;
+    }
+    for pool in &described.manifest.pools {
+        connection.lookup_storage_pool_by_name(&pool.name)?.refresh(0)?;
+    }
+    connection.define_domain_xml(&decision.rewrite.apply(described.text())?)?;
+    Ok(sync_definitions()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_what_a_migration_brought_counts_as_its_copy() {
+        for (copy, is_expected, is_accepted, expect) in [
+            (Copy::Absent, false, false, None),
+            (Copy::Absent, true, false, Some(Unfinished::Partial)),
+            (Copy::Incoming, true, true, Some(Unfinished::Partial)),
+            (Copy::Paused, true, true, Some(Unfinished::Complete)),
+            (Copy::ShutOff, true, true, Some(Unfinished::Complete)),
+            (Copy::ShutOff, true, false, None),
+            (Copy::MovedAway, true, true, None),
+            (Copy::Running, true, true, None),
+        ] {
+            assert_eq!(unfinished(copy, is_expected, is_accepted), expect, "{copy:?}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Merges and deletes the files of the replicas on this host.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use virt::connect::Connect;
+
+use crate::{
+    VmId,
+    files::{
+        at, if_present, image, paths,
+        provenance::Origin,
+        sharing,
+        status::{Filesystem, Stamp},
+    },
+    libvirt::{
+        admission,
+        api::failure::Failure,
+        disks::bitmaps,
+        host::Host,
+        needs::{pools::Pool, residents::Use},
+        records::{
+            arrival::Arrival,
+            replica::{Held, Replica, delta_of},
+        },
+    },
+    preflight::Finding,
+    standby,
+};
+
+impl Replica {
+    /// A blocker if one of its files is a VM's disk, under any name.
+    pub(crate) fn check_unused(&self, uses: &[Use]) -> Option<Finding> {
+        self.disk_files().find_map(|file| {
+            let identity = sharing::identity(&file.metadata().ok()?).ok()?;
+            let user = uses.iter().find(|it| it.identity.as_ref() == Some(&identity))?;
+            Some(admission::in_use(file, &format!("VM {}", user.vm_name)))
+        })
+    }
+
+    /// Fails if one of its files is a disk of any VM of this host, its own included.
+    pub(super) fn refuse_if_used(&self, host: &Host, connection: &Connect) -> Result<(), Failure> {
+        if self.disk_files().next().is_none() {
+            return Ok(());
+        }
+        // libvirt gives no domain the nil UUID.
+        let uses = admission::uses(host, connection, VmId([0; 16]), &Pool::all(connection)?)?;
+        Failure::unless_clear(self.check_unused(&uses))
+    }
+
+    /// Merges the deltas of a new recovery point. `tracked` gives each qcow2 replica an empty bitmap of that point.
+    pub(super) fn merge(&mut self, host: &Host, vm: VmId, tracked: bool) -> io::Result<()> {
+        let Some(point) = self.point.as_mut().filter(|point| point.merging) else { return Ok(()) };
+        let mut stamps = Vec::new();
+        for held in &point.disks {
+            let (item, delta) = (point.item(held)?, delta_of(&held.file));
+            if delta.try_exists()? {
+                image::commit(&delta).map_err(at(&held.file))?;
+                image::resize(&held.file, &item.format, item.virtual_size().unwrap_or(0))?;
+                remove_durably(&delta)?;
+            }
+            if tracked && item.header().is_some() {
+                image::reset_bitmaps(&held.file, Some(&bitmaps::name(point.lineage)))?;
+            }
+            fs::File::open(&held.file).and_then(|file| file.sync_all()).map_err(at(&held.file))?;
+            stamps.push(Stamp::read(&held.file)?);
+        }
+        point.disks.iter_mut().zip(stamps).for_each(|(held, stamp)| held.stamp = Some(stamp));
+        point.merging = false;
+        let kept = point.disks.iter().chain(&point.state).map(|held| held.file.clone()).collect();
+        self.remove_files(&kept)?;
+        host.records.replicas.put(vm, self)
+    }
+
+    /// Completes a merge that a crash has interrupted. Nothing vouches for the files meanwhile.
+    pub(super) fn resume_merge(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
+        if let Some(point) = self.point.as_ref().filter(|point| point.merging) {
+            self.doubted.extend(point.disks.iter().map(|held| held.file.clone()));
+        }
+        self.merge(host, vm, false)
+    }
+
+    fn remove_files(&mut self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+        for file in self.owned.difference(kept) {
+            for one in [delta_of(file), paths::partial(file), file.clone()] {
+                if_present(fs::remove_file(&one)).map_err(at(&one))?;
+            }
+        }
+        self.owned.retain(|file| kept.contains(file));
+        self.doubted.retain(|file| kept.contains(file));
+        Ok(())
+    }
+
+    /// Deletes the read-only files that it brought and no longer needs, unless something else may use them.
+    pub(super) fn release_brought(
+        &mut self,
+        host: &Host,
+        connection: &Connect,
+        vm: VmId,
+    ) -> Result<(), Failure> {
+        let spare: Vec<PathBuf> = self.brought.difference(&self.needs).cloned().collect();
+        if spare.is_empty() || host.records.hide_uses() {
+            return Ok(());
+        }
+        let _alone = host.records.admit_alone();
+        let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
+        uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
+        for path in spare {
+            // Other hosts may use a file on a network file system.
+            let is_spare =
+                matches!(host.records.provenance.get(&path), Ok(Some(Origin::CopyOf { .. })))
+                    && !Filesystem::of(&path)?.networked
+                    && uses.iter().all(|other| other.path != path && !other.unreadable)
+                    && admission::overlays_beside(&path).next().is_none();
+            if is_spare {
+                fs::remove_file(&path).map_err(at(&path))?;
+                host.records.provenance.clear(&path)?;
+            }
+            if_present(fs::remove_file(paths::partial(&path)))?;
+            self.brought.remove(&path);
+        }
+        Ok(host.records.replicas.put(vm, self)?)
+    }
+}
+
+/// Where a recovery point keeps an item of device state.
+pub(super) fn state_file(host: &Host, vm: VmId, key: u64, index: usize) -> PathBuf {
+    host.config.definitions.with_file_name("replicas").join(format!("{vm}.{key:016x}.{index}"))
+}
+
+/// Stands for a replica whose record cannot be read. It has no recovery point.
+pub(super) fn report_unreadable(
+    host: &Host,
+    vm: VmId,
+    error: &lifeboat_store::Error,
+) -> standby::Replica {
+    let known = host.records.replicas.get(vm);
+    let known = known.unwrap_or_else(|| Replica { name: vm.to_string(), ..Replica::default() });
+    standby::Replica {
+        damage: Some(error.to_string()),
+        ..Replica { point: None, ..known }.report(vm)
+    }
+}
+
+/// Deletes a replica. A disk that the VM has taken over keeps its other name. With a connection, the read-only
+/// files that it brought go too.
+pub(super) fn delete(host: &Host, vm: VmId, connection: Option<&Connect>) -> Result<(), Failure> {
+    let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    for Held { path, stamp, .. } in replica.point.iter().flat_map(|point| &point.disks) {
+        // An aborted migration may have left the replica this further name.
+        if stamp.is_some() && Stamp::read(&paths::partial(path)).ok() == *stamp {
+            fs::remove_file(paths::partial(path))?;
+        }
+    }
+    (replica.point, replica.needs) = (None, BTreeSet::new());
+    host.records.replicas.put(vm, &replica)?;
+    replica.remove_files(&BTreeSet::new())?;
+    connection.map(|connection| replica.release_brought(host, connection, vm)).transpose()?;
+    Ok(host.records.replicas.remove(vm)?)
+}
+
+/// A delta that came back after a power cut would pass for part of the next round.
+pub(super) fn remove_durably(file: &Path) -> io::Result<()> {
+    if if_present(fs::remove_file(file)).map_err(at(file))?.is_some() {
+        fs::File::open(paths::directory(file))?.sync_all()?;
+    }
+    Ok(())
+}

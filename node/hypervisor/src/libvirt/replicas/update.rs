@@ -1,0 +1,369 @@
+//! The destination's side of a round. See `round` for the exchange, and `replica` for what is stored.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    hash::{BuildHasher, RandomState},
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use virt::connect::Connect;
+
+use super::{
+    round::{Holding, Part},
+    storage,
+};
+use crate::{
+    VmId,
+    files::{
+        access, at, blocks,
+        channel::FileChannel,
+        export::{Export, Mode},
+        if_present,
+        image::{self, Qcow2},
+        paths,
+        status::{Filesystem, Stamp, allocated_at},
+        store,
+    },
+    libvirt::{
+        admission::{Decision, replicas::LARGEST_STATE},
+        api::{failure::Failure, owner::Owner},
+        disks::staging::{self, Staged},
+        host::Host,
+        needs::{
+            self, Item, Manifest, Purpose,
+            placement::{Action, Placement},
+            survey,
+        },
+        records::replica::{self, Commit, Held, Point, Replica},
+        support::now_ms,
+        transfer::{
+            Request,
+            receiver::{Ready, Receiver, check_unchanged},
+        },
+    },
+};
+
+struct Update<'a> {
+    host: &'a Host,
+    connection: &'a Connect,
+    channel: &'a FileChannel,
+    manifest: &'a Manifest,
+    decision: &'a Decision,
+    /// The user and group that QEMU runs as.
+    qemu: Option<(u32, u32)>,
+}
+
+/// A disk that goes to the replica.
+struct Disk<'a> {
+    item: &'a Item,
+    to: &'a Placement,
+    file: &'a Path,
+}
+
+impl Update<'_> {
+    /// Records what the round may create. Call it before any file is copied.
+    fn announce(&self) -> Result<(), Failure> {
+        let vm = self.manifest.vm;
+        let mut replica = self.host.records.replicas.get(vm).unwrap_or_default();
+        replica.refuse_if_used(self.host, self.connection)?;
+        replica.resume_merge(self.host, vm)?;
+        replica.name.clone_from(&self.manifest.name);
+        if let Some(protection) = &self.manifest.protection {
+            replica.source = Some(protection.reversed.clone());
+            replica.memory_bytes = protection.memory_bytes;
+        }
+        replica.owned.extend(self.disks().into_values().map(|disk| disk.file.to_owned()));
+        replica.needs.extend(self.needs());
+        let copied = self.decided().filter(|(_, item, _)| !item.writable);
+        replica.brought.extend(copied.filter_map(|(_, _, it)| Some(it.placement()?.path.clone())));
+        Ok(self.host.records.replicas.put(vm, &replica)?)
+    }
+
+    /// Returns the lineage of the new recovery point.
+    fn receive(&self) -> Result<u64, Failure> {
+        let result = self.exchange();
+        let replica = self.host.records.replicas.get(self.manifest.vm).unwrap_or_default();
+        let is_local = result.is_err() && self.channel.is_intact();
+        if is_local && !replica.point.is_some_and(|point| point.merging) {
+            // They may be unreadable, or fill a disk that guests use.
+            for disk in self.disks().into_values() {
+                storage::remove_durably(&replica::delta_of(disk.file))?;
+            }
+        }
+        result
+    }
+
+    fn exchange(&self) -> Result<u64, Failure> {
+        let (vm, disks, replicas) = (self.manifest.vm, self.disks(), &self.host.records.replicas);
+        let mut replica = replicas.get(vm).unwrap_or_default();
+        let damage = replica.point.as_ref().and_then(Point::damage);
+        if let Some(damage) = &damage {
+            tracing::warn!(
+                "the replica of {} is compared in full: {damage} [replica-damaged]",
+                replica.name
+            );
+        }
+        // The disks that are part of the recovery point, and so are written through a delta.
+        let (mut held, mut intact) = (BTreeSet::new(), BTreeSet::new());
+        for (index, disk) in &disks {
+            let point = replica.point.as_ref();
+            let old =
+                point.and_then(|it| Some((it, it.disks.iter().find(|it| it.file == disk.file)?)));
+            if !self.prepare(disk, old.is_some() && damage.is_none()).map_err(at(disk.file))? {
+                continue;
+            }
+            let Some((point, old)) = old else { continue };
+            held.insert(*index);
+            let same_size = point.item(old)?.virtual_size() == disk.item.virtual_size();
+            if damage.is_none() && same_size && !replica.doubted.contains(disk.file) {
+                intact.insert(*index);
+            }
+        }
+        let lineage = replica.point.as_ref().map(|point| point.lineage);
+        self.channel.send(&Holding {
+            lineage,
+            intact: intact.clone(),
+            is_damaged: damage.is_some(),
+        })?;
+
+        let (mut current, mut state) = (intact.clone(), Vec::new());
+        let state_key = RandomState::new().hash_one(vm);
+        let commit = loop {
+            match self.channel.receive()? {
+                Part::Disk { index, whole } => {
+                    let disk = disks.get(&index).filter(|_| whole || intact.contains(&index));
+                    let disk = disk.ok_or_else(|| unexpected("a disk"))?;
+                    // Its delta may then hold blocks that no bitmap covers.
+                    if whole && replica.doubted.insert(disk.file.to_owned()) {
+                        replicas.put(vm, &replica)?;
+                    }
+                    self.receive_disk(disk, held.contains(&index)).map_err(at(&disk.to.path))?;
+                    current.insert(index);
+                }
+                Part::State { index, length } => {
+                    let file = storage::state_file(self.host, vm, state_key, index);
+                    replica.owned.insert(file.clone());
+                    replicas.put(vm, &replica)?;
+                    state.push(self.receive_state(index, length, file)?);
+                }
+                Part::Commit(commit) => break *commit,
+            }
+        };
+        let states = self
+            .decided()
+            .filter(|(_, item, it)| needs::is_state(item) && !matches!(it, Action::Shared));
+        if current.len() != disks.len() || state.len() != states.count() {
+            return Err(unexpected("an incomplete round").into());
+        }
+        let lineage = commit.lineage;
+        self.commit(&mut replica, commit, state)?;
+        replica.release_brought(self.host, self.connection, vm)?;
+        Ok(self.channel.send(&()).map(|()| lineage)?)
+    }
+
+    /// Makes sure that a disk has a replica file. False if that is new.
+    fn prepare(&self, Disk { item, to, file }: &Disk<'_>, is_sound: bool) -> io::Result<bool> {
+        let local = item.local().ok_or_else(|| unexpected("a disk"))?;
+        if is_sound {
+            return Ok(true);
+        }
+        let is_usable = |path: &Path| {
+            // Under another name, it may hold writes that are nowhere else.
+            path.metadata().ok().filter(|it| it.nlink() == 1)?;
+            let own = survey::examine(path, item.header().is_some()).ok()?;
+            let plain = |header: &Qcow2| {
+                header.snapshots == 0 && header.data_file.is_none() && !header.encrypted
+            };
+            let same_format = own.header.as_ref().map_or(item.header().is_none(), plain);
+            (same_format && image::is_sound(path, &item.format)).then_some(())
+        };
+        // Its delta was made for other contents.
+        storage::remove_durably(&replica::delta_of(file))?;
+        let exists = is_usable(file).is_some();
+        if !exists {
+            if_present(fs::remove_file(file))?;
+            staging::create_directory(
+                paths::directory(file),
+                Some(&local.directory_access),
+                self.qemu,
+            )?;
+            let own = to
+                .occupant
+                .as_ref()
+                .filter(|it| it.own && Stamp::read(&to.path).ok() == Some(it.stamp));
+            if own.and_then(|_| is_usable(&to.path)).is_some() {
+                // What the VM left here is mostly what it has now.
+                paths::rename_new(&to.path, file)?;
+            } else {
+                let staged = Staged::open(file, self.channel)?;
+                staged.make_empty(item, local.size)?;
+                paths::rename_new(&staged.path, file)?;
+            }
+        }
+        if item.header().is_some() {
+            image::reset_bitmaps(file, None)?;
+            let backing = self.manifest.backing_chain(item).next();
+            staging::name_backing(file, item, backing, &self.decision.rewrite.mapping)?;
+        }
+        Ok(exists)
+    }
+
+    fn receive_disk(&self, Disk { item, file, .. }: &Disk<'_>, is_held: bool) -> io::Result<()> {
+        let (size, delta) = (item.virtual_size().unwrap_or(0), replica::delta_of(file));
+        let (target, format) =
+            if is_held { (delta.as_path(), "qcow2") } else { (*file, &*item.format) };
+        if is_held {
+            let header = access::open(&delta).and_then(|open| Qcow2::read(&open));
+            if !header.is_ok_and(|header| {
+                header.is_some_and(|it| it.virtual_size == size.next_multiple_of(512))
+            }) {
+                image::create_overlay(&delta, size, file, &item.format, true)?;
+                fs::File::open(paths::directory(&delta))?.sync_all()?;
+            }
+        } else {
+            image::resize(file, format, size)?;
+        }
+        let mut export = Export::open(&self.host.nbd_sockets(), target, format, Mode::Write)?;
+        blocks::receive(self.channel, &mut export.nbd)
+    }
+
+    fn receive_state(&self, index: usize, length: u64, file: PathBuf) -> io::Result<Held> {
+        let found = self.decided().nth(index).filter(|(_, item, _)| needs::is_state(item));
+        let found = found.and_then(|(_, item, action)| Some((item, action.path()?)));
+        let (item, path) =
+            found.filter(|_| length <= LARGEST_STATE).ok_or_else(|| unexpected("device state"))?;
+        let mut bytes = vec![0; length as usize];
+        self.channel.receive_bytes(&mut bytes)?;
+        store::write_private(&file, &bytes)?;
+        Ok(Held {
+            name: item.name.clone(),
+            path: path.into(),
+            stamp: Some(Stamp::read(&file)?),
+            file,
+        })
+    }
+
+    fn commit(&self, replica: &mut Replica, commit: Commit, state: Vec<Held>) -> io::Result<()> {
+        let (vm, disks) = (self.manifest.vm, self.disks());
+        self.check_room_to_merge(&disks)?;
+        let mapping = &self.decision.rewrite.mapping;
+        let chains = disks.values().flat_map(|disk| self.manifest.backing_chain(disk.item));
+        let backings = chains.filter(|item| item.local().is_some()).map(|item| {
+            let path = mapping.path(item.path());
+            Stamp::read(&path).map_err(at(&path)).map(|stamp| (path, stamp))
+        });
+        let held = |Disk { item, to, file }: &Disk<'_>| Held {
+            name: item.name.clone(),
+            path: to.path.clone(),
+            file: file.to_path_buf(),
+            stamp: None,
+        };
+        let shared = self.decided().filter(|(_, _, action)| matches!(action, Action::Shared));
+        let point = Point {
+            lineage: commit.lineage,
+            captured_at_ms: now_ms().saturating_sub(commit.age_ms),
+            quiesced: commit.quiesced,
+            described: commit.described,
+            disks: disks.values().map(held).collect(),
+            state,
+            backings: backings.collect::<io::Result<_>>()?,
+            shared: shared.map(|(_, item, _)| item.name.clone()).collect(),
+            merging: true,
+        };
+        point.disks.iter().chain(&point.state).try_for_each(|held| point.item(held).map(drop))?;
+        (replica.point, replica.doubted) = (Some(point), BTreeSet::new());
+        replica.needs = self.needs().collect();
+        self.host.records.replicas.put(vm, replica)?;
+        let runs_here_next =
+            self.manifest.purpose() == Some(Purpose::Migration) && self.manifest.run.is_some();
+        replica.merge(self.host, vm, runs_here_next)
+    }
+
+    /// A merge that ran out of space could not be undone.
+    fn check_room_to_merge(&self, disks: &BTreeMap<usize, Disk<'_>>) -> io::Result<()> {
+        let mut needed = BTreeMap::<u64, u64>::new();
+        for Disk { file, .. } in disks.values() {
+            let filesystem = Filesystem::of(file)?;
+            let bytes = needed.entry(filesystem.id).or_default();
+            *bytes += allocated_at(&replica::delta_of(file));
+            if *bytes > filesystem.free_bytes {
+                return Err(io::Error::other(format!(
+                    "not enough disk space in {} to merge {} MiB; free space there [no-space]",
+                    paths::directory(file).display(),
+                    bytes.div_ceil(1 << 20)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn decided(&self) -> impl Iterator<Item = (usize, &Item, &Action)> {
+        let decided = self.manifest.items.iter().zip(&self.decision.actions).enumerate();
+        decided.map(|(index, (item, action))| (index, item, action))
+    }
+
+    fn disks(&self) -> BTreeMap<usize, Disk<'_>> {
+        let disks = self.decided().filter_map(|(index, item, action)| {
+            let to = action.placement()?;
+            Some((index, Disk { item, to, file: to.replica.as_deref()? }))
+        });
+        disks.collect()
+    }
+
+    fn needs(&self) -> impl Iterator<Item = PathBuf> {
+        let read_only = self.decided().filter(|(_, item, _)| !item.writable);
+        read_only.filter_map(|(_, _, action)| action.path().map(Path::to_owned))
+    }
+}
+
+fn unexpected(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("the source sent {what} out of turn"))
+}
+
+/// Copies files, and then updates the replica if one is used. Returns its new lineage too.
+pub(crate) fn obtain_all<'a>(
+    receiver: &'a Receiver<'_>,
+) -> Result<(Vec<Ready<'a>>, Option<u64>), Failure> {
+    let Receiver { host, connection, channel, manifest, decision, qemu } = receiver;
+    if !manifest.is_round() && !decision.assessment.uses_replica() {
+        return Ok((receiver.obtain_files()?, None));
+    }
+    let update = Update { host, connection, channel, manifest, decision, qemu: *qemu };
+    update.announce()?;
+    let ready = receiver.obtain_files()?;
+    channel.send(&Request::Replicate)?;
+    Ok((ready, Some(update.receive()?)))
+}
+
+/// Receives a round of its own. Nothing is reserved, and no file of the VM's own is put in place.
+pub(crate) fn run_round(
+    host: &Arc<Host>,
+    vm: VmId,
+    channel: &FileChannel,
+    qemu: Option<Owner>,
+) -> Result<(), Failure> {
+    let mut receiver = Receiver::accept(host, vm, channel, qemu, true)?;
+    for (item, action) in receiver.manifest.items.iter().zip(&mut receiver.decision.actions) {
+        if let Action::Copy(to) = action
+            && let Some(occupant) = to.occupant.take_if(|_| !item.writable)
+        {
+            if !occupant.own {
+                let path = to.path.display();
+                return Err(Failure::Refused(format!(
+                    "an incomplete copy is at {path}; move it away"
+                )));
+            }
+            check_unchanged(&to.path, &occupant)?;
+            fs::remove_file(&to.path).map_err(at(&to.path))?;
+        }
+    }
+    obtain_all(&receiver)?;
+    // The source reads this before it closes the channel.
+    channel.send(&Request::Done)?;
+    channel.wait_for_close();
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! Puts protected VMs back as their operators made them, and estimates what their replicas lack.
+
+use std::{path::Path, sync::Arc, thread};
+
+use virt::{connect::Connect, domain::Domain};
+
+use super::{Replication, capture, merge};
+use crate::{
+    VmId,
+    files::{access, image::Qcow2},
+    libvirt::{
+        activity::phase::{Phase, Work},
+        api::{
+            calls,
+            domain::{refuse_if_it_hangs, written},
+            failure::Failure,
+            link, raw,
+        },
+        disks::{bitmaps, overlay},
+        host::{Host, describe},
+        records::protection::{self, Protection},
+        support::lock,
+    },
+};
+
+/// Ends a backup job, thaws the guest, merges overlays and removes spare bitmaps. The caller has the VM's turn.
+pub(super) fn settle(
+    replication: &Replication,
+    vm: VmId,
+    domain: Option<&Domain>,
+) -> Result<(), Failure> {
+    domain.map(refuse_if_it_hangs).transpose()?;
+    merge::finish_switch(replication, vm, domain)?;
+    capture::release(&replication.host, domain, vm)?;
+    replication.host.records.check(vm)?;
+    // QEMU has not activated the disks of a guest that arrived paused.
+    if replication.host.activity.unresumed.waited(vm).is_some() {
+        return Ok(());
+    }
+    domain.map(|domain| merge::all(replication, vm, domain)).transpose()?;
+    if has_snapshot(replication.host.records.protections.get(vm).unwrap_or_default().images(true)) {
+        replication.host.records.protections.change(vm, Protection::stop_tracking)?;
+    }
+    let spare = removable(
+        &replication.host,
+        &replication.host.records.protections.get(vm).unwrap_or_default(),
+    );
+    if spare.is_empty() {
+        return Ok(());
+    }
+    if let Some(domain) = domain {
+        let manifest = describe::manifest(&replication.host, domain, vm)?;
+        spare.iter().try_for_each(|lineage| bitmaps::remove(domain, &manifest, *lineage))?;
+    }
+    Ok(replication
+        .host
+        .records
+        .protections
+        .change(vm, |it| it.bitmaps.retain(|one| !spare.contains(one)))?)
+}
+
+/// The bitmaps to remove now. That locks the images of a shut-off VM, which could make its start fail. So it waits
+/// for that start, unless the bitmaps would stay for good or keep a snapshot from being reverted.
+fn removable(host: &Host, record: &Protection) -> Vec<u64> {
+    let run = protection::run_of(&host.config.run_directory, &record.name);
+    let spare = record.spare_bitmaps(run.as_deref());
+    let can_wait =
+        || run.is_none() && record.terms.is_some() && !has_snapshot(record.images(false));
+    if spare.is_empty() || can_wait() { Vec::new() } else { spare }
+}
+
+fn has_snapshot<'a>(mut images: impl Iterator<Item = &'a Path>) -> bool {
+    let header = |path| Qcow2::read(&access::open(path).ok()?).ok()?;
+    images.any(|path| header(path).is_some_and(|header| header.snapshots > 0))
+}
+
+/// Looks at each protected VM that nothing else is working on.
+pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
+    for vm in replication.host.records.protections.vms() {
+        if replication.host.activity.is_migrating(vm) {
+            continue;
+        }
+        match needs_settling(&replication.host, connection, vm) {
+            Ok(true) => settle_soon(replication, vm),
+            Ok(false) => {}
+            Err(failure) => tracing::debug!(%vm, %failure, "cannot look at a protected VM"),
+        }
+    }
+}
+
+fn needs_settling(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
+    let record = host.records.protections.get(vm).unwrap_or_default();
+    let has_work = matches!(host.activity.phase(vm), Phase::Interrupted(_))
+        || has_snapshot(record.images(true))
+        || !removable(host, &record).is_empty();
+    let Some(domain) = calls::find(connection, vm)? else { return Ok(has_work) };
+    if raw::busy(&domain)?.is_some() {
+        return Ok(false);
+    }
+    if record.scratch.is_empty() {
+        measure(host, vm, &domain);
+    }
+    Ok(has_work || overlay::is_on(&domain)?)
+}
+
+/// Settles a protected VM on a thread of its own, since a merge takes time.
+pub(crate) fn settle_soon(replication: &Arc<Replication>, vm: VmId) {
+    let Some(Ok(turn)) = replication
+        .host
+        .records
+        .protections
+        .get(vm)
+        .map(|_| replication.host.activity.begin(vm, Work::CleanUp))
+    else {
+        return;
+    };
+    let replication = Arc::clone(replication);
+    let work = move || {
+        let settled = link::open(&replication.host.config.uri).map_err(Failure::from).and_then(
+            |connection| settle(&replication, vm, calls::find(&connection, vm)?.as_ref()),
+        );
+        drop(turn);
+        let failure = settled.err().map(|failure| failure.to_string());
+        let mut complaints = lock(&replication.complaints);
+        match failure {
+            Some(failure) if complaints.insert(vm, failure.clone()).as_ref() != Some(&failure) => {
+                tracing::warn!(%vm, failure, "cannot clean up after replication; retrying");
+            }
+            Some(_) => {}
+            None => drop(complaints.remove(&vm)),
+        }
+    };
+    // The next upkeep tries again.
+    let _ = thread::Builder::new().name("replica-upkeep".into()).spawn(work);
+}
+
+/// Estimates what each disk's replica lacks, from the guest's write counters.
+pub(super) fn measure(host: &Host, vm: VmId, domain: &Domain) {
+    let record = host.records.protections.get(vm).unwrap_or_default();
+    let run = protection::run_of(&host.config.run_directory, &record.name);
+    let confirmed = record.baselines.first().filter(|_| record.last.is_some());
+    let pending = confirmed.map(|baseline| {
+        let since =
+            |mark: &protection::Mark| mark.written_since(run.as_deref(), |it| written(domain, it));
+        baseline.disks.iter().map(|(name, mark)| (name.clone(), coarse(since(mark)))).collect()
+    });
+    host.estimates.set_pending(vm, pending);
+}
+
+/// Rounds up to three significant bits, and to whole MiB. Each new figure is gossiped to all hosts.
+fn coarse(bytes: u64) -> u64 {
+    let step = (bytes.checked_ilog2().unwrap_or(0).saturating_sub(2)).max(20);
+    bytes.checked_next_multiple_of(1 << step).unwrap_or(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_estimate_is_never_below_the_bytes_written() {
+        let mib = 1 << 20;
+        assert_eq!(
+            [0, 1, 7 * mib, 9 * mib, 1000 * mib].map(|it| coarse(it) / mib),
+            [0, 1, 7, 10, 1024]
+        );
+        assert_eq!(coarse(u64::MAX), u64::MAX);
+    }
+}

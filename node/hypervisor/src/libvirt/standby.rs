@@ -1,0 +1,97 @@
+//! The driver's [`Standby`] calls.
+
+use std::os::unix::net::UnixStream;
+
+use crate::{
+    HypervisorError, VmId,
+    libvirt::LibvirtHypervisor,
+    standby::{Definition, Prospect, Protected, Replica, Round, Standby, Terms},
+};
+
+#[async_trait::async_trait]
+impl Standby for LibvirtHypervisor {
+    fn protected(&self) -> Vec<Protected> {
+        self.replication.protected()
+    }
+
+    async fn set_terms(&self, vm: VmId, terms: Option<Terms>) -> Result<(), HypervisorError> {
+        self.replication.set_terms(vm, terms).await
+    }
+
+    async fn forget_obsolete(&self, vm: VmId, host: String) -> Result<(), HypervisorError> {
+        self.replication.forget_obsolete(vm, host).await
+    }
+
+    async fn maintain(&self) {
+        self.replication.maintain().await
+    }
+
+    async fn replicate(
+        &self,
+        vm: VmId,
+        stream: UnixStream,
+        verify: bool,
+    ) -> Result<Round, HypervisorError> {
+        self.replication.replicate(vm, stream, verify).await
+    }
+
+    async fn wind_down(&self) {
+        self.replication.wind_down().await
+    }
+
+    async fn receive(&self, vm: VmId, stream: UnixStream) -> Result<(), HypervisorError> {
+        self.replication.receive(vm, stream).await
+    }
+
+    async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError> {
+        self.replication.replicas().await
+    }
+
+    async fn delete_replica(&self, vm: VmId) -> Result<(), HypervisorError> {
+        self.replication.delete_replica(vm).await
+    }
+
+    async fn definitions(&self) -> Result<Vec<(VmId, Option<Definition>)>, HypervisorError> {
+        self.replication.definitions().await
+    }
+
+    async fn check_recovery(
+        &self,
+        vm: VmId,
+        kept: Option<Definition>,
+    ) -> Result<Prospect, HypervisorError> {
+        self.replication.check_recovery(vm, kept).await
+    }
+
+    async fn recover(
+        &self,
+        vm: VmId,
+        kept: Option<Definition>,
+    ) -> Result<Prospect, HypervisorError> {
+        self.replication.recover(vm, kept).await
+    }
+
+    async fn start(&self, vm: VmId) -> Result<(), HypervisorError> {
+        self.replication.start(vm).await
+    }
+
+    async fn retire(&self, vm: VmId) -> Result<bool, HypervisorError> {
+        self.replication.retire(vm).await
+    }
+
+    async fn shares_storage(&self, kept: Definition) -> Result<bool, HypervisorError> {
+        self.replication.shares_storage(kept).await
+    }
+
+    async fn stop(&self, vm: VmId) -> Result<(), HypervisorError> {
+        self.replication.stop(vm).await
+    }
+
+    async fn release(&self, vm: VmId) -> Result<(), HypervisorError> {
+        self.replication.release(vm).await
+    }
+
+    fn is_migrating(&self, vm: VmId) -> bool {
+        self.replication.is_migrating(vm)
+    }
+}

@@ -1,0 +1,204 @@
+//! The destination's side of a transfer.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use virt::connect::Connect;
+
+use super::{Request, offer};
+use crate::{
+    VmId,
+    files::{
+        access, at,
+        channel::FileChannel,
+        copy,
+        digests::Digest,
+        if_present, paths,
+        provenance::Origin,
+        status::{self, Stamp},
+    },
+    libvirt::{
+        admission::Decision,
+        api::{failure::Failure, link, owner::Owner},
+        disks::staging::{self, Staged},
+        host::Host,
+        needs::{
+            Item, Local, Manifest,
+            placement::{Occupant, Placement},
+        },
+    },
+};
+
+pub(crate) struct Receiver<'a> {
+    pub(crate) host: &'a Arc<Host>,
+    pub(crate) channel: &'a FileChannel,
+    pub(crate) connection: Connect,
+    pub(crate) manifest: Manifest,
+    pub(crate) decision: Decision,
+    /// The user and group that QEMU runs as.
+    pub(crate) qemu: Option<(u32, u32)>,
+}
+
+/// A file that is ready to be renamed into place.
+pub(crate) struct Ready<'a> {
+    pub(crate) path: PathBuf,
+    pub(crate) occupant: Option<&'a Occupant>,
+    pub(crate) staged: Staged,
+    pub(crate) origin: Option<Origin>,
+    /// Whether it is another name of the VM's replica.
+    pub(crate) is_link: bool,
+}
+
+impl<'a> Ready<'a> {
+    pub(crate) fn new(to: &'a Placement, staged: Staged, origin: Option<Origin>) -> Self {
+        Self {
+            path: to.path.clone(),
+            occupant: to.occupant.as_ref(),
+            staged,
+            origin,
+            is_link: false,
+        }
+    }
+}
+
+impl<'a> Receiver<'a> {
+    pub(crate) fn accept(
+        host: &'a Arc<Host>,
+        vm: VmId,
+        channel: &'a FileChannel,
+        qemu: Option<Owner>,
+        is_round: bool,
+    ) -> Result<Self, Failure> {
+        let connection = link::open(&host.config.uri)?;
+        let (manifest, decision) = offer::accept(host, &connection, vm, channel, is_round)?;
+        let qemu = qemu.map(|owner| (owner.user, owner.group));
+        Ok(Self { host, channel, connection, manifest, decision, qemu })
+    }
+
+    /// Copies the files that no replica holds.
+    pub(crate) fn obtain_files(&self) -> Result<Vec<Ready<'_>>, Failure> {
+        let manifest = &self.manifest;
+        let items = self.manifest.items.iter().zip(&self.decision.actions).enumerate();
+        let mut copies: Vec<_> = items
+            .filter_map(|(index, (item, action))| {
+                Some((index, item, item.local()?, action.placement()?))
+            })
+            .collect();
+        // Common base images first and in one order, so that arrivals cannot wait for each other in a circle.
+        copies.sort_by_key(|(_, item, _, to)| (item.writable, &to.path, !item.changing));
+        for (_, item, local, to) in &copies {
+            if copies
+                .iter()
+                .any(|other| other.3.path == to.path && other.2.identity != local.identity)
+            {
+                return Err(Failure::Refused(format!(
+                    "{} and another file are both mapped to {}; correct [[mapping]]",
+                    item.name,
+                    to.path.display()
+                )));
+            }
+            if let Some(occupant) =
+                to.occupant.as_ref().filter(|it| it.delete_first && !manifest.is_round())
+            {
+                check_unchanged(&to.path, occupant)?;
+                if_present(fs::remove_file(&to.path)).map_err(at(&to.path))?;
+            }
+        }
+        copies.retain(|(_, item, _, to)| {
+            to.replica.is_none() && !(item.writable && manifest.is_round())
+        });
+        // Two names may lead to one file.
+        copies.dedup_by_key(|(_, _, _, to)| &to.path);
+        let mut ready = Vec::new();
+        for (index, item, local, to) in copies {
+            ready.extend(self.obtain(index, item, local, to).map_err(at(&to.path))?);
+        }
+        Ok(ready)
+    }
+
+    /// `None` if nothing is left to do for the item.
+    fn obtain<'p>(
+        &self,
+        index: usize,
+        item: &Item,
+        local: &Local,
+        to: &'p Placement,
+    ) -> io::Result<Option<Ready<'p>>> {
+        if to.filesystem.is_none() {
+            // `O_EXCL` fails for a device that is mounted or that holds other volumes.
+            let device =
+                File::options().read(true).write(true).custom_flags(libc::O_EXCL).open(&to.path)?;
+            if !item.needs_mirror() {
+                self.fetch(index, &device, local.size)?;
+            }
+            return Ok(None);
+        }
+        staging::create_directory(
+            paths::directory(&to.path),
+            Some(&local.directory_access),
+            self.qemu,
+        )?;
+        let staged = Staged::open(&to.path, self.channel)?;
+        let is_common = !item.writable && to.occupant.is_none();
+        if is_common && to.path.try_exists()? {
+            fs::remove_file(&staged.path)?;
+            let Some(Origin::CopyOf { digest, .. }) = self.host.records.provenance.get(&to.path)?
+            else {
+                return Err(io::Error::other("another file has appeared at this path"));
+            };
+            return self.channel.send(&Request::Verify(index, digest)).map(|()| None);
+        }
+        let origin = if item.needs_mirror() {
+            staged.make_empty(item, local.size)?;
+            None
+        } else {
+            staged.file.set_len(local.size)?;
+            Some(Origin::CopyOf {
+                source: local.stamp,
+                digest: self.fetch(index, &staged.file, local.size)?,
+            })
+        };
+        if let Some(backing) =
+            self.manifest.items.iter().find(|other| Some(&other.name) == item.backing.as_ref())
+        {
+            staged.link_backing(item, backing, &self.decision.rewrite.mapping)?;
+        }
+        local.access.apply(&staged.file, self.qemu)?;
+        staged.file.sync_all()?;
+        let ready = Ready::new(to, staged, origin);
+        // Other VMs may use it at once, so it stays even if this migration fails.
+        if is_common { self.rename_into_place(ready).map(|()| None) } else { Ok(Some(ready)) }
+    }
+
+    fn fetch(&self, index: usize, file: &File, size: u64) -> io::Result<Digest> {
+        self.channel.send(&Request::Send(index))?;
+        let digest = copy::receive(self.channel, file, size)?;
+        // The source confirms that the file did not change meanwhile.
+        self.channel.receive::<()>().map(|()| digest)
+    }
+
+    pub(crate) fn rename_into_place(&self, ready: Ready<'_>) -> io::Result<()> {
+        if let Some(origin) = ready.origin {
+            self.host.records.provenance.set(
+                &ready.path,
+                Stamp::read(&ready.staged.path)?,
+                origin,
+            )?;
+        }
+        paths::rename_new(&ready.staged.path, &ready.path)
+    }
+}
+
+pub(crate) fn check_unchanged(path: &Path, occupant: &Occupant) -> io::Result<()> {
+    match if_present(access::open(path))? {
+        Some(file) if Stamp::of(&file.metadata()?) != occupant.stamp || status::has_user(&file) => {
+            Err(at(path)(io::Error::other("it was changed or opened during the migration")))
+        }
+        _ => Ok(()),
+    }
+}
