@@ -13,7 +13,10 @@ const RULES: &[(&str, &str)] = &[
         "daemon/",
         "drivers control api config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor",
     ),
-    ("gate/", "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId"),
+    (
+        "gate/",
+        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::libvirt::remove_bitmaps",
+    ),
     ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),
     ("cli/", "api control config render"),

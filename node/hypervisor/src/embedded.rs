@@ -382,11 +382,12 @@ pub(crate) fn vm(described: Description) -> Option<Vm> {
     })
 }
 
-/// A definition's policy, without `migrate` and `deduplicate`.
+/// A definition's policy, without the attributes that are no fields of it.
 fn parse(mut policy: Value) -> Result<Policy, String> {
     if let Some(attributes) = policy.as_object_mut() {
-        attributes.remove(MIGRATE);
-        attributes.remove(DEDUPLICATE);
+        for name in [MIGRATE, DEDUPLICATE, policy::QUIESCE, policy::TRACK_CHANGES] {
+            attributes.remove(name);
+        }
     }
     let policy: Option<Policy> = serde_json::from_value(policy).map_err(|why| why.to_string())?;
     Ok(policy.unwrap_or_default())
@@ -399,7 +400,8 @@ fn attribute(policy: &Value, name: &str) -> Option<String> {
 
 fn stored(policy: Value) -> StoredPolicy {
     let [migrate, deduplicate] = [MIGRATE, DEDUPLICATE].map(|name| attribute(&policy, name));
-    StoredPolicy::new(parse(policy), migrate.as_deref(), deduplicate.as_deref())
+    StoredPolicy::new(parse(policy.clone()), migrate.as_deref(), deduplicate.as_deref())
+        .with_replication(|key| attribute(&policy, key))
 }
 
 fn pin(definition: &Definition) -> Option<Finding> {

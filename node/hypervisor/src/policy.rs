@@ -9,6 +9,9 @@ use crate::{Policy, preflight::Finding};
 pub(crate) const MIGRATE: &str = "migrate";
 /// The attribute that opts a VM out of deduplication. It is not a field of [`Policy`] either.
 pub(crate) const DEDUPLICATE: &str = "deduplicate";
+/// The attributes of [`Replication`], as JSON keys.
+pub(crate) const QUIESCE: &str = "quiesce";
+pub(crate) const TRACK_CHANGES: &str = "track_changes";
 /// The longest downtime that QEMU accepts.
 const MAX_DOWNTIME_MS: u64 = 2_000_000;
 /// Longest name of a group, in characters.
@@ -26,11 +29,48 @@ pub struct StoredPolicy {
     /// is invalid, since that may be a misspelt opt-out, and if an earlier release sent this.
     #[serde(default)]
     pub deduplicate: bool,
+    /// How its replication rounds work.
+    #[serde(default)]
+    pub replication: Replication,
     /// What is invalid, and what follows from that.
     pub problem: Option<String>,
 }
 
+/// The part of a policy that concerns replication rounds. An invalid value counts as `no`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Replication {
+    /// Whether a guest agent freezes the file systems. It does by default.
+    pub quiesce: Option<bool>,
+    /// Whether images get dirty bitmaps. By default they do where that cannot break a snapshot revert.
+    pub track_changes: Option<bool>,
+}
+
+impl Replication {
+    /// `attribute` gives a value by its JSON key. Also returns what is invalid.
+    pub(crate) fn read(attribute: impl Fn(&str) -> Option<String>) -> (Self, Vec<String>) {
+        let mut problems = Vec::new();
+        let [quiesce, track_changes] = [QUIESCE, TRACK_CHANGES].map(|key| {
+            let value = attribute(key)?;
+            let is_on = matches!(&*value, "yes" | "true");
+            if !is_on && !matches!(&*value, "no" | "false") {
+                let name = key.replace('_', "-");
+                problems.push(format!("{name}={value:?} is neither yes nor no, and counts as no"));
+            }
+            Some(is_on)
+        });
+        (Self { quiesce, track_changes }, problems)
+    }
+}
+
 impl StoredPolicy {
+    pub(crate) fn with_replication(self, attribute: impl Fn(&str) -> Option<String>) -> Self {
+        let (replication, problems) = Replication::read(attribute);
+        let problem =
+            self.problem.into_iter().chain(problems).reduce(|one, other| format!("{one}; {other}"));
+        Self { replication, problem, ..self }
+    }
+
     pub(crate) fn new(
         policy: Result<Policy, String>,
         migrate: Option<&str>,
@@ -50,7 +90,13 @@ impl StoredPolicy {
             [invalid, deduplicate.clone().err(), policy.clone().err()].into_iter().flatten();
         let problem = problems.reduce(|one, other| format!("{one}; {other}"));
         let deduplicate = deduplicate == Ok(true) && problem.is_none();
-        Self { policy: policy.unwrap_or_default(), pinned, deduplicate, problem }
+        Self {
+            policy: policy.unwrap_or_default(),
+            pinned,
+            deduplicate,
+            replication: Replication::default(),
+            problem,
+        }
     }
 }
 
@@ -76,7 +122,7 @@ pub(crate) fn obstacle(migrate: &str) -> Option<Finding> {
 
 /// Valid new values for some attributes of a policy.
 ///
-/// It is made from a JSON object whose keys are `migrate`, `deduplicate` and the fields of [`Policy`]. Null removes an
+/// It is made from a JSON object whose keys are `migrate`, `deduplicate` and the fields of [`Policy`] and [`Replication`]. Null removes an
 /// attribute, so that its default applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
@@ -93,10 +139,14 @@ impl PolicyChange {
         self.0.get(DEDUPLICATE) == Some(&Value::Bool(false))
     }
 
-    /// The same change for a release that does not know `deduplicate`, if that is only reset along with others.
+    /// The same change for a release that does not know its newest attributes, if those are only reset along with others.
     pub fn for_earlier_release(&self) -> Option<Self> {
         let mut others = self.0.clone();
-        (others.remove(DEDUPLICATE)?.is_null() && !others.is_empty()).then_some(Self(others))
+        let by_release: [&[&str]; 2] = [&[QUIESCE, TRACK_CHANGES], &[DEDUPLICATE]];
+        let newest =
+            by_release.into_iter().find(|keys| keys.iter().any(|key| others.contains_key(*key)))?;
+        let are_reset = newest.iter().filter_map(|key| others.remove(*key)).all(|it| it.is_null());
+        (are_reset && !others.is_empty()).then_some(Self(others))
     }
 }
 
@@ -115,9 +165,8 @@ impl TryFrom<Map<String, Value>> for PolicyChange {
                     value.as_u64().is_some_and(|ms| (1..=MAX_DOWNTIME_MS).contains(&ms)),
                     format!("1 ms to {} s", MAX_DOWNTIME_MS / 1000),
                 ),
-                "auto_converge" | "post_copy" | "stop_and_copy" | DEDUPLICATE => {
-                    (value.is_boolean(), "true or false".to_owned())
-                }
+                "auto_converge" | "post_copy" | "stop_and_copy" | DEDUPLICATE | QUIESCE
+                | TRACK_CHANGES => (value.is_boolean(), "true or false".to_owned()),
                 MIGRATE => (*value == "never" || *value == "auto", "never or auto".to_owned()),
                 _ => return Err(format!("a policy has no attribute {name:?}")),
             };
@@ -126,7 +175,9 @@ impl TryFrom<Map<String, Value>> for PolicyChange {
                 return Err(format!("{value} is not a valid {name}; expected {expected}"));
             }
             // Earlier releases take the whole policy for invalid if it has one of these attributes.
-            if (name == MIGRATE && *value == "auto") || (name == DEDUPLICATE && *value == true) {
+            if (name == MIGRATE && *value == "auto")
+                || ([DEDUPLICATE, QUIESCE].contains(&&**name) && *value == true)
+            {
                 *value = Value::Null;
             }
         }

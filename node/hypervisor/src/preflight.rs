@@ -169,6 +169,9 @@ pub struct Assessment {
     pub free_bytes: BTreeMap<u64, u64>,
     /// Changes when the VM is edited, started or stopped, or the destination's libvirt restarts.
     pub fingerprint: u64,
+    /// Those of the findings that need not prevent a replica, which is a file and boots cold.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub migration_only: Vec<Finding>,
 }
 
 impl Assessment {

@@ -48,6 +48,9 @@ pub struct Protected {
     pub last: Option<Round>,
     /// An estimate of the bytes that the replica lacks.
     pub pending_bytes: Option<u64>,
+    /// Whether the VM, or one of its disks, is gone from its host.
+    #[serde(default)]
+    pub is_missing: bool,
 }
 
 /// A complete round.
@@ -168,6 +171,11 @@ pub trait Standby: Send + Sync {
     /// Source: undoes what interrupted rounds and finished migrations have left, and measures the VMs' writes. Call
     /// it every few seconds.
     async fn maintain(&self);
+
+    /// What an operator should know about protecting a VM of this host.
+    async fn warnings(&self, _vm: VmId) -> Result<Vec<Finding>, HypervisorError> {
+        Ok(Vec::new())
+    }
 
     /// Source: runs one round, whose other end calls [`Self::receive`]. With `verify` it compares all contents.
     async fn replicate(

@@ -47,6 +47,9 @@ pub(crate) struct PolicyInfo {
     /// An earlier release sends no value, and does not deduplicate.
     #[serde(default)]
     pub(crate) deduplicate: bool,
+    /// `None` stands for the default, in both.
+    pub(crate) quiesce: Option<bool>,
+    pub(crate) track_changes: Option<bool>,
     /// What is invalid in the stored policy.
     pub(crate) problem: Option<String>,
 }

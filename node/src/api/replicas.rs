@@ -56,6 +56,9 @@ pub(crate) struct Protect {
 pub(crate) struct Changed {
     /// The VMs that are now protected, or no longer.
     pub(crate) replicas: Vec<ReplicaInfo>,
+    /// What the operator should know about them.
+    #[serde(default)]
+    pub(crate) warnings: Vec<String>,
     /// Why others were not changed.
     pub(crate) failures: Vec<String>,
 }
@@ -82,6 +85,9 @@ pub(crate) struct ReplicaInfo {
     /// Whether the recovery point is older than two intervals and a minute. Without one: whether the first round
     /// has failed.
     pub(crate) overdue: bool,
+    /// Whether the VM, or one of its disks, is gone from its host.
+    #[serde(default)]
+    pub(crate) source_missing: bool,
     /// Whether the guest agent had frozen the file systems for the recovery point.
     pub(crate) quiesced: bool,
     /// An estimate of the bytes that have changed since, or that the first round has still to go through.

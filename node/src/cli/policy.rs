@@ -67,6 +67,14 @@ pub(super) struct PolicyArgs {
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     deduplicate: Option<bool>,
+    /// Whether a guest agent freezes the file systems for each replication round.
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    quiesce: Option<bool>,
+    /// Whether rounds use dirty bitmaps. By default they do once libvirt has loaded Lifeboat's hook.
+    #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    track_changes: Option<bool>,
     /// Return attributes to their defaults; separate several with commas.
     #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
     reset: Vec<Reset>,
@@ -87,6 +95,8 @@ enum Reset {
     PostCopy,
     StopAndCopy,
     Deduplicate,
+    Quiesce,
+    TrackChanges,
     All,
 }
 
@@ -99,7 +109,7 @@ impl PolicyArgs {
     /// The attributes to change. With `--reset all`, the other flags give the new policy.
     fn change(&self) -> Result<Map<String, Value>, Failure> {
         let migrate = self.migrate.as_deref().map(str::to_lowercase);
-        let attributes: [(Reset, &str, Value); 9] = [
+        let attributes: [(Reset, &str, Value); 11] = [
             (Reset::Priority, "priority", self.priority.into()),
             (Reset::Group, "group", self.group.clone().into()),
             (Reset::Migrate, "migrate", migrate.into()),
@@ -113,6 +123,8 @@ impl PolicyArgs {
             (Reset::PostCopy, "post_copy", self.post_copy.into()),
             (Reset::StopAndCopy, "stop_and_copy", self.stop_and_copy.into()),
             (Reset::Deduplicate, "deduplicate", self.deduplicate.into()),
+            (Reset::Quiesce, "quiesce", self.quiesce.into()),
+            (Reset::TrackChanges, "track_changes", self.track_changes.into()),
         ];
         let mut change = Map::new();
         for (attribute, key, value) in attributes {
@@ -197,5 +209,15 @@ fn render(policies: &[PolicyInfo]) -> String {
     let problems = policies.iter().filter_map(|PolicyInfo { name, host, problem, .. }| {
         Some(format!("The policy of {name} on {host} is invalid: {}", problem.as_ref()?))
     });
-    [text(made)].into_iter().chain(problems).collect::<Vec<_>>().join("\n")
+    let rounds = policies.iter().flat_map(|one| {
+        let set = [("quiesce", one.quiesce), ("track-changes", one.track_changes)];
+        set.into_iter().filter_map(move |(name, value)| {
+            Some(format!(
+                "{} replicates with {name} {}.",
+                one.name,
+                if value? { "yes" } else { "no" }
+            ))
+        })
+    });
+    [text(made)].into_iter().chain(rounds).chain(problems).collect::<Vec<_>>().join("\n")
 }

@@ -46,6 +46,14 @@ impl Gate {
         Self { state_dir: state_dir.to_owned(), marks: Marks::new(run_dir) }
     }
 
+    /// Removes the dirty bitmaps of a VM that has no QEMU. A failure must not keep it from starting.
+    #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
+    pub(crate) fn remove_bitmaps(&self, definition: &str, is_starting: bool) {
+        #[cfg(feature = "libvirt")]
+        let _ =
+            lifeboat_hypervisor::libvirt::remove_bitmaps(&self.state_dir, definition, is_starting);
+    }
+
     /// A random number that lasts until the next boot. A damaged file counts as a boot.
     pub(crate) fn boot(&self) -> io::Result<u64> {
         let path = self.marks.file("boot.json");

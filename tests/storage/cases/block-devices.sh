@@ -4,20 +4,6 @@
 losetup --find >/dev/null || skip "this machine has no loop devices"
 lab_up A=a1 B=b1
 
-# Gives hosts a node for one new loop device. Its first half is random, and so is the rest if b1 is named first.
-device() { # NAME HOST...
-    local file=$WORK/$1-$2 loop host major minor held
-    head -c 8M /dev/urandom >"$file"
-    [[ $2 != b1 ]] || head -c 8M /dev/urandom >>"$file"
-    truncate -s 16M "$file"
-    loop=$(losetup --find --show "$file")
-    # Detaching an open device takes effect at its last close, however this case ends.
-    exec {held}<"$loop"
-    losetup --detach "$loop"
-    read -r major minor < <(stat -Lc '%Hr %Lr' "/dev/fd/$held")
-    for host in "${@:2}"; do on "$host" mknod "$IMAGES/$1" b "$major" "$minor"; done
-}
-
 device shared a1 b1
 for vm in unknown copied-on copied-off; do
     device $vm a1

@@ -2,6 +2,7 @@
 # Whatever changes a disk or its replica behind a dirty bitmap's back, the next round makes them equal again.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
+load_hooks
 disk=$IMAGES/db.qcow2
 image a1 "$disk" 32M 8
 boot a1 db --disk "$disk"

@@ -13,6 +13,7 @@ disks=$(mktemp -d /var/tmp/lb-disks-XXXXXX)
 for host in a1 b1; do mount --mkdir -t tmpfs -o size=1g,mode=755 none "$disks/$host"; done
 chmod 755 "$disks"
 lab_up A=a1 B=b1
+load_hooks
 trap 'lab_down; umount "$disks"/*; rm -r "$disks"' EXIT
 mount_disks() { on "$1" mount --bind "$disks/$1" "$IMAGES"; }
 power_on() {

@@ -2,6 +2,7 @@
 # libvirtd, the daemon or QEMU dies while a guest leaves an overlay. No write is lost, and no guest stays paused.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
+load_hooks
 disk=$IMAGES/db.qcow2
 top=$disk.lifeboat-overlay.qcow2
 live_state=$(host_path a1 /run/libvirt/qemu/db.xml)
@@ -97,17 +98,15 @@ cp "$WORK/live-state" "$live_state"
 lab libvirtd a1 start
 eventually expect_only_at a1 db running
 expect_guest_well db 2
+# libvirt itself refuses further block jobs on this QEMU process.
+expect_exit 1 virsh_at a1 blockcommit db vda --active --shallow
 eventually is_ready a1
 expect_exit 1 lifeboat protect db --wait
 plan
-expect_blocked db vm-obstacle
-expect_json plan '.vms[0].reasons | all(contains("shut the VM down"))'
-lab libvirtd a1 kill
-lab libvirtd a1 start
-expect_guest_well db 2
-virsh_at a1 destroy db
+expect_planned db b1
+virsh_at a1 managedsave db
 virsh_at a1 start db
-expect_merged 3
+expect_merged 2
 
 echo "== a migration waits for the merge, and does not take its pause for the operator's"
 eventually protect db
@@ -125,4 +124,4 @@ evacuate 0
 expect_json report '[.arrived[].attempts] == [1]'
 eventually has_chains b1 db "$original"
 eventually expect_only_at b1 db running
-expect_guest_well db 3
+expect_guest_well db 2

@@ -3,6 +3,7 @@
 # its host loses power, it is recovered, and the host boots again.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1,b2
+load_hooks
 image a1 "$IMAGES/base.qcow2" 128M 16
 on a1 qemu-img create -q -f qcow2 -F qcow2 -b "$IMAGES/base.qcow2" "$IMAGES/db.qcow2"
 head -c 64M /dev/urandom >"$WORK/own"

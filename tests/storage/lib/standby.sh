@@ -9,9 +9,40 @@ install_gate() { # HOST
     chmod +x "$hook"
 }
 
+# Has libvirt load the hook on all hosts now. Without it, images get no dirty bitmaps.
+load_hooks() {
+    local host
+    for host in "${HOSTS[@]}"; do
+        install_gate "$host"
+        lab libvirtd "$host" kill
+        lab libvirtd "$host" start
+    done
+}
+
+# Runs a command of qemu-io on a running VM's virtio disk, as the guest would.
+guest_io() { # HOST VM DISK_NUMBER COMMAND
+    expect_equal "output of $4" "$(virsh_at "$1" qemu-monitor-command "$2" --hmp \
+        "qemu-io -d /machine/peripheral/virtio-disk$3/virtio-backend \"$4\"")" ''
+}
+
+# The checksum of what a guest sees of an image.
+contents() { # HOST FILE
+    on "$1" qemu-img convert -U -O raw "$2" "$SHARED/contents"
+    md5sum <"$SHARED/contents"
+}
+
+expect_replica_equals() { # HOST FILE REPLICA_HOST
+    local disk replica
+    disk=$(contents "$1" "$2")
+    replica=$(contents "$3" "$(replica_file "$3" "${2##*/}")")
+    expect_equal "replica of $2" "$replica" "$disk"
+}
+
+has_no_overlay() { [[ $(virsh_at "$1" domblklist "$2") != *lifeboat-overlay* ]]; } # HOST VM
+
 # Waits for a new recovery point. Leaves the result in $WORK/protect.json.
 protect() { # VM [options]
-    lifeboat protect "$@" --wait --json >"$WORK/protect.json"
+    lifeboat protect "$@" --wait --json >"$WORK/protect.json" || return
     jq -c '.replicas[] | {name, replica_host, last_round}' "$WORK/protect.json"
 }
 

@@ -98,3 +98,17 @@ nbd_disk() { # HOST FILE
     eventually on "$1" qemu-img info "nbd://$1/data"
     echo "source.protocol=nbd,source.name=data,source.host.name=$1,source.host.port=10809,driver.type=raw,cache=none"
 }
+
+# Gives hosts a node for one new loop device. Its first half is random, and so is the rest if b1 is named first.
+device() { # NAME HOST...
+    local file=$WORK/$1-$2 loop host major minor held
+    head -c 8M /dev/urandom >"$file"
+    [[ $2 != b1 ]] || head -c 8M /dev/urandom >>"$file"
+    truncate -s 16M "$file"
+    loop=$(losetup --find --show "$file")
+    # Detaching an open device takes effect at its last close, however this case ends.
+    exec {held}<"$loop"
+    losetup --detach "$loop"
+    read -r major minor < <(stat -Lc '%Hr %Lr' "/dev/fd/$held")
+    for host in "${@:2}"; do on "$host" mknod "$IMAGES/$1" b "$major" "$minor"; done
+}

@@ -60,9 +60,19 @@ impl Extents {
         Ok(Self { data: between(&zeros, 0..disk.size()), zeros })
     }
 
-    /// What is set in the bitmap that a disk was opened with.
-    pub(crate) fn dirty(disk: &mut Nbd) -> io::Result<Self> {
-        Ok(Self { data: disk.flagged(0..disk.size())?, zeros: Vec::new() })
+    /// Narrows all of a disk to what has changed, given the ordered ranges that are set in its bitmap.
+    ///
+    /// A disk that is shrunk and grown again loses its end without a trace in the bitmap. So all zeros after the last
+    /// unchanged data count as changed.
+    pub(crate) fn changed(self, dirty: &[Range<u64>]) -> Self {
+        let clean = between(dirty, 0..u64::MAX);
+        let tail = overlap(&self.data, &clean).last().map_or(0, |range| range.end);
+        let (before, after) = self.zeros.split_at(self.zeros.partition_point(|it| it.start < tail));
+        Self { data: overlap(&self.data, dirty), zeros: [&overlap(before, dirty), after].concat() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.data.is_empty() && self.zeros.is_empty()
     }
 
     /// The bytes to read.
@@ -242,6 +252,16 @@ fn between(ranges: &[Range<u64>], all: Range<u64>) -> Vec<Range<u64>> {
     starts.zip(ends).map(|(start, end)| start..end).filter(|range| !range.is_empty()).collect()
 }
 
+/// The parts that are in both of two ordered lists.
+fn overlap(mut one: &[Range<u64>], mut other: &[Range<u64>]) -> Vec<Range<u64>> {
+    let mut both = Vec::new();
+    while let ([a, after_a @ ..], [b, after_b @ ..]) = (one, other) {
+        both.extend(Some(a.start.max(b.start)..a.end.min(b.end)).filter(|it| !it.is_empty()));
+        if a.end < b.end { one = after_a } else { other = after_b }
+    }
+    both
+}
+
 fn within(disk: &Nbd, offset: u64, length: u64) -> io::Result<Range<u64>> {
     let end = offset.checked_add(length).filter(|end| *end <= disk.size());
     Ok(offset..end.ok_or_else(|| invalid("a range beyond the end of the disk"))?)
@@ -297,7 +317,10 @@ mod tests {
         let mut from = open(from, Mode::Read(context)).unwrap();
         let extents = match context {
             Context::Zeros => Extents::whole(&mut from.nbd),
-            Context::Dirty(_) => Extents::dirty(&mut from.nbd),
+            Context::Dirty(_) => {
+                let size = from.nbd.size();
+                from.nbd.flagged(0..size).map(|data| Extents { data, zeros: Vec::new() })
+            }
         };
         let changed = thread::scope(|scope| {
             scope.spawn(move || receive(&far, &mut open(to, Mode::Write).unwrap().nbd).unwrap());
@@ -308,6 +331,15 @@ mod tests {
             })
         });
         (sent, changed.unwrap())
+    }
+
+    #[test]
+    fn trimmed_ranges_are_not_read_and_a_lost_end_is_noticed() {
+        let whole =
+            Extents { data: vec![0..10, 20..30, 50..60], zeros: vec![10..20, 30..50, 60..99] };
+        let changed = whole.changed(&[5..15, 50..70]);
+        assert_eq!(changed.data, [5..10, 50..60]);
+        assert_eq!(changed.zeros, [10..15, 30..50, 60..99]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 use super::{
-    at,
+    at, image,
     nbd::{Context, Nbd},
 };
 
@@ -50,7 +50,8 @@ impl Export {
             sockets.join(format!("{}-{}", std::process::id(), OPENED.fetch_add(1, Relaxed)));
         super::if_present(fs::remove_file(&socket))?;
         let file = image.to_string_lossy().replace(',', ",,");
-        let mut options = format!("driver={format},file.driver=file,file.filename={file}");
+        let driver = image::protocol(image);
+        let mut options = format!("driver={format},file.driver={driver},file.filename={file}");
         let mut command = Command::new("qemu-nbd");
         let context = match mode {
             Mode::Read(context) => {

@@ -6,7 +6,7 @@
 use std::{
     fs::File,
     io,
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, FileTypeExt, OpenOptionsExt},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -19,6 +19,7 @@ const MAGIC: u64 = 0x5146_49fb;
 const BACKING_FORMAT: u64 = 0xe279_2aca;
 const DATA_FILE: u64 = 0x4441_5441;
 const EXTENDED_L2: u64 = 1 << 4;
+const HAS_BITMAPS: u64 = 1;
 const TABLE_OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
 const COMPRESSED: u8 = 1 << 6;
 /// How much of an image is searched for compressed clusters. Cloud images are smaller.
@@ -182,11 +183,35 @@ pub(crate) fn reset_bitmaps(path: &Path, new: Option<&str>) -> io::Result<()> {
     new.map_or(Ok(()), |name| change_bitmap(path, "--add", name))
 }
 
-/// Does nothing if the image has no such bitmap.
-pub(crate) fn remove_bitmap(path: &Path, name: &str) -> io::Result<()> {
-    match bitmaps(path)?.iter().any(|present| present == name) {
-        true => change_bitmap(path, "--remove", name),
-        false => Ok(()),
+/// Removes the bitmaps with these names from an image that no QEMU has open.
+pub(crate) fn remove_bitmaps(path: &Path, is_named: impl Fn(&str) -> bool) -> io::Result<()> {
+    let file = File::open(path)?;
+    // Saves starting `qemu-img` for most images.
+    if Qcow2::read(&file)?.is_none()
+        || number(&file, 4, 4)? < 3
+        || number(&file, 88, 8)? & HAS_BITMAPS == 0
+    {
+        return Ok(());
+    }
+    bitmaps(path)?
+        .iter()
+        .filter(|name| is_named(name))
+        .try_for_each(|name| change_bitmap(path, "--remove", name))
+}
+
+/// Copies what a guest sees of an image to a new one that needs no backing file.
+pub(crate) fn flatten(path: &Path, format: &str, copy: &Path) -> io::Result<()> {
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(copy)?;
+    run(&["convert", "-f", format, "-O", format], path, &[&copy.to_string_lossy()])?;
+    file.sync_all()
+}
+
+/// The QEMU driver that opens a path.
+pub(crate) fn protocol(path: &Path) -> &'static str {
+    if path.metadata().is_ok_and(|it| it.file_type().is_block_device()) {
+        "host_device"
+    } else {
+        "file"
     }
 }
 

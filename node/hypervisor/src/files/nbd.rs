@@ -7,6 +7,7 @@ use std::{
     io::{self, BufReader, Read, Write},
     ops::Range,
     os::unix::net::UnixStream,
+    time::Duration,
 };
 
 const SERVER_MAGIC: u64 = u64::from_be_bytes(*b"NBDMAGIC");
@@ -38,7 +39,9 @@ const CHUNK_HOLE: u16 = 2;
 const CHUNK_STATUS: u16 = 5;
 
 /// The most that one request without data covers.
-const LONGEST_RANGE: u64 = 1 << 30;
+const LONGEST_RANGE: u64 = (1 << 32) - (2 << 20);
+/// Far more than a flush takes on working storage.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(300);
 /// The longest reply that is not data.
 const LONGEST_REPLY: u32 = 32 << 20;
 
@@ -64,6 +67,8 @@ impl Nbd {
             Context::Zeros => ("base:allocation".to_owned(), 0b10),
             Context::Dirty(bitmap) => (format!("qemu:dirty-bitmap:{bitmap}"), 0b01),
         };
+        stream.set_read_timeout(Some(ANSWERS_WITHIN))?;
+        stream.set_write_timeout(Some(ANSWERS_WITHIN))?;
         let mut nbd = Self { stream: BufReader::new(stream), size: 0, flag };
         if (nbd.number::<8>()?, nbd.number::<8>()?) != (SERVER_MAGIC, OPTION_MAGIC) {
             return Err(invalid("an unknown greeting"));

@@ -80,6 +80,10 @@ pub(crate) fn dated(path: &Path, label: &str) -> PathBuf {
     sibling(path, "", &format!(".lifeboat-{label}-{seconds}"))
 }
 
+/// Whether a file is an unfinished copy, or the version that a round is replacing.
+pub(crate) fn is_set_aside(path: &Path) -> bool {
+    [".lifeboat-part", ".lifeboat-replaced"].iter().any(|end| path.to_string_lossy().ends_with(end))
+}
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::symlink;

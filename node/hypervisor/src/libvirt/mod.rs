@@ -72,7 +72,10 @@ use crate::{
     preflight::{Preflight, Settings},
 };
 
-pub use self::config::{LibvirtConfig, Storage};
+pub use self::{
+    config::{LibvirtConfig, Storage},
+    replicas::tracking::remove_bitmaps,
+};
 
 /// The driver. Reconnects by itself; calls made while libvirtd is away fail at once.
 pub struct LibvirtHypervisor {

@@ -5,6 +5,7 @@ use std::os::unix::net::UnixStream;
 use crate::{
     HypervisorError, VmId,
     libvirt::LibvirtHypervisor,
+    preflight::Finding,
     standby::{Definition, Prospect, Protected, Replica, Round, Standby, Terms},
 };
 
@@ -20,6 +21,10 @@ impl Standby for LibvirtHypervisor {
 
     async fn forget_obsolete(&self, vm: VmId, host: String) -> Result<(), HypervisorError> {
         self.replication.forget_obsolete(vm, host).await
+    }
+
+    async fn warnings(&self, vm: VmId) -> Result<Vec<Finding>, HypervisorError> {
+        self.replication.warnings(vm).await
     }
 
     async fn maintain(&self) {

@@ -92,9 +92,14 @@ pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), F
         // Without the definition, the name identifies the VM.
         let _ = io::stdin().read_to_end(&mut xml);
     }
-    let domain = Domain::new(&args.name, &String::from_utf8_lossy(&xml));
+    let xml = String::from_utf8_lossy(&xml);
+    let domain = Domain::new(&args.name, &xml);
     match (&*args.operation, &*args.suboperation) {
-        ("prepare", "begin") => prepare(&domain, config).await,
+        ("prepare", "begin") => prepare(&domain, &xml, config).await,
+        ("release", "end") => {
+            open(config).remove_bitmaps(&xml, false);
+            Ok(())
+        }
         ("migrate", "begin") => {
             // Only a fenced VM needs the exemption, so a failure must not stop the others.
             let _ = open(config).expect_incoming(&domain);
@@ -104,13 +109,18 @@ pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), F
     }
 }
 
-async fn prepare(domain: &Domain, config: Option<&Path>) -> Result<(), Failure> {
+async fn prepare(domain: &Domain, xml: &str, config: Option<&Path>) -> Result<(), Failure> {
     let (gate, file) = (open(config), config.unwrap_or(Path::new(DEFAULT_PATH)));
-    if gate.take_incoming(domain) || probe::ends_hold(&gate, domain, file).await {
+    if gate.take_incoming(domain) {
         return Ok(());
     }
-    Err(Failure::NotDone(match gate.ask(domain) {
-        Ok(None) => return Ok(()),
+    let fence =
+        if probe::ends_hold(&gate, domain, file).await { Ok(None) } else { gate.ask(domain) };
+    Err(Failure::NotDone(match fence {
+        Ok(None) => {
+            gate.remove_bitmaps(xml, true);
+            return Ok(());
+        }
         Ok(Some(fence)) => fence_trouble(&domain.name, &fence).to_string(),
         Err(error) => problem!(
             VmHeld,

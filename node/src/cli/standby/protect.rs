@@ -10,7 +10,7 @@ use crate::{
         args::{ClientArgs, values::name},
         connect::Daemon,
         failure::Failure,
-        output::{print, print_json},
+        output::{print, print_json, remark},
     },
     legible,
     problem::Problem,
@@ -84,6 +84,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
     for ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
         say(&format!("{name} on {host} replicates to {replica_host} every {}.", span(*every_s)))?;
     }
+    changed.warnings.iter().for_each(|text| remark(&format!("warning: {text}")));
     if args.wait || args.verify {
         let (all, mut of_contents) = (std::mem::take(&mut changed.replicas), Vec::new());
         for (one, round) in wait::for_rounds(daemon, all).await {

@@ -51,7 +51,8 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
     if !args.yes {
         let detached = detached(daemon, &chosen).await?;
         for one in &detached {
-            remark(&format!("warning: the {} is detached, and may be the last copy", title(one)));
+            let why = if one.source_missing { "has lost its VM or a disk" } else { "is detached" };
+            remark(&format!("warning: the {} {why}, and may be the last copy", title(one)));
         }
         if !detached.is_empty() {
             confirm("Delete anyway?")?;
@@ -75,7 +76,7 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
 async fn detached(daemon: &Daemon, chosen: &Chosen) -> Result<Vec<ReplicaInfo>, Failure> {
     let Replicas { mut replicas, .. } =
         request(daemon, &ReplicaRequest::Replicas { local: false }).await?;
-    replicas.retain(|one| one.state == ReplicaState::Detached);
+    replicas.retain(|one| one.state == ReplicaState::Detached || one.source_missing);
     if replicas.is_empty() {
         return Ok(replicas);
     }

@@ -143,10 +143,12 @@ async fn write(
             false => store(change.clone()).await,
         };
         // `--reset all` must keep working on a host of an earlier release.
-        if stored.as_ref().is_err_and(|why| why.problem().code == Code::VersionIncompatible)
-            && let Some(change) = change.for_earlier_release()
+        let mut change = change.clone();
+        while stored.as_ref().is_err_and(|why| why.problem().code == Code::VersionIncompatible)
+            && let Some(earlier) = change.for_earlier_release()
         {
-            stored = store(change).await;
+            change = earlier;
+            stored = store(change.clone()).await;
         }
         vm.outcome(host, stored)
     });
@@ -159,7 +161,7 @@ impl Target {
         host: &str,
         stored: Result<StoredPolicy, RequestError>,
     ) -> Result<PolicyInfo, String> {
-        let StoredPolicy { policy, pinned, deduplicate, problem, .. } =
+        let StoredPolicy { policy, pinned, deduplicate, replication, problem, .. } =
             stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;
         Ok(PolicyInfo {
             id: self.id.to_string(),
@@ -174,6 +176,8 @@ impl Target {
             post_copy: policy.post_copy,
             stop_and_copy: policy.stop_and_copy,
             deduplicate,
+            quiesce: replication.quiesce,
+            track_changes: replication.track_changes,
             problem: problem.as_deref().map(legible::name),
         })
     }

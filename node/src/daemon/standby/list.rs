@@ -95,6 +95,7 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
         age_s,
         overdue: age_s.map_or(problem.is_some(), |age| is_overdue(age, terms.every_s)),
         quiesced: protected.last.is_some_and(|last| last.quiesced),
+        source_missing: protected.is_missing,
         pending_bytes: protected.pending_bytes,
         requested: status.is_requested,
         last_round: protected.last.map(|last| RoundInfo {

@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_hypervisor::{VmId, preflight::Assessment, standby::Terms};
+use lifeboat_hypervisor::{
+    VmId,
+    preflight::{Assessment, Finding},
+    standby::Terms,
+};
 use lifeboat_protocol::{
     NodeId,
     codes::split,
@@ -71,9 +75,25 @@ pub(super) async fn protect(
                 .map_err(|error| error.to_string())
         };
         match stored.await {
-            Ok(status) => changed
-                .replicas
-                .extend(status.and_then(|it| list::of_source(&vm.host, &it, &reports))),
+            Ok(status) => {
+                changed
+                    .replicas
+                    .extend(status.and_then(|it| list::of_source(&vm.host, &it, &reports)));
+                // An earlier release has none.
+                let warnings = ask::<Vec<Finding>>(
+                    client,
+                    &vm.host,
+                    Request::Warnings { vm: vm.id },
+                    WORK_WITHIN,
+                )
+                .await;
+                changed.warnings.extend(
+                    warnings
+                        .into_iter()
+                        .flatten()
+                        .map(|it| legible::name(&format!("{}: {it}", vm.name))),
+                );
+            }
             Err(why) => changed.failures.push(failure("protect", &vm.name, &why)),
         }
     }
@@ -254,8 +274,9 @@ impl Booked {
     /// Books a replica, or says why the host cannot have it.
     fn book(&mut self, host: &str, vm: &Known, assessment: &Assessment) -> Result<(), String> {
         // These concern only a live migration, and a recovery point is of use without one.
-        let blocker =
-            assessment.findings.iter().find(|it| it.blocks && !it.code.ends_with("-lost"));
+        let blocker = assessment.findings.iter().find(|it| {
+            it.blocks && !it.code.ends_with("-lost") && !assessment.migration_only.contains(it)
+        });
         if let Some(blocker) = blocker {
             return Err(format!("{}; {}", blocker.problem, blocker.fix));
         }

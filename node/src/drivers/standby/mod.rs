@@ -84,6 +84,10 @@ pub(crate) enum Request {
         vm: VmId,
         id: String,
     },
+    /// To a VM's host. Response: what the operator should know about protecting it.
+    Warnings {
+        vm: VmId,
+    },
     DeleteReplica {
         vm: VmId,
     },
@@ -270,6 +274,7 @@ impl Service {
             Request::Accept { vm, id } => {
                 json!(self.accept(&config, &from, vm, id).await.map_err(RequestError::failed)?)
             }
+            Request::Warnings { vm } => json!(self.driver().warnings(vm).await?),
             Request::DeleteReplica { vm } => {
                 self.witness.withdraw(vm);
                 json!(self.driver().delete_replica(vm).await?)

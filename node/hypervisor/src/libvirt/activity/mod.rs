@@ -66,7 +66,7 @@ impl Activity {
         let is_promoting = self.records.replicas.get(vm).is_some_and(|it| it.promotion.is_some());
         let steps = [
             (source.pause.is_some(), Step::Switch),
-            (source.frozen || !source.scratch.is_empty(), Step::Capture),
+            (!source.scratch.is_empty(), Step::Capture),
             (is_promoting, Step::Promotion),
         ];
         let step = steps.into_iter().find_map(|(is_recorded, step)| is_recorded.then_some(step));

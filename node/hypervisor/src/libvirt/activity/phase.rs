@@ -38,7 +38,7 @@ pub(crate) enum Phase {
 pub(crate) enum Step {
     /// The guest is paused to leave an overlay.
     Switch,
-    /// The guest is frozen, or has a backup job.
+    /// The guest has a backup job.
     Capture,
     /// A recovery gives the replica's files to the VM.
     Promotion,

@@ -7,7 +7,7 @@
 
 use std::{cell::OnceCell, io, path::Path};
 
-use super::{allowed::Allowed, occupant};
+use super::{allowed::Allowed, occupant, replicas::Earlier};
 use crate::{
     files::{
         access,
@@ -20,7 +20,7 @@ use crate::{
     libvirt::{
         needs::{
             Backend, Declared, Item, Kind, Local, Manifest, Role,
-            placement::{Action, Placement},
+            placement::{Action, Occupant, Placement},
             residents::Use,
             survey,
         },
@@ -36,6 +36,7 @@ pub(super) struct Destination<'a> {
     pub(super) allowed: &'a Allowed<'a>,
     pub(super) provenance: &'a Provenance,
     pub(super) digests: &'a Digests,
+    pub(super) earlier: &'a Earlier,
     pub(super) arrivals: &'a [Arrival],
     /// Whether an unreadable record may name further uses, so that no file may be deleted.
     pub(super) has_hidden_uses: bool,
@@ -106,6 +107,17 @@ impl Destination<'_> {
                     "mount it there, or remove that <disk> from the policy",
                 ));
             }
+            // The replica of a block device is a file.
+            _ if item.is_device() && item.writable && self.manifest.is_round() => {
+                let file = Item { name: item.file_path().display().to_string(), ..item.clone() };
+                let local = Local { kind: Kind::File, probe: None, ..theirs.clone() };
+                let backend = Backend::Local(Box::new(local.clone()));
+                return self.decide_local(
+                    &Item { backend, declared: Some(Declared::Copy), ..file },
+                    &local,
+                    findings,
+                );
+            }
             (_, Some(Declared::Copy)) if theirs.kind == Kind::Device => {}
             _ if theirs.kind == Kind::Device => {
                 return Err(unknown(
@@ -157,7 +169,11 @@ impl Destination<'_> {
         }
 
         self.check_copyable(item, theirs, findings)?;
-        if let Some(user) = users.first().copied().or(arriving.first().filter(|_| own.is_some())) {
+        let is_outdated = !item.writable && self.earlier.files.contains(&resolved);
+        let objects = |user: &&Use| !(is_outdated && self.earlier.neighbours.contains(&user.vm));
+        if let Some(user) =
+            users.iter().copied().find(objects).or(arriving.first().filter(|_| own.is_some()))
+        {
             return Err(in_use(&path, &format!("VM {}", user.vm_name)));
         }
         if own.is_some() {
@@ -184,7 +200,9 @@ impl Destination<'_> {
             .map(|own| {
                 occupant::check(self, item, theirs, &own, origin.as_ref(), filesystem, findings)
             })
-            .transpose()?;
+            .transpose()?
+            // Another replica needs it until its next round.
+            .map(|it| Occupant { own: it.own && users.is_empty(), ..it });
         Ok(Action::Copy(Placement {
             path: resolved,
             bytes: theirs.allocated.max(1),

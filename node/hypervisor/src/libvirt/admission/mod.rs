@@ -20,7 +20,7 @@ use std::{
 
 use virt::{connect::Connect, error::ErrorNumber, sys};
 
-use self::{allowed::Allowed, files::Destination};
+use self::{allowed::Allowed, files::Destination, replicas::Earlier};
 use crate::{
     VmId,
     files::paths,
@@ -73,7 +73,9 @@ pub(super) fn decide(
 
     let mapping = rewrite.mapping.clone();
     let allowed = Allowed::new(manifest, &pools, &host.settings.directories);
+    let earlier = Earlier::of(host, manifest.vm);
     let destination = Destination {
+        earlier: &earlier,
         manifest,
         mapping: &mapping,
         allowed: &allowed,
@@ -86,8 +88,14 @@ pub(super) fn decide(
         arrivals: &arrivals,
         has_hidden_uses: host.records.hide_uses(),
     };
-    let mut actions: Vec<Action> =
-        manifest.items.iter().map(|item| destination.decide(item, &mut findings)).collect();
+    let (mut actions, mut migration_only) = (Vec::new(), Vec::new());
+    for item in &manifest.items {
+        let before = findings.len();
+        actions.push(destination.decide(item, &mut findings));
+        if item.is_device() && item.writable {
+            migration_only.extend_from_slice(&findings[before..]);
+        }
+    }
     replicas::use_replica(host, manifest, &mapping, &mut actions, &mut findings);
     let mirrors_holes =
         connection.lib_version()?.min(manifest.libvirt_version) >= MIRRORS_HOLES_SINCE;
@@ -103,13 +111,21 @@ pub(super) fn decide(
     let free_bytes = space::check(&mut actions, &arrivals, &mut findings);
 
     let mut directories = Vec::new();
-    for (index, text) in manifest.definitions().enumerate() {
+    // A recovered VM boots from its persistent definition.
+    let skipped =
+        if manifest.is_round() { manifest.definitions().count().saturating_sub(1) } else { 0 };
+    for (index, text) in manifest.definitions().enumerate().skip(skipped) {
         let text = rewrite.apply(text)?;
         let document = xml::parse(&text)?;
-        let (domain, has_memory) =
-            (document.root_element(), index == 0 && manifest.live_xml.is_some());
+        let (domain, has_memory) = (
+            document.root_element(),
+            index == 0 && manifest.live_xml.is_some() && !manifest.is_round(),
+        );
         let running = has_memory && manifest.run.is_some();
-        findings.extend(machine::check(connection, domain, manifest, has_memory)?);
+        let of_machine = machine::check(connection, domain, manifest, has_memory)?;
+        migration_only.retain(|it| !of_machine.contains(it));
+        migration_only.extend(of_machine.iter().filter(|_| has_memory).cloned());
+        findings.extend(of_machine);
         findings.extend(devices::check(connection, domain));
         findings.extend(rewrite.adapt_consoles(
             domain,
@@ -127,6 +143,7 @@ pub(super) fn decide(
 
     let mut assessment = Assessment {
         free_bytes,
+        migration_only,
         fingerprint: fingerprint(host, manifest),
         ..Assessment::default()
     };

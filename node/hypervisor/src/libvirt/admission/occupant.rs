@@ -27,7 +27,10 @@ pub(super) fn check(
     findings: &mut Vec<Finding>,
 ) -> Result<Occupant, Finding> {
     let (manifest, path) = (destination.manifest, own.resolved.display());
-    let is_own = origin == Some(&Origin::LeftBy(manifest.vm));
+    // Other hosts may use a read-only file on a network file system.
+    let is_earlier = destination.earlier.files.contains(&own.resolved) && !filesystem.networked;
+    let is_own = origin == Some(&Origin::LeftBy(manifest.vm))
+        || is_earlier && matches!(origin, Some(Origin::CopyOf { .. }));
     // Left by a host of this site that failed while it received the VM.
     let is_abandoned = matches!(origin, Some(Origin::Pending { vm, .. }) if *vm == manifest.vm);
     let shape =
@@ -36,7 +39,7 @@ pub(super) fn check(
         && own.kind == Kind::File
         && (item.role != Role::Disk || shape(own) == shape(theirs));
     // On a network file system an unknown file may belong to a shut-off VM of another host.
-    if !(is_own || is_abandoned || resembles && !filesystem.networked) {
+    if !(is_own || is_earlier || is_abandoned || resembles && !filesystem.networked) {
         let problem = format!("the destination has a different file at {path}");
         return Err(Finding::blocker(
             "file-exists",
@@ -49,7 +52,9 @@ pub(super) fn check(
             .items
             .iter()
             .filter_map(|item| paths::resolve(&destination.mapping.path(item.path())).ok());
-        own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
+        !destination.earlier.files.contains(overlay)
+            && !paths::is_set_aside(overlay)
+            && own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
     };
     // An interrupted migration can leave its temporary overlay. That is kept with an image that is kept.
     if let Some(overlay) = overlays_beside(&own.resolved)

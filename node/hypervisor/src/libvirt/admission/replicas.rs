@@ -1,6 +1,9 @@
 //! What replicas add to a destination's decision about a VM.
 
+use std::{collections::BTreeSet, path::PathBuf};
+
 use crate::{
+    VmId,
     files::{paths, status::allocated_at},
     libvirt::{
         disks::overlay,
@@ -59,13 +62,39 @@ pub(crate) fn use_replica(
     }
 }
 
+/// The read-only files that a VM's replica has on this host. They make way when the VM's own have changed.
+#[derive(Default)]
+pub(super) struct Earlier {
+    pub(super) files: BTreeSet<PathBuf>,
+    /// The VMs whose replicas come from the same host, and so mean the same file by a path.
+    pub(super) neighbours: BTreeSet<VmId>,
+}
+
+impl Earlier {
+    pub(super) fn of(host: &Host, vm: VmId) -> Self {
+        let replicas = &host.records.replicas;
+        let source = |vm: VmId| Some(replicas.get(vm)?.source?.host);
+        let Some(own) = replicas.get(vm) else { return Self::default() };
+        let from = own.source.map(|terms| terms.host);
+        let is_neighbour = |other: &VmId| {
+            source(*other) == from
+                && !host.activity.is_migrating(*other)
+                && host.listed.vm(*other).is_none()
+        };
+        Self {
+            files: own.needs,
+            neighbours: replicas.vms().into_iter().filter(is_neighbour).collect(),
+        }
+    }
+}
+
 /// Why an item keeps its VM from having a replica.
 fn obstacle(manifest: &Manifest, item: &Item, action: &Action) -> Option<&'static str> {
     let local = item.local().filter(|_| item.writable && action.placement().is_some())?;
     let names_backing =
         |one: &Item| one.header().is_some_and(|header| header.backing_file.is_some());
     let mut chain = [item].into_iter().chain(manifest.backing_chain(item));
-    if local.kind != Kind::File {
+    if local.kind != Kind::File && !(manifest.is_round() && item.role == Role::Disk) {
         Some("it is a block device")
     } else if needs::is_state(item) {
         (local.size > LARGEST_STATE).then_some("it is device state of more than 128 MiB")

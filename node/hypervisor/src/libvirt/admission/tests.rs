@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, os::unix::fs::symlink, path::Path, process::Command};
 
-use super::*;
+use super::{replicas::Earlier, *};
 use crate::{
     files::{
         digests::Digests,
@@ -99,6 +99,7 @@ impl Hosts {
             change(item);
         }
         let manifest = Manifest {
+            checkpoints: [].into(),
             vm: VM,
             name: "web".into(),
             run: Some(1),
@@ -117,6 +118,7 @@ impl Hosts {
         };
         let directories = [self.path("b")];
         let destination = Destination {
+            earlier: &Earlier::default(),
             manifest: &manifest,
             mapping: &Mapping {
                 directories: [(self.path("a"), self.path("b"))].into(),

@@ -14,6 +14,7 @@ use super::{
     failure::Failure,
     raw::{self, Busy, Job},
     state::{self, Side},
+    xml,
 };
 use crate::{
     Copy, Progress, VmId,
@@ -190,4 +191,11 @@ pub(crate) fn is_porter(domain: &Domain) -> Result<bool, Error> {
 /// The bytes that a running guest has written to a disk; 0 if that is unknown.
 pub(crate) fn written(domain: &Domain, target: &str) -> u64 {
     domain.block_stats(target).map_or(0, |stats| stats.wr_bytes.try_into().unwrap_or(0))
+}
+
+/// Whether a guest may migrate with auto-converge. Under CPU emulation, QEMU can then lose its writes to memory.
+pub(crate) fn may_throttle(definition: &str) -> bool {
+    let is_emulated =
+        xml::parse(definition).is_ok_and(|it| it.root_element().attribute("type") == Some("qemu"));
+    !is_emulated || std::env::var_os("LIFEBOAT_TEST_THROTTLE_TCG").is_some_and(|it| it == "1")
 }

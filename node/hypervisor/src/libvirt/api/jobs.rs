@@ -54,7 +54,7 @@ impl Drop for Checkpoint {
     }
 }
 
-/// Starts a backup job, and creates a checkpoint at the same instant.
+/// Starts a backup job on existing scratch images, and creates a checkpoint at the same instant.
 pub(crate) fn begin_backup(
     domain: &Domain,
     backup: &str,
@@ -63,7 +63,14 @@ pub(crate) fn begin_backup(
     let (backup, checkpoint) = (CString::new(backup)?, checkpoint.map(CString::new).transpose()?);
     let checkpoint = checkpoint.as_deref().map_or(ptr::null(), CStr::as_ptr);
     // SAFETY: the domain and the texts outlive the call, which keeps no reference to them and accepts no checkpoint.
-    checked(unsafe { sys::virDomainBackupBegin(domain.as_ptr(), backup.as_ptr(), checkpoint, 0) })
+    checked(unsafe {
+        sys::virDomainBackupBegin(
+            domain.as_ptr(),
+            backup.as_ptr(),
+            checkpoint,
+            sys::VIR_DOMAIN_BACKUP_BEGIN_REUSE_EXTERNAL,
+        )
+    })
 }
 
 /// The description of the backup job, if one runs.
@@ -96,7 +103,17 @@ pub(crate) fn commit_top(domain: &Domain, target: &str) -> Result<(), Error> {
     })
 }
 
-/// Ends that job: from now on the guest writes to the image below.
+/// Whether libvirt knows of a block job on a disk. After a crash, its XML may still show one that it has dropped.
+pub(crate) fn has_block_job(domain: &Domain, target: &str) -> Result<bool, Error> {
+    let (target, mut info) = (CString::new(target)?, std::mem::MaybeUninit::uninit());
+    // SAFETY: the domain and the text outlive the call, which only writes to `info`.
+    let found = unsafe {
+        sys::virDomainGetBlockJobInfo(domain.as_ptr(), target.as_ptr(), info.as_mut_ptr(), 0)
+    };
+    checked(found).map(|()| found > 0)
+}
+
+/// Ends a commit job: from now on the guest writes to the image below.
 pub(crate) fn pivot(domain: &Domain, target: &str) -> Result<(), Error> {
     let (target, flags) = (CString::new(target)?, sys::VIR_DOMAIN_BLOCK_JOB_ABORT_PIVOT);
     // SAFETY: the domain and the text outlive the call, which keeps no reference to them.
@@ -116,4 +133,10 @@ pub(crate) fn thaw(domain: &Domain) -> Result<(), Error> {
 
 fn checked(code: c_int) -> Result<(), Error> {
     if code < 0 { Err(Error::last_error()) } else { Ok(()) }
+}
+
+/// Sets how long libvirt waits for a guest's agent.
+pub(crate) fn set_agent_timeout(domain: &Domain, seconds: c_int) -> Result<(), Error> {
+    // SAFETY: the domain outlives the call.
+    checked(unsafe { sys::virDomainAgentSetResponseTimeout(domain.as_ptr(), seconds, 0) })
 }

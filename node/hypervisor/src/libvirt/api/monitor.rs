@@ -2,7 +2,11 @@
 //!
 //! That happens only when libvirtd crashes while QEMU switches to an overlay or away from it.
 
-use std::{path::Path, thread, time::Duration};
+use std::{
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
 use virt::domain::Domain;
@@ -10,7 +14,8 @@ use virt::domain::Domain;
 use super::failure::Failure;
 
 const JOB: &str = "lifeboat-merge";
-const POLL: Duration = Duration::from_millis(20);
+const POLL: Duration = Duration::from_millis(50);
+const READY_WITHIN: Duration = Duration::from_secs(300);
 
 /// Has QEMU close an overlay, if it has it open. False if the guest or a job uses it.
 pub(crate) fn close(domain: &Domain, overlay: &Path) -> Result<bool, Failure> {
@@ -39,22 +44,57 @@ pub(crate) fn commit_until_ready(
         let commit = json!({ "job-id": JOB, "device": node(overlay)?, "base-node": node(image)? });
         execute(domain, "block-commit", commit)?;
     }
-    loop {
-        match is_ready(domain)? {
-            Some(true) => return Ok(()),
-            Some(false) => thread::sleep(POLL),
-            None => return Err(Failure::Refused("its block job ended early".into())),
-        }
-    }
+    await_ready(|| is_ready(domain))
 }
 
 /// Ends that job. Unless it fails, the guest then writes to the image.
 pub(crate) fn complete(domain: &Domain) -> Result<(), Failure> {
     execute(domain, "job-complete", json!({ "id": JOB }))?;
-    while is_ready(domain)?.is_some() {
-        thread::sleep(POLL);
+    await_ready(|| Ok(Some(is_ready(domain)?.is_none())))
+}
+
+/// Polls a block job, which goes on if this gives up. `is_ready` gives `None` once the job is gone.
+pub(crate) fn await_ready(
+    is_ready: impl Fn() -> Result<Option<bool>, Failure>,
+) -> Result<(), Failure> {
+    let asked = Instant::now();
+    loop {
+        match is_ready()? {
+            Some(true) => return Ok(()),
+            Some(false) if asked.elapsed() < READY_WITHIN => thread::sleep(POLL),
+            Some(false) => {
+                return Err(Failure::Refused("its block job has not finished yet".into()));
+            }
+            None => return Err(Failure::Refused("its block job ended early".into())),
+        }
     }
-    Ok(())
+}
+
+/// Puts the guest on an overlay of `image`, under the node names that libvirt derives from the source's `index`.
+pub(crate) fn attach(
+    domain: &Domain,
+    overlay: &Path,
+    image: &Path,
+    index: &str,
+) -> Result<(), Failure> {
+    let (nodes, storage, format) =
+        (nodes(domain)?, format!("libvirt-{index}-storage"), format!("libvirt-{index}-format"));
+    execute(
+        domain,
+        "blockdev-add",
+        json!({ "driver": "file", "filename": overlay, "node-name": storage }),
+    )?;
+    execute(
+        domain,
+        "blockdev-add",
+        json!({ "driver": "qcow2", "file": storage, "backing": null, "node-name": format }),
+    )?;
+    execute(
+        domain,
+        "blockdev-snapshot",
+        json!({ "node": nodes_of(&nodes, image).first(), "overlay": format }),
+    )
+    .map(drop)
 }
 
 /// `None` without a job.

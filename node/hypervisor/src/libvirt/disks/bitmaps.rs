@@ -3,11 +3,14 @@
 //! libvirt makes and uses them through checkpoints. Those exist only for the moment of a call: a checkpoint that
 //! stayed would join other tools' checkpoint chains, and make libvirt refuse to undefine or rename the VM.
 
+use std::{collections::BTreeSet, io, path::Path};
+
 use quick_xml::escape::escape;
 use virt::{domain::Domain, error::Error, sys};
 
+use super::overlay;
 use crate::{
-    files::image,
+    files::{at, image},
     libvirt::{
         api::{failure::Failure, jobs::Checkpoint},
         needs::{Item, Manifest},
@@ -21,11 +24,6 @@ pub(crate) fn name(lineage: u64) -> String {
     format!("{PREFIX}{lineage:016x}")
 }
 
-/// The number of checkpoints that other tools have made.
-pub(crate) fn foreign_checkpoints(domain: &Domain) -> Result<usize, Error> {
-    Ok(Checkpoint::all(domain)?.iter().filter(|one| !one.name().starts_with(PREFIX)).count())
-}
-
 /// Whether to give an image a bitmap. QEMU refuses to revert to an internal snapshot of an image that has one.
 pub(crate) fn can_track(item: &Item) -> bool {
     let has_no_snapshots = item.header().is_some_and(|header| header.snapshots == 0);
@@ -37,7 +35,11 @@ pub(crate) fn checkpoint<'a>(
     lineage: u64,
     disks: impl Iterator<Item = &'a Item>,
 ) -> Option<String> {
-    let name = name(lineage);
+    named_checkpoint(&name(lineage), disks)
+}
+
+fn named_checkpoint<'a>(name: &str, disks: impl Iterator<Item = &'a Item>) -> Option<String> {
+    let name = escape(name);
     let disk = |target: &str| {
         format!("<disk name='{}' checkpoint='bitmap' bitmap='{name}'/>", escape(target))
     };
@@ -61,19 +63,41 @@ pub(crate) fn forget_checkpoints(domain: &Domain) -> Result<(), Error> {
     ours.into_iter().try_for_each(|one| one.delete(sys::VIR_DOMAIN_CHECKPOINT_DELETE_METADATA_ONLY))
 }
 
-/// Removes a lineage's bitmaps from all of a VM's images that have one.
-pub(crate) fn remove(domain: &Domain, manifest: &Manifest, lineage: u64) -> Result<(), Failure> {
+/// The names of the checkpoints that other tools have made.
+pub(crate) fn foreign_checkpoints(domain: &Domain) -> Result<BTreeSet<String>, Error> {
+    Ok(Checkpoint::all(domain)?
+        .iter()
+        .map(Checkpoint::name)
+        .filter(|name| !name.starts_with(PREFIX))
+        .collect())
+}
+
+/// Removes the bitmaps of this name from all of a VM's images that have one.
+pub(crate) fn remove(domain: &Domain, manifest: &Manifest, name: &str) -> Result<(), Failure> {
     for item in manifest.items.iter().filter(|item| item.writable && item.header().is_some()) {
         if !item.changing {
-            image::remove_bitmap(item.path(), &name(lineage))?;
-        } else if let Some(xml) = checkpoint(lineage, std::iter::once(item)) {
+            image::remove_bitmaps(item.path(), |it| it == name)?;
+        } else if let Some(xml) = named_checkpoint(name, std::iter::once(item)) {
             // libvirt deletes nothing if one disk lacks the bitmap, so each disk has a call of its own.
-            let deleted = declare(domain, &xml)?.delete(0);
-            forget_checkpoints(domain)?;
-            deleted.or_else(|error| {
-                if error.message().contains("not found") { Ok(()) } else { Err(error) }
-            })?;
+            let checkpoint = declare(domain, &xml)?;
+            if let Err(error) = checkpoint.delete(0) {
+                checkpoint.delete(sys::VIR_DOMAIN_CHECKPOINT_DELETE_METADATA_ONLY)?;
+                if !error.message().contains("not found") {
+                    return Err(error.into());
+                }
+            }
         }
     }
     Ok(())
+}
+
+/// Removes all of Lifeboat's bitmaps from an image. False if a QEMU has it open.
+pub(crate) fn strip(path: &Path) -> io::Result<bool> {
+    if overlay::is_open(path)? {
+        return Ok(false);
+    }
+    if path.try_exists()? {
+        image::remove_bitmaps(path, |name| name.starts_with(PREFIX)).map_err(at(path))?;
+    }
+    Ok(true)
 }

@@ -69,7 +69,7 @@ pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
         entries += &match disks.iter().find(|item| item.target.as_deref() == target) {
             Some(item) => {
                 let file = path(item.path());
-                create_file(item, &file).map_err(at(&file))?;
+                set_aside(&file).and_then(|()| create_image(item, &file)).map_err(at(&file))?;
                 add_to_definition(domain, disk, &file)?;
                 format!(
                     "<disk name='{name}' snapshot='external' type='file'><driver type='qcow2'/><source file='{}'/></disk>",
@@ -87,8 +87,8 @@ pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
     Ok(domain.create_snapshot_xml(&snapshot, flags).map(drop)?)
 }
 
-fn create_file(item: &Item, file: &Path) -> io::Result<()> {
-    set_aside(file)?;
+/// Makes `file` an empty image on top of an item, with the same owner.
+pub(crate) fn create_image(item: &Item, file: &Path) -> io::Result<()> {
     let size = item.virtual_size().unwrap_or(0);
     image::create_overlay(file, size, item.path(), &item.format, false)?;
     let open = fs::File::open(file)?;

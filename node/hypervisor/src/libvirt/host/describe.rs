@@ -1,6 +1,10 @@
 //! Builds the [`Manifest`] of a VM of this host.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use virt::{domain::Domain, sys};
 
@@ -13,6 +17,8 @@ use crate::{
     },
     libvirt::{
         api::{
+            domain::may_throttle,
+            domain_xml,
             failure::Failure,
             snapshots,
             xml::{self, Query},
@@ -20,7 +26,8 @@ use crate::{
         config::Storage,
         disks::{bitmaps, overlay},
         needs::{
-            Backend, Declared, Item, Manifest, Purpose, Role, Travelling, machine, managed_save,
+            Backend, Declared, Item, Manifest, Purpose, Role, Travelling, hidden, machine,
+            managed_save,
             policy::StoragePolicy,
             pools::Pool,
             references::{self, Reference},
@@ -53,6 +60,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         addresses: host.settings.addresses.clone(),
         mappings: host.settings.mappings.clone(),
         protection: travelling(host, vm),
+        checkpoints: bitmaps::foreign_checkpoints(domain)?,
         name,
     };
     let (mut policy, mut findings, mut survey) =
@@ -86,7 +94,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
             )),
         }
     }
-    if bitmaps::foreign_checkpoints(domain)? > 0 {
+    if !manifest.checkpoints.is_empty() {
         findings.push(match policy.may_lose_checkpoints {
             true => accepted("checkpoints-lost", "its backup checkpoints"),
             false => Finding::blocker(
@@ -106,6 +114,15 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         let document = xml::parse(text)?;
         let root = document.root_element();
         survey.add(references::of_domain(root, &pools), run.is_some() && index == 0);
+        if run.is_some() && index == 0 {
+            findings.extend(replaced_files(host, &manifest, &mut survey));
+            findings.extend(unthrottled(text));
+        }
+        for warning in hidden::warnings(root) {
+            if !findings.contains(&warning) {
+                findings.push(warning);
+            }
+        }
         named_pools
             .extend(root.elements().filter_map(|node| node.attribute("pool")).map(String::from));
     }
@@ -113,11 +130,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         survey
             .add(references::of_snapshot(xml::parse(&snapshot.xml)?.root_element(), &pools), false);
     }
-    let pid_file = host.config.run_directory.join(format!("{}.pid", manifest.name));
-    if let Some(pid) = run.and_then(|_| std::fs::read_to_string(pid_file).ok()?.trim().parse().ok())
-    {
-        survey.recover_deleted_media(pid);
-    }
+
     for item in &mut survey.items {
         item.declared = item.target.as_ref().and_then(|target| policy.disks.get(target)).copied();
         let error = survey.errors.iter().find(|(name, _)| *name == item.name);
@@ -137,6 +150,28 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         may_lose_snapshots: policy.may_lose_snapshots,
         ..manifest
     })
+}
+
+/// A blocker for each image of a running guest that is no longer the file at its path.
+fn replaced_files(host: &Host, manifest: &Manifest, survey: &mut Survey) -> Vec<Finding> {
+    let pid = fs::read_to_string(host.config.run_directory.join(format!("{}.pid", manifest.name)));
+    let process = Path::new("/proc").join(pid.unwrap_or_default().trim());
+    let command = fs::read(process.join("cmdline")).unwrap_or_default();
+    if !String::from_utf8_lossy(&command).contains(&manifest.vm.to_string()) {
+        return Vec::new();
+    }
+    // A merge may have closed an overlay just now.
+    let replaced = survey
+        .compare_with_process(&process)
+        .into_iter()
+        .filter(|name| !name.ends_with(overlay::SUFFIX));
+    replaced.map(|name| Finding::blocker("file-replaced", format!("{name} was replaced while the guest has the earlier file open, so a copy would change its data"), "put the earlier file back, or save the guest's data with `virsh blockcopy --pivot` before it next stops")).collect()
+}
+
+fn unthrottled(definition: &str) -> Option<Finding> {
+    let policy =
+        domain_xml::describe(definition).ok()?.policy.and_then(Result::ok).unwrap_or_default();
+    (policy.auto_converge && !may_throttle(definition)).then(|| Finding::warning("throttling-off", "it runs under CPU emulation, where auto-converge can corrupt it, so it is never throttled", "use KVM, or acknowledge this with `lifeboat policy VM --auto-converge no`"))
 }
 
 fn accepted(code: &str, what: &str) -> Finding {
@@ -224,7 +259,7 @@ pub(crate) fn add_digests(
 
 /// Source: what to tell destinations; `None` for a VM without protection.
 fn travelling(host: &Host, vm: VmId) -> Option<Travelling> {
-    let Protection { terms, obsolete, bitmaps, .. } = host.records.protections.get(vm)?;
+    let Protection { terms, obsolete, bitmaps, frozen, .. } = host.records.protections.get(vm)?;
     let every_s = terms.as_ref().map_or(0, |terms| terms.every_s);
     // QEMU has not activated the disks of a guest that arrived paused.
     let is_usable = terms.is_some() && host.activity.unresumed.waited(vm).is_none();
@@ -236,5 +271,6 @@ fn travelling(host: &Host, vm: VmId) -> Option<Travelling> {
         terms,
         obsolete,
         bitmaps,
+        frozen,
     })
 }

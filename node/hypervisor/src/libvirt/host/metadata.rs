@@ -94,7 +94,8 @@ fn stored_in(element: &str) -> Result<StoredPolicy, Failure> {
     let policy = parse(element).map_err(|problem| format!("{problem}, so the defaults apply"));
     let document = xml::parse(element)?;
     let root = document.root_element();
-    Ok(StoredPolicy::new(policy, obstacles::migrate(root), root.attribute(DEDUPLICATE)))
+    Ok(StoredPolicy::new(policy, obstacles::migrate(root), root.attribute(DEDUPLICATE))
+        .with_replication(|key| root.attribute(&*key.replace('_', "-")).map(String::from)))
 }
 
 fn parse(element: &str) -> Result<Policy, String> {

@@ -23,7 +23,7 @@ use crate::{
     libvirt::{
         api::{
             calls::{self, QUICK},
-            domain::{self, HANGS, HANGS_AFTER, copy_here, hangs, id_of},
+            domain::{self, HANGS, HANGS_AFTER, copy_here, hangs, id_of, may_throttle},
             domain_xml,
             failure::Failure,
             raw::{self, Busy},
@@ -203,6 +203,7 @@ fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, 
         if bare(inventory, id, domain)?.is_none() {
             return Ok(Found::NoVmOfThisHost);
         }
+        let policy = Policy { auto_converge: policy.auto_converge && may_throttle(&xml), ..policy };
         let vm = Vm { policy, obstacles, ..vm };
         Ok(Found::Vm(Box::new(Described {
             vm,

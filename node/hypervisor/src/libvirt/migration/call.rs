@@ -12,7 +12,9 @@ use super::Migrations;
 use crate::{
     Direct, MigrationOrder, VmId,
     libvirt::api::{
-        calls, link,
+        calls,
+        domain::may_throttle,
+        link,
         raw::{
             self,
             Parameter::{Integer, Text, Unsigned},
@@ -167,12 +169,17 @@ impl Call {
         receiver
     }
 
-    fn make(self, uri: &str, vm: VmId, offer: &Offer) -> Result<(), String> {
+    fn make(mut self, uri: &str, vm: VmId, offer: &Offer) -> Result<(), String> {
         let text = |error: virt::error::Error| error.message().to_owned();
         let connection = link::open(uri).map_err(text)?;
         let domain = calls::find(&connection, vm)
             .map_err(text)?
             .ok_or_else(|| "the VM is no longer on this host".to_owned())?;
+        if self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0
+            && !may_throttle(&domain.xml_desc(0).map_err(text)?)
+        {
+            self.flags &= !sys::VIR_MIGRATE_AUTO_CONVERGE;
+        }
         let result = match self.migrate(&domain, offer.terms) {
             Err(error) if switchover::is_unknown(error.message()) => {
                 tracing::info!(%vm, reason = error.message(), "from now on QEMU measures the bandwidth for a switchover itself");

@@ -55,7 +55,7 @@ pub(crate) async fn conclude(
             Some(Copy::MovedAway) => return arrival(&migrations.host, vm, None, absence),
             _ => domain.as_ref(),
         };
-        departure(&migrations.host, vm, domain)?;
+        departure(&migrations.host, connection, vm, domain)?;
         arrival(&migrations.host, vm, domain, absence)?;
         upkeep::settle_soon(&migrations.replication, vm);
         Ok(())
@@ -76,13 +76,24 @@ fn arrival(
             record.commit(&host.records.provenance)?;
             retired::follow_renames(&host.config.definitions, vm, record.kept_files().collect());
             handover::arrived(host, vm, domain, record.inherited.as_ref())?;
+            if !record.lost_checkpoints.is_empty() {
+                let (name, lost) = (domain.name()?, record.lost_checkpoints);
+                host.records
+                    .protections
+                    .change(vm, |it| (it.name, it.lost_checkpoints) = (name, lost))?;
+            }
         }
         None => record.roll_back(&host.records.provenance, absence)?,
     }
     Ok(host.records.arrivals.remove(vm)?)
 }
 
-fn departure(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result<(), Failure> {
+fn departure(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    domain: Option<&Domain>,
+) -> Result<(), Failure> {
     let is_over = host.activity.outgoing.get(vm).is_none() && !host.activity.moves.is_under_way(vm);
     let Some(mut record) = host.records.departures.get(vm).filter(|_| is_over) else {
         return Ok(());
@@ -94,9 +105,9 @@ fn departure(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result<(), Failu
     }
     match domain {
         Some(domain) => snapshots::attach(domain, &record.detached_snapshots)?,
-        None if !record.is_complete => handover::departed(host, vm, None)?,
+        None if !record.is_complete => handover::departed(host, connection, vm, None)?,
         None => {
-            handover::departed(host, vm, record.handover.as_ref())?;
+            handover::departed(host, connection, vm, record.handover.as_ref())?;
             for path in record.files.iter().filter(|path| path.exists()) {
                 let noted = Stamp::read(path)
                     .and_then(|stamp| host.records.provenance.set(path, stamp, Origin::LeftBy(vm)));

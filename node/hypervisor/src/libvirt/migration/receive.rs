@@ -32,10 +32,10 @@ pub(super) fn run(
     channel: &FileChannel,
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
-    let receiver = Receiver::accept(host, vm, channel, qemu, false)?;
     let waits = |_| channel.check_open().is_ok();
     let _turn = host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits)?;
-    receiver.receive()
+    update::settle_replacements(host, vm)?;
+    Receiver::accept(host, vm, channel, qemu, false)?.receive()
 }
 
 impl Receiver<'_> {

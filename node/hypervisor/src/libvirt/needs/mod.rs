@@ -6,6 +6,7 @@
 //! Invariant: whatever cannot be examined becomes a blocking finding, never a missing item.
 
 pub(super) mod estimates;
+pub(super) mod hidden;
 pub(super) mod machine;
 pub(super) mod placement;
 pub(super) mod policy;
@@ -32,6 +33,9 @@ use crate::{
 
 /// Where libvirt keeps firmware variables unless a definition says otherwise.
 pub(crate) const NVRAM_DIRECTORY: &str = "/var/lib/libvirt/qemu/nvram";
+
+/// The directory of libvirt's default pool.
+const IMAGES_DIRECTORY: &str = "/var/lib/libvirt/images";
 
 pub(crate) fn tpm_directory(vm: VmId) -> PathBuf {
     format!("/var/lib/libvirt/swtpm/{vm}").into()
@@ -69,6 +73,9 @@ pub(crate) struct Manifest {
     pub(crate) mappings: BTreeMap<String, Mapping>,
     #[serde(default)]
     pub(crate) protection: Option<Travelling>,
+    /// The names of other tools' checkpoints.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) checkpoints: BTreeSet<String>,
 }
 
 impl Manifest {
@@ -120,6 +127,21 @@ pub(crate) struct Item {
 impl Item {
     pub(crate) fn path(&self) -> &Path {
         Path::new(&self.name)
+    }
+
+    pub(crate) fn is_device(&self) -> bool {
+        self.local().is_some_and(|local| local.kind == Kind::Device)
+    }
+
+    /// Its path, or for a block device that of the file which stands for it.
+    pub(crate) fn file_path(&self) -> PathBuf {
+        match self.is_device() {
+            true => Path::new(IMAGES_DIRECTORY).join(format!(
+                "{}.img",
+                self.name.trim_start_matches('/').replace('-', "--").replace('/', "-")
+            )),
+            false => self.path().into(),
+        }
     }
 
     pub(crate) fn local(&self) -> Option<&Local> {
@@ -235,6 +257,9 @@ pub(crate) struct Travelling {
     pub(crate) pending: BTreeMap<String, u64>,
     pub(crate) memory_bytes: u64,
     pub(crate) purpose: Purpose,
+    /// Whether the guest's file systems may be frozen.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) frozen: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,14 @@ use std::collections::BTreeMap;
 
 use roxmltree::Node;
 
-use super::Declared;
-use crate::libvirt::api::xml::Query;
+use super::{Declared, Manifest};
+use crate::{
+    libvirt::api::{
+        domain_xml::NAMESPACE,
+        xml::{self, Query},
+    },
+    policy::Replication,
+};
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoragePolicy {
@@ -57,6 +63,13 @@ impl StoragePolicy {
     }
 }
 
+/// The replication policy of a VM's first definition.
+pub(crate) fn replication(manifest: &Manifest) -> Replication {
+    let document = manifest.definitions().next().and_then(|text| xml::parse(text).ok());
+    let policies = document.iter().flat_map(|it| it.root_element().all("metadata/policy"));
+    let policy = policies.into_iter().find(|it| it.tag_name().namespace() == Some(NAMESPACE));
+    Replication::read(|key| policy?.attribute(&*key.replace('_', "-")).map(String::from)).0
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,15 +18,15 @@ pub(crate) enum Address {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layer {
     pub(super) address: Address,
-    pub(super) format: Option<String>,
+    pub(crate) format: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reference {
-    pub(super) role: Role,
+    pub(crate) role: Role,
     pub(super) target: Option<String>,
     /// The chain from the top, as far as the definition gives it.
-    pub(super) layers: Vec<Layer>,
+    pub(crate) layers: Vec<Layer>,
     /// Whether the definition says that the chain ends there.
     pub(super) terminated: bool,
     pub(super) writable: bool,

@@ -227,6 +227,19 @@ pub(crate) fn drop_top_image(text: &str, target: &str) -> Result<String, Failure
     }
 }
 
+/// Gives a disk a file as its top image.
+pub(crate) fn put_on_file(text: &str, target: &str, file: &Path) -> Result<String, Failure> {
+    edit_disk(text, target, |disk| {
+        Some(vec![
+            (disk.attribute_node("type")?.range_value(), "file".into()),
+            (
+                disk.first("source")?.range(),
+                format!("<source file='{}'/>", escape(file.to_string_lossy())),
+            ),
+        ])
+    })
+}
+
 /// Gives a definition the policy of another.
 pub(crate) fn copy_policy(text: &str, from: &str) -> Result<String, Failure> {
     fn policy<'a>(domain: Node<'a, 'a>) -> Option<Node<'a, 'a>> {

@@ -7,6 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::fs::MetadataExt;
+
 use super::{
     Backend, Item, Kind, Local, Role,
     references::{Address, Layer, Reference},
@@ -101,23 +103,45 @@ impl Survey {
         }
     }
 
-    /// Finds deleted CD-ROM images among the open files of the guest's QEMU. `virt-install --cloud-init` deletes
-    /// its image as soon as the guest has started.
-    pub(crate) fn recover_deleted_media(&mut self, qemu_pid: u32) {
-        for item in self.items.iter_mut().filter(|item| {
-            item.role == Role::Media && item.format == "raw" && item.local().is_none()
-        }) {
-            let deleted = PathBuf::from(format!("{} (deleted)", item.name));
-            let descriptors =
-                fs::read_dir(format!("/proc/{qemu_pid}/fd")).into_iter().flatten().flatten();
-            let open = descriptors
-                .map(|entry| entry.path())
-                .find(|link| link.read_link().is_ok_and(|target| target == deleted));
-            if let Some(local) = open.and_then(|link| examine_at(item.path(), link, false).ok()) {
+    /// Compares the drives so far with the files that the guest's QEMU has open, and returns those whose path leads to
+    /// another file by now. A CD-ROM image is read from QEMU's descriptor instead: `virt-install --cloud-init` deletes its
+    /// image as soon as the guest has started.
+    pub(crate) fn compare_with_process(&mut self, process: &Path) -> Vec<String> {
+        let id = |path: &Path| {
+            path.metadata().ok().map(|it| match it.file_type().is_block_device() {
+                true => (it.rdev(), None),
+                false => (it.dev(), Some(it.ino())),
+            })
+        };
+        let descriptors = Vec::from_iter(
+            fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|it| it.path()),
+        );
+        let open: BTreeSet<_> = descriptors.iter().filter_map(|link| id(link)).collect();
+        let mut replaced = Vec::new();
+        for item in self
+            .items
+            .iter_mut()
+            .filter(|it| matches!(it.role, Role::Disk | Role::Media) && it.target.is_some())
+        {
+            if open.is_empty() || id(item.path()).is_some_and(|it| open.contains(&it)) {
+                continue;
+            }
+            let deleted =
+                paths::resolve(item.path()).ok().map(|it| paths::sibling(&it, "", " (deleted)"));
+            let link = descriptors
+                .iter()
+                .find(|link| link.read_link().is_ok_and(|it| Some(it) == deleted));
+            let link = link.filter(|_| item.role == Role::Media && item.format == "raw");
+            if let Some(local) =
+                link.and_then(|link| examine_at(item.path(), link.clone(), false).ok())
+            {
                 item.backend = Backend::Local(Box::new(local));
                 self.errors.retain(|(name, _)| *name != item.name);
+            } else if item.local().is_some_and(|local| local.kind != Kind::Directory) {
+                replaced.push(item.name.clone());
             }
         }
+        replaced
     }
 
     fn insert(&mut self, item: Item) {

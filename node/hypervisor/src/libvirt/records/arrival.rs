@@ -4,6 +4,7 @@
 //! attempt's. Another host on the same network file system may have received the VM meanwhile.
 
 use std::{
+    collections::BTreeSet,
     fs,
     hash::BuildHasher,
     io,
@@ -43,6 +44,8 @@ pub(crate) struct Arrival {
     pub(crate) inherited: Option<Inherited>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     was_active: Option<bool>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) lost_checkpoints: BTreeSet<String>,
 }
 
 impl lifeboat_store::Format for Arrival {
@@ -116,6 +119,7 @@ impl Arrival {
                 !item.writable || matches!(action, Action::Copy(_) | Action::Identical(_))
             }),
             snapshots: Vec::new(),
+            lost_checkpoints: manifest.checkpoints.clone(),
             was_active: Some(manifest.run.is_some()),
         }
     }
@@ -172,6 +176,11 @@ impl Arrival {
 
     fn placed(&self) -> impl Iterator<Item = (&Path, &Placed)> {
         self.claims.iter().filter_map(|claim| Some((claim.path.as_path(), claim.placed.as_ref()?)))
+    }
+
+    /// The present names of all files that were in its way.
+    pub(crate) fn asides(&self) -> impl Iterator<Item = &PathBuf> {
+        self.placed().filter_map(|(_, placed)| placed.aside.as_ref())
     }
 
     /// The old and new names of the files that were in its way and stay.

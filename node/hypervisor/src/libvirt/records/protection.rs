@@ -20,7 +20,7 @@ use crate::{
     },
     libvirt::{
         disks::overlay::Overlay,
-        needs::{Item, Manifest},
+        needs::{Item, Kind, Manifest},
     },
     standby::{Round, Terms},
 };
@@ -42,6 +42,12 @@ pub(crate) struct Protection {
     /// Set while the guest may be paused to leave an overlay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pause: Option<Pause>,
+    /// The images that may have such bitmaps, whether or not the VM still has them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) tracked: BTreeSet<PathBuf>,
+    /// Other tools' checkpoints that a migration has lost. Their bitmaps would block new ones of the same name.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) lost_checkpoints: BTreeSet<String>,
 }
 
 impl lifeboat_store::Format for Protection {
@@ -89,7 +95,9 @@ pub(crate) enum Changes {
 }
 
 impl Mark {
+    /// `None` for a block device, whose stamp does not show writes.
     pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
+        item.local().filter(|local| local.kind == Kind::File)?;
         Some(Self { shape: shape(manifest, item)?, since: Since::Resting(item.local()?.stamp) })
     }
 
@@ -191,6 +199,8 @@ impl Protections {
         let is_spent = record.terms.is_none()
             && record.obsolete.is_empty()
             && record.bitmaps.is_empty()
+            && record.tracked.is_empty()
+            && record.lost_checkpoints.is_empty()
             && record.scratch.is_empty()
             && record.pause.is_none()
             && !record.frozen;
@@ -255,5 +265,6 @@ mod tests {
     #[test]
     fn stored_records_open_whole_and_unreadable_ones_fail_closed() {
         crate::files::store::tests::check::<super::Protection>("a1/protected");
+        lifeboat_store::testing::check_optional::<super::Protection>();
     }
 }

@@ -10,19 +10,20 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
 
+use super::arrival::Arrival;
 use crate::{
     VmId,
-    files::{image, paths, sharing, status::Stamp},
+    files::{paths, provenance::Origin, status::Stamp},
     libvirt::{
         api::failure::Failure,
-        needs::{Item, Manifest, residents::Use},
+        needs::{Item, Manifest},
         support::now_ms,
     },
     standby::{self, Definition, Summary},
@@ -49,6 +50,19 @@ pub(crate) struct Replica {
     /// Set while a recovery gives its files to the VM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) promotion: Option<Promotion>,
+    /// The read-only files that the present round replaces, by their paths.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) replaced: BTreeMap<PathBuf, Replacement>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Replacement {
+    /// Where the earlier file is meanwhile.
+    pub(crate) aside: PathBuf,
+    /// Whether that file may be deleted.
+    pub(crate) is_own: bool,
+    pub(crate) old_origin: Option<Origin>,
+    pub(crate) new_origin: Option<Origin>,
 }
 
 impl lifeboat_store::Format for Replica {
@@ -109,10 +123,11 @@ impl Held {
 
 impl Point {
     /// What has happened to its files, if anything.
-    pub(crate) fn damage(&self) -> Option<String> {
+    pub(crate) fn damage(&self, set_aside: &[Stamp]) -> Option<String> {
         let own = self.disks.iter().chain(&self.state).filter_map(|it| Some((&it.file, it.stamp?)));
         let mut files = own.chain(self.backings.iter().map(|(path, stamp)| (path, *stamp)));
         files.find_map(|(path, stamp)| match Stamp::read(path) {
+            _ if set_aside.contains(&stamp) => None,
             Ok(now) if now == stamp => None,
             Ok(_) => Some(format!("{} was changed", path.display())),
             Err(error) => Some(format!("{} cannot be read: {error}", path.display())),
@@ -130,6 +145,16 @@ impl Point {
 }
 
 impl Replica {
+    /// What has happened to its recovery point. A file that a round or an `arrival` has set aside can be put back.
+    pub(crate) fn damage(&self, arrival: Option<&Arrival>) -> Option<String> {
+        let asides = self
+            .replaced
+            .values()
+            .map(|it| &it.aside)
+            .chain(arrival.into_iter().flat_map(Arrival::asides));
+        self.point.as_ref()?.damage(&Vec::from_iter(asides.filter_map(|it| Stamp::read(it).ok())))
+    }
+
     /// Whether its files are the VM's own, if the VM is defined here.
     pub(crate) fn is_promoted(&self) -> bool {
         self.promotion.is_some()
@@ -150,7 +175,7 @@ impl Replica {
             every_s: self.source.as_ref().map_or(0, |terms| terms.every_s),
             age_ms: point.map(Point::age_ms),
             quiesced: point.is_some_and(|point| point.quiesced),
-            damage: point.and_then(Point::damage),
+            damage: self.damage(None),
         }
     }
 }
@@ -206,8 +231,14 @@ pub(crate) mod tests {
 
     use lifeboat_store::testing;
 
+    use std::fs;
+
     use super::*;
     use crate::{files::access::Access, libvirt::needs::Backend};
+    use crate::{
+        files::{image, sharing},
+        libvirt::needs::residents::Use,
+    };
 
     /// A released record with one disk, whose file is in `directory`.
     pub(crate) fn stored_in(directory: &Path) -> Replica {

@@ -25,7 +25,7 @@ use crate::{
     libvirt::{
         activity::interrupt::Interrupt,
         api::{failure::Failure, jobs, raw},
-        disks::bitmaps,
+        disks::{bitmaps, overlay},
         needs::Item,
     },
 };
@@ -52,7 +52,7 @@ pub(super) struct Backup {
 
 /// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
 pub(super) fn scratch(item: &Item) -> PathBuf {
-    paths::sibling(item.path(), "", ".lifeboat-scratch.qcow2")
+    paths::sibling(&item.file_path(), "", ".lifeboat-scratch.qcow2")
 }
 
 pub(super) fn has_space(files: &[PathBuf]) -> bool {
@@ -70,6 +70,10 @@ impl Backup {
         let socket = socket(domain)?;
         let files: Vec<PathBuf> = disks.iter().map(|(item, _)| scratch(item)).collect();
         remove_all(files.iter().chain([&socket]))?;
+        // QEMU 7.2 crashes if a monitoring tool asks for statistics while libvirt has it format an image.
+        for ((item, _), file) in disks.iter().zip(&files) {
+            overlay::create_image(item, file).map_err(at(file))?;
+        }
         let since = disks.iter().find_map(|(_, since)| *since);
         let tracked = disks.iter().filter(|(_, since)| since.is_some()).map(|(item, _)| *item);
         let declared = since.and_then(|lineage| bitmaps::checkpoint(lineage, tracked));

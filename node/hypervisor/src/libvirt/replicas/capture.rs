@@ -11,7 +11,11 @@ use std::{
 
 use virt::{domain::Domain, sys};
 
-use super::backup::{self, Backup};
+use super::{
+    agent,
+    backup::{self, Backup},
+    tracking,
+};
 use crate::{
     files::{
         access, at,
@@ -22,16 +26,10 @@ use crate::{
     },
     libvirt::{
         activity::interrupt::Interrupt,
-        api::{
-            domain,
-            failure::Failure,
-            jobs::{self, Checkpoint},
-            raw,
-            xml::{self, Query},
-        },
+        api::{domain, failure::Failure, jobs::Checkpoint, raw},
         disks::{bitmaps, overlay},
         host::Host,
-        needs::{Item, Manifest},
+        needs::{Item, Manifest, policy},
         records::protection::{self, Baseline, Changes, Mark},
     },
 };
@@ -112,7 +110,7 @@ impl<'a> Capture<'a> {
                 "another job, such as a backup, is running for the VM".into(),
             ));
         }
-        let (mut tries, mut tracks) = (0, run.is_some());
+        let (mut tries, mut tracks) = (0, run.is_some() && tracking::is_on(host, manifest));
         loop {
             tries += 1;
             match capture.attempt(hold, known.as_ref(), run.as_deref(), tracks) {
@@ -163,23 +161,45 @@ impl<'a> Capture<'a> {
         }
         let tracked =
             live.iter().map(|(item, _)| *item).filter(|it| tracks && bitmaps::can_track(it));
-        let checkpoint = bitmaps::checkpoint(self.lineage, tracked);
+        let checkpoint = bitmaps::checkpoint(self.lineage, tracked.clone());
         let baseline = Baseline { lineage: self.lineage, disks: self.marks(run, tracks) };
         // A migration must not wait for an agent, and its recovery point is of use for seconds only.
-        let freezes = matches!(hold, Hold::Backup(_)) && !live.is_empty() && has_agent(domain)?;
+        let freezes = matches!(hold, Hold::Backup(_))
+            && !live.is_empty()
+            && policy::replication(manifest).quiesce != Some(false);
         host.records.protections.change(manifest.vm, |record| {
             record.baselines = known.cloned().into_iter().chain([baseline]).collect();
             record.bitmaps.extend(checkpoint.as_ref().map(|_| self.lineage));
-            (record.scratch, record.frozen) = (scratch, freezes);
+            record.tracked.extend(tracked.map(|item| item.path().to_owned()));
+            record.scratch = scratch;
         })?;
 
-        self.quiesced = freezes && freeze(host, domain, manifest)?;
+        let question = host.client.open_question(manifest.vm, agent::FREEZE);
+        self.quiesced = freezes && question.is_ok() && agent::freeze(host, domain, manifest.vm)?;
+        let held = self.hold(hold, &live, checkpoint);
+        if self.quiesced {
+            agent::thaw(host, Some(domain), manifest.vm)?;
+        }
+        if run != protection::run_of(&host.config.run_directory, &manifest.name).as_deref() {
+            return Err(Failure::Refused("the VM was started or stopped meanwhile".into()));
+        }
+        held
+    }
+
+    /// The instant of the capture. False if the device state changed in it.
+    fn hold(
+        &mut self,
+        hold: Hold<'_>,
+        live: &[(&Item, Option<u64>)],
+        checkpoint: Option<String>,
+    ) -> Result<bool, Failure> {
+        let domain = self.subject.domain;
         self.state = self.read_state()?;
         self.at = Instant::now();
         match hold {
             _ if live.is_empty() => {}
             Hold::Backup(interrupt) => {
-                self.backup = Some(Backup::begin(domain, &live, checkpoint.as_deref(), interrupt)?);
+                self.backup = Some(Backup::begin(domain, live, checkpoint.as_deref(), interrupt)?);
             }
             Hold::Overlays => {
                 checkpoint.map(|xml| Checkpoint::create(domain, &xml, 0)).transpose()?;
@@ -187,12 +207,7 @@ impl<'a> Capture<'a> {
                 overlay::create(domain, &Vec::from_iter(live.iter().map(|(item, _)| *item)))?;
             }
         }
-        let is_consistent = self.read_state()? == self.state;
-        thaw(host, Some(domain), manifest.vm)?;
-        if run != protection::run_of(&host.config.run_directory, &manifest.name).as_deref() {
-            return Err(Failure::Refused("the VM was started or stopped meanwhile".into()));
-        }
-        Ok(is_consistent)
+        Ok(self.read_state()? == self.state)
     }
 
     /// The disks that the guest writes to, each with the lineage whose bitmap tells its changes.
@@ -237,8 +252,10 @@ impl<'a> Capture<'a> {
     pub(super) fn open_dirty(&self, item: &Item) -> io::Result<(Reader, Extents)> {
         let bitmap = self.subject.lineage.map(bitmaps::name).unwrap_or_default();
         let mut reader = self.open(item, Some(&bitmap))?;
-        let extents = Extents::dirty(reader.nbd())?;
-        Ok((reader, extents))
+        let size = reader.nbd().size();
+        let dirty = reader.nbd().flagged(0..size)?;
+        drop(reader);
+        self.open_whole(item).map(|(reader, whole)| (reader, whole.changed(&dirty)))
     }
 
     fn open(&self, item: &Item, bitmap: Option<&str>) -> io::Result<Reader> {
@@ -252,6 +269,10 @@ impl<'a> Capture<'a> {
 
     /// Fails if a disk that was read as a file has changed since it was examined.
     pub(super) fn check_unchanged(&self) -> Result<(), Failure> {
+        // The stamp of a block device does not show writes.
+        if self.subject.manifest.run.is_none() && self.subject.domain.is_active()? {
+            return Err(Failure::Changed("its state".into()));
+        }
         for (item, _) in self.subject.disks.iter().filter(|(item, _)| !item.changing) {
             if item.local().map(|local| local.stamp) != Some(Stamp::read(item.path())?) {
                 return Err(Failure::Refused(format!("{} changed while it was read", item.name)));
@@ -261,53 +282,16 @@ impl<'a> Capture<'a> {
     }
 }
 
-/// Thaws the guest and ends the backup job, as far as the VM's record says that this may be needed.
+/// Ends the backup job, as far as the VM's record says that this may be needed.
 pub(super) fn release(
     host: &Host,
     domain: Option<&Domain>,
     vm: crate::VmId,
 ) -> Result<(), Failure> {
-    let thawed = thaw(host, domain, vm);
     let scratch = host.records.protections.get(vm).unwrap_or_default().scratch;
     if !scratch.is_empty() {
         backup::end(domain, &scratch)?;
         host.records.protections.change(vm, |record| record.scratch.clear())?;
     }
-    thawed
-}
-
-fn has_agent(domain: &Domain) -> Result<bool, Failure> {
-    let live = domain.xml_desc(0)?;
-    let document = xml::parse(&live)?;
-    let is_connected = document.root_element().all("devices/channel/target").iter().any(|target| {
-        target.attribute("name") == Some("org.qemu.guest_agent.0")
-            && target.attribute("state") == Some("connected")
-    });
-    Ok(is_connected && raw::state(domain)?.0 == sys::VIR_DOMAIN_RUNNING)
-}
-
-/// False if the agent does not do it.
-fn freeze(host: &Host, domain: &Domain, manifest: &Manifest) -> Result<bool, Failure> {
-    let Err(error) = jobs::freeze(domain) else { return Ok(true) };
-    tracing::info!(vm = manifest.name, reason = error.message(), "the guest was not quiesced");
-    // Another tool's freeze is not ours to end. After a timeout, though, ours may still take effect.
-    if error.message().contains("unable to execute") {
-        host.records.protections.change(manifest.vm, |record| record.frozen = false)?;
-    }
-    Ok(false)
-}
-
-/// An agent that does not answer is asked again by the upkeep.
-fn thaw(host: &Host, domain: Option<&Domain>, vm: crate::VmId) -> Result<(), Failure> {
-    if !host.records.protections.get(vm).is_some_and(|record| record.frozen) {
-        return Ok(());
-    }
-    if let Some(domain) = domain.filter(|domain| domain.id().is_some())
-        && let Err(error) = jobs::thaw(domain)
-        && domain.is_active()?
-    {
-        tracing::warn!(%vm, reason = error.message(), "cannot thaw the guest's file systems; retrying");
-        return Ok(());
-    }
-    Ok(host.records.protections.change(vm, |record| record.frozen = false)?)
+    Ok(())
 }

@@ -147,7 +147,24 @@ impl Files<'_> {
                     "move it away if nothing needs it",
                 )
             }
+            (Some(held), _) if item.is_device() => Some(Finding::warning(
+                "device-replaced",
+                format!(
+                    "the file {} takes the place of the block device {}",
+                    held.path.display(),
+                    item.name
+                ),
+                "`virsh blockcopy` can move it to a device later",
+            )),
             (Some(_), _) => None,
+            // The migration has set the replica's own copy aside, and puts it back.
+            (None, None)
+                if !item.writable
+                    && self.arrival.is_some()
+                    && self.replica.needs.contains(&resolved) =>
+            {
+                None
+            }
             (None, Some(own)) if self.is_same(item, theirs, &own) => None,
             (None, own) if item.role == Role::DeviceState => Some(Finding::warning(
                 "state-lost",

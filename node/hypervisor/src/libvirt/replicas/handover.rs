@@ -8,26 +8,28 @@ use std::{
     time::Duration,
 };
 
-use virt::domain::Domain;
+use rustix::fs::MetadataExt;
+use virt::{connect::Connect, domain::Domain};
 
 use super::{
     Replication,
     capture::{self, Hold},
     merge, pause,
     round::Sender,
-    storage, upkeep,
+    storage, tracking, upkeep,
 };
 use crate::{
     VmId,
     files::{at, if_present, image, paths, status::Stamp, store},
     libvirt::{
         activity::{Turn, outgoing::Transfer, phase::Work},
+        admission,
         api::{calls, failure::Failure},
         disks::overlay,
         host::{Host, describe},
-        needs::{self, Item, Manifest, Purpose},
+        needs::{self, Item, Local, Manifest, Purpose, pools::Pool},
         records::{
-            arrival::Inherited,
+            arrival::{Arrival, Inherited},
             departure::Handover,
             protection::{self, Baseline, Mark, Protection},
             replica::{self, Held, Point, Replica},
@@ -127,7 +129,12 @@ impl Sender<'_> {
 
 /// Source: the VM has left. With the `handover` of a complete migration, its disks become its replica.
 /// Can be repeated.
-pub(crate) fn departed(host: &Host, vm: VmId, handover: Option<&Handover>) -> Result<(), Failure> {
+pub(crate) fn departed(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    handover: Option<&Handover>,
+) -> Result<(), Failure> {
     if let Some(handover) = handover {
         let _turn = host
             .activity
@@ -138,7 +145,7 @@ pub(crate) fn departed(host: &Host, vm: VmId, handover: Option<&Handover>) -> Re
         let mut overlaid = disks().filter(|item| item.changing);
         overlaid.try_for_each(|item| merge::file_of(item.path()))?;
         let has_snapshots = disks().any(|item| item.header().is_some_and(|it| it.snapshots > 0));
-        if !has_snapshots {
+        if !has_snapshots && !is_needed_here(host, connection, vm, handover)? {
             keep_as_replica(host, vm, handover)?;
         }
     }
@@ -147,6 +154,30 @@ pub(crate) fn departed(host: &Host, vm: VmId, handover: Option<&Handover>) -> Re
         host.records.protections.change(vm, |record| *record = Protection::default())?;
     }
     Ok(())
+}
+
+/// Whether one of the VM's disks has another user or another name on this host, so that it must stay as it is.
+fn is_needed_here(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    handover: &Handover,
+) -> Result<bool, Failure> {
+    let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
+    uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
+    let items = handover.commit.described.manifest.items.iter();
+    let mut disks =
+        items.filter(|item| handover.disks.contains(&item.name)).filter_map(Item::local);
+    let own = host.records.replicas.get(vm).unwrap_or_default().owned;
+    Ok(disks.any(|Local { resolved, .. }| {
+        let Ok(file) = resolved.metadata() else { return false };
+        let own_names =
+            own.iter().filter(|it| it.metadata().is_ok_and(|it| it.ino() == file.ino())).count();
+        file.nlink() > 1 + own_names as u64
+            || uses.iter().any(|other| other.path == *resolved || other.unreadable)
+            || overlay::is_open(resolved).unwrap_or(true)
+            || admission::overlays_beside(resolved).next().is_some()
+    }))
 }
 
 fn keep_as_replica(host: &Host, vm: VmId, handover: &Handover) -> Result<(), Failure> {
@@ -254,6 +285,7 @@ pub(crate) fn arrived(
             terms: protection.terms.clone(),
             obsolete: protection.obsolete.clone(),
             bitmaps: protection.bitmaps.iter().chain(lineage).copied().collect(),
+            frozen: protection.frozen,
             ..Protection::default()
         };
         if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings.site) {
@@ -262,18 +294,19 @@ pub(crate) fn arrived(
         record.obsolete.remove(&host.settings.host);
         if let Some(baseline) = baseline {
             record.baselines = vec![baseline];
+            record.tracked = record.images(true).map(Path::to_owned).collect();
             record.last = Some(Round { captured_at_ms: now_ms(), ..Round::default() });
         }
         host.records.protections.change(vm, |stored| *stored = record)?;
     }
-    storage::delete(host, vm, None)
+    storage::delete(host, vm, Some(&domain.connect()?))
 }
 
 /// The marks of the disks that are still exactly the recovery point, with all later writes in their overlays.
 fn baseline(host: &Host, vm: VmId, domain: &Domain, point: &Point) -> Result<Baseline, Failure> {
     let manifest = describe::manifest(host, domain, vm)?;
     let run = protection::run_of(&host.config.run_directory, &manifest.name);
-    let mut disks = BTreeMap::new();
+    let (mut disks, tracks) = (BTreeMap::new(), tracking::is_on(host, &manifest));
     for item in &manifest.items {
         let Some(local) = item.local() else { continue };
         if !point
@@ -285,10 +318,9 @@ fn baseline(host: &Host, vm: VmId, domain: &Domain, point: &Point) -> Result<Bas
         }
         let overlay = overlay::path(item.path());
         let mark = match manifest.items.iter().find(|top| top.path() == overlay) {
-            Some(top) => run
-                .as_deref()
-                .filter(|_| top.changing)
-                .and_then(|run| Mark::running(&manifest, item, run, 0, item.header().is_some())),
+            Some(top) => run.as_deref().filter(|_| top.changing).and_then(|run| {
+                Mark::running(&manifest, item, run, 0, item.header().is_some() && tracks)
+            }),
             None if item.changing => None,
             None => Mark::resting(&manifest, item),
         };

@@ -4,7 +4,7 @@
 //! would hide newer writes. So the guest is paused from before QEMU's switch until nothing can boot on the overlay.
 //! Meanwhile the disk has the same contents with it and without.
 
-use std::{fs, io, path::Path, thread, time::Duration};
+use std::{fs, io, path::Path};
 
 use quick_xml::escape::escape;
 use virt::domain::Domain;
@@ -21,11 +21,10 @@ use crate::{
             xml::{self, Query},
         },
         disks::overlay::{self, Overlay},
+        host::describe,
         needs::{self, rewrite},
     },
 };
-
-const READY_POLL: Duration = Duration::from_millis(50);
 
 /// Merges all of a domain's overlays, and gives it its own chains back.
 pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Result<(), Failure> {
@@ -96,6 +95,17 @@ pub(super) fn finish_switch(
     if is_in_doubt && (!monitor::close(domain, file)? || overlay::is_open(file)?) {
         return pause::end(replication, vm, Some(domain));
     }
+    if is_in_doubt {
+        match return_to_overlay(replication, vm, domain, &overlay) {
+            Ok(true) => return pause::end(replication, vm, Some(domain)),
+            Ok(false) => {}
+            // Whether QEMU has switched is unknown, and is found out again.
+            Err(failure @ Failure::Libvirt(_)) => return Err(failure),
+            Err(failure) => {
+                tracing::warn!(%vm, %failure, "cannot repeat a merge that libvirt has lost track of")
+            }
+        }
+    }
     // While it is open, its blocks are not freed. That can take long, and waits until the guest runs.
     let _open = if_present(access::open(file)).map_err(at(file))?;
     // Either step keeps a boot off the overlay. The second also covers a managed save.
@@ -107,6 +117,39 @@ pub(super) fn finish_switch(
         pause::end(replication, vm, Some(domain))?;
     }
     dropped.and(removed.map_err(Failure::from))
+}
+
+/// If libvirt has missed that QEMU left an overlay, gives QEMU a new one, so that libvirt is right again.
+fn return_to_overlay(
+    replication: &Replication,
+    vm: VmId,
+    domain: &Domain,
+    overlay: &Overlay,
+) -> Result<bool, Failure> {
+    if jobs::has_block_job(domain, &overlay.target)? {
+        return Ok(false);
+    }
+    let (live, file) = (domain.xml_desc(0)?, &overlay.file);
+    let document = xml::parse(&live)?;
+    let mut disks = document.root_element().all("devices/disk").into_iter();
+    let disk = disks.find(|disk| overlay::of_disk(*disk).map(Path::new) == Some(file));
+    // A boot must find the writes to the new overlay.
+    let is_defined = overlay::named_in(&definition_of(domain)?)?.contains(overlay);
+    let Some(index) =
+        disk.filter(|_| is_defined).and_then(|disk| disk.attribute_at("source", "index"))
+    else {
+        return Ok(false);
+    };
+    let manifest = describe::manifest(&replication.host, domain, vm)?;
+    let Some(image) = manifest.items.iter().find(|item| item.path() == overlay.image()) else {
+        return Ok(false);
+    };
+    // The old one is outdated if somebody has resumed the guest.
+    overlay::create_image(image, &paths::partial(file))?;
+    fs::rename(paths::partial(file), file).map_err(at(file))?;
+    fs::File::open(paths::directory(file))?.sync_all()?;
+
+    monitor::attach(domain, file, image.path(), index).map(|()| true)
 }
 
 fn is_named(domain: &Domain, file: &Path) -> Result<bool, Failure> {
@@ -166,14 +209,10 @@ fn commit_until_ready(domain: &Domain, overlay: &Overlay) -> Result<(), Failure>
     if is_ready()?.is_none() {
         apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), &overlay.image())?;
         jobs::commit_top(domain, target)?;
+    } else if !jobs::has_block_job(domain, target)? {
+        return Err(Failure::Refused("libvirt has lost a block job in a crash, and starts no other; migrate the VM, or run `virsh managedsave` and `virsh start`".into()));
     }
-    loop {
-        match is_ready()? {
-            Some(true) => return Ok(()),
-            Some(false) => thread::sleep(READY_POLL),
-            None => return Err(Failure::Refused("its block job ended early".into())),
-        }
-    }
+    monitor::await_ready(is_ready)
 }
 
 fn merge_shut_off(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {

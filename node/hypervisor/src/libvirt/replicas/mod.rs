@@ -3,6 +3,7 @@
 //! At the source, `capture` holds a VM still and `round` sends it. At the destination, `update` receives and `storage`
 //! merges. `handover` ties both to a migration. `operations` has the entry points.
 
+mod agent;
 mod apparmor;
 mod backup;
 mod capture;
@@ -14,9 +15,11 @@ mod operations;
 pub(super) mod pause;
 mod promotion;
 mod recovery;
+mod replacement;
 mod retirement;
 pub(super) mod round;
 mod storage;
+pub(super) mod tracking;
 pub(super) mod update;
 pub(super) mod upkeep;
 
@@ -34,6 +37,8 @@ pub(crate) struct Replication {
     pauses: Pauses,
     /// VMs whose last migration failed while it updated the replica.
     failed: Mutex<BTreeSet<VmId>>,
+    /// Protected VMs that are gone from this host, or one of whose disks is.
+    missing: Mutex<BTreeSet<VmId>>,
     /// What was last logged about a VM's upkeep.
     complaints: Mutex<BTreeMap<VmId, String>>,
 }
@@ -45,6 +50,7 @@ impl Replication {
             definitions: Definitions::default(),
             pauses: Pauses::default(),
             failed: Mutex::default(),
+            missing: Mutex::default(),
             complaints: Mutex::default(),
         })
     }

@@ -12,7 +12,8 @@ use tokio::sync::oneshot;
 use virt::connect::Connect;
 
 use super::{
-    Replication, definitions, promotion, recovery, retirement, round, storage, update, upkeep,
+    Replication, definitions, promotion, recovery, retirement, round, storage, tracking, update,
+    upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -21,12 +22,16 @@ use crate::{
         activity::{interrupt::Interrupt, phase::Work},
         api::{
             calls::{self, refused},
+            domain::refuse_if_it_hangs,
             failure::Failure,
             link,
         },
         disks::overlay,
+        host::{Host, describe},
         records::protection,
+        support::lock,
     },
+    preflight::Finding,
     standby::{Definition, Prospect, Protected, Replica, Round, Terms},
 };
 
@@ -39,7 +44,15 @@ impl Replication {
             let protection::Protection { name, terms, obsolete, last, .. } =
                 self.host.records.protections.get(vm)?;
             let pending_bytes = self.host.estimates.left_in_round(vm);
-            Some(Protected { vm, name, terms, obsolete, last, pending_bytes })
+            Some(Protected {
+                vm,
+                name,
+                terms,
+                obsolete,
+                last,
+                pending_bytes,
+                is_missing: lock(&self.missing).contains(&vm),
+            })
         };
         self.host.records.protections.vms().into_iter().filter_map(protected).collect()
     }
@@ -100,6 +113,19 @@ impl Replication {
                 .change(vm, |record| record.obsolete.retain(|it| *it != host))?)
         };
         self.host.client.on_storage(self, "change a VM's protection", work).await
+    }
+
+    pub(crate) async fn warnings(&self, vm: VmId) -> Result<Vec<Finding>, HypervisorError> {
+        let work = move |host: &Arc<Host>, connection: &Connect| {
+            let domain = calls::find(connection, vm)?.ok_or(Failure::Gone)?;
+            refuse_if_it_hangs(&domain)?;
+            let manifest = describe::manifest(host, &domain, vm)?;
+            let mut all = manifest.findings.clone();
+            all.retain(|it| !it.blocks && !it.code.ends_with("-lost"));
+            all.extend(tracking::warning(host, &manifest));
+            Ok(all)
+        };
+        self.host.client.on_storage_once(&self.host, vm, "check a VM's protection", work).await
     }
 
     pub(crate) async fn maintain(self: &Arc<Self>) {

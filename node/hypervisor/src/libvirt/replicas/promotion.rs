@@ -22,7 +22,7 @@ use crate::{
         api::{calls, domain::sync_definitions, failure::Failure},
         disks::{overlay, retired, staging},
         host::Host,
-        records::replica::{self, Point, Promotion, Replica},
+        records::replica::{Point, Promotion, Replica},
     },
 };
 
@@ -192,7 +192,8 @@ fn keep_unplaced(replica: &Replica) -> io::Result<()> {
 mod tests {
     use std::path::Path;
 
-    use super::{replica::tests::stored_in, *};
+    use super::*;
+    use crate::libvirt::records::replica::tests::stored_in;
 
     fn contents(directory: &Path) -> Vec<String> {
         let read = |entry: io::Result<fs::DirEntry>| fs::read_to_string(entry.unwrap().path());
@@ -218,7 +219,7 @@ mod tests {
             promotion.undo(&point).and_then(|()| promotion.undo(&point)).unwrap();
             assert_eq!(fs::read_to_string(&held.path).unwrap(), "old");
             assert_eq!(contents(top.path()), ["old", "replica"]);
-            assert_eq!(point.damage(), None);
+            assert_eq!(point.damage(&[]), None);
         }
     }
 
@@ -230,7 +231,7 @@ mod tests {
         promotion.place(&point, None).unwrap();
         fs::write(&point.disks[0].path, "written since").unwrap();
         promotion.undo(&point).unwrap();
-        assert!(point.disks[0].is_in_place() && point.damage().is_some());
+        assert!(point.disks[0].is_in_place() && point.damage(&[]).is_some());
     }
 
     #[test]

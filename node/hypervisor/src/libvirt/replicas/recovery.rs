@@ -142,7 +142,8 @@ fn plan(
         let fix = "try again shortly; if the VM's definition there is outdated, remove it (virsh undefine)";
         findings.push(Finding::blocker(CODE, "the host has the VM, or part of its migration", fix));
     }
-    if let Some(damage) = point.and_then(Point::damage) {
+    let arrival = migration.and_then(|_| host.records.arrivals.get(vm));
+    if let Some(damage) = replica.damage(arrival.as_ref()) {
         let problem = format!("its replica is no longer a recovery point: {damage}");
         findings.push(Finding::blocker(
             "replica-damaged",
@@ -153,10 +154,11 @@ fn plan(
     let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
     uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
     findings.extend(replica.check_unused(&uses));
-    let arrival = migration.and_then(|_| host.records.arrivals.get(vm));
+
     let files = Files { described: &described, replica: &replica, arrival: arrival.as_ref() };
     for item in &described.manifest.items {
-        let path = decision.rewrite.mapping.path(item.path());
+        let named = if files.held(item).is_some() { item.file_path() } else { item.path().into() };
+        let path = decision.rewrite.mapping.path(&named);
         findings.extend(
             evidence::check_unused(item, &path, &uses, !has_domain)
                 .or_else(|| files.check_overlays(item, &path))
@@ -200,14 +202,24 @@ pub(super) fn recover(
     defined.map(|()| plan.prospect)
 }
 
-fn define(Plan { described, decision, .. }: &Plan, connection: &Connect) -> Result<(), Failure> {
+fn define(
+    Plan { described, replica, decision, .. }: &Plan,
+    connection: &Connect,
+) -> Result<(), Failure> {
     for directory in &decision.directories {
         staging::create_directory(directory, None, None).map_err(at(directory))?;
     }
     for pool in &described.manifest.pools {
         connection.lookup_storage_pool_by_name(&pool.name)?.refresh(0)?;
     }
-    connection.define_domain_xml(&decision.rewrite.apply(described.text())?)?;
+    let mut text = decision.rewrite.apply(described.text())?;
+    let files = Files { described, replica, arrival: None };
+    for item in described.manifest.items.iter().filter(|item| item.is_device()) {
+        if let Some((target, held)) = item.target.as_ref().zip(files.held(item)) {
+            text = rewrite::put_on_file(&text, target, &held.path)?;
+        }
+    }
+    connection.define_domain_xml(&text)?;
     Ok(sync_definitions()?)
 }
 

@@ -82,7 +82,7 @@ pub(super) fn run(
     let _turn = replication.host.activity.begin_while(vm, Work::Round, interrupt, |_| true)?;
     let domain = calls::find(connection, vm)?.ok_or_else(|| {
         Failure::Refused(
-            "the VM is no longer on this host; if it is gone for good, unprotect it".into(),
+            "the VM is no longer on this host, so its replica may be the last copy; `lifeboat recover` boots that, and `lifeboat unprotect` deletes it".into(),
         )
     })?;
     upkeep::settle(replication, vm, Some(&domain))?;
@@ -222,7 +222,7 @@ impl Sender<'_> {
         (mut reader, extents): (Reader, Extents),
         whole: bool,
     ) -> Result<u64, Failure> {
-        if !whole && extents.bytes() == 0 {
+        if !whole && extents.is_empty() {
             return Ok(0);
         }
         let (transfer, vm) = (self.transfer, self.manifest.vm);

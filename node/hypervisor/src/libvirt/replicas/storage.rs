@@ -31,6 +31,9 @@ use crate::{
     standby,
 };
 
+/// libvirt gives no domain the nil UUID.
+const NO_VM: VmId = VmId([0; 16]);
+
 impl Replica {
     /// A blocker if one of its files is a VM's disk, under any name.
     pub(crate) fn check_unused(&self, uses: &[Use]) -> Option<Finding> {
@@ -46,8 +49,8 @@ impl Replica {
         if self.disk_files().next().is_none() {
             return Ok(());
         }
-        // libvirt gives no domain the nil UUID.
-        let uses = admission::uses(host, connection, VmId([0; 16]), &Pool::all(connection)?)?;
+
+        let uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
         Failure::unless_clear(self.check_unused(&uses))
     }
 
@@ -71,16 +74,18 @@ impl Replica {
         point.disks.iter_mut().zip(stamps).for_each(|(held, stamp)| held.stamp = Some(stamp));
         point.merging = false;
         let kept = point.disks.iter().chain(&point.state).map(|held| held.file.clone()).collect();
+        self.keep_replacements(host)?;
         self.remove_files(&kept)?;
         host.records.replicas.put(vm, self)
     }
 
-    /// Completes a merge that a crash has interrupted. Nothing vouches for the files meanwhile.
+    /// Completes or undoes a round that a crash has interrupted. Nothing vouches for the files meanwhile.
     pub(super) fn resume_merge(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
         if let Some(point) = self.point.as_ref().filter(|point| point.merging) {
             self.doubted.extend(point.disks.iter().map(|held| held.file.clone()));
         }
-        self.merge(host, vm, false)
+        self.merge(host, vm, false)?;
+        self.undo_replacements(host, vm)
     }
 
     fn remove_files(&mut self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
@@ -101,14 +106,18 @@ impl Replica {
         connection: &Connect,
         vm: VmId,
     ) -> Result<(), Failure> {
-        let spare: Vec<PathBuf> = self.brought.difference(&self.needs).cloned().collect();
+        let mut spare: Vec<PathBuf> = self.brought.difference(&self.needs).cloned().collect();
         if spare.is_empty() || host.records.hide_uses() {
             return Ok(());
         }
         let _alone = host.records.admit_alone();
-        let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
+        let mut uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
         uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
-        for path in spare {
+        while !spare.is_empty() {
+            // A chain goes from its top.
+            let top =
+                spare.iter().position(|path| admission::overlays_beside(path).next().is_none());
+            let path = spare.swap_remove(top.unwrap_or(0));
             // Other hosts may use a file on a network file system.
             let is_spare =
                 matches!(host.records.provenance.get(&path), Ok(Some(Origin::CopyOf { .. })))
@@ -149,6 +158,7 @@ pub(super) fn report_unreadable(
 /// files that it brought go too.
 pub(super) fn delete(host: &Host, vm: VmId, connection: Option<&Connect>) -> Result<(), Failure> {
     let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    replica.undo_replacements(host, vm)?;
     for Held { path, stamp, .. } in replica.point.iter().flat_map(|point| &point.disks) {
         // An aborted migration may have left the replica this further name.
         if stamp.is_some() && Stamp::read(&paths::partial(path)).ok() == *stamp {

@@ -14,7 +14,7 @@ use virt::connect::Connect;
 
 use super::{
     round::{Holding, Part},
-    storage,
+    storage, tracking,
 };
 use crate::{
     VmId,
@@ -42,7 +42,7 @@ use crate::{
         support::now_ms,
         transfer::{
             Request,
-            receiver::{Ready, Receiver, check_unchanged},
+            receiver::{Ready, Receiver},
         },
     },
 };
@@ -71,6 +71,9 @@ impl Update<'_> {
         let mut replica = self.host.records.replicas.get(vm).unwrap_or_default();
         replica.refuse_if_used(self.host, self.connection)?;
         replica.resume_merge(self.host, vm)?;
+        if self.manifest.is_round() {
+            replica.keep_lost_disks(self.manifest)?;
+        }
         replica.name.clone_from(&self.manifest.name);
         if let Some(protection) = &self.manifest.protection {
             replica.source = Some(protection.reversed.clone());
@@ -100,7 +103,7 @@ impl Update<'_> {
     fn exchange(&self) -> Result<u64, Failure> {
         let (vm, disks, replicas) = (self.manifest.vm, self.disks(), &self.host.records.replicas);
         let mut replica = replicas.get(vm).unwrap_or_default();
-        let damage = replica.point.as_ref().and_then(Point::damage);
+        let damage = replica.damage(None);
         if let Some(damage) = &damage {
             tracing::warn!(
                 "the replica of {} is compared in full: {damage} [replica-damaged]",
@@ -195,7 +198,9 @@ impl Update<'_> {
                 .occupant
                 .as_ref()
                 .filter(|it| it.own && Stamp::read(&to.path).ok() == Some(it.stamp));
-            if own.and_then(|_| is_usable(&to.path)).is_some() {
+            let needs = self.host.records.replicas.get(self.manifest.vm).unwrap_or_default().needs;
+            if own.filter(|_| !needs.contains(&to.path)).and_then(|_| is_usable(&to.path)).is_some()
+            {
                 // What the VM left here is mostly what it has now.
                 paths::rename_new(&to.path, file)?;
             } else {
@@ -280,7 +285,7 @@ impl Update<'_> {
         self.host.records.replicas.put(vm, replica)?;
         let runs_here_next =
             self.manifest.purpose() == Some(Purpose::Migration) && self.manifest.run.is_some();
-        replica.merge(self.host, vm, runs_here_next)
+        replica.merge(self.host, vm, runs_here_next && tracking::is_on(self.host, self.manifest))
     }
 
     /// A merge that ran out of space could not be undone.
@@ -334,7 +339,11 @@ pub(crate) fn obtain_all<'a>(
     }
     let update = Update { host, connection, channel, manifest, decision, qemu: *qemu };
     update.announce()?;
-    let ready = receiver.obtain_files()?;
+    let mut ready = receiver.obtain_files()?;
+    if manifest.is_round() {
+        let mut replica = host.records.replicas.get(manifest.vm).unwrap_or_default();
+        replica.replace_files(host, manifest.vm, std::mem::take(&mut ready))?;
+    }
     channel.send(&Request::Replicate)?;
     Ok((ready, Some(update.receive()?)))
 }
@@ -346,24 +355,18 @@ pub(crate) fn run_round(
     channel: &FileChannel,
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
-    let mut receiver = Receiver::accept(host, vm, channel, qemu, true)?;
-    for (item, action) in receiver.manifest.items.iter().zip(&mut receiver.decision.actions) {
-        if let Action::Copy(to) = action
-            && let Some(occupant) = to.occupant.take_if(|_| !item.writable)
-        {
-            if !occupant.own {
-                let path = to.path.display();
-                return Err(Failure::Refused(format!(
-                    "an incomplete copy is at {path}; move it away"
-                )));
-            }
-            check_unchanged(&to.path, &occupant)?;
-            fs::remove_file(&to.path).map_err(at(&to.path))?;
-        }
-    }
-    obtain_all(&receiver)?;
+    settle_replacements(host, vm)?;
+    let received = obtain_all(&Receiver::accept(host, vm, channel, qemu, true)?).map(drop);
+    settle_replacements(host, vm)?;
+    received?;
     // The source reads this before it closes the channel.
     channel.send(&Request::Done)?;
     channel.wait_for_close();
     Ok(())
+}
+
+/// Keeps or takes back the read-only files that a round has replaced. The caller has the VM's turn.
+pub(crate) fn settle_replacements(host: &Host, vm: VmId) -> io::Result<()> {
+    let replica = host.records.replicas.get(vm).filter(|it| !it.replaced.is_empty());
+    replica.map_or(Ok(()), |mut it| it.resume_merge(host, vm))
 }

@@ -1,29 +1,29 @@
 //! Puts protected VMs back as their operators made them, and estimates what their replicas lack.
 
-use std::{path::Path, sync::Arc, thread};
+use std::{sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{Replication, capture, merge};
+use super::{Replication, agent, capture, merge, tracking};
 use crate::{
     VmId,
-    files::{access, image::Qcow2},
     libvirt::{
         activity::phase::{Phase, Work},
         api::{
             calls,
-            domain::{refuse_if_it_hangs, written},
+            domain::{definition_of, refuse_if_it_hangs, written},
             failure::Failure,
-            link, raw,
+            link, raw, xml,
         },
-        disks::{bitmaps, overlay},
-        host::{Host, describe},
-        records::protection::{self, Protection},
+        disks::overlay,
+        host::Host,
+        needs::{Role, pools::Pool, references},
+        records::protection,
         support::lock,
     },
 };
 
-/// Ends a backup job, thaws the guest, merges overlays and removes spare bitmaps. The caller has the VM's turn.
+/// Ends a backup job,  merges overlays and removes spare bitmaps. The caller has the VM's turn.
 pub(super) fn settle(
     replication: &Replication,
     vm: VmId,
@@ -38,47 +38,23 @@ pub(super) fn settle(
         return Ok(());
     }
     domain.map(|domain| merge::all(replication, vm, domain)).transpose()?;
-    if has_snapshot(replication.host.records.protections.get(vm).unwrap_or_default().images(true)) {
-        replication.host.records.protections.change(vm, Protection::stop_tracking)?;
-    }
-    let spare = removable(
-        &replication.host,
-        &replication.host.records.protections.get(vm).unwrap_or_default(),
-    );
-    if spare.is_empty() {
-        return Ok(());
-    }
-    if let Some(domain) = domain {
-        let manifest = describe::manifest(&replication.host, domain, vm)?;
-        spare.iter().try_for_each(|lineage| bitmaps::remove(domain, &manifest, *lineage))?;
-    }
-    Ok(replication
-        .host
-        .records
-        .protections
-        .change(vm, |it| it.bitmaps.retain(|one| !spare.contains(one)))?)
-}
-
-/// The bitmaps to remove now. That locks the images of a shut-off VM, which could make its start fail. So it waits
-/// for that start, unless the bitmaps would stay for good or keep a snapshot from being reverted.
-fn removable(host: &Host, record: &Protection) -> Vec<u64> {
-    let run = protection::run_of(&host.config.run_directory, &record.name);
-    let spare = record.spare_bitmaps(run.as_deref());
-    let can_wait =
-        || run.is_none() && record.terms.is_some() && !has_snapshot(record.images(false));
-    if spare.is_empty() || can_wait() { Vec::new() } else { spare }
-}
-
-fn has_snapshot<'a>(mut images: impl Iterator<Item = &'a Path>) -> bool {
-    let header = |path| Qcow2::read(&access::open(path).ok()?).ok()?;
-    images.any(|path| header(path).is_some_and(|header| header.snapshots > 0))
+    tracking::clean_up(&replication.host, vm, domain)
 }
 
 /// Looks at each protected VM that nothing else is working on.
 pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
+    lock(&replication.missing).retain(|vm| replication.host.records.protections.get(*vm).is_some());
     for vm in replication.host.records.protections.vms() {
+        agent::thaw_soon(&replication.host, vm);
         if replication.host.activity.is_migrating(vm) {
             continue;
+        }
+        match is_missing(connection, vm) {
+            Ok(true) => _ = lock(&replication.missing).insert(vm),
+            Ok(false) => _ = lock(&replication.missing).remove(&vm),
+            Err(failure) => {
+                tracing::debug!(%vm, %failure, "cannot look for a protected VM's disks")
+            }
         }
         match needs_settling(&replication.host, connection, vm) {
             Ok(true) => settle_soon(replication, vm),
@@ -88,11 +64,24 @@ pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
     }
 }
 
+/// Whether a VM, or one of its disks, is gone from this host.
+fn is_missing(connection: &Connect, vm: VmId) -> Result<bool, Failure> {
+    let Some(domain) = calls::find(connection, vm)? else { return Ok(true) };
+    refuse_if_it_hangs(&domain)?;
+    let text = definition_of(&domain)?;
+    let pools = Pool::if_named(connection, [text.as_str()].into_iter())?;
+    let named = references::of_domain(xml::parse(&text)?.root_element(), &pools);
+    Ok(named
+        .iter()
+        .filter(|it| it.role == Role::Disk)
+        .filter_map(|it| it.written_path())
+        .any(|path| !path.exists()))
+}
+
 fn needs_settling(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
     let record = host.records.protections.get(vm).unwrap_or_default();
-    let has_work = matches!(host.activity.phase(vm), Phase::Interrupted(_))
-        || has_snapshot(record.images(true))
-        || !removable(host, &record).is_empty();
+    let has_work =
+        matches!(host.activity.phase(vm), Phase::Interrupted(_)) || tracking::is_due(host, &record);
     let Some(domain) = calls::find(connection, vm)? else { return Ok(has_work) };
     if raw::busy(&domain)?.is_some() {
         return Ok(false);

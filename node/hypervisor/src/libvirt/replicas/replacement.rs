@@ -1,0 +1,139 @@
+//! Replaces the files of a recovery point without losing that point.
+//!
+//! A read-only file that has changed at the source takes its path for the round, since the disks are compared on top of
+//! it. The earlier file waits beside it, and is put back unless the round commits.
+
+use std::{fs, io, mem, path::Path};
+
+use super::storage::remove_durably;
+use crate::{
+    VmId,
+    files::{
+        at, if_present, image,
+        paths::{self, dated},
+        provenance::Origin,
+        status::Stamp,
+    },
+    libvirt::{
+        host::Host,
+        needs::{Item, Kind, Manifest},
+        records::replica::{Replacement, Replica},
+        transfer::receiver::{Ready, check_unchanged},
+    },
+};
+
+impl Replica {
+    /// Puts new read-only files in place. No other VM can use them until [`Self::keep_replacements`].
+    pub(super) fn replace_files(
+        &mut self,
+        host: &Host,
+        vm: VmId,
+        files: Vec<Ready<'_>>,
+    ) -> io::Result<()> {
+        let provenance = &host.records.provenance;
+        for Ready { path, occupant, staged, origin, .. } in files {
+            let Some(occupant) = occupant else { continue };
+            check_unchanged(&path, occupant)?;
+            let aside = paths::sibling(&path, ".", ".lifeboat-replaced");
+            let replacement = Replacement {
+                aside: aside.clone(),
+                is_own: occupant.own,
+                old_origin: provenance.get(&path)?,
+                new_origin: origin,
+            };
+            self.replaced.insert(path.clone(), replacement);
+            let point =
+                self.point.iter().filter(|point| point.backings.iter().any(|(it, _)| *it == path));
+            self.doubted.extend(point.flat_map(|point| &point.disks).map(|held| held.file.clone()));
+            host.records.replicas.put(vm, self)?;
+            paths::rename_new(&path, &aside)?;
+            provenance.set(
+                &path,
+                Stamp::read(&staged.path)?,
+                Origin::Pending { vm, attempt: 0 },
+            )?;
+            paths::rename_new(&staged.path, &path)?;
+        }
+        Ok(())
+    }
+
+    /// The round has committed. Can be repeated; the caller stores the record.
+    pub(super) fn keep_replacements(&mut self, host: &Host) -> io::Result<()> {
+        for (path, Replacement { aside, is_own, new_origin, .. }) in mem::take(&mut self.replaced) {
+            set_origin(host, &path, &path, new_origin)?;
+            if is_own {
+                remove_durably(&aside)?;
+            } else if aside.try_exists()? {
+                paths::rename_new(&aside, &dated(&path, "kept"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The round has not committed. The next one resumes from the new files. Can be repeated.
+    pub(super) fn undo_replacements(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
+        if self.replaced.is_empty() {
+            return Ok(());
+        }
+        for (path, Replacement { aside, old_origin, .. }) in mem::take(&mut self.replaced) {
+            if aside.try_exists()? {
+                if_present(fs::rename(&path, paths::partial(&path))).map_err(at(&path))?;
+                set_origin(host, &path, &aside, old_origin)?;
+                paths::rename_new(&aside, &path)?;
+            }
+        }
+        host.records.replicas.put(vm, self)
+    }
+
+    /// Keeps a copy of each disk that its source has replaced or emptied, since the replica may be its last one.
+    pub(super) fn keep_lost_disks(&self, manifest: &Manifest) -> io::Result<()> {
+        let Some(point) = self.point.as_ref().filter(|_| self.damage(None).is_none()) else {
+            return Ok(());
+        };
+        let then = &point.described.manifest;
+        for held in &point.disks {
+            let (old, new) =
+                (point.item(held)?, manifest.items.iter().find(|it| it.name == held.name));
+            let kept = paths::sibling(
+                &held.path,
+                "",
+                &format!(".lifeboat-kept-{}", point.captured_at_ms / 1000),
+            );
+            // A migration changes every inode.
+            if then.addresses == manifest.addresses
+                && new.is_some_and(|new| is_another_disk(old, new))
+                && !kept.try_exists()?
+            {
+                let partial = paths::partial(&kept);
+                image::flatten(&held.file, &old.format, &partial)
+                    .inspect_err(|_| drop(fs::remove_file(&partial)))
+                    .map_err(at(&kept))?;
+                paths::rename_new(&partial, &kept)?;
+                tracing::warn!(
+                    "{} of {} was replaced; its last recovery point is kept as {}",
+                    held.name,
+                    self.name,
+                    kept.display()
+                );
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A new image may get the inode of the old one. It is then smaller, which no trim makes a qcow2 file.
+fn is_another_disk(old: &Item, new: &Item) -> bool {
+    old.local().zip(new.local()).is_some_and(|(old, new)| {
+        let has_shrunk =
+            new.size < old.size / 2 || new.header.is_none() && new.allocated < old.allocated / 2;
+        new.kind == Kind::File && (new.stamp.inode != old.stamp.inode || has_shrunk)
+    })
+}
+
+/// Records the origin that `path` has once `file` is there.
+fn set_origin(host: &Host, path: &Path, file: &Path, origin: Option<Origin>) -> io::Result<()> {
+    match origin {
+        Some(origin) => host.records.provenance.set(path, Stamp::read(file)?, origin),
+        None => host.records.provenance.clear(path),
+    }
+}

@@ -1,0 +1,167 @@
+//! Decides whether a VM's images get dirty bitmaps, and removes those that have outlived their use.
+//!
+//! QEMU cannot revert to an internal snapshot of an image with a bitmap, and libvirt has ended the guest by the time
+//! that shows. A bitmap is trusted only within one QEMU process, so libvirt's hook removes it between two.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use virt::domain::Domain;
+
+use crate::{
+    VmId,
+    files::{access, image::Qcow2, status::Filesystem},
+    libvirt::{
+        api::{
+            failure::Failure,
+            xml::{self, Query},
+        },
+        disks::{bitmaps, overlay},
+        host::{Host, describe},
+        needs::{Manifest, policy, references},
+        records::protection::{self, Protection},
+    },
+    preflight::Finding,
+};
+
+/// The hook's script creates this file in libvirt's run directory whenever it is called.
+const HOOK_MARK: &str = "lifeboat-hook";
+
+pub(super) fn is_on(host: &Host, manifest: &Manifest) -> bool {
+    policy::replication(manifest).track_changes.unwrap_or_else(|| has_hook(host))
+}
+
+fn has_hook(host: &Host) -> bool {
+    host.config.run_directory.join(HOOK_MARK).exists()
+}
+
+/// What the operator should know about a VM's rounds.
+pub(super) fn warning(host: &Host, manifest: &Manifest) -> Option<Finding> {
+    manifest
+        .items
+        .iter()
+        .find(|item| item.writable && item.header().is_some() && !has_hook(host))?;
+    let (problem, fix) = match policy::replication(manifest).track_changes {
+        Some(false) => return None,
+        Some(true) => (
+            "reverting to an internal snapshot can shut the VM off",
+            "install the hook and restart libvirt",
+        ),
+        None => (
+            "each round reads all of its data",
+            "install the hook and restart libvirt, or, if the VM never reverts to internal snapshots, run `lifeboat policy VM --track-changes yes`",
+        ),
+    };
+    Some(Finding::warning(
+        "tracking-limited",
+        format!("libvirt has not called Lifeboat's hook, so {problem}"),
+        fix,
+    ))
+}
+
+/// Removes Lifeboat's dirty bitmaps from the images of a VM whose QEMU has ended or is about to start. For libvirt's
+/// hook, which must not call libvirt. `definition` is the XML that the hook gets.
+///
+/// # Errors
+/// The first image that keeps a bitmap. The others are still dealt with.
+pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> io::Result<()> {
+    let document = xml::parse(definition).map_err(io::Error::other)?;
+    let domain = document.root_element();
+    let Some(vm) = domain.text_at("uuid").and_then(|it| it.parse::<VmId>().ok()) else {
+        return Ok(());
+    };
+    // The record knows the paths of volumes, and the definition those of a recent block copy.
+    let record =
+        lifeboat_store::read::<Protection>(&state_dir.join(format!("protected/{vm}.json")));
+    let mut images = record.ok().flatten().unwrap_or_default().tracked;
+    let disks = references::of_domain(domain, &[]);
+    let qcow2 = disks
+        .iter()
+        .filter(|it| it.layers.first().is_some_and(|top| top.format.as_deref() == Some("qcow2")));
+    images.extend(qcow2.filter_map(|it| it.written_path()).map(Path::to_owned));
+    images.retain(|path| is_starting || !may_be_shared(path));
+    Vec::from_iter(images.iter().map(|path| bitmaps::strip(path).map(drop))).into_iter().collect()
+}
+
+/// Whether [`clean_up`] has anything to do.
+pub(super) fn is_due(host: &Host, record: &Protection) -> bool {
+    has_snapshot(record.images(true))
+        || !record.lost_checkpoints.is_empty()
+        || !spare(host, record).is_empty()
+        || closed(host, record).next().is_some()
+}
+
+/// The caller has the VM's turn.
+pub(super) fn clean_up(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result<(), Failure> {
+    let protections = &host.records.protections;
+    if has_snapshot(protections.get(vm).unwrap_or_default().images(true)) {
+        protections.change(vm, Protection::stop_tracking)?;
+    }
+    let Some(record) = protections.get(vm).filter(|record| is_due(host, record)) else {
+        return Ok(());
+    };
+    let (spare, mut clean) = (spare(host, &record), BTreeSet::new());
+    if let Some(domain) = domain {
+        let (manifest, in_use) =
+            (describe::manifest(host, domain, vm)?, bitmaps::foreign_checkpoints(domain)?);
+        let lost = record.lost_checkpoints.difference(&in_use).cloned();
+        spare
+            .iter()
+            .copied()
+            .map(bitmaps::name)
+            .chain(lost)
+            .try_for_each(|name| bitmaps::remove(domain, &manifest, &name))?;
+        if spare.len() == record.bitmaps.len() && manifest.run.is_some() {
+            let tops = manifest.items.iter().filter(|item| item.changing);
+            clean.extend(
+                tops.flat_map(|top| manifest.backing_chain(top).chain([top]))
+                    .map(|item| item.path().to_owned()),
+            );
+        }
+    }
+    for path in closed(host, &record) {
+        let has_left = domain.is_none() && may_be_shared(path);
+        clean.extend((has_left || bitmaps::strip(path)?).then(|| path.clone()));
+    }
+    Ok(protections.change(vm, |it| {
+        it.bitmaps.retain(|one| !spare.contains(one));
+        it.tracked.retain(|path| !clean.contains(path));
+        it.lost_checkpoints.clear();
+    })?)
+}
+
+/// The lineages whose bitmaps to remove now.
+fn spare(host: &Host, record: &Protection) -> Vec<u64> {
+    let run = protection::run_of(&host.config.run_directory, &record.name);
+    if awaits_start(host, record) { Vec::new() } else { record.spare_bitmaps(run.as_deref()) }
+}
+
+/// The images that may have a bitmap and that QEMU has closed, such as detached disks.
+fn closed<'a>(host: &Host, record: &'a Protection) -> impl Iterator<Item = &'a PathBuf> + use<'a> {
+    let waits = awaits_start(host, record);
+    record
+        .tracked
+        .iter()
+        .filter(move |path| !waits && overlay::is_open(path).is_ok_and(|is_open| !is_open))
+}
+
+/// Removing a bitmap locks the images of a shut-off VM, which could make its start fail. So it waits for that start,
+/// unless the bitmaps would stay for good or keep a snapshot from being reverted.
+fn awaits_start(host: &Host, record: &Protection) -> bool {
+    protection::run_of(&host.config.run_directory, &record.name).is_none()
+        && record.terms.is_some()
+        && !has_snapshot(record.images(false))
+}
+
+fn has_snapshot<'a>(mut images: impl Iterator<Item = &'a Path>) -> bool {
+    let header = |path| Qcow2::read(&access::open(path).ok()?).ok()?;
+    images.any(|path| header(path).is_some_and(|header| header.snapshots > 0))
+}
+
+/// Whether a VM that has left may be using the image on another host, where no lock need show that.
+fn may_be_shared(path: &Path) -> bool {
+    !path.is_file() || !Filesystem::of(path).is_ok_and(|it| !it.networked)
+}

@@ -1,0 +1,104 @@
+#!/bin/bash
+# Applies the same random administration to a protected VM and to its unprotected twin, between rounds and moves.
+# Each step succeeds on both or on neither, both keep the same state and data, and each round equals the disks.
+#   SEED    the seeds, one for each episode (default: 1 2 3 4 5 6)
+#   STEPS   steps in each episode (default: 50)
+. "$(dirname "$0")/../lib/case.sh"
+. "$(dirname "$0")/../lib/twin-steps.sh"
+read -ra seeds <<<"${SEED:-1 2 3 4 5 6}"
+STEPS=${STEPS:-50}
+EFFECTS=$(mktemp)
+trap 'rm "$EFFECTS"' EXIT
+
+images_of() { virsh_at "$here" domblklist "$1" | awk '$2 ~ /^\// { print $2 }'; } # VM
+
+describe() { # VM
+    local file
+    virsh_at "$here" "domstate $1; snapshot-list $1 --name; checkpoint-list $1 --name; domblklist $1" | sed "s/$1/VM/"
+    for file in $(images_of "$1"); do contents "$here" "$file"; done
+}
+
+expect_twins() {
+    local vm
+    for vm in kept twin; do
+        if is_on $vm; then guest_io "$here" $vm 0 flush; fi
+        describe $vm >"$WORK/$vm.state"
+    done
+    diff "$WORK"/{twin,kept}.state
+}
+
+round() {
+    local file
+    lifeboat_at "$here" protect kept --wait
+    for file in $(images_of kept); do
+        if [[ $file == *.iso ]]; then
+            expect_equal "copy of $file" "$(checksum "$there" "$file")" "$(checksum "$here" "$file")"
+        else
+            expect_replica_equals "$here" "$file" "$there"
+        fi
+    done
+}
+
+is_idle() { [[ -z $(find "$LIFEBOAT_LAB_DIR"/hosts/*/var/lib/lifeboat/{incoming,outgoing} -name '*.json' 2>/dev/null) ]]; }
+
+move() {
+    local site=${there:0:1} vm
+    # Lifeboat does not replace the outdated backing images that an unprotected VM has left.
+    on "$there" find "$IMAGES" -name 'twin*' -delete
+    for vm in kept twin; do
+        eventually says "$here" vms "any(.[]; .name == \"$vm\" and .host == \"$here\")"
+    done
+    lifeboat_at "$here" evacuate --from "$here" --to "${site^}" --vm kept --vm twin --yes
+    lifeboat_at "$here" cancel "$(lifeboat_at "$here" report --json | jq -r .evacuation.id)"
+    read -r here there <<<"$there $here"
+    eventually is_idle
+    eventually has_no_overlay "$here" kept
+    eventually lists "$here" kept "$here"
+    round
+}
+
+administer() { # KIND
+    local control=0 status=0
+    "do_$1" twin || control=$?
+    "do_$1" kept || status=$?
+    expect_equal "exit code of $1" $status $control
+    ((status)) || echo "$1" >>"$EFFECTS"
+}
+
+episode() { # SEED
+    local vm kind here=a1 there=b1 step
+    lab_up A=a1 B=b1
+    load_hooks
+    for vm in kept twin; do
+        on a1 qemu-img create -q -f qcow2 "$IMAGES/$vm.qcow2" 8M
+        define a1 $vm --memory 16 --machine pc --controller usb,model=none --controller scsi,model=virtio-scsi \
+            --disk "$IMAGES/$vm.qcow2,discard=unmap" --disk device=cdrom,bus=ide,target.dev=hdc
+        policy a1 $vm "<policy accept-loss='snapshots checkpoints'/>"
+        virsh_at a1 start $vm
+    done
+    start_lifeboat
+    eventually is_current a1
+    protect kept --to B --every 1h
+    for ((step = 1; step <= STEPS; step++)); do
+        RANDOM=$(cksum <<<"$1 $step" | cut -d' ' -f1)
+        # shellcheck disable=SC2034 # twin-steps.sh reads it.
+        kind=${KINDS[RANDOM % ${#KINDS[@]}]} number=$RANDOM
+        is_on twin || ((RANDOM % 2)) || kind=start
+        echo "== $(date +%T) seed $1, step $step: $kind"
+        administer write
+        administer "$kind"
+        expect_twins
+        if ((step % 12 == 0)); then
+            move
+            expect_twins
+        elif ((RANDOM % 2)); then
+            round
+        fi
+    done
+}
+
+for seed in "${seeds[@]}"; do (episode "$seed"); done
+sort "$EFFECTS" | uniq -c
+if ((${#seeds[@]} * STEPS >= 300)); then
+    for kind in "${KINDS[@]}"; do grep -qx "$kind" "$EFFECTS" || fail "no step of the kind $kind succeeded"; done
+fi
