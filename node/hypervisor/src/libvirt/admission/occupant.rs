@@ -47,6 +47,14 @@ pub(super) fn check(
             "move it away if nothing needs it, or map the directory with [[mapping]]",
         ));
     }
+    // Such an image does not hold the path, but the file is then kept with it.
+    let is_kept = |image: &PathBuf| {
+        image.to_string_lossy().contains(".lifeboat-kept-")
+            || destination
+                .provenance
+                .get(image)
+                .is_ok_and(|it| it == Some(Origin::LeftBy(manifest.vm)))
+    };
     let is_foreign = |overlay: &PathBuf| {
         let mut own_paths = manifest
             .items
@@ -54,6 +62,7 @@ pub(super) fn check(
             .filter_map(|item| paths::resolve(&destination.mapping.path(item.path())).ok());
         !destination.earlier.files.contains(overlay)
             && !paths::is_set_aside(overlay)
+            && !(is_earlier && is_kept(overlay))
             && own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
     };
     // An interrupted migration can leave its temporary overlay. That is kept with an image that is kept.
@@ -62,7 +71,9 @@ pub(super) fn check(
     {
         return Err(in_use(&own.resolved, &format!("the image {}", overlay.display())));
     }
-    let may_delete = is_own && !destination.has_hidden_uses;
+    let may_delete = is_own
+        && !destination.has_hidden_uses
+        && !(is_earlier && overlays_beside(&own.resolved).any(|it| is_kept(&it)));
     if !may_delete {
         findings.push(Finding::warning(
             "file-kept",

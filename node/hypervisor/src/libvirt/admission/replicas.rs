@@ -82,7 +82,7 @@ impl Earlier {
                 && host.listed.vm(*other).is_none()
         };
         Self {
-            files: own.needs,
+            files: &own.needs | &own.needed,
             neighbours: replicas.vms().into_iter().filter(is_neighbour).collect(),
         }
     }

@@ -1,6 +1,4 @@
-//! Works on an overlay through QEMU's monitor, where libvirt's record of it may be wrong.
-//!
-//! That happens only when libvirtd crashes while QEMU switches to an overlay or away from it.
+//! Works on an overlay through QEMU's monitor, where libvirt has no call, or has lost track of the overlay in a crash.
 
 use std::{
     path::Path,
@@ -51,6 +49,22 @@ pub(crate) fn commit_until_ready(
 pub(crate) fn complete(domain: &Domain) -> Result<(), Failure> {
     execute(domain, "job-complete", json!({ "id": JOB }))?;
     await_ready(|| Ok(Some(is_ready(domain)?.is_none())))
+}
+
+/// Removes all dirty bitmaps of one image. libvirt could remove them only from a whole chain.
+pub(crate) fn remove_bitmaps(domain: &Domain, image: &Path) -> Result<(), Failure> {
+    let nodes = nodes(domain)?;
+    let names = nodes_of(&nodes, image);
+    for node in items(&nodes).filter(|node| names.contains(&&node["node-name"])) {
+        for name in items(&node["dirty-bitmaps"]).filter_map(|bitmap| bitmap.get("name")) {
+            execute(
+                domain,
+                "block-dirty-bitmap-remove",
+                json!({ "node": node["node-name"], "name": name }),
+            )?;
+        }
+    }
+    Ok(())
 }
 
 /// Polls a block job, which goes on if this gives up. `is_ready` gives `None` once the job is gone.

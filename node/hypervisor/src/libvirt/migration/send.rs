@@ -26,7 +26,7 @@ use crate::{
         host::{Host, describe},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
-        replicas::{handover, round::Sender},
+        replicas::{handover, round::Sender, tracking},
         transfer::{
             Acceptance, Finish,
             sender::{offer, serve},
@@ -122,6 +122,11 @@ fn exchange(
     }
     snapshots::detach(&domain)?;
     let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
+    if !plan.mirrored.is_empty()
+        && let Err(failure) = tracking::before_mirror(&migrations.host, &domain, &sent.manifest)
+    {
+        tracing::warn!(%vm, %failure, "dirty bitmaps migrate with the disks, which may keep a large one from converging");
+    }
     Ok((sent, plan))
 }
 

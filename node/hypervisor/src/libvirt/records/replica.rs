@@ -43,6 +43,9 @@ pub(crate) struct Replica {
     pub(crate) owned: BTreeSet<PathBuf>,
     /// The read-only files that it needs, at their final paths.
     pub(crate) needs: BTreeSet<PathBuf>,
+    /// Those that it needed earlier, and that are still there.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) needed: BTreeSet<PathBuf>,
     /// The read-only files that its rounds have copied.
     pub(crate) brought: BTreeSet<PathBuf>,
     /// Replicas that only a full comparison can bring up to date.

@@ -17,6 +17,7 @@ use crate::{
     libvirt::{
         api::{
             failure::Failure,
+            monitor,
             xml::{self, Query},
         },
         disks::{bitmaps, overlay},
@@ -84,6 +85,26 @@ pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> 
     images.extend(qcow2.filter_map(|it| it.written_path()).map(Path::to_owned));
     images.retain(|path| is_starting || !may_be_shared(path));
     Vec::from_iter(images.iter().map(|path| bitmaps::strip(path).map(drop))).into_iter().collect()
+}
+
+/// Keeps libvirt from migrating bitmaps with the mirrored disks. QEMU counts 16 KiB for each GiB of a disk against the
+/// downtime, and would never complete the migration of a large one. The caller has the VM's turn.
+pub(crate) fn before_mirror(
+    host: &Host,
+    domain: &Domain,
+    manifest: &Manifest,
+) -> Result<(), Failure> {
+    let Some(record) = host.records.protections.get(manifest.vm) else { return Ok(()) };
+    if record.bitmaps.is_empty() && manifest.checkpoints.is_empty() {
+        return Ok(());
+    }
+    let overlays = overlay::named_in(&domain.xml_desc(0)?)?;
+    if overlays.is_empty() {
+        host.records.protections.change(manifest.vm, Protection::stop_tracking)?;
+        return clean_up(host, manifest.vm, Some(domain));
+    }
+    // The images below keep theirs, which record the merge.
+    overlays.iter().try_for_each(|overlay| monitor::remove_bitmaps(domain, &overlay.file))
 }
 
 /// Whether [`clean_up`] has anything to do.

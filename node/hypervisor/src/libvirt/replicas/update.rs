@@ -14,7 +14,7 @@ use virt::connect::Connect;
 
 use super::{
     round::{Holding, Part},
-    storage, tracking,
+    storage,
 };
 use crate::{
     VmId,
@@ -281,11 +281,12 @@ impl Update<'_> {
         };
         point.disks.iter().chain(&point.state).try_for_each(|held| point.item(held).map(drop))?;
         (replica.point, replica.doubted) = (Some(point), BTreeSet::new());
-        replica.needs = self.needs().collect();
+        replica.needed.extend(std::mem::replace(&mut replica.needs, self.needs().collect()));
+        replica.needed.retain(|path| !replica.needs.contains(path) && path.exists());
         self.host.records.replicas.put(vm, replica)?;
         let runs_here_next =
             self.manifest.purpose() == Some(Purpose::Migration) && self.manifest.run.is_some();
-        replica.merge(self.host, vm, runs_here_next && tracking::is_on(self.host, self.manifest))
+        replica.merge(self.host, vm, runs_here_next)
     }
 
     /// A merge that ran out of space could not be undone.
