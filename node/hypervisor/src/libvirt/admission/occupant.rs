@@ -60,10 +60,10 @@ pub(super) fn check(
             .items
             .iter()
             .filter_map(|item| paths::resolve(&destination.mapping.path(item.path())).ok());
-        !destination.earlier.files.contains(overlay)
-            && !paths::is_set_aside(overlay)
-            && !(is_earlier && is_kept(overlay))
-            && own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
+        let is_ours = destination.earlier.files.contains(overlay)
+            || paths::is_set_aside(overlay)
+            || is_earlier && is_kept(overlay);
+        !is_ours && own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
     };
     // An interrupted migration can leave its temporary overlay. That is kept with an image that is kept.
     if let Some(overlay) = overlays_beside(&own.resolved)

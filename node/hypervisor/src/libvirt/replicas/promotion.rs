@@ -193,7 +193,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::libvirt::records::replica::tests::stored_in;
+    use crate::libvirt::records::replica::{self, tests::stored_in};
 
     fn contents(directory: &Path) -> Vec<String> {
         let read = |entry: io::Result<fs::DirEntry>| fs::read_to_string(entry.unwrap().path());
