@@ -267,7 +267,8 @@ fn ownership_walks_with_left_over_copies_hold() {
 /// In these an `unfence` was unknown to the owner, two instances were no conflict, or a recovery had no way forward.
 #[test]
 fn ownership_walks_with_unknown_or_stuck_claims_hold() {
-    for seed in [240, 480, 881, 945, 975, 1563, 1868, 2532, 3330, 4132, 4984].map(|it| 100_000 + it)
+    for seed in
+        [240, 480, 881, 945, 975, 1563, 1868, 2277, 2532, 3330, 4132, 4984].map(|it| 100_000 + it)
     {
         let walk = ownership::walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);

@@ -228,7 +228,10 @@ impl Migrations<'_, &mut State> {
             Direct::Settled { downtime_ms, ago_ms, .. } => {
                 self.state.in_doubt.all.remove(&id);
                 fx.erase(&Key::Stranded(id));
-                if self.state.departures.get(id.vm).is_some() || self.runs_idle(id.vm) {
+                if self.state.departures.get(id.vm).is_some()
+                    || self.runs_idle(id.vm)
+                    || self.ownership.has_own_instance(id.vm)
+                {
                     fx.send_after_durable(from, Direct::Closed { id });
                     return true;
                 }

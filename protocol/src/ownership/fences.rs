@@ -200,10 +200,12 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
             && record.copy(me).is_some()
             && self.is_guarded(vm)
             && !self.is_confirmed(vm);
+        // This host's agreed recovery takes the place of those that lost hosts had begun.
+        let replaced = |host| self.own_intent(vm)?.replaces.as_ref()?.get(&host).copied();
         !self.state.is_enabled()
             || !is_held
                 && !self.is_overtaken(vm, source)
-                && record.intents().all(|(host, _)| host == me)
+                && record.intents().all(|(host, it)| host == me || Some(it.stamp) <= replaced(host))
     }
 
     /// Whether the VM here, if there is one, cannot have come by a migration from `source`.

@@ -3,7 +3,10 @@
 use core::ops::Deref;
 
 use super::{Ownership, State, record::Holding};
-use crate::{ids::MoveId, time::Instant};
+use crate::{
+    ids::{MoveId, VmId},
+    time::Instant,
+};
 
 /// What the source's definition of a migrated VM is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,6 +18,11 @@ pub(crate) enum Leftover {
 }
 
 impl<S: Deref<Target = State>> Ownership<'_, S> {
+    /// Whether the VM here was taken back or displaced, so that no migration may remove it.
+    pub(crate) fn has_own_instance(&self, vm: VmId) -> bool {
+        self.record(vm).is_owner(self.local.me) || self.record(vm).is_displaced(self.local.me)
+    }
+
     /// A daemon that has watched the VM since its migration began would have seen it return.
     pub(crate) fn leftover(&self, now: Instant, id: MoveId) -> Leftover {
         if !self.state.is_enabled() || id.incarnation == self.local.incarnation {
