@@ -37,7 +37,8 @@ pub(super) fn release(host: &Host, connection: &Connect, vm: VmId) -> Result<(),
     if host.records.protections.get(vm).is_none() {
         return Ok(());
     }
-    let (_turn, _) = take_inactive(host, connection, vm)?;
+    // It is repeated, and must not interrupt the new owner's first round to this host.
+    let (_turn, _) = take_inactive(host, connection, vm, Work::CleanUp)?;
     forget_protection(host, vm)
 }
 
@@ -49,7 +50,7 @@ pub(super) fn retire(
 ) -> Result<bool, Failure> {
     // Its thread holds the turn.
     replication.host.activity.incoming.stop(vm);
-    let (_turn, domain) = take_inactive(&replication.host, connection, vm)?;
+    let (_turn, domain) = take_inactive(&replication.host, connection, vm, Work::Retirement)?;
     if replication.host.records.arrivals.contains(vm)
         && replication.host.records.replicas.get(vm).is_some_and(|it| it.is_promoted())
     {
@@ -88,8 +89,9 @@ fn take_inactive(
     host: &Host,
     connection: &Connect,
     vm: VmId,
+    work: Work,
 ) -> Result<(Turn, Option<Domain>), Failure> {
-    let turn = host.activity.begin(vm, Work::Retirement)?;
+    let turn = host.activity.begin(vm, work)?;
     let domain = calls::find(connection, vm)?;
     if domain.as_ref().map(Domain::is_active).transpose()? == Some(true) {
         return Err(Failure::Refused("it is active here too; stop one of the two".into()));
