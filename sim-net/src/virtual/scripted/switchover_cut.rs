@@ -173,7 +173,7 @@ fn a_copy_that_dies_and_leaves_its_definition_is_lost() {
     world.run(Duration::from_secs(5));
     let alarms = world.notices(NoticeKind::Alarm);
     let said = |text: &str| alarms.iter().any(|one| one.text.contains(text));
-    assert!(said("is missing here"), "{alarms:?}");
+    assert!(said("has stopped here"), "{alarms:?}");
     assert!(said("lost its complete copy"), "{alarms:?}");
     let shown = listed(&world, 1 + to % 2);
     let reasons: Vec<&String> = shown.iter().flat_map(|one| &one.1.reasons).collect();
