@@ -373,11 +373,20 @@ fn owners_fences_and_conflicts_are_shown() {
 #[test]
 fn resolve_needs_confirmation_and_fails_while_a_host_is_pending() {
     let mock = Mock::new(|request| match request["keep"] == "a1" {
+        _ if request["op"] == "owners" => json!({ "fenced": [], "older_hosts": [], "vms": [{
+            "id": "1", "name": "db", "epoch": 3, "conflict": true, "displaced": [], "standbys": [], "awaited": [],
+            "owners": [{ "host": "a1", "cause": "contested" }, { "host": "b1", "cause": "recovered" }],
+        }] }),
         true => json!({ "name": "db", "kept_on": "a1", "retired_on": ["b1"], "pending_on": [] }),
         false => json!({ "name": "db", "kept_on": "b1", "retired_on": [], "pending_on": ["a1"] }),
     });
     check(&mock.run("resolve --keep a1 db"), 2, &["--yes"]);
-    check(&mock.typing("resolve --keep a1 db", "n\n"), 1, &["[not-confirmed]"]);
+    check(
+        &mock.typing("resolve --keep a1 db", "n\n"),
+        1,
+        &["undefine it on b1?", "[not-confirmed]"],
+    );
+    check(&mock.run("resolve --keep a2 db"), 2, &["a2 is not known to own"]);
     assert!(mock.asked("op", "resolve").is_empty());
     check(&mock.typing("resolve --keep a1 db", "y\n"), 0, &["stays on a1", "undefined on b1"]);
     let pending = mock.run("resolve --keep b1 db --yes --json");
