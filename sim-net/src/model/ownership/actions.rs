@@ -49,6 +49,8 @@ pub(super) enum Action {
     UnfenceNotHeld(Name),
     /// `virsh destroy` of a paused copy that `resolve` has made the owner.
     DestroyPaused(Name),
+    /// `virsh destroy` of a paused copy whose source has booted since, as `orphaned-copy` advises.
+    DestroyOrphan(Name),
     /// `virsh undefine` of an outdated definition that is in the way of a recovery.
     Undefine(Name),
     /// `lifeboat resolve --keep`.
@@ -104,6 +106,11 @@ impl World {
             Action::UnfenceNotHeld(host) => self.unfence(host, true)?,
             Action::DestroyPaused(host) => {
                 require(self[host].domain == Some(Copy::Paused) && self[host].owners() == [host])?;
+                self.set_domain(host, Some(Copy::ShutOff));
+            }
+            Action::DestroyOrphan(host) => {
+                let has_booted = self[host].owners().iter().any(|it| self[*it].is_shut_off());
+                require(self[host].domain == Some(Copy::Paused) && has_booted)?;
                 self.set_domain(host, Some(Copy::ShutOff));
             }
             Action::Undefine(host) => {

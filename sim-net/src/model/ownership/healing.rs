@@ -84,6 +84,7 @@ impl World {
                 commands
                     .extend(self.names().filter(|it| self[*it].is_removed).map(Action::PowerCut));
                 commands.extend(members.iter().copied().map(Action::Undefine));
+                commands.extend(members.iter().copied().map(Action::DestroyOrphan));
             }
         }
         _ = commands.into_iter().any(|command| self.apply(command));
