@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::{
+    checksum::Checksum,
     dedup::{Assembler, Cache, Invalid, PageSet},
     squeeze::Expander,
     wire::{Frame, Kind},
@@ -22,12 +23,14 @@ pub(crate) enum Decoded {
 pub(crate) struct Decoder {
     expander: Expander,
     assembler: Assembler,
+    checksum: Checksum,
 }
 
 impl Decoder {
     /// Takes the next `Data`, `Offer` or `Patch` frame. After an error the substream cannot continue.
     pub(crate) fn decode(&mut self, frame: Frame, cache: &Cache) -> io::Result<Decoded> {
-        let Frame { header, payload } = frame;
+        let Frame { header, mut payload } = frame;
+        let expected = payload.split_off(payload.len() - header.checksum_len());
         let raw_len = header.raw_len as usize;
         let invalid = |error: Invalid| io::Error::new(io::ErrorKind::InvalidData, error);
         let block = match header.kind {
@@ -43,6 +46,51 @@ impl Decoder {
             }
             _ => self.expander.expand(header.form, &payload, raw_len)?.unwrap_or(payload),
         };
+        self.checksum = self.checksum.after(&block);
+        if header.checked && expected != self.checksum.encode() {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "its checksum differs from the sender's; test the memory of both hosts",
+            ));
+        }
         Ok(Decoded::Block(block))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{dedup::Backlog, wire::Header};
+
+    /// How many of three blocks are delivered after a fault.
+    fn delivered(fault: fn(&mut Vec<Vec<u8>>)) -> usize {
+        let (mut backlog, mut decoder) = (Backlog::default(), Decoder::default());
+        let mut frames = Vec::from_iter((0..3).map(|byte| {
+            backlog.push(vec![byte; 100], &[]);
+            backlog.pop().unwrap().frame(1, None, true)
+        }));
+        fault(&mut frames);
+        let passes = |frame: &&Vec<u8>| {
+            let (header, payload) = frame.split_first_chunk().unwrap();
+            let frame = Frame { header: Header::decode(header).unwrap(), payload: payload.into() };
+            decoder.decode(frame, &Cache::default()).is_ok()
+        };
+        frames.iter().take_while(passes).count()
+    }
+
+    #[test]
+    fn nothing_is_delivered_from_a_changed_lost_or_repeated_block_on() {
+        assert_eq!(delivered(|_| {}), 3);
+        assert_eq!(delivered(|frames| frames[1][50] ^= 1), 1);
+        assert_eq!(delivered(|frames| drop(frames.remove(1))), 1);
+        assert_eq!(delivered(|frames| frames[2] = frames[1].clone()), 2);
+    }
+
+    #[test]
+    fn the_checksum_is_xxh3() {
+        assert_eq!(
+            Checksum::default().after(b"").encode(),
+            0x2d06_8005_38d3_94c2_u64.to_be_bytes()
+        );
     }
 }

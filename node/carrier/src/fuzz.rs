@@ -175,7 +175,7 @@ fn transfer(stream: &[u8], size: usize) -> (Vec<Vec<u8>>, Vec<u8>) {
         let block = backlog.pop().expect("the block is answered");
         let form = if block.bytes.is_empty() { Form::Raw } else { Form::Stream };
         let packed = squeezer.squeeze(&block.bytes, form);
-        let frame = block.frame(1, packed.as_deref().map(|packed| (form, packed)));
+        let frame = block.frame(1, packed.as_deref().map(|packed| (form, packed)), true);
         let Decoded::Block(bytes) = deliver(frame) else { panic!("a block is decoded") };
         decoded.extend(bytes);
     }
@@ -240,7 +240,7 @@ pub fn seeds() -> Seeds {
         wire::Answer::Welcome {
             session: 9,
             next: 0,
-            features: Some(wire::Features { cache: true }),
+            features: Some(wire::Features { cache: true, checksums: true }),
         },
         wire::Answer::Refused(wire::Refusal::Closed(CloseReason::PeerGone)),
     ];

@@ -14,7 +14,7 @@
 //! | `pace` | the budget of each link |
 //! | `dedup` | pages that the destination already has, without I/O |
 //! | `squeeze`, `speed` | compression when it pays |
-//! | `decode` | from frames back to bytes |
+//! | `decode`, `checksum` | from frames back to bytes, which are verified |
 //! | `moves` | the moves: tasks around all this |
 //! | `endpoint`, `selinux` | the hypervisor's sockets: links, credentials and labels |
 //! | `control` | the daemon's orders |
@@ -25,6 +25,7 @@
 //! reaches only sockets of a move that both daemons agreed on; no input of a peer makes it panic.
 
 mod carrier;
+mod checksum;
 mod clock;
 mod config;
 mod control;

@@ -8,7 +8,10 @@ use super::{
     PAGE,
     messages::{Entry, Fingerprint, Invalid, PageSet, Reply},
 };
-use crate::wire::{Form, Kind, sequenced_frame};
+use crate::{
+    checksum::Checksum,
+    wire::{Form, Kind, checked_frame},
+};
 
 /// After this many offered bytes without a cached page, replies are no longer worth waiting for.
 const PATIENCE_BYTES: usize = 32 << 20;
@@ -23,16 +26,24 @@ pub(crate) struct Block {
     pub(crate) bytes: Vec<u8>,
     /// The pages left out, if the block was offered.
     left_out: Option<PageSet>,
+    checksum: Checksum,
 }
 
 impl Block {
     /// Its frame, with its bytes as they are or `packed`.
-    pub(crate) fn frame(&self, substream: u32, packed: Option<(Form, &[u8])>) -> Vec<u8> {
+    pub(crate) fn frame(
+        &self,
+        substream: u32,
+        packed: Option<(Form, &[u8])>,
+        checked: bool,
+    ) -> Vec<u8> {
         let (form, bytes) = packed.unwrap_or((Form::Raw, &self.bytes));
-        let raw_len = self.bytes.len();
+        let (raw_len, checksum) = (self.bytes.len(), checked.then_some(self.checksum));
         match self.left_out.map(PageSet::encode) {
-            Some(pages) => sequenced_frame(Kind::Patch, substream, raw_len, form, &[&pages, bytes]),
-            None => sequenced_frame(Kind::Data, substream, raw_len, form, &[bytes]),
+            Some(pages) => {
+                checked_frame(Kind::Patch, substream, raw_len, form, &[&pages, bytes], checksum)
+            }
+            None => checked_frame(Kind::Data, substream, raw_len, form, &[bytes], checksum),
         }
     }
 
@@ -46,6 +57,7 @@ struct Waiting {
     bytes: Vec<u8>,
     /// Offset and hash of each offered page. Empty for a block that only waits for those before it.
     pages: Vec<(usize, Hash)>,
+    checksum: Checksum,
 }
 
 /// The blocks of one substream. All that are ready come before all that wait.
@@ -60,6 +72,7 @@ pub(crate) struct Backlog {
     /// The recent share of offered bytes that were cached.
     cached_permille: usize,
     bytes_since_hit: usize,
+    checksum: Checksum,
 }
 
 impl Backlog {
@@ -72,7 +85,8 @@ impl Backlog {
         };
         let offer: Vec<u8> = pages.iter().flat_map(entry).collect();
         self.waiting_bytes += bytes.len();
-        self.waiting.push_back(Waiting { bytes, pages });
+        self.checksum = self.checksum.after(&bytes);
+        self.waiting.push_back(Waiting { bytes, pages, checksum: self.checksum });
         self.release_unoffered();
         (!offer.is_empty()).then_some(offer)
     }
@@ -84,7 +98,7 @@ impl Backlog {
             self.learn(reply.cached.bytes(), offered);
             return Ok(());
         }
-        let Waiting { bytes, pages } = self.waiting.front().ok_or(Invalid("reply"))?;
+        let Waiting { bytes, pages, .. } = self.waiting.front().ok_or(Invalid("reply"))?;
         let hashes = pages.iter().map(|(_, hash)| *hash).enumerate();
         let own = Reply::new(hashes.filter(|(index, _)| reply.cached.contains(*index)));
         let left_out = if own == reply { own.cached } else { PageSet::default() };
@@ -146,7 +160,8 @@ impl Backlog {
     }
 
     fn release(&mut self, left_out: Option<PageSet>) {
-        let Waiting { mut bytes, pages } = self.waiting.pop_front().expect("a block waits");
+        let Waiting { mut bytes, pages, checksum } =
+            self.waiting.pop_front().expect("a block waits");
         self.waiting_bytes -= bytes.len();
         let is_left_out = |index: &usize| left_out.is_some_and(|set| set.contains(*index));
         let (mut kept, mut from) = (0, 0);
@@ -159,6 +174,6 @@ impl Backlog {
             bytes.shrink_to_fit();
         }
         self.ready_bytes += bytes.len();
-        self.ready.push_back(Block { bytes, left_out });
+        self.ready.push_back(Block { bytes, left_out, checksum });
     }
 }

@@ -187,7 +187,7 @@ impl Exchange {
             Step::Send => {
                 if let Some(block) = self.backlog.pop() {
                     self.saved += block.saved_bytes();
-                    self.frames.push_back(block.frame(0, None));
+                    self.frames.push_back(block.frame(0, None, true));
                 }
             }
             Step::Deliver => {

@@ -161,6 +161,7 @@ async fn try_once(
         write_message(&mut stream, &hello).await?;
         match read_message(&mut stream).await? {
             Answer::Welcome { session, next, features } => {
+                mv.peer_verifies.fetch_or(features.is_some_and(|it| it.checksums), Relaxed);
                 mv.features.get_or_init(|| features);
                 if *mv.peer_session.get_or_init(|| session) == session {
                     Ok(Agreed { stream, tuning, next, generation })

@@ -64,7 +64,7 @@ async fn greet(carrier: &Carrier, stream: TcpStream, address: SocketAddr) -> io:
     };
     let next = mv.core().inbound.next();
     let cache = mv.around.cache.limit_bytes() > 0;
-    let features = (hello.version > FIRST_VERSION).then_some(Features { cache });
+    let features = (hello.version > FIRST_VERSION).then_some(Features { cache, checksums: true });
     write_message(&mut stream, &Answer::Welcome { session: mv.session, next, features }).await?;
     if let Err(error) = read_confirmation(&mut stream).await {
         debug!(%peer, move_id = mv.id, %error, "the source chose another connection");

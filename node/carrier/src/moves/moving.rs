@@ -126,6 +126,7 @@ pub(crate) struct Move {
     pub(super) peer_session: OnceLock<u64>,
     /// From the destination's first answer; `None` if it speaks only the first version.
     pub(super) features: OnceLock<Option<Features>>,
+    pub(super) peer_verifies: AtomicBool,
     may_deduplicate: AtomicBool,
     core: Mutex<Core>,
     pub(super) ended: watch::Sender<Option<Ended>>,
@@ -180,6 +181,7 @@ impl Move {
             session: now_ns(),
             peer_session: OnceLock::new(),
             features: OnceLock::new(),
+            peer_verifies: AtomicBool::new(false),
             may_deduplicate: AtomicBool::new(false),
             core: Mutex::default(),
             ended: watch::Sender::new(None),

@@ -37,6 +37,7 @@ pub(super) async fn receive(mv: &Arc<Move>, number: u32, mut writer: OwnedWriteH
             }
             Next::Finish | Next::Break => return Outcome::Broken,
         };
+        mv.peer_verifies.fetch_or(frame.header.checked, Relaxed);
         match decoder.decode(frame, &mv.around.cache) {
             Ok(Decoded::Reply(reply)) => {
                 mv.core().push_signal(Kind::Reply, number, &reply);

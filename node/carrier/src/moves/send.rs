@@ -38,6 +38,9 @@ const FIRST_GUESS_BYTES_PER_SEC: u64 = 1_000_000_000;
 pub(super) async fn send(mv: &Arc<Move>, number: u32, socket: OwnedReadHalf) -> Outcome {
     let wake = mv.core().substreams.get(&number).map(|substream| substream.reader.clone());
     let Some(wake) = wake else { return Outcome::Broken };
+    // The destination's answer says whether the first block may have a checksum.
+    let mut lanes = mv.lanes_changed.subscribe();
+    while mv.is_source() && mv.features.get().is_none() && lanes.changed().await.is_ok() {}
     let sender = Sender {
         mv,
         number,
@@ -262,7 +265,11 @@ impl Sender<'_> {
             self.mv.counters.compress_in.fetch_add(block.bytes.len() as u64, Relaxed);
             self.mv.counters.compress_out.fetch_add(after as u64, Relaxed);
         }
-        block.frame(self.number, packed.as_deref().map(|packed| (form, packed)))
+        block.frame(
+            self.number,
+            packed.as_deref().map(|packed| (form, packed)),
+            self.mv.peer_verifies.load(Relaxed),
+        )
     }
 
     fn finish(&self, outcome: Outcome) -> Outcome {

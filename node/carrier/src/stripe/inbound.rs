@@ -68,6 +68,7 @@ mod tests {
         let header = Header {
             kind: Kind::Data,
             form: Form::Raw,
+            checked: false,
             substream: 0,
             number,
             wire_len: length,

@@ -1,17 +1,21 @@
 //! Frames: a header of 24 bytes, big-endian, and a payload whose length is bounded by the kind.
 //!
 //! ```text
-//! 0      1      2        4          8        16           20          24
-//! | kind | form | zero   | substream | number | wire length | raw length | payload ...
+//! 0      1      2         3      4           8        16            20           24
+//! | kind | form | checked | zero | substream | number | wire length | raw length | payload ...
 //! ```
 //!
+//! The payload of a `checked` block ends with the substream's [`Checksum`].
 //! `number` is the sequence number of the sequenced kinds and the value of the
 //! others. Sequenced frames may arrive on any stream, in any order and more than once. Decoding never panics;
 //! whatever breaks a bound is [`Malformed`], and the stream it came on is closed.
 
 use thiserror::Error;
 
-use crate::dedup::{ENTRY_BYTES, MAX_REPLY_BYTES, PAGE, PAGE_SET_BYTES};
+use crate::{
+    checksum::Checksum,
+    dedup::{ENTRY_BYTES, MAX_REPLY_BYTES, PAGE, PAGE_SET_BYTES},
+};
 
 /// Bytes of a header.
 pub(crate) const HEADER: usize = 24;
@@ -104,6 +108,7 @@ pub(crate) enum Form {
 pub(crate) struct Header {
     pub(crate) kind: Kind,
     pub(crate) form: Form,
+    pub(crate) checked: bool,
     pub(crate) substream: u32,
     pub(crate) number: u64,
     pub(crate) wire_len: u32,
@@ -140,6 +145,7 @@ impl Header {
         let mut bytes = [0; HEADER];
         bytes[0] = self.kind as u8;
         bytes[1] = self.form as u8;
+        bytes[2] = self.checked.into();
         bytes[4..8].copy_from_slice(&self.substream.to_be_bytes());
         bytes[8..16].copy_from_slice(&self.number.to_be_bytes());
         bytes[16..20].copy_from_slice(&self.wire_len.to_be_bytes());
@@ -149,16 +155,19 @@ impl Header {
 
     /// Decodes a header and checks its bounds.
     pub(crate) fn decode(bytes: &[u8; HEADER]) -> Result<Self, Malformed> {
-        let [kind, form, zero @ ..] = [bytes[0], bytes[1], bytes[2], bytes[3]];
+        let [kind, form, checked, zero] = [bytes[0], bytes[1], bytes[2], bytes[3]];
         let word = |at: usize| {
             u32::from_be_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
         };
         let kind = Kind::from_byte(kind).ok_or(Malformed::Kind(kind))?;
         let form = [Form::Raw, Form::Block, Form::Stream].get(usize::from(form)).copied();
-        let form = form.filter(|_| zero == [0, 0]).ok_or(Malformed::Reserved)?;
+        let is_block = matches!(kind, Kind::Data | Kind::Patch);
+        let form =
+            form.filter(|_| zero == 0 && checked <= is_block.into()).ok_or(Malformed::Reserved)?;
         let header = Self {
             kind,
             form,
+            checked: checked == 1,
             substream: word(4),
             number: u64::from(word(8)) << 32 | u64::from(word(12)),
             wire_len: word(16),
@@ -171,8 +180,15 @@ impl Header {
         }
     }
 
+    pub(crate) fn checksum_len(&self) -> usize {
+        usize::from(self.checked) * Checksum::BYTES
+    }
+
     fn lengths_fit(&self) -> bool {
-        let (wire, raw) = (self.wire_len as usize, self.raw_len as usize);
+        let Some(wire) = (self.wire_len as usize).checked_sub(self.checksum_len()) else {
+            return false;
+        };
+        let raw = self.raw_len as usize;
         let bytes_fit = |wire: usize| match self.form {
             Form::Raw => wire == raw,
             Form::Block => (1..raw).contains(&wire),
@@ -205,9 +221,23 @@ pub(crate) fn sequenced_frame(
     form: Form,
     payload: &[&[u8]],
 ) -> Vec<u8> {
+    checked_frame(kind, substream, raw_len, form, payload, None)
+}
+
+/// The same for a block, with a checksum if the peer verifies them.
+pub(crate) fn checked_frame(
+    kind: Kind,
+    substream: u32,
+    raw_len: usize,
+    form: Form,
+    payload: &[&[u8]],
+    checksum: Option<Checksum>,
+) -> Vec<u8> {
+    let (checked, checksum) = (checksum.is_some(), checksum.map(Checksum::encode));
+    let payload: &[&[u8]] = &[payload, &[checksum.as_slice().as_flattened()]].concat();
     let wire_len = payload.iter().map(|part| part.len() as u32).sum();
     let raw_len = raw_len as u32;
-    let header = Header { kind, form, substream, number: 0, wire_len, raw_len }.encode();
+    let header = Header { kind, form, checked, substream, number: 0, wire_len, raw_len }.encode();
     [&[&header[..]], payload].concat().concat()
 }
 
@@ -219,7 +249,8 @@ pub(crate) fn stamp(frame: &mut [u8], number: u64) {
 /// An encoded frame of a kind that is not sequenced.
 pub(crate) fn control_frame(kind: Kind, substream: u32, number: u64, payload: &[u8]) -> Vec<u8> {
     let wire_len = payload.len() as u32;
-    let header = Header { kind, form: Form::Raw, substream, number, wire_len, raw_len: 0 };
+    let header =
+        Header { kind, form: Form::Raw, checked: false, substream, number, wire_len, raw_len: 0 };
     [&header.encode()[..], payload].concat()
 }
 
@@ -234,7 +265,15 @@ mod tests {
 
     fn data(wire_len: u32, raw_len: u32, compressed: bool) -> Header {
         let form = if compressed { Form::Block } else { Form::Raw };
-        Header { kind: Kind::Data, form, substream: 7, number: 1 << 40, wire_len, raw_len }
+        Header {
+            kind: Kind::Data,
+            form,
+            checked: false,
+            substream: 7,
+            number: 1 << 40,
+            wire_len,
+            raw_len,
+        }
     }
 
     #[test]
@@ -272,7 +311,10 @@ mod tests {
             bytes[0] %= 16;
             bytes[1] %= 4;
             if let Ok(header) = Header::decode(&bytes) {
-                assert!(header.wire_len as usize <= PAGE_SET_BYTES + MAX_BLOCK + MAX_GROWTH);
+                assert!(
+                    header.wire_len as usize - header.checksum_len()
+                        <= PAGE_SET_BYTES + MAX_BLOCK + MAX_GROWTH
+                );
             }
         }
     }

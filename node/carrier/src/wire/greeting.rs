@@ -69,6 +69,8 @@ pub(crate) enum Answer {
 pub(crate) struct Features {
     /// It keeps a page cache.
     pub(crate) cache: bool,
+    /// It verifies checksums, and sends them once it has received one.
+    pub(crate) checksums: bool,
 }
 
 /// Why a stream is refused.

@@ -4,8 +4,8 @@ mod frame;
 mod greeting;
 
 pub(crate) use frame::{
-    Form, Frame, Header, Kind, MAX_BLOCK, MAX_CHANNEL_NAME, USUAL_BLOCK, control_frame,
-    sequenced_frame, stamp, wire_length,
+    Form, Frame, Header, Kind, MAX_BLOCK, MAX_CHANNEL_NAME, USUAL_BLOCK, checked_frame,
+    control_frame, sequenced_frame, stamp, wire_length,
 };
 pub(crate) use greeting::{
     Answer, FIRST_VERSION, Features, Hello, LaneKey, MAX_STREAMS, Refusal, VERSION,

@@ -32,6 +32,7 @@ async fn serve(
     loop {
         let mut start = [0; 16];
         stream.read_exact(&mut start).await?;
+        assert_eq!(start[2..4], [0, 0], "reserved in this version");
         let (wire_len, raw_len) = (stream.read_u32().await?, stream.read_u32().await?);
         stream.read_exact(&mut vec![0; wire_len as usize]).await?;
         let _ = frames.send((start[0], start[1], raw_len));
