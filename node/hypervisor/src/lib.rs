@@ -27,12 +27,15 @@ pub mod fuzz;
 pub mod libvirt;
 pub mod policy;
 pub mod preflight;
-pub mod standby;
+pub mod replicas;
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
 };
+
+/// The earlier name of [`replicas`].
+pub use replicas as standby;
 
 pub use error::HypervisorError;
 pub use vm::{Copy, HostCapacity, Policy, RunState, Vm, VmId};
@@ -149,7 +152,7 @@ pub trait Hypervisor: Send + Sync + 'static {
     }
 
     /// The driver's replicas and recovery, if it has any.
-    fn standby(&self) -> Option<&dyn standby::Standby> {
+    fn standby(&self) -> Option<&dyn replicas::Standby> {
         None
     }
 

@@ -136,7 +136,7 @@ pub struct FileDecision {
     pub bytes: u64,
     /// The destination file system that a copy takes space from: a key of [`Assessment::free_bytes`].
     pub filesystem: Option<u64>,
-    /// Whether the copy starts from a [replica](crate::standby), so that `bytes` is what that lacks.
+    /// Whether the copy starts from a [replica](crate::replicas), so that `bytes` is what that lacks.
     #[serde(default)]
     pub replica: bool,
 }
@@ -172,6 +172,9 @@ pub struct Assessment {
     /// Those of the findings that need not prevent a replica, which is a file and boots cold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub migration_only: Vec<Finding>,
+    /// The data that both hosts read to find what the replica lacks.
+    #[serde(default)]
+    pub compared_bytes: u64,
 }
 
 impl Assessment {

@@ -1,7 +1,7 @@
 //! `lifeboat doctor`: whether hosts and VMs are ready for an evacuation, and what the links carry.
 
 mod ownership;
-mod standby;
+mod replicas;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use super::args::DoctorArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json, remark};
-use super::standby::{
+use super::replicas::{
     gate,
     overview::{Overview, PATIENT},
 };
@@ -67,11 +67,11 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         warn_of_own_host(
             &mut diagnosis,
             config,
-            standby::of_gate(&gate, Path::new(HOOK), &overview),
+            replicas::of_gate(&gate, Path::new(HOOK), &overview),
         );
     }
     match args.client.json {
-        true => print_json(&with_keys(serde_json::json!(diagnosis), &standby::json(&overview))),
+        true => print_json(&with_keys(serde_json::json!(diagnosis), &replicas::json(&overview))),
         false => print(&render(&diagnosis, &overview)),
     }?;
     if !diagnosis.ready {
@@ -236,7 +236,7 @@ fn render(diagnosis: &Diagnosis, overview: &Overview) -> String {
     for link in links {
         entry(&mut out, &link.name, &capacity(link), &link.findings);
     }
-    out.push_str(&standby::section(overview));
+    out.push_str(&replicas::section(overview));
     out.push_str(&ownership::Ownership::of(&overview.owners).section());
     let ready_hosts = hosts.iter().filter(|host| host.ready).count();
     let ready_vms = vms.iter().filter(|vm| vm.ready).count();

@@ -23,9 +23,9 @@ mod output;
 mod plan;
 mod policy;
 mod processes;
+mod replicas;
 mod report;
 mod restore;
-mod standby;
 mod status;
 mod tracker;
 mod validate;
@@ -115,7 +115,7 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     match cli.command {
         Command::Init(args) => init::run(&args, matches.and_then(init::address), config),
         Command::Status(args) => {
-            let gate = standby::gate::of_client(&args.client, config);
+            let gate = replicas::gate::of_client(&args.client, config);
             status::run(&daemon(&args.client)?, gate, &args).await
         }
         Command::Vms(args) => vms::run(&daemon(&args.client)?, &args).await,

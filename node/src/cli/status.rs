@@ -1,7 +1,7 @@
 //! `lifeboat status`: what is wrong, hosts, links, evacuations.
 
 pub(super) mod differences;
-mod standby;
+mod replicas;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -23,7 +23,7 @@ use crate::render::words::{
     ended, endless, fallen, lost, maybe_time, percent, rate, rate_in_both, runs_twice, size,
     state_label, time, time_left, uncertain, unseen_sources, vms,
 };
-use standby::Standby;
+use replicas::Standby;
 
 /// Evacuations that ended are shown for so long after they were started: an hour.
 const SHOWN_FOR_MS: u64 = 3_600_000;

@@ -18,7 +18,7 @@ use anyhow::Context;
 use lifeboat_hypervisor::VmId;
 use serde::{Deserialize, Serialize};
 
-use crate::drivers::standby::lock;
+use crate::drivers::replicas::lock;
 
 /// Longer than it takes for a host that asks to be heard by the protocol too.
 const ASKED_LATELY: Duration = Duration::from_secs(10);

@@ -16,8 +16,8 @@ use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 use super::claims::{Claim, Claims};
 use crate::drivers::{
     hypervisor::convert,
+    replicas::{ANSWER_WITHIN, Decider, Recovered, Request, ask},
     requests::{Client, RequestError},
-    standby::{ANSWER_WITHIN, Decider, Recovered, Request, ask},
 };
 
 const POLL: Duration = Duration::from_secs(1);

@@ -34,8 +34,8 @@ use crate::{
         measure,
         policies::{Attempt, Inquiry, Policies},
         preflight::{Answers, Checker, Schedule, check_vm, verdicts},
+        replicas::Service,
         requests::Client,
-        standby::Service,
         transport::Transport,
     },
 };

@@ -20,7 +20,7 @@ use crate::{
         address::Resolved,
         members::{Stored, store},
     },
-    drivers::standby::kept,
+    drivers::replicas::kept,
     gate::Gate,
     legible,
 };

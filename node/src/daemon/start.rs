@@ -27,8 +27,8 @@ use super::{
     events::EventLog,
     membership::{Membership, Peers},
     records,
+    replicas::Standby,
     services::Services,
-    standby::Standby,
     watchdog::Watchdog,
 };
 use crate::{
@@ -39,7 +39,7 @@ use crate::{
         clock,
         hypervisor::{self, HypervisorDriver},
         journal::{JournalState, JournalWriter, open_in_time},
-        standby::{Decider, Service},
+        replicas::{Decider, Service},
         transport::{self, Limits},
     },
     identity::NodeIdentity,

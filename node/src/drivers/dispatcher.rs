@@ -10,8 +10,8 @@ use super::{
     measure::{self, Measurer},
     policies::{self, Policies},
     preflight::Checker,
+    replicas,
     requests::{Client, Handler, RequestError, body},
-    standby,
 };
 
 pub(crate) struct Dispatcher {
@@ -19,7 +19,7 @@ pub(crate) struct Dispatcher {
     pub(crate) policies: Policies,
     pub(crate) measurer: Arc<Measurer>,
     /// `None` if the hypervisor keeps no replicas.
-    pub(crate) standby: Option<Arc<standby::Service>>,
+    pub(crate) standby: Option<Arc<replicas::Service>>,
 }
 
 impl Handler for Dispatcher {
@@ -37,8 +37,8 @@ impl Handler for Dispatcher {
                 Some(name @ measure::SERVICE) => {
                     self.measurer.serve(&config, from, body::decode(me, &request[name])?).await
                 }
-                Some(name @ standby::SERVICE) => {
-                    let service = self.standby.as_ref().ok_or_else(standby::unsupported)?;
+                Some(name @ replicas::SERVICE) => {
+                    let service = self.standby.as_ref().ok_or_else(replicas::unsupported)?;
                     service.serve(client, from, body::decode(me, &request[name])?).await
                 }
                 // The requests of these two services are not wrapped in a service name.

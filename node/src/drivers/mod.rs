@@ -11,6 +11,6 @@ pub(crate) mod measure;
 pub(crate) mod membership;
 pub(crate) mod policies;
 pub(crate) mod preflight;
+pub(crate) mod replicas;
 pub(crate) mod requests;
-pub(crate) mod standby;
 pub mod transport;

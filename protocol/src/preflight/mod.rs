@@ -10,9 +10,13 @@ mod eligibility;
 mod failure;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use core::time::Duration;
 
 pub(crate) use self::{bookings::Bookings, eligibility::Eligibility};
-use crate::ids::{NodeId, VmId};
+use crate::{
+    ids::{NodeId, VmId},
+    units::BytesPerSec,
+};
 
 /// The result of checking one VM against one destination.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -30,6 +34,17 @@ pub struct Verdict {
     pub provisional: bool,
     /// Whether the destination holds the VM's replica.
     pub has_replica: bool,
+    /// The data that both hosts read to find what that replica lacks.
+    pub compared_bytes: u64,
+}
+
+/// The assumed speed of reading and hashing a disk: that of a hard disk.
+const COMPARES: BytesPerSec = BytesPerSec(150 << 20);
+
+impl Verdict {
+    pub(crate) fn comparison_time(&self) -> Duration {
+        COMPARES.time_for(self.compared_bytes)
+    }
 }
 
 /// A file that a migration would create at the destination.

@@ -16,7 +16,7 @@ use crate::{
     message::{Grouped, HeadVm, InventoryVm, Stage, VmState},
     order::{Contender, common_order},
     pause::Pause,
-    preflight::Verdicts,
+    preflight::{Verdict, Verdicts},
     selection::Selection,
     sorted::{Map, Set},
     texts::{Blocker, Status, list},
@@ -143,6 +143,8 @@ struct Candidate {
     power_ms: Option<u64>,
     to: Option<NodeId>,
     link: Option<LinkId>,
+    /// The time to read the disks whose changes are not tracked.
+    comparison: Duration,
     /// Whether its reasons are complete, whatever the destinations report.
     stays: bool,
     reasons: Vec<String>,
@@ -151,7 +153,16 @@ struct Candidate {
 impl Candidate {
     fn new(source: NodeId, power_ms: Option<u64>, one: InventoryVm) -> Self {
         let reasons = one.vm.obstacles.clone();
-        Self { source, one, power_ms, to: None, link: None, stays: false, reasons }
+        Self {
+            source,
+            one,
+            power_ms,
+            to: None,
+            link: None,
+            comparison: Duration::ZERO,
+            stays: false,
+            reasons,
+        }
     }
 
     /// By when it must have left: the earliest limit in the future. Limits that have passed no longer apply.
@@ -258,6 +269,10 @@ impl Report<'_> {
         let returns = matches!(selection, Selection::MovedBy(_));
         let covers = |node, site| !returns && covers(node, site);
         self.assign(now, (terms, selection), verdicts, &covers, &mut candidates);
+        for candidate in &mut candidates {
+            let verdict = candidate.to.and_then(|to| verdicts.get(&(candidate.one.vm.id, to)));
+            candidate.comparison = verdict.map_or(Duration::ZERO, Verdict::comparison_time);
+        }
         let going = candidates.iter().filter(|one| one.link.is_some());
         let going: Vec<_> = going.map(|it| (it.source, &it.one)).collect();
         let volumes = self.volumes(&sources, &under_way, &going);
@@ -398,7 +413,7 @@ impl Report<'_> {
             let copy = precopy_time(head.bytes, rate.0, head.dirty_rate).max(volume.at_least);
             // Set-up overlaps with the one before; the switchover costs two round trips.
             let pause = Pause::of(tuning, vm, rate, round_trip);
-            let (start, end) = ends.add(&contender, usable, copy);
+            let (start, end) = ends.add(&contender, usable, candidate.comparison + copy);
             let (start_ms, finish_ms) = (milliseconds(start), milliseconds(end + round_trip * 2));
             plan.bytes = plan.bytes.saturating_add(head.bytes);
             plan.total_ms = plan.total_ms.max(finish_ms);

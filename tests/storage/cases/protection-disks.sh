@@ -20,11 +20,18 @@ protect db --to B --every 1h
 expect_json protect 'any(.warnings[]; contains("--track-changes"))'
 revert_at_once
 
+echo "== the plan counts the time to read all of its data"
+planned_ms() { plan >&2 && jq '.vms[0].finish_ms' "$WORK/plan.json"; }
+on a1 fallocate --length 900M "$IMAGES/data.qcow2"
+protect db
+(($(planned_ms) > 6000)) || fail "the plan ignores the read"
+
 echo "== the hook removes it, also without a daemon"
 load_hooks
 eventually protect db
 protect db
 expect_round '.compared == false'
+(($(planned_ms) < 6000)) || fail "the plan counts a read of a tracked disk"
 stop_daemon a1
 revert_at_once
 start_daemon a1

@@ -206,6 +206,34 @@ pub(crate) fn flatten(path: &Path, format: &str, copy: &Path) -> io::Result<()> 
     file.sync_all()
 }
 
+/// Has an image read on `backing` as it does on the `earlier` chain, whose files are given from the top with their formats.
+pub(crate) fn rebase(path: &Path, earlier: &[(&Path, &str)], backing: &Path) -> io::Result<()> {
+    let mut chain = serde_json::Value::Null;
+    for (file, format) in earlier.iter().rev() {
+        let mut layer = serde_json::json!({ "driver": format, "file": { "driver": protocol(file), "filename": file } });
+        if !chain.is_null() {
+            layer["backing"] = chain;
+        }
+        chain = layer;
+    }
+    let format = earlier.first().map_or("raw", |(_, format)| format);
+    set_backing(path, &format!("json:{chain}"), format)?;
+    qemu_img(
+        &[
+            "rebase",
+            "-f",
+            "qcow2",
+            "-t",
+            "writeback",
+            "-F",
+            format,
+            "-b",
+            &backing.to_string_lossy(),
+        ],
+        path,
+    )
+}
+
 /// The QEMU driver that opens a path.
 pub(crate) fn protocol(path: &Path) -> &'static str {
     if path.metadata().is_ok_and(|it| it.file_type().is_block_device()) {

@@ -128,7 +128,7 @@ impl Hypervisor for LibvirtHypervisor {
         Some(self)
     }
 
-    fn standby(&self) -> Option<&dyn crate::standby::Standby> {
+    fn standby(&self) -> Option<&dyn crate::replicas::Standby> {
         Some(self)
     }
 

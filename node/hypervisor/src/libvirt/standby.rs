@@ -6,7 +6,7 @@ use crate::{
     HypervisorError, VmId,
     libvirt::LibvirtHypervisor,
     preflight::Finding,
-    standby::{Definition, Prospect, Protected, Replica, Round, Standby, Terms},
+    replicas::{Definition, Prospect, Protected, Replica, Round, Standby, Terms},
 };
 
 #[async_trait::async_trait]
@@ -25,6 +25,10 @@ impl Standby for LibvirtHypervisor {
 
     async fn warnings(&self, vm: VmId) -> Result<Vec<Finding>, HypervisorError> {
         self.replication.warnings(vm).await
+    }
+
+    async fn find_missing(&self) {
+        self.replication.find_missing().await;
     }
 
     async fn maintain(&self) {

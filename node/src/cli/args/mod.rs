@@ -109,7 +109,7 @@ pub(super) enum Tool {
     Adjust(super::adjust::AdjustArgs),
     Policy(super::policy::PolicyArgs),
     #[command(flatten)]
-    Standby(super::standby::StandbyCommand),
+    Standby(super::replicas::StandbyCommand),
     /// Check that hosts and virtual machines are ready to be evacuated, and say what to fix.
     #[command(after_long_help = help::DOCTOR_EXAMPLES)]
     Doctor(DoctorArgs),

@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
-use super::{Finding, entry, standby::warning};
+use super::{Finding, entry, replicas::warning};
 use crate::{
     api::owners::Owners,
-    cli::standby::owners::{conflicts, hosts},
+    cli::replicas::owners::{conflicts, hosts},
     legible,
 };
 

@@ -11,7 +11,7 @@ use crate::cli::args::ClientArgs;
 use crate::cli::connect::Daemon;
 use crate::cli::failure::Failure;
 use crate::cli::output::{ask, can_ask, print, print_json, remark};
-use crate::cli::standby::overview::Overview;
+use crate::cli::replicas::overview::Overview;
 use crate::legible;
 
 pub(super) const HELP: &str = "\

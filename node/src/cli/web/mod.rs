@@ -8,8 +8,8 @@ mod history;
 mod html;
 mod outlook;
 mod readiness;
+mod replicas;
 mod snapshot;
-mod standby;
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -45,8 +45,8 @@ use crate::api::Request;
 use crate::render::problems::with_codes;
 use history::History;
 use readiness::Readiness;
+use replicas::Standby;
 use snapshot::Snapshot;
-use standby::Standby;
 
 /// A snapshot is reused for four times as long as it took, within these limits. This bounds the daemon's load,
 /// however many browsers poll.

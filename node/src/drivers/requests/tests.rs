@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     config::Config,
-    drivers::{policies, standby},
+    drivers::{policies, replicas},
 };
 
 const DISAGREE: &str = "the hosts' lifeboat versions disagree about checks";
@@ -151,7 +151,7 @@ async fn the_sentences_of_an_earlier_release_become_typed_errors() {
     for reason in ["missing field `settled`", "unknown variant `paused`, expected `off`"] {
         assert!(matches!(of(format!("{DISAGREE} ({reason})")).await, Refused(_)));
     }
-    assert_eq!(of(standby::unsupported().to_string()).await, standby::unsupported());
+    assert_eq!(of(replicas::unsupported().to_string()).await, replicas::unsupported());
     assert_eq!(of(policies::moved().to_string()).await, policies::moved());
     assert!(matches!(of(timeout().to_string()).await, OutcomeUnknown(_)));
 }
@@ -169,7 +169,7 @@ fn an_earlier_release_gets_the_sentences_that_it_matches() {
         body.unwrap_err()
     };
     assert!(read(RequestError::no_such_request("a1")).starts_with(DISAGREE));
-    assert!(read(standby::unsupported()).ends_with("[request-refused]"));
+    assert!(read(replicas::unsupported()).ends_with("[request-refused]"));
     assert!(read(timeout().into()).ends_with("[host-unreachable]"));
     // With `request-refused`, it would conclude that this host has no claims.
     assert_eq!(read(RequestError::failed("I/O error")), "I/O error");

@@ -149,6 +149,9 @@ pub(super) fn decide(
     };
     for (item, action) in manifest.items.iter().zip(&actions) {
         let placement = action.placement();
+        let replica = placement.is_some_and(|placement| placement.replica.is_some());
+        let untracked = manifest.protection.as_ref().and_then(|it| it.untracked.get(&item.name));
+        assessment.compared_bytes += untracked.filter(|_| replica).unwrap_or(&0);
         assessment.files.push(FileDecision {
             source: item.name.clone(),
             destination: mapping.path(item.path()).to_string_lossy().into_owned(),
@@ -162,7 +165,7 @@ pub(super) fn decide(
             writable: item.writable,
             bytes: placement.map_or(0, |placement| placement.bytes),
             filesystem: placement.and_then(|placement| Some(placement.filesystem?.id)),
-            replica: placement.is_some_and(|placement| placement.replica.is_some()),
+            replica,
         });
     }
     for finding in findings {

@@ -34,10 +34,10 @@ use crate::{
             residents::Resident,
             survey::Survey,
         },
-        records::protection::Protection,
+        records::protection::{self, Protection},
     },
     preflight::Finding,
-    standby::Terms,
+    replicas::Terms,
 };
 
 /// The manifest without the evidence that [`add_evidence`] adds.
@@ -59,7 +59,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         libvirt_version: connection.lib_version()?,
         addresses: host.settings.addresses.clone(),
         mappings: host.settings.mappings.clone(),
-        protection: travelling(host, vm),
+        protection: None,
         checkpoints: bitmaps::foreign_checkpoints(domain)?,
         name,
     };
@@ -144,8 +144,9 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         }
     }
     manifest.pools = pools.into_iter().filter(|pool| named_pools.contains(&pool.name)).collect();
+    manifest.items = survey.items;
     Ok(Manifest {
-        items: survey.items,
+        protection: travelling(host, &manifest),
         findings,
         may_lose_snapshots: policy.may_lose_snapshots,
         ..manifest
@@ -258,8 +259,13 @@ pub(crate) fn add_digests(
 }
 
 /// Source: what to tell destinations; `None` for a VM without protection.
-fn travelling(host: &Host, vm: VmId) -> Option<Travelling> {
-    let Protection { terms, obsolete, bitmaps, frozen, .. } = host.records.protections.get(vm)?;
+fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
+    let vm = manifest.vm;
+    let record = host.records.protections.get(vm)?;
+    let run = protection::run_of(&host.config.run_directory, &manifest.name);
+    let (untracked, is_last_copy) =
+        (record.untracked_bytes(manifest, run.as_deref()), record.has_replaced_disk());
+    let Protection { terms, obsolete, bitmaps, frozen, .. } = record;
     let every_s = terms.as_ref().map_or(0, |terms| terms.every_s);
     // QEMU has not activated the disks of a guest that arrived paused.
     let is_usable = terms.is_some() && host.activity.unresumed.waited(vm).is_none();
@@ -272,5 +278,7 @@ fn travelling(host: &Host, vm: VmId) -> Option<Travelling> {
         obsolete,
         bitmaps,
         frozen,
+        untracked,
+        is_last_copy,
     })
 }

@@ -28,7 +28,7 @@ use crate::{
     VmId,
     files::{access::Access, digests::Digest, image::Qcow2, status::Stamp},
     preflight::{Finding, Mapping},
-    standby::Terms,
+    replicas::Terms,
 };
 
 /// Where libvirt keeps firmware variables unless a definition says otherwise.
@@ -260,6 +260,12 @@ pub(crate) struct Travelling {
     /// Whether the guest's file systems may be frozen.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) frozen: bool,
+    /// The data of each disk that must be compared in full.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) untracked: BTreeMap<String, u64>,
+    /// Whether the replica has a disk that the VM no longer has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_last_copy: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::replica::Commit;
 use crate::{
     libvirt::{api::snapshots::Snapshot, support::now_ms},
-    standby::Terms,
+    replicas::Terms,
 };
 
 /// Written once the destination has accepted everything that the VM has.

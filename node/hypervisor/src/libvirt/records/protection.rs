@@ -6,6 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Mutex, PoisonError},
 };
@@ -22,7 +23,7 @@ use crate::{
         disks::overlay::Overlay,
         needs::{Item, Kind, Manifest},
     },
-    standby::{Round, Terms},
+    replicas::{Round, Terms},
 };
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -239,6 +240,41 @@ impl Protection {
         marks
             .filter(move |(_, mark)| !only_tracked || is_tracked(mark))
             .map(|(name, _)| Path::new(name))
+    }
+
+    /// Whether a disk of its last recovery point is another file now.
+    pub(crate) fn has_replaced_disk(&self) -> bool {
+        let mut marks = self.baselines.iter().take(1).flat_map(|baseline| &baseline.disks);
+        marks.any(|(name, mark)| {
+            fs::metadata(name).is_ok_and(|it| it.is_file() && it.ino() != mark.shape.inode)
+        })
+    }
+
+    /// The data that a round would read of each disk whose changes are not tracked.
+    pub(crate) fn untracked_bytes(
+        &self,
+        manifest: &Manifest,
+        run: Option<&str>,
+    ) -> BTreeMap<String, u64> {
+        let is_untracked = |item: &&Item| {
+            let mark = self.baselines.first().and_then(|it| it.disks.get(&item.name));
+            item.writable
+                && mark.is_none_or(|it| it.changes(manifest, item, run) == Changes::Unknown)
+        };
+        let data = |item| {
+            manifest
+                .backing_chain(item)
+                .chain([item])
+                .filter_map(Item::local)
+                .map(|it| it.allocated)
+                .sum()
+        };
+        manifest
+            .items
+            .iter()
+            .filter(is_untracked)
+            .map(|item| (item.name.clone(), data(item)))
+            .collect()
     }
 
     /// No bitmap is trusted from now on.

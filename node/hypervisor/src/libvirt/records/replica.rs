@@ -26,7 +26,7 @@ use crate::{
         needs::{Item, Manifest},
         support::now_ms,
     },
-    standby::{self, Definition, Summary},
+    replicas::{self, Definition, Summary},
 };
 
 /// Part of the name of every replica and delta.
@@ -37,7 +37,7 @@ pub(crate) struct Replica {
     pub(crate) name: String,
     pub(crate) memory_bytes: u64,
     /// The terms that lead back to the source.
-    pub(crate) source: Option<standby::Terms>,
+    pub(crate) source: Option<replicas::Terms>,
     pub(crate) point: Option<Point>,
     /// Every replica and state file that may exist.
     pub(crate) owned: BTreeSet<PathBuf>,
@@ -128,13 +128,30 @@ impl Point {
     /// What has happened to its files, if anything.
     pub(crate) fn damage(&self, set_aside: &[Stamp]) -> Option<String> {
         let own = self.disks.iter().chain(&self.state).filter_map(|it| Some((&it.file, it.stamp?)));
-        let mut files = own.chain(self.backings.iter().map(|(path, stamp)| (path, *stamp)));
+        let moved = self.moved_backings();
+        let mut files = own.chain(
+            self.backings
+                .iter()
+                .filter(|(path, _)| !moved.contains_key(path))
+                .map(|(path, stamp)| (path, *stamp)),
+        );
         files.find_map(|(path, stamp)| match Stamp::read(path) {
             _ if set_aside.contains(&stamp) => None,
             Ok(now) if now == stamp => None,
             Ok(_) => Some(format!("{} was changed", path.display())),
             Err(error) => Some(format!("{} cannot be read: {error}", path.display())),
         })
+    }
+
+    /// The present names of the backing images that have made way for newer ones, by their paths.
+    pub(crate) fn moved_backings(&self) -> BTreeMap<PathBuf, PathBuf> {
+        let moved = |(path, stamp): &(PathBuf, Stamp)| {
+            Stamp::read(path).ok().filter(|now| now != stamp)?;
+            let beside = paths::directory(&path.canonicalize().ok()?).read_dir().ok()?;
+            let mut beside = beside.flatten().map(|entry| entry.path());
+            Some((path.clone(), beside.find(|it| Stamp::read(it).ok() == Some(*stamp))?))
+        };
+        self.backings.iter().filter_map(moved).collect()
     }
 
     pub(crate) fn item(&self, held: &Held) -> io::Result<&Item> {
@@ -168,9 +185,9 @@ impl Replica {
         self.owned.iter().filter(|file| file.to_string_lossy().contains(MARK))
     }
 
-    pub(crate) fn report(&self, vm: VmId) -> standby::Replica {
+    pub(crate) fn report(&self, vm: VmId) -> replicas::Replica {
         let point = self.point.as_ref();
-        standby::Replica {
+        replicas::Replica {
             vm,
             name: self.name.clone(),
             memory_bytes: self.memory_bytes,

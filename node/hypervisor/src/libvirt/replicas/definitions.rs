@@ -25,7 +25,7 @@ use crate::{
         needs::{Declared, Item, Kind, Manifest, Role},
         records::replica::Described,
     },
-    standby::{Definition, Summary},
+    replicas::{Definition, Summary},
 };
 
 /// How soon a change is noticed that libvirt sends no event for, such as that of autostart.

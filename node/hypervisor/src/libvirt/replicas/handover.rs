@@ -37,7 +37,7 @@ use crate::{
         support::{lock, now_ms},
     },
     preflight::{Assessment, Disposition},
-    standby::Round,
+    replicas::Round,
 };
 
 /// How long the start of a migration waits for a round to end.
@@ -292,6 +292,9 @@ pub(crate) fn arrived(
             record.set_terms(Some(protection.reversed.clone()));
         }
         record.obsolete.remove(&host.settings.host);
+        if let Some(terms) = protection.terms.as_ref().filter(|_| protection.is_last_copy) {
+            record.obsolete.remove(&terms.host);
+        }
         if let Some(baseline) = baseline {
             record.baselines = vec![baseline];
             record.tracked = record.images(true).map(Path::to_owned).collect();

@@ -1,4 +1,4 @@
-//! The operations of [`crate::standby::Standby`].
+//! The operations of [`crate::replicas::Standby`].
 
 use std::{
     collections::BTreeSet,
@@ -32,10 +32,11 @@ use crate::{
         support::lock,
     },
     preflight::Finding,
-    standby::{Definition, Prospect, Protected, Replica, Round, Terms},
+    replicas::{Definition, Prospect, Protected, Replica, Round, Terms},
 };
 
 const WINDS_DOWN_WITHIN: Duration = Duration::from_secs(5);
+const FINDS_WITHIN: Duration = Duration::from_secs(1);
 const WIND_DOWN_POLL: Duration = Duration::from_millis(20);
 
 impl Replication {
@@ -126,6 +127,17 @@ impl Replication {
             Ok(all)
         };
         self.host.client.on_storage_once(&self.host, vm, "check a VM's protection", work).await
+    }
+
+    pub(crate) async fn find_missing(self: &Arc<Self>) {
+        let Some(first) = self.host.records.protections.vms().first().copied() else { return };
+        let work = |replication: &Arc<Replication>, connection: &Connect| {
+            upkeep::find_missing(replication, connection);
+            Ok(())
+        };
+        let found = self.host.client.on_storage_once(self, first, "look for deleted VMs", work);
+        // The last result stands while libvirt or the storage does not answer.
+        let _ = tokio::time::timeout(FINDS_WITHIN, found).await;
     }
 
     pub(crate) async fn maintain(self: &Arc<Self>) {

@@ -5,7 +5,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     definitions,
     evidence::{self, CODE, Files},
-    promotion,
+    promotion, update,
 };
 use crate::{
     Copy, VmId,
@@ -27,7 +27,7 @@ use crate::{
         },
     },
     preflight::Finding,
-    standby::{Definition, Prospect, Unfinished},
+    replicas::{Definition, Prospect, Unfinished},
 };
 
 struct Plan {
@@ -191,7 +191,22 @@ pub(super) fn recover(
 ) -> Result<Prospect, Failure> {
     let _turn = host.activity.begin(vm, Work::Recovery)?;
     promotion::settle(host, connection, vm)?;
-    host.records.replicas.get(vm).map(|mut it| it.resume_merge(host, vm)).transpose()?;
+    if let Some(mut replica) = host.records.replicas.get(vm) {
+        // Another VM's unfinished round may have replaced a backing image that both have.
+        let replaces =
+            |other: &VmId| {
+                *other != vm
+                    && host.records.replicas.get(*other).is_some_and(|it| {
+                        it.replaced.keys().any(|path| replica.needs.contains(path))
+                    })
+            };
+        for other in host.records.replicas.vms().into_iter().filter(replaces) {
+            let _turn = host.activity.begin(other, Work::Recovery)?;
+            update::settle_replacements(host, other)?;
+        }
+        replica.resume_merge(host, vm)?;
+        replica.rebase(host, vm)?;
+    }
     let _alone = host.records.admit_alone();
     let plan = plan(host, connection, vm, kept, None)?;
     Failure::unless_clear(plan.prospect.findings.clone())?;

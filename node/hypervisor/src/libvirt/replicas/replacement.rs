@@ -85,6 +85,43 @@ impl Replica {
         host.records.replicas.put(vm, self)
     }
 
+    /// Puts its disks on the backing images that another VM's round has brought, with their contents unchanged.
+    /// Can be repeated, because a rebased disk reads the same on either.
+    pub(super) fn rebase(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
+        let Some(mut point) = self.point.clone().filter(|_| self.damage(None).is_none()) else {
+            return Ok(());
+        };
+        let moved = point.moved_backings();
+        if moved.is_empty() {
+            return Ok(());
+        }
+        point.disks.iter_mut().for_each(|held| held.stamp = None);
+        self.doubted.extend(point.disks.iter().map(|held| held.file.clone()));
+        self.point = Some(point.clone());
+        host.records.replicas.put(vm, self)?;
+
+        let mut backings = point.backings.iter().map(|(path, _)| path);
+        for held in &point.disks {
+            let chain = point.described.manifest.backing_chain(point.item(held)?);
+            let chain = Vec::from_iter(chain.filter(|it| it.local().is_some()).zip(&mut backings));
+            if chain.iter().any(|(_, path)| moved.contains_key(*path)) {
+                let earlier = chain.iter().map(|(item, path)| {
+                    (moved.get(*path).unwrap_or(path).as_path(), &*item.format)
+                });
+                image::rebase(&held.file, &Vec::from_iter(earlier), chain[0].1)
+                    .map_err(at(&held.file))?;
+            }
+        }
+        for held in &mut point.disks {
+            held.stamp = Some(Stamp::read(&held.file)?);
+        }
+        for (path, stamp) in &mut point.backings {
+            *stamp = Stamp::read(path)?;
+        }
+        self.point = Some(point);
+        host.records.replicas.put(vm, self)
+    }
+
     /// Keeps a copy of each disk that its source has replaced or emptied, since the replica may be its last one.
     pub(super) fn keep_lost_disks(&self, manifest: &Manifest) -> io::Result<()> {
         let Some(point) = self.point.as_ref().filter(|_| self.damage(None).is_none()) else {
@@ -105,10 +142,14 @@ impl Replica {
                 && !kept.try_exists()?
             {
                 let partial = paths::partial(&kept);
-                image::flatten(&held.file, &old.format, &partial)
+                match image::flatten(&held.file, &old.format, &partial)
                     .inspect_err(|_| drop(fs::remove_file(&partial)))
-                    .map_err(at(&kept))?;
-                paths::rename_new(&partial, &kept)?;
+                {
+                    Ok(()) => paths::rename_new(&partial, &kept)?,
+                    Err(error) if manifest.is_round() => return Err(at(&kept)(error)),
+                    // A migration cannot wait for space.
+                    Err(_) => paths::rename_new(&held.file, &kept)?,
+                }
                 tracing::warn!(
                     "{} of {} was replaced; its last recovery point is kept as {}",
                     held.name,

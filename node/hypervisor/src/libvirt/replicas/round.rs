@@ -40,7 +40,7 @@ use crate::{
         transfer::sender,
     },
     preflight::{Assessment, Disposition},
-    standby::Round,
+    replicas::Round,
 };
 
 /// Items are given by their index in the manifest.

@@ -28,7 +28,7 @@ use crate::{
         },
     },
     preflight::Finding,
-    standby,
+    replicas,
 };
 
 /// libvirt gives no domain the nil UUID.
@@ -145,10 +145,10 @@ pub(super) fn report_unreadable(
     host: &Host,
     vm: VmId,
     error: &lifeboat_store::Error,
-) -> standby::Replica {
+) -> replicas::Replica {
     let known = host.records.replicas.get(vm);
     let known = known.unwrap_or_else(|| Replica { name: vm.to_string(), ..Replica::default() });
-    standby::Replica {
+    replicas::Replica {
         damage: Some(error.to_string()),
         ..Replica { point: None, ..known }.report(vm)
     }

@@ -65,15 +65,20 @@ struct Disk<'a> {
 }
 
 impl Update<'_> {
+    /// Completes the present recovery point, and saves what only that has.
+    fn preserve_point(&self) -> Result<(), Failure> {
+        let vm = self.manifest.vm;
+        let Some(mut replica) = self.host.records.replicas.get(vm) else { return Ok(()) };
+        replica.refuse_if_used(self.host, self.connection)?;
+        replica.resume_merge(self.host, vm)?;
+        replica.rebase(self.host, vm)?;
+        Ok(replica.keep_lost_disks(self.manifest)?)
+    }
+
     /// Records what the round may create. Call it before any file is copied.
     fn announce(&self) -> Result<(), Failure> {
         let vm = self.manifest.vm;
         let mut replica = self.host.records.replicas.get(vm).unwrap_or_default();
-        replica.refuse_if_used(self.host, self.connection)?;
-        replica.resume_merge(self.host, vm)?;
-        if self.manifest.is_round() {
-            replica.keep_lost_disks(self.manifest)?;
-        }
         replica.name.clone_from(&self.manifest.name);
         if let Some(protection) = &self.manifest.protection {
             replica.source = Some(protection.reversed.clone());
@@ -335,10 +340,15 @@ pub(crate) fn obtain_all<'a>(
     receiver: &'a Receiver<'_>,
 ) -> Result<(Vec<Ready<'a>>, Option<u64>), Failure> {
     let Receiver { host, connection, channel, manifest, decision, qemu } = receiver;
+    let update = Update { host, connection, channel, manifest, decision, qemu: *qemu };
+    let preserved = update.preserve_point();
     if !manifest.is_round() && !decision.assessment.uses_replica() {
+        if let Err(failure) = preserved {
+            tracing::warn!(vm = manifest.name, %failure, "cannot examine the replica; a full copy does not need it");
+        }
         return Ok((receiver.obtain_files()?, None));
     }
-    let update = Update { host, connection, channel, manifest, decision, qemu: *qemu };
+    preserved?;
     update.announce()?;
     let mut ready = receiver.obtain_files()?;
     if manifest.is_round() {

@@ -1,6 +1,6 @@
 //! Puts protected VMs back as their operators made them, and estimates what their replicas lack.
 
-use std::{sync::Arc, thread};
+use std::{path::Path, sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// Ends a backup job,  merges overlays and removes spare bitmaps. The caller has the VM's turn.
+/// Ends a backup job, merges overlays and removes spare bitmaps. The caller has the VM's turn.
 pub(super) fn settle(
     replication: &Replication,
     vm: VmId,
@@ -43,18 +43,10 @@ pub(super) fn settle(
 
 /// Looks at each protected VM that nothing else is working on.
 pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
-    lock(&replication.missing).retain(|vm| replication.host.records.protections.get(*vm).is_some());
     for vm in replication.host.records.protections.vms() {
         agent::thaw_soon(&replication.host, vm);
         if replication.host.activity.is_migrating(vm) {
             continue;
-        }
-        match is_missing(connection, vm) {
-            Ok(true) => _ = lock(&replication.missing).insert(vm),
-            Ok(false) => _ = lock(&replication.missing).remove(&vm),
-            Err(failure) => {
-                tracing::debug!(%vm, %failure, "cannot look for a protected VM's disks")
-            }
         }
         match needs_settling(&replication.host, connection, vm) {
             Ok(true) => settle_soon(replication, vm),
@@ -64,9 +56,25 @@ pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
     }
 }
 
+/// Notes the protected VMs whose replicas may be the last copy of something.
+pub(super) fn find_missing(replication: &Replication, connection: &Connect) {
+    let host = &replication.host;
+    let mut vms = host.records.protections.vms();
+    vms.retain(|vm| {
+        !host.activity.is_migrating(*vm) && is_missing(host, connection, *vm).unwrap_or(true)
+    });
+    *lock(&replication.missing) = vms.into_iter().collect();
+}
+
 /// Whether a VM, or one of its disks, is gone from this host.
-fn is_missing(connection: &Connect, vm: VmId) -> Result<bool, Failure> {
-    let Some(domain) = calls::find(connection, vm)? else { return Ok(true) };
+fn is_missing(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
+    let record = host.records.protections.get(vm).unwrap_or_default();
+    let Some(domain) = calls::find(connection, vm)?.filter(|_| !record.has_replaced_disk()) else {
+        return Ok(true);
+    };
+    if record.images(false).next().is_some() && record.images(false).all(Path::exists) {
+        return Ok(false);
+    }
     refuse_if_it_hangs(&domain)?;
     let text = definition_of(&domain)?;
     let pools = Pool::if_named(connection, [text.as_str()].into_iter())?;

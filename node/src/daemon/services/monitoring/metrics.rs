@@ -14,7 +14,7 @@ use super::{
     },
     exposition::Page,
     readiness::Readiness,
-    standby::Standby,
+    replicas::Standby,
 };
 use crate::{
     api::{

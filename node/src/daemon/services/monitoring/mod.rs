@@ -4,7 +4,7 @@ mod exposition;
 mod listener;
 mod metrics;
 pub(super) mod readiness;
-mod standby;
+mod replicas;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -28,7 +28,7 @@ use tokio::{
 use super::context::{Context, Topic};
 use listener::Bounded;
 use metrics::Snapshot;
-use standby::Standby;
+use replicas::Standby;
 
 const BIND_AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// A snapshot is reused for this long, so that clients cannot load the event loop.

@@ -15,7 +15,7 @@ use std::{
 use lifeboat_hypervisor::{
     VmId,
     preflight::Finding,
-    standby::{Definition, Summary},
+    replicas::{Definition, Summary},
 };
 use lifeboat_protocol::time::milliseconds;
 use lifeboat_store::{Error, Format, PRIVATE};

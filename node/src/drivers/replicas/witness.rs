@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_hypervisor::{VmId, standby::Definition};
+use lifeboat_hypervisor::{VmId, replicas::Definition};
 use lifeboat_protocol::{Node, NodeId};
 use tokio::time::{Instant, sleep};
 

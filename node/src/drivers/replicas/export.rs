@@ -10,7 +10,7 @@ use std::{
 use futures::future::join_all;
 use lifeboat_hypervisor::{
     VmId,
-    standby::{Definition, Summary},
+    replicas::{Definition, Summary},
 };
 use tokio::time::{Instant, sleep};
 use tracing::debug;

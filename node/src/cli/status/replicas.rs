@@ -8,7 +8,7 @@ use crate::{
     api::{HostInfo, owners::Fence},
     cli::{
         connect::Daemon,
-        standby::{gate::fence_trouble, overview::Overview},
+        replicas::{gate::fence_trouble, overview::Overview},
     },
     gate::Gate,
     legible,

@@ -14,7 +14,7 @@ use std::{
 use lifeboat_carrier::{AcceptMove, Channel, Compress, OpenMove};
 use lifeboat_hypervisor::{
     VmId,
-    standby::{Protected, Round},
+    replicas::{Protected, Round},
 };
 use lifeboat_protocol::{codes::split, output::NoticeKind, problem};
 use tokio::{

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use lifeboat_hypervisor::standby::Protected;
+use lifeboat_hypervisor::replicas::Protected;
 use lifeboat_protocol::{
     Instant, Node, VmId,
     ownership::{Exposed, Facts, Fence},

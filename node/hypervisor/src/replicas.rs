@@ -172,6 +172,9 @@ pub trait Standby: Send + Sync {
     /// it every few seconds.
     async fn maintain(&self);
 
+    /// Source: brings [`Protected::is_missing`] up to date.
+    async fn find_missing(&self) {}
+
     /// What an operator should know about protecting a VM of this host.
     async fn warnings(&self, _vm: VmId) -> Result<Vec<Finding>, HypervisorError> {
         Ok(Vec::new())

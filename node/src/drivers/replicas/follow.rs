@@ -2,7 +2,7 @@
 
 use lifeboat_hypervisor::{
     VmId,
-    standby::{Protected, Terms},
+    replicas::{Protected, Terms},
 };
 use lifeboat_protocol::ownership::Cause;
 

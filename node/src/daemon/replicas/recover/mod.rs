@@ -13,7 +13,7 @@ use std::{
 
 use lifeboat_hypervisor::{
     VmId,
-    standby::{Definition, Prospect},
+    replicas::{Definition, Prospect},
 };
 use lifeboat_protocol::{
     Node, NodeId,
@@ -36,8 +36,8 @@ use crate::{
     compat::{claims::Claim, recovery::announced},
     drivers::{
         hypervisor::convert,
+        replicas::{ANSWER_WITHIN, Decider, Recovered, Request, ask},
         requests::{Client, RequestError},
-        standby::{ANSWER_WITHIN, Decider, Recovered, Request, ask},
     },
     legible,
 };

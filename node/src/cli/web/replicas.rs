@@ -9,7 +9,7 @@ use std::{
 
 use crate::cli::{
     connect::Daemon,
-    standby::overview::{Overview, PATIENT},
+    replicas::overview::{Overview, PATIENT},
 };
 
 const REPEAT_AFTER: Duration = Duration::from_secs(5);

@@ -8,7 +8,7 @@ use std::{
 use lifeboat_hypervisor::{
     VmId,
     preflight::{Assessment, Finding},
-    standby::Terms,
+    replicas::Terms,
 };
 use lifeboat_protocol::{
     NodeId,
@@ -30,8 +30,8 @@ use crate::{
     drivers::{
         hypervisor::convert,
         preflight::check_vm,
+        replicas::{ANSWER_WITHIN, Request, Status, WORK_WITHIN, ask},
         requests::Client,
-        standby::{ANSWER_WITHIN, Request, Status, WORK_WITHIN, ask},
     },
     legible,
 };

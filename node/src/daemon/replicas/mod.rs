@@ -34,8 +34,8 @@ use crate::{
     drivers::{
         clock,
         hypervisor::convert,
+        replicas::{self, Call, Route, Service},
         requests::Client,
-        standby::{self, Call, Route, Service},
     },
 };
 
@@ -156,7 +156,7 @@ impl Standby {
                 .set_reachable(others.filter(snapshot::is_reachable).map(|it| it.name).collect());
         }
         let due = service.due(|vm| node.has_current_copy(convert::vm_id(vm)));
-        let job = |it: &standby::Due| {
+        let job = |it: &replicas::Due| {
             Job::new(convert::vm_id(it.vm), NodeId::of(&it.host), it.due_in)
                 .overdue_by(it.overdue_by)
         };
@@ -220,7 +220,7 @@ impl Standby {
             (Ok(Request::Owners(OwnerRequest::Owners {})), None) => {
                 return finish(responder, &Owners::default());
             }
-            (Ok(_), None) => return refuse(responder, standby::unsupported().to_string()),
+            (Ok(_), None) => return refuse(responder, replicas::unsupported().to_string()),
             (Err(why), _) => return refuse(responder, format!("invalid request: {why}")),
         };
         let with_vms = !matches!(

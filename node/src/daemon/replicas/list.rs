@@ -3,15 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
-use lifeboat_hypervisor::standby::Replica;
+use lifeboat_hypervisor::replicas::Replica;
 use lifeboat_protocol::problem;
 
 use super::snapshot::{self, Snapshot};
 use crate::{
     api::replicas::{ReplicaInfo, ReplicaState, Replicas, RoundInfo},
     drivers::{
+        replicas::{Report, Request, Status, ask},
         requests::{Client, RequestError},
-        standby::{Report, Request, Status, ask},
     },
     legible,
 };

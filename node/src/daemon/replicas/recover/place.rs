@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lifeboat_hypervisor::standby::{Definition, Prospect, Unfinished};
+use lifeboat_hypervisor::replicas::{Definition, Prospect, Unfinished};
 use lifeboat_protocol::{
     placement::{self, Candidate},
     problem,
@@ -13,8 +13,8 @@ use super::{Recovery, failed, find::Lost, is_migrating};
 use crate::{
     drivers::{
         hypervisor::convert,
+        replicas::{ANSWER_WITHIN, Request, WORK_WITHIN, ask},
         requests::RequestError,
-        standby::{ANSWER_WITHIN, Request, WORK_WITHIN, ask},
     },
     legible,
 };

@@ -8,8 +8,8 @@ use super::{Refusal, snapshot};
 use crate::{
     api::owners::{Fenced, Owners, Resolved, Unfenced},
     drivers::{
+        replicas::{Request, Service, WORK_WITHIN, ask},
         requests::Client,
-        standby::{Request, Service, WORK_WITHIN, ask},
     },
     legible,
 };

@@ -23,7 +23,7 @@ use std::{
 use futures::future::BoxFuture;
 use lifeboat_hypervisor::{
     Hypervisor, HypervisorError, VmId,
-    standby::{Definition, Protected, Replica, Standby, Terms},
+    replicas::{Definition, Protected, Replica, Standby, Terms},
 };
 use lifeboat_protocol::{
     Node,
@@ -103,7 +103,7 @@ pub(crate) enum Request {
         host: String,
         vm: VmId,
     },
-    /// Response: [`lifeboat_hypervisor::standby::Prospect`].
+    /// Response: [`lifeboat_hypervisor::replicas::Prospect`].
     CheckRecovery {
         vm: VmId,
         kept: Option<Box<Definition>>,
@@ -257,11 +257,14 @@ impl Service {
             (Arc::clone(&self.kept), Arc::clone(&self.claims), from.to_owned());
         let config = client.config();
         Ok(match request {
-            Request::Report => json!(Report {
-                protected: self.statuses(),
-                replicas: self.driver().replicas().await?,
-                keeps: files::blocking(move || kept.hosts()).await?,
-            }),
+            Request::Report => {
+                self.driver().find_missing().await;
+                json!(Report {
+                    protected: self.statuses(),
+                    replicas: self.driver().replicas().await?,
+                    keeps: files::blocking(move || kept.hosts()).await?,
+                })
+            }
             Request::SetTerms { vm, terms, verify } => {
                 json!(self.set_terms(client, vm, terms, verify).await?)
             }

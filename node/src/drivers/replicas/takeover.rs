@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use lifeboat_hypervisor::standby::{Definition, Prospect};
+use lifeboat_hypervisor::replicas::{Definition, Prospect};
 use lifeboat_protocol::{
     Node, VmId,
     ownership::{Cause, Progress, RecoveryOrder, Refusal},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use lifeboat_hypervisor::{VmId, standby::Summary};
+use lifeboat_hypervisor::{VmId, replicas::Summary};
 use lifeboat_protocol::problem;
 
 use super::{
@@ -21,8 +21,8 @@ use crate::{
     drivers::{
         hypervisor::convert,
         preflight::ports,
+        replicas::{ANSWER_WITHIN, Request, ask, kept::Listing},
         requests::RequestError,
-        standby::{ANSWER_WITHIN, Request, ask, kept::Listing},
     },
     legible,
 };

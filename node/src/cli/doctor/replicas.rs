@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{Finding, entry, ownership::Ownership};
 use crate::{
     api::replicas::ReplicaInfo,
-    cli::standby::{gate::fence_trouble, overview::Overview},
+    cli::replicas::{gate::fence_trouble, overview::Overview},
     gate::Gate,
     render::replicas::{Trouble, evacuation_time, span, title},
 };
