@@ -168,6 +168,8 @@ int main(void)
     for (;;) {
         tick++;
         for (owed += dirty_kib_s * TICK_MS; owed >= 4 * 1000; owed -= 4 * 1000) {
+            /* Rewriting would hide a lost write. */
+            faults += !check_page(to_write);
             write_page(to_write);
             to_write = (to_write + 1) % set;
             written++;

@@ -1,0 +1,25 @@
+#!/bin/bash
+# Rounds to a host whose CPU can only boot the VM, and rounds on libvirt 9.0 and QEMU 7.2 while a monitoring agent polls.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1 B=b1
+install_gate b1
+"$lib/../../lab/downgrade" b1
+local_vm a1 modern --machine pc-i440fx-7.2 --cpu mode=maximum
+local_vm b1 monitored
+start_lifeboat
+plan
+expect_json plan '.vms[0].to == null'
+protect modern --to B --every 1h
+virsh_at a1 suspend modern
+
+lab spawn b1 monitor -- sh -c 'while sleep 0.02; do echo domstats; done | virsh -q >/dev/null'
+protect monitored --to A --every 1h
+for round in {1..100}; do
+    guest_io b1 monitored 0 "write -q -P $round 4M 4k"
+    protect monitored
+    expect_round '.sent_bytes == 4096'
+done
+expect_state b1 monitored running
+lab power-cut a1
+eventually recover_at b1 --from A modern
+expect_state b1 modern running
