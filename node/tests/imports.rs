@@ -39,7 +39,7 @@ const RULES: &[(&str, &str)] = &[
     ("cli/membership/join.rs", "drivers::membership"),
     // libvirt's hook runs before the daemon.
     (
-        "cli/standby/probe.rs",
+        "cli/replicas/probe.rs",
         "drivers::transport lifeboat_protocol::ids lifeboat_protocol::ownership",
     ),
     // Chooses the problem code when the daemon cannot start.
@@ -52,9 +52,9 @@ const RULES: &[(&str, &str)] = &[
     ("compat/messages.rs", "api"),
     ("compat/requests.rs", "drivers::requests"),
     // Recovery beside hosts without ownership records.
-    ("drivers/standby/", "compat"),
-    ("daemon/standby/recover/", "compat::claims compat::recovery"),
-    ("compat/claims.rs", "drivers::standby lifeboat_hypervisor"),
+    ("drivers/replicas/", "compat"),
+    ("daemon/replicas/recover/", "compat::claims compat::recovery"),
+    ("compat/claims.rs", "drivers::replicas lifeboat_hypervisor"),
     ("compat/recovery.rs", "drivers lifeboat_protocol"),
 ];
 

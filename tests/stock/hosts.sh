@@ -3,9 +3,11 @@
 # shellcheck shell=bash disable=SC2154
 
 port=${LIFEBOAT_STOCK_PORT:-22220}
+# An emulated processor needs milliseconds for a context switch. With a slower clock, the default timers fit it.
+slowdown=${LIFEBOAT_STOCK_SLOWDOWN:-5}
 
 on() { # HOST COMMAND
-    timeout --foreground "${limit:-600}" ssh -F "$work/ssh" "$@"
+    timeout --foreground "$((${limit:-600} * slowdown))" ssh -F "$work/ssh" "$@"
 }
 
 # Runs a function for both hosts at once; fails if either fails.
@@ -63,10 +65,13 @@ CONFIG
 boot() { # HOST listen|connect
     local number=${1#h}
     [[ -e $work/$1.qcow2 ]] || qemu-img create -q -f qcow2 -b base.raw -F raw "$work/$1.qcow2"
-    qemu-system-x86_64 -accel tcg -cpu max -m 3072 -uuid "00000000-1111-4000-8000-00000000000$number" \
+    # These features are slow to emulate: string instructions copy byte by byte, and the others lengthen page walks.
+    LD_PRELOAD=$(dpkg -L libfaketime | grep 'MT\.so') FAKETIME_DISABLE_SHM=1 FAKETIME="+0 x$(jq -n "1 / $slowdown")" \
+        qemu-system-x86_64 -accel tcg -cpu max,erms=off,fsrm=off,la57=off,smap=off,pku=off \
+        -m 3072 -uuid "00000000-1111-4000-8000-00000000000$number" \
         -display none -daemonize -pidfile "$work/$1.pid" -serial "file:$work/$1.log" \
         -kernel "$root"/boot/vmlinuz* -initrd "$root"/boot/initrd* -drive "file=$work/$1.qcow2,if=virtio,cache=unsafe" \
-        -append "root=/dev/vda rw console=ttyS0 systemd.hostname=$1 systemd.firstboot=off sysctl.kernel.printk_ratelimit=0" \
+        -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off tsc=reliable systemd.hostname=$1 systemd.firstboot=off sysctl.kernel.printk_ratelimit=0" \
         -nic "user,restrict=on,model=virtio,mac=52:54:00:00:00:aa,hostfwd=tcp:127.0.0.1:$((port + number))-:22" \
         -nic "socket,$2=127.0.0.1:$port,model=virtio,mac=52:54:00:00:01:0$number"
 }

@@ -51,7 +51,6 @@ check_protection_reversed() {
 }
 
 recover_guest() {
-    reopen
     cut_power h2
     wait_until 180 "the guest is recovered" on h1 "lifeboat recover --from b --source-is-off $protected"
     check_confined h1 "$protected"
