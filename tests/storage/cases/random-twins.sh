@@ -18,11 +18,14 @@ describe() { # VM
     for file in $(images_of "$1"); do contents "$here" "$file"; done
 }
 
+# Removing a bitmap takes a checkpoint for an instant. One that stays is a failure.
+describe_at_rest() { describe "$1" >"$WORK/$1.state" && ! grep ^lifeboat- "$WORK/$1.state"; } # VM
+
 expect_twins() {
     local vm
     for vm in kept twin; do
         if is_on $vm; then guest_io "$here" $vm 0 flush; fi
-        describe $vm >"$WORK/$vm.state"
+        eventually describe_at_rest $vm
     done
     diff "$WORK"/{twin,kept}.state
 }

@@ -185,18 +185,23 @@ pub(crate) fn reset_bitmaps(path: &Path, new: Option<&str>) -> io::Result<()> {
 
 /// Removes the bitmaps with these names from an image that no QEMU has open.
 pub(crate) fn remove_bitmaps(path: &Path, is_named: impl Fn(&str) -> bool) -> io::Result<()> {
+    stored_bitmaps(path)?
+        .iter()
+        .filter(|name| is_named(name))
+        .try_for_each(|name| change_bitmap(path, "--remove", name))
+}
+
+/// The bitmaps that an image's file has. A QEMU stores new ones when it closes the image.
+pub(crate) fn stored_bitmaps(path: &Path) -> io::Result<Vec<String>> {
     let file = File::open(path)?;
     // Saves starting `qemu-img` for most images.
     if Qcow2::read(&file)?.is_none()
         || number(&file, 4, 4)? < 3
         || number(&file, 88, 8)? & HAS_BITMAPS == 0
     {
-        return Ok(());
+        return Ok(Vec::new());
     }
-    bitmaps(path)?
-        .iter()
-        .filter(|name| is_named(name))
-        .try_for_each(|name| change_bitmap(path, "--remove", name))
+    bitmaps(path)
 }
 
 /// Copies what a guest sees of an image to a new one that needs no backing file.

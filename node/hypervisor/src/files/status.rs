@@ -36,7 +36,7 @@ const QEMU_WRITE_LOCK: i64 = 101;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     pub(crate) inode: u64,
-    size: u64,
+    pub(crate) size: u64,
     modified: (i64, i64),
 }
 

@@ -25,8 +25,8 @@ Examples:
   lifeboat unprotect --group shop
   lifeboat unprotect --from a1 --yes
 
-The VMs and their own disks stay as they are. It asks for confirmation only if a replica is `detached`: \
-no reachable host protects its VM, so it may be the VM's last copy.
+The VMs and their own disks stay as they are. It asks for confirmation only if a replica may be a last copy: \
+no reachable host protects its VM, or the VM has lost a disk.
 
 Exit status:
   0  the replicas are deleted
@@ -39,7 +39,7 @@ Exit status:
 pub(in crate::cli) struct UnprotectArgs {
     #[command(flatten)]
     chosen: ChosenArgs,
-    /// Delete detached replicas without asking.
+    /// Delete last copies without asking.
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]

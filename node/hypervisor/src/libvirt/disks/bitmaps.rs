@@ -72,6 +72,14 @@ pub(crate) fn foreign_checkpoints(domain: &Domain) -> Result<BTreeSet<String>, E
         .collect())
 }
 
+/// Whether a file of the VM has a lineage's bitmap, or cannot be read.
+pub(crate) fn may_be_stored(manifest: &Manifest, lineage: u64) -> bool {
+    let mut images = manifest.items.iter().filter(|item| item.header().is_some());
+    images.any(|item| {
+        image::stored_bitmaps(item.path()).map_or(true, |all| all.contains(&name(lineage)))
+    })
+}
+
 /// Removes the bitmaps of this name from all of a VM's images that have one.
 pub(crate) fn remove(domain: &Domain, manifest: &Manifest, name: &str) -> Result<(), Failure> {
     for item in manifest.items.iter().filter(|item| item.writable && item.header().is_some()) {

@@ -265,6 +265,7 @@ fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
     let run = protection::run_of(&host.config.run_directory, &manifest.name);
     let (untracked, is_last_copy) =
         (record.untracked_bytes(manifest, run.as_deref()), record.has_replaced_disk());
+    let deleted = record.deleted_disks();
     let Protection { terms, obsolete, bitmaps, frozen, .. } = record;
     let every_s = terms.as_ref().map_or(0, |terms| terms.every_s);
     // QEMU has not activated the disks of a guest that arrived paused.
@@ -280,5 +281,6 @@ fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
         frozen,
         untracked,
         is_last_copy,
+        deleted,
     })
 }

@@ -266,6 +266,9 @@ pub(crate) struct Travelling {
     /// Whether the replica has a disk that the VM no longer has.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_last_copy: bool,
+    /// The disks of the last recovery point whose files the source no longer has.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) deleted: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -67,6 +67,9 @@ pub(crate) struct Baseline {
 pub(crate) struct Mark {
     shape: Shape,
     since: Since,
+    /// The length of a qcow2 file, or the allocated part of a raw one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    data_bytes: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -99,7 +102,26 @@ impl Mark {
     /// `None` for a block device, whose stamp does not show writes.
     pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
         item.local().filter(|local| local.kind == Kind::File)?;
-        Some(Self { shape: shape(manifest, item)?, since: Since::Resting(item.local()?.stamp) })
+        Self::new(manifest, item, Since::Resting(item.local()?.stamp))
+    }
+
+    fn new(manifest: &Manifest, item: &Item, since: Since) -> Option<Self> {
+        let data_bytes =
+            item.local().map(|it| if it.header.is_some() { it.size } else { it.allocated });
+        Some(Self { shape: shape(manifest, item)?, since, data_bytes })
+    }
+
+    /// Whether the disk or one of its backing images is another file now, or has lost half of its data.
+    fn is_replaced(&self, name: &str) -> bool {
+        let file = |name: &str| fs::metadata(name).ok().filter(fs::Metadata::is_file);
+        let mut backing =
+            self.shape.backing.iter().filter_map(|(name, then)| file(name).zip(*then));
+        backing.any(|(now, then)| now.ino() != then.inode || now.len() < then.size / 2)
+            || file(name).is_some_and(|now| {
+                let is_raw = now.len() == self.shape.size;
+                let data_bytes = if is_raw { now.blocks() * 512 } else { now.len() };
+                now.ino() != self.shape.inode || data_bytes < self.data_bytes.unwrap_or(0) / 2
+            })
     }
 
     pub(crate) fn running(
@@ -111,7 +133,7 @@ impl Mark {
     ) -> Option<Self> {
         let since =
             Since::Running { run: run.into(), target: item.target.clone()?, written, has_bitmap };
-        Some(Self { shape: shape(manifest, item)?, since })
+        Self::new(manifest, item, since)
     }
 
     /// A bitmap is trusted only within one QEMU process. Whatever else can change an image unrecorded, such as an
@@ -245,9 +267,24 @@ impl Protection {
     /// Whether a disk of its last recovery point is another file now.
     pub(crate) fn has_replaced_disk(&self) -> bool {
         let mut marks = self.baselines.iter().take(1).flat_map(|baseline| &baseline.disks);
-        marks.any(|(name, mark)| {
-            fs::metadata(name).is_ok_and(|it| it.is_file() && it.ino() != mark.shape.inode)
-        })
+        marks.any(|(name, mark)| mark.is_replaced(name))
+    }
+
+    /// The disks of its baselines whose files are gone.
+    pub(crate) fn deleted_disks(&self) -> BTreeSet<String> {
+        self.images(false).filter(|it| !it.exists()).map(|it| it.to_string_lossy().into()).collect()
+    }
+
+    /// Whether another QEMU process made a lineage's bitmaps, so that only the images can still have them.
+    pub(crate) fn is_of_earlier_run(&self, lineage: u64, run: Option<&str>) -> bool {
+        let mut marks = self
+            .baselines
+            .iter()
+            .filter(|it| it.lineage == lineage)
+            .flat_map(|it| it.disks.values());
+        marks.any(
+            |mark| matches!(&mark.since, Since::Running { run: then, .. } if run != Some(then)),
+        )
     }
 
     /// The data that a round would read of each disk whose changes are not tracked.

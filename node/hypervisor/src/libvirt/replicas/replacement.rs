@@ -122,25 +122,20 @@ impl Replica {
         host.records.replicas.put(vm, self)
     }
 
-    /// Keeps a copy of each disk that its source has replaced or emptied, since the replica may be its last one.
+    /// Keeps a copy of each disk that its source has deleted, replaced or emptied, since the replica may be its last one.
     pub(super) fn keep_lost_disks(&self, manifest: &Manifest) -> io::Result<()> {
         let Some(point) = self.point.as_ref().filter(|_| self.damage(None).is_none()) else {
             return Ok(());
         };
         let then = &point.described.manifest;
         for held in &point.disks {
-            let (old, new) =
-                (point.item(held)?, manifest.items.iter().find(|it| it.name == held.name));
+            let old = point.item(held)?;
             let kept = paths::sibling(
                 &held.path,
                 "",
                 &format!(".lifeboat-kept-{}", point.captured_at_ms / 1000),
             );
-            // A migration changes every inode.
-            if then.addresses == manifest.addresses
-                && new.is_some_and(|new| is_another_disk(old, new))
-                && !kept.try_exists()?
-            {
+            if is_lost(old, then, manifest) && !kept.try_exists()? {
                 let partial = paths::partial(&kept);
                 match image::flatten(&held.file, &old.format, &partial)
                     .inspect_err(|_| drop(fs::remove_file(&partial)))
@@ -151,7 +146,7 @@ impl Replica {
                     Err(_) => paths::rename_new(&held.file, &kept)?,
                 }
                 tracing::warn!(
-                    "{} of {} was replaced; its last recovery point is kept as {}",
+                    "{} of {} was deleted or replaced; its last recovery point is kept as {}",
                     held.name,
                     self.name,
                     kept.display()
@@ -160,6 +155,19 @@ impl Replica {
         }
         Ok(())
     }
+}
+
+/// Whether the source may no longer have what a disk of the recovery point holds.
+fn is_lost(old: &Item, then: &Manifest, now: &Manifest) -> bool {
+    let present = |item: &Item| now.items.iter().find(|it| it.name == item.name);
+    let is_deleted = now.protection.as_ref().is_some_and(|it| it.deleted.contains(&old.name));
+    // Deleting a snapshot commits the top image into one below it.
+    let is_committed = then.backing_chain(old).filter_map(present).any(|it| it.writable);
+    let mut chain = then.backing_chain(old).chain([old]);
+    // A migration changes every inode.
+    is_deleted && !is_committed
+        || then.addresses == now.addresses
+            && chain.any(|it| present(it).is_some_and(|new| is_another_disk(it, new)))
 }
 
 /// A new image may get the inode of the old one. It is then smaller, which no trim makes a qcow2 file.

@@ -129,9 +129,16 @@ pub(super) fn clean_up(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result
         let (manifest, in_use) =
             (describe::manifest(host, domain, vm)?, bitmaps::foreign_checkpoints(domain)?);
         let lost = record.lost_checkpoints.difference(&in_use).cloned();
+        // The hook has usually removed these, and libvirt would show a checkpoint for the attempt.
+        let run = protection::run_of(&host.config.run_directory, &record.name);
+        let is_gone = |lineage| {
+            record.is_of_earlier_run(lineage, run.as_deref())
+                && !bitmaps::may_be_stored(&manifest, lineage)
+        };
         spare
             .iter()
             .copied()
+            .filter(|lineage| !is_gone(*lineage))
             .map(bitmaps::name)
             .chain(lost)
             .try_for_each(|name| bitmaps::remove(domain, &manifest, &name))?;
