@@ -24,3 +24,13 @@ for vm in blanked clone; do expect_exit 2 lifeboat unprotect $vm; done
 protect detached blanked committed clone
 for vm in detached blanked clone; do expect_write_kept b1 $vm 7; done
 expect_equal "copies of the snapshot" "$(on b1 find "$IMAGES" -name 'committed.top*kept*')" ''
+
+echo "== an overlay on the disk that a VM has left does not stop its rounds"
+lifeboat evacuate --from A --to B --vm committed --yes
+eventually has_no_overlay b1 committed
+eventually lifeboat_at b1 protect committed --wait
+image a1 "$IMAGES/committed.qcow2"
+overlay a1 "$IMAGES/orphan.qcow2" "$IMAGES/committed.qcow2"
+orphan=$(contents a1 "$IMAGES/orphan.qcow2")
+expect_protected b1 committed a1 8
+expect_equal "the overlay" "$(contents a1 "$IMAGES/orphan.qcow2")" "$orphan"

@@ -55,6 +55,7 @@ pub(super) fn check(
                 .get(image)
                 .is_ok_and(|it| it == Some(Origin::LeftBy(manifest.vm)))
     };
+    let may_make_way = is_earlier || manifest.protection.is_some() && !filesystem.networked;
     let is_foreign = |overlay: &PathBuf| {
         let mut own_paths = manifest
             .items
@@ -62,18 +63,27 @@ pub(super) fn check(
             .filter_map(|item| paths::resolve(&destination.mapping.path(item.path())).ok());
         let is_ours = destination.earlier.files.contains(overlay)
             || paths::is_set_aside(overlay)
-            || is_earlier && is_kept(overlay);
+            || may_make_way && is_kept(overlay);
         !is_ours && own_paths.all(|path| path != *overlay && paths::partial(&path) != *overlay)
     };
     // An interrupted migration can leave its temporary overlay. That is kept with an image that is kept.
     if let Some(overlay) = overlays_beside(&own.resolved)
         .find(|it| is_foreign(it) && !overlay::is_leftover(it, &own.resolved))
     {
+        // A round writes the disk under another name, and leaves this file alone.
+        if manifest.is_round() && item.writable {
+            return Ok(Occupant {
+                stamp: own.stamp,
+                bytes: own.allocated,
+                own: false,
+                delete_first: false,
+            });
+        }
         return Err(in_use(&own.resolved, &format!("the image {}", overlay.display())));
     }
     let may_delete = is_own
         && !destination.has_hidden_uses
-        && !(is_earlier && overlays_beside(&own.resolved).any(|it| is_kept(&it)));
+        && !(may_make_way && overlays_beside(&own.resolved).any(|it| is_kept(&it)));
     if !may_delete {
         findings.push(Finding::warning(
             "file-kept",
