@@ -65,7 +65,7 @@ vm_xml() {
 vm_print_xml() {
     local emulator=$cache/emulator
     # libvirt takes seconds to probe a further emulator, and only a busy guest is throttled.
-    ((dirty >= 1024)) || emulator=$(command -v qemu-system-x86_64)
+    ((dirty > 4096)) || emulator=$(command -v qemu-system-x86_64)
     cat <<XML
 <domain type='qemu'>
   <name>$name</name>
