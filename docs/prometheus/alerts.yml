@@ -24,11 +24,17 @@ groups:
           summary: "{{ $labels.instance }} reports {{ $labels.code }}. Run `lifeboat status` there."
 
       - alert: LifeboatOnBattery
-        expr: count by (job) (lifeboat_ups_on_battery == 1)
+        expr: max by (job) (lifeboat_hosts_on_battery) > 0 or count by (job) (lifeboat_ups_on_battery == 1)
         for: 30s
         labels: { severity: critical }
         annotations:
           summary: "Hosts on battery: {{ $value }}. Run `lifeboat status`."
+
+      - alert: LifeboatVmsStranded
+        expr: max by (job) (lifeboat_vms_stranded) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "VMs that went down with their host: {{ $value }}. Run `lifeboat status`, then `lifeboat recover`."
 
       - alert: LifeboatEvacuationAtRisk
         expr: >

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Any module may import these.
-const SHARED: &str = "units legible gate identity lifeline logging problem lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem";
+const SHARED: &str = "units legible gate identity lifeline logging problem lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem lifeboat_protocol::restart::Consent";
 
 /// A directory or file, and what it may import besides its own top-level module. Matching rows add up.
 const RULES: &[(&str, &str)] = &[
@@ -15,7 +15,7 @@ const RULES: &[(&str, &str)] = &[
     ),
     (
         "gate/",
-        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::libvirt::remove_bitmaps",
+        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::remove_bitmaps",
     ),
     ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),

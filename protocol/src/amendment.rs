@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ids::{EvacuationId, LinkId, NodeId, SiteId, mixed},
+    restart::Consent,
     selection::Selection,
     sorted::Map,
     time::Instant,
@@ -48,6 +49,8 @@ pub(crate) enum Content {
     /// A partial evacuation has moved all its VMs, and selects no more.
     Finished,
     Adjustment(Adjustment),
+    /// For the VMs whose policy has none.
+    Restart(Consent),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -56,6 +59,7 @@ pub(crate) enum Subject {
     Finished,
     Deadline,
     Ceiling(LinkId),
+    Restart,
 }
 
 /// Of two with the same evacuation and subject, the greater one holds. Versions are stored, so the field order is too.
@@ -92,6 +96,7 @@ impl Content {
     fn subject(&self) -> Subject {
         match self {
             Self::Scope(_) => Subject::Scope,
+            Self::Restart(_) => Subject::Restart,
             Self::Finished => Subject::Finished,
             Self::Adjustment(Adjustment::Deadline(_)) => Subject::Deadline,
             Self::Adjustment(Adjustment::Ceiling(link, _)) => Subject::Ceiling(*link),
@@ -219,6 +224,7 @@ mod tests {
         for (content, subject, value) in [
             (Content::Scope(scope), &[0][..], &[0, 1, 2, 0, 1, 1, 2, b'w', b'*', 0, 0][..]),
             (Content::Finished, &[1], &[1]),
+            (Content::Restart(Consent::IfLate), &[4], &[3, 1]),
             (Content::Adjustment(Adjustment::Deadline(Some(5))), &[2], &[2, 0, 1, 5]),
             (Content::Adjustment(ceiling), &[3, 3], &[2, 1, 3, 1, 9]),
         ] {

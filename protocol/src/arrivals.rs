@@ -25,6 +25,7 @@ use crate::{
     journal::ArrivalRecord,
     message::Direct,
     output::Output,
+    restart::Stopped,
     sorted::Map,
     texts::{Blocker, Refusal},
     time::Instant,
@@ -109,6 +110,21 @@ pub struct Arrival {
     pub(crate) guest_is_gone: bool,
     /// Why it is not known whether all is ready for it, while that is so.
     doubt: Option<String>,
+    pub(crate) boots: bool,
+    /// When its boot was last ordered.
+    booted_at: Option<Instant>,
+}
+
+impl Arrival {
+    /// Whether it is a [restart](crate::restart), so that [`Output::Resume`] means a boot.
+    pub fn boots(&self) -> bool {
+        self.boots
+    }
+
+    /// The memory that it needs here, in bytes.
+    pub fn memory_needed(&self) -> u64 {
+        if self.boots { with_overhead(self.vm.memory) } else { memory_needed(&self.vm) }
+    }
 }
 
 /// What this host can say about itself when it is asked for room.
@@ -183,7 +199,7 @@ impl Arrivals {
         self.all
             .values()
             .filter(|arrival| !arrival.counted)
-            .map(|arrival| memory_needed(&arrival.vm))
+            .map(Arrival::memory_needed)
             .fold(self.settled.reserved(), u64::saturating_add)
     }
 
@@ -192,7 +208,9 @@ impl Arrivals {
     pub(crate) fn count(&mut self, now: Instant, listed: &Map<VmId, Vm>) {
         self.settled.count(now, listed);
         for arrival in self.all.values_mut() {
-            arrival.counted = listed.contains_key(&arrival.id.vm);
+            arrival.counted = listed
+                .get(&arrival.id.vm)
+                .is_some_and(|vm| !arrival.boots || vm.state != RunState::ShutOff);
         }
     }
 
@@ -234,7 +252,7 @@ impl Arrivals {
             }
             return;
         }
-        if let Some(reason) = self.refusal(&asked.vm, room) {
+        if let Some(reason) = self.refusal(asked.memory_needed(), room) {
             fx.send(id.source, Direct::Reserved { id, answer: Err(reason) });
             return;
         }
@@ -247,7 +265,7 @@ impl Arrivals {
         self.all.insert(id.vm, asked);
     }
 
-    fn refusal(&self, vm: &Vm, room: &Room) -> Option<String> {
+    fn refusal(&self, needed: u64, room: &Room) -> Option<String> {
         if let Some(reason) = &room.refusal {
             return Some(reason.clone());
         }
@@ -255,7 +273,6 @@ impl Arrivals {
             return Some(Refusal::UuidTaken.into());
         }
         let free = room.memory_free.saturating_sub(self.reserved());
-        let needed = memory_needed(vm);
         (needed > free).then(|| {
             let (needed, free) = too_little(needed, free);
             Blocker::NeedsMemory { needed, free }.text()
@@ -290,6 +307,9 @@ impl Arrivals {
             self.all.values().filter(|one| over(one)).map(|one| one.id.vm).collect();
         for vm in vms {
             let Some(one) = self.all.remove(&vm) else { continue };
+            if one.boots {
+                fx.emit(Event::Restarted(one.evacuation, vm, Stopped::Unknown));
+            }
             let mut settled = Settled::new(now, one.id, one.evacuation, one.vm, one.downtime_ms);
             (settled.in_figures, settled.came_at) = (one.counted, one.since);
             fx.emit(Event::Arrived {

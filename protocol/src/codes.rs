@@ -124,6 +124,8 @@ catalogue! {
     AbortRefused = "abort-refused",
     /// VMs are expected to miss the deadline or outlast host power.
     DeadlineAtRisk = "deadline-at-risk",
+    /// A guest did not shut down for its restart, and was powered off.
+    ShutdownForced = "shutdown-forced",
     /// The deadline has passed.
     DeadlineMissed = "deadline-missed",
     /// An earlier evacuation drains this one's destination.
@@ -162,6 +164,10 @@ catalogue! {
     NameUnresolved = "name-unresolved",
     /// The host's UPS is on battery.
     OnBattery = "on-battery",
+    /// An evacuation would take longer than a battery lasts.
+    BatteryShort = "battery-short",
+    /// A host was lost in an outage or an evacuation, and its VMs run nowhere.
+    VmsStranded = "vms-stranded",
     /// `upsd` is unreachable, or its data is stale.
     UpsUnavailable = "ups-unavailable",
     /// Mains power comes and goes.

@@ -7,6 +7,7 @@ use crate::{
     journal::{Change, Key, Value, change},
     message::{Direct, Message},
     output::{Notice, NoticeKind, Output},
+    restart::Stopped,
     savings::Measured,
     vm::Outcome,
     wire,
@@ -49,6 +50,8 @@ pub(crate) enum Event {
     Completed(EvacuationId, Outcome),
     /// What it saved.
     Measured(EvacuationId, VmId, Measured),
+    /// A migration from or to this host was a restart.
+    Restarted(EvacuationId, VmId, Stopped),
     /// A start that waits for the journal must not happen.
     Withdraw(MoveId),
 }

@@ -11,6 +11,7 @@ use crate::{
     message::{Hindrance, HostReport},
     output::NoticeKind,
     planted::Bug,
+    restart::{Consent, Power},
     sorted::Map,
     texts::{Fault, Status},
     vm::Vm,
@@ -28,6 +29,8 @@ pub(crate) struct Host {
     touched: Map<VmId, u64>,
     /// The host of each protected VM's replica.
     replicas: Map<VmId, NodeId>,
+    consents: Map<VmId, Consent>,
+    power: Power,
     hypervisor_down: Option<String>,
     journal_failed: Option<String>,
     carrier_failed: Option<String>,
@@ -42,6 +45,8 @@ impl Host {
             vms: Map::new(),
             touched: Map::new(),
             replicas: Map::new(),
+            consents: Map::new(),
+            power: Power::default(),
             hypervisor_down: Some(NOT_ANSWERED_YET.into()),
             journal_failed: None,
             carrier_failed: None,
@@ -63,6 +68,14 @@ impl Host {
 
     pub(crate) fn replica_of(&self, vm: VmId) -> Option<NodeId> {
         self.replicas.get(&vm).copied()
+    }
+
+    pub(crate) fn consent(&self, vm: VmId) -> Option<Consent> {
+        self.consents.get(&vm).copied()
+    }
+
+    pub(crate) fn power(&self) -> Power {
+        self.power
     }
 
     /// Why the hypervisor does not answer, if so.
@@ -110,6 +123,14 @@ impl Host {
 
     pub(crate) fn set_replicas(&mut self, replicas: Map<VmId, NodeId>) {
         self.replicas = replicas;
+    }
+
+    pub(crate) fn set_consents(&mut self, consents: Map<VmId, Consent>) {
+        self.consents = consents;
+    }
+
+    pub(crate) fn set_power(&mut self, power: Power) {
+        self.power = power;
     }
 
     /// Removes a VM that has left, ahead of the hypervisor's next list.

@@ -10,6 +10,7 @@ use crate::{
     due::Due,
     evacuation::Record,
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
+    restart,
     savings::Measured,
     time::Instant,
     vm::{Outcome, Vm},
@@ -224,6 +225,9 @@ pub(crate) fn is_departure(change: &Change, is_decided: bool) -> bool {
 pub fn check(key: &[u8], value: &[u8]) -> Result<(), wire::DecodeError> {
     if key.first() == Some(&wire::OWNERSHIP) {
         return Ok(());
+    }
+    if restart::record::is_restart(key) {
+        return restart::record::Record::read(value).map(drop);
     }
     if is_amendment(key) { Amendment::read(value).map(drop) } else { read(key, value).map(drop) }
 }

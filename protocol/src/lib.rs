@@ -59,6 +59,7 @@ pub mod preflight;
 pub mod replication;
 mod report;
 mod requests;
+pub mod restart;
 pub mod savings;
 mod scheduler;
 pub mod selection;
@@ -78,7 +79,7 @@ pub mod placement {
 
 /// What an evacuation would do: the order of all VMs, and when each would start and end.
 pub mod plan {
-    pub use crate::report::plan::{Limit, Plan, PlannedVm, Terms};
+    pub use crate::report::plan::{Limit, Plan, PlannedVm, Terms, restarts::Outlook};
 }
 
 /// What a node knows, for operators, metrics and checkers.

@@ -27,7 +27,7 @@ use crate::{
 
 /// Anything that travels between nodes, in the form of wire version 13. Newer messages are converted when decoded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "frame::Frame")]
+#[serde(try_from = "frame::Frame")]
 pub enum Message {
     /// Accepted, but no longer sent.
     Heartbeat(Heartbeat),

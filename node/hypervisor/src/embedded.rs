@@ -26,7 +26,7 @@ use lifeboat_sim_net::live::{
         Uuid,
         protocol::{
             Capacity, Definition, Description, Event, Look, PatchPolicy, Progress as Figures,
-            Request, State,
+            Request, SetPower, State,
         },
     },
 };
@@ -39,6 +39,7 @@ use crate::{
     Policy, Progress, RunState, Vm, VmId,
     policy::{self, DEDUPLICATE, MIGRATE, PolicyChange, StoredPolicy},
     preflight::Finding,
+    restart::{Consent, PowerOrder, Restarts},
 };
 
 /// How long a call may take.
@@ -59,6 +60,7 @@ pub struct EmbeddedHypervisor {
     control_socket: PathBuf,
     listeners: Arc<Listeners>,
     watcher: AbortHandle,
+    consents: Mutex<BTreeMap<VmId, Consent>>,
 }
 
 impl EmbeddedHypervisor {
@@ -70,7 +72,7 @@ impl EmbeddedHypervisor {
         let listeners = Arc::new(Listeners::default());
         let watch = watch(control_socket.clone(), Arc::downgrade(&listeners));
         let watcher = tokio::spawn(watch).abort_handle();
-        Arc::new(Self { control_socket, listeners, watcher })
+        Arc::new(Self { control_socket, listeners, watcher, consents: Mutex::default() })
     }
 
     /// Asks for one thing; `what` names it in errors, as a verb phrase.
@@ -112,9 +114,25 @@ impl Drop for EmbeddedHypervisor {
 }
 
 #[async_trait::async_trait]
+impl Restarts for EmbeddedHypervisor {
+    fn consents(&self) -> BTreeMap<VmId, Consent> {
+        self.consents.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError> {
+        let request = SetPower::new(uuid(vm), order == PowerOrder::Start);
+        self.ask_about(Some(vm), "start or stop a VM", &request).await
+    }
+}
+
+#[async_trait::async_trait]
 impl Hypervisor for EmbeddedHypervisor {
     fn kind(&self) -> &'static str {
         KIND
+    }
+
+    fn restarts(&self) -> Option<&dyn Restarts> {
+        Some(self)
     }
 
     fn events(&self) -> mpsc::UnboundedReceiver<HypervisorEvent> {
@@ -129,6 +147,13 @@ impl Hypervisor for EmbeddedHypervisor {
 
     async fn vms(&self) -> Result<Vec<Vm>, HypervisorError> {
         let list: Vec<Description> = self.ask("list its VMs", Request::List).await?;
+        let consents = list.iter().filter_map(|Description { definition, .. }| {
+            Some((
+                id(&definition.uuid),
+                policy::consent(&attribute(&definition.policy, policy::RESTART)?),
+            ))
+        });
+        *self.consents.lock().unwrap_or_else(PoisonError::into_inner) = consents.collect();
         Ok(list.into_iter().filter_map(vm).collect())
     }
 
@@ -160,6 +185,7 @@ impl Hypervisor for EmbeddedHypervisor {
             State::Paused => Copy::Paused,
             State::Switching => Copy::Switching,
             State::MovedAway => Copy::MovedAway,
+            State::ShutOff if look.migrating => Copy::Switching,
             State::ShutOff => Copy::ShutOff,
         })
     }
@@ -196,6 +222,9 @@ impl Hypervisor for EmbeddedHypervisor {
         let list: Vec<Description> = self.ask(what, Request::List).await?;
         if let Some(one) = list.iter().find(|one| id(&one.definition.uuid) == order.vm) {
             refuse_if_pinned(what, &one.definition)?;
+            if order.shut_off != (one.state == State::ShutOff) {
+                return Err(refused(what, "it was started or stopped meanwhile".into()));
+            }
         }
         let request = Request::Migrate {
             vm: uuid(order.vm),
@@ -385,7 +414,8 @@ pub(crate) fn vm(described: Description) -> Option<Vm> {
 /// A definition's policy, without the attributes that are no fields of it.
 fn parse(mut policy: Value) -> Result<Policy, String> {
     if let Some(attributes) = policy.as_object_mut() {
-        for name in [MIGRATE, DEDUPLICATE, policy::QUIESCE, policy::TRACK_CHANGES] {
+        for name in [MIGRATE, DEDUPLICATE, policy::QUIESCE, policy::TRACK_CHANGES, policy::RESTART]
+        {
             attributes.remove(name);
         }
     }
@@ -401,7 +431,7 @@ fn attribute(policy: &Value, name: &str) -> Option<String> {
 fn stored(policy: Value) -> StoredPolicy {
     let [migrate, deduplicate] = [MIGRATE, DEDUPLICATE].map(|name| attribute(&policy, name));
     StoredPolicy::new(parse(policy.clone()), migrate.as_deref(), deduplicate.as_deref())
-        .with_replication(|key| attribute(&policy, key))
+        .with_attributes(|key| attribute(&policy, key))
 }
 
 fn pin(definition: &Definition) -> Option<Finding> {

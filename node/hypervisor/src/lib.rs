@@ -28,6 +28,7 @@ pub mod libvirt;
 pub mod policy;
 pub mod preflight;
 pub mod replicas;
+pub mod restart;
 
 use std::{
     collections::BTreeMap,
@@ -153,6 +154,11 @@ pub trait Hypervisor: Send + Sync + 'static {
 
     /// The driver's replicas and recovery, if it has any.
     fn standby(&self) -> Option<&dyn replicas::Standby> {
+        None
+    }
+
+    /// The driver's restart migration, if it has that.
+    fn restarts(&self) -> Option<&dyn restart::Restarts> {
         None
     }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{Policy, preflight::Finding};
+use crate::{Policy, preflight::Finding, restart::Consent};
 
 /// The attribute that pins a VM to its host. It is not a field of [`Policy`].
 pub(crate) const MIGRATE: &str = "migrate";
@@ -12,6 +12,7 @@ pub(crate) const DEDUPLICATE: &str = "deduplicate";
 /// The attributes of [`Replication`], as JSON keys.
 pub(crate) const QUIESCE: &str = "quiesce";
 pub(crate) const TRACK_CHANGES: &str = "track_changes";
+pub(crate) const RESTART: &str = "restart";
 /// The longest downtime that QEMU accepts.
 const MAX_DOWNTIME_MS: u64 = 2_000_000;
 /// Longest name of a group, in characters.
@@ -32,6 +33,9 @@ pub struct StoredPolicy {
     /// How its replication rounds work.
     #[serde(default)]
     pub replication: Replication,
+    /// When it may be restarted. `None` leaves that to the evacuation. An invalid value counts as `never`.
+    #[serde(default)]
+    pub restart: Option<Consent>,
     /// What is invalid, and what follows from that.
     pub problem: Option<String>,
 }
@@ -64,11 +68,18 @@ impl Replication {
 }
 
 impl StoredPolicy {
-    pub(crate) fn with_replication(self, attribute: impl Fn(&str) -> Option<String>) -> Self {
-        let (replication, problems) = Replication::read(attribute);
+    /// Adds the attributes for replication and restarts. `attribute` gives a value by its JSON key.
+    pub(crate) fn with_attributes(self, attribute: impl Fn(&str) -> Option<String>) -> Self {
+        let restart = attribute(RESTART);
+        let (replication, mut problems) = Replication::read(attribute);
+        if let Some(value) = &restart
+            && let Err(expected) = value.parse::<Consent>()
+        {
+            problems.push(format!("restart={value:?} counts as never: {expected}"));
+        }
         let problem =
             self.problem.into_iter().chain(problems).reduce(|one, other| format!("{one}; {other}"));
-        Self { replication, problem, ..self }
+        Self { replication, restart: restart.as_deref().map(consent), problem, ..self }
     }
 
     pub(crate) fn new(
@@ -95,9 +106,14 @@ impl StoredPolicy {
             pinned,
             deduplicate,
             replication: Replication::default(),
+            restart: None,
             problem,
         }
     }
+}
+
+pub(crate) fn consent(restart: &str) -> Consent {
+    restart.parse().unwrap_or(Consent::Never)
 }
 
 /// Why a VM with this value of `migrate` stays.
@@ -122,7 +138,7 @@ pub(crate) fn obstacle(migrate: &str) -> Option<Finding> {
 
 /// Valid new values for some attributes of a policy.
 ///
-/// It is made from a JSON object whose keys are `migrate`, `deduplicate` and the fields of [`Policy`] and [`Replication`]. Null removes an
+/// It is made from a JSON object whose keys are `migrate`, `deduplicate`, `restart` and the fields of [`Policy`] and [`Replication`]. Null removes an
 /// attribute, so that its default applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
@@ -142,7 +158,7 @@ impl PolicyChange {
     /// The same change for a release that does not know its newest attributes, if those are only reset along with others.
     pub fn for_earlier_release(&self) -> Option<Self> {
         let mut others = self.0.clone();
-        let by_release: [&[&str]; 2] = [&[QUIESCE, TRACK_CHANGES], &[DEDUPLICATE]];
+        let by_release: [&[&str]; 2] = [&[QUIESCE, TRACK_CHANGES, RESTART], &[DEDUPLICATE]];
         let newest =
             by_release.into_iter().find(|keys| keys.iter().any(|key| others.contains_key(*key)))?;
         let are_reset = newest.iter().filter_map(|key| others.remove(*key)).all(|it| it.is_null());
@@ -167,6 +183,10 @@ impl TryFrom<Map<String, Value>> for PolicyChange {
                 ),
                 "auto_converge" | "post_copy" | "stop_and_copy" | DEDUPLICATE | QUIESCE
                 | TRACK_CHANGES => (value.is_boolean(), "true or false".to_owned()),
+                RESTART => (
+                    value.as_str().is_some_and(|it| it.parse::<Consent>().is_ok()),
+                    "never, if-late or always".to_owned(),
+                ),
                 MIGRATE => (*value == "never" || *value == "auto", "never or auto".to_owned()),
                 _ => return Err(format!("a policy has no attribute {name:?}")),
             };
@@ -210,6 +230,7 @@ mod tests {
             json!({ "max_downtime_escalated_ms": 2_000_001 }),
             json!({ "post_copy": "yes" }),
             json!({ "migrate": "no" }),
+            json!({ "restart": "yes" }),
             json!({ "deduplicate": "no" }),
             json!({ "accept_loss": null }),
         ] {

@@ -175,6 +175,9 @@ pub struct Assessment {
     /// The data that both hosts read to find what the replica lacks.
     #[serde(default)]
     pub compared_bytes: u64,
+    /// Whether the VM could be shut down, and boot here with all of its disks.
+    #[serde(default)]
+    pub allows_restart: bool,
 }
 
 impl Assessment {

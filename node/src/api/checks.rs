@@ -1,6 +1,6 @@
 //! A plan together with the checks behind it, as sent over the control socket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_hypervisor::preflight::{Assessment, FileDecision, Finding};
 use serde::{Deserialize, Serialize};
@@ -63,6 +63,15 @@ pub(crate) struct CheckedPlan {
     /// The names of the VMs that stay because their policy says so.
     #[serde(default)]
     pub(crate) pinned: Vec<String>,
+    /// The ids of the VMs that would be restarted.
+    #[serde(default)]
+    pub(crate) restarted: BTreeSet<String>,
+    /// How many more VMs `--restart if-late` would get out in time.
+    #[serde(default)]
+    pub(crate) restart_would_save: usize,
+    /// By VM id. `lifeboat plan` fills it in if a VM would be left behind.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) replica_age_s: BTreeMap<String, u64>,
     /// Filled in by the command, from the daemon's status.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) differences: Vec<DifferenceInfo>,

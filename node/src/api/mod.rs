@@ -9,6 +9,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod estimates;
 pub(crate) mod measure;
 pub(crate) mod membership;
+pub(crate) mod outage;
 pub(crate) mod owners;
 pub(crate) mod peer_data;
 pub(crate) mod policy;

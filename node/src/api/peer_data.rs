@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::{
     Status,
+    outage::Outage,
     recovered::{Conflict, Recovered},
 };
 
@@ -31,6 +32,8 @@ pub(crate) struct PeerData {
     /// How many VMs were recovered for each evacuation, by its id.
     pub(crate) vms_recovered: BTreeMap<String, usize>,
     pub(crate) conflicts: Vec<Conflict>,
+    #[serde(flatten)]
+    pub(crate) outage: Outage,
     /// Problems that only the daemon knows of, such as those of its UPS.
     pub(crate) daemon_problems: Vec<String>,
     /// The hosts that share no wire version with this one, and the newest version of each.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use lifeboat_protocol::restart::Consent;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -50,6 +51,8 @@ pub(crate) struct PolicyInfo {
     /// `None` stands for the default, in both.
     pub(crate) quiesce: Option<bool>,
     pub(crate) track_changes: Option<bool>,
+    /// `None` leaves the choice to the evacuation.
+    pub(crate) restart: Option<Consent>,
     /// What is invalid in the stored policy.
     pub(crate) problem: Option<String>,
 }

@@ -17,9 +17,36 @@ pub(crate) struct FullReport {
     /// None of these counts as arrived.
     #[serde(default)]
     pub(crate) recovered: Vec<Recovered>,
+    /// By VM id, for the arrived VMs that were restarted.
+    #[serde(default)]
+    pub(crate) restarted: BTreeMap<String, Restarted>,
+    /// By VM id. The command fills it in if a VM was left behind.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) replica_age_s: BTreeMap<String, u64>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Restarted {
+    /// Whether the guest had to be powered off; null if its source has not said.
+    pub(crate) forced: Option<bool>,
 }
 
 impl FullReport {
+    /// The id, name and host of each VM that is still on an unreachable source.
+    pub(crate) fn left_behind(&self) -> BTreeMap<&String, (&String, &String)> {
+        let listed = self.report.waiting.iter().filter(|vm| !vm.heard);
+        let gone = self
+            .report
+            .evacuation
+            .gone
+            .iter()
+            .filter(|vm| ["unheard", "with_host"].contains(&&*vm.how));
+        listed
+            .map(|vm| (&vm.id, (&vm.name, &vm.host)))
+            .chain(gone.map(|vm| (&vm.id, (&vm.name, &vm.host))))
+            .collect()
+    }
+
     /// How many recovered VMs are out. One that was recovered on another source host still has to leave that.
     pub(crate) fn recovered_out(&self) -> usize {
         let waits = |id: &String| self.report.waiting.iter().any(|vm| vm.id == *id);

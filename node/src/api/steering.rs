@@ -2,10 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use lifeboat_protocol::restart::Consent;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Patterns for names and groups. `plan`, `full_plan` and `evacuate` take them under [`Select::KEY`].
+/// The keys that `plan`, `full_plan` and `evacuate` take beside their terms.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Choices {
+    pub(crate) select: Select,
+    /// For the VMs whose policy has none.
+    pub(crate) restart: Option<Consent>,
+}
+
+/// Patterns for names and groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Select {
@@ -73,25 +83,24 @@ pub(crate) struct Adjusted {
     pub(crate) unreachable: Vec<String>,
 }
 
-impl Select {
-    const KEY: &str = "select";
-
-    /// A request with this selection. An older daemon refuses it, and so never moves all VMs by mistake.
+impl Choices {
+    /// A request with these keys. An older daemon refuses it, and so never ignores one.
     pub(crate) fn added_to(&self, request: &impl Serialize) -> Value {
         let mut request = serde_json::json!(request);
-        if *self != Self::default() {
-            request[Self::KEY] = serde_json::json!(self);
+        if self.select != Select::default() {
+            request["select"] = serde_json::json!(self.select);
+        }
+        if let Some(consent) = self.restart {
+            request["restart"] = consent.name().into();
         }
         request
     }
 
-    /// Removes the selection from a request that takes one.
+    /// Removes them from a request that takes them.
     pub(crate) fn taken_from(request: &mut Value) -> Result<Self, serde_json::Error> {
-        let takes_one = ["plan", "full_plan", "evacuate"].iter().any(|op| request["op"] == *op);
-        let fields = request.as_object_mut().filter(|_| takes_one);
-        fields
-            .and_then(|all| all.remove(Self::KEY))
-            .map_or(Ok(Self::default()), serde_json::from_value)
+        let takes_them = ["plan", "full_plan", "evacuate"].iter().any(|op| request["op"] == *op);
+        let mut take = |key| request.as_object_mut().filter(|_| takes_them)?.remove_entry(key);
+        serde_json::from_value([take("select"), take("restart")].into_iter().flatten().collect())
     }
 }
 

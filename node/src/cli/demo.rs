@@ -1,6 +1,6 @@
 //! `lifeboat demo`, with or without the dashboard.
 
-use std::{future::pending, io, net::SocketAddr, path::PathBuf};
+use std::{future::pending, io, net::SocketAddr, path::PathBuf, time::Duration};
 
 use tokio::sync::oneshot;
 
@@ -8,8 +8,13 @@ use super::{args::ClientArgs, connect::Daemon, failure::Failure, output::remark,
 use crate::demo::{Demo, DemoOptions, NobodyReads};
 
 /// `web`: where to serve the dashboard.
-pub(super) async fn run(options: DemoOptions, web: Option<SocketAddr>) -> Result<(), Failure> {
+pub(super) async fn run(
+    options: DemoOptions,
+    web: Option<SocketAddr>,
+    battery: Option<Duration>,
+) -> Result<(), Failure> {
     let mut demo = Demo::new(options).map_err(|wrong| Failure::Usage(format!("{wrong:#}")))?;
+    demo.set_battery(battery);
     let played = match web {
         None => demo.run().await,
         Some(address) => {

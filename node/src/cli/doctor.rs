@@ -46,10 +46,16 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         let mut diagnosis = with_differences(daemon.check(&request).await?, &all);
         if args.measure {
             measure(&daemon, &mut diagnosis.links, &args.to).await?;
+            let measured = with_differences(daemon.check(&request).await?, &all);
+            diagnosis = Diagnosis { links: diagnosis.links, ..measured };
         }
         Ok(diagnosis)
     };
-    let (answer, overview) = tokio::join!(answer, Overview::take(&daemon, PATIENT));
+    let (answer, overview) = match args.measure {
+        // Its times depend on the measurement.
+        true => (answer.await, Overview::take(&daemon, PATIENT).await),
+        false => tokio::join!(answer, Overview::take(&daemon, PATIENT)),
+    };
     let mut diagnosis = match answer {
         Err(Failure::Client(ClientError::NotRunning(socket))) => {
             // The default configuration says nothing about a daemon at another socket.
@@ -139,9 +145,13 @@ fn warn_of_own_host(diagnosis: &mut Diagnosis, config: Option<&Path>, warnings: 
     let config = Config::load(config.unwrap_or(Path::new(DEFAULT_PATH)));
     let name = config.map_or(UNNAMED.to_owned(), |config| config.name);
     match diagnosis.hosts.iter_mut().find(|host| host.name == name) {
-        Some(host) => host.findings.extend(warnings),
+        Some(host) => {
+            host.findings.retain(|it| !warnings.contains(it));
+            *host = HostHealth::new(name, [&host.findings[..], &warnings].concat());
+        }
         None => diagnosis.hosts.push(HostHealth::new(name, warnings)),
     }
+    diagnosis.ready &= diagnosis.hosts.iter().all(|host| host.ready);
 }
 
 /// Looks for what could keep the daemon from starting or working.

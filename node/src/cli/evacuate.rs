@@ -11,7 +11,7 @@ use super::output::{ask, can_ask, print, print_json_line, remark};
 use super::plan;
 use super::status::differences;
 use crate::api::checks::CheckedPlan;
-use crate::api::steering::Select;
+use crate::api::steering::Choices;
 use crate::api::{PlanInfo, Request, Started};
 use crate::render::words;
 
@@ -19,11 +19,11 @@ use crate::render::words;
 pub(super) async fn run(
     daemon: &Daemon,
     args: &EvacuateArgs,
-    select: &Select,
+    choices: &Choices,
 ) -> Result<(), Failure> {
     if !args.yes && !can_ask() {
         // Terms that cannot be meant are worth more words than a missing terminal.
-        let _: PlanInfo = daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?;
+        let _: PlanInfo = daemon.ask(&choices.added_to(&Request::Plan(args.terms.terms()))).await?;
         return Err(Failure::Usage(
             "no terminal to confirm on, so nothing was started; add --yes, or preview with \
              `lifeboat plan`"
@@ -31,7 +31,7 @@ pub(super) async fn run(
         ));
     }
     // A plan that cannot be had must not hold up what was wanted without asking.
-    let plan = show_plan(daemon, args, select).await;
+    let plan = show_plan(daemon, args, choices).await;
     if !args.yes {
         if let Err(error) = plan {
             return Err(error);
@@ -45,7 +45,7 @@ pub(super) async fn run(
     }
     let mut interrupt = Interrupt::catch()?;
     let started: Started =
-        daemon.ask(&select.added_to(&Request::Evacuate(args.terms.terms()))).await?;
+        daemon.ask(&choices.added_to(&Request::Evacuate(args.terms.terms()))).await?;
     match &plan {
         Ok(plan) => remarks(plan, &started).iter().for_each(|text| remark(text)),
         Err(error) => remark(&format!("Cannot show the plan: {error}")),
@@ -75,11 +75,11 @@ pub(super) async fn run(
 async fn show_plan(
     daemon: &Daemon,
     args: &EvacuateArgs,
-    select: &Select,
+    choices: &Choices,
 ) -> Result<PlanInfo, Failure> {
     // The quick plan: a slow host must not delay an evacuation.
     let mut plan: CheckedPlan =
-        daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?;
+        daemon.ask(&choices.added_to(&Request::Plan(args.terms.terms()))).await?;
     plan.differences = differences::current(daemon).await?;
     if args.client.json {
         print_json_line(&json!({ "plan": plan::json(&plan) }))?;

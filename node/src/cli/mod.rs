@@ -111,7 +111,7 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     let config = cli.config.as_deref();
     let own = config.unwrap_or(Path::new(DEFAULT_PATH));
     let daemon = |args: &ClientArgs| Daemon::find(args, config);
-    let select = || matches.map(args::select::selection).unwrap_or_default();
+    let choices = || matches.map(args::select::choices).unwrap_or_default();
     match cli.command {
         Command::Init(args) => init::run(&args, matches.and_then(init::address), config),
         Command::Status(args) => {
@@ -119,8 +119,8 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
             status::run(&daemon(&args.client)?, gate, &args).await
         }
         Command::Vms(args) => vms::run(&daemon(&args.client)?, &args).await,
-        Command::Plan(args) => plan::run(&daemon(&args.client)?, &args, &select()).await,
-        Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args, &select()).await,
+        Command::Plan(args) => plan::run(&daemon(&args.client)?, &args, &choices()).await,
+        Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args, &choices()).await,
         Command::Cancel(args) => cancel::run(&daemon(&args.client)?, &args).await,
         Command::Events(args) => events::run(&daemon(&args.client)?, &args).await,
         Command::Report(args) => match matches.and_then(args::html_file) {
@@ -128,7 +128,10 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
             None => report::run(&daemon(&args.client)?, &args).await,
         },
         Command::Web(args) => web::run(daemon(&args.client)?, &args).await,
-        Command::Demo(options) => demo::run(options, matches.and_then(args::web_address)).await,
+        Command::Demo(options) => {
+            demo::run(options, matches.and_then(args::web_address), matches.and_then(args::battery))
+                .await
+        }
         Command::Man { directory } => man::run(&directory),
         Command::Node { json } => processes::node(own, json).await,
         Command::Carrier { stop: true } => processes::stop_carrier(own).await,

@@ -10,28 +10,37 @@ use super::args::PlanArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json};
+use super::replicas::overview::replica_ages;
 use super::status::differences;
 use crate::api::checks::{CheckRequest, CheckedPlan};
-use crate::api::steering::Select;
+use crate::api::steering::Choices;
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
 use crate::control::ClientError;
 use crate::render::problems::with_problems;
+use crate::render::replicas::span;
 use crate::render::table::{Mood, cell, table, text};
 use crate::render::words::{self, about, rate, short, size, time, vms};
 use crate::units::format_duration;
 
 /// Asks and prints.
-pub(super) async fn run(daemon: &Daemon, args: &PlanArgs, select: &Select) -> Result<(), Failure> {
-    let request = select.added_to(&CheckRequest::FullPlan(args.terms.terms()));
+pub(super) async fn run(
+    daemon: &Daemon,
+    args: &PlanArgs,
+    choices: &Choices,
+) -> Result<(), Failure> {
+    let request = choices.added_to(&CheckRequest::FullPlan(args.terms.terms()));
     let differences = differences::settled(daemon).await?;
     let mut plan: CheckedPlan = match daemon.check(&request).await {
         // An older daemon does not know that request.
         Err(Failure::Client(ClientError::Refused(_))) => {
-            daemon.ask(&select.added_to(&Request::Plan(args.terms.terms()))).await?
+            daemon.ask(&choices.added_to(&Request::Plan(args.terms.terms()))).await?
         }
         answer => answer?,
     };
     plan.differences = differences;
+    if plan.plan.vms.iter().any(|vm| vm.late || vm.to.is_none()) {
+        plan.replica_age_s = replica_ages(daemon).await;
+    }
     if args.client.json {
         print_json(&json(&plan))
     } else {
@@ -47,7 +56,7 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
         plan.vms.iter().partition(|vm| vm.reasons.is_empty());
     let mut out = String::new();
     if !go.is_empty() {
-        let _ = write!(out, "{}\n\n", order(&go));
+        let _ = write!(out, "{}\n\n", order(&go, checked));
     }
     if !stay.is_empty() {
         out.push_str("BLOCKED\n");
@@ -58,6 +67,17 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
             }
         }
         out.push('\n');
+    }
+    let behind = plan.vms.iter().filter(|vm| vm.late || vm.to.is_none());
+    let ages = Vec::from_iter(behind.filter_map(|vm| {
+        Some(format!("{} {}", vm.name, span(*checked.replica_age_s.get(&vm.id)?)))
+    }));
+    if !ages.is_empty() {
+        let _ = write!(
+            out,
+            "RECOVERABLE if left behind, with the age of their data now: {}\n\n",
+            ages.join(", ")
+        );
     }
     if !checked.pinned.is_empty() {
         let _ = write!(out, "STAYING, as their policy says: {}\n\n", checked.pinned.join(", "));
@@ -83,6 +103,16 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     }
     let confirmed = checked.checks.is_some() && unchecked.is_empty();
     out.push_str(&totals(plan, go.len(), confirmed, deadline));
+    if !checked.restarted.is_empty() {
+        let _ = write!(
+            out,
+            " {} would be restarted, with every write; each guest's shutdown and boot add to its downtime.",
+            vms(checked.restarted.len())
+        );
+    }
+    if checked.restart_would_save > 0 {
+        let _ = write!(out, " `--restart if-late` would save {} more.", checked.restart_would_save);
+    }
     out
 }
 
@@ -107,8 +137,10 @@ fn unseen_hosts(plan: &PlanInfo) -> Vec<String> {
 
 /// Where the column of groups stands, if any VM belongs to one.
 const GROUP_AT: usize = 3;
+/// The same for the column of methods, if any VM is restarted.
+const METHOD_AT: usize = 6;
 
-fn order(go: &[&PlannedVmInfo]) -> String {
+fn order(go: &[&PlannedVmInfo], checked: &CheckedPlan) -> String {
     let with_groups = go.iter().any(|vm| vm.group.is_some());
     let mut titles = vec![
         ">#",
@@ -122,6 +154,10 @@ fn order(go: &[&PlannedVmInfo]) -> String {
         "?>paused",
         "",
     ];
+    let with_methods = !checked.restarted.is_empty();
+    if with_methods {
+        titles.insert(METHOD_AT, "how");
+    }
     if with_groups {
         titles.insert(GROUP_AT, "?group");
     }
@@ -149,6 +185,16 @@ fn order(go: &[&PlannedVmInfo]) -> String {
                 None => Cell::new(""),
             },
         ];
+        if with_methods {
+            row.insert(
+                METHOD_AT,
+                Cell::new(match checked.restarted.contains(&vm.id) {
+                    true => "restart",
+                    false if vm.downtime_ms == 0 => "-",
+                    false => "live",
+                }),
+            );
+        }
         if with_groups {
             row.insert(GROUP_AT, Cell::new(vm.group.as_deref().unwrap_or("-")));
         }

@@ -3,16 +3,20 @@
 use std::{path::Path, time::Duration};
 
 use clap::{Args, ValueEnum, builder::BoolishValueParser, value_parser};
+use lifeboat_protocol::restart::Consent;
 use serde_json::{Map, Value};
 
 use super::{
-    args::ClientArgs,
+    args::{ClientArgs, values::consent},
     connect::Daemon,
     failure::Failure,
-    output::{print, print_json},
+    output::{print, print_json, remark},
 };
 use crate::{
-    api::policy::{PolicyAnswer, PolicyInfo, PolicyRequest, WITHIN},
+    api::{
+        Request, VmInfo,
+        policy::{PolicyAnswer, PolicyInfo, PolicyRequest, WITHIN},
+    },
     control::ClientError,
     render::{
         table::{row, table, text},
@@ -25,6 +29,7 @@ const EXAMPLES: &str = "\
 Examples:
   lifeboat policy                                      # list all policies
   lifeboat policy web db --priority 90 --group shop
+  lifeboat policy web db --restart if-late
   lifeboat policy ups-monitor --migrate never
   lifeboat policy web --reset group";
 
@@ -45,6 +50,9 @@ pub(super) struct PolicyArgs {
     /// Whether evacuations move it.
     #[arg(long, value_name = "WHEN", value_parser = ["auto", "never"], ignore_case = true)]
     migrate: Option<String>,
+    /// Whether an evacuation may shut it down and boot it at the destination.
+    #[arg(long, value_name = "WHEN", value_parser = consent(), ignore_case = true)]
+    restart: Option<Consent>,
     /// Target pause at switchover, such as 500ms.
     #[arg(long, value_name = "TIME", value_parser = milliseconds)]
     max_downtime: Option<u64>,
@@ -87,6 +95,7 @@ enum Reset {
     Priority,
     Group,
     Migrate,
+    Restart,
     #[value(alias = "max-downtime-ms")]
     MaxDowntime,
     #[value(alias = "max-downtime-escalated-ms")]
@@ -109,10 +118,11 @@ impl PolicyArgs {
     /// The attributes to change. With `--reset all`, the other flags give the new policy.
     fn change(&self) -> Result<Map<String, Value>, Failure> {
         let migrate = self.migrate.as_deref().map(str::to_lowercase);
-        let attributes: [(Reset, &str, Value); 11] = [
+        let attributes: [(Reset, &str, Value); 12] = [
             (Reset::Priority, "priority", self.priority.into()),
             (Reset::Group, "group", self.group.clone().into()),
             (Reset::Migrate, "migrate", migrate.into()),
+            (Reset::Restart, "restart", self.restart.map(Consent::name).into()),
             (Reset::MaxDowntime, "max_downtime_ms", self.max_downtime.into()),
             (
                 Reset::MaxDowntimeEscalated,
@@ -159,6 +169,9 @@ pub(super) async fn run(args: PolicyArgs, config: Option<&Path>) -> Result<(), F
     } else if failures.is_empty() {
         print("There is no VM on any host.")?;
     }
+    if let Some(group) = &args.group {
+        warn_of_similar_group(&daemon, group).await;
+    }
     // `migrate` is the only attribute that takes effect in an invalid policy.
     if request.change.keys().any(|key| key != "migrate") {
         failures.extend(policies.iter().filter_map(
@@ -172,6 +185,17 @@ pub(super) async fn run(args: PolicyArgs, config: Option<&Path>) -> Result<(), F
         ));
     }
     if failures.is_empty() { Ok(()) } else { Err(Failure::NotDone(failures.join("\n"))) }
+}
+
+async fn warn_of_similar_group(daemon: &Daemon, group: &str) {
+    let vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await.unwrap_or_default();
+    let mut groups = vms.into_iter().filter_map(|vm| vm.group);
+    if let Some(other) = groups.find(|it| it != group && it.to_lowercase() == group.to_lowercase())
+    {
+        remark(&format!(
+            "The groups {group:?} and {other:?} differ only in case, and are separate groups."
+        ));
+    }
 }
 
 fn render(policies: &[PolicyInfo]) -> String {
@@ -188,10 +212,12 @@ fn render(policies: &[PolicyInfo]) -> String {
     ]);
     let time = |milliseconds| format_duration(Duration::from_millis(milliseconds));
     for one in policies {
+        let restart = one.restart.map(|it| format!("restart {it}"));
         let remedies = [
             one.auto_converge.then_some("auto-converge"),
             one.post_copy.then_some("post-copy"),
             one.stop_and_copy.then_some("stop-and-copy"),
+            restart.as_deref(),
         ];
         let remedies: Vec<&str> = remedies.into_iter().flatten().collect();
         made.add_row(row([

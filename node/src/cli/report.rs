@@ -11,11 +11,13 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::follow;
 use super::output::{print, print_json, remark};
+use super::replicas::overview::replica_ages;
 use super::{vms, web};
 use crate::api::recovered::Recovered;
 use crate::api::savings::FullReport;
-use crate::api::{Arrived, EvacuationInfo, Report, Request, VmInfo};
+use crate::api::{EvacuationInfo, Report, Request, VmInfo};
 use crate::render::problems::with_problems;
+use crate::render::replicas::span;
 use crate::render::table::{row, table, text};
 use crate::render::words::{self, known, maybe_time, percent, short, size, time};
 use measures::table_of_savings;
@@ -24,13 +26,22 @@ use summary::{has_ended, not_heard};
 
 /// Asks and prints, or follows.
 pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failure> {
-    let full: FullReport = daemon.ask(&Request::Report { id: args.id.clone() }).await?;
+    let full = fetch(daemon, args.id.clone()).await?;
     if args.follow {
         let interrupt = follow::Interrupt::catch()?;
         return follow::to_the_end(daemon, &full.report.evacuation.id, args.client.json, interrupt)
             .await;
     }
     if args.client.json { print_json(&json(&full)) } else { print(&render(&full)) }
+}
+
+/// The daemon's report, with the age of the replicas that it makes relevant.
+pub(super) async fn fetch(daemon: &Daemon, id: Option<String>) -> Result<FullReport, Failure> {
+    let mut full: FullReport = daemon.ask(&Request::Report { id }).await?;
+    if !full.left_behind().is_empty() {
+        full.replica_age_s = replica_ages(daemon).await;
+    }
+    Ok(full)
 }
 
 /// Writes the report as a page. With `--follow` it is written again at the end, whatever the outcome.
@@ -77,13 +88,16 @@ fn vm_problems(report: &Report) -> Vec<String> {
 }
 
 fn render(full: &FullReport) -> String {
-    let FullReport { report, savings, recovered } = full;
+    let FullReport { report, savings, recovered, .. } = full;
     let mut out = heading(&report.evacuation);
     if !report.arrived.is_empty() {
-        let _ = write!(out, "\n\nARRIVED\n{}", table_of_arrivals(&report.arrived));
+        let _ = write!(out, "\n\nARRIVED\n{}", table_of_arrivals(full));
     }
     if !recovered.is_empty() {
         let _ = write!(out, "\n\nRECOVERED\n{}", table_of_recoveries(recovered));
+    }
+    if !full.left_behind().is_empty() {
+        let _ = write!(out, "\n\nLEFT BEHIND\n{}", table_of_stranded(full));
     }
     if !savings.vms.is_empty() {
         let _ = write!(out, "\n\nBYTES SAVED\n{}", table_of_savings(&report.arrived, savings));
@@ -149,7 +163,16 @@ fn table_of_recoveries(recovered: &[Recovered]) -> String {
     text(made)
 }
 
-fn table_of_arrivals(arrived: &[Arrived]) -> String {
+fn table_of_stranded(full: &FullReport) -> String {
+    let mut made = table(&["vm", "unreachable host", ">data age"]);
+    for (id, (name, host)) in full.left_behind() {
+        let age = full.replica_age_s.get(id).map_or("no replica".to_owned(), |age| span(*age));
+        made.add_row(row([short(name), host.clone(), age]));
+    }
+    text(made)
+}
+
+fn table_of_arrivals(FullReport { report, restarted, .. }: &FullReport) -> String {
     let mut made = table(&[
         "vm",
         "from",
@@ -162,8 +185,9 @@ fn table_of_arrivals(arrived: &[Arrived]) -> String {
         "?>needed",
         "?>ratio",
         "?>attempts",
+        "how",
     ]);
-    for one in arrived {
+    for one in &report.arrived {
         // Of what ended on its way nothing had to be sent.
         let needed = one.bytes_needed > 0;
         made.add_row(row([
@@ -181,6 +205,13 @@ fn table_of_arrivals(arrived: &[Arrived]) -> String {
                 false => "-".to_owned(),
             },
             one.attempts.to_string(),
+            match restarted.get(&one.id) {
+                Some(it) if it.forced == Some(true) => "restarted by force",
+                Some(_) => "restarted",
+                None if one.ran => "live",
+                None => "not running",
+            }
+            .to_owned(),
         ]));
     }
     text(made)

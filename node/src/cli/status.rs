@@ -116,7 +116,7 @@ pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
 /// Everything that a person should look at, the worst first.
 fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<String> {
     let own = &status.node;
-    let mut problems = Vec::new();
+    let mut problems = peers.outage.problems(status);
     if let Some(why) = &status.hypervisor_down {
         problems.push(problem!(
             HypervisorDown,
@@ -303,7 +303,7 @@ fn sheet_of_hosts(hosts: &[HostInfo], peers: &PeerData) -> Sheet {
             Cell::new(known(idle)),
             Cell::new(known(rate(host.nic_sent_bytes_per_sec))),
             Cell::new(known(rate(host.nic_received_bytes_per_sec))),
-            Cell::new(known(maybe_time(host.runtime_left_ms))),
+            Cell::new(known(runtime(host, peers))),
             Cell::new(known(host.vms_left.to_string())),
             cell(known(host.vms_stuck.to_string()), stuck),
             Cell::new(host.round_trip_us.map_or_else(|| "-".to_owned(), round_trip)),
@@ -311,6 +311,15 @@ fn sheet_of_hosts(hosts: &[HostInfo], peers: &PeerData) -> Sheet {
         ]);
     }
     made
+}
+
+fn runtime(host: &HostInfo, peers: &PeerData) -> String {
+    match peers.outage.power.get(&host.name).filter(|it| !it.on_battery && !it.ups_unavailable) {
+        Some(power) => {
+            power.battery_ms.map_or("mains".to_owned(), |ms| format!("mains + {}", time(ms)))
+        }
+        None => maybe_time(host.runtime_left_ms),
+    }
 }
 
 fn state_of(host: &HostInfo) -> (String, Mood) {

@@ -4,6 +4,8 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use std::{fmt, path::PathBuf};
 
+use lifeboat_protocol::restart::Consent;
+
 use super::check::entries::{required, scalar, texts};
 use super::check::values::{parse_path, parse_site};
 use super::document::{Entry, Problems, Section, Value};
@@ -14,9 +16,11 @@ use crate::units::parse_duration;
 pub(super) const EXAMPLE: &str = r#"# Read this host's UPS from Network UPS Tools: ups[@host[:port]], as for upsc.
 # [power]
 # ups = "rack1@localhost"
-# Evacuate this site with nobody present, after this long on battery. Default: never.
+# Evacuate this site with nobody present, after this long on battery, or sooner if the battery is short. Default: never.
 # evacuate_after = "2m"
 # evacuate_to = ["b"]
+# On battery, restart VMs at the other site if they cannot migrate live in time. Default: never.
+# restart = "if-late"
 
 # Run a program when an evacuation starts or ends, and when a VM arrives or fails. It gets JSON on stdin.
 # [hook]
@@ -37,13 +41,24 @@ const READINESS_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// A service that is not configured is `None`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ServiceSettings {
-    pub(crate) ups: Option<UpsAddress>,
+    pub(crate) ups: Option<Supplies>,
+    /// On battery, for the VMs without a choice of their own.
+    pub(crate) restart: Consent,
+    pub(crate) shutdown_wait: Option<Duration>,
     /// Only together with `ups`.
     pub(crate) rule: Option<PowerRule>,
     pub(crate) hook: Option<Hook>,
     pub(crate) listen: Option<SocketAddr>,
     /// Only together with `listen`.
     pub(crate) readiness_interval: Option<Duration>,
+}
+
+/// The UPS of each of a host's power supplies.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Supplies {
+    pub(crate) all: Vec<UpsAddress>,
+    /// How many the host needs, from one to all.
+    pub(crate) needed: usize,
 }
 
 /// A UPS and the `upsd` that serves it.
@@ -93,16 +108,10 @@ impl RawServices {
 
     /// Without `nodes`, any name passes for a site or a host.
     fn settings(self, nodes: Option<&[NodeConfig]>, problems: &mut Problems) -> ServiceSettings {
-        let (ups, rule) = check_power(self.power, nodes, problems);
+        let power = check_power(self.power, nodes, problems);
         let (listen, readiness_interval) = check_monitoring(self.monitoring, problems).unzip();
         let hook = check_hook(self.hook, problems);
-        ServiceSettings {
-            ups,
-            rule,
-            hook,
-            listen,
-            readiness_interval: readiness_interval.flatten(),
-        }
+        ServiceSettings { hook, listen, readiness_interval: readiness_interval.flatten(), ..power }
     }
 }
 
@@ -133,15 +142,27 @@ fn check_power(
     mut section: Section,
     nodes: Option<&[NodeConfig]>,
     problems: &mut Problems,
-) -> (Option<UpsAddress>, Option<PowerRule>) {
+) -> ServiceSettings {
     let line = section.line;
     let [ups, after, from, to] =
         ["ups", "evacuate_after", "evacuate_from", "evacuate_to"].map(|key| section.take(key));
+    let [needed, restart, wait] =
+        ["min_supplies", "restart", "shutdown_wait"].map(|key| section.take(key));
     section.finish(problems);
-    if after.is_none() && from.is_none() && to.is_none() {
-        return (ups.and_then(|entry| scalar(&entry, problems, &parse_ups)), None);
+    let has_rule = after.is_some() || from.is_some() || to.is_some();
+    if ups.is_none() && (has_rule || needed.is_some() || restart.is_some()) {
+        problems.at(line, "[power] has no ups; it is required");
     }
-    let ups = required(ups, "ups", "[power]", line, problems, parse_ups);
+    let consent = |text: &str| text.parse().map_err(str::to_owned);
+    let settings = ServiceSettings {
+        ups: check_supplies(ups, needed, problems),
+        restart: restart.and_then(|entry| scalar(&entry, problems, &consent)).unwrap_or_default(),
+        shutdown_wait: wait.and_then(|entry| scalar(&entry, problems, &parse_time)),
+        ..ServiceSettings::default()
+    };
+    if !has_rule {
+        return settings;
+    }
     let place = "the evacuation rule in [power]";
     let after = required(after, "evacuate_after", place, line, problems, parse_time);
     if to.is_none() {
@@ -154,7 +175,25 @@ fn check_power(
         false => site(text).map_err(|why| format!("it is not a host, and {why}")),
     });
     let to = texts(to, problems, site);
-    (ups, after.map(|after| PowerRule { after, from, to }))
+    ServiceSettings { rule: after.map(|after| PowerRule { after, from, to }), ..settings }
+}
+
+fn check_supplies(
+    ups: Option<Entry>,
+    needed: Option<Entry>,
+    problems: &mut Problems,
+) -> Option<Supplies> {
+    let all = Some(texts(ups, problems, parse_ups)).filter(|all| !all.is_empty())?;
+    let count = |text: &str| {
+        let count = text.parse().ok().filter(|count| (1..=all.len()).contains(count));
+        count.ok_or_else(|| {
+            format!("it must be from 1 to {}, the number of entries in ups", all.len())
+        })
+    };
+    Some(Supplies {
+        needed: needed.and_then(|entry| scalar(&entry, problems, &count)).unwrap_or(1),
+        all,
+    })
 }
 
 fn check_hook(mut section: Section, problems: &mut Problems) -> Option<Hook> {
@@ -300,6 +339,8 @@ mod tests {
             (rule("evacuate_to = 'b'"), 2, "has no evacuate_after"),
             (rule("evacuate_to = 'z'\nevacuate_after = '2m'"), 4, "there are a, b"),
             (rule("evacuate_to = 'b'\nevacuate_after = '0s'"), 5, "from 1s to 24h"),
+            (rule("min_supplies = 2"), 4, "from 1 to 1"),
+            (rule("restart = 'yes'"), 4, "never, if-late or always"),
             (rule("evacuate_afte = '2m'"), 4, "did you mean \"evacuate_after\""),
             ("[power]\nevacuate_to = 'b'\nevacuate_after = '2m'".into(), 2, "has no ups"),
             ("[hook]\ncommand = 'hook'".into(), 3, "absolute"),

@@ -8,6 +8,7 @@ use lifeboat_protocol::{
     evacuation::{Evacuations, State},
     message::{Stage, VmState},
     plan, problem,
+    restart::Consent,
     selection::Selection,
     view::{EvacuationView, VmView},
 };
@@ -20,6 +21,7 @@ use super::{
     events::EventLog,
     ids,
     infos::{conflict, host_info, link_info, milliseconds, recovered, state_name, vm_info},
+    outage,
     report::Reporter,
     steering::select,
     survey::Survey,
@@ -30,7 +32,7 @@ use crate::{
         Terms,
         checks::CheckRequest,
         peer_data::{FullStatus, PeerData},
-        steering::{Select, SteeringRequest, mark_partial},
+        steering::{Choices, Select, SteeringRequest, mark_partial},
     },
     config::Config,
     control::{self, Responder},
@@ -64,8 +66,19 @@ impl Handler<'_> {
         if SteeringRequest::OPS.iter().any(|op| value["op"] == *op) {
             return self.steer(value, responder);
         }
-        let select = match Select::taken_from(&mut value) {
-            Ok(select) => select,
+        let choices = match Choices::taken_from(&mut value) {
+            Ok(Choices { restart: Some(consent), .. })
+                if consent != Consent::Never && !self.node.can_restart() =>
+            {
+                return refuse(
+                    responder,
+                    problem!(
+                        VersionIncompatible,
+                        "a host runs a release without restart migration; upgrade it, or leave out --restart"
+                    ),
+                );
+            }
+            Ok(choices) => choices,
             Err(why) => return refuse(responder, format!("invalid request: {why}")),
         };
         if crate::api::policy::OPS.iter().any(|op| value["op"] == *op) {
@@ -74,10 +87,10 @@ impl Handler<'_> {
         if CheckRequest::OPS.iter().any(|op| value["op"] == *op) {
             return match serde_json::from_value(value) {
                 Ok(CheckRequest::FullPlan(terms)) => {
-                    self.survey(responder, terms, select, Purpose::FullPlan)
+                    self.survey(responder, terms, choices, Purpose::FullPlan)
                 }
                 Ok(CheckRequest::Doctor(terms)) => {
-                    self.survey(responder, terms, select, Purpose::Doctor)
+                    self.survey(responder, terms, choices, Purpose::Doctor)
                 }
                 Ok(CheckRequest::MeasureLink(request)) => {
                     self.checks.measure_link(self.node, &request, responder)
@@ -98,11 +111,17 @@ impl Handler<'_> {
                 let vms = self.node.vms_view(clock::now());
                 finish(responder, &vms.into_iter().map(vm_info).collect::<Vec<_>>());
             }
-            Request::Plan(terms) => self.survey(responder, terms, select, Purpose::QuickPlan),
+            Request::Plan(terms) => self.survey(responder, terms, choices, Purpose::QuickPlan),
             Request::Evacuate(terms) => {
-                match self.terms_to_begin(&terms).and_then(|terms| self.selected(terms, select)) {
+                match self
+                    .terms_to_begin(&terms)
+                    .and_then(|terms| self.selected(terms, choices.select))
+                {
                     Ok((terms, selection)) => {
                         let id = self.new_id();
+                        if let Some(consent) = choices.restart {
+                            self.node.give_consent(clock::now(), id, consent);
+                        }
                         self.node.evacuate(clock::now(), id, terms, selection);
                         let views = self.node.evacuations_view(clock::now());
                         let merged_into = views
@@ -148,13 +167,18 @@ impl Handler<'_> {
     }
 
     /// Answers once the hosts concerned have been asked.
-    fn survey(&mut self, responder: Responder, terms: Terms, select: Select, purpose: Purpose) {
+    fn survey(&mut self, responder: Responder, terms: Terms, choices: Choices, purpose: Purpose) {
         let doctor = purpose == Purpose::Doctor;
         let terms = if doctor { self.doctor_terms(terms) } else { self.terms(&terms) };
-        match terms.and_then(|terms| self.selected(terms, select)) {
+        match terms.and_then(|terms| self.selected(terms, choices.select)) {
             Ok((terms, selection)) => {
-                let survey =
-                    Survey::new(self.node, terms, selection, self.hypervisor.has_preflight());
+                let survey = Survey::new(
+                    self.node,
+                    terms,
+                    selection,
+                    choices.restart,
+                    self.hypervisor.has_preflight(),
+                );
                 let survey = if doctor { survey.with_hosts(self.node) } else { survey };
                 self.checks.start_survey(survey, purpose, responder);
             }
@@ -245,6 +269,7 @@ impl Handler<'_> {
                 .map(|id| (id.to_string(), self.node.recovered_in(id).len()))
                 .collect(),
             conflicts: self.node.owners_view().into_iter().filter_map(conflict).collect(),
+            outage: outage::describe(self.node),
             selections: select::descriptions(self.node),
             daemon_problems: self.problems.clone(),
             incompatible_wire_versions: self.transport.incompatible_peers(),

@@ -6,10 +6,13 @@ mod policy;
 
 use std::{sync::Arc, time::Duration};
 
-use lifeboat_hypervisor::{Hypervisor, VmId};
+use lifeboat_hypervisor::{Hypervisor, VmId, preflight::Finding};
 use lifeboat_protocol::Node;
 use tokio::{
-    sync::mpsc::{UnboundedReceiver, unbounded_channel},
+    sync::{
+        mpsc::{UnboundedReceiver, unbounded_channel},
+        watch,
+    },
     task::JoinSet,
     time::Instant,
 };
@@ -19,7 +22,6 @@ pub(super) use self::links::store::check as check_links;
 use self::{links::Links, policy::PolicyJob};
 use super::{
     answer::{finish, wrong},
-    records::Unreadable,
     survey::Survey,
 };
 use crate::{
@@ -77,7 +79,7 @@ impl Checks {
         transport: Transport,
         carrier: CarrierLink,
         standby: Option<Arc<Service>>,
-        unreadable: Unreadable,
+        findings: Vec<watch::Receiver<Vec<Finding>>>,
         node: &mut Node,
     ) -> Self {
         let (sender, results) = unbounded_channel();
@@ -85,7 +87,7 @@ impl Checks {
         let links = Links::start(&config, carrier, node);
         let dispatcher = Dispatcher {
             checker: Checker::new(&config.name, Arc::clone(&hypervisor), sender)
-                .reporting(unreadable),
+                .reporting(findings),
             policies: Policies { hypervisor, inquiries: inquire },
             measurer: links.measurer(),
             standby,

@@ -8,9 +8,11 @@ mod answer;
 mod checks;
 mod estimates;
 mod events;
+mod host_shutdown;
 mod ids;
 mod infos;
 mod membership;
+mod outage;
 mod records;
 mod replicas;
 mod report;
@@ -56,6 +58,7 @@ use crate::{
 use answer::Handler;
 use checks::Checks;
 use events::EventLog;
+use host_shutdown::HostShutdown;
 use membership::{Membership, News, Peers};
 use replicas::Standby;
 use services::Services;
@@ -87,6 +90,7 @@ struct Daemon {
     peers: Peers,
     events: EventLog,
     estimates: estimates::Estimates,
+    host_shutdown: Option<HostShutdown>,
     _control: ControlServer,
 }
 
@@ -116,6 +120,12 @@ impl Daemon {
             HypervisorKind::Embedded { .. } => None,
         };
         loop {
+            let may_go_on = |it: &mut HostShutdown| {
+                it.may_go_on(&self.node, self.standby.awaits_rounds(&self.node))
+            };
+            if self.host_shutdown.take_if(may_go_on).is_some() {
+                stopping = Some(self.leave());
+            }
             self.drain();
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
                 break;
@@ -168,13 +178,13 @@ impl Daemon {
                     if stopping.is_some() {
                         break;
                     }
-                    self.carrier.start_no_other();
-                    self.handle(Input::Command(lifeboat_protocol::command::Command::Leave));
-                    // Without systemd there is nobody to tell.
-                    let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-                    info!("stopping; the carrier keeps running, and migrations wait for the \
-                         next daemon");
-                    stopping = Some(Stopping::begin());
+                    let is_first = self.host_shutdown.take().is_none();
+                    if is_first && (self.services.is_power_critical() || host_shutdown::is_under_way().await) {
+                        self.standby.request_rounds();
+                        self.host_shutdown = Some(HostShutdown::begin(self.services.shutdown_wait()));
+                    } else {
+                        stopping = Some(self.leave());
+                    }
                 }
                 () = tokio::time::sleep(LOOKS_WHETHER_OVER), if stopping.is_some() => {}
             }
@@ -186,6 +196,25 @@ impl Daemon {
         self.standby.stop().await;
         self.carrier.detach().await;
         self.checks.flush(&self.node).await;
+    }
+
+    fn leave(&mut self) -> Stopping {
+        self.carrier.start_no_other();
+        self.handle(Input::Command(lifeboat_protocol::command::Command::Leave));
+        // Without systemd there is nobody to tell.
+        let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+        info!("stopping; the carrier keeps running, and migrations wait for the next daemon");
+        Stopping::begin()
+    }
+
+    /// Going on battery starts a round of every protected VM.
+    fn note_power(&mut self) {
+        let before = self.node.power_of(self.node.id());
+        let power = self.services.power(before);
+        if power.on_battery && !before.on_battery {
+            self.standby.request_rounds();
+        }
+        self.node.set_power(power);
     }
 
     fn answer(&mut self, request: Request) {
@@ -253,10 +282,17 @@ impl Daemon {
 
     fn handle(&mut self, mut input: Input) {
         let now = clock::now();
+        match input {
+            Input::Vms(_) => self.node.set_consents(self.hypervisor.consents()),
+            Input::Host(_) | Input::HypervisorDown(_) => self.note_power(),
+            _ => {}
+        }
         if let Input::Host(sample) = &mut input {
             let emptied_for = self.node.emptied_for(now);
-            sample.runtime_left_ms =
-                self.services.runtime_left_ms(now, emptied_for, sample.runtime_left_ms);
+            sample.runtime_left_ms = match self.host_shutdown {
+                Some(_) => Some(0),
+                None => self.services.runtime_left_ms(now, emptied_for, sample.runtime_left_ms),
+            };
             self.hypervisor.page_cache().charge(&self.node, now, sample);
         }
         // Definitions hold passwords.
@@ -271,6 +307,9 @@ impl Daemon {
         self.hypervisor.page_cache().follow(&self.node);
         while let Some(output) = self.node.poll_output() {
             self.perform(output);
+        }
+        while let Some((vm, order)) = self.node.poll_power_order() {
+            self.hypervisor.submit(vm, Task::Power(order));
         }
         self.events.add_recoveries(&self.node, &self.config.name);
     }
@@ -349,7 +388,11 @@ impl Daemon {
                 let task = Task::Prepare { id, vm: Box::new(vm), definition, from };
                 self.hypervisor.submit(id.vm, task);
             }
-            Output::Resume { id } => self.hypervisor.submit(id.vm, Task::Resume(id)),
+            Output::Resume { id } => {
+                let boots = self.node.arrivals().get(id.vm).is_some_and(|it| it.boots());
+                self.hypervisor
+                    .submit(id.vm, if boots { Task::Boot(id) } else { Task::Resume(id) });
+            }
             Output::Discard { id } => self.hypervisor.submit(id.vm, Task::Discard(id)),
             Output::CloseMove { id } => self.hypervisor.submit(id.vm, Task::Close(id)),
             Output::Notice(notice) => self.events.add(notice),
@@ -455,7 +498,9 @@ impl Daemon {
                 let vm = convert::vm_id(vm);
                 self.node.check_again(vm);
                 // Something unasked-for may have happened to a VM that is on its way.
-                if self.node.arrivals().get(vm).is_some() {
+                if self.node.arrivals().get(vm).is_some()
+                    || self.node.is_restarting(self.node.id(), vm)
+                {
                     self.hypervisor.submit(vm, Task::Look);
                 }
                 return;

@@ -8,6 +8,7 @@ use lifeboat_protocol::{
     evacuation::State,
     message::VmState,
     ownership::Recovery,
+    restart::Stopped,
     savings::Savings,
     view::{EvacuationView, LinkView, NodeView, VmView},
     vm::{Outcome, RunState},
@@ -17,7 +18,7 @@ use super::infos::{
     arrived, fallen_info, gone_info, late_info, link_info, milliseconds, moved_info, recovered,
     state_name, vm_info,
 };
-use crate::api::savings::{FullReport, Saved, SavingsInfo};
+use crate::api::savings::{FullReport, Restarted, Saved, SavingsInfo};
 use crate::api::{Arrived, DoubleInfo, EvacuationInfo, MovedBy, Report, VmInfo, measure};
 use crate::{config::Config, drivers::clock};
 
@@ -163,7 +164,7 @@ impl<'a> Reporter<'a> {
         };
         let moved_by = self.moved_by(&all, &view, &sources, had_to_leave.as_ref());
         let late = self.node.late_view(now, view.id).into_iter().map(late_info).collect();
-        let savings = self.savings(view.id);
+        let (savings, restarted) = (self.savings(view.id), self.restarted(view.id));
         let evacuation = self.evacuation_info(view);
         let report = Report {
             evacuation,
@@ -179,7 +180,16 @@ impl<'a> Reporter<'a> {
         };
         let mut recovered: Vec<_> = recoveries.iter().map(recovered).collect();
         recovered.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(FullReport { report, savings, recovered })
+        Ok(FullReport { report, savings, recovered, restarted, replica_age_s: BTreeMap::new() })
+    }
+
+    fn restarted(&self, id: EvacuationId) -> BTreeMap<String, Restarted> {
+        let restarted = |one: Outcome| {
+            let stopped = self.node.restarted(id, one.vm)?;
+            let forced = (stopped != Stopped::Unknown).then_some(stopped == Stopped::ByForce);
+            Some((one.vm.to_string(), Restarted { forced }))
+        };
+        self.node.outcomes_view(id).into_iter().filter_map(restarted).collect()
     }
 
     fn savings(&self, id: EvacuationId) -> SavingsInfo {

@@ -87,13 +87,14 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (notify, notices) = mpsc::unbounded_channel();
     let (decider, calls) = Decider::new();
     let service = Service::open(&config, &hypervisor, carrier.link(), notify, decider, &node)?;
+    let services = Services::start(&config)?;
     let mut checks = Checks::new(
         Arc::clone(&config),
         Arc::clone(&hypervisor),
         transport.clone(),
         carrier.link(),
         service.clone(),
-        unreadable.clone(),
+        vec![unreadable.clone(), services.findings()],
         &mut node,
     );
     let standby = Standby::start(service, checks.client(), notices, calls);
@@ -124,7 +125,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         carrier,
         checks,
         standby,
-        services: Services::start(&config)?,
+        services,
+        host_shutdown: None,
         unreadable,
         estimates: Default::default(),
         _control: control,

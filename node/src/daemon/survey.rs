@@ -12,8 +12,9 @@ use lifeboat_protocol::{
     codes::Code,
     membership::Liveness,
     message::VmState,
-    plan::{Plan, Terms},
+    plan::{Outlook, Plan, Terms},
     preflight::Verdicts,
+    restart::Consent,
     selection::Selection,
     view::NodeView,
 };
@@ -21,6 +22,7 @@ use tokio::time::Instant;
 
 use super::{
     infos::{host_info, link_info, plan_info},
+    outage,
     steering::select,
 };
 use crate::{
@@ -42,6 +44,7 @@ const MAX_DESTINATIONS: usize = 32;
 pub(super) struct Survey {
     terms: Terms,
     selection: Selection,
+    consent: Option<Consent>,
     /// `None` if the hypervisor has no checks.
     vms: Option<Vec<VmCheck>>,
     hosts: Vec<HostCheck>,
@@ -66,10 +69,11 @@ impl Survey {
         node: &Node,
         terms: Terms,
         selection: Selection,
+        consent: Option<Consent>,
         has_preflight: bool,
     ) -> Self {
         let vms = has_preflight.then(|| vm_checks(node, &terms, &selection));
-        Self { vms, terms, selection, hosts: Vec::new() }
+        Self { vms, terms, selection, consent, hosts: Vec::new() }
     }
 
     /// Adds the source and destination hosts themselves.
@@ -113,11 +117,21 @@ impl Survey {
 
     pub(super) fn into_plan(self, node: &Node) -> CheckedPlan {
         let pinned = select::pinned(node, &self.terms).into_iter().map(|vm| vm.name).collect();
-        CheckedPlan { pinned, ..with_checks(node, self.plan(node), self.vms) }
+        let Outlook { plan, restarted, would_save, .. } =
+            self.outlook(node, &self.terms, self.consent);
+        let restarted = restarted.iter().map(VmId::to_string).collect();
+        CheckedPlan {
+            pinned,
+            restarted,
+            restart_would_save: would_save,
+            ..with_checks(node, plan, self.vms)
+        }
     }
 
-    pub(super) fn into_diagnosis(self, node: &Node, is_direct: bool) -> Diagnosis {
-        let (plan, links) = (self.plan(node), self.links(node, is_direct));
+    pub(super) fn into_diagnosis(mut self, node: &Node, is_direct: bool) -> Diagnosis {
+        self.check_power(node);
+        let (plan, links) =
+            (self.outlook(node, &self.terms, None).plan, self.links(node, is_direct));
         let obstacles: Vec<Vec<String>> =
             plan.vms.iter().map(|one| one.vm.obstacles.clone()).collect();
         let checked = with_checks(node, plan, self.vms);
@@ -159,12 +173,30 @@ impl Survey {
         used.collect()
     }
 
-    fn plan(&self, node: &Node) -> Plan {
+    /// Plans for an outage that begins now, with the shortest battery of the sources.
+    fn check_power(&mut self, node: &Node) {
+        let sources = self.hosts.iter().filter(|it| !it.peers.is_empty() && it.findings.is_ok());
+        let shortest =
+            sources.filter_map(|it| Some((outage::battery_ms(node, &it.view)?, it.view.id))).min();
+        let short = shortest.and_then(|(ms, host)| {
+            let consent = Some(node.power_of(host).consent).filter(|it| *it != Consent::Never);
+            let terms = Terms { deadline_ms: Some(ms.max(1)), ..self.terms.clone() };
+            Some((host, outage::check_battery(ms, &self.outlook(node, &terms, consent))?))
+        });
+        for HostCheck { view, findings, .. } in &mut self.hosts {
+            let own = short.iter().filter(|(host, _)| *host == view.id).map(|(_, it)| it.clone());
+            if let Ok(findings) = findings {
+                findings.extend(own.chain(outage::check_ups(node, view)));
+            }
+        }
+    }
+
+    fn outlook(&self, node: &Node, terms: &Terms, consent: Option<Consent>) -> Outlook {
         let moving = under_way(node);
         let all = self.vms.iter().flatten().filter(|one| !moving.contains(&one.vm));
         let all =
             all.flat_map(|one| verdicts(&one.answers).map(|(to, verdict)| ((one.vm, to), verdict)));
-        node.plan_selected(clock::now(), &self.terms, &self.selection, &all.collect())
+        node.outlook(clock::now(), terms, &self.selection, &all.collect(), consent)
     }
 }
 

@@ -5,6 +5,7 @@
 //! in capacity and delay. The demo gives one command to one daemon, then only looks on, but for
 //! killing a daemon and starting it again. What it says in the end it has from the hypervisors.
 
+mod battery;
 pub mod cluster;
 mod disaster;
 mod guests;
@@ -63,6 +64,7 @@ pub struct Demo {
     options: DemoOptions,
     outputs: Outputs,
     place: Place,
+    battery: Option<Duration>,
     viewer: Option<oneshot::Sender<PathBuf>>,
 }
 
@@ -75,7 +77,12 @@ impl Demo {
         options.check()?;
         let outputs = Outputs::open(&options)?;
         let place = Place::make(options.keep.as_deref())?;
-        Ok(Self { options, outputs, place, viewer: None })
+        Ok(Self { options, outputs, place, battery: None, viewer: None })
+    }
+
+    /// With a battery, site a loses power after that time, and no daemon is killed before.
+    pub(crate) fn set_battery(&mut self, battery: Option<Duration>) {
+        self.battery = battery;
     }
 
     /// Prepares for a dashboard: the evacuation gets a deadline, and the hosts run on after it until a signal.
@@ -92,14 +99,20 @@ impl Demo {
     /// If the machine has too little memory, a process does not come up, it is interrupted, or
     /// nobody reads the output any more ([`NobodyReads`]). All processes are gone by then.
     pub async fn run(self) -> anyhow::Result<bool> {
-        let Self { options, outputs, mut place, viewer } = self;
+        let Self { options, outputs, mut place, battery, viewer } = self;
         let guests = guests::guests(&options);
         let mut system = sysinfo::System::new();
         system.refresh_memory();
         guests::fit(&options, &guests, system.available_memory())?;
         let (is_viewed, mut interrupted) = (viewer.is_some(), std::pin::pin!(interrupted()));
+        let playing = async {
+            match battery {
+                Some(time) => battery::play(&options, time, &guests, place.path(), viewer).await,
+                None => play(&options, &guests, outputs, place.path(), viewer).await,
+            }
+        };
         let played = tokio::select! {
-            played = play(&options, &guests, outputs, place.path(), viewer) => played,
+            played = playing => played,
             signal = &mut interrupted => {
                 bail!("ended by {}; all processes of the demo are gone", signal?);
             }

@@ -94,6 +94,24 @@ pub(super) async fn before(cluster: &Cluster) -> anyhow::Result<Vec<Before>> {
 /// # Errors
 /// If a hypervisor does not answer: what it has is not known then.
 pub(super) async fn judge(cluster: &Cluster, vms: Vec<Before>) -> anyhow::Result<Verdict> {
+    search(cluster, vms).await.map(|(seen, pages)| verdict_of(&seen, pages))
+}
+
+/// The same, VM by VM.
+pub(super) async fn fates(cluster: &Cluster, vms: Vec<Before>) -> anyhow::Result<Vec<Fate>> {
+    Ok(search(cluster, vms)
+        .await?
+        .0
+        .iter()
+        .map(|(before, seen)| fate(&before.inspection, seen))
+        .collect())
+}
+
+/// Also returns the number of pages verified.
+async fn search(
+    cluster: &Cluster,
+    vms: Vec<Before>,
+) -> anyhow::Result<(Vec<(Before, Vec<Sighting>)>, u64)> {
     let mut seen: Vec<(Before, Vec<Sighting>)> =
         vms.into_iter().map(|before| (before, Vec::new())).collect();
     let mut pages = 0;
@@ -119,7 +137,7 @@ pub(super) async fn judge(cluster: &Cluster, vms: Vec<Before>) -> anyhow::Result
             });
         }
     }
-    Ok(verdict_of(&seen, pages))
+    Ok((seen, pages))
 }
 
 #[cfg(test)]

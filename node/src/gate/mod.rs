@@ -14,10 +14,12 @@ mod tests;
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
-use lifeboat_protocol::{ids::VmId, ownership::Fence};
+use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::{codes::Code, ids::VmId, ownership::Fence};
 
 pub(crate) use self::{formats::Guarded, starts::Domain};
 use self::{
@@ -52,6 +54,17 @@ impl Gate {
         #[cfg(feature = "libvirt")]
         let _ =
             lifeboat_hypervisor::libvirt::remove_bitmaps(&self.state_dir, definition, is_starting);
+    }
+
+    /// A blocker if VMs depend on the gate, and libvirt would not find its script at `hook`.
+    pub(crate) fn check_hook(&self, hook: &Path) -> Option<Finding> {
+        let is_installed = hook.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o100 != 0);
+        let hook = hook.display();
+        (!is_installed && self.holds_any().ok()?).then(|| Finding::blocker(
+            Code::GateMissing.name(),
+            format!("{hook} is not an executable file, so after a boot this host would start VMs that another site has recovered"),
+            format!("reinstall the package, or in the source tree run `install -D -m 755 node/packaging/libvirt-hook {hook}`; then restart libvirtd or virtqemud"),
+        ))
     }
 
     /// A random number that lasts until the next boot. A damaged file counts as a boot.

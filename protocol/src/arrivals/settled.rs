@@ -143,8 +143,11 @@ impl AllSettled {
             if settled.counted {
                 continue;
             }
-            settled.counted =
-                listed.contains_key(&settled.id.vm) || now.since(settled.since) >= COUNTED_AFTER;
+            // A list from before a restart's boot has the VM shut off.
+            let is_listed = listed
+                .get(&settled.id.vm)
+                .is_some_and(|vm| memory_needed(vm) > 0 || memory_needed(&settled.vm) == 0);
+            settled.counted = is_listed || now.since(settled.since) >= COUNTED_AFTER;
             if settled.counted {
                 // Its source can close only now.
                 settled.told_at = Instant::default();

@@ -28,6 +28,8 @@ const RENEWED_WITHIN: Duration = Duration::from_secs(5);
 const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 /// How long it waits for the source to be heard.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
+/// Time between two attempts to boot a restarted VM.
+const BOOT_EVERY: Duration = Duration::from_secs(5);
 
 impl Arrival {
     /// Whether a complete copy of a guest is here and does not run yet.
@@ -70,6 +72,8 @@ impl Arrival {
             seen: false,
             guest_is_gone: false,
             doubt: None,
+            boots: false,
+            booted_at: None,
         }
     }
 
@@ -240,7 +244,13 @@ impl Arrival {
 
     /// Runs it, or leaves it at rest if it is not to run.
     pub(crate) fn run(&mut self, now: Instant, fx: &mut Effects) {
-        if self.vm.state.resumes() {
+        if self.boots {
+            self.phase = Phase::Resuming { asked_at: now };
+            if self.booted_at.is_none_or(|at| now.since(at) >= BOOT_EVERY) {
+                self.booted_at = Some(now);
+                fx.out_after_durable(Output::Resume { id: self.id });
+            }
+        } else if self.vm.state.resumes() {
             self.phase = Phase::Resuming { asked_at: now };
             fx.out(Output::Resume { id: self.id });
         } else {
@@ -284,6 +294,9 @@ impl Arrival {
 
     fn settle(&mut self, now: Instant, fx: &mut Effects) {
         let id = self.id;
+        if self.boots {
+            self.vm.state = RunState::Running;
+        }
         self.downtime_ms = self.stood_still_ms(now);
         self.phase = Phase::Settled;
         self.persist(fx);
@@ -371,6 +384,10 @@ impl Arrival {
                 self.settle(now, fx);
             }
             (Phase::Resuming { .. }, Copy::Paused) if self.committed => self.run(now, fx),
+            // Whatever could forbid the boot is checked again.
+            (Phase::Resuming { .. }, Copy::ShutOff) if self.boots => {
+                self.phase = Phase::Complete { since: now }
+            }
             (Phase::Preparing | Phase::Expected | Phase::Complete { .. }, _)
                 if self.withheld && self.has_no_guest(copy) =>
             {
@@ -380,7 +397,9 @@ impl Arrival {
                 fx.send_after_durable(id.source, Direct::Discarded { id });
                 return true;
             }
-            (Phase::Complete { .. }, Copy::ShutOff) if self.offline() && self.committed => {
+            (Phase::Complete { .. }, Copy::ShutOff)
+                if self.offline() && self.committed && !self.boots =>
+            {
                 self.settle(now, fx);
             }
             // Nobody was told that it is ready, so that nothing can have come: what is here was made ready.

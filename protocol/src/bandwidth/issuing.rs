@@ -110,7 +110,7 @@ impl Bandwidth<'_, &mut State> {
         }
     }
 
-    /// Grants each sender its part of this host's tokens. Without `targets`, replication gets its part.
+    /// Grants each sender its part of this host's tokens. `targets` are those of the migrations.
     pub(super) fn grant_by(
         &mut self,
         now: Instant,
@@ -120,7 +120,7 @@ impl Bandwidth<'_, &mut State> {
     ) {
         let (targets, bound) = match targets {
             [] => (&self.replication_targets(now, link)[..], Bound::Targets),
-            _ => (targets, Bound::Link),
+            _ => (&self.with_replication(now, link, targets)[..], Bound::Link),
         };
         let receivers = self.cluster.stewards().issuers(link);
         let Some(issuer) = self.state.issuers.get_mut(&link) else { return };

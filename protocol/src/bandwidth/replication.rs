@@ -4,8 +4,9 @@
 //! among those senders, without the coordinator. Issuers of older versions ignore the demand.
 //!
 //! Invariants:
-//! - replication is granted nothing on a link for which any sender reports a VM;
-//! - its samples do not reach the capacity estimate.
+//! - on a link for which any sender reports a VM, only hosts that are being evacuated get any, and at most
+//!   [`BESIDE_MIGRATIONS`] together;
+//! - without migrations, its samples do not reach the capacity estimate.
 
 use alloc::vec::Vec;
 use core::{ops::Deref, time::Duration};
@@ -15,7 +16,7 @@ use crate::{
     effects::Effects,
     ids::{LinkId, NodeId},
     membership::Liveness,
-    message::frame::Demand,
+    message::{Stage, frame::Demand},
     sorted::{Map, Set},
     time::{Instant, nanoseconds},
     tokens::issuer::Target,
@@ -24,6 +25,9 @@ use crate::{
 
 /// How long the same senders get the tokens that do not divide evenly.
 const TURN: Duration = Duration::from_secs(5);
+
+/// With more, a guest that needs nine tenths of the link to start would never get them.
+const BESIDE_MIGRATIONS: u16 = 80;
 
 impl Demand {
     fn rate(&self, usable: BytesPerSec) -> BytesPerSec {
@@ -37,6 +41,8 @@ pub(super) struct Demands {
     /// When this host last asked for each link.
     asked_at: Map<LinkId, Instant>,
     others: Map<NodeId, Demand>,
+    /// The links on which this host's tokens serve migrations too.
+    migrating: Set<LinkId>,
 }
 
 /// Divides tokens equally. The remainder goes to other senders in each `turn`, so that all progress even if there are
@@ -72,6 +78,16 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         demands.flat_map(|demand| &demand.links).copied().collect()
     }
 
+    /// The links that other hosts migrate over.
+    pub(crate) fn links_in_use(&self, now: Instant) -> Set<LinkId> {
+        let heads =
+            self.cluster.observed().up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
+        heads
+            .filter(|head| matches!(head.stage, Stage::Moving | Stage::Switching))
+            .map(|head| head.link)
+            .collect()
+    }
+
     /// This host's demand, for its heartbeats and its status.
     pub(crate) fn demand(&self) -> Option<Demand> {
         let own = &self.state.demands.own;
@@ -80,19 +96,62 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
 
     /// This host's ceiling, if it replicates over a link. A single token can exceed it.
     pub(super) fn replication_limit(&self, link: LinkId) -> Option<BytesPerSec> {
-        self.replicates(link).then(|| self.state.demands.own.rate(self.usable(link)))
+        let only_replicates =
+            self.replicates(link) && !self.state.demands.migrating.contains(&link);
+        only_replicates.then(|| self.state.demands.own.rate(self.usable(link)))
+    }
+
+    /// The senders that want to replicate over a link.
+    fn asking(
+        &self,
+        now: Instant,
+        link: LinkId,
+    ) -> impl Iterator<Item = (&NodeId, &Demand)> + Clone {
+        let from = self.local.directory.link(link).map(|entry| entry.from);
+        self.state.demands.others.iter().filter(move |(node, demand)| {
+            demand.links.contains(&link)
+                && self.local.directory.site_of(**node) == from
+                && self.cluster.membership().liveness(now, **node) == Liveness::Alive
+        })
+    }
+
+    /// As an issuer: the migrations' tokens, less what the rounds of waiting hosts get. A host that has tokens shares
+    /// those with its rounds.
+    pub(super) fn with_replication(
+        &self,
+        now: Instant,
+        link: LinkId,
+        migrations: &[Target],
+    ) -> Vec<Target> {
+        let waits = |node: &NodeId| {
+            let site = self.local.directory.site_of(*node);
+            site.is_some_and(|site| {
+                self.requests.evacuations().covering(*node, site).next().is_some()
+            }) && migrations.iter().all(|it| it.sender != *node || it.tokens == 0)
+        };
+        let senders = Vec::from_iter(self.asking(now, link).map(|(node, _)| *node).filter(waits));
+        if senders.is_empty() {
+            return migrations.to_vec();
+        }
+        let (wanted, left) = (
+            migrations.iter().map(|it| u64::from(it.tokens)).sum::<u64>(),
+            u64::from(LINK_TOKENS - BESIDE_MIGRATIONS),
+        );
+        let reduced = migrations.iter().map(|it| Target {
+            tokens: scaled(it.tokens.into(), left, wanted.max(left)) as u16,
+            ..*it
+        });
+        reduced
+            .filter(|it| it.tokens > 0)
+            .chain(divide(BESIDE_MIGRATIONS, &senders, now.0 / nanoseconds(TURN)))
+            .collect()
     }
 
     /// As an issuer: the tokens of the senders that replicate over a link. The lowest ceiling counts, of theirs and of
     /// one that is set here.
     pub(super) fn replication_targets(&self, now: Instant, link: LinkId) -> Vec<Target> {
         let (demands, membership) = (&self.state.demands, self.cluster.membership());
-        let from = self.local.directory.link(link).map(|entry| entry.from);
-        let asking = demands.others.iter().filter(|(node, demand)| {
-            demand.links.contains(&link)
-                && self.local.directory.site_of(**node) == from
-                && membership.liveness(now, **node) == Liveness::Alive
-        });
+        let asking = self.asking(now, link);
         let senders: Vec<NodeId> = asking.clone().map(|(node, _)| *node).collect();
         let heads = || membership.up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
         if senders.is_empty() || heads().any(|head| head.link == link) {
@@ -114,8 +173,14 @@ impl Bandwidth<'_, &mut State> {
     }
 
     /// Sets the links over which this host wants to replicate. Returns whether they have changed.
-    pub(crate) fn ask_to_replicate(&mut self, now: Instant, links: &Set<LinkId>) -> bool {
+    pub(crate) fn ask_to_replicate(
+        &mut self,
+        now: Instant,
+        links: &Set<LinkId>,
+        migrating: Set<LinkId>,
+    ) -> bool {
         let demands = &mut self.state.demands;
+        demands.migrating = migrating;
         for link in links.iter().chain(&demands.own.links) {
             demands.asked_at.insert(*link, now);
         }

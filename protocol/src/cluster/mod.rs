@@ -196,6 +196,11 @@ impl Cluster {
         self.note_configuration(now, written_at, host, extension.configuration.as_ref());
     }
 
+    /// Whether a member runs a release without restart migration.
+    pub(crate) fn has_older_host(&self) -> bool {
+        self.versions.previous().any(|node| self.local.directory.node(node).is_some())
+    }
+
     pub(crate) fn unsubscribe(&mut self) {
         self.replication.unsubscribe();
     }

@@ -4,19 +4,33 @@
 
 use crate::{
     ids::{Incarnation, NodeId},
-    sorted::ByNode,
+    sorted::{ByNode, Set},
+    wire,
 };
 
 #[derive(Debug, Clone, Default, Hash)]
-pub(super) struct Versions(ByNode<(Incarnation, u8)>);
+pub(super) struct Versions {
+    all: ByNode<(Incarnation, u8)>,
+    previous: Set<NodeId>,
+}
 
 impl Versions {
     pub(super) fn note(&mut self, node: NodeId, incarnation: Incarnation, version: u8) {
-        let known = self.0.get_or_insert_with(node, || (incarnation, version));
+        let known = self.all.get_or_insert_with(node, || (incarnation, version));
         *known = (incarnation, version).max(*known);
+        if known.1 < wire::VERSION {
+            self.previous.insert(node);
+        } else {
+            self.previous.remove(&node);
+        }
+    }
+
+    /// The hosts with an earlier version than this one.
+    pub(super) fn previous(&self) -> impl Iterator<Item = NodeId> {
+        self.previous.iter().copied()
     }
 
     pub(super) fn of(&self, node: NodeId) -> Option<u8> {
-        self.0.get(&node).map(|(_, version)| *version)
+        self.all.get(&node).map(|(_, version)| *version)
     }
 }

@@ -50,7 +50,8 @@ impl From<Entry> for (Key, Value) {
         match entry {
             Entry::Public(key, value) => (key, value),
             Entry::Savings(id, vm, measured) => {
-                let (id, outcome) = to_outcome(Fact::Measured(id, vm, measured));
+                let (id, outcome) =
+                    to_outcome(Fact::Measured(id, vm, measured)).expect("savings have this form");
                 (Key::Outcome(id, vm), Value::Outcome(outcome))
             }
         }

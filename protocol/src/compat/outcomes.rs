@@ -16,9 +16,12 @@ use crate::{
 const TOUCHED: u32 = 1;
 const MEASURED: u32 = 2;
 
-pub(super) fn to_outcome(fact: Fact) -> (EvacuationId, Outcome) {
+pub(super) fn to_outcome(fact: Fact) -> Option<(EvacuationId, Outcome)> {
     let (evacuation, vm, kind, measured) = match fact {
-        Fact::Outcome(id, outcome) => return (id, outcome),
+        Fact::Outcome(id, outcome) => return Some((id, outcome)),
+        Fact::Consent(..) | Fact::Restarting(_) | Fact::Restarted(..) | Fact::Power(_) => {
+            return None;
+        }
         Fact::Touched(vm, content) => {
             (EvacuationId(0), vm, TOUCHED, Measured { start_ms: 0, content, savings: None })
         }
@@ -41,7 +44,7 @@ pub(super) fn to_outcome(fact: Fact) -> (EvacuationId, Outcome) {
         attempts: kind,
         dirty_rate: 0,
     };
-    (evacuation, outcome)
+    Some((evacuation, outcome))
 }
 
 pub(super) fn to_fact((id, one): (EvacuationId, Outcome)) -> Fact {
@@ -72,7 +75,7 @@ mod tests {
             (Fact::Measured(id, vm, measured), 7, [5, 6, 1, 0, 0, 7, 8, 9, 2, 0]),
             (Fact::Measured(id, vm, uncounted), 7, [5, 6, 0, 0, 0, 0, 0, 0, 2, 0]),
         ] {
-            let (id, outcome) = to_outcome(fact.clone());
+            let (id, outcome) = to_outcome(fact.clone()).unwrap();
             assert_eq!(id.0, under);
             assert_eq!(journal::encode(&outcome)[17..], [&[0; 3][..], &fields].concat());
             assert_eq!(to_fact((id, outcome.clone())), fact);

@@ -1,7 +1,8 @@
 //! Converts between wire versions 13 and 14. The public message types have the layout of version 13.
 //!
 //! Invariants:
-//! - a record that goes down and up again is unchanged, so hosts of version 13 can relay between newer ones;
+//! - a record that goes down and up again is unchanged, so hosts of version 13 can relay between newer ones. The facts
+//!   about restarts and power are the exception, and are not published while such a host is known;
 //! - bytes that cannot be decoded pass unchanged, so that their recipient reports them.
 
 use alloc::{boxed::Box, vec::Vec};
@@ -55,7 +56,7 @@ pub fn down(bytes: Vec<u8>) -> Option<Vec<u8>> {
         return None;
     }
     if let Ok(frame) = wire::decode_as::<Frame>(VERSION, &bytes) {
-        return Some(wire::encode_as(PREVIOUS, &Message::from(frame)));
+        return Some(wire::encode_as(PREVIOUS, &Message::try_from(frame).ok()?));
     }
     let record = |body: &[u8]| {
         let new: Replicated = wire::decode_as(VERSION, body).ok()?;
@@ -87,18 +88,21 @@ fn pack_into(heartbeat: &mut Heartbeat, extension: Extension, transfers: &[Trans
     heartbeat.echoes.extend(all.into_iter().flatten().flatten());
 }
 
-impl From<Frame> for Message {
-    fn from(frame: Frame) -> Self {
-        match frame {
-            Frame::Heartbeat(heartbeat) => Self::Heartbeat(heartbeat),
-            Frame::Inventory(inventory) => Self::Inventory(inventory),
-            Frame::Direct(direct) => Self::Direct(direct),
-            Frame::Addressed(addressed) => Self::Addressed(addressed),
+impl TryFrom<Frame> for Message {
+    type Error = &'static str;
+
+    fn try_from(frame: Frame) -> Result<Self, Self::Error> {
+        Ok(match frame {
+            Frame::Heartbeat(heartbeat) => Message::Heartbeat(heartbeat),
+            Frame::Inventory(inventory) => Message::Inventory(inventory),
+            Frame::Direct(direct) => Message::Direct(direct),
+            Frame::Addressed(addressed) => Message::Addressed(addressed),
             Frame::Extended(mut addressed, extension) => {
                 pack_into(&mut addressed.heartbeat, extension, &[]);
-                Self::Addressed(addressed)
+                Message::Addressed(addressed)
             }
-        }
+            Frame::ReserveRestart(..) => return Err("wire version 13 has no restart migration"),
+        })
     }
 }
 
@@ -128,7 +132,7 @@ impl From<Replicated> for Record {
         match record {
             Replicated::Inventory(inventory) => {
                 let InventoryPart { incarnation, version, part, parts, vms, facts } = inventory;
-                let outcomes = facts.into_iter().map(to_outcome).collect();
+                let outcomes = facts.into_iter().filter_map(to_outcome).collect();
                 Self::Inventory(Inventory { incarnation, version, part, parts, vms, outcomes })
             }
             Replicated::Status(status, inventory_version, round_trips) => {

@@ -19,6 +19,7 @@ mod meter;
 pub(crate) mod patience;
 mod pause_limit;
 mod post_copy;
+pub(crate) mod restart;
 mod seen;
 pub(crate) mod stall;
 pub(crate) mod step;
@@ -213,6 +214,7 @@ pub struct Departure {
     pub(crate) claimed_by: alloc::vec::Vec<NodeId>,
     /// How often in a row the hypervisor has listed it as running since it is gone.
     pub(crate) listed_again: u8,
+    pub(crate) restart: Option<restart::Restart>,
 }
 
 /// Why a move under way is given up.
@@ -230,6 +232,8 @@ pub(crate) enum GivingUp {
     PausedTooLong,
     /// Its guest writes faster than it is sent: the next attempt does this about it.
     Outruns(Remedy),
+    /// It would miss its deadline, or its VM is to restart.
+    Late,
 }
 
 /// Time within which a hypervisor begins, as a rule, once it is told to. One that takes longer, or a
@@ -247,7 +251,7 @@ impl Departure {
     /// more. What may still flow gets what a switchover needs: a hypervisor that waits for its last
     /// bytes to flow does not answer, so that without tokens the outcome would stay open for ever.
     pub fn stage(&self) -> Option<Stage> {
-        match self.phase {
+        let stage = match self.phase {
             Phase::Reading | Phase::Beginning { .. } | Phase::Moving if self.held => None,
             Phase::Deciding { .. } if self.may_flow => Some(Stage::Switching),
             // A post-copy whose streams are closed sends nothing, however long its outcome stays open.
@@ -259,13 +263,15 @@ impl Departure {
             Phase::Beginning { .. } | Phase::Moving => Some(Stage::Moving),
             Phase::Switching => Some(Stage::Switching),
             Phase::Deciding { .. } | Phase::Gone { .. } | Phase::Kept { .. } => None,
-        }
+        };
+        self.restart_stage(stage?)
     }
 
     /// Its state for people. A decision that takes longer than two seconds is called unknown.
     pub fn state(&self, now: Instant) -> VmState {
         match self.phase {
             Phase::Reading | Phase::Reserving { .. } => VmState::Queued,
+            Phase::Reserved if self.is_restart() => VmState::Moving,
             Phase::Reserved => VmState::Reserved,
             Phase::Beginning { .. } | Phase::Moving => VmState::Moving,
             Phase::Switching => VmState::Switching,
@@ -297,6 +303,7 @@ impl Departure {
     /// Whether its guest is paused for its switchover, or may be any moment, and this daemon has to end it.
     pub(crate) fn switches_over(&self) -> bool {
         match self.phase {
+            Phase::Beginning { .. } | Phase::Moving if self.is_restart() => !self.held,
             Phase::Moving => self.ahead || !self.held && self.guest == Some(Guest::MayPause),
             Phase::Switching | Phase::Deciding { .. } | Phase::Gone { .. } => !self.offline(),
             _ => false,

@@ -140,6 +140,8 @@ impl Departure {
     ) -> Ended {
         self.renewed_at = now;
         match copy {
+            Copy::Running if !outgoing && self.is_restart() => self.ask(now, fx),
+            _ if !outgoing && self.is_restart() => return Ended::Failed(String::new()),
             // The hypervisor's list may be older than its resuming here.
             Copy::Running if !outgoing => {
                 self.vm.state = RunState::Running;

@@ -9,7 +9,7 @@ use crate::{
     ids::{EvacuationId, LinkId, MoveId, NodeId},
     input::DepartureEvent,
     journal::{Decided, Key, Value},
-    message::Direct,
+    message::{Direct, frame::Frame},
     output::{Guest, NoticeKind, Output},
     pause::Pause,
     texts::{Cause, Handover, Transfer},
@@ -72,6 +72,10 @@ impl Departure {
             _ => (now, false),
         };
         self.phase = Phase::Reserving { asked_at: now, since, preparing };
+        if self.is_restart() {
+            let frame = Frame::ReserveRestart(self.id, self.evacuation, self.as_it_moves());
+            return fx.out(Output::Send { to: self.to, bytes: wire::encode(&frame) });
+        }
         fx.send(
             self.to,
             Direct::Reserve {
@@ -121,7 +125,7 @@ impl Departure {
 
     /// Starts the migration: intent first, then action.
     pub(crate) fn begin(&mut self, now: Instant, start_ms: u64, pause: Pause, fx: &mut Effects) {
-        self.start_ms = start_ms;
+        self.start_ms = start_ms.saturating_sub(self.paused_ms(now).unwrap_or(0));
         self.pause = pause;
         self.began_at = now;
         self.phase = Phase::Beginning { since: now, looked_at: now };
@@ -314,12 +318,13 @@ impl Departure {
     }
 
     pub(super) fn tell_gone(&self, now: Instant, fx: &mut Effects) {
-        fx.commit(self.to, self.id, self.paused_ms(now), self.vm.state.resumes());
+        fx.commit(self.to, self.id, self.paused_ms(now), self.runs_there());
     }
 
     /// How long its guest has stood still, in milliseconds, if its pause was seen to begin.
     pub(crate) fn paused_ms(&self, now: Instant) -> Option<u64> {
-        self.paused_at.filter(|_| self.pause_seen).map(|at| milliseconds(now.since(at)))
+        let paused_at = self.paused_at.filter(|_| self.pause_seen);
+        self.restart.map_or(paused_at, |it| it.down_since).map(|at| milliseconds(now.since(at)))
     }
 
     /// The VM stays here: what arrived there must go.
@@ -457,6 +462,7 @@ impl Departure {
             pause: Pause::default(),
             claimed_by: Vec::new(),
             listed_again: 0,
+            restart: None,
         }
     }
 }

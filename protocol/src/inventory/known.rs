@@ -9,6 +9,7 @@ use crate::{
         InventoryVm, VmState,
         frame::{Fact, InventoryPart},
     },
+    restart::{Consent, Power},
     sorted::{Map, Set},
     time::Instant,
     vm::RunState,
@@ -39,6 +40,9 @@ pub struct KnownInventory {
     pub(crate) memory: u64,
     /// Upper bounds of their memory that is not zero, in bytes, where that is less than all.
     pub(crate) touched: Map<VmId, u64>,
+    pub(crate) consents: Map<VmId, Consent>,
+    pub(crate) restarting: Set<VmId>,
+    pub(super) power: Power,
     /// VMs that have arrived here from that host, and when. An inventory written earlier may still be on its way.
     pub(super) departed: Map<VmId, Instant>,
 }
@@ -68,12 +72,16 @@ impl KnownInventory {
         self.live = self.vms().filter(is_live).map(|one| one.vm.id).collect();
         self.largest = self.vms().map(|one| memory_needed(&one.vm)).max().unwrap_or(0);
         self.memory = self.vms().map(|one| one.vm.memory).fold(0, u64::saturating_add);
-        let facts = self.complete.iter().flat_map(|part| &part.facts);
-        let touched = facts.filter_map(|fact| match *fact {
-            Fact::Touched(vm, bytes) => Some((vm, bytes)),
-            Fact::Outcome(..) | Fact::Measured(..) => None,
-        });
-        self.touched = touched.collect();
+        (self.touched, self.consents, self.restarting, self.power) = Default::default();
+        for fact in self.complete.iter().flat_map(|part| &part.facts) {
+            match *fact {
+                Fact::Touched(vm, bytes) => _ = self.touched.insert(vm, bytes),
+                Fact::Consent(vm, consent) => _ = self.consents.insert(vm, consent),
+                Fact::Restarting(vm) => _ = self.restarting.insert(vm),
+                Fact::Power(power) => self.power = power,
+                Fact::Outcome(..) | Fact::Measured(..) | Fact::Restarted(..) => {}
+            }
+        }
         self.told_at = as_of;
     }
 

@@ -15,6 +15,7 @@ use crate::{
     local::Local,
     membership::Liveness,
     message::frame::InventoryPart,
+    restart::Power,
     sorted::Map,
     texts::Rejection,
     time::Instant,
@@ -64,6 +65,13 @@ impl<S: Deref<Target = State>> Inventories<'_, S> {
             .get(&host)
             .filter(|known| (known.incarnation, known.version) == version);
         known.into_iter().flat_map(|known| known.parts.values().cloned()).collect()
+    }
+
+    pub(crate) fn power(&self, node: NodeId) -> Power {
+        match node == self.local.me {
+            true => self.host.power(),
+            false => self.state.hosts.get(&node).map(|it| it.power).unwrap_or_default(),
+        }
     }
 
     pub(crate) fn has_changed(&self) -> bool {

@@ -6,14 +6,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{Addressed, Direct, Heartbeat, Inventory, InventoryVm};
 use crate::{
-    ids::{EvacuationId, Incarnation, LinkId, NodeId, SiteId, VmId},
+    ids::{EvacuationId, Incarnation, LinkId, MoveId, NodeId, SiteId, VmId},
+    restart::{Consent, Power, Stopped},
     savings::Measured,
     units::BytesPerSec,
-    vm::Outcome,
+    vm::{Outcome, Vm},
 };
 
 /// What follows the version byte. The first four variants are those of [`super::Message`].
-/// Nodes send only `Direct` and `Extended`, and convert the others on receipt.
+/// Of those, nodes send only `Direct`, and convert the others on receipt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Frame {
     Heartbeat(Heartbeat),
@@ -21,6 +22,8 @@ pub(crate) enum Frame {
     Direct(Direct),
     Addressed(Addressed),
     Extended(Addressed, Extension),
+    /// [`Direct::Reserve`] for a shut-off VM that is to boot.
+    ReserveRestart(MoveId, EvacuationId, Vm),
 }
 
 /// The fields of a heartbeat or status that [`Heartbeat`] lacks.
@@ -86,4 +89,10 @@ pub(crate) enum Fact {
     Measured(EvacuationId, VmId, Measured),
     /// An upper bound of a guest's memory that is not zero, in bytes.
     Touched(VmId, u64),
+    /// A VM's own consent. This and the following have no form in version 13.
+    Consent(VmId, Consent),
+    Restarting(VmId),
+    /// A completed migration was a restart.
+    Restarted(EvacuationId, VmId, Stopped),
+    Power(Power),
 }

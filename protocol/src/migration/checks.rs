@@ -5,11 +5,13 @@ use core::ops::Deref;
 
 use super::{Migrations, State};
 use crate::{
+    departures::GivingUp,
     effects::Effects,
     ids::{NodeId, VmId},
     membership::Liveness,
     output::NoticeKind,
     preflight::Verdict,
+    sorted::Set,
     texts::Transfer,
     time::Instant,
     vm::{Vm, rank},
@@ -41,7 +43,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// A VM that has begun to arrive somewhere would clash there with itself.
     fn can_be_checked(&self, vm: VmId) -> bool {
         self.state.arrivals.get(vm).is_none()
-            && self.state.departures.get(vm).is_none_or(|one| !one.begun() && !one.offline())
+            && self
+                .state
+                .departures
+                .get(vm)
+                .is_none_or(|one| !one.begun() && !one.offline() && !one.is_restart())
     }
 }
 
@@ -77,6 +83,10 @@ impl Migrations<'_, &mut State> {
         true
     }
 
+    pub(crate) fn set_restart_only(&mut self, vms: Set<VmId>) {
+        self.state.eligibility.set_restart_only(vms);
+    }
+
     pub(crate) fn check_again(&mut self, vm: VmId) {
         self.state.eligibility.outdate(vm);
     }
@@ -100,7 +110,11 @@ impl Migrations<'_, &mut State> {
             return;
         }
         self.state.eligibility.outdate(vm);
-        let Some(error) = one.error.as_ref().filter(|_| one.bytes_sent() >= BULK_BYTES) else {
+        let Some(error) = one
+            .error
+            .as_ref()
+            .filter(|_| one.giving_up != Some(GivingUp::Late) && one.bytes_sent() >= BULK_BYTES)
+        else {
             return;
         };
         let connected = self.cluster.membership().peer(one.to).is_some_and(|peer| {

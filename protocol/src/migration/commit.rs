@@ -33,6 +33,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 continue;
             }
             if self.claimant(commit.id.vm, commit.to).is_some()
+                || self.could_boot(commit.id)
                 || !self.ownership.may_commit(commit.id.vm, self.local.me)
             {
                 continue;

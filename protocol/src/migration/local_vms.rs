@@ -69,7 +69,13 @@ impl Migrations<'_, &mut State> {
                     }
                     departure.allow_post_copy_next(policy.post_copy);
                 }
-                if departure.begun() || !live(vm.state) || !live(departure.vm.state) {
+                if departure.is_restart() {
+                    // It counts as running, like a guest in its switchover.
+                    if departure.restart_step().is_some() {
+                        vm.state = RunState::Running;
+                    }
+                    turned.extend((vm.is_pinned() && !departure.begun()).then_some(vm.id));
+                } else if departure.begun() || !live(vm.state) || !live(departure.vm.state) {
                     // A guest that is paused for its switchover still counts as running.
                     vm.state = departure.vm.state;
                 } else if vm.state != departure.vm.state
@@ -162,7 +168,9 @@ impl Migrations<'_, &mut State> {
 
     /// Whether an arrived VM had stopped here before. Forgets that.
     pub(super) fn had_stopped(&mut self, departure: &Departure, fx: &mut Effects) -> bool {
-        self.forget_stopped(departure.id.vm, fx) && departure.vm.state == RunState::ShutOff
+        self.forget_stopped(departure.id.vm, fx)
+            && departure.vm.state == RunState::ShutOff
+            && !departure.is_restart()
     }
 
     fn forget_stopped(&mut self, vm: VmId, fx: &mut Effects) -> bool {

@@ -102,6 +102,30 @@ impl Migrations<'_, &mut State> {
         }
     }
 
+    /// A source asks for a reservation.
+    pub(crate) fn reserve(&mut self, now: Instant, from: NodeId, asked: Arrival, fx: &mut Effects) {
+        let (id, vm) = (asked.id, &asked.vm);
+        if id.source != from {
+            return self.local.reject(from, Rejection::ForeignMigration, fx);
+        }
+        if vm.id != id.vm {
+            return self.local.reject(from, Rejection::TwoVms, fx);
+        }
+        let mut room = self.admission(now, vm.id, from);
+        if vm.is_only_disks() && self.state.stale_definitions.contains_key(&vm.id) {
+            // A definition would pass for the sign that its disks have come.
+            room.refusal.get_or_insert(Refusal::CleaningUp.into());
+        }
+        self.state.arrivals.asked(now, asked, &room, fx);
+        if let Some(arrival) = self.state.arrivals.by_id(id) {
+            if arrival.boots {
+                self.state.restarts.expect_boot(id, fx);
+            }
+            // The returning VM replaces its stale definition.
+            self.forget_stale_definition(id.vm, fx);
+        }
+    }
+
     fn receive_from_source(
         &mut self,
         now: Instant,
@@ -111,21 +135,12 @@ impl Migrations<'_, &mut State> {
         fx: &mut Effects,
     ) {
         if let Direct::Reserve { evacuation, vm, definition, .. } = direct {
-            if vm.id != id.vm {
-                return self.local.reject(from, Rejection::TwoVms, fx);
-            }
-            let mut room = self.admission(now, vm.id, from);
-            if vm.is_only_disks() && self.state.stale_definitions.contains_key(&vm.id) {
-                // A definition would pass for the sign that its disks have come.
-                room.refusal.get_or_insert(Refusal::CleaningUp.into());
-            }
-            let asked = Arrival::asked_for(now, id, evacuation, vm, definition);
-            self.state.arrivals.asked(now, asked, &room, fx);
-            if self.state.arrivals.by_id(id).is_some() {
-                // The returning VM replaces its stale definition.
-                self.forget_stale_definition(id.vm, fx);
-            }
-            return;
+            return self.reserve(
+                now,
+                from,
+                Arrival::asked_for(now, id, evacuation, vm, definition),
+                fx,
+            );
         }
         let id = match self.state.arrivals.get(id.vm) {
             Some(arrival) if self.local.config.planted(Bug::FormerAttemptBelieved) => arrival.id,
@@ -281,7 +296,7 @@ impl Migrations<'_, &mut State> {
         match departure.map(|departure| departure.decided) {
             Some(_) if self.local.config.planted(Bug::CommitToldOnce) => {}
             Some(Decided::Gone) => {
-                let resumes = departure.is_some_and(|departure| departure.vm.state.resumes());
+                let resumes = departure.is_some_and(Departure::runs_there);
                 let paused_ms = departure.and_then(|departure| departure.paused_ms(now));
                 fx.commit(from, id, paused_ms, resumes);
             }
@@ -361,6 +376,9 @@ impl Migrations<'_, &mut State> {
         }
         if copy == Copy::Absent {
             self.forget_stale_definition(vm, fx);
+        }
+        if !outgoing {
+            self.guest_inspected(now, vm, copy, fx);
         }
         if let Some(departure) = self.state.departures.get_mut(vm) {
             let ended = departure.looked(now, copy, outgoing, fx);

@@ -10,6 +10,7 @@ pub(crate) mod in_doubt;
 pub(crate) mod local_vms;
 pub(crate) mod messages;
 mod owners;
+mod restarts;
 pub(crate) mod results;
 pub(crate) mod stalls;
 pub(crate) mod starts;
@@ -72,6 +73,7 @@ pub(crate) struct State {
     claims: Map<VmId, Claims>,
     retries: Map<VmId, Retry>,
     eligibility: Eligibility,
+    restarts: restarts::Restarts,
     /// Commits of attempts that the journal does not know, and whether the VM is to run.
     unknown_commits: Map<VmId, (MoveId, bool)>,
     /// VMs that have arrived elsewhere and may still be defined here.
@@ -290,7 +292,8 @@ impl Migrations<'_, &mut State> {
                 }
                 (Phase::Reserved, None) => departure.keep(now, fx),
                 (Phase::Beginning { .. } | Phase::Moving, _)
-                    if state == Some(evacuation::State::Aborted)
+                    if (state == Some(evacuation::State::Aborted)
+                        || over && wanted_by.is_none() && departure.is_restart())
                         && departure.giving_up.is_none() =>
                 {
                     departure.abort(GivingUp::Asked, fx);
@@ -313,6 +316,7 @@ impl Migrations<'_, &mut State> {
             }
         }
         self.state.arrivals.settled.tick(now, fx);
+        self.tick_restarts(now, fx);
     }
 
     pub(crate) fn settle_arrivals(&mut self, now: Instant, fx: &mut Effects) {

@@ -14,6 +14,7 @@ use crate::{
     output::{NoticeKind, Output},
     ownership::Leftover,
     requests::Requests,
+    restart::Stopped,
     savings::{self, Measured},
     sorted::Map,
     texts::{Blocker, Cause, NextStep, Transfer},
@@ -40,6 +41,8 @@ pub(crate) struct Retry {
     pub(crate) remedy: Remedy,
     /// How many attempts by post-copy have failed: there is no third one.
     pub(crate) failed_post_copies: u8,
+    /// How often its guest was shut down in vain.
+    pub(crate) failed_restarts: u8,
     /// Bytes that its attempts put on the wire in vain.
     pub(crate) sent: u64,
     /// Destinations that refused it, until when they are avoided, and why.
@@ -134,7 +137,7 @@ impl Migrations<'_, &mut State> {
                     to: self.local.directory.name(departure.to),
                     start_ms: departure.start_ms,
                     end_ms: age.map_or(0, milliseconds).max(departure.start_ms),
-                    ran: departure.vm.state.resumes(),
+                    ran: departure.runs_there(),
                     ended: self.had_stopped(&departure, fx),
                     downtime_ms,
                     bytes_needed: departure.vm.bytes(),
@@ -147,6 +150,7 @@ impl Migrations<'_, &mut State> {
                 fx.persist(&key, &Value::Outcome(outcome.clone()));
                 let (name, to) = (&outcome.name, &outcome.to);
                 let text = match departure.vm.state {
+                    _ if departure.is_restart() => alloc::format!("{name} has restarted on {to}"),
                     RunState::Running => Transfer::Arrived { name, to }.text(),
                     RunState::Paused => Transfer::ArrivedPaused { name, to }.text(),
                     RunState::ShutOff => Transfer::ArrivedShutOff { name, to }.text(),
@@ -161,6 +165,14 @@ impl Migrations<'_, &mut State> {
                 if outcome.ended {
                     let text = ended_on_its_way(name, &outcome.from, to);
                     fx.vm_notice(NoticeKind::Failed, vm, departure.evacuation, text);
+                }
+                if let Some(restart) = departure.restart {
+                    let stopped = match restart.down_since {
+                        None => Stopped::Unknown,
+                        Some(_) if restart.is_forced => Stopped::ByForce,
+                        Some(_) => Stopped::Cleanly,
+                    };
+                    fx.emit(Event::Restarted(departure.evacuation, vm, stopped));
                 }
                 fx.emit(Event::Completed(departure.evacuation, outcome));
                 let (touched, savings) = (self.host.touched(vm), departure.meter.savings());
@@ -224,6 +236,12 @@ impl Migrations<'_, &mut State> {
             }
             return;
         }
+        if giving_up == Some(GivingUp::Late) {
+            let retry = self.state.retries.entry(vm).or_default();
+            retry.sent = retry.sent.saturating_add(sent);
+            let text = alloc::format!("the live migration of {name} was abandoned to save time");
+            return fx.vm_notice(NoticeKind::Vm, vm, evacuation, text);
+        }
         let wanted = self.requests.is_source();
         // If this host aborted the migration, its own reason replaces the hypervisor's.
         let (up, there) = (self.cluster.membership().is_up(now, to), self.local.directory.name(to));
@@ -235,7 +253,7 @@ impl Migrations<'_, &mut State> {
             Some(GivingUp::PausedTooLong) => Transfer::DowntimeExceeded { there: &there }.text(),
             Some(GivingUp::Outruns(Remedy::PostCopy)) => Cause::NeedsPostCopy.into(),
             Some(GivingUp::Outruns(_)) => Cause::NeedsThrottling.into(),
-            Some(GivingUp::Asked) | None => reason,
+            Some(GivingUp::Asked | GivingUp::Late) | None => reason,
         };
         let stood_still = giving_up == Some(GivingUp::StandsStill);
         let next_remedy = match giving_up {
@@ -279,7 +297,7 @@ impl Migrations<'_, &mut State> {
             Some(GivingUp::SlowLink) => Code::LinkSlow,
             Some(GivingUp::PausedTooLong) => Code::DowntimeExceeded,
             Some(GivingUp::Outruns(_)) => Code::NotConverging,
-            Some(GivingUp::Asked) | None => Code::MigrationFailed,
+            Some(GivingUp::Asked | GivingUp::Late) | None => Code::MigrationFailed,
         };
         let text =
             code.tag(Transfer::Failed { name: &name, there: &there, reason: &reason, next }.text());

@@ -70,7 +70,8 @@ impl Migrations<'_, &mut State> {
     /// Limits, reports or aborts a stalled migration.
     pub(super) fn watch_flow(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let Some(departure) = self.state.departures.get(vm) else { return };
-        let (link, waits) = (departure.link, departure.phase == Phase::Reserved);
+        let (link, waits) =
+            (departure.link, departure.phase == Phase::Reserved && !departure.is_restart());
         if waits && self.is_stalled(now, link) && self.another_takes(now, departure, true) {
             if let Some(departure) = self.state.departures.get_mut(vm) {
                 departure.keep(now, fx);

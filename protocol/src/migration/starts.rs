@@ -5,7 +5,7 @@ use core::{ops::Deref, time::Duration};
 use super::{Migrations, State, results::Retry};
 use crate::{
     allocation::ENOUGH_PERMILLE,
-    departures::{Departure, GivingUp, Phase, Remedy},
+    departures::{Departure, GivingUp, Phase, Remedy, restart::Step},
     effects::{Effects, Event},
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
     journal::Key,
@@ -85,6 +85,23 @@ impl Migrations<'_, &mut State> {
             fx.out(Output::Look { vm: id.vm });
         }
         self.state.departures.insert(departure);
+    }
+
+    /// The same for a restart.
+    pub(crate) fn open_restart(
+        &mut self,
+        now: Instant,
+        vm: Vm,
+        route: (NodeId, LinkId),
+        evacuation: EvacuationId,
+        fx: &mut Effects,
+    ) {
+        let id = vm.id;
+        self.open_attempt(now, vm, route, evacuation, fx);
+        if let Some(departure) = self.state.departures.get_mut(id) {
+            departure.remedy = Remedy::None;
+            departure.make_restart(Step::Running);
+        }
     }
 
     /// Starts a reserved migration if its share of `tokens`, or of `soon`, is enough. Returns whether it did.

@@ -30,6 +30,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn outgoing_state(&self, now: Instant, departure: &Departure) -> VmState {
         match departure.state(now) {
             _ if self.is_unconfirmed(now, departure) => VmState::Unknown,
+            VmState::Moving | VmState::Switching
+                if departure.is_restart() && self.awaits_boot(departure.id.vm) =>
+            {
+                VmState::Switching
+            }
             // Its guest has not been paused: nothing switches over.
             VmState::Switching
                 if departure.phase != Phase::Switching && departure.paused_at.is_none() =>
@@ -47,7 +52,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         if self.is_unconfirmed(now, departure) {
             let me = self.local.directory.name(self.local.me);
             let third = self.claimant(departure.id.vm, departure.to);
-            let was_running = departure.vm.state == RunState::Running;
+            let was_running = departure.runs_there();
             return alloc::vec![match third.map(|node| self.local.directory.name(node)) {
                 Some(third) if silent =>
                     Handover::WithheldFromUnreachable { third: &third, to: &to, me: &me }.text(),

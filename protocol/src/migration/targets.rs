@@ -71,7 +71,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let is_deducted =
             |vm: VmId| self.cluster.newest_report(node).is_some_and(|it| it.arriving.contains(&vm));
         let planned = self.state.departures.all().filter(|one| one.to == node && !one.begun());
-        planned.filter(|one| !is_deducted(one.id.vm)).map(|one| memory_needed(&one.vm)).sum()
+        planned.filter(|one| !is_deducted(one.id.vm)).map(Departure::memory_needed).sum()
     }
 
     /// Whether a host has the memory for a VM and has not refused it.

@@ -10,6 +10,7 @@ use core::time::Duration;
 use super::Node;
 use crate::{
     amendment::{self, is_amendment},
+    arrivals::Arrival,
     cluster::{
         agreement::details::{is_enquiry, validate_enquiry},
         replication::{HostStatus, Replicated, Update, is_batch, validate_batch},
@@ -99,6 +100,12 @@ impl Node {
             Ok(Frame::Direct(direct)) => {
                 fx.reschedule_if(true);
                 self.migration_mut().receive(now, from, direct, fx);
+            }
+            Ok(Frame::ReserveRestart(id, evacuation, vm)) => {
+                fx.reschedule_if(true);
+                let mut asked = Arrival::asked_for(now, id, evacuation, vm, None);
+                asked.boots = true;
+                self.migration_mut().reserve(now, from, asked, fx);
             }
             Ok(Frame::Addressed(mut message)) => {
                 let extension = take_extension(&mut message.heartbeat);

@@ -14,6 +14,7 @@ mod ownership;
 mod pace;
 mod reconfigure;
 mod replication;
+mod restart;
 mod savings;
 mod steering;
 mod step;
@@ -45,6 +46,7 @@ use crate::{
     ownership::frame::is_ownership,
     report::{deadlines::DeadlineWarnings, publisher::Publisher},
     requests::Requests,
+    restart::record::{Record, is_restart},
     scheduler,
     texts::Invalid,
     time::Instant,
@@ -122,7 +124,8 @@ impl Node {
         for (_, value) in journal.iter().filter(|(key, _)| is_amendment(key)) {
             self.requests.restore_amendment(now, &Amendment::read(value).map_err(unreadable)?);
         }
-        for (key, value) in journal.iter().filter(|(key, _)| !is_amendment(key)) {
+        for (key, value) in journal.iter().filter(|(key, _)| !is_amendment(key) && !is_restart(key))
+        {
             if is_ownership(key) {
                 self.ownership.restore(now, key, value).map_err(unreadable)?;
                 continue;
@@ -141,6 +144,15 @@ impl Node {
             };
             if !is_well_formed {
                 return Err(Invalid::RecordMismatch.text());
+            }
+        }
+        for (_, value) in journal.iter().filter(|(key, _)| is_restart(key)) {
+            match Record::read(value).map_err(unreadable)? {
+                Record::Shutdown(record) => self.migration_mut().restore_shutdown(now, record),
+                Record::Boot(id) => self.migration_mut().restore_boot(id),
+                Record::Completed(id, vm, stopped) => {
+                    self.requests.restore_restart(id, vm, stopped)
+                }
             }
         }
         self.index_recoveries();

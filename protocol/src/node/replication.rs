@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::Node;
 use crate::{
-    ids::VmId,
+    ids::{LinkId, VmId},
     replication::{Job, Round},
     time::Instant,
     units::BytesPerSec,
@@ -31,6 +31,11 @@ impl Node {
     pub fn round_ended(&mut self, now: Instant, vm: VmId, succeeded: bool) {
         self.replication.round_ended(now, vm, succeeded);
         self.pace.wake_at_once(now);
+    }
+
+    /// A new round's weight at the carrier. Two rounds get at most a fifth of what this host has for migrations.
+    pub fn round_weight(&self, now: Instant, link: LinkId) -> u16 {
+        (self.usable_tokens(now, link) / 9).max(1)
     }
 
     /// Forgets the failures of a VM's rounds.

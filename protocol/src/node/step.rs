@@ -92,10 +92,14 @@ impl Node {
             self.pace.scheduled(now);
             self.bandwidth_mut().update_ceilings();
             let orders = self.bandwidth_mut().estimate(now, fx);
+            self.triage(now, fx);
             self.scheduler_mut().place(now, fx);
+            self.scheduler_mut().open_restarts(now, fx);
             self.scheduler_mut().follow_assignments(now, fx);
             let links = self.replication_mut().schedule(now);
-            if self.bandwidth_mut().ask_to_replicate(now, &links) {
+            let migrating = self.migration.departures().all().filter(|it| it.stage().is_some());
+            let migrating = migrating.map(|it| it.link).collect();
+            if self.bandwidth_mut().ask_to_replicate(now, &links, migrating) {
                 self.cluster.review_peers();
                 fx.urgent();
             }
@@ -168,6 +172,9 @@ impl Node {
                 }
                 Event::Measured(evacuation, vm, measured) => {
                     self.requests.store_measured(evacuation, vm, measured, fx)
+                }
+                Event::Restarted(id, vm, stopped) => {
+                    self.requests.store_restart(id, vm, stopped, fx)
                 }
                 Event::Withdraw(id) => self.outbox.withdraw(id),
             }

@@ -85,7 +85,7 @@ macro_rules! wire {
         Replication {
             bandwidth: wire!(bandwidth, $node, &$node.bandwidth),
             migration: wire!(migration, $node, &$node.migration),
-            scheduler: wire!(scheduler, $node, &$node.scheduler, &$node.migration),
+            requests: &$node.requests,
             state: $state,
             local: &$node.local,
             host: &$node.host,

@@ -35,6 +35,11 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         self.state.is_enabled() && (self.record(vm).is_guarded() || self.is_exposed(vm))
     }
 
+    /// Identifies this boot of the host, if it keeps ownership records.
+    pub(crate) fn boot(&self) -> Option<u64> {
+        self.state.facts.as_ref().map(|facts| facts.boot)
+    }
+
     /// Whether this host knows that nobody took the VM while it was off.
     pub(super) fn is_confirmed(&self, vm: VmId) -> bool {
         let boot = self.state.ledger.get(vm).and_then(|stored| stored.confirmed_in);

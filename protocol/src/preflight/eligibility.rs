@@ -6,6 +6,7 @@ use core::time::Duration;
 use super::{Verdict, Verdicts, failure::Failures};
 use crate::{
     ids::{EvacuationId, NodeId, VmId, mixed},
+    sorted::Set,
     time::Instant,
 };
 
@@ -28,6 +29,8 @@ pub(crate) struct Eligibility {
     evacuation: Option<EvacuationId>,
     checks: BTreeMap<(VmId, NodeId), Check>,
     failures: BTreeMap<(VmId, NodeId), Failures>,
+    /// The VMs that will not migrate live, and so are not kept by what blocks only that.
+    restart_only: Set<VmId>,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -95,8 +98,13 @@ impl Eligibility {
     }
 
     pub(crate) fn blockers(&self, vm: VmId, to: NodeId) -> impl Iterator<Item = &String> {
-        let found =
-            self.checks.get(&(vm, to)).into_iter().flat_map(|check| &check.verdict.blockers);
+        let applies = |check: &&Check| !(check.verdict.allows_restart && self.is_restart_only(vm));
+        let found = self
+            .checks
+            .get(&(vm, to))
+            .filter(applies)
+            .into_iter()
+            .flat_map(|check| &check.verdict.blockers);
         found.chain(self.failures.get(&(vm, to)).and_then(Failures::reason))
     }
 
@@ -107,6 +115,32 @@ impl Eligibility {
     /// Whether the destination was checked and is not blocked.
     pub(crate) fn passes(&self, vm: VmId, to: NodeId) -> bool {
         self.checks.contains_key(&(vm, to)) && !self.blocks(vm, to)
+    }
+
+    fn verdicts_of(&self, vm: VmId) -> impl Iterator<Item = &Verdict> {
+        self.checks.range((vm, NodeId(0))..=(vm, NodeId(u64::MAX))).map(|(_, check)| &check.verdict)
+    }
+
+    /// Unlike a live migration, a restart waits for the check.
+    pub(crate) fn allows_restart(&self, vm: VmId, to: NodeId) -> bool {
+        !self.in_use || self.checks.get(&(vm, to)).is_some_and(|it| it.verdict.allows_restart)
+    }
+
+    pub(crate) fn rules_out_restart(&self, vm: VmId) -> bool {
+        self.verdicts_of(vm).map(|it| it.allows_restart).max() == Some(false)
+    }
+
+    /// Whether all destinations that were asked refuse a live migration.
+    pub(crate) fn needs_restart(&self, vm: VmId) -> bool {
+        self.verdicts_of(vm).map(|it| it.blockers.is_empty()).max() == Some(false)
+    }
+
+    pub(crate) fn is_restart_only(&self, vm: VmId) -> bool {
+        self.restart_only.contains(&vm)
+    }
+
+    pub(crate) fn set_restart_only(&mut self, vms: Set<VmId>) {
+        self.restart_only = vms;
     }
 
     pub(crate) fn verdicts(&self) -> Verdicts {

@@ -36,6 +36,8 @@ pub struct Verdict {
     pub has_replica: bool,
     /// The data that both hosts read to find what that replica lacks.
     pub compared_bytes: u64,
+    /// Whether the VM could boot there after a shutdown, in spite of any blockers.
+    pub allows_restart: bool,
 }
 
 /// The assumed speed of reading and hashing a disk: that of a hard disk.

@@ -4,8 +4,8 @@
 //! links' ordinary issuers. This is unrelated to the replication of the hosts' state in `cluster`.
 //!
 //! Invariants:
-//! - no round is listed while a VM of this host waits or migrates, or while a migration crosses the round's link in
-//!   either direction;
+//! - a host that is being evacuated keeps the rounds of its waiting VMs. Any other lists none while a migration crosses
+//!   the round's link in either direction;
 //! - a round starts only with tokens, and outlasts a failover of their issuers, because each start freezes the
 //!   guest's file systems;
 //! - a node without jobs behaves as if this module did not exist.
@@ -19,12 +19,12 @@ use self::queue::Queue;
 use crate::{
     bandwidth::Bandwidth,
     cluster::Cluster,
+    departures::Departure,
     host::Host,
     ids::{LinkId, NodeId, VmId},
     local::Local,
-    message::Stage,
     migration::Migrations,
-    scheduler::Scheduler,
+    requests::Requests,
     sorted::{Map, Set},
     time::Instant,
 };
@@ -99,7 +99,7 @@ pub(crate) struct Replication<'a, S = &'a State> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) bandwidth: Bandwidth<'a>,
     pub(crate) migration: Migrations<'a>,
-    pub(crate) scheduler: Scheduler<'a>,
+    pub(crate) requests: &'a Requests,
 }
 
 impl State {
@@ -145,24 +145,20 @@ impl<S: Deref<Target = State>> Replication<'_, S> {
     }
 
     fn is_allowed(&self, now: Instant, round: &Round) -> bool {
+        // A guest that shuts down would end the round's backup job.
+        let waits = |one: &Departure| !one.begun() && !one.is_restart();
         !self.host.is_stopping()
-            && self.migration.departures().get(round.vm).is_none()
+            && self.migration.departures().get(round.vm).is_none_or(waits)
             && self.migration.arrivals().get(round.vm).is_none()
-            && self.state.busy_at.get(&round.link).is_none_or(|at| now.since(*at) >= QUIET_FOR)
+            && (self.requests.is_source()
+                || self.state.busy_at.get(&round.link).is_none_or(|at| now.since(*at) >= QUIET_FOR))
     }
 
     /// The outgoing links that an evacuation needs. Another host's waiting VM only takes the tokens: if it is refused
     /// again and again, the rounds here continue in between.
     fn busy_links(&self, now: Instant) -> Vec<LinkId> {
         let outgoing = self.bandwidth.holders().keys().copied();
-        let targets = self.migration.own_targets(now).unwrap_or_default();
-        if !self.scheduler.heads(now, &targets).is_empty() {
-            return outgoing.collect();
-        }
-        let heads =
-            self.cluster.observed().up(now).flat_map(|(_, peer)| &peer.heartbeat.queue.head);
-        let started = heads.filter(|head| matches!(head.stage, Stage::Moving | Stage::Switching));
-        let used: Set<LinkId> = started.map(|head| head.link).collect();
+        let used = self.bandwidth.links_in_use(now);
         let directory = &self.local.directory;
         let opposite = |link: LinkId| {
             let sites = directory.link(link).into_iter().flat_map(|entry| &entry.to);

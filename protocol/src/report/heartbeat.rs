@@ -169,6 +169,7 @@ impl Report<'_> {
         links.retain(|LinkReport { link, .. }| {
             !self.bandwidth.has_replicated(now, *link)
                 || queue.head.iter().any(|vm| vm.link == *link)
+                || self.requests.is_source() && self.bandwidth.links_in_use(now).contains(link)
         });
         let news = News {
             queue,

@@ -8,6 +8,7 @@ use crate::{
     ids::NodeId,
     inventory::known::KnownInventory,
     message::{InventoryVm, VmState, frame::Fact},
+    restart::{Consent, Power},
     time::Instant,
     vm::Vm,
 };
@@ -157,12 +158,34 @@ impl Report<'_> {
             // An outcome must not overtake its figures.
             let measured = self.requests.measured(evacuation, vm);
             all.extend(measured.map(|it| Fact::Measured(evacuation, vm, it)));
+            all.extend(
+                self.requests
+                    .restarted(evacuation, vm)
+                    .map(|it| Fact::Restarted(evacuation, vm, it)),
+            );
             all.push(Fact::Outcome(evacuation, one.clone()));
         }
         all.extend(self.host.vms().values().filter_map(|vm| {
             let touched = self.host.touched(vm.id).filter(|touched| *touched < vm.memory)?;
             Some(Fact::Touched(vm.id, touched))
         }));
+        if !self.cluster.has_older_host() {
+            all.extend(self.restart_facts());
+        }
         all
+    }
+
+    fn restart_facts(&self) -> impl Iterator<Item = Fact> {
+        let running = self.host.vms().values().filter(|vm| vm.state.resumes());
+        let consents = running.filter_map(|vm| {
+            let ruled_out = self.migration.cannot_restart(vm).then_some(Consent::Never);
+            Some(Fact::Consent(vm.id, ruled_out.or(self.host.consent(vm.id))?))
+        });
+        let restarting =
+            self.migration.departures().all().filter(|one| one.restart_step().is_some());
+        let power = Some(self.host.power()).filter(|it| *it != Power::default());
+        consents
+            .chain(restarting.map(|one| Fact::Restarting(one.id.vm)))
+            .chain(power.map(Fact::Power))
     }
 }

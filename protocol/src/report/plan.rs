@@ -5,10 +5,12 @@
 //! Every blocked VM is listed with all its reasons.
 
 mod destinations;
+pub(crate) mod restarts;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use core::time::Duration;
 
+use self::restarts::Outlook;
 use super::{Report, volumes::Volume};
 use crate::{
     ids::{EvacuationId, LinkId, NodeId, SiteId, VmId},
@@ -17,6 +19,7 @@ use crate::{
     order::{Contender, common_order},
     pause::Pause,
     preflight::{Verdict, Verdicts},
+    restart::{Consent, rule::Choice},
     selection::Selection,
     sorted::{Map, Set},
     texts::{Blocker, Status, list},
@@ -145,6 +148,8 @@ struct Candidate {
     link: Option<LinkId>,
     /// The time to read the disks whose changes are not tracked.
     comparison: Duration,
+    /// `None` if nobody has chosen.
+    consent: Option<Consent>,
     /// Whether its reasons are complete, whatever the destinations report.
     stays: bool,
     reasons: Vec<String>,
@@ -160,6 +165,7 @@ impl Candidate {
             to: None,
             link: None,
             comparison: Duration::ZERO,
+            consent: None,
             stays: false,
             reasons,
         }
@@ -210,6 +216,67 @@ impl Report<'_> {
         selection: &Selection,
         verdicts: &Verdicts,
     ) -> Plan {
+        self.outlook(now, terms, selection, verdicts, None).plan
+    }
+
+    /// The same with restarts. `consent` is for the VMs whose policy has none.
+    pub(crate) fn outlook(
+        &self,
+        now: Instant,
+        terms: &Terms,
+        selection: &Selection,
+        verdicts: &Verdicts,
+        consent: Option<Consent>,
+    ) -> Outlook {
+        let (mut plan, mut candidates, volumes) =
+            self.survey(now, terms, selection, verdicts, consent);
+        let [chosen, possible] = [Consent::Never, Consent::IfLate]
+            .map(|it| self.choose(now, terms, &candidates, &volumes, it));
+        let late =
+            |all: &BTreeMap<VmId, Choice>| all.values().filter(|it| **it == Choice::Late).count();
+        let would_save = late(&chosen).saturating_sub(late(&possible));
+        candidates.retain(|candidate| {
+            let Some(Choice::Restart(timing)) = chosen.get(&candidate.one.vm.id) else {
+                return true;
+            };
+            let planned = self.planned_restart(candidate, terms, *timing);
+            (plan.bytes, plan.total_ms) =
+                (plan.bytes.saturating_add(planned.vm.disk), plan.total_ms.max(planned.finish_ms));
+            plan.vms.push(planned);
+            false
+        });
+        let restarted = plan.vms.iter().map(|it| it.vm.id).collect();
+        let within_sites = terms.to.iter().map(|site| self.local.directory.site_link(*site));
+        for link in self.local.directory.links().map(|(link, _)| link).chain(within_sites) {
+            self.walk(now, link, terms, &candidates, &volumes, &mut plan);
+        }
+        plan.vms.sort_by_key(|planned| (planned.start_ms, planned.finish_ms, planned.vm.id));
+        for candidate in candidates.iter().filter(|candidate| candidate.link.is_none()) {
+            plan.vms.push(PlannedVm {
+                vm: candidate.one.vm.clone(),
+                from: self.local.directory.name(candidate.source),
+                to: None,
+                start_ms: 0,
+                finish_ms: 0,
+                errs_ms: None,
+                downtime_ms: 0,
+                longest_downtime_ms: 0,
+                limit: None,
+                reasons: candidate.reasons.clone(),
+            });
+        }
+        Outlook { plan, restarted, would_save }
+    }
+
+    /// The VMs with their destinations and volumes, and a plan that says only which hosts are unknown.
+    fn survey(
+        &self,
+        now: Instant,
+        terms: &Terms,
+        selection: &Selection,
+        verdicts: &Verdicts,
+        consent: Option<Consent>,
+    ) -> (Plan, Vec<Candidate>, Map<VmId, Volume>) {
         let mut plan = Plan::default();
         let covers = |node: NodeId, site: SiteId| {
             terms.from_sites.contains(&site) || terms.from_hosts.contains(&node)
@@ -268,6 +335,7 @@ impl Report<'_> {
         // A VM may return to a host from which others return.
         let returns = matches!(selection, Selection::MovedBy(_));
         let covers = |node, site| !returns && covers(node, site);
+        let verdicts = &self.apply_consent(terms, consent, verdicts, &mut candidates);
         self.assign(now, (terms, selection), verdicts, &covers, &mut candidates);
         for candidate in &mut candidates {
             let verdict = candidate.to.and_then(|to| verdicts.get(&(candidate.one.vm.id, to)));
@@ -276,26 +344,7 @@ impl Report<'_> {
         let going = candidates.iter().filter(|one| one.link.is_some());
         let going: Vec<_> = going.map(|it| (it.source, &it.one)).collect();
         let volumes = self.volumes(&sources, &under_way, &going);
-        let within_sites = terms.to.iter().map(|site| self.local.directory.site_link(*site));
-        for link in self.local.directory.links().map(|(link, _)| link).chain(within_sites) {
-            self.walk(now, link, terms, &candidates, &volumes, &mut plan);
-        }
-        plan.vms.sort_by_key(|planned| (planned.start_ms, planned.finish_ms, planned.vm.id));
-        for candidate in candidates.iter().filter(|candidate| candidate.link.is_none()) {
-            plan.vms.push(PlannedVm {
-                vm: candidate.one.vm.clone(),
-                from: self.local.directory.name(candidate.source),
-                to: None,
-                start_ms: 0,
-                finish_ms: 0,
-                errs_ms: None,
-                downtime_ms: 0,
-                longest_downtime_ms: 0,
-                limit: None,
-                reasons: candidate.reasons.clone(),
-            });
-        }
-        plan
+        (plan, candidates, volumes)
     }
 
     /// Whether the blockers that a host reports for its VMs also apply to these terms.

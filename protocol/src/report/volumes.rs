@@ -93,7 +93,10 @@ impl Report<'_> {
         let mut evidence = Evidence::default();
         for (&(by, vm), outcome) in self.requests.outcomes().iter() {
             // An outcome without bytes was not counted.
-            if !evacuations.contains(&by) || outcome.bytes_sent == 0 {
+            if !evacuations.contains(&by)
+                || outcome.bytes_sent == 0
+                || self.requests.restarted(by, vm).is_some()
+            {
                 continue;
             }
             let measured = self.requests.measured(by, vm);

@@ -51,7 +51,7 @@ impl Requests {
         let record = &self.evacuations.get(amendment.evacuation)?.record;
         let evacuation = record.id;
         Some(match amendment.content {
-            Content::Scope(_) => return None,
+            Content::Scope(_) | Content::Restart(_) => return None,
             Content::Finished => {
                 let initiator = &self.local.directory.name(record.initiator);
                 Status::EvacuationChanged { evacuation, initiator, what: Change::Finished }.text()
@@ -85,7 +85,7 @@ impl Requests {
                 Content::Adjustment(Adjustment::Deadline(ms)) => {
                     self.evacuations.set_deadline(id, ms);
                 }
-                Content::Adjustment(Adjustment::Ceiling(..)) => {}
+                Content::Adjustment(Adjustment::Ceiling(..)) | Content::Restart(_) => {}
             }
         }
     }

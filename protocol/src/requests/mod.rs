@@ -19,6 +19,7 @@ use crate::{
     output::{NoticeKind, Output},
     ownership::Recovery,
     planted::Bug,
+    restart::Stopped,
     savings::Measured,
     sorted::{ByNode, Map, Set},
     texts::{Change, Status},
@@ -39,6 +40,7 @@ pub(crate) struct Requests {
     amendments: Amendments,
     outcomes: Map<(EvacuationId, VmId), Outcome>,
     measured: Map<(EvacuationId, VmId), Measured>,
+    restarted: Map<(EvacuationId, VmId), Stopped>,
     recoveries: Map<VmId, Vec<Recovery>>,
     known_by: ByNode<Set<EvacuationId>>,
     /// When the active evacuations, and when all, were last journalled.
@@ -54,6 +56,7 @@ impl Requests {
             amendments: Amendments::default(),
             outcomes: Map::new(),
             measured: Map::new(),
+            restarted: Map::new(),
             recoveries: Map::new(),
             known_by: ByNode::default(),
             saved_at: local.started_at,
@@ -170,6 +173,7 @@ impl Requests {
                 self.outcomes.remove(&(evacuation, vm));
             }
             self.forget_measured(id, fx);
+            self.forget_restarts(id, fx);
         }
         self.cancel_opposite(now, fx);
         if now.since(self.saved_at) < KEEP_EVERY {

@@ -10,6 +10,7 @@ use crate::{
     ids::{EvacuationId, NodeId, VmId},
     journal::{self, Key, Value},
     message::frame::Fact,
+    restart::{Stopped, record::Record},
     savings::Measured,
     vm::Outcome,
 };
@@ -32,7 +33,8 @@ impl Requests {
         match fact {
             Fact::Outcome(id, outcome) => self.merge_outcome(from, *id, outcome, fx),
             Fact::Measured(id, vm, measured) => self.store_measured(*id, *vm, *measured, fx),
-            Fact::Touched(..) => {}
+            Fact::Restarted(id, vm, stopped) => self.store_restart(*id, *vm, *stopped, fx),
+            Fact::Touched(..) | Fact::Consent(..) | Fact::Restarting(_) | Fact::Power(_) => {}
         }
     }
 
@@ -106,6 +108,35 @@ impl Requests {
             }
             evacuation != id
         });
+    }
+
+    pub(crate) fn store_restart(
+        &mut self,
+        id: EvacuationId,
+        vm: VmId,
+        stopped: Stopped,
+        fx: &mut Effects,
+    ) {
+        if self.restarted(id, vm) < Some(stopped) && self.evacuations.get(id).is_some() {
+            fx.changes.push(Record::Completed(id, vm, stopped).stored());
+            self.restore_restart(id, vm, stopped);
+        }
+    }
+
+    pub(crate) fn restore_restart(&mut self, id: EvacuationId, vm: VmId, stopped: Stopped) {
+        self.restarted.insert((id, vm), stopped);
+    }
+
+    pub(super) fn forget_restarts(&mut self, id: EvacuationId, fx: &mut Effects) {
+        self.restarted.retain(|&(evacuation, vm), stopped| {
+            fx.changes
+                .extend((evacuation == id).then(|| Record::Completed(id, vm, *stopped).erased()));
+            evacuation != id
+        });
+    }
+
+    pub(crate) fn restarted(&self, id: EvacuationId, vm: VmId) -> Option<Stopped> {
+        self.restarted.get(&(id, vm)).copied()
     }
 
     /// The figures that belong to a VM's outcome, if its source had any.

@@ -4,8 +4,10 @@ use alloc::vec::Vec;
 
 use super::Requests;
 use crate::{
+    amendment::{Content, Subject},
     evacuation::Known,
     ids::{EvacuationId, NodeId, SiteId, VmId},
+    restart::Consent,
     selection::Selection,
     time::Instant,
     vm::Vm,
@@ -56,6 +58,15 @@ impl Requests {
         let site = self.local.directory.site_of(at);
         let covering = site.into_iter().flat_map(move |site| self.evacuations.covering(at, site));
         covering.filter(move |known| self.selects(known.record.id, at, vm))
+    }
+
+    /// The consent of the newest evacuation that moves a VM and has one.
+    pub(crate) fn consent(&self, at: NodeId, vm: &Vm) -> Option<Consent> {
+        let given = |known: &Known| match self.amendments.get(known.record.id, Subject::Restart)? {
+            Content::Restart(consent) => Some(*consent),
+            _ => None,
+        };
+        self.selecting(at, vm).filter_map(given).last()
     }
 
     /// Whether a VM has to leave a host.

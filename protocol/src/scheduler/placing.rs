@@ -135,19 +135,20 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         let waiting = self.waiting(now).into_iter();
         let waiting =
             waiting.map(|vm| job(vm, self.state.placement.of(vm.id).map(|(_, link)| link)));
-        let reserved =
-            self.migration.departures().all().filter(|one| !one.has_begun()).map(|one| {
-                match one.phase {
-                    Phase::Kept { .. } => job(&one.vm, None),
-                    _ => Job {
-                        vm: &one.vm,
-                        current: Current::Reservation(one.to),
-                        home: self.requests.home_of(&one.vm),
-                        replica: self.host.replica_of(one.vm.id),
-                        is_overdue: now.since(one.began_at)
-                            >= self.local.config.tuning().of(MARGIN),
-                    },
-                }
+        let reserved = self
+            .migration
+            .departures()
+            .all()
+            .filter(|one| !one.has_begun() && !one.is_restart())
+            .map(|one| match one.phase {
+                Phase::Kept { .. } => job(&one.vm, None),
+                _ => Job {
+                    vm: &one.vm,
+                    current: Current::Reservation(one.to),
+                    home: self.requests.home_of(&one.vm),
+                    replica: self.host.replica_of(one.vm.id),
+                    is_overdue: now.since(one.began_at) >= self.local.config.tuning().of(MARGIN),
+                },
             });
         let mut jobs: Vec<Job> = waiting.chain(reserved).collect();
         if jobs.is_empty() && self.migration.departures().is_empty() {
@@ -250,7 +251,10 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
             let placed = self.state.placement.of(one.id.vm);
             // A destination that is merely unreachable is given up by the migration's own timers.
             let is_better = placed.map_or(self.state.placement.is_scarce(), |(to, _)| to != one.to);
-            one.is_only_reserved() && is_better && now.since(one.began_at) >= tuning.of(KEPT_FOR)
+            !one.is_restart()
+                && one.is_only_reserved()
+                && is_better
+                && now.since(one.began_at) >= tuning.of(KEPT_FOR)
         };
         let misplaced = self.migration.departures().all().filter(is_misplaced).map(|one| one.id.vm);
         for vm in misplaced.collect::<Vec<_>>() {
@@ -267,8 +271,9 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
         let margin = self.local.config.tuning().of(MARGIN);
         let may_switch = |one: &&Departure| {
             let flows = one.phase == Phase::Moving && one.flows_since.is_some() && !one.ahead;
-            let is_bound =
-                one.vm.policy.group().is_some() || self.host.replica_of(one.vm.id) == Some(one.to);
+            let is_bound = one.is_restart()
+                || one.vm.policy.group().is_some()
+                || self.host.replica_of(one.vm.id) == Some(one.to);
             flows && one.giving_up.is_none() && !is_bound
         };
         let delays = self.migration.departures().all().filter(may_switch).map(|one| {

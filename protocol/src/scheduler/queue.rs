@@ -58,7 +58,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
     /// The next waiting VMs, each with its destination and link.
     pub(super) fn choices(&self, now: Instant, targets: &[Target]) -> Vec<(&Vm, NodeId, LinkId)> {
         let mut chosen: Vec<(&Vm, NodeId, LinkId)> = Vec::new();
-        for vm in self.waiting(now) {
+        for vm in self.waiting(now).into_iter().filter(|vm| !self.is_withheld(now, vm)) {
             let Some((to, link)) = self.state.placement.of(vm.id) else { continue };
             // Beyond the first few, the first VM of each other link is listed, or that link would be idle.
             let is_listed = chosen.len() < self.local.config.tuning().of(HEAD)

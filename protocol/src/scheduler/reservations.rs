@@ -135,8 +135,11 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
             return;
         }
         let kept_for = self.local.config.tuning().of(KEPT_FOR);
-        let given_up =
-            |departure: &Departure| !departure.begun() && now.since(departure.began_at) >= kept_for;
+        let given_up = |departure: &Departure| {
+            !departure.begun()
+                && !departure.is_restart()
+                && now.since(departure.began_at) >= kept_for
+        };
         let mut others = order.iter().rev().map(|contender| contender.vm.vm);
         let last = others.find(|vm| {
             !kept.contains(vm) && self.migration.departures().get(*vm).is_some_and(given_up)

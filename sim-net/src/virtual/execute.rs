@@ -142,8 +142,16 @@ impl World {
             Output::Resume { id } => {
                 let hypervisor = &self.hosts[host].hypervisor;
                 let arrived = hypervisor.place(id.vm) == Some(Place::Arrived);
+                let arrival =
+                    self.hosts[host].daemon.as_ref().and_then(|it| it.arrivals().get(id.vm));
+                let boots = arrival.is_some_and(|it| it.boots())
+                    && hypervisor.place(id.vm) == Some(Place::ShutOff);
                 let done = if hypervisor.down {
                     Err("the hypervisor does not answer".to_string())
+                } else if boots {
+                    self.mark("a guest restarted at its destination");
+                    self.boot_guest(host, id.vm);
+                    Ok(())
                 } else if arrived {
                     let paused_at = self.paused.remove(&id.vm);
                     self.stood_still(id.vm, paused_at);

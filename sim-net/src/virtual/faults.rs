@@ -195,8 +195,10 @@ impl World {
             let elsewhere = self.copies_of(vm).map(|host| &self.hosts[host]).any(|host| {
                 let guest = host.hypervisor.guests.get(&vm);
                 let whole = guest.filter(|guest| guest.is_whole());
-                let is_it =
-                    |guest: &Guest| guest.place == Place::ShutOff || Some(guest.stamp) == newest;
+                let is_it = |guest: &Guest| {
+                    guest.place == Place::ShutOff && !self.restarts.has_stopped(guest)
+                        || Some(guest.stamp) == newest
+                };
                 host.powered && whole.is_some_and(is_it)
             });
             if !elsewhere && !self.lives_split(vm) {

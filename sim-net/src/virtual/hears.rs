@@ -83,7 +83,13 @@ impl World {
             runtime_left_ms: one.power_ends.and_then(left).map(|left| left / MILLISECOND),
             ..HostSample::default()
         };
-        let list = one.hypervisor.list();
+        let mut list = one.hypervisor.list();
+        list.iter_mut().for_each(|vm| vm.disk = self.listed_disk(vm));
+        if let Some(node) = &mut self.hosts[host].daemon {
+            node.set_consents(
+                list.iter().filter_map(|vm| Some((vm.id, self.restarts.consent(vm.id)?))),
+            );
+        }
         self.tell(host, Input::Vms(list));
         self.tell(host, Input::Host(sample));
     }
@@ -135,6 +141,11 @@ impl World {
         }
         while let Some(output) = self.hosts[host].daemon.as_mut().and_then(Node::poll_output) {
             self.execute(host, output);
+        }
+        while let Some((vm, order)) =
+            self.hosts[host].daemon.as_mut().and_then(Node::poll_power_order)
+        {
+            self.obey(host, vm, order);
         }
         self.hosts[host].count_tokens(now);
         self.note_holder(host);

@@ -3,7 +3,7 @@
 
 use lifeboat_protocol::{
     MoveId, VmId,
-    arrivals::memory_needed,
+    arrivals::{Arrival, memory_needed},
     sorted::Map,
     vm::{Copy, RunState, Vm},
 };
@@ -112,6 +112,14 @@ impl Hypervisor {
             Some(Place::Switching) if self.guests[&vm].partial => Copy::Ahead,
             Some(Place::Switching) => Copy::Switching,
             Some(Place::MovedAway) => Copy::MovedAway,
+        }
+    }
+
+    /// The reserved memory that an incoming VM does not use yet.
+    pub(crate) fn still_needs(&self, arrival: &Arrival) -> u64 {
+        match self.place(arrival.id.vm) {
+            Some(place) if !arrival.boots() || place == Place::Running => 0,
+            _ => arrival.memory_needed(),
         }
     }
 

@@ -33,6 +33,7 @@ mod operator;
 mod post_copy;
 mod replicas;
 pub mod report;
+mod restarts;
 pub mod rivals;
 pub mod scenario;
 #[cfg(test)]

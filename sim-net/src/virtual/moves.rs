@@ -137,8 +137,10 @@ pub(crate) struct Demand {
 }
 
 impl World {
-    pub(crate) fn begin(&mut self, from: usize, id: MoveId, vm: Vm, to: usize, pause_ms: u64) {
+    pub(crate) fn begin(&mut self, from: usize, id: MoveId, mut vm: Vm, to: usize, pause_ms: u64) {
         let source = &self.hosts[from].hypervisor;
+        // The daemon knows only what a replica lacks.
+        vm.disk = vm.disk.max(source.guests.get(&vm.id).map_or(0, |guest| guest.vm.disk));
         // A guest that was paused when it came is one that somebody paused.
         let can_go = match source.place(vm.id) {
             Some(Place::ShutOff) => vm.is_only_disks(),
@@ -359,6 +361,7 @@ impl World {
         let granted =
             self.hosts[host].carrier.right(line.id, local).map_or(0.0, |right| right.rate);
         let mut left = granted.min(self.hosts[host].nic);
+        left -= self.share_of_rounds(link, host, left);
         let first = demands.len();
         let arrives = |(_, index): &&(usize, usize)| {
             let one = &self.moves[*index];
@@ -602,7 +605,7 @@ impl World {
         // Its policy is its own, whatever this attempt was allowed.
         let guest = self.hosts[one.from].hypervisor.guests.get(&id.vm);
         let vm = guest.map_or_else(|| one.vm.clone(), |guest| guest.vm.clone());
-        let place = if vm.is_only_disks() { Place::ShutOff } else { Place::Arrived };
+        let place = if one.vm.is_only_disks() { Place::ShutOff } else { Place::Arrived };
         let complete = Guest::new(vm, place, stamp);
         self.put(to, complete);
         self.tell_soon(to, Input::Arrival(id, ArrivalEvent::Complete));

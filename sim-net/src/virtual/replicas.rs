@@ -1,7 +1,7 @@
 //! A **model** of protected VMs, and of the daemon's part in replicating them.
 //!
 //! A replica is the number of bytes that it lacks. A round sends those that it lacked at the start, over the modelled link
-//! and within what the host's migrations leave of its grant. An interrupted round keeps what it has sent.
+//! and shares its host's grant with the migrations. An interrupted round keeps what it has sent.
 
 use std::time::Duration;
 
@@ -98,6 +98,30 @@ impl World {
     pub(crate) fn bytes_to(&self, vm: &Vm, to: usize) -> f64 {
         let replica = self.replicas.all.iter().find(|one| one.vm == vm.id && one.at == to);
         vm.bytes() as f64 - replica.map_or(0.0, |one| (one.disk - one.delta(self.now)).max(0.0))
+    }
+
+    /// What a hypervisor lists as the bytes to copy: those that a replica lacks, rounded up to three significant bits.
+    pub(crate) fn listed_disk(&self, vm: &Vm) -> u64 {
+        let is_usable = |one: &&Replica| one.vm == vm.id && self.hosts[one.at].powered;
+        let Some(replica) = self.replicas.all.iter().find(is_usable) else { return vm.disk };
+        let bytes = replica.delta(self.now) as u64;
+        bytes.next_multiple_of(1 << (bytes.ilog2() - 2).max(20)).min(vm.disk)
+    }
+
+    /// What a host's rounds take of a rate before its migrations divide the rest.
+    pub(crate) fn share_of_rounds(&self, link: usize, host: usize, rate: f64) -> f64 {
+        let own = self
+            .replicas
+            .all
+            .iter()
+            .filter(|one| one.source == host && self.replicates_over(one, link));
+        let (id, one) = (self.links[link].id, &self.hosts[host]);
+        let (rounds @ 1.., Some(node)) = (own.clone().count(), &one.daemon) else { return 0.0 };
+        let weight = f64::from(node.round_weight(one.local(self.now), id));
+        let migrations =
+            self.moves.iter().filter(|it| it.from == host && it.link == link && it.flows());
+        let all = migrations.map(|it| f64::from(it.weight)).sum::<f64>() + weight * rounds as f64;
+        own.map(|it| (rate * weight / all).min(it.lacks * (SECOND / STEP) as f64)).sum()
     }
 
     /// What every daemon does four times a second.

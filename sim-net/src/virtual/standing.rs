@@ -2,7 +2,11 @@
 
 use lifeboat_protocol::{VmId, vm::RunState};
 
-use super::{MILLISECOND, SECOND, World, hypervisor::Place, nanoseconds};
+use super::{
+    MILLISECOND, SECOND, World,
+    hypervisor::{Guest, Place},
+    nanoseconds,
+};
 
 impl World {
     /// Where a VM is, on hosts that have power.
@@ -29,10 +33,15 @@ impl World {
             [(host, place)] => {
                 let guest = &self.hosts[*host].hypervisor.guests[&vm];
                 let kept = *place == Place::Arrived && guest.vm.state == RunState::Paused;
-                (place.rests() || kept).then_some(*host)
+                (place.rests() && !self.has_to_boot(guest) || kept).then_some(*host)
             }
             _ => None,
         }
+    }
+
+    /// Whether a restart has stopped a guest, and no journal was lost that may have been the only record of that.
+    pub(crate) fn has_to_boot(&self, guest: &Guest) -> bool {
+        self.restarts.has_stopped(guest) && !self.hosts.iter().any(|host| host.journal.was_lost)
     }
 
     /// Whether an evacuation that is not cancelled empties a host.
@@ -88,6 +97,7 @@ impl World {
             && all_joined
             && self.moves.is_empty()
             && !self.somebody_waits()
+            && !self.restarts.is_any_stopping_within(self.now, 60 * SECOND)
             && !self.awaits_rounds();
         self.rest_since = if rests { self.rest_since.or(Some(self.now)) } else { None };
         self.watch_liveness();

@@ -70,6 +70,7 @@ use crate::{
     files::sharing::Probes,
     policy::{PolicyChange, StoredPolicy},
     preflight::{Preflight, Settings},
+    restart::{Consent, PowerOrder, Restarts},
 };
 
 pub use self::{
@@ -119,6 +120,17 @@ impl Drop for LibvirtHypervisor {
 }
 
 #[async_trait::async_trait]
+impl Restarts for LibvirtHypervisor {
+    fn consents(&self) -> BTreeMap<VmId, Consent> {
+        self.host.listed.consents()
+    }
+
+    async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError> {
+        self.migrations.power(vm, order).await
+    }
+}
+
+#[async_trait::async_trait]
 impl Hypervisor for LibvirtHypervisor {
     fn kind(&self) -> &'static str {
         KIND
@@ -129,6 +141,10 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     fn standby(&self) -> Option<&dyn crate::replicas::Standby> {
+        Some(self)
+    }
+
+    fn restarts(&self) -> Option<&dyn Restarts> {
         Some(self)
     }
 

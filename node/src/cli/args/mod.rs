@@ -389,12 +389,24 @@ pub fn command() -> clap::Command {
     let web = web.help(format!(
         "Serve the dashboard, and keep it up afterwards until Ctrl-C [default address: {WEB_ADDRESS}]"
     ));
-    command.mut_subcommand("report", |one| one.arg(html)).mut_subcommand("demo", |one| one.arg(web))
+    let battery =
+        Arg::new("battery").long("battery").value_name("TIME").value_parser(values::deadline);
+    let battery = battery.conflicts_with_all(["kill", "json", "svg"]).help(
+        "Site a loses power after this time, such as 30s. Guests that would be late are restarted",
+    );
+    command
+        .mut_subcommand("report", |one| one.arg(html))
+        .mut_subcommand("demo", |one| one.args([web, battery]))
 }
 
 /// `--html` in the matches of `report`.
 pub(super) fn html_file(matches: &ArgMatches) -> Option<&PathBuf> {
     matches.get_one("html")
+}
+
+/// `--battery` in the matches of `demo`.
+pub(super) fn battery(matches: &ArgMatches) -> Option<Duration> {
+    matches.get_one("battery").copied()
 }
 
 /// `--web` in the matches of `demo`.

@@ -3,9 +3,17 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use lifeboat_protocol::restart::Consent;
+
 use crate::api::LONGEST_DEADLINE;
 use crate::config::DEFAULT_PORT;
 use crate::units::parse_duration;
+
+pub(in crate::cli) fn consent() -> impl TypedValueParser<Value = Consent> {
+    let names = [Consent::Never, Consent::IfLate, Consent::Always].map(Consent::name);
+    PossibleValuesParser::new(names).try_map(|name| name.to_lowercase().parse())
+}
 
 pub(in crate::cli) fn name(text: &str) -> Result<String, String> {
     match text.trim() {

@@ -1,8 +1,8 @@
 //! What `doctor` finds about replicas and the start gate.
 //!
-//! These findings are warnings, because an evacuation works without replicas.
+//! Those about replicas are warnings, because an evacuation works without replicas.
 
-use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt, path::Path};
+use std::{io::ErrorKind, path::Path};
 
 use lifeboat_protocol::codes::Code;
 use serde_json::{Value, json};
@@ -25,22 +25,8 @@ fn of_replica(one: &ReplicaInfo) -> Vec<Finding> {
 
 /// `hook`: where libvirt looks for the gate's script.
 pub(super) fn of_gate(gate: &Gate, hook: &Path, overview: &Overview) -> Vec<Finding> {
-    let is_installed =
-        fs::metadata(hook).is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o100 != 0);
-    let hook = hook.display();
     let set_up = match gate.holds_any() {
-        Ok(holds_any) if !holds_any || is_installed => None,
-        Ok(_) => Some(Finding::warning(
-            Code::GateMissing.name(),
-            format!(
-                "{hook} is not an executable file, so after a boot this host would start VMs that \
-                 another site has recovered"
-            ),
-            format!(
-                "reinstall the package, or in the source tree run `install -D -m 755 \
-                 node/packaging/libvirt-hook {hook}`; then restart libvirtd or virtqemud"
-            ),
-        )),
+        Ok(_) => gate.check_hook(hook),
         // A member of `control_group` may have no access to `state_dir`.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => None,
         Err(error) => Some(Finding::warning(
@@ -84,6 +70,8 @@ pub(super) fn section(overview: &Overview) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt};
+
     use super::*;
 
     #[test]

@@ -38,6 +38,14 @@ pub(in crate::cli) struct Overview {
     pub(in crate::cli) owners: Owners,
 }
 
+/// The age of each VM's newest recovery point, by its id.
+pub(in crate::cli) async fn replica_ages(daemon: &Daemon) -> BTreeMap<String, u64> {
+    let listed = daemon.call::<Replicas>(&ReplicaRequest::Replicas { local: false }, PATIENT).await;
+    let mut replicas = listed.unwrap_or_default().replicas;
+    replicas.sort_by_key(|one| std::cmp::Reverse(one.age_s));
+    replicas.into_iter().filter_map(|one| Some((one.id, one.age_s?))).collect()
+}
+
 impl Overview {
     /// Settles for this host's own list if the others take longer than `patience`.
     pub(in crate::cli) async fn take(daemon: &Daemon, patience: Duration) -> Self {

@@ -89,7 +89,12 @@ pub(super) fn table_of_measures(
         ("compression saved", compressed, String::new()),
         (
             "link use",
-            known(measures.link_use_permille.map(|use_of| percent(use_of, 1000))),
+            known(
+                measures
+                    .link_use_permille
+                    .filter(|_| measures.capacity_bytes_per_sec > 0)
+                    .map(|use_of| percent(use_of, 1000)),
+            ),
             format!(
                 "of {}, {}",
                 rate_in_both(measures.capacity_bytes_per_sec),

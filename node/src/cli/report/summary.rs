@@ -9,10 +9,13 @@ use crate::render::words::{self, time};
 
 /// What it came to.
 pub(in crate::cli) fn summary(full: &FullReport) -> String {
-    let FullReport { report, savings, recovered } = full;
+    let FullReport { report, savings, recovered, restarted, .. } = full;
     let one = &report.evacuation;
     let mut out = how_many(report, full.recovered_out());
     out.push_str(&missed_deadline(report));
+    if !restarted.is_empty() {
+        let _ = write!(out, ", {} of them restarted with every write", restarted.len());
+    }
     if !one.ended.is_empty() {
         let _ = write!(out, ", {} of them stopped and arrived shut off", one.ended.len());
     }

@@ -1,7 +1,7 @@
 use super::measures::table_of_measures;
 use super::*;
 use crate::api::savings::{Saved, SavingsInfo};
-use crate::api::{DoubleInfo, Measures, MovedBy};
+use crate::api::{Arrived, DoubleInfo, Measures, MovedBy};
 use crate::render::samples;
 
 /// As an older daemon sends it.

@@ -112,6 +112,9 @@ impl Outlook {
         let doubt = doubt(report, problems);
         (outlook.level, outlook.headline, outlook.detail) =
             if active { outlook.forecast(report, doubt) } else { outlook.result(report, doubt) };
+        if !full.restarted.is_empty() {
+            outlook.detail += &format!(" Restarted, with every write: {}.", full.restarted.len());
+        }
         if !recovered.is_empty() {
             let recovered = words::recovered(recovered);
             if !active && outlook.level > Level::Warning {
@@ -319,7 +322,7 @@ mod tests {
     }
 
     fn full(report: &Report) -> FullReport {
-        FullReport { report: report.clone(), savings: Default::default(), recovered: Vec::new() }
+        serde_json::from_value(serde_json::json!(report)).unwrap()
     }
 
     #[test]

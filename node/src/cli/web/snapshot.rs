@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::outlook::Outlook;
 use crate::api::{Request, VmInfo, peer_data::FullStatus, savings::FullReport};
-use crate::cli::{connect::Daemon, failure::Failure, status::problems};
+use crate::cli::{connect::Daemon, failure::Failure, report, status::problems};
 use crate::control::ClientError;
 use crate::render::words::moment;
 
@@ -49,7 +49,7 @@ impl Snapshot {
         let peacetime = in_force.clone().next().is_none();
         let mut reports: Vec<FullReport> = Vec::new();
         if only.is_some() || !evacuations.is_empty() {
-            reports.push(daemon.ask(&Request::Report { id: only.map(str::to_owned) }).await?);
+            reports.push(report::fetch(daemon, only.map(str::to_owned)).await?);
         }
         for one in in_force.filter(|one| only.is_none() && one.merged_into.is_none()) {
             if one.id != reports[0].report.evacuation.id {

@@ -123,7 +123,11 @@ impl Roster {
             return clash(other, what);
         }
         if let Some(other) = named(&new.site).filter(|other| other.site != new.site) {
-            let what = format!("the site {} clashes with {}", new.site, bearer(other, &new.site));
+            let mut what =
+                format!("the site {} clashes with {}", new.site, bearer(other, &new.site));
+            if other.site.eq_ignore_ascii_case(&new.site) {
+                what += &format!(" (to join that site, use --site {})", other.site);
+            }
             return clash(other, what);
         }
         new.addresses.iter().find_map(|address| {

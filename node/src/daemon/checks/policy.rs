@@ -161,7 +161,7 @@ impl Target {
         host: &str,
         stored: Result<StoredPolicy, RequestError>,
     ) -> Result<PolicyInfo, String> {
-        let StoredPolicy { policy, pinned, deduplicate, replication, problem, .. } =
+        let StoredPolicy { policy, pinned, deduplicate, replication, restart, problem, .. } =
             stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;
         Ok(PolicyInfo {
             id: self.id.to_string(),
@@ -176,6 +176,7 @@ impl Target {
             post_copy: policy.post_copy,
             stop_and_copy: policy.stop_and_copy,
             deduplicate,
+            restart,
             quiesce: replication.quiesce,
             track_changes: replication.track_changes,
             problem: problem.as_deref().map(legible::name),

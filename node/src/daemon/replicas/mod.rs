@@ -177,6 +177,7 @@ impl Standby {
                     host: node.directory().name(round.to),
                     link: node.directory().link_name(round.link),
                     streams: node.streams(now, round.link),
+                    weight: node.round_weight(now, round.link),
                 };
                 let (service, client, vm) =
                     (Arc::clone(service), Arc::clone(&self.client), round.vm);
@@ -186,6 +187,18 @@ impl Standby {
                 (round.to, self.rounds.spawn(task))
             });
         }
+    }
+
+    pub(super) fn request_rounds(&self) {
+        self.service.iter().for_each(|it| it.request_rounds());
+    }
+
+    /// Whether a requested round is outstanding. A VM in a migration cannot have one, and is awaited too.
+    pub(super) fn awaits_rounds(&self, node: &Node) -> bool {
+        self.service
+            .iter()
+            .flat_map(|it| it.awaited())
+            .any(|vm| node.has_current_copy(convert::vm_id(vm)))
     }
 
     /// Ends all rounds, so that no backup job outlives the daemon.

@@ -11,7 +11,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
-    api::{EvacuationInfo, HostInfo, Request, Status, peer_data::FullStatus, recovered::Recovered},
+    api::{
+        EvacuationInfo, HostInfo, Request, Status, outage::Outage, peer_data::FullStatus,
+        recovered::Recovered,
+    },
     control::ControlClient,
 };
 
@@ -31,6 +34,7 @@ pub(super) struct View {
     /// By evacuation id.
     pub(super) vms_recovered: BTreeMap<String, usize>,
     pub(super) conflicts: usize,
+    pub(super) outage: Outage,
 }
 
 impl Client {
@@ -66,6 +70,7 @@ impl View {
             recoveries: peers.recoveries,
             vms_recovered: peers.vms_recovered,
             conflicts: peers.conflicts.len(),
+            outage: peers.outage,
         })
     }
 

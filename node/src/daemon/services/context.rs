@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, future::pending, path::PathBuf, sync::Arc};
 
-use lifeboat_protocol::output::{Notice, NoticeKind};
+use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::{
+    codes,
+    output::{Notice, NoticeKind},
+};
 use tokio::sync::{mpsc, watch};
 
 use super::{
@@ -40,6 +44,7 @@ pub(super) struct Context {
     pub(super) ups: watch::Sender<Option<Ups>>,
     pub(super) readiness: watch::Sender<Option<Readiness>>,
     pub(super) counters: Counters,
+    pub(super) findings: watch::Sender<Vec<Finding>>,
     problems: watch::Sender<BTreeMap<Topic, String>>,
     notices: mpsc::UnboundedSender<Notice>,
 }
@@ -58,6 +63,7 @@ impl Context {
             ups: watch::Sender::default(),
             readiness: watch::Sender::default(),
             counters: Counters::default(),
+            findings: watch::Sender::default(),
             problems: watch::Sender::default(),
             notices,
         };
@@ -102,6 +108,7 @@ impl Context {
     pub(super) fn show(&self, topic: Topic, text: &str) -> bool {
         let mut is_new = false;
         self.problems.send_modify(|all| is_new = all.insert(topic, legible::text(text)).is_none());
+        self.update_findings();
         is_new
     }
 
@@ -114,7 +121,28 @@ impl Context {
 
     /// Returns whether there was a problem.
     pub(super) fn clear(&self, topic: Topic) -> bool {
-        self.problems.send_if_modified(|all| all.remove(&topic).is_some())
+        let had_one = self.problems.send_if_modified(|all| all.remove(&topic).is_some());
+        self.update_findings();
+        had_one
+    }
+
+    pub(super) fn has(&self, topic: Topic) -> bool {
+        self.problems.borrow().contains_key(&topic)
+    }
+
+    /// What would fail in an unattended evacuation is a blocker.
+    fn update_findings(&self) {
+        let finding = |(topic, text): (&Topic, &String)| {
+            let (text, code) = codes::split(text)?;
+            let mut finding = Finding::warning(code, text, format!("do that on {}", self.host));
+            finding.blocks = matches!(
+                topic,
+                Topic::Ups | Topic::Rule | Topic::HookProgram | Topic::HookRun | Topic::Crash
+            );
+            Some(finding)
+        };
+        self.findings
+            .send_modify(|all| *all = self.problems.borrow().iter().filter_map(finding).collect());
     }
 
     /// Clears a problem, and logs `text` if there was one.

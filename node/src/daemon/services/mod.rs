@@ -13,7 +13,8 @@ mod power;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use lifeboat_protocol::{Instant, output::Notice, problem, time::milliseconds};
+use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_protocol::{Instant, output::Notice, problem, restart, time::milliseconds};
 use tokio::{
     sync::{mpsc, watch},
     task::{JoinSet, spawn_blocking},
@@ -21,10 +22,15 @@ use tokio::{
 
 use crate::{
     config::{Config, services::ServiceSettings},
-    drivers::host::{power::Power, ups::Ups},
+    drivers::{
+        clock,
+        host::{power::Power, ups::Ups},
+    },
 };
 use context::{Context, Topic};
 use memo::Memo;
+
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(60);
 
 /// Dropping this ends the services.
 pub(super) struct Services {
@@ -66,6 +72,35 @@ impl Services {
         let ups = self.context.ups.borrow().clone().unwrap_or_default();
         let configured = configured_ms.map(Duration::from_millis);
         runtime_left(&ups, &mut self.power, now, drained_for, configured).map(milliseconds)
+    }
+
+    /// What to tell the other hosts, who were last told `before`.
+    pub(super) fn power(&self, before: restart::Power) -> restart::Power {
+        let mut power = restart::Power::default();
+        let Some(ups) = self.context.ups.borrow().clone() else { return power };
+        (power.has_ups, power.on_battery) = (true, ups.on_battery_for(clock::now()).is_some());
+        (power.is_unavailable, power.consent) =
+            (self.context.has(Topic::Ups), self.context.settings.borrow().restart);
+        let battery = ups.current().filter(|it| !it.on_battery).and_then(|it| it.until_low);
+        // Each new figure is gossiped to all hosts.
+        power.battery_ms = battery
+            .map(milliseconds)
+            .map(|now| before.battery_ms.filter(|it| it.abs_diff(now) <= now / 10).unwrap_or(now));
+        power
+    }
+
+    /// Whether `upsmon` would shut this host down now.
+    pub(super) fn is_power_critical(&self) -> bool {
+        self.context.ups.borrow().as_ref().is_some_and(|ups| ups.is_critical(clock::now()))
+    }
+
+    pub(super) fn shutdown_wait(&self) -> Duration {
+        self.context.settings.borrow().shutdown_wait.unwrap_or(SHUTDOWN_WAIT)
+    }
+
+    /// Current problems, for `lifeboat doctor`.
+    pub(super) fn findings(&self) -> watch::Receiver<Vec<Finding>> {
+        self.context.findings.subscribe()
     }
 
     /// The next entry for the event log. Cancel safe.
@@ -164,7 +199,7 @@ mod tests {
         assert_eq!(check(polled("MM---"), Some(100)), Some(80), "nothing is known");
         assert_eq!(check(polled("MM---"), None), None);
         let (mut ups, now) = polled("M");
-        ups.record(now, Reading { on_battery: true, runtime: None, charge: None });
+        ups.record(now, Reading { on_battery: true, ..Reading::default() });
         assert_eq!(check((ups, now + seconds(30)), Some(100)), Some(70), "from the loss of mains");
     }
 

@@ -81,16 +81,39 @@ impl NutClient {
 
 async fn read(connection: &mut BufReader<TcpStream>, ups: &str) -> Result<Reading, NutError> {
     let status = get(connection, ups, "ups.status").await?.unwrap_or_default();
-    let number = |text: Option<String>| text?.trim().parse::<f64>().ok();
-    let runtime = number(get(connection, ups, "battery.runtime").await?);
-    let charge = number(get(connection, ups, "battery.charge").await?);
+    let mut numbers = [None; 4];
+    for (number, name) in numbers.iter_mut().zip(["runtime", "runtime.low", "charge", "charge.low"])
+    {
+        *number = get(connection, ups, &format!("battery.{name}"))
+            .await?
+            .and_then(|it| it.trim().parse::<f64>().ok());
+    }
+    let time = |seconds: Option<f64>| {
+        Duration::try_from_secs_f64(seconds.filter(|it| *it <= f64::from(u32::MAX))?).ok()
+    };
+    let part =
+        |percent: Option<f64>| percent.filter(|it| (0.0..=100.0).contains(it)).map(|it| it / 100.0);
+    let [runtime, low_runtime, charge, low_charge] = numbers;
+    let (runtime, charge) = (time(runtime), part(charge));
     Ok(Reading {
+        is_low: status.split(' ').any(|flag| ["LB", "FSD"].contains(&flag)),
         on_battery: is_on_battery(&status).ok_or(NutError::Status(status))?,
-        runtime: runtime
-            .filter(|seconds| *seconds <= f64::from(u32::MAX))
-            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
-        charge: charge.filter(|percent| (0.0..=100.0).contains(percent)).map(|it| it / 100.0),
+        until_low: runtime.map(|it| until_low(it, time(low_runtime), charge.zip(part(low_charge)))),
+        runtime,
+        charge,
     })
+}
+
+/// `charges`: the present one, and the one that counts as low.
+fn until_low(
+    runtime: Duration,
+    low_runtime: Option<Duration>,
+    charges: Option<(f64, f64)>,
+) -> Duration {
+    let low = charges
+        .filter(|(_, low)| *low > 0.0)
+        .map(|(now, low)| runtime.mul_f64((low / now.abs()).min(1.0)));
+    runtime.saturating_sub(low.max(low_runtime).unwrap_or_default())
 }
 
 /// One variable; `None` if this UPS does not have it.
@@ -134,6 +157,21 @@ fn is_on_battery(status: &str) -> Option<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_host_runs_until_the_first_low_battery_threshold() {
+        let usable = |low_s: Option<u64>, charges| {
+            until_low(Duration::from_secs(600), low_s.map(Duration::from_secs), charges).as_secs()
+        };
+        assert_eq!(
+            [usable(None, None), usable(Some(120), None), usable(Some(700), None)],
+            [600, 480, 0]
+        );
+        assert_eq!(
+            [usable(Some(120), Some((0.5, 0.25))), usable(None, Some((0.0, 0.0)))],
+            [300, 600]
+        );
+    }
 
     #[test]
     fn only_an_outage_counts_as_on_battery() {

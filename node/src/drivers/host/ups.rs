@@ -10,15 +10,21 @@ use lifeboat_protocol::Instant;
 const UNAVAILABLE_AFTER: u32 = 3;
 /// After a longer gap in the data, mains may have come and gone, so the time on battery starts again.
 const LONGEST_GAP: Duration = Duration::from_secs(60);
+/// The default `DEADTIME` of `upsmon`, after which a silent UPS that was on battery counts as low.
+const DEAD_AFTER: Duration = Duration::from_secs(15);
 /// This many losses of mains within [`FLAPPING_WINDOW`] are flapping.
 const FLAPPING_LOSSES: usize = 3;
 pub(crate) const FLAPPING_WINDOW: Duration = Duration::from_secs(600);
 
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub(crate) struct Reading {
     pub(crate) on_battery: bool,
     /// The UPS's estimate of how long its battery lasts.
     pub(crate) runtime: Option<Duration>,
+    /// The part of that until the battery counts as low.
+    pub(crate) until_low: Option<Duration>,
+    /// Whether the battery is low, or a shutdown is forced.
+    pub(crate) is_low: bool,
     /// From 0 to 1.
     pub(crate) charge: Option<f64>,
 }
@@ -35,6 +41,28 @@ pub(crate) struct Ups {
 }
 
 impl Ups {
+    /// Of the UPSes that feed a host which needs so many, the one whose end is the host's, with its index.
+    pub(crate) fn deciding(all: &[Self], needed: usize, now: Instant) -> (usize, Self) {
+        let mut by_endurance = Vec::from_iter(all.iter().enumerate());
+        by_endurance.sort_by_key(|(_, it)| {
+            let left = it.runtime_left(now).or(it.current().and_then(|it| it.until_low));
+            (it.on_battery_for(now).is_none(), !it.is_critical(now), left)
+        });
+        let spare = all.len() - needed;
+        let (index, ups) = by_endurance[spare];
+        // The host has been on battery since the first UPS that it cannot spare.
+        let mut failed = Vec::from_iter(all.iter().filter(|it| it.on_battery_for(now).is_some()));
+        failed.sort_by_key(|it| it.since);
+        (
+            index,
+            Self {
+                last: ups.last,
+                failures: ups.failures,
+                ..(*failed.get(spare).unwrap_or(&ups)).clone()
+            },
+        )
+    }
+
     pub(crate) fn record(&mut self, now: Instant, reading: Reading) {
         match self.last.replace((now, reading)) {
             Some((at, last)) if last.on_battery == reading.on_battery => {
@@ -85,10 +113,21 @@ impl Ups {
         self.last.filter(|(_, reading)| reading.on_battery).map(|_| now.since(self.since))
     }
 
-    /// The last runtime reported on battery, counted down to now.
+    /// Whether `upsmon` no longer counts on it.
+    pub(crate) fn is_critical(&self, now: Instant) -> bool {
+        self.last.is_some_and(|(at, it)| {
+            it.on_battery && (it.is_low || self.is_unavailable() && now.since(at) > DEAD_AFTER)
+        })
+    }
+
+    /// On battery: the time until it is critical.
     pub(crate) fn runtime_left(&self, now: Instant) -> Option<Duration> {
         let (at, reading) = self.last.filter(|(_, reading)| reading.on_battery)?;
-        Some(reading.runtime?.saturating_sub(now.since(at)))
+        Some(if self.is_critical(now) {
+            Duration::ZERO
+        } else {
+            reading.until_low?.saturating_sub(now.since(at))
+        })
     }
 
     pub(crate) fn is_flapping(&self, now: Instant) -> bool {
@@ -108,7 +147,15 @@ pub(crate) mod tests {
             let runtime = Some(Duration::from_secs(600));
             match poll {
                 '-' => ups.record_failure(),
-                _ => ups.record(now, Reading { on_battery: poll == 'B', runtime, charge: None }),
+                _ => ups.record(
+                    now,
+                    Reading {
+                        on_battery: poll == 'B',
+                        runtime,
+                        until_low: runtime,
+                        ..Reading::default()
+                    },
+                ),
             }
         }
         (ups, now)
@@ -121,6 +168,20 @@ pub(crate) mod tests {
         assert_eq!(check("BBBBMBB"), 1);
         assert_eq!(check("BBB-----BB"), 3);
         assert_eq!(check(&format!("BBB{}BB", "-".repeat(60))), 1);
+    }
+
+    #[test]
+    fn a_host_is_on_battery_while_too_few_supplies_have_mains() {
+        let check = |polls: [&str; 2], needed| {
+            let now = polled(polls[0]).1;
+            let (_, ups) = Ups::deciding(&polls.map(|it| polled(it).0), needed, now);
+            ups.runtime_left(now).map(|left| (ups.steady_for().as_secs(), left.as_secs()))
+        };
+        assert_eq!(check(["BBBB", "MMMM"], 1), None);
+        assert_eq!(check(["BBBB", "MMMM"], 2), Some((3, 600)));
+        assert_eq!(check(["MMBB", "BBBB"], 1), Some((1, 600)), "from the second loss");
+        let (dead, alive) = (format!("B{}", "-".repeat(16)), "B".repeat(17));
+        assert_eq!([1, 2].map(|needed| check([&dead, &alive], needed).unwrap().1), [600, 0]);
     }
 
     #[test]

@@ -22,6 +22,7 @@ use lifeboat_protocol::{
     input::{ArrivalEvent, DepartureEvent},
     output::{Escalation, Guest},
     pause::FIRST_PAUSE_MS,
+    restart::PowerOrder,
     vm::{RunState, Vm},
 };
 use tokio::{
@@ -67,6 +68,8 @@ pub(crate) enum Task {
     Restore,
     Prepare { id: MoveId, vm: Box<Vm>, definition: Option<String>, from: Endpoint },
     Resume(MoveId),
+    Boot(MoveId),
+    Power(PowerOrder),
     Discard(MoveId),
     Close(MoveId),
     Conclude(Ticket),
@@ -163,6 +166,11 @@ impl Means {
                 let resumed = self.hypervisor.resume(there).await.map_err(|e| e.to_string());
                 self.tell(Input::Arrival(id, ArrivalEvent::Resumed(resumed)));
             }
+            Task::Boot(id) => {
+                let booted = self.power(vm, PowerOrder::Start).await.map_err(|e| e.to_string());
+                self.tell(Input::Arrival(id, ArrivalEvent::Resumed(booted)));
+            }
+            Task::Power(order) => logged("start or stop", vm, self.power(vm, order)).await,
             Task::Discard(id) => {
                 self.close(id).await;
                 logged("discard", vm, self.hypervisor.discard(there)).await;
@@ -170,6 +178,18 @@ impl Means {
             Task::Close(id) => self.close(id).await,
             Task::Conclude(ticket) => self.conclude(vm, ticket).await,
         }
+    }
+
+    async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError> {
+        let unsupported = || HypervisorError::Refused {
+            what: "restart a VM".into(),
+            reason: "its driver cannot do that".into(),
+        };
+        self.hypervisor
+            .restarts()
+            .ok_or_else(unsupported)?
+            .power(convert::hypervisor_id(vm), order)
+            .await
     }
 
     async fn conclude(&self, vm: VmId, ticket: Ticket) {

@@ -12,7 +12,7 @@ mod watch;
 use std::sync::Arc;
 
 use lifeboat_hypervisor::{Hypervisor, HypervisorEvent};
-use lifeboat_protocol::{Incarnation, Input, Node, VmId};
+use lifeboat_protocol::{Incarnation, Input, Node, VmId, restart::Consent};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{carrier::CarrierLink, host::page_cache::PageCache};
@@ -84,6 +84,12 @@ impl HypervisorDriver {
     /// Whether the hypervisor can check VMs against destinations.
     pub(crate) fn has_preflight(&self) -> bool {
         self.hypervisor.preflight().is_some()
+    }
+
+    /// What the VMs' policies say about restarts.
+    pub(crate) fn consents(&self) -> impl Iterator<Item = (VmId, Consent)> {
+        let all = self.hypervisor.restarts().map(|it| it.consents()).unwrap_or_default();
+        all.into_iter().map(|(vm, consent)| (convert::vm_id(vm), consent))
     }
 
     pub(crate) fn submit(&mut self, vm: VmId, task: Task) {

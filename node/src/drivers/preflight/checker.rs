@@ -17,6 +17,7 @@ use tokio::{
 use super::{Answers, ports};
 use crate::{
     drivers::requests::{Client, RequestError, body::response},
+    gate::{Gate, HOOK},
     legible,
     problem::Problem,
 };
@@ -86,7 +87,7 @@ pub(crate) struct Checker {
     driver_calls: Semaphore,
     open_vms: Semaphore,
     results: UnboundedSender<(VmId, Answers)>,
-    unreadable: Option<watch::Receiver<Vec<Finding>>>,
+    reported: Vec<watch::Receiver<Vec<Finding>>>,
 }
 
 impl Checker {
@@ -102,13 +103,13 @@ impl Checker {
             driver_calls: Semaphore::new(DRIVER_CALLS),
             open_vms: Semaphore::new(OPEN_VMS),
             results,
-            unreadable: None,
+            reported: Vec::new(),
         }
     }
 
-    /// Adds this host's unreadable records to its findings.
-    pub(crate) fn reporting(self, unreadable: watch::Receiver<Vec<Finding>>) -> Self {
-        Self { unreadable: Some(unreadable), ..self }
+    /// Adds what other parts of the daemon find to this host's findings.
+    pub(crate) fn reporting(self, reported: Vec<watch::Receiver<Vec<Finding>>>) -> Self {
+        Self { reported, ..self }
     }
 
     pub(in crate::drivers) async fn serve(
@@ -138,7 +139,14 @@ impl Checker {
         let config = client.config();
         let mut findings =
             ports::check(config.other_nodes().filter(|node| peers.contains(&node.name))).await;
-        findings.extend(self.unreadable.iter().flat_map(|it| it.borrow().clone()));
+        findings.extend(self.reported.iter().flat_map(|it| it.borrow().clone()));
+        let gate = Gate::new(&config.state_dir, &config.run_dir);
+        findings.extend(
+            tokio::task::spawn_blocking(move || gate.check_hook(HOOK.as_ref()))
+                .await
+                .ok()
+                .flatten(),
+        );
         if let Some(preflight) = self.driver.checks() {
             findings.extend(
                 self.in_driver(async { Ok(preflight.check_host().await) }, deadline).await?,

@@ -41,6 +41,7 @@ fn verdict(assessment: &Assessment) -> Verdict {
     verdict.fingerprint = assessment.fingerprint;
     verdict.has_replica = assessment.uses_replica();
     verdict.compared_bytes = assessment.compared_bytes;
+    verdict.allows_restart = assessment.allows_restart;
     verdict.provisional = assessment.is_provisional();
     for file in assessment.files.iter().filter(|file| file.disposition == Disposition::Copy) {
         let mut copy = FileCopy::default();

@@ -103,7 +103,15 @@ impl Service {
         changed
             .await
             .or_else(|error| if has_older { Err(RequestError::failed(error)) } else { Ok(()) })?;
-        Ok(all.into_iter().map(|(vm, it)| (vm, it.filter(|_| !unsure.contains_key(&vm)))).collect())
+        // A recovery has to boot a VM that was down only for a restart.
+        let down = self
+            .decider
+            .with(|node, _| BTreeSet::from_iter(node.interrupted_vms().map(convert::hypervisor_id)))
+            .await;
+        Ok(all
+            .into_iter()
+            .map(|(vm, it)| (vm, it.filter(|_| !unsure.contains_key(&vm) && !down.contains(&vm))))
+            .collect())
     }
 }
 

@@ -38,6 +38,7 @@ pub(crate) struct Route {
     pub(crate) host: String,
     pub(crate) link: String,
     pub(crate) streams: u16,
+    pub(crate) weight: u16,
 }
 
 /// What is known about a VM's rounds since this daemon started.
@@ -109,6 +110,22 @@ impl Service {
         progress.requested += 1;
         progress.verify |= verify;
         (progress.is_new, progress.problem, progress.repaired_bytes) = (true, None, None);
+    }
+
+    /// Makes a round of every protected VM due.
+    pub(crate) fn request_rounds(&self) {
+        self.driver().protected().iter().for_each(|it| self.request_round(it.vm, false));
+    }
+
+    /// The VMs with a requested round that has neither completed nor failed.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = VmId> {
+        let is_awaited = |it: &Status| {
+            it.is_requested
+                && it.age_ms.is_some()
+                && it.problem.is_none()
+                && it.protected.terms.is_some()
+        };
+        self.statuses().into_iter().filter(is_awaited).map(|it| it.protected.vm)
     }
 
     /// `is_current`: whether this host's copy of a VM may replace its replica.
@@ -223,7 +240,7 @@ impl Service {
             addresses: to.addresses.clone(),
             streams: route.streams,
             channels: end.channels(),
-            weight: 1,
+            weight: route.weight.into(),
             compress: Compress::Auto,
         };
         let opened = async { self.carrier.client()?.open_move(order).await };

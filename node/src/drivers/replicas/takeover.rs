@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use lifeboat_hypervisor::replicas::{Definition, Prospect};
+use lifeboat_hypervisor::{
+    HypervisorError,
+    replicas::{Definition, Prospect},
+};
 use lifeboat_protocol::{
     Node, VmId,
     ownership::{Cause, Progress, RecoveryOrder, Refusal},
@@ -10,12 +13,14 @@ use lifeboat_protocol::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::Service;
+use super::{Service, files};
 use crate::drivers::{hypervisor::convert, requests::RequestError};
 
 /// Longer than the protocol waits for the other hosts.
 const DECIDED_WITHIN: Duration = Duration::from_secs(90);
 const READY_WITHIN: Duration = Duration::from_secs(30);
+/// Covers the time that the driver takes to answer.
+const SAME_POINT_MS: u64 = 5000;
 const POLL: Duration = Duration::from_millis(100);
 
 /// A VM that is defined at its target.
@@ -56,6 +61,7 @@ impl Service {
     ) -> Result<Option<Prospect>, RequestError> {
         let (vm, there) = (order.vm, convert::hypervisor_id(order.vm));
         order.shares_disks = self.hypervisor.preflight().is_some_and(|it| it.shares_disks(there));
+        let promised = self.point_in_migration(there, &kept).await;
         self.decider.with(move |node, now| node.recover(now, order)).await.map_err(
             |why| match why {
                 Refusal::Recovering(_) => RequestError::unknown(why),
@@ -65,7 +71,13 @@ impl Service {
         let mut defined = None;
         if self.next_step(vm).await == Progress::Define {
             self.await_clean_up(vm).await;
-            defined = Some(self.driver().recover(there, kept).await);
+            defined = Some(match promised {
+                Some(at_ms) if self.point(there, &kept).await < Some(at_ms.saturating_sub(SAME_POINT_MS)) => Err(HypervisorError::Refused {
+                    what: "recover a VM".into(),
+                    reason: "what its migration had sent is unusable, so its data is older than was shown; run `lifeboat recover` again".into(),
+                }),
+                _ => self.driver().recover(there, kept).await,
+            });
         }
         self.decider.with(move |node, now| node.end_recovery(now, vm)).await;
         match (self.next_step(vm).await, defined) {
@@ -74,6 +86,21 @@ impl Service {
             (Progress::Refused(why), _) => Err(RequestError::failed(why)),
             _ => Err(RequestError::unknown(Refusal::NotReady)),
         }
+    }
+
+    /// The Unix time of the data that a recovery would boot.
+    async fn point(&self, vm: lifeboat_hypervisor::VmId, kept: &Option<Definition>) -> Option<u64> {
+        let age_ms = self.driver().check_recovery(vm, kept.clone()).await.ok()?.data_age_ms?;
+        files::now_ms().checked_sub(age_ms)
+    }
+
+    /// The same, if it depends on how an unfinished migration ends.
+    async fn point_in_migration(
+        &self,
+        vm: lifeboat_hypervisor::VmId,
+        kept: &Option<Definition>,
+    ) -> Option<u64> {
+        if self.driver().is_migrating(vm) { self.point(vm, kept).await } else { None }
     }
 
     async fn next_step(&self, vm: VmId) -> Progress {

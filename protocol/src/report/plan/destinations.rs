@@ -292,6 +292,13 @@ impl Report<'_> {
     /// The host to which a VM is migrating, or at which it has a reservation.
     fn destination_of(&self, candidate: &Candidate) -> Option<NodeId> {
         let (vm, source) = (candidate.one.vm.id, candidate.source);
+        if self.is_restarting(source, vm) {
+            let mut hosts = self.cluster.observed().peers();
+            let reported =
+                hosts.find(|(_, it)| it.heartbeat.arriving.contains(&vm)).map(|(host, _)| host);
+            let here = self.migration.arrivals().get(vm).map(|_| self.local.me);
+            return self.migration.departures().get(vm).map(|one| one.to).or(here).or(reported);
+        }
         if source == self.local.me {
             let has_room = |stage| !matches!(stage, None | Some(Stage::Queued));
             let departure = self.migration.departures().get(vm).filter(|one| has_room(one.stage()));

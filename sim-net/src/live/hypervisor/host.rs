@@ -8,8 +8,11 @@
 //!
 //! Lock order: table, then a guest's execution, then a slab.
 
+mod shut_off;
+
 use std::{
     collections::BTreeMap,
+    os::unix::net::UnixStream,
     sync::{Arc, Mutex},
 };
 
@@ -37,6 +40,8 @@ enum Slot {
     ShutOff(Definition),
     /// What stays at the source of a completed migration: evidence, until it is forgotten.
     MovedAway(Definition),
+    /// Shut off, and being sent over this stream.
+    Sending(Definition, UnixStream),
     Arriving(Arc<Arrival>),
     Live {
         guest: Arc<Guest>,
@@ -47,7 +52,7 @@ enum Slot {
 impl Slot {
     fn look(&self) -> Look {
         let state = match self {
-            Self::ShutOff(_) => State::ShutOff,
+            Self::ShutOff(_) | Self::Sending(..) => State::ShutOff,
             Self::MovedAway(_) => State::MovedAway,
             Self::Arriving(arrival) if arrival.has_stream() => State::Incoming,
             Self::Arriving(_) => State::Expected,
@@ -55,12 +60,15 @@ impl Slot {
             Self::Live { guest, .. } if guest.execution().running => State::Running,
             Self::Live { .. } => State::Paused,
         };
-        Look { state, migrating: matches!(self, Self::Live { outgoing: Some(_), .. }) }
+        Look {
+            state,
+            migrating: matches!(self, Self::Live { outgoing: Some(_), .. } | Self::Sending(..)),
+        }
     }
 
     fn memory(&self) -> u64 {
         match self {
-            Self::ShutOff(_) | Self::MovedAway(_) => 0,
+            Self::ShutOff(_) | Self::MovedAway(_) | Self::Sending(..) => 0,
             Self::Arriving(arrival) => arrival.memory(),
             Self::Live { guest, .. } => guest.definition().memory,
         }
@@ -68,7 +76,9 @@ impl Slot {
 
     fn definition(&self) -> Option<Definition> {
         match self {
-            Self::ShutOff(definition) | Self::MovedAway(definition) => Some(definition.clone()),
+            Self::ShutOff(definition)
+            | Self::MovedAway(definition)
+            | Self::Sending(definition, _) => Some(definition.clone()),
             Self::Arriving(arrival) => arrival.definition(),
             Self::Live { guest, .. } => Some(guest.definition()),
         }
@@ -245,7 +255,7 @@ impl Host {
         };
         let policy = match locked(&self.table).slots.get_mut(&vm) {
             None | Some(Slot::MovedAway(_)) => return Err(no_such(&vm)),
-            Some(Slot::Arriving(_) | Slot::Live { outgoing: Some(_), .. }) => {
+            Some(Slot::Arriving(_) | Slot::Sending(..) | Slot::Live { outgoing: Some(_), .. }) => {
                 return Err(Refusal::refused("it is migrating; try again afterwards"));
             }
             Some(Slot::ShutOff(definition)) => {
@@ -267,7 +277,7 @@ impl Host {
         let mut table = locked(&self.table);
         match table.slots.remove(vm) {
             None => return,
-            Some(Slot::ShutOff(_) | Slot::MovedAway(_)) => {}
+            Some(Slot::ShutOff(_) | Slot::MovedAway(_) | Slot::Sending(..)) => {}
             Some(Slot::Arriving(arrival)) => arrival.cancel(),
             Some(Slot::Live { guest, outgoing }) => {
                 guest.execution().running = false;
@@ -412,7 +422,7 @@ impl Host {
             Some(Slot::ShutOff(definition) | Slot::MovedAway(definition)) => {
                 Ok(Some(definition.clone()))
             }
-            Some(Slot::Live { .. }) => {
+            Some(Slot::Live { .. } | Slot::Sending(..)) => {
                 Err(Refusal::refused(format!("VM {vm} is live on this host")))
             }
             Some(Slot::Arriving(arrival)) if arrival.has_stream() => {
@@ -492,7 +502,7 @@ impl Host {
             Some(Slot::Live { .. }) => {
                 return Err(Refusal::refused(format!("VM {vm} has arrived completely")));
             }
-            Some(Slot::ShutOff(_) | Slot::MovedAway(_)) | None => return Ok(()),
+            Some(Slot::ShutOff(_) | Slot::MovedAway(_) | Slot::Sending(..)) | None => return Ok(()),
         };
         arrival.cancel();
         self.give_up(vm, &arrival);

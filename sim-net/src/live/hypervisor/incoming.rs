@@ -164,7 +164,7 @@ fn take_in(host: &Host, vm: &Uuid, arrival: &Arc<Arrival>, stream: &UnixStream) 
     let mut stream = BufReader::with_capacity(READ, stream);
     let mut magic = [0; wire::MAGIC.len()];
     stream.read_exact(&mut magic)?;
-    if magic != *wire::MAGIC {
+    if ![wire::MAGIC, wire::OFFLINE_MAGIC].contains(&&magic) {
         return Err(wire::nonsense("it is no migration stream, or of another version".into()));
     }
     let Header { definition } = wire::get_json(&mut stream)?;
@@ -172,6 +172,9 @@ fn take_in(host: &Host, vm: &Uuid, arrival: &Arc<Arrival>, stream: &UnixStream) 
         return Err(wire::nonsense(format!("it brings VM {}, not {vm}", definition.uuid)));
     }
     host.reserve(arrival, &definition).map_err(io::Error::other)?;
+    if magic == *wire::OFFLINE_MAGIC {
+        return host.arrived_offline(arrival, definition).map_err(io::Error::other);
+    }
     let mut memory = Memory::new(definition.memory);
     let (ending, digest) = fill(&mut memory, &mut stream)?;
     let digest = format!("{digest:032x}");

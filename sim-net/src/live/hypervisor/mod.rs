@@ -24,6 +24,7 @@ mod guest;
 mod host;
 mod incoming;
 mod memory;
+mod offline;
 mod outgoing;
 pub mod protocol;
 mod service;

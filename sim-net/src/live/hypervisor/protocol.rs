@@ -197,6 +197,24 @@ impl PatchPolicy {
     }
 }
 
+/// A request beside [`Request`]: boots a shut-off VM, or shuts a guest down at once.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "do", rename = "set_power")]
+#[non_exhaustive]
+pub struct SetPower {
+    /// Which VM.
+    pub vm: Uuid,
+    /// Whether it is to run.
+    pub on: bool,
+}
+
+impl SetPower {
+    /// The request to turn `vm` on or off.
+    pub fn new(vm: Uuid, on: bool) -> Self {
+        Self { vm, on }
+    }
+}
+
 /// What a host has of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

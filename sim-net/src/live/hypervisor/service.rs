@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use super::{
     guest::Guest,
     host::{Host, to_json},
-    incoming, outgoing,
-    protocol::{Inspection, PatchPolicy, Request},
+    incoming, offline, outgoing,
+    protocol::{Inspection, PatchPolicy, Request, SetPower, State},
 };
 use crate::live::{
     control::{Events, Refusal, Service},
@@ -40,6 +40,7 @@ impl HypervisorService {
 pub(crate) enum AnyRequest {
     Basic(Request),
     PatchPolicy(PatchPolicy),
+    SetPower(SetPower),
 }
 
 impl TryFrom<Value> for AnyRequest {
@@ -48,6 +49,7 @@ impl TryFrom<Value> for AnyRequest {
     fn try_from(request: Value) -> Result<Self, Self::Error> {
         match request["do"].as_str() {
             Some("patch_policy") => serde_json::from_value(request).map(Self::PatchPolicy),
+            Some("set_power") => serde_json::from_value(request).map(Self::SetPower),
             _ => serde_json::from_value(request).map(Self::Basic),
         }
     }
@@ -69,6 +71,7 @@ impl Service for HypervisorService {
                 match request {
                     AnyRequest::Basic(request) => answer(&host, request),
                     AnyRequest::PatchPolicy(request) => host.patch_policy(request),
+                    AnyRequest::SetPower(SetPower { vm, on }) => done(host.set_power(&vm, on)),
                 }
             };
             match tokio::task::spawn_blocking(work).await {
@@ -105,6 +108,9 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Value, Refusal> {
         Request::Resume { vm } => done(host.resume(&vm)),
         Request::ExpectArrival { vm, path } => done(incoming::expect(host, vm, &path)),
         Request::CancelArrival { vm } => done(host.cancel_arrival(&vm)),
+        Request::Migrate { vm, path, .. } if host.look(&vm).state == State::ShutOff => {
+            done(offline::start(host, vm, &path))
+        }
         Request::Migrate { vm, path, max_downtime_ms, auto_converge } => {
             done(outgoing::start(host, &vm, &path, max_downtime_ms, auto_converge))
         }
@@ -119,6 +125,7 @@ fn answer(host: &Arc<Host>, request: Request) -> Result<Value, Refusal> {
             job(host, &vm)?.set_max_downtime(milliseconds);
             Ok(Value::Null)
         }
+        Request::Abort { vm } if host.abort_offline(&vm) => Ok(Value::Null),
         Request::Abort { vm } => {
             job(host, &vm)?.abort("it was aborted on request");
             Ok(Value::Null)

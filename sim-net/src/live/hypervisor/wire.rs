@@ -18,6 +18,8 @@ use super::{guest::Life, memory::Taken, protocol::Definition};
 
 /// First bytes of a stream; the last two are the version.
 pub(crate) const MAGIC: &[u8; 8] = b"LBMOVE01";
+/// The same for a shut-off VM, whose stream ends with the header.
+pub(crate) const OFFLINE_MAGIC: &[u8; 8] = b"LBCOLD01";
 /// First byte of a frame of pages.
 pub(crate) const PAGES: u8 = b'P';
 /// First byte of the ending.

@@ -4,6 +4,7 @@ use lifeboat_protocol::{
     EvacuationId, Input, SiteId,
     command::Command,
     ownership::{RecoveryOrder, Refusal},
+    restart::Consent,
     vm::Copy,
 };
 
@@ -39,6 +40,8 @@ pub(super) enum Action {
     Round,
     /// `lifeboat evacuate` to this host's site.
     Evacuate(Name),
+    /// The same with `--restart always`.
+    Restart(Name),
     /// `lifeboat recover` onto this host. `--from` names the owner, whether it is off or not, and all hosts that are.
     Recover(Name),
     /// The same, but `--without` names all unreachable hosts except the owner.
@@ -99,7 +102,8 @@ impl World {
             Action::Damage(host) => self[host].is_damaged = true,
             Action::Fail(host, step) => self[host].failing = Some(step),
             Action::Round => self.names().for_each(|host| self[host].is_round_due = true),
-            Action::Evacuate(to) => self.evacuate(to)?,
+            Action::Evacuate(to) => self.evacuate(to, Consent::Never)?,
+            Action::Restart(to) => self.evacuate(to, Consent::Always)?,
             Action::Recover(host) => self.recover(host, false)?,
             Action::RecoverWithout(host) => self.recover(host, true)?,
             Action::Unfence(host) => self.unfence(host, false)?,
@@ -141,13 +145,17 @@ impl World {
         self.break_migration_of(host);
     }
 
-    fn evacuate(&mut self, to: Name) -> Option<()> {
+    fn evacuate(&mut self, to: Name, consent: Consent) -> Option<()> {
         let from = self.members().find(|it| self[*it].runs() && it.site() != to.site())?;
         require(self[from].daemon.is_some() && !self[to].is_removed)?;
         self.cancel_evacuations();
         self.evacuations += 1;
+        let (id, now) = (EvacuationId(self.evacuations), self.now);
+        if consent != Consent::Never {
+            self.call(from, |node| node.give_consent(now, id, consent));
+        }
         let command = Command::Evacuate {
-            id: EvacuationId(self.evacuations),
+            id,
             from_sites: Vec::new(),
             from_hosts: vec![from.id()],
             to: vec![SiteId::of(to.site())],

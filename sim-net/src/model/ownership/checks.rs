@@ -48,6 +48,7 @@ impl Rule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Mark {
     Migrated,
+    Restarted,
     MovedByVirsh,
     Recovered,
     Retired,
@@ -65,6 +66,7 @@ impl Mark {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::Migrated => "ownership: migrated",
+            Self::Restarted => "ownership: restarted at the destination",
             Self::MovedByVirsh => "ownership: moved by virsh",
             Self::Recovered => "ownership: recovered",
             Self::Retired => "ownership: displaced copy retired",

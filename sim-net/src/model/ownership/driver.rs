@@ -90,6 +90,8 @@ impl World {
         self.drop_events(host);
         let one = &mut self[host];
         (one.daemon, one.recovering, one.has_alarmed) = (None, None, false);
+        one.has_delivered = false;
+        self.break_transfer_of(host);
     }
 
     fn report_facts(&mut self, host: Name) {
@@ -113,7 +115,7 @@ impl World {
         }
     }
 
-    fn store_gate(&mut self, host: Name) -> bool {
+    pub(super) fn store_gate(&mut self, host: Name) -> bool {
         let Some(node) = self[host].daemon.as_deref() else { return false };
         let Some(mut fences) = node.fences(self.now) else { return false };
         let (is_guarded, probe) = (node.guarded_vms().contains(&VM), node.probe(VM));

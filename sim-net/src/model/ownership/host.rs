@@ -98,6 +98,8 @@ pub(super) struct Host {
     pub(super) domain: Option<Copy>,
     pub(super) autostarts: bool,
     pub(super) prepared: Option<MoveId>,
+    /// Whether this daemon has sent all files of the shut-off VM, which has not run since.
+    pub(super) has_delivered: bool,
     pub(super) disk: Writes,
     /// Whether `disk` is what a migration has left, and awaits its clean-up.
     pub(super) has_departed: bool,

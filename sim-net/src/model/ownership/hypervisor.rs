@@ -1,4 +1,4 @@
-//! libvirt and its driver, reduced to one domain and its live migration.
+//! libvirt and its driver, reduced to one domain and its migration.
 
 use std::mem;
 
@@ -6,6 +6,7 @@ use lifeboat_protocol::{
     Input, MoveId,
     input::{ArrivalEvent, DepartureEvent, HostSample},
     output::Output,
+    restart::PowerOrder,
     vm::{Copy, Policy, RunState, Vm},
 };
 
@@ -21,6 +22,8 @@ pub(super) struct Migration {
     id: MoveId,
     from: Name,
     to: Name,
+    /// Whether the VM is shut off, so that the two daemons copy its files.
+    is_transfer: bool,
 }
 
 fn describe(state: RunState) -> Vm {
@@ -51,6 +54,7 @@ impl World {
     /// Boots or resumes the guest, which writes at once.
     pub(super) fn run_guest(&mut self, host: Name) {
         self.check_start(host);
+        self[host].has_delivered = false;
         self.set_domain(host, Some(Copy::Running));
         (self[host].autostarts, self[host].gate.is_wanted) = (true, false);
         self.write(host);
@@ -77,14 +81,35 @@ impl World {
 
     pub(super) fn look(&mut self, host: Name) {
         let outgoing = self.migration.is_some_and(|job| job.from == host);
-        let copy = self[host].domain.unwrap_or(Copy::Absent);
+        let copy = match self[host].domain.unwrap_or(Copy::Absent) {
+            Copy::ShutOff if outgoing => Copy::Switching,
+            Copy::ShutOff if self[host].has_delivered => Copy::MovedAway,
+            copy => copy,
+        };
         self.input(host, Input::Looked { vm: VM, copy, outgoing });
     }
 
+    pub(super) fn obey(&mut self, host: Name, order: PowerOrder) {
+        match (order, self[host].domain) {
+            (PowerOrder::Start, Some(Copy::ShutOff)) => _ = self.start_through_hook(host),
+            (PowerOrder::ShutDown | PowerOrder::PowerOff, Some(Copy::Running)) => {
+                self.write(host);
+                self.set_domain(host, Some(Copy::ShutOff));
+            }
+            _ => {}
+        }
+    }
+
     pub(super) fn execute(&mut self, host: Name, output: Output) {
+        let one = &self[host];
+        let boots = one.asks(|node| node.arrivals().get(VM).is_some_and(|it| it.boots()));
+        let sends_files =
+            one.asks(|node| node.departures().get(VM).is_some_and(|it| it.is_restart()));
         match (output, self[host].domain) {
             (Output::Look { .. }, _) => self.post(host, Event::Look),
-            (Output::BeginMove { id, to, .. }, _) => self.begin(id, host, Name::of(to)),
+            (Output::BeginMove { id, to, .. }, _) => {
+                self.begin(id, host, Name::of(to), sends_files)
+            }
             (Output::AbortMove { .. }, _) => self.break_migration_of(host),
             (Output::ReadDefinition { id }, _) => {
                 self.tell_source(id, DepartureEvent::Definition(Err("it is shut off".into())));
@@ -97,6 +122,12 @@ impl World {
                 self.set_domain(host, None);
                 self[host].has_departed = true;
             }
+            (Output::Forget { .. }, Some(Copy::ShutOff)) if sends_files => {
+                if mem::take(&mut self[host].has_delivered) {
+                    self.set_domain(host, None);
+                    self[host].has_departed = true;
+                }
+            }
             // The driver reuses disks only while libvirt says that their guest has migrated.
             (Output::Forget { .. }, Some(Copy::ShutOff)) => {
                 self.check_undefine(host);
@@ -104,6 +135,9 @@ impl World {
                 self[host].set_disk_aside();
             }
             (Output::Restore { .. }, Some(Copy::ShutOff)) => self[host].autostarts = true,
+            (Output::PrepareArrival { id, .. }, Some(_)) if boots => {
+                self.tell_destination(host, id, ArrivalEvent::Prepared(Err("it exists".into())));
+            }
             (Output::PrepareArrival { id, .. }, _) => {
                 self[host].prepared = Some(id);
                 self.tell_destination(host, id, ArrivalEvent::Prepared(Ok(())));
@@ -112,6 +146,17 @@ impl World {
                 self.note_resume(Name::of(id.source), host);
                 self.run_guest(host);
                 self.tell_destination(host, id, ArrivalEvent::Resumed(Ok(())));
+            }
+            (Output::Resume { id }, Some(Copy::ShutOff)) if boots => {
+                self.note_resume(Name::of(id.source), host);
+                self.store_gate(host);
+                let booted =
+                    self.start_through_hook(host).then(|| self.audit.mark(Mark::Restarted));
+                self.tell_destination(
+                    host,
+                    id,
+                    ArrivalEvent::Resumed(booted.ok_or("fenced".into())),
+                );
             }
             (Output::Resume { id }, _) => {
                 self.tell_destination(host, id, ArrivalEvent::Resumed(Err("no guest".into())));
@@ -141,22 +186,33 @@ impl World {
         self.post(host, Event::Input(Input::Arrival(id, event)));
     }
 
-    fn begin(&mut self, id: MoveId, from: Name, to: Name) {
+    fn begin(&mut self, id: MoveId, from: Name, to: Name, is_transfer: bool) {
         let is_ready = self[to].prepared == Some(id) && self[to].domain.is_none();
-        if !is_ready || !self[from].runs() || self.migration.is_some() {
+        let can_go = if is_transfer { self[from].is_shut_off() } else { self[from].runs() };
+        if !is_ready || !can_go || self.migration.is_some() {
             return self.tell_source(id, DepartureEvent::Begun(Err("it cannot start".into())));
         }
-        self.migration = Some(Migration { id, from, to });
+        self.migration = Some(Migration { id, from, to, is_transfer });
         (self[from].autostarts, self[to].autostarts) = (false, false);
         self[to].set_disk_aside();
-        self.set_domain(to, Some(Copy::Incoming));
+        self.set_domain(to, (!is_transfer).then_some(Copy::Incoming));
         self.tell_source(id, DepartureEvent::Begun(Ok(())));
     }
 
     pub(super) fn advance_migration(&mut self) {
-        let Some(Migration { id, from, to }) = self.migration else { return };
+        let Some(Migration { id, from, to, is_transfer }) = self.migration else { return };
         match (self[from].domain, self[to].domain) {
             _ if !self.reaches(from, to) => self.break_migration_of(from),
+            (Some(Copy::ShutOff), None) if is_transfer && self[to].prepared == Some(id) => {
+                self[to].disk = self[from].disk.clone();
+                self.set_domain(to, Some(Copy::ShutOff));
+                self.post(to, Event::Look);
+            }
+            (Some(Copy::ShutOff), Some(Copy::ShutOff)) if is_transfer => {
+                (self.migration, self[from].has_delivered) = (None, true);
+                self.tell_source(id, DepartureEvent::JobEnded(Ok(())));
+                self.note_change();
+            }
             (Some(Copy::Running), Some(Copy::Incoming)) => {
                 self.tell_source(id, DepartureEvent::GuestPaused);
                 self.set_domain(from, Some(Copy::Switching));
@@ -177,10 +233,16 @@ impl World {
         }
     }
 
+    pub(super) fn break_transfer_of(&mut self, host: Name) {
+        if self.migration.is_some_and(|job| job.is_transfer) {
+            self.break_migration_of(host);
+        }
+    }
+
     /// The guest continues at its source. A complete copy stays at the destination.
     pub(super) fn break_migration_of(&mut self, host: Name) {
         let job = self.migration.take_if(|job| job.from == host || job.to == host);
-        let Some(Migration { id, from, to }) = job else { return };
+        let Some(Migration { id, from, to, .. }) = job else { return };
         if self[from].domain == Some(Copy::Switching) {
             self.tell_source(id, DepartureEvent::GuestResumed);
         }

@@ -107,6 +107,27 @@ pub(super) const SCRIPTS: &[Script] = &[
         reaches: &[Mark::Migrated, Mark::Recovered],
     },
     Script {
+        name: "ownership-restart",
+        setup: TWO_REPLICAS,
+        choices: &[
+            (AtOnce, &[Restart(B1)]),
+            (
+                AnyStep,
+                &[
+                    PowerCut(A1),
+                    PowerCut(B1),
+                    Isolate(A1),
+                    RestartDaemon(A1),
+                    RestartDaemon(B1),
+                    Start(A1),
+                ],
+            ),
+            (AtRest, &[Recover(B1), Recover(C1), Reconnect]),
+            (Later, &[Boot(A1), Boot(B1)]),
+        ],
+        reaches: &[Mark::Restarted, Mark::Recovered],
+    },
+    Script {
         name: "ownership-wrong-confirmation",
         setup: ONE_REPLICA,
         choices: &[

@@ -105,6 +105,7 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Action {
         (10, Action::Start(host)),
         (8, Action::VirshMigrate { to: host, undefines: random.permille(500) }),
         (1, Action::Heal),
+        (20, Action::Restart(host)),
     ];
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
     let weighted = essential.into_iter().chain(chosen.map(|(_, it)| it));

@@ -289,6 +289,7 @@ impl World {
     pub(super) fn call<T>(&mut self, host: Name, call: impl FnOnce(&mut Node) -> T) -> Option<T> {
         let node = Arc::make_mut(self[host].daemon.as_mut()?);
         let result = call(node);
+        let orders = Vec::from_iter(std::iter::from_fn(|| node.poll_power_order()));
         for output in std::iter::from_fn(|| node.poll_output()).collect::<Vec<_>>() {
             match output {
                 Output::Send { to, bytes } => self.send(host, Name::of(to), bytes),
@@ -306,6 +307,7 @@ impl World {
                 other => self.execute(host, other),
             }
         }
+        orders.into_iter().for_each(|(_, order)| self.obey(host, order));
         Some(result)
     }
 

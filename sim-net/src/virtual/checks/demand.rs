@@ -90,6 +90,7 @@ impl World {
 
     fn waiting_sender(&self, link: usize, from: usize, guest: &Guest) -> Option<Sender> {
         if !self.is_waiting(guest)
+            || self.awaits_restart(from, guest.vm.id)
             || self.follows_its_group(guest, from, link)
             || self.follows_its_replica(guest.vm.id, from, link)
         {
@@ -113,17 +114,17 @@ impl World {
         let to =
             behind.min_by(|one, other| self.hosts[*one].nic.total_cmp(&self.hosts[*other].nic))?;
         let replica = self.replicas.all.iter().find(|one| one.vm == guest.vm.id);
-        let bytes = replica.map_or(bytes, |one| self.bytes_to(&guest.vm, one.at) as u64);
+        let bytes = replica.map_or(bytes, |one| {
+            bytes.saturating_sub(guest.vm.bytes() - self.bytes_to(&guest.vm, one.at) as u64)
+        });
         Some(self.sender(link, from, to, bytes))
     }
 
     fn fits_beside_reservations(&self, vm: &Vm, to: usize) -> bool {
         let hypervisor = &self.hosts[to].hypervisor;
         let arrivals = self.hosts[to].daemon.iter().flat_map(|node| node.arrivals().all());
-        let reserved: u64 = arrivals
-            .filter(|one| one.id.vm != vm.id && !hypervisor.guests.contains_key(&one.id.vm))
-            .map(|one| memory_needed(&one.vm))
-            .sum();
+        let reserved: u64 =
+            arrivals.filter(|one| one.id.vm != vm.id).map(|one| hypervisor.still_needs(one)).sum();
         reserved == 0
             || hypervisor.memory_used() + reserved + memory_needed(vm) <= hypervisor.memory
     }

@@ -48,6 +48,7 @@ impl World {
             && !self.is_interface_full(host)
             && one.hypervisor.guests.iter().any(|(vm, guest)| {
                 guest.place.rests()
+                    && !self.awaits_restart(host, *vm)
                     && !self.moves.iter().any(|one| one.id.vm == *vm)
                     && one.daemon.as_ref().is_none_or(|node| {
                         let chosen = node.departures().get(*vm);

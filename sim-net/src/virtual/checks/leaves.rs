@@ -54,7 +54,8 @@ impl World {
             guest.is_some_and(|guest| guest.vm.state == RunState::Paused)
         };
         let rests = |(host, place): &(usize, Place)| match place {
-            Place::ShutOff | Place::Paused => true,
+            Place::ShutOff => !self.has_to_boot(&self.hosts[*host].hypervisor.guests[&vm]),
+            Place::Paused => true,
             Place::Arrived => was_paused(*host),
             _ => false,
         };

@@ -30,8 +30,11 @@ struct Waiting {
 }
 
 impl World {
-    /// A migration starts.
+    /// A migration starts. A guest that is down for its restart goes first.
     pub(crate) fn note_start(&mut self, from: usize, vm: VmId) {
+        if self.restarts.has_stopped(&self.hosts[from].hypervisor.guests[&vm]) {
+            return;
+        }
         let (site, spec) = (self.hosts[from].site, &self.vms[&vm].spec);
         let all = self.scenario.vms.iter();
         let group = all.filter(|other| other.group.is_some() && other.group == spec.group);
@@ -76,7 +79,10 @@ impl World {
     /// Whether a VM waits although neither interface is taken by another migration. A busy guest does not count: by
     /// design it waits until enough of the link is free, and others use the rest meanwhile.
     fn could_start(&self, guest: &Guest, from: usize) -> bool {
-        if !self.is_waiting(guest) || self.hosts[from].awake(self.now).is_none() {
+        if !self.is_waiting(guest)
+            || self.awaits_restart(from, guest.vm.id)
+            || self.hosts[from].awake(self.now).is_none()
+        {
             return false;
         }
         self.rooms_for(guest.vm.id, from).any(|to| {

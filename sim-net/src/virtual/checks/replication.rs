@@ -16,6 +16,8 @@ const LEASE: u64 = 5 * SECOND;
 const OVERHEAD_SECONDS: f64 = 100.0;
 /// How often a host may send all its protected disks before one of its rounds is complete.
 const TIMES: f64 = 4.0;
+/// The part of a link that the rounds of evacuating hosts may take.
+const BESIDE_MIGRATIONS: f64 = 0.25;
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
@@ -49,7 +51,7 @@ impl World {
         }
         let is_judged = self.calm_or_faultless() && self.undisturbed_for(RECOVERY);
         for link in 0..self.links.len() {
-            self.check_ceiling(link, is_judged);
+            self.check_ceiling(link, is_judged && !self.moves.iter().any(|one| one.link == link));
             self.check_gives_way(link, is_judged);
         }
         let migrates = |node: &Node| node.departures().all().any(is_under_way);
@@ -91,8 +93,19 @@ impl World {
             let known = node.and_then(|node| node.departures().get(one.id.vm));
             one.link == link && one.flows() && known.is_some_and(is_under_way)
         });
+        let mut rounds =
+            self.replicas.all.iter().filter(|one| self.replicates_over(one, link)).peekable();
+        let is_source = |one: &Replica| {
+            let host = &self.hosts[one.source];
+            host.daemon
+                .as_ref()
+                .is_some_and(|node| node.emptied_for(host.local(self.now)).is_some())
+        };
+        let may_go_on = rounds.peek().is_some() && rounds.all(is_source);
+        let most = if may_go_on { self.links[link].capacity * BESIDE_MIGRATIONS } else { 0.0 };
         let (memory, replicated) = (&mut self.checks.replication, self.links[link].replicated);
-        let replicates = memory.replicated.insert(link, replicated).unwrap_or(0.0) < replicated;
+        let replicates =
+            memory.replicated.insert(link, replicated).unwrap_or(0.0) + most < replicated;
         if lasts(&mut memory.both_since, link, self.now, is_judged && migrates && replicates) {
             self.checks.object(Check::Starves, self.now, "replication does not give way".into());
         }

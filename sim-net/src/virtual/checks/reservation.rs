@@ -1,6 +1,6 @@
 //! What is reserved and used never exceeds a host's memory.
 
-use lifeboat_protocol::{VmId, arrivals::memory_needed};
+use lifeboat_protocol::VmId;
 
 use super::{Check, World};
 
@@ -16,12 +16,8 @@ impl World {
         let one = &self.hosts[host];
         let Some(daemon) = &one.daemon else { return };
         let hypervisor = &one.hypervisor;
-        let reserved: u64 = daemon
-            .arrivals()
-            .all()
-            .filter(|arrival| !hypervisor.guests.contains_key(&arrival.id.vm))
-            .map(|arrival| memory_needed(&arrival.vm))
-            .sum();
+        let reserved: u64 =
+            daemon.arrivals().all().map(|arrival| hypervisor.still_needs(arrival)).sum();
         let used = hypervisor.memory_used();
         if used + reserved > hypervisor.memory {
             let what = format!("{}: {used} bytes used, {reserved} reserved", one.name);

@@ -9,6 +9,7 @@ mod inventory;
 mod operator;
 mod protection;
 mod read;
+mod restart;
 mod spans;
 mod spec;
 mod trigger;
@@ -19,6 +20,7 @@ pub(crate) use inventory::read as read_inventory;
 pub use operator::Operator;
 pub use protection::Protection;
 pub use read::{ScenarioError, parse, parse_spec, read, read_spec};
+pub use restart::Restart;
 pub use spec::Spec;
 pub use trigger::{End, Mishap, Moment, Trigger};
 

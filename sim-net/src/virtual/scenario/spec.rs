@@ -6,7 +6,7 @@ use lifeboat_units::Rate;
 use serde::{Deserialize, Serialize};
 use toml::de::{DeTable, Deserializer};
 
-use super::{Operator, Protection, Scenario, Trigger};
+use super::{Operator, Protection, Restart, Scenario, Trigger};
 use crate::r#virtual::{clock, nanoseconds};
 
 /// A [`Scenario`] and the keys that it has no fields for.
@@ -31,6 +31,9 @@ pub struct Spec {
     /// The limit of all replication on a link. Default: half of its estimated capacity.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replication_ceiling: Option<Rate>,
+    /// VMs that may be restarted.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub restart: Vec<Restart>,
     /// What was left out of the inventory, for the user.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -45,10 +48,11 @@ struct Extra {
     operator: Operator,
     protect: Vec<Protection>,
     replication_ceiling: Option<Rate>,
+    restart: Vec<Restart>,
 }
 
-const EXTRA_KEYS: [&str; 5] =
-    ["post_copy", "trigger", "operator", "protect", "replication_ceiling"];
+const EXTRA_KEYS: [&str; 6] =
+    ["post_copy", "trigger", "operator", "protect", "replication_ceiling", "restart"];
 
 impl From<Scenario> for Spec {
     fn from(scenario: Scenario) -> Self {
@@ -72,6 +76,7 @@ impl Spec {
             operator: extra.operator,
             protect: extra.protect,
             replication_ceiling: extra.replication_ceiling,
+            restart: extra.restart,
             notes: Vec::new(),
         })
     }
@@ -92,6 +97,10 @@ impl Spec {
             if let Some(why) = one.problem(&self.scenario).or(repeated) {
                 return Err(("protect", format!("protect names \"{}\", but {why}", one.vm)));
             }
+        }
+        let is_unknown = |one: &&Restart| self.scenario.vms.iter().all(|vm| vm.name != one.vm);
+        if let Some(Restart { vm, .. }) = self.restart.iter().find(is_unknown) {
+            return Err(("restart", format!("restart names \"{vm}\", but there is no such VM")));
         }
         if self.replication_ceiling.is_some_and(|rate| rate.bytes_per_sec() == 0) {
             return Err(("replication_ceiling", "replication_ceiling must be above zero".into()));

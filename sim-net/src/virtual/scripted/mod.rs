@@ -38,6 +38,7 @@ mod planned_hosts;
 mod post_copy;
 mod preflight;
 mod replication;
+mod restart;
 mod savings;
 mod shown;
 mod silent_destination;

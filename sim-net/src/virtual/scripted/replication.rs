@@ -111,18 +111,18 @@ fn an_evacuation_gets_the_link_as_soon_as_without_replication() {
         world.run(seconds(2));
         assert_eq!(tokens(&world, 1), if replicates { 1000 } else { 0 });
         world.evacuate(0);
-        let took = world.run_until(LIMIT, "it has all", |world| tokens(world, 0) == 1000);
+        let took = world.run_until(LIMIT, "it has its part", |world| tokens(world, 0) >= 920);
         (world, took)
     };
     let ((mut world, took), (_, alone)) = (run(true), run(false));
     assert!(took <= alone + Duration::from_millis(100), "{took:?}, and {alone:?} alone");
-    world.run_until(seconds(3), "it stops", |world| rounds(world, 1).is_empty());
+    world.run_until(seconds(2), "it keeps a share", |world| tokens(world, 1) == 80);
     // The site stays drained, and the blocked VM stays on it.
-    world.run_until(seconds(20), "it continues", |world| !rounds(world, 1).is_empty());
+    world.run_until(seconds(20), "it has all again", |world| tokens(world, 1) == 1000);
     assert!(world.home(world.vms[0]) >= Some(2));
     world.run(seconds(1));
     assert!(part_of(&mut world, USABLE) > 0.9);
-    assert_eq!(replica(&world, world.vms[1]).starts, 2);
+    assert_eq!(replica(&world, world.vms[1]).starts, 1);
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn a_vm_takes_only_its_delta_to_its_replica_and_protection_reverses() {
     world.run_until(LIMIT, "it seeds", |world| rounds(world, 0) == [seeding]);
     world.evacuate(0);
     world.run(Duration::from_millis(20));
-    assert_eq!(rounds(&world, 0), []);
+    assert_eq!(rounds(&world, 0), [seeding]);
     finish(&mut world);
     assert_eq!(vms.map(|(vm, _)| world.home(vm)), vms.map(|(_, to)| Some(to)));
     assert!(world.links[0].carried < (1800 * MIB) as f64);

@@ -16,6 +16,7 @@ use super::{
     post_copy::draw_post_copy,
     protection::draw_protection,
     rare::draw_rare,
+    restart::draw_restarts,
 };
 use crate::{
     random::SplitMix,
@@ -57,6 +58,7 @@ pub fn draw_spec(seed: u64) -> Spec {
     draw_post_copy(seed, &mut spec);
     draw_operator(seed, &mut spec);
     draw_protection(seed, &mut spec);
+    draw_restarts(seed, &mut spec);
     spec
 }
 

@@ -6,6 +6,7 @@ mod operator;
 mod post_copy;
 mod protection;
 mod rare;
+mod restart;
 mod shrink;
 
 use std::{

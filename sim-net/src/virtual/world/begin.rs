@@ -25,6 +25,7 @@ use crate::{
         network::Network,
         operator::Operator,
         replicas::Replicas,
+        restarts::Restarts,
         scenario::{self, FaultKind, Scenario, Spec, VmState},
         trace_hash::TraceHash,
         triggers::Triggers,
@@ -103,6 +104,7 @@ impl World {
                 scenario.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Replay { .. })),
             ),
             moves: Vec::new(),
+            restarts: Restarts::default(),
             replicas: Replicas::with_ceiling(
                 spec.replication_ceiling.map(|rate| BytesPerSec(rate.bytes_per_sec())),
             ),
@@ -144,6 +146,7 @@ impl World {
             world.place_vm(vm.clone(), spec.post_copy.contains(&vm.name));
         }
         spec.protect.iter().for_each(|one| world.protect(one));
+        spec.restart.iter().for_each(|one| world.allow_restart(one));
         world.tell_the_story();
         Ok(world)
     }

@@ -24,6 +24,7 @@ use super::{
     network::Network,
     operator::Operator,
     replicas::Replicas,
+    restarts::Restarts,
     rivals::Engine,
     scenario::{self, Scenario},
     trace_hash::TraceHash,
@@ -113,6 +114,7 @@ pub struct World {
     pub(crate) network: Network,
     pub(crate) moves: Vec<Move>,
     pub(crate) replicas: Replicas,
+    pub(crate) restarts: Restarts,
     /// Whether the next step of the fluids is on its way.
     pub(crate) flows: bool,
     pub(crate) vms: BTreeMap<VmId, Tracked>,
@@ -363,6 +365,7 @@ impl World {
             Event::Sample => {
                 self.sample();
                 self.drive_replication();
+                self.finish_shutdowns();
                 self.events.push(self.now + moves::SAMPLE, Event::Sample);
             }
             Event::Figures => {

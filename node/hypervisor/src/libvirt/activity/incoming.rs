@@ -5,7 +5,7 @@ use std::{
     fs, io,
     os::unix::{fs::PermissionsExt, net::UnixListener},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     thread,
 };
 
@@ -15,12 +15,17 @@ use super::interrupt::Interrupt;
 use crate::{
     VmId,
     files::{channel::FileChannel, if_present},
-    libvirt::{api::failure::Failure, records::arrival::Absence, support::lock},
+    libvirt::{
+        api::failure::Failure,
+        records::arrival::Absence,
+        support::{lock, now_ms},
+    },
 };
 
 pub(crate) struct Incoming {
     sessions: Mutex<BTreeMap<VmId, Arc<Session>>>,
-
+    /// When each VM's source last reported that its mirrors have every write. Unix time in milliseconds.
+    mirrored: Mutex<BTreeMap<VmId, u64>>,
     /// Has a file for each VM whose last transfer began in this boot.
     begun: PathBuf,
 }
@@ -28,13 +33,18 @@ pub(crate) struct Incoming {
 struct Session {
     socket: PathBuf,
     interrupt: Interrupt,
+    connected: OnceLock<()>,
     /// Held while its thread may change anything.
     working: Mutex<()>,
 }
 
 impl Incoming {
     pub(crate) fn new(run_directory: &Path) -> Self {
-        Self { sessions: Mutex::default(), begun: run_directory.join("lifeboat-incoming") }
+        Self {
+            sessions: Mutex::default(),
+            mirrored: Mutex::default(),
+            begun: run_directory.join("lifeboat-incoming"),
+        }
     }
 
     /// What it means for a VM's files that its source keeps it.
@@ -50,6 +60,24 @@ impl Incoming {
         lock(&self.sessions).keys().copied().collect()
     }
 
+    /// False for a mere reservation.
+    pub(crate) fn has_begun(&self, vm: VmId) -> bool {
+        lock(&self.sessions).get(&vm).is_some_and(|it| it.connected.get().is_some())
+    }
+
+    /// The age of the recovery point that a failure of the VM's migration is expected to leave.
+    pub(crate) fn mirrored_age_ms(&self, vm: VmId) -> Option<u64> {
+        lock(&self.mirrored).get(&vm).map(|at_ms| now_ms().saturating_sub(*at_ms))
+    }
+
+    /// Returns the earlier value.
+    pub(crate) fn set_mirrored(&self, vm: VmId, at_ms: Option<u64>) -> Option<u64> {
+        match at_ms {
+            Some(at_ms) => lock(&self.mirrored).insert(vm, at_ms),
+            None => lock(&self.mirrored).remove(&vm),
+        }
+    }
+
     /// Serves the first connection to `socket` on a new thread.
     pub(crate) fn listen(
         &self,
@@ -58,6 +86,7 @@ impl Incoming {
         socket: &Path,
         receive: impl FnOnce(&FileChannel) -> Result<(), Failure> + Send + 'static,
     ) -> io::Result<()> {
+        self.set_mirrored(vm, None);
         fs::create_dir_all(&self.begun)?;
         fs::write(self.begun.join(vm.to_string()), "")?;
         if_present(fs::remove_file(socket))?;
@@ -66,6 +95,7 @@ impl Incoming {
         let session = Arc::new(Session {
             socket: socket.into(),
             interrupt: Interrupt::default(),
+            connected: OnceLock::new(),
             working: Mutex::default(),
         });
         session.interrupt.watch(&listener)?;
@@ -78,6 +108,7 @@ impl Incoming {
             if let Some(stream) = stream
                 && session.interrupt.watch(&stream).is_ok()
             {
+                session.connected.get_or_init(|| ());
                 let channel = FileChannel::new(stream);
                 if let Err(failure) = receive(&channel) {
                     tracing::info!(%vm, %failure, "an incoming transfer ended");

@@ -85,7 +85,7 @@ impl Activity {
     fn migration(&self, vm: VmId) -> Facts {
         Facts {
             is_sending: self.outgoing.get(vm).is_some() || self.moves.is_under_way(vm),
-            is_receiving: self.incoming.vms().contains(&vm),
+            is_receiving: self.incoming.has_begun(vm),
             has_migration_record: self.records.departures.contains(vm)
                 || self.records.arrivals.contains(vm),
             ..Facts::default()

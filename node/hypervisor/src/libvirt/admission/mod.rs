@@ -14,6 +14,7 @@ mod tests;
 
 use std::{
     cell::OnceCell,
+    collections::BTreeSet,
     hash::{DefaultHasher, Hash, Hasher},
     path::PathBuf,
 };
@@ -25,7 +26,8 @@ use crate::{
     VmId,
     files::paths,
     libvirt::{
-        api::{calls, domain::id_of, failure::Failure, raw, xml},
+        api::{calls, domain::id_of, domain_xml, failure::Failure, raw, xml},
+        disks::overlay,
         host::{Host, autostart, host_checks},
         needs::{
             self, Manifest, machine,
@@ -65,8 +67,10 @@ pub(super) fn decide(
     let mut findings = manifest.findings.clone();
     findings.extend(host.records.blockers(manifest.vm));
     findings.extend(clash(host, connection, manifest, &arrivals)?);
+    let mut live_only = Vec::new();
     if manifest.run.is_some() {
-        findings.extend(host_checks::check_name(connection, &manifest.name)?);
+        live_only.extend(host_checks::check_name(connection, &manifest.name)?);
+        findings.extend(live_only.clone());
     }
     let mut rewrite =
         Rewrite { mapping: mapping(host, manifest, &pools, &mut findings), ..Rewrite::default() };
@@ -125,6 +129,8 @@ pub(super) fn decide(
         let of_machine = machine::check(connection, domain, manifest, has_memory)?;
         migration_only.retain(|it| !of_machine.contains(it));
         migration_only.extend(of_machine.iter().filter(|_| has_memory).cloned());
+        live_only.retain(|it| !of_machine.contains(it));
+        live_only.extend(of_machine.iter().filter(|_| running).cloned());
         findings.extend(of_machine);
         findings.extend(devices::check(connection, domain));
         findings.extend(rewrite.adapt_consoles(
@@ -141,7 +147,11 @@ pub(super) fn decide(
         }
     }
 
+    // A shut-off VM's images are copied with their snapshots.
+    let blocks_boot =
+        |it: &Finding| it.blocks && !live_only.contains(it) && it.code != "snapshots-lost";
     let mut assessment = Assessment {
+        allows_restart: !findings.iter().any(blocks_boot) && boots_with_its_disks(manifest),
         free_bytes,
         migration_only,
         fingerprint: fingerprint(host, manifest),
@@ -174,6 +184,22 @@ pub(super) fn decide(
         }
     }
     Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories })
+}
+
+/// False for a transient VM, and for one that writes to a disk that its persistent definition lacks.
+fn boots_with_its_disks(manifest: &Manifest) -> bool {
+    let written = |text: &String| {
+        let disks = domain_xml::describe(text)
+            .unwrap_or_default()
+            .disks
+            .into_iter()
+            .filter(|it| it.written);
+        BTreeSet::from_iter(
+            disks.map(|it| it.source.unwrap_or(it.target).replace(overlay::SUFFIX, "")),
+        )
+    };
+    let live = manifest.live_xml.as_ref().map(written).unwrap_or_default();
+    manifest.persistent_xml.as_ref().is_some_and(|text| live.is_subset(&written(text)))
 }
 
 /// Everything that the other VMs of this host, and other replicas, have in their chains.

@@ -184,7 +184,7 @@ pub(crate) fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
             // Read with the obstacles, so that an error here does not unpin the VM.
             "migrate" => {}
             // Read with the stored policy.
-            "deduplicate" | "quiesce" | "track-changes" => {}
+            "deduplicate" | "quiesce" | "track-changes" | "restart" => {}
             _ => return Err(format!("{name}: no such attribute")),
         }
     }

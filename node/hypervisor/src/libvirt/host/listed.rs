@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use crate::{Vm, VmId};
+use crate::{Vm, VmId, restart::Consent};
 
 /// What earlier lists told.
 #[derive(Default)]
@@ -14,6 +14,7 @@ pub(crate) struct Listed(Mutex<Tables>);
 #[derive(Default)]
 struct Tables {
     vms: BTreeMap<VmId, Vm>,
+    consents: BTreeMap<VmId, Consent>,
     /// Complaints about policies that were made already.
     complaints: BTreeSet<(VmId, String)>,
 }
@@ -27,10 +28,22 @@ impl Listed {
         self.tables().vms.insert(vm.id, vm);
     }
 
+    pub(crate) fn consents(&self) -> BTreeMap<VmId, Consent> {
+        self.tables().consents.clone()
+    }
+
+    pub(crate) fn set_consent(&self, vm: VmId, consent: Option<Consent>) {
+        match consent {
+            Some(consent) => self.tables().consents.insert(vm, consent),
+            None => self.tables().consents.remove(&vm),
+        };
+    }
+
     /// Forgets what was known of VMs that are not here any more.
     pub(crate) fn keep(&self, present: &BTreeSet<VmId>) {
         let mut tables = self.tables();
         tables.vms.retain(|vm, _| present.contains(vm));
+        tables.consents.retain(|vm, _| present.contains(vm));
     }
 
     /// Logs what is wrong with a policy, once.

@@ -95,7 +95,7 @@ fn stored_in(element: &str) -> Result<StoredPolicy, Failure> {
     let document = xml::parse(element)?;
     let root = document.root_element();
     Ok(StoredPolicy::new(policy, obstacles::migrate(root), root.attribute(DEDUPLICATE))
-        .with_replication(|key| root.attribute(&*key.replace('_', "-")).map(String::from)))
+        .with_attributes(|key| root.attribute(&*key.replace('_', "-")).map(String::from)))
 }
 
 fn parse(element: &str) -> Result<Policy, String> {

@@ -11,9 +11,11 @@ use crate::{
     },
     policy,
     preflight::Finding,
+    restart::Consent,
 };
 
 const SHUT_DOWN: &str = "detach it, or shut the VM down so that it is moved as files";
+const RESTART: &str = "detach it, shut the VM down, or run `lifeboat policy VM --restart always`";
 
 /// Versions as libvirt encodes them.
 #[derive(Debug, Clone, Copy)]
@@ -29,9 +31,8 @@ pub(crate) fn find<'a>(
     unresumed: bool,
     versions: impl Fn() -> Versions,
 ) -> Vec<Finding> {
-    let policies = domain.all("metadata/policy").into_iter();
-    let ours = policies.filter(|node| node.tag_name().namespace() == Some(NAMESPACE));
-    let mut found: Vec<Finding> = ours.filter_map(migrate).filter_map(policy::obstacle).collect();
+    let mut found: Vec<Finding> =
+        policies(domain).filter_map(migrate).filter_map(policy::obstacle).collect();
     let mut add = |code, problem: &str, fix| found.push(Finding::blocker(code, problem, fix));
     let passed_nics = domain
         .all("devices/interface")
@@ -71,8 +72,11 @@ pub(crate) fn find<'a>(
             "finish or abort it (virsh blockjob)",
         );
     }
+    if state == RunState::Running && consent(domain) == Some(Consent::Always) {
+        return found;
+    }
     if domain.all("devices/shmem").iter().any(|device| device.attribute("role") != Some("master")) {
-        add("shared-memory", "it has a shared memory device", SHUT_DOWN);
+        add("shared-memory", "it has a shared memory device", RESTART);
     }
     let has = |path, name, value| {
         domain.all(path).into_iter().find(|node| node.attribute(name) == Some(value))
@@ -84,13 +88,13 @@ pub(crate) fn find<'a>(
         add(
             "invtsc",
             "its CPU has invtsc without a fixed TSC frequency",
-            "set a frequency in <timer name='tsc'> and restart it, or shut it down",
+            "set a frequency in <timer name='tsc'> and restart it, or run `lifeboat policy VM --restart always`",
         );
     }
     if has("devices/filesystem/driver", "type", "virtiofs").is_some()
         && (versions().libvirt < 10_005_000 || versions().qemu < 8_002_000)
     {
-        add("virtiofs", "this libvirt or QEMU cannot migrate a virtiofs device", SHUT_DOWN);
+        add("virtiofs", "this libvirt or QEMU cannot migrate a virtiofs device", RESTART);
     }
     if unresumed
         && state == RunState::Paused
@@ -104,6 +108,19 @@ pub(crate) fn find<'a>(
         );
     }
     found
+}
+
+fn policies<'a>(domain: Node<'a, 'a>) -> impl Iterator<Item = Node<'a, 'a>> {
+    domain
+        .all("metadata/policy")
+        .into_iter()
+        .filter(|node| node.tag_name().namespace() == Some(NAMESPACE))
+}
+
+/// The `restart` attribute of a domain's policy.
+pub(crate) fn consent<'a>(domain: Node<'a, 'a>) -> Option<Consent> {
+    let mut attributes = policies(domain).flat_map(|it| it.attributes());
+    attributes.find(|it| it.name() == policy::RESTART).map(|it| policy::consent(it.value()))
 }
 
 /// The `migrate` attribute of a policy element, with or without a namespace prefix.

@@ -37,6 +37,7 @@ use crate::{
         },
         replicas::{Replication, pause},
     },
+    restart::Consent,
 };
 
 /// How often a busy domain is asked of which nothing is known yet.
@@ -147,6 +148,7 @@ async fn listed(
         Ok(Some(match known {
             Some(known) => Vm { state: now.state, ..known },
             None => {
+                asking.host.listed.set_consent(id, Some(Consent::Never));
                 let obstacles = metadata::pin(&domain)?.iter().map(ToString::to_string).collect();
                 Vm { obstacles, ..now }
             }
@@ -186,7 +188,12 @@ fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, 
             libvirt: connection.lib_version().unwrap_or(0),
             qemu: connection.hyp_version().unwrap_or(0),
         };
-        let obstacles = match xml::parse(&xml) {
+        let document = xml::parse(&xml);
+        inventory.host.listed.set_consent(
+            id,
+            document.as_ref().ok().and_then(|it| obstacles::consent(it.root_element())),
+        );
+        let obstacles = match document {
             Ok(document) => obstacles::find(document.root_element(), vm.state, unresumed, versions)
                 .iter()
                 .map(ToString::to_string)

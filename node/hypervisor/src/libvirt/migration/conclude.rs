@@ -19,7 +19,7 @@ use crate::{
         host::Host,
         needs,
         records::arrival::Absence,
-        replicas::{handover, upkeep},
+        replicas::{handover, mirror, upkeep},
     },
 };
 
@@ -69,6 +69,7 @@ fn arrival(
     domain: Option<&Domain>,
     absence: Absence,
 ) -> Result<(), Failure> {
+    let mirrored_at_ms = host.activity.incoming.set_mirrored(vm, None);
     let Some(record) = host.records.arrivals.get(vm) else { return Ok(()) };
     match domain {
         Some(domain) => {
@@ -83,7 +84,13 @@ fn arrival(
                     .change(vm, |it| (it.name, it.lost_checkpoints) = (name, lost))?;
             }
         }
-        None => record.roll_back(&host.records.provenance, absence)?,
+        None => {
+            let is_point = mirrored_at_ms.is_some() && mirror::take_overlays(host, vm, &record)?;
+            record.roll_back(&host.records.provenance, absence)?;
+            if let Some(at_ms) = mirrored_at_ms.filter(|_| is_point) {
+                mirror::commit(host, vm, at_ms)?;
+            }
+        }
     }
     Ok(host.records.arrivals.remove(vm)?)
 }

@@ -6,6 +6,7 @@ pub(super) mod conclude;
 mod offline;
 mod operations;
 mod owner_pause;
+mod power;
 mod receive;
 mod send;
 mod source;

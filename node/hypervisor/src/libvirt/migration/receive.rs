@@ -18,7 +18,7 @@ use crate::{
         host::Host,
         needs::{self, Item, placement::Placement, pools::Pool},
         records::arrival::{Arrival, Placed},
-        replicas::update,
+        replicas::{mirror, update},
         transfer::{
             Finish, Request,
             receiver::{Ready, Receiver, check_unchanged},
@@ -33,9 +33,12 @@ pub(super) fn run(
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
     let waits = |_| channel.check_open().is_ok();
-    let _turn = host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits)?;
+    let turn = host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits)?;
     update::settle_replacements(host, vm)?;
-    Receiver::accept(host, vm, channel, qemu, false)?.receive()
+    Receiver::accept(host, vm, channel, qemu, false)?.receive()?;
+    drop(turn);
+    mirror::follow(host, vm, channel);
+    Ok(())
 }
 
 impl Receiver<'_> {
@@ -75,7 +78,13 @@ impl Receiver<'_> {
             let (path, size) = (overlay::path(&to.path), item.virtual_size().unwrap_or(0));
             overlay::set_aside(&path)?;
             let staged = Staged::open(&path, self.channel)?;
-            image::create_overlay(&staged.path, size, &to.path, &item.format, false)?;
+            image::create_overlay(
+                &staged.path,
+                size,
+                &to.path,
+                &item.format,
+                image::Layout::Marked,
+            )?;
             ready.push(Ready { path, occupant: None, staged, origin: None, is_link: false });
         }
         for Ready { staged, .. } in &ready {

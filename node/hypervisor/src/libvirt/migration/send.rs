@@ -12,7 +12,7 @@ use virt::{connect::Connect, domain::Domain, sys};
 use super::{Migrations, call::StoragePlan};
 use crate::{
     MigrationOrder, VmId,
-    files::{at, sharing::Probes, store},
+    files::{at, channel::FileChannel, sharing::Probes, store},
     libvirt::{
         activity::outgoing::{Sent, Transfer},
         api::{
@@ -26,7 +26,7 @@ use crate::{
         host::{Host, describe},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
-        replicas::{handover, round::Sender, tracking},
+        replicas::{handover, mirror, round::Sender, tracking},
         transfer::{
             Acceptance, Finish,
             sender::{offer, serve},
@@ -48,10 +48,19 @@ pub(crate) async fn run(
         (Arc::clone(migrations), order.clone(), Arc::clone(transfer));
     let (sender, receiver) = oneshot::channel();
     let work = move || {
-        let result = exchange(&migrations, &order, &socket, &transfer);
-        transfer.disconnect();
+        let (result, channel) = match exchange(&migrations, &order, &socket, &transfer) {
+            Ok((sent, plan, channel)) => {
+                let keeps_point = plan.synchronous && sent.handover.is_some();
+                (Ok((sent, plan)), keeps_point.then_some(channel))
+            }
+            Err(failure) => (Err(failure), None),
+        };
         // Nobody waits if the driver was dropped.
         let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
+        if let Some(channel) = channel {
+            mirror::report(&migrations.host, order.vm, &transfer, &channel);
+        }
+        transfer.disconnect();
     };
     thread::Builder::new()
         .name("send-files".into())
@@ -65,7 +74,7 @@ fn exchange(
     order: &MigrationOrder,
     socket: &Path,
     transfer: &Transfer,
-) -> Result<(Sent, StoragePlan), Failure> {
+) -> Result<(Sent, StoragePlan, FileChannel), Failure> {
     let (vm, connection) = (order.vm, link::open(&migrations.host.config.uri)?);
     let domain = find(&connection, vm)?;
     let _turn = handover::make_ready(&migrations.replication, vm, &domain, transfer)?;
@@ -118,16 +127,23 @@ fn exchange(
     })?;
     channel.receive::<()>()?;
     if order.shut_off {
-        return Ok((sent, StoragePlan::default()));
+        return Ok((sent, StoragePlan::default(), channel));
     }
     snapshots::detach(&domain)?;
-    let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
+    let is_long = sent.handover.is_some()
+        && mirror::outlasts_interval(&sent.manifest, memory_bytes, order.share);
+    let plan = sent.plan(
+        &domain,
+        definition.as_deref(),
+        transfer.choose_synchronous(is_long),
+        mirrors_holes,
+    )?;
     if !plan.mirrored.is_empty()
         && let Err(failure) = tracking::before_mirror(&migrations.host, &domain, &sent.manifest)
     {
         tracing::warn!(%vm, %failure, "dirty bitmaps migrate with the disks, which may keep a large one from converging");
     }
-    Ok((sent, plan))
+    Ok((sent, plan, channel))
 }
 
 impl Sent {

@@ -22,6 +22,7 @@ use crate::{
     libvirt::{
         disks::overlay::Overlay,
         needs::{Item, Kind, Manifest},
+        support::now_ms,
     },
     replicas::{Round, Terms},
 };
@@ -49,6 +50,16 @@ pub(crate) struct Protection {
     /// Other tools' checkpoints that a migration has lost. Their bitmaps would block new ones of the same name.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) lost_checkpoints: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) shutdown: Option<Shutdown>,
+}
+
+/// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Shutdown {
+    pub(crate) run: String,
+    /// Unix time.
+    pub(crate) until_ms: u64,
 }
 
 impl lifeboat_store::Format for Protection {
@@ -147,7 +158,7 @@ impl Mark {
                 Changes::None
             }
             Since::Running { run: then, has_bitmap: true, .. }
-                if item.changing && run == Some(then) =>
+                if (item.changing || manifest.run.is_none()) && run == Some(then) =>
             {
                 Changes::InBitmap
             }
@@ -232,6 +243,11 @@ impl Protections {
 }
 
 impl Protection {
+    /// The QEMU process of a current [`Shutdown`].
+    pub(crate) fn stopped_run(&self) -> Option<&str> {
+        self.shutdown.as_ref().filter(|it| now_ms() < it.until_ms).map(|it| &*it.run)
+    }
+
     /// A replica on another host than the new terms name becomes obsolete.
     pub(crate) fn set_terms(&mut self, terms: Option<Terms>) {
         let host = |terms: &Option<Terms>| terms.as_ref().map(|terms| terms.host.clone());
@@ -296,7 +312,9 @@ impl Protection {
         let is_untracked = |item: &&Item| {
             let mark = self.baselines.first().and_then(|it| it.disks.get(&item.name));
             item.writable
-                && mark.is_none_or(|it| it.changes(manifest, item, run) == Changes::Unknown)
+                && mark.is_none_or(|it| {
+                    it.changes(manifest, item, run.or(self.stopped_run())) == Changes::Unknown
+                })
         };
         let data = |item| {
             manifest

@@ -89,11 +89,14 @@ impl<'a> Capture<'a> {
     pub(super) fn take(subject: &'a Subject<'a>, hold: Hold<'_>) -> Result<Self, Failure> {
         let Subject { host, domain, manifest, .. } = *subject;
         let run = protection::run_of(&host.config.run_directory, &manifest.name);
-        let known = host.records.protections.get(manifest.vm).unwrap_or_default().baselines;
-        let known = known.into_iter().find(|one| Some(one.lineage) == subject.lineage);
+        let record = host.records.protections.get(manifest.vm).unwrap_or_default();
+        let known =
+            record.baselines.iter().find(|one| Some(one.lineage) == subject.lineage).cloned();
         let changes = |(item, is_held): &(&Item, bool)| {
             let mark = known.as_ref().filter(|_| *is_held).and_then(|it| it.disks.get(&item.name));
-            mark.map_or(Changes::Unknown, |mark| mark.changes(manifest, item, run.as_deref()))
+            mark.map_or(Changes::Unknown, |mark| {
+                mark.changes(manifest, item, run.as_deref().or(record.stopped_run()))
+            })
         };
         let mut capture = Self {
             subject,

@@ -11,6 +11,7 @@ mod definitions;
 mod evidence;
 pub(super) mod handover;
 mod merge;
+pub(super) mod mirror;
 mod operations;
 pub(super) mod pause;
 mod promotion;

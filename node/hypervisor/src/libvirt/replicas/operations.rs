@@ -215,7 +215,11 @@ impl Replication {
                     || !replicas.get(*vm).is_some_and(|it| it.is_promoted())
             });
             let report = |vm| match replicas.check(vm) {
-                Ok(()) => Some(replicas.get(vm)?.report(vm)),
+                Ok(()) => {
+                    let stored = replicas.get(vm)?.report(vm);
+                    let mirrored = replication.host.activity.incoming.mirrored_age_ms(vm);
+                    Some(Replica { age_ms: mirrored.or(stored.age_ms), ..stored })
+                }
                 Err(error) => Some(storage::report_unreadable(&replication.host, vm, &error)),
             };
             vms.into_iter().filter_map(report).collect()

@@ -23,13 +23,28 @@ use crate::{
         disks::{bitmaps, overlay},
         host::{Host, describe},
         needs::{Manifest, policy, references},
-        records::protection::{self, Protection},
+        records::protection::{self, Protection, Shutdown},
+        support::now_ms,
     },
     preflight::Finding,
 };
 
 /// The hook's script creates this file in libvirt's run directory whenever it is called.
 const HOOK_MARK: &str = "lifeboat-hook";
+/// How long after the last request to shut down a restart may take to begin its transfer.
+const SHUTDOWN_MS: u64 = 600_000;
+
+/// Lets a restart's last round use the bitmaps that QEMU stores when it exits.
+pub(crate) fn keep_through_shutdown(host: &Host, vm: VmId) -> io::Result<()> {
+    let record = host.records.protections.get(vm);
+    let Some(run) = record.and_then(|it| protection::run_of(&host.config.run_directory, &it.name))
+    else {
+        return Ok(());
+    };
+    host.records
+        .protections
+        .change(vm, |it| it.shutdown = Some(Shutdown { run, until_ms: now_ms() + SHUTDOWN_MS }))
+}
 
 pub(super) fn is_on(host: &Host, manifest: &Manifest) -> bool {
     policy::replication(manifest).track_changes.unwrap_or_else(|| has_hook(host))
@@ -77,7 +92,11 @@ pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> 
     // The record knows the paths of volumes, and the definition those of a recent block copy.
     let record =
         lifeboat_store::read::<Protection>(&state_dir.join(format!("protected/{vm}.json")));
-    let mut images = record.ok().flatten().unwrap_or_default().tracked;
+    let record = record.ok().flatten().unwrap_or_default();
+    if !is_starting && record.stopped_run().is_some() && !has_snapshot(record.images(false)) {
+        return Ok(());
+    }
+    let mut images = record.tracked;
     let disks = references::of_domain(domain, &[]);
     let qcow2 = disks
         .iter()
@@ -169,7 +188,7 @@ fn spare(host: &Host, record: &Protection) -> Vec<u64> {
 
 /// The images that may have a bitmap and that QEMU has closed, such as detached disks.
 fn closed<'a>(host: &Host, record: &'a Protection) -> impl Iterator<Item = &'a PathBuf> + use<'a> {
-    let waits = awaits_start(host, record);
+    let waits = awaits_start(host, record) || record.stopped_run().is_some();
     record
         .tracked
         .iter()

@@ -10,6 +10,7 @@
 //!                          <-     Done
 //!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM
 //!                          <-     ()
+//!   (), again and again    ->     while synchronous mirrors onto a replica have every write
 //! ```
 //!
 //! libvirt then migrates a running guest. Either side may answer with an error instead. The exchange does not decide

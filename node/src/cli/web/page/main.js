@@ -7,7 +7,7 @@ import { duration } from "./format.js";
 import { readinessSummary } from "./readiness.js";
 import { showRecoveries } from "./recoveries.js";
 import { showStandby } from "./standby.js";
-import { evacuationSummary, route, showSummary } from "./summary.js";
+import { evacuationSummary, route, showSummary, withOutage } from "./summary.js";
 import { evacuationRows, readinessRows, showVms } from "./vms.js";
 
 const POLL_MS = 1000;
@@ -57,11 +57,12 @@ function showState(state, stale) {
   byId("main").hidden = false;
   byId("charts").hidden = !report;
   if (outlook && report) {
-    showSummary(evacuationSummary(state, outlook, report), stale);
+    const inForce = ["active", "done"].includes(report.evacuation.state) && !outlook.partial;
+    showSummary(withOutage(state, evacuationSummary(state, outlook, report), inForce), stale);
     showCharts(state, report);
     showVms(evacuationRows(vms, outlook, report));
   } else if (readiness) {
-    showSummary(readinessSummary(state, readiness), stale);
+    showSummary(withOutage(state, readinessSummary(state, readiness), false), stale);
     showVms(readinessRows(vms, readiness.diagnosis));
   }
   showRecoveries(status);

@@ -52,8 +52,10 @@ export function readinessSummary(state, readiness) {
     const ready = all.filter(one => one.ready).length;
     return tile(label, count(ready), `of ${count(all.length)}`, ready < all.length ? "bad" : "");
   };
-  const { hosts, site } = state.status;
-  const [weakest] = hosts.filter(host => host.site === site && isHeard(host) && host.runtime_left_ms !== null)
+  const { hosts, site, power } = state.status;
+  const [weakest] = hosts.filter(isHeard)
+    .map(({ name, runtime_left_ms: left }) => ({ name, runtime_left_ms: left ?? power?.[name]?.battery_ms ?? null }))
+    .filter(host => host.runtime_left_ms !== null)
     .sort((one, other) => Number(one.runtime_left_ms) - Number(other.runtime_left_ms));
   return {
     level, headline, detail,

@@ -61,6 +61,20 @@ export function evacuationSummary(state, outlook, report) {
   };
 }
 
+/**
+ * An outage at any site overrides a verdict that does not already reflect it.
+ * @param {State} state @param {Summary} summary @param {boolean} evacuating @returns {Summary}
+ */
+export function withOutage({ status }, summary, evacuating) {
+  const stranded = status.stranded_vms?.length;
+  if (stranded && !(evacuating && summary.level === "bad")) {
+    return { ...summary, level: "bad", headline: "VMs are down", detail: `Left behind on unreachable hosts: ${count(stranded)}.` };
+  }
+  const sites = new Set(status.hosts.filter(host => status.power?.[host.name]?.on_battery).map(host => host.site));
+  return !sites.size || evacuating ? summary
+    : { ...summary, level: "bad", headline: "On battery", detail: `Mains has failed at site ${[...sites].join(", ")}.` };
+}
+
 /** The time needed, the deadline and the battery on one scale. @param {Outlook} outlook @param {Evacuation} one */
 function race({ time_left_ms: needed, battery }, { deadline_left_ms: deadline }) {
   const longest = Math.max(needed ?? 0, deadline ?? 0, battery?.left_ms ?? 0);

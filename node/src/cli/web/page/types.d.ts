@@ -9,6 +9,7 @@ interface State {
   status: {
     node: string; site: string; hosts: Host[]; links: Link[]; evacuations: Evacuation[];
     data_age_ms?: Record<string, number>; recoveries?: Recovered[]; conflicts?: { name: string; hosts: string[] }[];
+    power?: Record<string, { on_battery: boolean; battery_ms: number | null }>; stranded_vms?: { id: string; name: string }[];
   };
   vms: Vm[];
   report: EvacuationReport | null;
@@ -69,6 +70,7 @@ interface EvacuationReport {
     total_ms: number; max_downtime_ms: number | null; pauses_not_known: number; bytes_sent: number | null;
     vms_not_counted: number;
   } | null;
+  restarted?: Record<string, { forced: boolean | null }>; replica_age_s?: Record<string, number>;
   savings?: { total: Saved | null; vms: Record<string, Saved> };
 }
 

@@ -55,7 +55,7 @@ function baseRows(vms) {
 }
 
 /** @param {Vm[]} vms @param {Outlook} outlook @param {EvacuationReport} report */
-export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, recovered }) {
+export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, recovered, restarted = {}, replica_age_s: ages = {} }) {
   const rows = baseRows(vms);
   /** A VM may be in the report although no host lists it. @param {{id: string, name: string}} vm */
   const rowOf = ({ id, name }) => {
@@ -70,9 +70,11 @@ export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, rec
   for (const vm of arrived) {
     const downtime = vm.ran ? `, downtime ${optional(vm.downtime_ms, duration, "unknown")}` : ", was not running";
     const attempts = vm.attempts > 1 ? `, ${vm.attempts} attempts` : "";
+    const restart = restarted[vm.id];
+    const how = restart ? `, ${restart.forced ? "powered off, " : ""}with every write` : vm.ran ? ", live" : "";
     Object.assign(rowOf(vm), {
-      kind: "arrived", label: "arrived", host: `${vm.from} → ${vm.to}`, progress: undefined,
-      detail: `at ${duration(vm.end_ms)}, took ${duration(vm.end_ms - vm.start_ms)}${downtime}${attempts}`,
+      kind: "arrived", label: restart ? "restarted" : "arrived", host: `${vm.from} → ${vm.to}`, progress: undefined,
+      detail: `at ${duration(vm.end_ms)}, took ${duration(vm.end_ms - vm.start_ms)}${downtime}${attempts}${how}`,
     });
   }
   for (const vm of recovered) {
@@ -81,6 +83,10 @@ export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, rec
     });
   }
   for (const risk of outlook.at_risk) Object.assign(rowOf(risk), { kind: "risk", detail: risk.why });
+  for (const row of waiting.filter(vm => !vm.heard).map(rowOf)) {
+    row.label = "left behind";
+    if (row.id in ages) row.detail += `${row.detail && "; "}its replica is ${duration(ages[row.id] * 1000)} old`;
+  }
   return [...rows.values()];
 }
 

@@ -87,7 +87,7 @@ fn seconds(milliseconds: u64) -> f64 {
 }
 
 fn cluster(page: &mut Page, snapshot: &Snapshot) {
-    let View { status, daemon_problems, .. } = &snapshot.view;
+    let View { status, daemon_problems, outage, .. } = &snapshot.view;
     let version = [(env!("CARGO_PKG_VERSION"), 1.0)];
     page.gauges("build_info", "The daemon's version", "version", version);
     let components = snapshot.components().map(|(name, up)| (name, f64::from(up)));
@@ -100,6 +100,17 @@ fn cluster(page: &mut Page, snapshot: &Snapshot) {
         *problems.entry(code).or_default() += 1.0;
     }
     page.gauges("daemon_problems", "Current problems of this host's services", "code", problems);
+    let on_battery = outage.power.values().filter(|it| it.on_battery).count();
+    page.gauge(
+        "hosts_on_battery",
+        "Reachable hosts of any site that are on battery",
+        on_battery as f64,
+    );
+    page.gauge(
+        "vms_stranded",
+        "VMs that went down with a host and run nowhere",
+        outage.stranded_vms.len() as f64,
+    );
     page.gauge("vms_in_doubt", "VMs whose location is uncertain", status.uncertain.len() as f64);
     page.gauge("vms_duplicated", "VMs that run on two hosts", status.doubles.len() as f64);
 
@@ -217,7 +228,10 @@ fn time_available(evacuation: &EvacuationInfo, hosts: &[HostInfo]) -> Option<f64
     let loaded = hosts.iter().filter(|host| {
         (host.vms_left, host.vms_stuck) != (0, 0) && evacuation.sources.contains(&host.name)
     });
-    let batteries = loaded.filter_map(|host| host.runtime_left_ms.map(seconds));
+    let batteries = loaded.filter_map(|host| match evacuation.silent.contains(&host.name) {
+        true => host.runtime_left_ms.map(|_| 0.0),
+        false => host.runtime_left_ms.map(seconds),
+    });
     batteries.chain(deadline).reduce(f64::min).filter(|_| evacuation.state == "active")
 }
 

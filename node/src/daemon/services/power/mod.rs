@@ -4,6 +4,7 @@ pub(super) mod rule;
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use lifeboat_protocol::{Instant, output::NoticeKind, problem};
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -12,8 +13,11 @@ use super::{
     memo::{self, Memo},
 };
 use crate::{
-    api::{Request, Started, Terms},
-    config::services::{PowerRule, UpsAddress},
+    api::{
+        Request, Started, Terms,
+        estimates::{EstimateRequest, EvacuationTime},
+    },
+    config::services::{PowerRule, Supplies},
     drivers::{
         clock,
         host::{
@@ -23,7 +27,7 @@ use crate::{
     },
     units::format_duration,
 };
-use rule::{Decision, LOOK_BACK, Outage};
+use rule::{Battery, Decision, LOOK_BACK, Outage};
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 
@@ -34,43 +38,50 @@ pub(super) async fn run(context: Arc<Context>) {
             context.clear(topic);
         }
     };
-    let service = |address| poll(&context, address);
+    let service = |supplies| poll(&context, supplies);
     context.while_configured(|settings| settings.ups.clone(), service, stopped).await;
 }
 
-async fn poll(context: &Context, address: UpsAddress) {
-    let (mut client, mut ups) = (NutClient::new(address.clone()), Ups::default());
-    let mut trigger = Trigger::new(context).await;
-    let name = format!("UPS {address} of {}", context.host);
+async fn poll(context: &Context, Supplies { all: addresses, needed }: Supplies) {
+    let mut clients = Vec::from_iter(addresses.iter().cloned().map(NutClient::new));
+    let (mut all, mut trigger) =
+        (vec![Ups::default(); addresses.len()], Trigger::new(context).await);
+    let name = |index: usize| format!("UPS {} of {}", addresses[index], context.host);
     let mut ticks = interval(POLL_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let (reading, now) = (client.read().await, clock::now());
-        match &reading {
-            Ok(reading) => ups.record(now, *reading),
-            Err(_) => ups.record_failure(),
+        let (readings, now) =
+            (join_all(clients.iter_mut().map(NutClient::read)).await, clock::now());
+        for (ups, reading) in all.iter_mut().zip(&readings) {
+            match reading {
+                Ok(reading) => ups.record(now, *reading),
+                Err(_) => ups.record_failure(),
+            }
         }
+        let (deciding, ups) = Ups::deciding(&all, needed, now);
         context.ups.send_replace(Some(ups.clone()));
         let rule = context.settings.borrow().rule.clone();
         trigger.check_terms(rule.as_ref()).await;
-        let advice = match reading {
-            Ok(_) => {
-                context.resolve(Topic::Ups, format!("{name} can be read again"));
-                trigger.apply(&ups, now, rule.as_ref()).await
-            }
-            Err(why) if ups.is_unavailable() => {
+        match all.iter().position(Ups::is_unavailable).map(|index| (index, &readings[index])) {
+            Some((index, Err(why))) => {
                 let text = problem!(
                     UpsUnavailable,
-                    "{name} cannot be read, so it starts no evacuation: {why}; check with `upsc \
-                     {address}`"
+                    "{} cannot be read: {why}; check with `upsc {}`",
+                    name(index),
+                    addresses[index]
                 );
                 context.raise(Topic::Ups, text);
-                BY_HAND.to_owned()
             }
-            Err(_) => continue,
+            _ => context
+                .resolve(Topic::Ups, format!("the UPS of {} can be read again", context.host)),
+        }
+        let advice = match readings[deciding].is_ok() || ups.is_critical(now) {
+            true => trigger.apply(&ups, now, rule.as_ref()).await,
+            false if ups.is_unavailable() => BY_HAND.to_owned(),
+            false => continue,
         };
-        report(context, &name, &ups, now, &advice);
+        report(context, &name(deciding), &ups, now, &advice);
     }
 }
 
@@ -156,13 +167,18 @@ impl<'a> Trigger<'a> {
             return String::new();
         }
         let Ok(view) = self.context.daemon.view().await else { return BY_HAND.to_owned() };
+        let battery = Battery {
+            used_for: ups.steady_for(),
+            is_critical: ups.is_critical(now),
+            needed: self.forecast().await,
+        };
         let is_new = self.outage.is_none();
         let outage = self.outage.get_or_insert_with(|| Outage::begin(&view, ups, now));
         if is_new || now.since(self.saved_at) > LOOK_BACK / 60 {
             self.memo.write(Some(outage.clone())).await;
             self.saved_at = now;
         }
-        let decision = rule.map(|rule| outage.decide(rule, &view, ups.steady_for()));
+        let decision = rule.map(|rule| outage.decide(rule, &view, battery));
         if decision != Some(Decision::Start) {
             self.context.clear(Topic::Refused);
         }
@@ -179,6 +195,14 @@ impl<'a> Trigger<'a> {
             }
             Decision::Start => self.start(rule, ups).await,
         }
+    }
+
+    /// How long an evacuation of this site would take.
+    async fn forecast(&self) -> Duration {
+        let request = EstimateRequest::EvacuationTimes { local: true };
+        let times: Vec<EvacuationTime> =
+            self.context.daemon.ask_within(&request, POLL_EVERY).await.unwrap_or_default();
+        Duration::from_millis(times.first().and_then(|it| it.duration_ms).unwrap_or(0))
     }
 
     async fn start(&self, rule: &PowerRule, ups: &Ups) -> String {

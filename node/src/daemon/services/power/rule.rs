@@ -14,6 +14,33 @@ use crate::{api::EvacuationInfo, config::services::PowerRule, drivers::host::ups
 pub(super) const LOOK_BACK: Duration = Duration::from_secs(3600);
 /// The head start of a site's first host. It covers the difference between the hosts' polls, and replication.
 const HEAD_START: Duration = Duration::from_secs(5);
+/// A shorter outage starts nothing, unless the battery is critical.
+const FLICKER: Duration = Duration::from_secs(10);
+/// The evacuation starts at the latest when this is left besides one and a half times its forecast.
+const RESERVE: Duration = Duration::from_secs(90);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Battery {
+    pub(super) used_for: Duration,
+    pub(super) is_critical: bool,
+    /// The forecast of the evacuation.
+    pub(super) needed: Duration,
+}
+
+impl Battery {
+    fn wait(self, rule: &PowerRule, view: &View) -> Duration {
+        let own = view.status.hosts.iter().find(|host| host.name == view.status.node);
+        let left =
+            own.and_then(|it| it.runtime_left_ms).map_or(Duration::MAX, Duration::from_millis);
+        let spare = left.saturating_sub(self.needed * 3 / 2 + RESERVE);
+        let by_timer = (rule.after + stagger(view)).saturating_sub(self.used_for);
+        if self.is_critical {
+            Duration::ZERO
+        } else {
+            by_timer.min(spare.max(FLICKER.saturating_sub(self.used_for)))
+        }
+    }
+}
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decision {
@@ -43,7 +70,7 @@ impl Outage {
         Self { cancelled_before: before.map(|one| one.id.clone()).collect() }
     }
 
-    pub(super) fn decide(&self, rule: &PowerRule, view: &View, on_battery: Duration) -> Decision {
+    pub(super) fn decide(&self, rule: &PowerRule, view: &View, battery: Battery) -> Decision {
         let relevant = view.status.evacuations.iter().filter(|one| {
             let is_drill = view.partial.contains(&one.id);
             !is_drill && !self.cancelled_before.contains(&one.id) && covers(one, rule, view)
@@ -51,7 +78,7 @@ impl Outage {
         match relevant.min_by_key(|one| (is_cancelled(one), one.merged_into.is_some())) {
             Some(one) if is_cancelled(one) => Decision::Cancelled(one.id.clone()),
             Some(one) => Decision::Running(one.id.clone()),
-            None => match (rule.after + stagger(view)).saturating_sub(on_battery) {
+            None => match battery.wait(rule, view) {
                 Duration::ZERO => Decision::Start,
                 time => Decision::Wait(time),
             },
@@ -87,20 +114,40 @@ mod tests {
         PowerRule { after: Duration::from_secs(120), from: vec!["a".into()], to: vec!["b".into()] }
     }
 
+    fn used(used_for: Duration) -> Battery {
+        Battery { used_for, ..Battery::default() }
+    }
+
+    #[test]
+    fn a_short_battery_starts_it_early_but_a_flicker_does_not() {
+        let wait = |used_s: u64, left_s: u64, is_critical: bool| {
+            let (mut view, needed) = (view(&[]), Duration::from_secs(100));
+            view.status.hosts[1].runtime_left_ms = Some(left_s * 1000);
+            Battery { used_for: Duration::from_secs(used_s), is_critical, needed }
+                .wait(&rule(), &view)
+                .as_secs()
+        };
+        assert_eq!(
+            [wait(20, 900, false), wait(20, 250, false), wait(20, 240, false)],
+            [105, 10, 0]
+        );
+        assert_eq!([wait(3, 30, false), wait(0, 900, true)], [7, 0]);
+    }
+
     /// The evacuations known at the last of `polls`, and those known ten minutes later.
     fn decide(polls: &str, first: &[Value], later: &[Value]) -> Decision {
         let (ups, now) = polled(polls);
         let outage = Outage::begin(&view(first), &ups, now);
-        outage.decide(&rule(), &view(later), Duration::from_secs(600))
+        outage.decide(&rule(), &view(later), used(Duration::from_secs(600)))
     }
 
     #[test]
     fn a_host_waits_only_for_reachable_hosts_ahead_of_it() {
         let (outage, mut view) = (Outage { cancelled_before: BTreeSet::new() }, view(&[]));
-        assert_eq!(outage.decide(&rule(), &view, rule().after), Decision::Wait(HEAD_START));
-        assert_eq!(outage.decide(&rule(), &view, rule().after + HEAD_START), Decision::Start);
+        assert_eq!(outage.decide(&rule(), &view, used(rule().after)), Decision::Wait(HEAD_START));
+        assert_eq!(outage.decide(&rule(), &view, used(rule().after + HEAD_START)), Decision::Start);
         view.status.hosts[0].state = "dead".into();
-        assert_eq!(outage.decide(&rule(), &view, rule().after), Decision::Start);
+        assert_eq!(outage.decide(&rule(), &view, used(rule().after)), Decision::Start);
     }
 
     #[test]

@@ -1,0 +1,85 @@
+//! Stops and boots the guest of a restart migration.
+
+use std::{sync::Arc, thread};
+
+use virt::{connect::Connect, domain::Domain, sys};
+
+use super::{Migrations, conclude::conclude};
+use crate::{
+    HypervisorError, VmId,
+    libvirt::{
+        api::{
+            calls::{self, SLOW, refused},
+            failure::Failure,
+            link,
+        },
+        host::{Host, autostart},
+        records::arrival::Absence,
+        replicas::{handover, tracking},
+    },
+    restart::PowerOrder,
+};
+
+const SHUT_DOWN: &str = "shut a guest down";
+
+impl Migrations {
+    pub(crate) async fn power(
+        self: &Arc<Self>,
+        vm: VmId,
+        order: PowerOrder,
+    ) -> Result<(), HypervisorError> {
+        let concluded = conclude(Arc::clone(self), vm, Absence::Unexplained).await;
+        if order == PowerOrder::Start {
+            concluded?;
+            self.arrivals.over(vm);
+            self.replication.start(vm).await?;
+            self.host.client.runtime.spawn(autostart::give_back(Arc::clone(&self.host), vm));
+            return Ok(());
+        }
+        let _turn = handover::give_way(&self.host, vm).await;
+        let prepare = move |host: &Arc<Host>, connection: &Connect| {
+            let domain = calls::find(connection, vm)?.ok_or(Failure::Gone)?;
+            if !domain.is_persistent()? {
+                return Err(Failure::Refused("it is transient, and would vanish".into()));
+            }
+            if let Err(error) = tracking::keep_through_shutdown(host, vm) {
+                tracing::warn!(%vm, %error, "its disks will be compared in full");
+            }
+            Ok(domain.is_active()?)
+        };
+        match self.host.client.on_storage_once(&self.host, vm, SHUT_DOWN, prepare).await? {
+            false => Ok(()),
+            true if order == PowerOrder::PowerOff => {
+                self.host.client.ask_qemu(vm, "power a guest off", SLOW, power_off).await
+            }
+            true => ask_to_shut_down(&self.host, vm).await,
+        }
+    }
+}
+
+/// Sends only `SIGTERM`, on which QEMU pauses the guest, completes its writes and flushes its disks.
+fn power_off(domain: &Domain) -> Result<(), Failure> {
+    Ok(domain.destroy_flags(sys::VIR_DOMAIN_DESTROY_GRACEFUL).map(drop)?)
+}
+
+/// libvirt prefers a guest agent, and waits up to a minute for it. A request in that time presses the power button.
+async fn ask_to_shut_down(host: &Host, vm: VmId) -> Result<(), HypervisorError> {
+    let Ok(question) = host.client.open_question(vm, "have a guest agent shut down") else {
+        let press = |domain: &Domain| {
+            Ok(domain.shutdown_flags(sys::VIR_DOMAIN_SHUTDOWN_ACPI_POWER_BTN).map(drop)?)
+        };
+        return host.client.ask_qemu(vm, SHUT_DOWN, SLOW, press).await;
+    };
+    let uri = host.config.uri.clone();
+    let ask = move || {
+        let connection = link::open(&uri).map_err(Failure::from);
+        if let Err(failure) =
+            connection.and_then(|it| calls::about(&it, vm, |domain| Ok(domain.shutdown()?)))
+        {
+            tracing::info!(%vm, %failure, "cannot {SHUT_DOWN}");
+        }
+        drop(question);
+    };
+    let spawned = thread::Builder::new().name("shut-down".into()).spawn(ask);
+    spawned.map(drop).map_err(|error| refused(SHUT_DOWN, error.to_string()))
+}

@@ -1,0 +1,62 @@
+//! Delays the shutdown of a host until its VMs' last disk changes have left. A restart of the daemon does not wait.
+
+use std::time::{Duration, Instant};
+
+use lifeboat_protocol::{Node, departures::Departure};
+use sd_notify::NotifyState;
+use tokio::{process::Command, time::timeout};
+use tracing::{info, warn};
+
+use crate::drivers::clock;
+
+const SYSTEMD_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
+/// The time for the power rule to start its evacuation, and for the scheduler to begin restarts.
+const RESTARTS_BEGIN_WITHIN: Duration = Duration::from_secs(8);
+/// What the daemon needs afterwards.
+const STOPS_WITHIN: Duration = Duration::from_secs(30);
+
+pub(super) struct HostShutdown {
+    began: Instant,
+    longest: Duration,
+}
+
+/// Whether systemd runs this daemon, and is shutting the host down.
+pub(super) async fn is_under_way() -> bool {
+    if std::env::var_os("NOTIFY_SOCKET").is_none() {
+        return false;
+    }
+    let state = Command::new("systemctl")
+        .arg("is-system-running")
+        .env_remove("NOTIFY_SOCKET")
+        .kill_on_drop(true)
+        .output();
+    matches!(timeout(SYSTEMD_ANSWERS_WITHIN, state).await, Ok(Ok(it)) if it.stdout == b"stopping\n")
+}
+
+impl HostShutdown {
+    pub(super) fn begin(longest: Duration) -> Self {
+        info!(
+            "the host is shutting down; sending the last changes for up to {} s",
+            longest.as_secs()
+        );
+        let extension = u32::try_from((longest + STOPS_WITHIN).as_micros()).unwrap_or(u32::MAX);
+        // Without systemd there is nobody to tell.
+        let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(extension)]);
+        Self { began: Instant::now(), longest }
+    }
+
+    pub(super) fn may_go_on(&self, node: &Node, awaits_rounds: bool) -> bool {
+        let may_restart =
+            node.power_of(node.id()).on_battery || node.emptied_for(clock::now()).is_some();
+        let waits = awaits_rounds
+            || node.departures().all().any(Departure::is_restart)
+            || may_restart && self.began.elapsed() < RESTARTS_BEGIN_WITHIN;
+        let is_late = waits && self.began.elapsed() >= self.longest;
+        if is_late {
+            warn!(
+                "not all changes were sent within shutdown_wait; `lifeboat replicas` at the other site shows their age"
+            );
+        }
+        is_late || !waits
+    }
+}

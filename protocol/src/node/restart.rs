@@ -1,0 +1,92 @@
+//! The driver's side of [`crate::restart`].
+
+use super::Node;
+use crate::{
+    amendment::Content,
+    effects::Effects,
+    ids::{EvacuationId, NodeId, VmId},
+    plan::{Outlook, Terms},
+    preflight::Verdicts,
+    restart::{Consent, Power, PowerOrder, Stopped},
+    selection::Selection,
+    time::Instant,
+};
+
+impl Node {
+    /// Sets the consent of this host's VMs whose policy has one. Call it before each [`Input::Vms`](crate::Input::Vms).
+    pub fn set_consents(&mut self, consents: impl IntoIterator<Item = (VmId, Consent)>) {
+        self.host.set_consents(consents.into_iter().collect());
+    }
+
+    /// Sets the consent of an evacuation's other VMs, on all hosts. It may precede the evacuation. Does nothing unless
+    /// [`Self::can_restart`]. Poll for outputs afterwards.
+    pub fn give_consent(&mut self, now: Instant, id: EvacuationId, consent: Consent) {
+        if self.can_restart() {
+            let mut fx = Effects::default();
+            self.requests.amend(now, id, Content::Restart(consent), &mut fx);
+            self.flush(now, fx);
+        }
+    }
+
+    /// False while a host runs a release without restart migration.
+    pub fn can_restart(&self) -> bool {
+        !self.cluster.has_older_host()
+    }
+
+    /// Sets what this host's UPS says. Other hosts get it with the next status.
+    pub fn set_power(&mut self, power: Power) {
+        self.host.set_power(power);
+    }
+
+    /// What a host has last reported of its UPS. An unreachable host keeps its last value.
+    pub fn power_of(&self, host: NodeId) -> Power {
+        self.inventory().power(host)
+    }
+
+    /// The next order for a guest. Poll after [`Self::poll_output`], and keep the order of both for each VM.
+    pub fn poll_power_order(&mut self) -> Option<(VmId, PowerOrder)> {
+        self.migration.poll_power_order()
+    }
+
+    /// The VMs of this host that are to run, although a restart may have shut them down.
+    pub fn interrupted_vms(&self) -> impl Iterator<Item = VmId> {
+        self.migration.interrupted()
+    }
+
+    /// Whether a VM of this host is kept from migrating live, because it is to restart or would be late.
+    pub fn is_withheld(&self, now: Instant, vm: VmId) -> bool {
+        self.host.vms().get(&vm).is_some_and(|vm| self.report().scheduler.is_withheld(now, vm))
+    }
+
+    /// Whether a VM was in a restart when its host last reported.
+    pub fn is_restarting(&self, host: NodeId, vm: VmId) -> bool {
+        self.report().is_restarting(host, vm)
+    }
+
+    /// How a VM had stopped, if its outcome in an evacuation is that of a restart.
+    pub fn restarted(&self, evacuation: EvacuationId, vm: VmId) -> Option<Stopped> {
+        self.movers(evacuation)
+            .into_iter()
+            .chain([evacuation])
+            .find_map(|id| self.requests.restarted(id, vm))
+    }
+
+    /// As [`Self::plan_selected`]. `consent` is for the VMs whose policy has none.
+    pub fn outlook(
+        &self,
+        now: Instant,
+        terms: &Terms,
+        selection: &Selection,
+        verdicts: &Verdicts,
+        consent: Option<Consent>,
+    ) -> Outlook {
+        self.report().outlook(now, terms, selection, verdicts, consent)
+    }
+
+    pub(super) fn triage(&mut self, now: Instant, fx: &mut Effects) {
+        if self.scheduler_mut().begin_triage(now) {
+            let (decisions, planned) = self.report().decisions(now);
+            self.scheduler_mut().take_decisions(now, &decisions, planned, fx);
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! A VM that may be restarted.
+
+use std::time::Duration;
+
+use lifeboat_protocol::restart::Consent;
+use lifeboat_units::Span;
+use serde::{Deserialize, Serialize};
+
+/// The restart policy of one VM, and how its guest shuts down.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Restart {
+    /// The VM's name.
+    pub vm: String,
+    /// Default `if-late`.
+    #[serde(default = "if_late")]
+    pub when: Consent,
+    /// How long the guest takes to shut down. Default 10s.
+    #[serde(default = "ten_seconds")]
+    pub shutdown: Span,
+}
+
+fn if_late() -> Consent {
+    Consent::IfLate
+}
+
+fn ten_seconds() -> Span {
+    Span(Duration::from_secs(10))
+}
