@@ -70,7 +70,7 @@ fn a_report_is_complete() {
         "unreachable, with 1 VM remaining at the last report: a3; run `lifeboat doctor` there, or \
          `lifeboat recover` if it is off \
              [host-unreachable]",
-        "db a1 b1 1.0s 26s 25s 80ms 1.1 GiB 1 GiB 109% 1",
+        "db a1 b1 1.0s 26s 25s 80ms 1.1 GiB 1 GiB 109% 1 live",
         "web a2 queued running 50 1 GiB 1 GiB b1: no room",
         "1 of 3 VMs arrived, 1 blocked",
         "total time 26s 22s if every byte were sent",

@@ -8,7 +8,7 @@ use super::Target;
 
 /// From a text to a node that could start.
 pub(super) const TARGET: Target =
-    Target { name: "config", run, seeds, longest: 4096, share_permille: 10 };
+    Target { name: "config", run, seeds, longest: 8192, share_permille: 10 };
 
 fn run(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {

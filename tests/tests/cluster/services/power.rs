@@ -1,7 +1,5 @@
 //! The power rule, against Network UPS Tools.
 
-use std::time::{Duration, Instant};
-
 use anyhow::ensure;
 use lifeboat::demo::cluster::free_port;
 use lifeboat_tests::{Sketch, World, run, until};
@@ -85,11 +83,11 @@ fn an_outage_makes_one_evacuation_and_a_cancel_holds() {
 }
 
 #[test]
-fn no_upsd_flapping_and_stale_data_start_nothing() {
+fn no_upsd_and_flapping_start_nothing_but_a_ups_that_dies_on_battery_does() {
     let Some(mut nut) = Nut::new() else { return };
     let sketch = Sketch { sources: 1, destinations: 1, vms: vec![4], ..Sketch::default() };
     run(sketch, async |world| {
-        configure(world, "a1", &nut.rule("10s")).await?;
+        configure(world, "a1", &nut.rule("1h")).await?;
         status_says(world, "a1", &["upsd is unreachable", "[ups-unavailable]"]).await?;
         nut.start().await?;
         logged(world, "can be read again", 1).await?;
@@ -101,17 +99,15 @@ fn no_upsd_flapping_and_stale_data_start_nothing() {
         }
         nut.set("OB", 600)?;
         logged(world, "[power-flapping]", 1).await?;
-        let overdue = Instant::now() + Duration::from_secs(12);
+        let known = world.status("a1").await?.evacuations;
+        ensure!(known.is_empty(), "{known:?}");
         nut.hang_driver()?;
         let problems = ["DATA-STALE", "last seen on battery", "[power-flapping]"];
         status_says(world, "a1", &problems).await?;
-        until("the runtime counts down, past the rule's delay", WITHIN, async || {
+        until("it counts as low", WITHIN, async || {
             let left = runtime_ms(world, "b1", "a1").await?;
-            Ok(left.filter(|ms| *ms < 597_000 && Instant::now() > overdue))
+            Ok(world.status("a1").await?.evacuations.pop().filter(|_| left == Some(0)).map(drop))
         })
-        .await?;
-        let known = world.status("a1").await?.evacuations;
-        ensure!(known.is_empty(), "{known:?}");
-        Ok(())
+        .await
     });
 }
