@@ -57,8 +57,16 @@ static void write_page(uint64_t page)
     uint32_t generation = ++generations[page];
     uint64_t word = page_seed(page, generation);
     words[0] = generation;
-    for (int i = 1; i < WORDS; i++)
+    for (int i = 1; i < WORDS - 1; i++)
         words[i] = word = next_word(word);
+    __asm__ volatile("" ::: "memory");
+    words[WORDS - 1] = page_seed(page, generation);
+}
+
+/* The last word is written last, so it is stale if a page was copied before or during its rewrite. */
+static int ends_current(uint64_t page)
+{
+    return region[page * WORDS + WORDS - 1] == page_seed(page, generations[page]);
 }
 
 static int check_page(uint64_t page)
@@ -66,8 +74,8 @@ static int check_page(uint64_t page)
     const uint64_t *words = region + page * WORDS;
     uint32_t generation = generations[page];
     uint64_t word = page_seed(page, generation);
-    int good = words[0] == generation;
-    for (int i = 1; good && i < WORDS; i++)
+    int good = words[0] == generation && ends_current(page);
+    for (int i = 1; good && i < WORDS - 1; i++)
         good = words[i] == (word = next_word(word));
     if (!good)
         printf("CORRUPT page=%llu expected=%u found=%llu\n", (unsigned long long)page, generation,
@@ -168,6 +176,8 @@ int main(void)
     for (;;) {
         tick++;
         for (owed += dirty_kib_s * TICK_MS; owed >= 4 * 1000; owed -= 4 * 1000) {
+            /* Rewriting would hide a lost write. */
+            faults += !ends_current(to_write) && !check_page(to_write);
             write_page(to_write);
             to_write = (to_write + 1) % set;
             written++;

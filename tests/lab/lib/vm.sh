@@ -63,6 +63,9 @@ vm_xml() {
 }
 
 vm_print_xml() {
+    local emulator=$cache/emulator
+    # libvirt takes seconds to probe a further emulator, and only a busy guest is throttled.
+    ((dirty > 4096)) || emulator=$(command -v qemu-system-x86_64)
     cat <<XML
 <domain type='qemu'>
   <name>$name</name>
@@ -82,7 +85,7 @@ vm_print_xml() {
   <clock offset='utc'/>
   <on_crash>destroy</on_crash>
   <devices>
-    <emulator>$(command -v qemu-system-x86_64)</emulator>
+    <emulator>$emulator</emulator>
     <controller type='usb' model='none'/>
     <serial type='file'>
       <source path='/var/log/libvirt/console/$name.log' append='on'/>
