@@ -10,6 +10,7 @@
 //!   [`Hypervisor::start_post_copy`] a guest whose memory is still to come.
 //! - Every call ends within its own deadline; none blocks the runtime.
 
+mod compat;
 mod error;
 #[cfg(feature = "libvirt")]
 mod files;
@@ -35,9 +36,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The earlier name of [`replicas`].
-pub use replicas as standby;
-
+pub use compat::standby;
 pub use error::HypervisorError;
 pub use vm::{Copy, HostCapacity, Policy, RunState, Vm, VmId};
 

@@ -175,9 +175,14 @@ impl Report<'_> {
         if !told || !self.cluster.is_up(now, arrived_at) || !self.inventory.is_known(arrived_at) {
             return None;
         }
-        let listed = self.inventory_of(now, arrived_at);
-        let is_there = listed.iter().any(|one| one.vm.id == outcome.vm);
-        Some((at, if is_there { Fall::ShutOff } else { Fall::Gone }))
+        let lists =
+            |node: &NodeId| self.inventory_of(now, *node).iter().any(|one| one.vm.id == outcome.vm);
+        // It may have been recovered on another host since.
+        let others = nodes().filter(|node| !self.inventory.is_unavailable(now, *node));
+        Some(match [arrived_at].into_iter().chain(others).find(lists) {
+            Some(host) => (alloc::vec![host], Fall::ShutOff),
+            None => (at, Fall::Gone),
+        })
     }
 
     /// The unreachable hosts that may run a VM last seen on these hosts, which are all unreachable. Evacuations later

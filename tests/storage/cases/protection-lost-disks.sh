@@ -20,7 +20,7 @@ virsh_at a1 'destroy detached; destroy blanked; detach-disk detached vda --confi
 on a1 rm "$IMAGES"/{detached.qcow2,base.qcow2,committed.top}
 for name in blanked base new; do on a1 qemu-img create -q -f qcow2 "$IMAGES/$name.qcow2" 32M; done
 virsh_at a1 attach-disk detached "$IMAGES/new.qcow2" vda --subdriver qcow2 --config
-for vm in blanked clone; do expect_exit 2 lifeboat unprotect $vm; done
+for vm in detached blanked clone; do expect_exit 2 lifeboat unprotect $vm; done
 protect detached blanked committed clone
 for vm in detached blanked clone; do expect_write_kept b1 $vm 7; done
 expect_equal "copies of the snapshot" "$(on b1 find "$IMAGES" -name 'committed.top*kept*')" ''
@@ -34,3 +34,12 @@ overlay a1 "$IMAGES/orphan.qcow2" "$IMAGES/committed.qcow2"
 orphan=$(contents a1 "$IMAGES/orphan.qcow2")
 expect_protected b1 committed a1 8
 expect_equal "the overlay" "$(contents a1 "$IMAGES/orphan.qcow2")" "$orphan"
+
+echo "== a recovery leaves that overlay its base"
+lose a1 b1
+recover_at a1 committed --from B || true
+expect_json recover '.vms[0].codes == ["file-in-use"]'
+expect_equal "the overlay" "$(contents a1 "$IMAGES/orphan.qcow2")" "$orphan"
+on a1 rm "$IMAGES/orphan.qcow2"
+recover_at a1 committed --from B
+expect_runs_with a1 committed 8

@@ -264,7 +264,7 @@ fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
     let record = host.records.protections.get(vm)?;
     let run = protection::run_of(&host.config.run_directory, &manifest.name);
     let (untracked, is_last_copy) =
-        (record.untracked_bytes(manifest, run.as_deref()), record.has_replaced_disk());
+        (record.untracked_bytes(manifest, run.as_deref()), record.has_lost_disk());
     let deleted = record.deleted_disks();
     let Protection { terms, obsolete, bitmaps, frozen, .. } = record;
     let every_s = terms.as_ref().map_or(0, |terms| terms.every_s);

@@ -122,8 +122,15 @@ impl Mark {
         Some(Self { shape: shape(manifest, item)?, since, data_bytes })
     }
 
-    /// Whether the disk or one of its backing images is another file now, or has lost half of its data.
-    fn is_replaced(&self, name: &str) -> bool {
+    /// Whether the disk is deleted, or it or a backing image is another file now or has lost half of its data.
+    fn is_lost(&self, name: &str) -> bool {
+        // Deleting a snapshot commits the top image into one below it.
+        let is_written = |(name, then): &(String, Option<Stamp>)| {
+            Stamp::read(Path::new(name)).is_ok_and(|now| Some(now) != *then)
+        };
+        if !Path::new(name).exists() && !self.shape.backing.iter().any(is_written) {
+            return true;
+        }
         let file = |name: &str| fs::metadata(name).ok().filter(fs::Metadata::is_file);
         let mut backing =
             self.shape.backing.iter().filter_map(|(name, then)| file(name).zip(*then));
@@ -280,10 +287,10 @@ impl Protection {
             .map(|(name, _)| Path::new(name))
     }
 
-    /// Whether a disk of its last recovery point is another file now.
-    pub(crate) fn has_replaced_disk(&self) -> bool {
+    /// Whether its replica may be the last copy of a disk.
+    pub(crate) fn has_lost_disk(&self) -> bool {
         let mut marks = self.baselines.iter().take(1).flat_map(|baseline| &baseline.disks);
-        marks.any(|(name, mark)| mark.is_replaced(name))
+        marks.any(|(name, mark)| mark.is_lost(name))
     }
 
     /// The disks of its baselines whose files are gone.

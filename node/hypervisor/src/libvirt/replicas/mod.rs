@@ -10,6 +10,7 @@ mod capture;
 mod definitions;
 mod evidence;
 pub(super) mod handover;
+mod last_copy;
 mod merge;
 pub(super) mod mirror;
 mod operations;

@@ -148,7 +148,7 @@ fn plan(
         findings.push(Finding::blocker(
             "replica-damaged",
             problem,
-            "inspect the file, and start the VM by hand if it is sound",
+            "to use it anyway, see \"A damaged replica\" in recovery.md",
         ));
     }
     let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;

@@ -16,7 +16,6 @@ use crate::{
     },
     libvirt::{
         host::Host,
-        needs::{Item, Kind, Manifest},
         records::replica::{Replacement, Replica},
         transfer::receiver::{Ready, check_unchanged},
     },
@@ -121,62 +120,6 @@ impl Replica {
         self.point = Some(point);
         host.records.replicas.put(vm, self)
     }
-
-    /// Keeps a copy of each disk that its source has deleted, replaced or emptied, since the replica may be its last one.
-    pub(super) fn keep_lost_disks(&self, manifest: &Manifest) -> io::Result<()> {
-        let Some(point) = self.point.as_ref().filter(|_| self.damage(None).is_none()) else {
-            return Ok(());
-        };
-        let then = &point.described.manifest;
-        for held in &point.disks {
-            let old = point.item(held)?;
-            let kept = paths::sibling(
-                &held.path,
-                "",
-                &format!(".lifeboat-kept-{}", point.captured_at_ms / 1000),
-            );
-            if is_lost(old, then, manifest) && !kept.try_exists()? {
-                let partial = paths::partial(&kept);
-                match image::flatten(&held.file, &old.format, &partial)
-                    .inspect_err(|_| drop(fs::remove_file(&partial)))
-                {
-                    Ok(()) => paths::rename_new(&partial, &kept)?,
-                    Err(error) if manifest.is_round() => return Err(at(&kept)(error)),
-                    // A migration cannot wait for space.
-                    Err(_) => paths::rename_new(&held.file, &kept)?,
-                }
-                tracing::warn!(
-                    "{} of {} was deleted or replaced; its last recovery point is kept as {}",
-                    held.name,
-                    self.name,
-                    kept.display()
-                );
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Whether the source may no longer have what a disk of the recovery point holds.
-fn is_lost(old: &Item, then: &Manifest, now: &Manifest) -> bool {
-    let present = |item: &Item| now.items.iter().find(|it| it.name == item.name);
-    let is_deleted = now.protection.as_ref().is_some_and(|it| it.deleted.contains(&old.name));
-    // Deleting a snapshot commits the top image into one below it.
-    let is_committed = then.backing_chain(old).filter_map(present).any(|it| it.writable);
-    let mut chain = then.backing_chain(old).chain([old]);
-    // A migration changes every inode.
-    is_deleted && !is_committed
-        || then.addresses == now.addresses
-            && chain.any(|it| present(it).is_some_and(|new| is_another_disk(it, new)))
-}
-
-/// A new image may get the inode of the old one. It is then smaller, which no trim makes a qcow2 file.
-fn is_another_disk(old: &Item, new: &Item) -> bool {
-    old.local().zip(new.local()).is_some_and(|(old, new)| {
-        let has_shrunk =
-            new.size < old.size / 2 || new.header.is_none() && new.allocated < old.allocated / 2;
-        new.kind == Kind::File && (new.stamp.inode != old.stamp.inode || has_shrunk)
-    })
 }
 
 /// Records the origin that `path` has once `file` is there.

@@ -345,6 +345,7 @@ pub(crate) fn obtain_all<'a>(
     if !manifest.is_round() && !decision.assessment.uses_replica() {
         if let Err(failure) = preserved {
             tracing::warn!(vm = manifest.name, %failure, "cannot examine the replica; a full copy does not need it");
+            host.records.replicas.get(manifest.vm).unwrap_or_default().link_lost_disks(manifest)?;
         }
         return Ok((receiver.obtain_files()?, None));
     }

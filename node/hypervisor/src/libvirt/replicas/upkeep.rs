@@ -69,7 +69,7 @@ pub(super) fn find_missing(replication: &Replication, connection: &Connect) {
 /// Whether a VM, or one of its disks, is gone from this host.
 fn is_missing(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
     let record = host.records.protections.get(vm).unwrap_or_default();
-    let Some(domain) = calls::find(connection, vm)?.filter(|_| !record.has_replaced_disk()) else {
+    let Some(domain) = calls::find(connection, vm)?.filter(|_| !record.has_lost_disk()) else {
         return Ok(true);
     };
     if record.images(false).next().is_some() && record.images(false).all(Path::exists) {

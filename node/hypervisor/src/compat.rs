@@ -1,0 +1,3 @@
+//! Names that earlier releases exported.
+
+pub use crate::replicas as standby;
