@@ -172,7 +172,12 @@ impl Migrations<'_, &mut State> {
         };
         if departure.weight != weight {
             departure.weight = weight;
-            fx.out(Output::SetWeight { id: departure.id, weight });
+            let output = Output::SetWeight { id: departure.id, weight };
+            match departure.phase {
+                // It must follow the order to begin, which waits for the journal.
+                Phase::Beginning { .. } => fx.out_after_durable(output),
+                _ => fx.out(output),
+            }
         }
     }
 

@@ -22,25 +22,8 @@ knows_all() { lifeboat_at "$1" status --json | jq -e '(.hosts | length) == 4 and
 for host in "${HOSTS[@]}"; do eventually knows_all "$host"; done
 eventually lifeboat_at b2 policy ups-monitor --migrate never
 
-# Debian's NUT on a1, which both hosts of the site read.
-nut=$WORK/nut
-mkdir "$nut"
-printf 'pollinterval = 1\n[rack]\ndriver = dummy-ups\nport = rack.seq\n' >"$nut/ups.conf"
-echo "LISTEN $(address a1) 3493" >"$nut/upsd.conf"
-: >"$nut/upsd.users"
-ups() { # STATUS
-    printf 'ups.status: %s\nbattery.runtime: 900\n' "$1" >"$nut/new"
-    mv "$nut/new" "$nut/rack.seq"
-}
-ups OL
-start_nut() { lab spawn a1 "$1" -- env NUT_CONFPATH="$nut" NUT_STATEPATH="$nut" NUT_ALTPIDPATH="$nut" "/lib/nut/$1" -F -u root "${@:2}"; }
-start_nut dummy-ups -a rack
-eventually test -S "$nut/dummy-ups-rack"
-start_nut upsd
-
-for host in a1 a2; do
-    printf '[power]\nups = "rack@%s"\nevacuate_after = "3s"\nevacuate_to = ["B"]\n' "$(address a1)" >>"$(config "$host")"
-done
+start_ups
+use_ups 3s
 for host in "${HOSTS[@]}"; do
     printf '[monitoring]\nlisten = "127.0.0.1:7422"\n' >>"$(config "$host")"
     lab kill "$host" lifeboat HUP

@@ -16,6 +16,7 @@ HOSTS=()
 . "$lib/expect.sh"
 . "$lib/standby.sh"
 . "$lib/owners.sh"
+. "$lib/power.sh"
 
 lab() { "$lib/../../lab/lab" "$@"; }
 on() { lab exec "$1" -- "${@:2}"; }

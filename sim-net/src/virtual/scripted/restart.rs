@@ -111,7 +111,7 @@ fn the_choice_follows_what_changes_midway() {
         live(&outcomes(&mut world, id))
     };
     assert_eq!(check(|_| ()), 4);
-    assert_eq!(check(|world| world.scale_capacity(0.5)), 2);
+    assert_eq!(check(|world| world.scale_capacity(0.5)), 3);
     assert_eq!(check(|world| set_battery(world, Some(124))), 2);
     assert_eq!(check(|world| set_battery(world, Some(25))), 1, "a migration is abandoned");
     assert_eq!(check(|world| set_battery(world, None)), 6, "mains returns");

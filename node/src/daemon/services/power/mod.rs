@@ -169,6 +169,7 @@ impl<'a> Trigger<'a> {
         let Ok(view) = self.context.daemon.view().await else { return BY_HAND.to_owned() };
         let battery = Battery {
             used_for: ups.steady_for(),
+            left: ups.runtime_left(now),
             is_critical: ups.is_critical(now),
             needed: self.forecast().await,
         };

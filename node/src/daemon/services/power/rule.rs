@@ -22,6 +22,8 @@ const RESERVE: Duration = Duration::from_secs(90);
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Battery {
     pub(super) used_for: Duration,
+    /// By the last reading, which the status may not have yet.
+    pub(super) left: Option<Duration>,
     pub(super) is_critical: bool,
     /// The forecast of the evacuation.
     pub(super) needed: Duration,
@@ -32,7 +34,7 @@ impl Battery {
         let own = view.status.hosts.iter().find(|host| host.name == view.status.node);
         let left =
             own.and_then(|it| it.runtime_left_ms).map_or(Duration::MAX, Duration::from_millis);
-        let spare = left.saturating_sub(self.needed * 3 / 2 + RESERVE);
+        let spare = self.left.unwrap_or(left).saturating_sub(self.needed * 3 / 2 + RESERVE);
         let by_timer = (rule.after + stagger(view)).saturating_sub(self.used_for);
         if self.is_critical {
             Duration::ZERO
@@ -123,7 +125,7 @@ mod tests {
         let wait = |used_s: u64, left_s: u64, is_critical: bool| {
             let (mut view, needed) = (view(&[]), Duration::from_secs(100));
             view.status.hosts[1].runtime_left_ms = Some(left_s * 1000);
-            Battery { used_for: Duration::from_secs(used_s), is_critical, needed }
+            Battery { used_for: Duration::from_secs(used_s), left: None, is_critical, needed }
                 .wait(&rule(), &view)
                 .as_secs()
         };
