@@ -35,3 +35,18 @@ tests:
           - { labels: '{alertname="LifeboatVmInDoubt"}', value: 1 }
           - { labels: '{alertname="LifeboatReplicaOverdue"}', value: 1 }
           - { labels: '{alertname="LifeboatVmConflict"}', value: 1 }
+  - interval: 1m
+    # Seen from the safe site alone: an outage, the loss of the other site, and a recovery.
+    input_series:
+      - { series: 'lifeboat_hosts_on_battery{job="lifeboat",instance="b1"}', values: 2x10 0x40 }
+      - { series: 'lifeboat_vms_stranded{job="lifeboat",instance="b1"}', values: 0x10 3x30 0x10 }
+    promql_expr_test:
+      - expr: &critical count by (alertname) (ALERTS{alertstate="firing",severity="critical"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{alertname="LifeboatOnBattery"}', value: 1 }]
+      - expr: *critical
+        eval_time: 40m
+        exp_samples: [{ labels: '{alertname="LifeboatVmsStranded"}', value: 1 }]
+      - expr: *critical
+        eval_time: 45m
+        exp_samples: []

@@ -259,7 +259,7 @@ fn an_ownership_walk_replays_from_its_seed() {
 #[test]
 fn ownership_walks_with_left_over_copies_hold() {
     for seed in [181, 322, 404, 450, 515, 784, 1041] {
-        let walk = ownership::walk(seed, false);
+        let walk = ownership::walk_with(seed, false, 0);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }
@@ -270,7 +270,7 @@ fn ownership_walks_with_unknown_or_stuck_claims_hold() {
     for seed in
         [240, 480, 881, 945, 975, 1563, 1868, 2277, 2532, 3330, 4132, 4984].map(|it| 100_000 + it)
     {
-        let walk = ownership::walk(seed, false);
+        let walk = ownership::walk_with(seed, false, 0);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{
-    Node, NodeId, SiteId, VmId, codes::Code, evacuation::State, membership::Liveness,
+    Node, NodeId, SiteId, VmId, codes::Code, evacuation::State, membership::Liveness, message::VmState,
     plan::Outlook, view::NodeView, vm::RunState,
 };
 
@@ -44,13 +44,13 @@ fn stranded(node: &Node, lost: &[NodeView]) -> Vec<Stranded> {
     let is_lost = |host: &String| lost.iter().any(|it| it.name == *host);
     let (mut found, mut fine) = (BTreeMap::<VmId, _>::new(), BTreeSet::new());
     for view in node.vms_view(clock::now()) {
-        let vm = view.vm.vm;
+        let (is_arriving, vm) = (view.vm.state == VmState::Arriving, view.vm.vm);
         let runs =
             vm.state == RunState::Running || node.is_restarting(NodeId::of(&view.host), vm.id);
         match is_lost(&view.host) {
             true if runs && !vm.is_pinned() => _ = found.insert(vm.id, (vm.name, view.host)),
             true => _ = fine.insert(vm.id),
-            false => fine.extend((view.heard && runs).then_some(vm.id)),
+            false => fine.extend((view.heard && runs && !is_arriving).then_some(vm.id)),
         }
     }
     // Unlike inventories, these records outlast a restart of this daemon.

@@ -194,9 +194,10 @@ impl Migrations<'_, &mut State> {
                 arrival.source_gone(now, paused_ms, fx);
             }
             // A guest is resumed before either end has journalled the commit, so its disks may have newer writes.
+            // And the source may have committed, and have the VM again from an older replica.
             Direct::SourceKept { .. }
                 if arrival.restored
-                    && arrival.vm.state.resumes()
+                    && (arrival.vm.state.resumes() || arrival.vm.is_only_disks())
                     && self.ownership.may_have_stopped_copy(id.vm) =>
             {
                 arrival.is_disowned = self.ownership.is_ready();

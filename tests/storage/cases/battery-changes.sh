@@ -21,7 +21,7 @@ begin() { # VM SECONDS_OF_BATTERY
 finish() { # VM
     lifeboat report --follow
     ups OL
-    lifeboat cancel
+    lifeboat cancel "$(lifeboat report --json | jq -r .evacuation.id)"
     virsh_at b1 destroy "$1"
 }
 

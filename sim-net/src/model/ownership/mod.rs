@@ -20,4 +20,4 @@ mod world;
 pub use checks::Rule;
 pub use exhaustive::{names, run};
 pub use planted::Planted;
-pub use walk::{Walk, walk};
+pub use walk::{Walk, walk, walk_with};

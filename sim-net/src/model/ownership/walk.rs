@@ -34,6 +34,16 @@ pub struct Walk {
 
 /// Runs the walk of a seed, and heals the world at its end.
 pub fn walk(seed: u64, is_traced: bool) -> Walk {
+    walk_with(seed, is_traced, *SplitMix::named(seed, "restarts").pick(&[0, 500, 1000]))
+}
+
+/// The same, with so many of a thousand evacuations by restart.
+pub fn walk_with(seed: u64, is_traced: bool, restarts: u64) -> Walk {
+    let mut choices = SplitMix::named(seed, "how");
+    let vary = move |action| match action {
+        Action::Evacuate(to) if choices.permille(restarts) => Action::Restart(to),
+        other => other,
+    };
     let mut random = SplitMix::named(seed, "ownership");
     let setup = Setup {
         hosts: *random.pick(&[3, 3, 4]),
@@ -43,7 +53,7 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
     let mut world = World::new(setup, None);
     let began = world.now;
     world.trace = is_traced.then(|| vec![format!("{setup:?}")]);
-    let has_panicked = catch_unwind(AssertUnwindSafe(|| wander(&mut world, &mut random))).is_err();
+    let has_panicked = catch_unwind(AssertUnwindSafe(|| wander(&mut world, &mut random, vary))).is_err();
     Walk {
         broken: world.audit.broken().cloned(),
         has_panicked,
@@ -53,13 +63,13 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
     }
 }
 
-fn wander(world: &mut World, random: &mut SplitMix) {
+fn wander(world: &mut World, random: &mut SplitMix, mut vary: impl FnMut(Action) -> Action) {
     // Each seed leaves out a quarter of the kinds of action.
     let omitted = random.next() & random.next();
     for _ in 0..ACTIONS {
         let action = loop {
             let (action, traced) =
-                (draw(world, random, omitted), world.trace.as_ref().map(Vec::len));
+                (vary(draw(world, random, omitted)), world.trace.as_ref().map(Vec::len));
             if world.apply(action) {
                 break action;
             }
@@ -105,7 +115,6 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Action {
         (10, Action::Start(host)),
         (8, Action::VirshMigrate { to: host, undefines: random.permille(500) }),
         (1, Action::Heal),
-        (20, Action::Restart(host)),
     ];
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
     let weighted = essential.into_iter().chain(chosen.map(|(_, it)| it));
