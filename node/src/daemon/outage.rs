@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{
-    Node, NodeId, SiteId, VmId, codes::Code, evacuation::State, membership::Liveness, message::VmState,
-    plan::Outlook, view::NodeView, vm::RunState,
+    Node, NodeId, SiteId, VmId, codes::Code, evacuation::State, membership::Liveness,
+    message::VmState, plan::Outlook, view::NodeView, vm::RunState,
 };
 
 use crate::{

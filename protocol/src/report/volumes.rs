@@ -1,4 +1,4 @@
-//! Forecasts the bytes that VMs will put on the wire. Only plans, warnings and the time left use this: the schedule and
+//! Forecasts the bytes that VMs will put on the wire. Plans, warnings and the choice of restarts use this. The order and
 //! the reservations go by the full sizes.
 
 use alloc::vec::Vec;

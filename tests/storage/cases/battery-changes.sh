@@ -10,7 +10,11 @@ use_ups 3s 'restart = "if-late"'
 # Starts an outage with one VM, whose live migration takes about a minute. Returns once that is under way.
 begin() { # VM SECONDS_OF_BATTERY
     echo "== $1"
+    # A daemon would measure the dirty rate of the boot.
+    stop_daemon a1
     counter_vm a1 "$1" 256
+    start_daemon a1
+    await_cluster
     eventually is_current a1
     protect "$1" --to B --every 15s
     thin_link 40mbit

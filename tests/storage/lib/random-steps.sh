@@ -2,7 +2,7 @@
 # Both get HOST OTHER_HOST VM THIRD_HOST. Lifeboat may refuse a command, unless the step says otherwise.
 
 # KIND:WEIGHT
-KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 virsh_migrate:2
+KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
     recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6)
 
 # isolated[HOST]: no packet reaches it.
@@ -114,10 +114,8 @@ do_reconnect() {
 # Migrations from HOST to OTHER_HOST
 
 has_moved() { ! has_copy "$1" "$3" && [[ $(state "$2" "$3") == running ]]; }
-start_moving() {
-    within 10 lifeboat_at "$1" evacuate --from "$1" --to "$(site_of "$2")" --vm "$3" --yes --detach &&
-        within 20 is_active "$2" "$3"
-}
+order_move() { within 10 lifeboat_at "$1" evacuate --from "$1" --to "$(site_of "$2")" --vm "$3" --yes --detach "${@:5}"; }
+start_moving() { order_move "$@" && within 20 is_active "$2" "$3"; }
 
 cancel_evacuations() { # HOST
     local id
@@ -146,6 +144,24 @@ do_cut_migration() {
     lab wan set --rtt 10ms
     if ((RANDOM % 3)) && may_recover "$survivor" "$victim" "$3" "$4"; then do_recover "$survivor" "$victim" "$3" "$4"; fi
     home[$3]=''
+    cancel_evacuations "$survivor"
+}
+
+# These guests ignore the power button, so the deadline ends them. One end may lose power meanwhile.
+can_restart() { can_evacuate "$@"; }
+do_restart() {
+    local victim=$1 survivor=$2
+    ((RANDOM % 2)) || victim=$2 survivor=$1
+    home[$3]=''
+    if order_move "$@" --restart always --deadline 18s && within 20 expect_state "$1" "$3" 'shut off'; then
+        took_effect restart
+        if ((RANDOM % 3)); then
+            await_cut "$2" "$3" 2000
+            lab power-cut "$victim"
+        else
+            within 30 has_moved "$@" || true
+        fi
+    fi
     cancel_evacuations "$survivor"
 }
 

@@ -359,14 +359,14 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (from, delta) = (directory.path().join("a.qcow2"), directory.path().join("d.qcow2"));
         let (empty, to) = (raw(directory.path(), "empty", &[]), raw(directory.path(), "to", &[]));
-        image::create_overlay(&from, SIZE, &empty, "raw", image::Layout::Plain).unwrap();
+        image::create_overlay(&from, SIZE, &empty, "raw", false).unwrap();
         let write = |offset| open(&from, Mode::Write).unwrap().nbd.write(offset, &[7; 4096]);
         write(0).unwrap();
         assert!(open(&from, Mode::Read(Context::Dirty("since"))).is_err());
         image::reset_bitmaps(&from, Some("since")).unwrap();
         write(9 * MIB).unwrap();
 
-        image::create_overlay(&delta, SIZE, &to, "raw", image::Layout::Fine).unwrap();
+        image::create_overlay(&delta, SIZE, &to, "raw", true).unwrap();
         assert_eq!(copy(&from, &delta, Context::Dirty("since")), (4096, 4096));
         assert!(is_zero(&fs::read(&to).unwrap()));
         image::commit(&delta).unwrap();

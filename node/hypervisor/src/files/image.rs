@@ -18,7 +18,6 @@ use super::paths;
 const MAGIC: u64 = 0x5146_49fb;
 const BACKING_FORMAT: u64 = 0xe279_2aca;
 const DATA_FILE: u64 = 0x4441_5441;
-const DIRTY_OR_CORRUPT: u64 = 0b11;
 const EXTENDED_L2: u64 = 1 << 4;
 const HAS_BITMAPS: u64 = 1;
 const TABLE_OFFSET: u64 = 0x00ff_ffff_ffff_fe00;
@@ -140,35 +139,17 @@ pub(crate) fn clear_backing(path: &Path) -> io::Result<()> {
     }
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Layout {
-    Plain,
-    /// Allocates single blocks of 4 KiB.
-    Fine,
-    /// Shows whether it [`was_left_open`].
-    Marked,
-}
-
-/// Whether the writer of a [`Layout::Marked`] image has ended without closing it, and so may have lost writes.
-pub(crate) fn was_left_open(path: &Path) -> io::Result<bool> {
-    Ok(number(&File::open(path)?, 72, 8)? & DIRTY_OR_CORRUPT != 0)
-}
-
-/// Makes `path` an empty image on top of another.
+/// Makes `path` an empty image on top of another. `fine` lets it allocate single blocks of 4 KiB.
 pub(crate) fn create_overlay(
     path: &Path,
     size: u64,
     backing: &Path,
     format: &str,
-    layout: Layout,
+    fine: bool,
 ) -> io::Result<()> {
     // `qemu-img` would make it readable by all.
     File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    let clusters = match layout {
-        Layout::Plain => "",
-        Layout::Fine => ",cluster_size=128k,extended_l2=on",
-        Layout::Marked => ",lazy_refcounts=on",
-    };
+    let clusters = if fine { ",cluster_size=128k,extended_l2=on" } else { "" };
     let (options, backing) = (format!("size={size}{clusters}"), backing.to_string_lossy());
     qemu_img(&["create", "-f", "qcow2", "-u", "-b", &backing, "-F", format, "-o", &options], path)
 }

@@ -10,6 +10,7 @@ pub(crate) mod copy;
 pub(crate) mod digests;
 pub(crate) mod export;
 pub(crate) mod image;
+pub(crate) mod instant;
 pub(crate) mod nbd;
 pub(crate) mod paths;
 pub(crate) mod provenance;

@@ -53,7 +53,8 @@ pub fn walk_with(seed: u64, is_traced: bool, restarts: u64) -> Walk {
     let mut world = World::new(setup, None);
     let began = world.now;
     world.trace = is_traced.then(|| vec![format!("{setup:?}")]);
-    let has_panicked = catch_unwind(AssertUnwindSafe(|| wander(&mut world, &mut random, vary))).is_err();
+    let has_panicked =
+        catch_unwind(AssertUnwindSafe(|| wander(&mut world, &mut random, vary))).is_err();
     Walk {
         broken: world.audit.broken().cloned(),
         has_panicked,

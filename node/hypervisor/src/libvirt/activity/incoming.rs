@@ -24,10 +24,18 @@ use crate::{
 
 pub(crate) struct Incoming {
     sessions: Mutex<BTreeMap<VmId, Arc<Session>>>,
-    /// When each VM's source last reported that its mirrors have every write. Unix time in milliseconds.
-    mirrored: Mutex<BTreeMap<VmId, u64>>,
+    interims: Mutex<BTreeMap<VmId, Interim>>,
     /// Has a file for each VM whose last transfer began in this boot.
     begun: PathBuf,
+}
+
+/// What a migrating guest has written since its replica's recovery point.
+#[derive(Default)]
+pub(crate) struct Interim {
+    /// Unix time.
+    pub(crate) at_ms: u64,
+    /// In the order of their disks' names.
+    pub(crate) overlays: Vec<Vec<u8>>,
 }
 
 struct Session {
@@ -42,7 +50,7 @@ impl Incoming {
     pub(crate) fn new(run_directory: &Path) -> Self {
         Self {
             sessions: Mutex::default(),
-            mirrored: Mutex::default(),
+            interims: Mutex::default(),
             begun: run_directory.join("lifeboat-incoming"),
         }
     }
@@ -66,16 +74,16 @@ impl Incoming {
     }
 
     /// The age of the recovery point that a failure of the VM's migration is expected to leave.
-    pub(crate) fn mirrored_age_ms(&self, vm: VmId) -> Option<u64> {
-        lock(&self.mirrored).get(&vm).map(|at_ms| now_ms().saturating_sub(*at_ms))
+    pub(crate) fn interim_age_ms(&self, vm: VmId) -> Option<u64> {
+        lock(&self.interims).get(&vm).map(|it| now_ms().saturating_sub(it.at_ms))
     }
 
-    /// Returns the earlier value.
-    pub(crate) fn set_mirrored(&self, vm: VmId, at_ms: Option<u64>) -> Option<u64> {
-        match at_ms {
-            Some(at_ms) => lock(&self.mirrored).insert(vm, at_ms),
-            None => lock(&self.mirrored).remove(&vm),
-        }
+    pub(crate) fn change_interim(&self, vm: VmId, change: impl FnOnce(&mut Interim)) {
+        change(lock(&self.interims).entry(vm).or_default());
+    }
+
+    pub(crate) fn take_interim(&self, vm: VmId) -> Option<Interim> {
+        lock(&self.interims).remove(&vm)
     }
 
     /// Serves the first connection to `socket` on a new thread.
@@ -86,7 +94,7 @@ impl Incoming {
         socket: &Path,
         receive: impl FnOnce(&FileChannel) -> Result<(), Failure> + Send + 'static,
     ) -> io::Result<()> {
-        self.set_mirrored(vm, None);
+        self.take_interim(vm);
         fs::create_dir_all(&self.begun)?;
         fs::write(self.begun.join(vm.to_string()), "")?;
         if_present(fs::remove_file(socket))?;

@@ -33,6 +33,8 @@ pub(crate) struct Outgoing {
 
 pub(crate) struct Transfer {
     pub(crate) shut_off: bool,
+    /// Whether its mirrors write synchronously.
+    pub(crate) synchronous: bool,
     interrupt: Arc<Interrupt>,
     state: Mutex<State>,
 }
@@ -52,10 +54,6 @@ pub(crate) enum Stage {
 #[derive(Default)]
 struct State {
     stage: Stage,
-    /// Whether its mirrors write synchronously.
-    synchronous: bool,
-    /// Whether libvirt was lately seen to send memory, which it does only once the mirrors have caught up.
-    has_caught_up: bool,
     /// Whether file data flows, as opposed to waiting for the destination.
     copying: bool,
     sent_bytes: u64,
@@ -75,11 +73,8 @@ impl Outgoing {
         }
         self.forget_completion(vm);
         let synchronous = lock(&self.fast_writers).contains(&vm);
-        let transfer = Transfer {
-            shut_off,
-            interrupt: Arc::default(),
-            state: Mutex::new(State { synchronous, ..State::default() }),
-        };
+        let transfer =
+            Transfer { shut_off, synchronous, interrupt: Arc::default(), state: Mutex::default() };
         Some(Arc::clone(transfers.entry(vm).or_insert(Arc::new(transfer))))
     }
 
@@ -126,14 +121,12 @@ impl Outgoing {
 
     /// Takes in libvirt's figures. True if the migration must be aborted so that the next one writes synchronously.
     pub(crate) fn mirror_lags(&self, vm: VmId, job: &Job) -> bool {
-        let Some(transfer) = self.get(vm) else {
+        let Some(transfer) = self.get(vm).filter(|transfer| !transfer.synchronous) else {
             return false;
         };
         let mut state = lock(&transfer.state);
         let allocated = state.mirror_bytes;
-        state.has_caught_up = job.memory_processed > 0 && job.disk_remaining == 0;
-        let lags =
-            !state.synchronous && state.convergence.should_restart(Instant::now(), job, allocated);
+        let lags = state.convergence.should_restart(Instant::now(), job, allocated);
         if lags {
             lock(&self.fast_writers).insert(vm);
             transfer.cancel("the guest writes to disk faster than it can be copied; the next attempt uses synchronous writes");
@@ -146,19 +139,7 @@ impl Transfer {
     /// For a replication round, which libvirt does not follow up.
     pub(crate) fn for_round(interrupt: &Arc<Interrupt>) -> Self {
         let interrupt = Arc::clone(interrupt);
-        Self { shut_off: false, interrupt, state: Mutex::default() }
-    }
-
-    /// Whether its mirrors write synchronously. They do if `is_wanted`, and for a fast writer.
-    pub(crate) fn choose_synchronous(&self, is_wanted: bool) -> bool {
-        let mut state = lock(&self.state);
-        state.synchronous |= is_wanted;
-        state.synchronous
-    }
-
-    /// Whether its mirrors were seen to have caught up since the last call.
-    pub(crate) fn take_caught_up(&self) -> bool {
-        std::mem::take(&mut lock(&self.state).has_caught_up)
+        Self { shut_off: false, synchronous: false, interrupt, state: Mutex::default() }
     }
 
     pub(crate) fn stage(&self) -> Stage {

@@ -90,7 +90,7 @@ pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
 /// Makes `file` an empty image on top of an item, with the same owner.
 pub(crate) fn create_image(item: &Item, file: &Path) -> io::Result<()> {
     let size = item.virtual_size().unwrap_or(0);
-    image::create_overlay(file, size, item.path(), &item.format, image::Layout::Plain)?;
+    image::create_overlay(file, size, item.path(), &item.format, false)?;
     let open = fs::File::open(file)?;
     Access::of(&access::open(item.path())?.metadata()?).apply(&open, None)?;
     open.sync_all()?;
@@ -212,7 +212,7 @@ mod tests {
         let top = tempfile::tempdir().unwrap();
         let disk = top.path().join("disk");
         fs::write(&disk, [7; 512]).unwrap();
-        image::create_overlay(&path(&disk), 512, &disk, "raw", image::Layout::Plain).unwrap();
+        image::create_overlay(&path(&disk), 512, &disk, "raw", false).unwrap();
         keep_with_image(&disk).and_then(|()| keep_with_image(&disk)).unwrap();
         fs::remove_file(&disk).unwrap();
         let mut files = fs::read_dir(&top).unwrap().map(|entry| entry.unwrap().path());

@@ -28,6 +28,8 @@ const ROUND: [u8; 4] = [1, 1, 1, 8];
 /// Time between two rounds. Of memory that guests share with other processes a look may make pages resident
 /// that nobody has touched, 2 MiB in each GiB.
 const EVERY: Duration = Duration::from_secs(3600);
+/// The time until the second round. The first one often measures a boot.
+const SETTLED_AFTER: Duration = Duration::from_secs(180);
 /// When a look that found nothing is repeated: a hypervisor may be slow, or too old for it.
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 /// How long it takes beyond a look until the result can be had.
@@ -66,7 +68,8 @@ impl Known {
         let (place, seconds) = (self.looks % ROUND.len(), self.seconds());
         self.looks += 1;
         let is_round_over = self.looks.is_multiple_of(ROUND.len());
-        self.due_at = Instant::now() + if is_round_over { EVERY } else { Duration::ZERO };
+        let pause = if self.looks == ROUND.len() { SETTLED_AFTER } else { EVERY };
+        self.due_at = Instant::now() + if is_round_over { pause } else { Duration::ZERO };
         let Some(before) = &mut self.rewrites else {
             self.rewrites = Some(Rewrites { bytes_per_sec: found, set: None });
             return;

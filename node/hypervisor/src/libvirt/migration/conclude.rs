@@ -19,7 +19,7 @@ use crate::{
         host::Host,
         needs,
         records::arrival::Absence,
-        replicas::{handover, mirror, upkeep},
+        replicas::{handover, interim, upkeep},
     },
 };
 
@@ -69,7 +69,7 @@ fn arrival(
     domain: Option<&Domain>,
     absence: Absence,
 ) -> Result<(), Failure> {
-    let mirrored_at_ms = host.activity.incoming.set_mirrored(vm, None);
+    let interim = host.activity.incoming.take_interim(vm);
     let Some(record) = host.records.arrivals.get(vm) else { return Ok(()) };
     match domain {
         Some(domain) => {
@@ -85,10 +85,9 @@ fn arrival(
             }
         }
         None => {
-            let is_point = mirrored_at_ms.is_some() && mirror::take_overlays(host, vm, &record)?;
             record.roll_back(&host.records.provenance, absence)?;
-            if let Some(at_ms) = mirrored_at_ms.filter(|_| is_point) {
-                mirror::commit(host, vm, at_ms)?;
+            if let Some(Err(error)) = interim.map(|it| interim::commit(host, vm, &record, &it)) {
+                tracing::warn!(%vm, %error, "the replica stays as it was when the migration began");
             }
         }
     }

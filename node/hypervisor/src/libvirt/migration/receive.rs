@@ -18,7 +18,7 @@ use crate::{
         host::Host,
         needs::{self, Item, placement::Placement, pools::Pool},
         records::arrival::{Arrival, Placed},
-        replicas::{mirror, update},
+        replicas::{interim, update},
         transfer::{
             Finish, Request,
             receiver::{Ready, Receiver, check_unchanged},
@@ -37,8 +37,7 @@ pub(super) fn run(
     update::settle_replacements(host, vm)?;
     Receiver::accept(host, vm, channel, qemu, false)?.receive()?;
     drop(turn);
-    mirror::follow(host, vm, channel);
-    Ok(())
+    Ok(interim::receive(host, vm, channel)?)
 }
 
 impl Receiver<'_> {
@@ -78,13 +77,7 @@ impl Receiver<'_> {
             let (path, size) = (overlay::path(&to.path), item.virtual_size().unwrap_or(0));
             overlay::set_aside(&path)?;
             let staged = Staged::open(&path, self.channel)?;
-            image::create_overlay(
-                &staged.path,
-                size,
-                &to.path,
-                &item.format,
-                image::Layout::Marked,
-            )?;
+            image::create_overlay(&staged.path, size, &to.path, &item.format, false)?;
             ready.push(Ready { path, occupant: None, staged, origin: None, is_link: false });
         }
         for Ready { staged, .. } in &ready {

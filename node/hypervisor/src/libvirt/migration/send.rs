@@ -26,7 +26,7 @@ use crate::{
         host::{Host, describe},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
-        replicas::{handover, mirror, round::Sender, tracking},
+        replicas::{handover, interim, round::Sender, tracking},
         transfer::{
             Acceptance, Finish,
             sender::{offer, serve},
@@ -50,15 +50,20 @@ pub(crate) async fn run(
     let work = move || {
         let (result, channel) = match exchange(&migrations, &order, &socket, &transfer) {
             Ok((sent, plan, channel)) => {
-                let keeps_point = plan.synchronous && sent.handover.is_some();
-                (Ok((sent, plan)), keeps_point.then_some(channel))
+                let disks =
+                    sent.handover.as_ref().filter(|_| !order.shut_off).map(|it| it.disks.clone());
+                (Ok((sent, plan)), disks.zip(Some(channel)))
             }
             Err(failure) => (Err(failure), None),
         };
         // Nobody waits if the driver was dropped.
         let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
-        if let Some(channel) = channel {
-            mirror::report(&migrations.host, order.vm, &transfer, &channel);
+        if let Some((disks, channel)) = channel
+            && let Err(error) =
+                interim::send(&migrations.host, order.vm, &disks, &transfer, &channel)
+            && channel.is_intact()
+        {
+            tracing::warn!(vm = %order.vm, %error, "no further recovery point until this migration ends");
         }
         transfer.disconnect();
     };
@@ -130,14 +135,7 @@ fn exchange(
         return Ok((sent, StoragePlan::default(), channel));
     }
     snapshots::detach(&domain)?;
-    let is_long = sent.handover.is_some()
-        && mirror::outlasts_interval(&sent.manifest, memory_bytes, order.share);
-    let plan = sent.plan(
-        &domain,
-        definition.as_deref(),
-        transfer.choose_synchronous(is_long),
-        mirrors_holes,
-    )?;
+    let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
     if !plan.mirrored.is_empty()
         && let Err(failure) = tracking::before_mirror(&migrations.host, &domain, &sent.manifest)
     {

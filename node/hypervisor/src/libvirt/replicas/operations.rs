@@ -217,8 +217,8 @@ impl Replication {
             let report = |vm| match replicas.check(vm) {
                 Ok(()) => {
                     let stored = replicas.get(vm)?.report(vm);
-                    let mirrored = replication.host.activity.incoming.mirrored_age_ms(vm);
-                    Some(Replica { age_ms: mirrored.or(stored.age_ms), ..stored })
+                    let interim = replication.host.activity.incoming.interim_age_ms(vm);
+                    Some(Replica { age_ms: interim.or(stored.age_ms), ..stored })
                 }
                 Err(error) => Some(storage::report_unreadable(&replication.host, vm, &error)),
             };

@@ -172,11 +172,11 @@ fn plan(
         let problem = "its disks on shared storage are newer than those from the replica";
         findings.push(Finding::warning("disks-differ-in-age", problem, "check the guest's data"));
     }
-    let mirrored_age_ms = migration.and_then(|_| host.activity.incoming.mirrored_age_ms(vm));
+    let interim_age_ms = migration.and_then(|_| host.activity.incoming.interim_age_ms(vm));
     let prospect = Prospect {
         summary: described.summary.clone(),
-        data_age_ms: mirrored_age_ms.or(with_disks.map(Point::age_ms)),
-        quiesced: mirrored_age_ms.is_none() && with_disks.is_some_and(|point| point.quiesced),
+        data_age_ms: interim_age_ms.or(with_disks.map(Point::age_ms)),
+        quiesced: interim_age_ms.is_none() && with_disks.is_some_and(|point| point.quiesced),
         findings,
         migration,
     };

@@ -231,7 +231,7 @@ impl Update<'_> {
             if !header.is_ok_and(|header| {
                 header.is_some_and(|it| it.virtual_size == size.next_multiple_of(512))
             }) {
-                image::create_overlay(&delta, size, file, &item.format, image::Layout::Fine)?;
+                image::create_overlay(&delta, size, file, &item.format, true)?;
                 fs::File::open(paths::directory(&delta))?.sync_all()?;
             }
         } else {

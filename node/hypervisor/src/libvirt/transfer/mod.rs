@@ -10,7 +10,8 @@
 //!                          <-     Done
 //!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM
 //!                          <-     ()
-//!   (), again and again    ->     while synchronous mirrors onto a replica have every write
+//!   Patch, repeatedly      ->     keeps an interim recovery point, if a replica is used
+//!                          <-     ()
 //! ```
 //!
 //! libvirt then migrates a running guest. Either side may answer with an error instead. The exchange does not decide
