@@ -2,6 +2,8 @@
 //!
 //! A keyed store. Replaying it in any order leads to the same state, since every key has one value.
 
+pub(crate) mod restart;
+
 use alloc::{string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +12,6 @@ use crate::{
     due::Due,
     evacuation::Record,
     ids::{EvacuationId, LinkId, MoveId, NodeId, VmId},
-    restart,
     savings::Measured,
     time::Instant,
     vm::{Outcome, Vm},
@@ -226,8 +227,8 @@ pub fn check(key: &[u8], value: &[u8]) -> Result<(), wire::DecodeError> {
     if key.first() == Some(&wire::OWNERSHIP) {
         return Ok(());
     }
-    if restart::record::is_restart(key) {
-        return restart::record::Record::read(value).map(drop);
+    if restart::is_restart(key) {
+        return restart::Record::read(value).map(drop);
     }
     if is_amendment(key) { Amendment::read(value).map(drop) } else { read(key, value).map(drop) }
 }

@@ -72,7 +72,9 @@ fn what_it_is_now(one: &Cancelled) -> String {
             "no new migration starts, and those in progress are rolled back unless they \
              have switched over"
         }
-        _ => "no new migration starts, and those in progress will finish",
+        _ => {
+            "no new migration starts, restarts are undone, and other migrations in progress will finish"
+        }
     };
     format!("{now}: {then}")
 }

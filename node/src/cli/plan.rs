@@ -84,7 +84,9 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     }
     let (mut warnings, mut unchecked) = (String::new(), String::new());
     for (vm, (to, check)) in go.iter().filter_map(|vm| Some((vm, checked.chosen(vm)?))) {
-        for finding in &check.findings {
+        // A restart avoids what blocks a live migration.
+        let is_restart = checked.restarted.contains(&vm.id);
+        for finding in check.findings.iter().filter(|it| !(is_restart && it.blocks)) {
             let _ = writeln!(warnings, "{} to {to}: {finding}", vm.name);
         }
         if let Some(why) = &check.unchecked {
@@ -106,7 +108,7 @@ pub(super) fn render(checked: &CheckedPlan, deadline: Option<Duration>) -> Strin
     if !checked.restarted.is_empty() {
         let _ = write!(
             out,
-            " {} would be restarted, with every write; each guest's shutdown and boot add to its downtime.",
+            " {} would be restarted; each guest's shutdown and boot add to its downtime.",
             vms(checked.restarted.len())
         );
     }

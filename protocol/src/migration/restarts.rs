@@ -8,11 +8,11 @@ use crate::{
     departures::{Departure, GivingUp, Phase, restart::Step},
     effects::Effects,
     ids::{MoveId, VmId},
+    journal::restart::{Record, Shutdown},
     output::{NoticeKind, Output},
     problem,
     restart::{
         PowerOrder,
-        record::{Record, Shutdown},
         rule::{SHORTEST_SHUTDOWN, SHUTDOWN},
     },
     sorted::{Map, Set},
@@ -52,6 +52,8 @@ struct Guest {
     /// `None` while its restart is not needed.
     power_off_at: Option<Instant>,
     was_off: bool,
+    /// Whether operators were told that its restart is off.
+    is_reported: bool,
     boots: u8,
 }
 
@@ -65,6 +67,7 @@ impl Guest {
             ordered: None,
             power_off_at: None,
             was_off: false,
+            is_reported: false,
             boots: 0,
         }
     }
@@ -289,6 +292,10 @@ impl Migrations<'_, &mut State> {
         };
         match (copy, guest.power_off_at) {
             (Copy::ShutOff, _) => restart.step = Step::Off,
+            // An administrator has paused it. QEMU does so too, for the instant before it exits.
+            (Copy::Paused, Some(at)) if now >= at && !restart.is_forced => {
+                self.release(now, vm, fx)
+            }
             (Copy::Running | Copy::Paused, Some(at)) if now >= at => {
                 restarts.order(now, vm, PowerOrder::PowerOff);
                 if !core::mem::replace(&mut restart.is_forced, true) {
@@ -316,11 +323,11 @@ impl Migrations<'_, &mut State> {
         let may_still_stop = !guest.was_off
             && guest.record.boot == self.ownership.boot()
             && now.since(guest.since) < LONGEST_SHUTDOWN;
+        let name = self.host.vms().get(&vm).map_or("a VM", |it| &it.name);
         match copy {
             Copy::ShutOff if guest.boots >= MOST_BOOTS => {
                 self.state.restarts.forget(vm, fx);
                 self.note_stopped(vm, fx);
-                let name = self.host.vms().get(&vm).map_or("a VM", |it| &it.name);
                 let text = problem!(
                     ResumeFailed,
                     "{name} was shut down for a restart, and does not boot here again; `virsh start` shows why"
@@ -333,9 +340,25 @@ impl Migrations<'_, &mut State> {
                     && guest.boots == 0
                 {
                     self.state.retries.entry(vm).or_default().failed_restarts += 1;
+                    fx.notice(
+                        NoticeKind::Vm,
+                        format!("{name} boots here again, because its restart did not complete"),
+                    );
                 }
             }
-            Copy::Running | Copy::Paused if may_still_stop => {}
+            Copy::Running | Copy::Paused if may_still_stop => {
+                if let Some(guest) =
+                    self.state.restarts.guests.get_mut(&vm).filter(|it| !it.is_reported)
+                {
+                    guest.is_reported = true;
+                    let [live, boots] = [SHUTDOWN, LONGEST_SHUTDOWN]
+                        .map(|it| (guest.since + it).since(now).as_secs());
+                    let text = format!(
+                        "{name} may still be shutting down for a restart that has ended: it cannot migrate live for {live} s, and is booted if it stops within {boots} s"
+                    );
+                    fx.notice(NoticeKind::Vm, text);
+                }
+            }
             // It would be queued as shut off.
             Copy::Running
                 if self.host.vms().get(&vm).is_some_and(|it| it.state == RunState::ShutOff) => {}

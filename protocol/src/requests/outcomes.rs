@@ -8,9 +8,10 @@ use crate::{
     effects::Effects,
     evacuation::Known,
     ids::{EvacuationId, NodeId, VmId},
+    journal::restart::Record,
     journal::{self, Key, Value},
     message::frame::Fact,
-    restart::{Stopped, record::Record},
+    restart::Stopped,
     savings::Measured,
     vm::Outcome,
 };

@@ -6,7 +6,6 @@
 //! - no guest is shut down without consent, a reservation, and a durable record that it has to run again;
 //! - the source boots it again unless it has committed, and the commit is durable before it is sent.
 
-pub(crate) mod record;
 pub(crate) mod rule;
 
 use core::{fmt, str::FromStr};

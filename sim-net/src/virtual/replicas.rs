@@ -58,7 +58,7 @@ pub(crate) struct Replicas {
     /// Every daemon's limit.
     pub(crate) ceiling: Option<BytesPerSec>,
     /// The hosts that have ever had a protected VM.
-    sources: Set<usize>,
+    pub(crate) sources: Set<usize>,
 }
 
 impl Replicas {

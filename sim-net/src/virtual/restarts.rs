@@ -50,7 +50,7 @@ impl World {
             (PowerOrder::ShutDown, Some(Place::Running)) => {
                 self.restarts.off_at.entry(vm).or_insert(self.now.saturating_add(takes));
             }
-            (PowerOrder::PowerOff, Some(Place::Running)) => {
+            (PowerOrder::PowerOff, Some(Place::Running | Place::Paused)) => {
                 self.mark("a guest was powered off for a restart");
                 self.stop_guest(host, vm);
             }

@@ -102,6 +102,14 @@ fn played(words: &[&str], within: Duration) -> Value {
 }
 
 #[test]
+fn with_a_short_battery_the_vm_restarts() {
+    let arguments = "demo --hosts 1 --vms 1 --wan 5Mbit/s --battery 60s".split(' ');
+    let output = Command::new(program()).args(arguments).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && said.contains("1 restarted, 0 did not"), "{output:?}");
+}
+
+#[test]
 fn to_its_end() {
     let record = played(&SMALL, Duration::from_secs(90));
     assert!(record["kill"].is_null(), "{record}");

@@ -14,7 +14,13 @@ pub(in crate::cli) fn summary(full: &FullReport) -> String {
     let mut out = how_many(report, full.recovered_out());
     out.push_str(&missed_deadline(report));
     if !restarted.is_empty() {
-        let _ = write!(out, ", {} of them restarted with every write", restarted.len());
+        let _ = write!(out, ", {} of them restarted", restarted.len());
+    }
+    let is_forced = |id: &String| restarted.get(id).is_some_and(|it| it.forced == Some(true));
+    let forced =
+        Vec::from_iter(report.arrived.iter().filter(|it| is_forced(&it.id)).map(|it| &*it.name));
+    if !forced.is_empty() {
+        let _ = write!(out, " (powered off, and booted as after a crash: {})", forced.join(", "));
     }
     if !one.ended.is_empty() {
         let _ = write!(out, ", {} of them stopped and arrived shut off", one.ended.len());
@@ -61,6 +67,12 @@ pub(in crate::cli) fn summary(full: &FullReport) -> String {
         let _ = write!(out, ", {} {have} moved in evacuation {}", words::vms(other.vms), other.id);
     }
     match &report.measures {
+        // The other measures compare with the time that the link needs, which a restart hardly uses.
+        Some(measures) if !restarted.is_empty() => {
+            let (total, longest) =
+                (time(measures.total_ms), words::maybe_time(measures.max_downtime_ms));
+            let _ = write!(out, "\nTotal time: {total}. Longest downtime: {longest}.");
+        }
         Some(measures) => {
             let not_counted = savings.not_counted(&report.arrived);
             let table = table_of_measures(measures, savings.total.as_ref(), not_counted);

@@ -122,12 +122,13 @@ impl World {
                 self.set_domain(host, None);
                 self[host].has_departed = true;
             }
-            (Output::Forget { .. }, Some(Copy::ShutOff)) if sends_files => {
-                if mem::take(&mut self[host].has_delivered) {
-                    self.set_domain(host, None);
-                    self[host].has_departed = true;
-                }
+            (Output::Forget { .. }, Some(Copy::ShutOff))
+                if sends_files && self[host].has_delivered =>
+            {
+                self.set_domain(host, None);
+                (self[host].has_delivered, self[host].has_departed) = (false, true);
             }
+            (Output::Forget { .. }, Some(Copy::ShutOff)) if sends_files => {}
             // The driver reuses disks only while libvirt says that their guest has migrated.
             (Output::Forget { .. }, Some(Copy::ShutOff)) => {
                 self.check_undefine(host);

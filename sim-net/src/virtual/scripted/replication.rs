@@ -89,7 +89,7 @@ fn jobs_that_are_not_due_cause_no_traffic() {
     let traffic = |is_protected: bool| {
         let mut world = warm(&Setup::new(1, 1), 0);
         protected(&mut world, 0, 1, HUGE, true);
-        world.replicas.all.retain(|_| is_protected);
+        world.replicas.sources.retain(|_| is_protected);
         world.run(seconds(4));
         (world.stats.messages, world.stats.message_bytes)
     };

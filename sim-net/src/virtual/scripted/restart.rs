@@ -6,6 +6,7 @@ use lifeboat_protocol::{
     EvacuationId, VmId,
     command::Command,
     restart::{Consent, Stopped},
+    vm::RunState,
 };
 use lifeboat_units::{Rate, Span};
 
@@ -185,6 +186,19 @@ fn before_the_handover_a_failure_or_a_cancel_leaves_the_guest_running_at_its_sou
         world.run_until(seconds(10), "it stops", |world| is(world, vm, 0, Place::ShutOff));
         world.run_until(seconds(90), "it boots", |world| is(world, vm, 0, Place::Running));
     }
+}
+
+#[test]
+fn a_guest_that_an_administrator_pauses_meanwhile_keeps_its_memory() {
+    let mut world = fleet(&[1024], Consent::Always, DEAF);
+    let (id, vm) = (world.evacuate(0), world.vms[0]);
+    world.run(seconds(10));
+    world.edit(vm, |vm| vm.state = RunState::Paused);
+    world.turn(0, vm, Place::Running, Place::Paused);
+    world.run_until(seconds(240), "it has arrived", |world| {
+        !world.node(0).outcomes_view(id).is_empty()
+    });
+    assert_eq!(world.node(0).restarted(id, vm), None);
 }
 
 /// The best choice migrates the smallest VMs live, for as long as the other VMs' changes leave time.

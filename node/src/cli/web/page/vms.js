@@ -71,7 +71,7 @@ export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, rec
     const downtime = vm.ran ? `, downtime ${optional(vm.downtime_ms, duration, "unknown")}` : ", was not running";
     const attempts = vm.attempts > 1 ? `, ${vm.attempts} attempts` : "";
     const restart = restarted[vm.id];
-    const how = restart ? `, ${restart.forced ? "powered off, " : ""}with every write` : vm.ran ? ", live" : "";
+    const how = restart ? `, ${restart.forced ? "powered off, as after a crash" : "with every write"}` : vm.ran ? ", live" : "";
     Object.assign(rowOf(vm), {
       kind: "arrived", label: restart ? "restarted" : "arrived", host: `${vm.from} → ${vm.to}`, progress: undefined,
       detail: `at ${duration(vm.end_ms)}, took ${duration(vm.end_ms - vm.start_ms)}${downtime}${attempts}${how}`,

@@ -65,10 +65,18 @@ async fn poll(context: &Context, Supplies { all: addresses, needed }: Supplies) 
         trigger.check_terms(rule.as_ref()).await;
         match all.iter().position(Ups::is_unavailable).map(|index| (index, &readings[index])) {
             Some((index, Err(why))) => {
+                let draining = all
+                    .iter()
+                    .position(|it| it.on_battery_for(now).is_some())
+                    .filter(|_| ups.on_battery_for(now).is_none());
+                let risk = draining.map(|it| {
+                    format!("{} is on battery, and no evacuation starts by itself; ", addresses[it])
+                });
                 let text = problem!(
                     UpsUnavailable,
-                    "{} cannot be read: {why}; check with `upsc {}`",
+                    "{} cannot be read: {why}; {}check with `upsc {}`",
                     name(index),
+                    risk.unwrap_or_default(),
                     addresses[index]
                 );
                 context.raise(Topic::Ups, text);

@@ -4,10 +4,10 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::Stopped;
+use super::Change;
 use crate::{
     ids::{EvacuationId, MoveId, NodeId, VmId},
-    journal::Change,
+    restart::Stopped,
     wire::{self, DecodeError},
 };
 
