@@ -52,3 +52,15 @@ start_daemon a1
 lab wan set --rate 400mbit
 eventually expect_only_at b1 db running
 expect_booted a1 b1 db
+
+echo "== with a deadline, if-late restarts a VM whose live migration is refused"
+lifeboat cancel "$(lifeboat report --json | jq -r .evacuation.id)"
+local_vm a1 snap
+virsh_at a1 snapshot-create-as snap before
+write_live a1 snap 7
+plan
+expect_blocked snap snapshots-lost
+lifeboat policy snap --restart if-late
+lifeboat evacuate --from A --to B --deadline 30s --yes
+expect_runs_with b1 snap 7
+virsh_at b1 snapshot-revert snap before

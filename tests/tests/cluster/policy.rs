@@ -46,14 +46,14 @@ fn any_host_shows_and_changes_a_policy() {
     let sketch = Sketch { destinations: 1, vms: vec![8, 8], policy: policies, ..Sketch::default() };
     run(sketch, async |world| {
         let flags = "--group <R&D> --max-downtime 500ms --max-downtime-escalated 2s \
-                     --auto-converge no --post-copy yes --migrate never --deduplicate no --quiesce no";
+                     --auto-converge no --post-copy yes --migrate never --deduplicate no --quiesce no --restart if-late";
         let stored = shown(world, &format!("vm-1 {flags}"))?;
         let expect = json!([{
             "id": "5afe0000-0000-4000-8000-000000000001", "name": "vm-1", "host": "a1",
             "migrate": "never", "priority": 70, "group": "<R&D>", "max_downtime_ms": 500,
             "max_downtime_escalated_ms": 2000, "auto_converge": false, "post_copy": true,
             "stop_and_copy": true, "deduplicate": false, "problem": null,
-            "quiesce": false, "track_changes": null,
+            "quiesce": false, "track_changes": null, "restart": "if-late",
         }]);
         assert_eq!(stored, expect);
         let all = shown(world, "")?;
