@@ -274,3 +274,12 @@ fn ownership_walks_with_unknown_or_stuck_claims_hold() {
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }
+
+/// In these a conflict was forgotten, a removed host resolved one, or a recovery overlooked a migration's destination.
+#[test]
+fn ownership_walks_with_unguarded_vms_and_removed_hosts_hold() {
+    for seed in [106_343, 106_399, 106_588, 107_099, 107_484, 107_800] {
+        let walk = ownership::walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}

@@ -52,6 +52,16 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await check("conflict");
   });
 
+  test("an outage and stranded VMs are critical without an evacuation", async t => {
+    const cluster = peacetime();
+    const [{ id, name }] = cluster.vms;
+    cluster.status.power = { a1: { on_battery: true, ups_unavailable: false, battery_ms: null } };
+    const { shows } = await dashboard(t, cluster);
+    await shows("#verdict.bad #headline", "On battery");
+    Object.assign(cluster.status, { power: {}, stranded_vms: [{ id, name, host: "a1" }] });
+    await shows("#verdict.bad #headline", "VMs are down");
+  });
+
   test("stale data is labelled and gives no verdict", async t => {
     const { page, daemon, web, shows, check } = await dashboard(t, evacuating());
     await shows("#headline", "On track");

@@ -34,6 +34,7 @@ impl Ownership<'_, &mut State> {
         fx: &mut Effects,
     ) {
         self.state.retired.remove(&vm);
+        self.state.sent_unguarded.remove(&vm);
         let record = self.record(vm);
         let name = self.listed(vm).map_or_else(|| record.name(vm), |it| it.name.clone());
         let (epoch, replaced) =
@@ -122,7 +123,10 @@ impl Ownership<'_, &mut State> {
                 return;
             }
             Some(Handover::Arrived) => return,
-            Some(Handover::Committed { .. }) if !self.is_active(vm) => {
+            Some(Handover::Committed { to, .. }) if !self.is_active(vm) => {
+                if self.record(vm).is_owner(me) && !self.is_guarded(vm) && !self.is_older(to) {
+                    self.state.sent_unguarded.insert(vm, to);
+                }
                 self.set_holding(now, vm, Holding::Sent, fx)
             }
             _ => {}
@@ -144,10 +148,15 @@ impl Ownership<'_, &mut State> {
             _ if self.handover(vm).is_none() => {
                 let was_sent = self.record(vm).has_sent(me);
                 let was_seen = self.state.unlisted.remove(&vm) || was_sent;
+                let to = self.state.sent_unguarded.remove(&vm).filter(|_| was_sent);
                 self.set_holding(
                     now,
                     vm,
-                    if was_seen { Holding::Removed } else { Holding::Missing },
+                    if was_seen {
+                        to.map_or(Holding::Removed, Holding::LeftFor)
+                    } else {
+                        Holding::Missing
+                    },
                     fx,
                 );
             }
@@ -188,7 +197,7 @@ impl Ownership<'_, &mut State> {
     fn is_vacant(&self, now: Instant, vm: VmId) -> bool {
         let (me, record) = (self.local.me, self.record(vm));
         let is_elsewhere = || {
-            record.current().any(|(host, it)| host != me && it.holding != Holding::Removed)
+            record.current().any(|(host, it)| host != me && !it.is_removed())
                 || record.intents().next().is_some()
                 || self.active_on(now, vm).next().is_some()
         };

@@ -2,7 +2,7 @@
 
 use core::ops::Deref;
 
-use super::{Ownership, State, record::Holding};
+use super::{Ownership, State};
 use crate::{
     ids::{MoveId, VmId},
     time::Instant,
@@ -42,7 +42,7 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         if self.listed(id.vm).is_none() || self.is_active(id.vm) || is_elsewhere {
             Leftover::Outdated
         } else if successors().next().is_some()
-            && successors().all(|(host, it)| it.holding == Holding::Removed && has_told(host))
+            && successors().all(|(host, it)| it.is_removed() && has_told(host))
         {
             Leftover::Last
         } else {

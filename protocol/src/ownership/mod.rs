@@ -158,6 +158,8 @@ pub(crate) struct State {
     listed: Option<BTreeMap<VmId, Listed>>,
     /// VMs that have left the list, until their claims say so.
     unlisted: BTreeSet<VmId>,
+    /// The destinations of unguarded VMs, until their copies here are gone.
+    sent_unguarded: BTreeMap<VmId, NodeId>,
     /// VMs that the driver has retired, likewise.
     retired: BTreeSet<VmId>,
     handovers: BTreeMap<VmId, Handover>,

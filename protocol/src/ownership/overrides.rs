@@ -89,6 +89,10 @@ impl Ownership<'_, &mut State> {
         if !self.is_ready() {
             return Err(Refusal::NotReady);
         }
+        // Its record is out of date, and no member would stop its own instance.
+        if self.is_removed() {
+            return Err(Refusal::Removed);
+        }
         if !record.is_owner(self.local.me) || record.owners().count() < 2 {
             return Err(Refusal::NoConflict);
         }

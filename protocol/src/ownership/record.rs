@@ -69,6 +69,8 @@ pub(super) enum Holding {
     Removed,
     /// It disappeared unobserved, as it does when a host is reinstalled.
     Missing,
+    /// It migrated to this host while it was unguarded, so that host would ask nobody after a boot.
+    LeftFor(NodeId),
 }
 
 /// A host is about to recover the VM. That fences all copies and supersedes none.
@@ -96,6 +98,11 @@ pub(super) enum Fate {
 }
 
 impl Claim {
+    /// Whether its host saw the copy go.
+    pub(super) fn is_removed(&self) -> bool {
+        matches!(self.holding, Holding::Removed | Holding::LeftFor(_))
+    }
+
     /// Whether its host may have something that can boot.
     pub(super) fn has_copy(&self) -> bool {
         matches!(self.holding, Holding::Here | Holding::Sent)
@@ -153,6 +160,16 @@ impl Record {
     /// The claims that nothing has superseded, with or without a copy.
     pub(super) fn current(&self) -> impl Iterator<Item = (NodeId, &Claim)> {
         self.claims().filter(|(host, claim)| self.fate_at(*host, claim.stamp).is_none())
+    }
+
+    /// The hosts that have received the VM unguarded, and whose claims have not spread.
+    pub(super) fn unseen_recipients(&self) -> impl Iterator<Item = NodeId> {
+        self.current().filter_map(|(_, left)| match left.holding {
+            Holding::LeftFor(to) => {
+                self.claims().all(|(host, it)| host != to || it.epoch < left.epoch).then_some(to)
+            }
+            _ => None,
+        })
     }
 
     /// More than one is a conflict.
@@ -216,6 +233,8 @@ impl Record {
             || self.intents().next().is_some()
             || copies().any(|(host, _)| self.is_displaced(host))
             || copies().count() > 1 && copies().any(|(_, claim)| claim.cause.is_forced())
+            // A conflict outlasts the move of its recovered instance.
+            || self.recoveries().next().is_some() && self.owners().filter(|(_, it)| it.cause != Cause::Found).count() > 1
     }
 
     pub(super) fn is_in_conflict(&self) -> bool {

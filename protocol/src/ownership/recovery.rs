@@ -110,7 +110,13 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         let copies = record.current().filter(|(host, claim)| claim.has_copy() && is_excused(*host));
         let is_held =
             |host| record.standbys().any(|(it, _)| !is_excused(it) && record.asks(host, it));
-        match copies.map(|(host, _)| host).chain(intending()).find(|host| !is_held(*host)) {
+        let unseen = record.unseen_recipients().filter(|host| is_excused(*host));
+        match copies
+            .map(|(host, _)| host)
+            .chain(intending())
+            .chain(unseen)
+            .find(|host| !is_held(*host))
+        {
             Some(host) if !order.is_not_held => Err(Refusal::NotHeld(name(host))),
             _ => Ok(()),
         }

@@ -113,7 +113,7 @@ impl Outlook {
         (outlook.level, outlook.headline, outlook.detail) =
             if active { outlook.forecast(report, doubt) } else { outlook.result(report, doubt) };
         if !full.restarted.is_empty() {
-            outlook.detail += &format!(" Restarted, with every write: {}.", full.restarted.len());
+            outlook.detail += &format!(" Restarted: {}.", full.restarted.len());
         }
         if !recovered.is_empty() {
             let recovered = words::recovered(recovered);

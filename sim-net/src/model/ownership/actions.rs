@@ -58,6 +58,8 @@ pub(super) enum Action {
     Undefine(Name),
     /// `lifeboat resolve --keep`.
     Resolve(Name),
+    /// `lifeboat recover --not-held`.
+    RecoverNotHeld(Name),
     /// `lifeboat remove` of a host that is off.
     Remove(Name),
     /// A host that is off boots with empty disks.
@@ -104,8 +106,9 @@ impl World {
             Action::Round => self.names().for_each(|host| self[host].is_round_due = true),
             Action::Evacuate(to) => self.evacuate(to, Consent::Never)?,
             Action::Restart(to) => self.evacuate(to, Consent::Always)?,
-            Action::Recover(host) => self.recover(host, false)?,
-            Action::RecoverWithout(host) => self.recover(host, true)?,
+            Action::Recover(host) | Action::RecoverWithout(host) | Action::RecoverNotHeld(host) => {
+                self.recover(host, action)?
+            }
             Action::Unfence(host) => self.unfence(host, false)?,
             Action::UnfenceNotHeld(host) => self.unfence(host, true)?,
             Action::DestroyPaused(host) => {
@@ -175,7 +178,7 @@ impl World {
         }
     }
 
-    fn recover(&mut self, host: Name, names_silent: bool) -> Option<()> {
+    fn recover(&mut self, host: Name, action: Action) -> Option<()> {
         let (one, now) = (&self[host], self.now);
         require(one.recovering.is_none())?;
         if one.view()?.awaits_boot_from.is_some() && one.owners() == [host] {
@@ -191,7 +194,8 @@ impl World {
         let silent = || self.others(host).filter(|it| *it != from && !self.reaches(host, *it));
         let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
         order.shares_disks = self.setup.shares_disks;
-        if names_silent {
+        order.is_not_held = matches!(action, Action::RecoverNotHeld(_));
+        if matches!(action, Action::RecoverWithout(_)) {
             order.without.extend(silent().map(Name::id));
         } else {
             order.lost.extend(silent().filter(|it| !self[*it].has_power).map(Name::id));
@@ -200,6 +204,9 @@ impl World {
         order.without.extend(silent().filter(|_| self.has(Planted::SilenceIgnored)).map(Name::id));
         let result = self.call(host, |node| node.recover(now, order))?;
         self.accepted(host, result)?;
+        for lost in confirmed.lost.iter().filter(|_| confirmed.is_not_held) {
+            self[Name::of(*lost)].autostarts = false;
+        }
         self.judge_recovery(host, &confirmed);
         self[host].recovering = Some(Recovering::Announced);
         Some(())

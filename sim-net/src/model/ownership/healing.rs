@@ -73,6 +73,9 @@ impl World {
             let mut targets = members.clone();
             targets.sort_by_key(|host| (!self[*host].is_active(), self[*host].domain.is_none()));
             commands.extend(targets.into_iter().map(Action::Recover));
+            // An unguarded VM is not started beside a paused copy.
+            let unguarded = members.iter().copied().filter(|it| !self[*it].gate.is_guarded);
+            commands.extend(unguarded.map(Action::DestroyOrphan));
         }
         // Only a host that is gone for good may make this necessary.
         if [Mark::Removed, Mark::Reinstalled].iter().any(|it| self.audit.marks().contains(it)) {
@@ -85,6 +88,7 @@ impl World {
                     .extend(self.names().filter(|it| self[*it].is_removed).map(Action::PowerCut));
                 commands.extend(members.iter().copied().map(Action::Undefine));
                 commands.extend(members.iter().copied().map(Action::DestroyOrphan));
+                commands.extend(members.iter().copied().map(Action::RecoverNotHeld));
             }
         }
         _ = commands.into_iter().any(|command| self.apply(command));

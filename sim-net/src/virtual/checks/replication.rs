@@ -93,15 +93,20 @@ impl World {
             let known = node.and_then(|node| node.departures().get(one.id.vm));
             one.link == link && one.flows() && known.is_some_and(is_under_way)
         });
-        let mut rounds =
-            self.replicas.all.iter().filter(|one| self.replicates_over(one, link)).peekable();
+        let mut rounds = self.replicas.all.iter().filter(|one| self.replicates_over(one, link));
         let is_source = |one: &Replica| {
             let host = &self.hosts[one.source];
             host.daemon
                 .as_ref()
                 .is_some_and(|node| node.emptied_for(host.local(self.now)).is_some())
         };
-        let may_go_on = rounds.peek().is_some() && rounds.all(is_source);
+        // A short round can begin and end between two looks.
+        let waits = |one: &Replica| {
+            is_source(one)
+                && self.link_of(one.source, one.at) == Some(link)
+                && self.moves.iter().all(|it| it.id.vm != one.vm)
+        };
+        let may_go_on = self.replicas.all.iter().any(waits) && rounds.all(is_source);
         let most = if may_go_on { self.links[link].capacity * BESIDE_MIGRATIONS } else { 0.0 };
         let (memory, replicated) = (&mut self.checks.replication, self.links[link].replicated);
         let replicates =
