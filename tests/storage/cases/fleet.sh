@@ -63,6 +63,7 @@ remember a1
 remember a2
 plan
 expect_json plan "[.vms[] | select(.to != null)] | length == ${#source[@]}"
+for host in "${HOSTS[@]}"; do install_gate "$host"; done
 expect_exit 0 lifeboat doctor
 
 start_evacuation

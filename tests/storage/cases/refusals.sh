@@ -6,6 +6,10 @@ limit_space b1 100
 start_lifeboat
 boot a1 fine
 plan
+install_gate b1
+eventually says b1 doctor 'tostring | contains("gate-missing")'
+expect_exit 1 lifeboat_at b1 doctor
+install_gate a1
 expect_exit 0 lifeboat doctor
 expect_exit 2 lifeboat doctor --no-such-option
 
