@@ -449,14 +449,15 @@ impl Capacity {
         });
         // A probe of a link that has just been full is followed only if more arrives than did then.
         let is_in_vain = self.probe.is_some() && self.full_at.is_some();
-        // Reports lag. Rates that the previous estimate and tokens already allowed say nothing about the probe.
+        // Reports lag. Rates that the previous estimate already allowed say nothing about the probe.
         let is_unanswered = self.probe.filter(|_| self.was_full).is_some_and(|probe| {
-            let allowed = match self.is_tried_alone() {
-                // A full link has room for the reserve.
-                true => probe.before.permille(1000 + first_step / 2),
-                false => self.divided(probe.before).permille(1000 + first_step / 8),
+            // Beyond the best known rate, the reserve and a handover of tokens could pass for an answer.
+            let is_new = self.is_tried_alone() && self.value > self.seen.max(self.first);
+            let (rate, tokens, margin) = match is_new {
+                true => (probe.before, round.tokens.max(before.tokens), first_step / 2),
+                false => (self.divided(probe.before), round.tokens, first_step / 8),
             };
-            round.sent <= allowed.permille(round.tokens.max(before.tokens)).0
+            round.sent <= rate.permille(tokens).permille(1000 + margin).0
         });
         let followed = (followed || explores) && !is_in_vain && !is_unanswered;
         // What a host cannot use does not have to arrive.
