@@ -47,7 +47,7 @@ impl Outage {
         let lost = BTreeSet::from_iter(self.stranded_vms.iter().map(|vm| &*vm.host));
         let stranded = some_of(self.stranded_vms.iter().map(|vm| &vm.name)).map(|vms| {
             let lost = Vec::from_iter(lost).join(",");
-            problem!(VmsStranded, "left behind on unreachable hosts, and running nowhere else: {vms}; make sure that those hosts are off, then run `lifeboat recover --from {lost}`")
+            problem!(VmsStranded, "left behind on unreachable hosts, and running nowhere else: {vms}; make sure that those hosts are off, then run `lifeboat recover --from {lost}`, which boots those with a replica or shared storage")
         });
         let on_battery = others(|it| it.on_battery)
             .map(|hosts| problem!(OnBattery, "on battery: {hosts}; follow their evacuation, or start one with `lifeboat evacuate`"));

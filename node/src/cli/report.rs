@@ -102,14 +102,15 @@ fn render(full: &FullReport) -> String {
     if !savings.vms.is_empty() {
         let _ = write!(out, "\n\nBYTES SAVED\n{}", table_of_savings(&report.arrived, savings));
     }
-    if !report.waiting.is_empty() {
-        let stays = has_ended(&report.evacuation) && report.goes_on.is_empty();
+    let stays = has_ended(&report.evacuation) && report.goes_on.is_empty();
+    let waiting = Vec::from_iter(report.waiting.iter().filter(|vm| vm.heard || stays).cloned());
+    if !waiting.is_empty() {
         let what = match stays {
             true if not_heard(report) > 0 => "NOT MOVED, AS LAST REPORTED",
             true => "NOT MOVED",
             false => "REMAINING",
         };
-        let _ = write!(out, "\n\n{what}\n{}", vms::render(&report.waiting));
+        let _ = write!(out, "\n\n{what}\n{}", vms::render(&waiting));
     }
     let elsewhere: Vec<VmInfo> = words::uncertain_elsewhere(report).cloned().collect();
     if !elsewhere.is_empty() {

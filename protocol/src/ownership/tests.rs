@@ -121,6 +121,7 @@ fn the_variants_keep_their_numbers() {
     let causes = [Found, Migrated, Observed, Recovered, Unfenced, Contested, Chosen];
     assert_eq!(hex(&causes), "f50100010203040506");
     assert_eq!(hex(&[Here, Sent, Removed, Missing]), "f50100010203");
+    assert_eq!(hex(&LeftFor(NodeId(7))), "f5010407");
     assert_eq!(hex(&FATES), "f50100010203");
     assert_eq!(hex(&[Inactive, Migrating, Active]), "f501000203");
 }

@@ -1,6 +1,6 @@
-/* The only process of a small guest that behaves like a database. Ten times a second it commits a counter to
+/* The init process of a small guest that behaves like a database. Ten times a second it commits a counter to
  * /dev/vda and prints "COMMIT n". It powers off on the ACPI button.
- * Kernel arguments: FILL=MiB of incompressible memory, DEAF=1 ignores the button. */
+ * Kernel arguments: FILL=MiB of incompressible memory, DEAF=1 ignores the button, BUSY=1 also writes without gaps. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <glob.h>
@@ -30,6 +30,9 @@ int main(void) {
     if (pread(disk, &counter, sizeof counter, 0) != sizeof counter) return 1;
     printf("BOOT %lu\n", counter);
     if (getenv("FILL")) fill(atoi(getenv("FILL")));
+    if (getenv("BUSY") && !fork())
+        for (uint64_t n = 0;; n++)
+            if (pwrite(disk, &n, sizeof n, n < 128 ? (n + 1) << 16 : 4096) < 0) return 1;
     int button = glob("/dev/input/event*", 0, 0, &found) ? -1 : open(found.gl_pathv[found.gl_pathc - 1], O_RDONLY | O_NONBLOCK);
     while (getenv("DEAF") || read(button, event, sizeof event) <= 0) {
         counter++;

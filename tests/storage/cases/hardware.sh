@@ -28,6 +28,7 @@ printf '#!/bin/sh\nexec /usr/bin/qemu-system-x86_64 -global max-x86_64-cpu.aes=o
     on b1 install /dev/stdin "$own/qemu-wrapped"
 boot a1 cpu --cpu qemu64,+aes --xml "./devices/emulator=$own/qemu-wrapped"
 boot a1 modest --cpu qemu64 --xml "./devices/emulator=$own/qemu-wrapped"
+boot a1 adapts --cpu host-model --xml "./devices/emulator=$own/qemu-wrapped"
 
 start_lifeboat
 plan
@@ -38,3 +39,8 @@ expect_blocked secret secret-missing
 expect_blocked pool pool-missing
 expect_blocked cpu cpu-incompatible
 expect_planned modest b1
+
+echo "== a restart takes a VM to a different CPU"
+expect_blocked adapts cpu-incompatible
+lifeboat evacuate --from A --to B --vm adapts --restart if-late --deadline 20s --yes
+eventually expect_only_at b1 adapts running

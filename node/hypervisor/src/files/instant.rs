@@ -3,7 +3,14 @@
 //! A pass that finds no difference from the one before shows that the copy was current between the two. So this needs
 //! a gap in the writes that is as long as one pass.
 
-use std::{collections::BTreeSet, fs::File, io, mem, os::unix::fs::FileExt, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io, mem,
+    os::unix::fs::FileExt,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use rustix::fs::{OFlags, fcntl_setfl};
 use serde::{Deserialize, Serialize};
@@ -37,8 +44,19 @@ impl Follower {
         paths.map(|path| open(path.as_ref())).collect::<io::Result<_>>().map(Self)
     }
 
+    /// Waits for a gap in the writes.
+    pub(crate) fn capture(&mut self, within: Duration) -> io::Result<Option<(Patch, Vec<u8>)>> {
+        let began = Instant::now();
+        loop {
+            let captured = self.try_capture()?;
+            if captured.is_some() || began.elapsed() >= within {
+                return Ok(captured);
+            }
+        }
+    }
+
     /// Makes one pass. Returns the changes since the last patch, unless the files have changed since the last pass.
-    pub(crate) fn try_capture(&mut self) -> io::Result<Option<(Patch, Vec<u8>)>> {
+    fn try_capture(&mut self) -> io::Result<Option<(Patch, Vec<u8>)>> {
         let (before, mut is_same) = (self.stamps()?, true);
         if before.iter().map(|it| it.size).sum::<u64>() > MOST_BYTES as u64 {
             return Err(io::Error::other(format!("the changes exceed {} MiB", MOST_BYTES >> 20)));
@@ -119,7 +137,7 @@ impl Patch {
 
 #[cfg(test)]
 mod tests {
-    use std::{thread, time::Duration};
+    use std::thread;
 
     use super::*;
 

@@ -9,6 +9,7 @@ mod chunks;
 pub(crate) mod copy;
 pub(crate) mod digests;
 pub(crate) mod export;
+pub(crate) mod freeze;
 pub(crate) mod image;
 pub(crate) mod instant;
 pub(crate) mod nbd;

@@ -26,7 +26,7 @@ impl Process {
     ///
     /// If there is no such file or process, or if it is not this domain's (a file left over).
     pub(crate) fn of_domain(directory: &Path, name: &str, vm: VmId) -> io::Result<Self> {
-        let handle = open(directory, name, vm)?;
+        let (_, handle) = open(directory, name, vm)?;
         // SAFETY: the descriptor is owned, so it stays open, and the same, until it is dropped
         // together with its registration.
         let handle = unsafe { AsyncFd::register_with_interest(handle, Interest::READABLE) }?;
@@ -44,7 +44,7 @@ impl Process {
     }
 }
 
-fn open(directory: &Path, name: &str, vm: VmId) -> io::Result<OwnedFd> {
+pub(crate) fn open(directory: &Path, name: &str, vm: VmId) -> io::Result<(Pid, OwnedFd)> {
     let text = fs::read_to_string(pid_file(directory, name))?;
     let number: i32 = text.trim().parse().map_err(io::Error::other)?;
     let pid = Pid::from_raw(number).ok_or_else(|| io::Error::other("no process id"))?;
@@ -56,7 +56,7 @@ fn open(directory: &Path, name: &str, vm: VmId) -> io::Result<OwnedFd> {
     if !command.windows(id.len()).any(|part| part == id.as_bytes()) {
         return Err(io::Error::other(format!("process {number} is not the QEMU of {name}")));
     }
-    Ok(handle)
+    Ok((pid, handle))
 }
 
 fn pid_file(directory: &Path, name: &str) -> PathBuf {

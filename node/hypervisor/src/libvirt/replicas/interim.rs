@@ -18,12 +18,14 @@ use crate::{
     files::{
         at,
         channel::FileChannel,
+        freeze,
         image::{self, Qcow2},
         instant::{Follower, Patch},
         paths, store,
     },
     libvirt::{
         activity::{incoming::Interim, outgoing::Transfer},
+        api::process,
         disks::overlay,
         host::Host,
         records::{
@@ -49,24 +51,40 @@ pub(crate) fn send(
     channel: &FileChannel,
 ) -> io::Result<()> {
     let mut follower = Follower::open(disks.iter().map(|it| overlay::path(Path::new(it))))?;
-    let mut due = Instant::now() + EVERY;
+    let terms = host.records.protections.get(vm).and_then(|it| it.terms);
+    let interval = terms.map_or(EVERY, |it| Duration::from_secs(it.every_s));
+    let (mut last, mut due) = (Instant::now(), Instant::now() + EVERY);
     while host.activity.outgoing.get(vm).is_some_and(|it| std::ptr::eq(&*it, transfer)) {
         thread::sleep(POLL);
         let began = Instant::now();
         if began < due {
             continue;
         }
-        while began.elapsed() < TRY_FOR {
-            if let Some((patch, data)) = follower.try_capture()? {
-                channel.send(&patch)?;
-                channel.send_bytes(&data)?;
-                channel.receive::<()>()?;
-                break;
-            }
+        let mut captured = follower.capture(TRY_FOR)?;
+        if captured.is_none() && last.elapsed() + EVERY >= interval {
+            (captured, last) = (capture_frozen(host, vm, &mut follower)?, began);
+        }
+        if let Some((patch, data)) = captured {
+            channel.send(&patch)?;
+            channel.send_bytes(&data)?;
+            channel.receive::<()>()?;
+            last = began;
         }
         due = Instant::now() + EVERY.max(began.elapsed() * PAUSE_FACTOR);
     }
     Ok(())
+}
+
+/// Makes a gap in the guest's writes, within its downtime limit. libvirt could pause it now, but not resume it.
+fn capture_frozen(
+    host: &Host,
+    vm: VmId,
+    follower: &mut Follower,
+) -> io::Result<Option<(Patch, Vec<u8>)>> {
+    let Some(listed) = host.listed.vm(vm) else { return Ok(None) };
+    let longest = Duration::from_millis(listed.policy.max_downtime_ms).min(TRY_FOR);
+    let (qemu, _) = process::open(&host.config.run_directory, &listed.name, vm)?;
+    freeze::during(qemu, longest, || follower.capture(longest))?
 }
 
 /// Destination: returns when the channel is closed.
