@@ -190,6 +190,20 @@ catalogue! {
     VmRecovered = "vm-recovered",
     /// A lost VM cannot be recovered.
     RecoveryFailed = "recovery-failed",
+    /// A test recovery did not pass.
+    TestFailed = "test-failed",
+    /// A guest has not passed its readiness check in time.
+    ServiceNotReady = "service-not-ready",
+    /// The recovery points of a group are not of one instant.
+    GroupApart = "group-apart",
+    /// A guest network is another segment at the destination.
+    NetworkSeparate = "network-separate",
+    /// It is not known whether a guest network is one segment.
+    NetworkUnverified = "network-unverified",
+    /// A guest network does not carry full frames to the destination.
+    NetworkMtu = "network-mtu",
+    /// A VM could not return to its site.
+    NoWayBack = "no-way-back",
     /// After a boot, a VM waits for another site to say that it has not recovered it.
     VmHeld = "vm-held",
     /// Another host has recovered the VM, so it must not start here.

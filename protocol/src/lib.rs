@@ -26,6 +26,7 @@ pub mod allocation;
 mod amendment;
 pub mod arrivals;
 mod bandwidth;
+pub mod boot_order;
 pub mod capacity;
 mod cluster;
 pub mod codes;

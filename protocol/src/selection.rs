@@ -7,7 +7,10 @@ use alloc::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ids::EvacuationId, vm::Vm};
+use crate::{
+    ids::{EvacuationId, NodeId, VmId},
+    vm::Vm,
+};
 
 /// The VMs that an evacuation moves. The default is all of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -20,6 +23,8 @@ pub enum Selection {
     Matching(Patterns),
     /// The VMs that these evacuations moved. Each returns to the host that it left, if it can.
     MovedBy(Vec<EvacuationId>),
+    /// These VMs, each with the host that it returns to, if it can. Hosts before wire version 14 cannot read it.
+    Returning(Vec<(VmId, NodeId)>),
 }
 
 /// Patterns in which `*` stands for any text and `?` for any character.
@@ -37,6 +42,14 @@ pub struct Patterns {
 impl Selection {
     /// Most bytes of all patterns together. A selection must fit into one message.
     pub const LONGEST: usize = 16 * 1024;
+
+    /// Most VMs of a [`Self::Returning`] that [fits](Self::fits).
+    pub const MOST_RETURNING: usize = 600;
+
+    /// Whether it is that of a restore.
+    pub fn returns(&self) -> bool {
+        matches!(self, Self::MovedBy(_) | Self::Returning(_))
+    }
 
     /// The VMs that match these [`Patterns`]; all if there are none.
     pub fn matching(vms: Vec<String>, groups: Vec<String>, exclude: Vec<String>) -> Self {
@@ -97,6 +110,17 @@ fn matches(pattern: &str, text: &str) -> bool {
 mod tests {
     use super::*;
     use crate::vm::sample;
+
+    #[test]
+    fn a_return_keeps_its_bytes_and_fits() {
+        let returning =
+            |host, count| Selection::Returning([(VmId([7; 16]), NodeId(host))].repeat(count));
+        assert!(
+            crate::wire::encode(&returning(9, 1))
+                .ends_with(&[&[3, 1][..], &[7; 16], &[9]].concat())
+        );
+        assert!(returning(!0, Selection::MOST_RETURNING).fits());
+    }
 
     #[test]
     fn stars_and_question_marks() {

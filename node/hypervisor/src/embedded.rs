@@ -415,6 +415,8 @@ pub(crate) fn vm(described: Description) -> Option<Vm> {
 fn parse(mut policy: Value) -> Result<Policy, String> {
     if let Some(attributes) = policy.as_object_mut() {
         for name in [MIGRATE, DEDUPLICATE, policy::QUIESCE, policy::TRACK_CHANGES, policy::RESTART]
+            .into_iter()
+            .chain(crate::guests::KEYS)
         {
             attributes.remove(name);
         }

@@ -24,8 +24,10 @@ pub mod embedded;
 mod domain_xml;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+pub mod guests;
 #[cfg(feature = "libvirt")]
 pub mod libvirt;
+pub mod points;
 pub mod policy;
 pub mod preflight;
 pub mod replicas;
@@ -161,6 +163,16 @@ pub trait Hypervisor: Send + Sync + 'static {
         None
     }
 
+    /// The driver's view of its guests' networks, if it has one.
+    fn guests(&self) -> Option<&dyn guests::Guests> {
+        None
+    }
+
+    /// The driver's earlier recovery points and test recoveries, if it has those.
+    fn points(&self) -> Option<&dyn points::Points> {
+        None
+    }
+
     /// A stream of events; each call gives an independent one, from now on.
     fn events(&self) -> tokio::sync::mpsc::UnboundedReceiver<HypervisorEvent>;
 
@@ -263,4 +275,9 @@ pub trait Hypervisor: Send + Sync + 'static {
 
 fn unsupported(what: &str) -> HypervisorError {
     HypervisorError::Refused { what: what.into(), reason: "its driver cannot do that".into() }
+}
+
+/// Such a field is not stored, so that the records of earlier releases keep their form.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }

@@ -3,7 +3,12 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::{Policy, preflight::Finding, restart::Consent};
+use crate::{
+    Policy,
+    guests::{self, Service},
+    preflight::Finding,
+    restart::Consent,
+};
 
 /// The attribute that pins a VM to its host. It is not a field of [`Policy`].
 pub(crate) const MIGRATE: &str = "migrate";
@@ -36,6 +41,9 @@ pub struct StoredPolicy {
     /// When it may be restarted. `None` leaves that to the evacuation. An invalid value counts as `never`.
     #[serde(default)]
     pub restart: Option<Consent>,
+    /// Its readiness check, boot order and addresses.
+    #[serde(default)]
+    pub service: Service,
     /// What is invalid, and what follows from that.
     pub problem: Option<String>,
 }
@@ -68,10 +76,12 @@ impl Replication {
 }
 
 impl StoredPolicy {
-    /// Adds the attributes for replication and restarts. `attribute` gives a value by its JSON key.
+    /// Adds the attributes for replication, restarts and the service. `attribute` gives a value by its JSON key.
     pub(crate) fn with_attributes(self, attribute: impl Fn(&str) -> Option<String>) -> Self {
         let restart = attribute(RESTART);
-        let (replication, mut problems) = Replication::read(attribute);
+        let (replication, mut problems) = Replication::read(&attribute);
+        let (service, of_service) = Service::read(attribute);
+        problems.extend(of_service);
         if let Some(value) = &restart
             && let Err(expected) = value.parse::<Consent>()
         {
@@ -79,7 +89,7 @@ impl StoredPolicy {
         }
         let problem =
             self.problem.into_iter().chain(problems).reduce(|one, other| format!("{one}; {other}"));
-        Self { replication, restart: restart.as_deref().map(consent), problem, ..self }
+        Self { replication, service, restart: restart.as_deref().map(consent), problem, ..self }
     }
 
     pub(crate) fn new(
@@ -107,6 +117,7 @@ impl StoredPolicy {
             deduplicate,
             replication: Replication::default(),
             restart: None,
+            service: Service::default(),
             problem,
         }
     }
@@ -138,7 +149,7 @@ pub(crate) fn obstacle(migrate: &str) -> Option<Finding> {
 
 /// Valid new values for some attributes of a policy.
 ///
-/// It is made from a JSON object whose keys are `migrate`, `deduplicate`, `restart` and the fields of [`Policy`] and [`Replication`]. Null removes an
+/// It is made from a JSON object whose keys are `migrate`, `deduplicate`, `restart` and the fields of [`Policy`], [`Replication`] and [`Service`]. Null removes an
 /// attribute, so that its default applies.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Map<String, Value>")]
@@ -158,7 +169,8 @@ impl PolicyChange {
     /// The same change for a release that does not know its newest attributes, if those are only reset along with others.
     pub fn for_earlier_release(&self) -> Option<Self> {
         let mut others = self.0.clone();
-        let by_release: [&[&str]; 2] = [&[QUIESCE, TRACK_CHANGES, RESTART], &[DEDUPLICATE]];
+        let latest = [&[QUIESCE, TRACK_CHANGES, RESTART][..], &guests::KEYS].concat();
+        let by_release: [&[&str]; 2] = [&latest, &[DEDUPLICATE]];
         let newest =
             by_release.into_iter().find(|keys| keys.iter().any(|key| others.contains_key(*key)))?;
         let are_reset = newest.iter().filter_map(|key| others.remove(*key)).all(|it| it.is_null());
@@ -188,6 +200,15 @@ impl TryFrom<Map<String, Value>> for PolicyChange {
                     "never, if-late or always".to_owned(),
                 ),
                 MIGRATE => (*value == "never" || *value == "auto", "never or auto".to_owned()),
+                key if guests::KEYS.contains(&key) => {
+                    if !value.is_null() {
+                        Service::default().set(
+                            key,
+                            &value.as_str().map_or_else(|| value.to_string(), String::from),
+                        )?;
+                    }
+                    continue;
+                }
                 _ => return Err(format!("a policy has no attribute {name:?}")),
             };
             if !is_valid && !value.is_null() {

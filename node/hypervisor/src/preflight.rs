@@ -4,14 +4,14 @@
 //! the check when a migration starts, so an outdated assessment can cost an attempt but never data.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     path::{Path, PathBuf},
 };
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Channel, HypervisorError, VmId};
+use crate::{Channel, HypervisorError, VmId, guests::Attachment};
 
 /// The name of the channel that carries files. Direct migrations need it too.
 pub const FILES_CHANNEL: &str = "files";
@@ -54,6 +54,12 @@ pub struct Mapping {
     pub networks: BTreeMap<String, String>,
     /// Absolute directories, with everything below them. The longest match applies.
     pub directories: BTreeMap<PathBuf, PathBuf>,
+    /// Bridges and networks on which routes follow the guests.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub routed: BTreeSet<String>,
+    /// Bridges and networks that are meant to be another segment there.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub separate: BTreeSet<String>,
 }
 
 /// Everything a VM needs from a host, in the driver's own format. Holds no passwords.
@@ -178,6 +184,12 @@ pub struct Assessment {
     /// Whether the VM could be shut down, and boot here with all of its disks.
     #[serde(default)]
     pub allows_restart: bool,
+    /// The networks that should be one segment, each as the source and as the destination has it.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub segments: BTreeSet<(Attachment, Attachment)>,
+    /// What would keep the VM from returning afterwards.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub way_back: Vec<Finding>,
 }
 
 impl Assessment {

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, os::unix::net::UnixStream};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{HypervisorError, VmId, preflight::Finding};
+use crate::{HypervisorError, VmId, guests::Service, points::Retention, preflight::Finding};
 
 /// Where a VM is replicated to, and how often.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,12 +23,24 @@ pub struct Terms {
     pub host: String,
     /// The interval between recovery points, in seconds.
     pub every_s: u64,
+    /// The earlier points that are kept.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub retention: Retention,
+    /// The VMs whose points are taken at one instant, this one included.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub together: BTreeSet<VmId>,
 }
 
 impl Terms {
     /// Terms with these values.
     pub fn new(site: String, host: String, every_s: u64) -> Self {
-        Self { site, host, every_s }
+        Self { site, host, every_s, retention: Retention::default(), together: BTreeSet::new() }
+    }
+
+    /// The same terms with another replica host.
+    #[must_use]
+    pub fn towards(&self, site: &str, host: &str) -> Self {
+        Self { site: site.into(), host: host.into(), ..self.clone() }
     }
 }
 
@@ -142,6 +154,15 @@ pub struct Prospect {
     /// An incoming migration of the VM that must be settled before it is recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<Unfinished>,
+    /// Its check, and the VMs that it needs.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub service: Service,
+    /// The time of its recovery point.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub point_ms: Option<u64>,
+    /// The VMs whose points should have that time too.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub together: BTreeSet<VmId>,
 }
 
 /// What an unfinished incoming migration has brought to this host.

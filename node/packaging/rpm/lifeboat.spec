@@ -10,7 +10,7 @@ Release: %{lifeboat_release}
 Summary: Evacuate libvirt virtual machines without a controller
 License: Apache-2.0
 Requires: qemu-img
-Recommends: libvirt-daemon-kvm
+Recommends: libvirt-daemon-kvm, dnsmasq, iproute, jq
 
 %description
 Lifeboat runs on every libvirt/KVM host. When a site has to be evacuated, the
@@ -29,6 +29,7 @@ fi
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
+    systemctl disable --now lifeboat-test.timer || :
     systemctl disable --now lifeboat.service || :
     if [ -e /etc/lifeboat/lifeboat.toml ]; then /usr/bin/lifeboat carrier --stop >/dev/null || :; fi
 fi
@@ -41,7 +42,8 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 /etc/libvirt/hooks/qemu.d/lifeboat
 /usr/bin/lifeboat
 /usr/lib/systemd/system/libvirt-guests.service.d
-/usr/lib/systemd/system/lifeboat.service
+/usr/lib/systemd/system/lifeboat*
+/usr/libexec/lifeboat
 /usr/share/bash-completion/completions/lifeboat
 /usr/share/fish/vendor_completions.d/lifeboat.fish
 /usr/share/zsh/site-functions/_lifeboat

@@ -12,6 +12,7 @@ pub(crate) mod membership;
 pub(crate) mod outage;
 pub(crate) mod owners;
 pub(crate) mod peer_data;
+pub(crate) mod points;
 pub(crate) mod policy;
 pub(crate) mod recovered;
 pub(crate) mod replicas;

@@ -53,6 +53,14 @@ pub(crate) struct PolicyInfo {
     pub(crate) track_changes: Option<bool>,
     /// `None` leaves the choice to the evacuation.
     pub(crate) restart: Option<Consent>,
+    /// `agent` or `tcp:PORT`.
+    pub(crate) ready: Option<String>,
+    pub(crate) ready_timeout_ms: Option<u64>,
+    /// Names, or the UUIDs of unknown VMs.
+    #[serde(default)]
+    pub(crate) after: Vec<String>,
+    #[serde(default)]
+    pub(crate) addresses: Vec<String>,
     /// What is invalid in the stored policy.
     pub(crate) problem: Option<String>,
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::points::ServiceInfo;
+
 /// Answered by the daemon's standby component.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
@@ -20,12 +22,16 @@ pub(crate) enum ReplicaRequest {
     },
     /// Answer: [`Recoveries`].
     Recover(Recover),
+    /// These two are the same under names that an earlier daemon refuses, since it would ignore their newer keys.
+    ProtectPoints(Protect),
+    RecoverPoint(Recover),
 }
 
 impl ReplicaRequest {
-    pub(crate) const OPS: [&str; 4] = ["protect", "unprotect", "replicas", "recover"];
+    pub(crate) const OPS: [&str; 6] =
+        ["protect", "unprotect", "replicas", "recover", "protect_points", "recover_point"];
     /// How long the daemon may take to answer.
-    pub(crate) const WITHIN: Duration = Duration::from_secs(3600);
+    pub(crate) const WITHIN: Duration = Duration::from_secs(86_400);
 }
 
 /// The VMs that match any entry. At least one entry is required.
@@ -50,6 +56,26 @@ pub(crate) struct Protect {
     pub(crate) every_s: Option<u64>,
     /// The next round compares all contents, and repairs what differs.
     pub(crate) verify: bool,
+    #[serde(skip_serializing_if = "Keep::is_empty")]
+    pub(crate) keep: Keep,
+    /// Whether the chosen VMs get their points at one instant. Default: as before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) together: Option<bool>,
+}
+
+/// The earlier points to keep. In a request, null stands for the value as before, and a space of 0 for no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Keep {
+    pub(crate) recent: Option<u8>,
+    pub(crate) hourly: Option<u8>,
+    pub(crate) daily: Option<u8>,
+    pub(crate) space_bytes: Option<u64>,
+}
+
+impl Keep {
+    pub(crate) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -98,6 +124,16 @@ pub(crate) struct ReplicaInfo {
     pub(crate) last_round: Option<RoundInfo>,
     /// Why the last round failed, or what is wrong with the replica. A `protect` request clears it.
     pub(crate) problem: Option<String>,
+    #[serde(default)]
+    pub(crate) keep: Keep,
+    #[serde(default)]
+    pub(crate) together: bool,
+    /// The recovery points on its host; null if that has not said.
+    pub(crate) points: Option<usize>,
+    /// The time since a test recovery last passed.
+    pub(crate) test_age_s: Option<u64>,
+    #[serde(default)]
+    pub(crate) has_test_copy: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -127,7 +163,7 @@ pub(crate) struct RoundInfo {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Recover {
-    /// The lost sites or hosts.
+    /// The lost sites or hosts. With `replace`, the default is the hosts of the VMs.
     pub(crate) from: Vec<String>,
     /// Sites or hosts that may start VMs. Default: all reachable hosts.
     pub(crate) to: Vec<String>,
@@ -141,6 +177,12 @@ pub(crate) struct Recover {
     /// Confirmed: the VMs will not be started on their lost hosts, even if those would not hold them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) not_held: bool,
+    /// Unix time. Chooses each VM's newest recovery point that is no later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) at_ms: Option<u64>,
+    /// Stops and undefines the named VMs on their hosts, which must be reachable. `source_is_off` then confirms that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) replace: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -166,6 +208,8 @@ pub(crate) struct RecoveryInfo {
     pub(crate) outcome: RecoveryOutcome,
     /// Why it is `elsewhere`, `blocked` or `failed`.
     pub(crate) reasons: Vec<String>,
+    /// Null without a readiness check.
+    pub(crate) service: Option<ServiceInfo>,
     pub(crate) warnings: Vec<String>,
 }
 

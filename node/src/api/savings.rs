@@ -23,6 +23,9 @@ pub(crate) struct FullReport {
     /// By VM id. The command fills it in if a VM was left behind.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replica_age_s: BTreeMap<String, u64>,
+    /// The command fills it in, for the restarted and recovered VMs that have a readiness check.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) services: Vec<super::points::ServiceInfo>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -34,6 +34,10 @@ pub(crate) enum SteeringRequest {
         #[serde(default)]
         dry_run: bool,
     },
+    /// The same, and also returns the VMs that were recovered outside that evacuation, or without any.
+    RestoreAll { id: Option<String>, dry_run: bool },
+    /// Answer: [`WayBack`].
+    WayBack { vms: Vec<Returning> },
     /// Answer: [`Adjusted`]. Without `id`, all active evacuations.
     Adjust {
         id: Option<String>,
@@ -52,10 +56,17 @@ pub(crate) enum Setting {
     Unset,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct WayBack {
+    pub(crate) obstacles: Vec<String>,
+    /// The names of the VMs that their policies restart.
+    pub(crate) restarted: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Restore {
-    /// The evacuation that is undone.
-    pub(crate) of: String,
+    /// The evacuation that is undone; null if only recovered VMs return.
+    pub(crate) of: Option<String>,
     /// The evacuations that are cancelled, so that their sources accept VMs again.
     pub(crate) cancels: Vec<String>,
     pub(crate) vms: Vec<Returning>,
@@ -63,9 +74,12 @@ pub(crate) struct Restore {
     pub(crate) missing: Vec<String>,
     /// The evacuation that returns the VMs; `None` in a dry run, or if there are none.
     pub(crate) id: Option<String>,
+    /// Further evacuations, for recovered VMs.
+    #[serde(default)]
+    pub(crate) more_ids: Vec<String>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Returning {
     pub(crate) id: String,
     pub(crate) name: String,
@@ -105,7 +119,7 @@ impl Choices {
 }
 
 impl SteeringRequest {
-    pub(crate) const OPS: [&str; 2] = ["restore", "adjust"];
+    pub(crate) const OPS: [&str; 4] = ["restore", "restore_all", "way_back", "adjust"];
 }
 
 impl Setting {

@@ -30,6 +30,7 @@ Examples:
   lifeboat policy                                      # list all policies
   lifeboat policy web db --priority 90 --group shop
   lifeboat policy web db --restart if-late
+  lifeboat policy web --ready tcp:443 --after db
   lifeboat policy ups-monitor --migrate never
   lifeboat policy web --reset group";
 
@@ -83,6 +84,18 @@ pub(super) struct PolicyArgs {
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     track_changes: Option<bool>,
+    /// How to tell that its service answers after a boot.
+    #[arg(long, value_name = "agent|tcp:PORT")]
+    ready: Option<String>,
+    /// How long that may take, and how long a restart waits for other VMs [default: 3m].
+    #[arg(long, value_name = "TIME", value_parser = milliseconds)]
+    ready_timeout: Option<u64>,
+    /// The VMs that must be ready before it boots; separate several with commas.
+    #[arg(long, value_name = "VM", value_delimiter = ',')]
+    after: Vec<String>,
+    /// Its IP addresses, for checks and routes. Without a MAC, each is that of its first interface.
+    #[arg(long, value_name = "IP[/PREFIX][@MAC]", value_delimiter = ',')]
+    address: Vec<String>,
     /// Return attributes to their defaults; separate several with commas.
     #[arg(long, value_name = "ATTRIBUTE", value_delimiter = ',')]
     reset: Vec<Reset>,
@@ -106,6 +119,10 @@ enum Reset {
     Deduplicate,
     Quiesce,
     TrackChanges,
+    Ready,
+    ReadyTimeout,
+    After,
+    Address,
     All,
 }
 
@@ -118,7 +135,8 @@ impl PolicyArgs {
     /// The attributes to change. With `--reset all`, the other flags give the new policy.
     fn change(&self) -> Result<Map<String, Value>, Failure> {
         let migrate = self.migrate.as_deref().map(str::to_lowercase);
-        let attributes: [(Reset, &str, Value); 12] = [
+        let list = |words: &[String]| (!words.is_empty()).then(|| words.join(",")).into();
+        let attributes: [(Reset, &str, Value); 16] = [
             (Reset::Priority, "priority", self.priority.into()),
             (Reset::Group, "group", self.group.clone().into()),
             (Reset::Migrate, "migrate", migrate.into()),
@@ -135,12 +153,16 @@ impl PolicyArgs {
             (Reset::Deduplicate, "deduplicate", self.deduplicate.into()),
             (Reset::Quiesce, "quiesce", self.quiesce.into()),
             (Reset::TrackChanges, "track_changes", self.track_changes.into()),
+            (Reset::Ready, "ready", self.ready.clone().into()),
+            (Reset::ReadyTimeout, "ready_timeout_ms", self.ready_timeout.into()),
+            (Reset::After, "after", list(&self.after)),
+            (Reset::Address, "addresses", list(&self.address)),
         ];
         let mut change = Map::new();
         for (attribute, key, value) in attributes {
             let is_reset = self.reset.contains(&attribute);
             if is_reset && !value.is_null() {
-                let flag = key.trim_end_matches("_ms").replace('_', "-");
+                let flag = attribute.to_possible_value().unwrap_or_default().get_name().to_owned();
                 return Err(Failure::Usage(format!("give --{flag} or --reset {flag}, not both")));
             }
             if is_reset || self.reset.contains(&Reset::All) || !value.is_null() {
@@ -245,5 +267,28 @@ fn render(policies: &[PolicyInfo]) -> String {
             ))
         })
     });
-    [text(made)].into_iter().chain(rounds).chain(problems).collect::<Vec<_>>().join("\n")
+    let services = policies.iter().filter_map(|one| {
+        let list = |label: &str, words: &[String]| {
+            (!words.is_empty()).then(|| format!("{label} {}", words.join(", ")))
+        };
+        let timeout = one.ready_timeout_ms.map(|ms| format!("timeout {}", time(ms)));
+        let parts = [
+            list("ready by", one.ready.as_slice()),
+            timeout,
+            list("boots after", &one.after),
+            list("at", &one.addresses),
+        ];
+        parts
+            .into_iter()
+            .flatten()
+            .reduce(|all, part| all + "; " + &part)
+            .map(|all| format!("{}: {all}.", one.name))
+    });
+    [text(made)]
+        .into_iter()
+        .chain(services)
+        .chain(rounds)
+        .chain(problems)
+        .collect::<Vec<_>>()
+        .join("\n")
 }

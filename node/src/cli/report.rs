@@ -11,13 +11,13 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::follow;
 use super::output::{print, print_json, remark};
-use super::replicas::overview::replica_ages;
+use super::replicas::{overview::replica_ages, points::services};
 use super::{vms, web};
 use crate::api::recovered::Recovered;
 use crate::api::savings::FullReport;
 use crate::api::{EvacuationInfo, Report, Request, VmInfo};
 use crate::render::problems::with_problems;
-use crate::render::replicas::span;
+use crate::render::replicas::{service_table, span};
 use crate::render::table::{row, table, text};
 use crate::render::words::{self, known, maybe_time, percent, short, size, time};
 use measures::table_of_savings;
@@ -41,6 +41,7 @@ pub(super) async fn fetch(daemon: &Daemon, id: Option<String>) -> Result<FullRep
     if !full.left_behind().is_empty() {
         full.replica_age_s = replica_ages(daemon).await;
     }
+    full.services = services(daemon, &full).await;
     Ok(full)
 }
 
@@ -68,13 +69,21 @@ pub(super) fn json(full: &FullReport) -> serde_json::Value {
     with_problems(full, &problems(full))
 }
 
-pub(super) fn problems(FullReport { report, recovered, .. }: &FullReport) -> Vec<String> {
+pub(super) fn problems(FullReport { report, recovered, services, .. }: &FullReport) -> Vec<String> {
     let one = &report.evacuation;
     let mut problems = words::unseen_sources(one);
     problems.extend(one.barred_by.iter().map(|by| words::barred(one, by)));
     problems.extend(vm_problems(report));
     problems.extend(words::gone(one.gone.iter().filter(|gone| gone.how != "elsewhere")));
     problems.extend(recovered.iter().map(Recovered::problem));
+    problems.extend(services.iter().filter_map(|it| {
+        Some(lifeboat_protocol::problem!(
+            ServiceNotReady,
+            "{} did not answer after its boot ({}); check its console and its network",
+            it.name,
+            it.failure.as_ref()?
+        ))
+    }));
     problems
 }
 
@@ -99,6 +108,7 @@ fn render(full: &FullReport) -> String {
     if !full.left_behind().is_empty() {
         let _ = write!(out, "\n\nLEFT BEHIND\n{}", table_of_stranded(full));
     }
+    out += &service_table(&full.services);
     if !savings.vms.is_empty() {
         let _ = write!(out, "\n\nBYTES SAVED\n{}", table_of_savings(&report.arrived, savings));
     }

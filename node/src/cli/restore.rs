@@ -12,8 +12,11 @@ use super::{
     output::{confirm, print, print_json_line},
 };
 use crate::{
-    api::steering::{Restore, SteeringRequest},
+    api::steering::{Restore, SteeringRequest, WayBack},
+    compat::messages::is_unknown_op,
+    control::ClientError,
     render::{
+        problems::with_keys,
         table::{row, table, text},
         words::{short, vms},
     },
@@ -25,7 +28,7 @@ Examples:
   lifeboat restore 68f3a2c1 --yes
 
 Cancels the evacuation, so that its sources accept VMs again, and migrates back exactly the VMs that it moved, \
-or that were recovered instead. \
+or that were recovered instead. Without an ID, all other recovered VMs return too. \
 Each goes to its original host, or else to another host of that site. The restore is a partial evacuation with an \
 ID of its own, for `status`, `report` and `cancel`.
 
@@ -40,7 +43,7 @@ Exit status:
 pub(super) struct RestoreArgs {
     /// Evacuation id from `lifeboat status --all` [default: the newest that has moved a VM].
     id: Option<String>,
-    /// Only show what would be done.
+    /// Only show what would be done, and check the way back.
     #[arg(long, conflicts_with_all = ["yes", "detach"])]
     dry_run: bool,
     /// Start without asking.
@@ -54,12 +57,13 @@ pub(super) struct RestoreArgs {
 }
 
 pub(super) async fn run(daemon: &Daemon, args: &RestoreArgs) -> Result<(), Failure> {
-    let json = args.client.json;
-    let plan: Restore =
-        daemon.ask(&SteeringRequest::Restore { id: args.id.clone(), dry_run: true }).await?;
-    match json {
-        true => print_json_line(&json!({ "plan": plan }))?,
-        false => print(&render(&plan))?,
+    let plan = request(daemon, args, args.id.clone(), true).await?;
+    // An earlier daemon cannot check.
+    let checked: WayBack =
+        daemon.check(&SteeringRequest::WayBack { vms: plan.vms.clone() }).await.unwrap_or_default();
+    match args.client.json {
+        true => print_json_line(&json!({ "plan": with_keys(json!(plan), &checked) }))?,
+        false => print(&render(&plan, &checked))?,
     }
     if args.dry_run {
         return Ok(());
@@ -68,7 +72,7 @@ pub(super) async fn run(daemon: &Daemon, args: &RestoreArgs) -> Result<(), Failu
         if !args.yes {
             confirm("\nRestore?")?;
         }
-        start(daemon, args, &plan.of).await?;
+        start(daemon, args, plan.of.clone()).await?;
     }
     match plan.missing.as_slice() {
         [] => Ok(()),
@@ -76,27 +80,48 @@ pub(super) async fn run(daemon: &Daemon, args: &RestoreArgs) -> Result<(), Failu
             VmMissing,
             "not restored, since no host lists them: {}; see `lifeboat report {}`",
             missing.join(", "),
-            plan.of
+            plan.of.unwrap_or_default()
         ))),
     }
 }
 
-async fn start(daemon: &Daemon, args: &RestoreArgs, of: &str) -> Result<(), Failure> {
-    let interrupt = Interrupt::catch()?;
-    let request = SteeringRequest::Restore { id: Some(of.to_owned()), dry_run: false };
-    let started: Restore = daemon.ask(&request).await?;
-    match (args.client.json, &started.id) {
-        (true, _) => print_json_line(&json!({ "started": started }))?,
-        (false, Some(id)) => print(&format!("\nRestore {id} started."))?,
-        (false, None) => print("\nThe sources accept VMs again.")?,
+async fn request(
+    daemon: &Daemon,
+    args: &RestoreArgs,
+    id: Option<String>,
+    dry_run: bool,
+) -> Result<Restore, Failure> {
+    if args.id.is_none() {
+        match daemon.ask(&SteeringRequest::RestoreAll { id: id.clone(), dry_run }).await {
+            Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => {}
+            answer => return answer,
+        }
     }
-    match started.id.filter(|_| !args.detach) {
-        Some(id) => follow::to_the_end(daemon, &id, args.client.json, interrupt).await,
-        None => Ok(()),
-    }
+    daemon.ask(&SteeringRequest::Restore { id, dry_run }).await
 }
 
-fn render(plan: &Restore) -> String {
+async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Result<(), Failure> {
+    let mut interrupt = Some(Interrupt::catch()?);
+    let started = request(daemon, args, of, false).await?;
+    let ids = Vec::from_iter(started.id.iter().chain(&started.more_ids).map(String::as_str));
+    match (args.client.json, &ids[..]) {
+        (true, _) => print_json_line(&json!({ "started": started }))?,
+        (false, []) => print("\nThe sources accept VMs again.")?,
+        (false, ids) => print(&format!("\nRestore {} started.", ids.join(" and ")))?,
+    }
+    for id in ids.into_iter().filter(|_| !args.detach) {
+        follow::to_the_end(
+            daemon,
+            id,
+            args.client.json,
+            interrupt.take().map_or_else(Interrupt::catch, Ok)?,
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+fn render(plan: &Restore, checked: &WayBack) -> String {
     let mut lines = Vec::new();
     if !plan.vms.is_empty() {
         let mut made = table(&["vm", "now on", "original host"]);
@@ -105,10 +130,16 @@ fn render(plan: &Restore) -> String {
         }
         lines.push(format!("{}\n", text(made)));
     }
+    lines.extend(checked.obstacles.iter().map(|it| format!("! {it}\n")));
+    let of = plan.of.as_ref().map(|id| format!(" of evacuation {id}")).unwrap_or_default();
     lines.push(match plan.vms.len() {
-        0 => format!("No VM of evacuation {} has to return.", plan.of),
-        count => format!("{} of evacuation {} will return.", vms(count), plan.of),
+        0 => format!("No VM{of} has to return."),
+        count if checked.obstacles.is_empty() => format!("{}{of} will return.", vms(count)),
+        count => format!("{}{of} should return, but see the problems above.", vms(count)),
     });
+    if !checked.restarted.is_empty() {
+        lines.push(format!("Restarted, as their policies say: {}.", checked.restarted.join(", ")));
+    }
     if !plan.cancels.is_empty() {
         lines.push(format!("To reopen the sources, this cancels {}.", plan.cancels.join(" and ")));
     }

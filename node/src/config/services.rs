@@ -1,9 +1,10 @@
-//! `[power]`, `[hook]` and `[monitoring]`: the daemon's optional services.
+//! `[power]`, `[hook]`, `[routes]` and `[monitoring]`: the daemon's optional services.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 use std::{fmt, path::PathBuf};
 
+use ipnet::IpNet;
 use lifeboat_protocol::restart::Consent;
 
 use super::check::entries::{required, scalar, texts};
@@ -27,6 +28,11 @@ pub(super) const EXAMPLE: &str = r#"# Read this host's UPS from Network UPS Tool
 # command = ["/usr/local/bin/lifeboat-hook"]
 # timeout = "30s"
 
+# Keep a host route for each address of this host's guests that is inside the prefixes, for FRR to announce.
+# [routes]
+# command = ["/usr/libexec/lifeboat/route-hook"]
+# prefixes = ["192.0.2.0/24"]
+
 # Serve /metrics for Prometheus, and /health. There is no authentication.
 # [monitoring]
 # listen = "127.0.0.1:7422"
@@ -48,6 +54,7 @@ pub(crate) struct ServiceSettings {
     /// Only together with `ups`.
     pub(crate) rule: Option<PowerRule>,
     pub(crate) hook: Option<Hook>,
+    pub(crate) routes: Option<Routes>,
     pub(crate) listen: Option<SocketAddr>,
     /// Only together with `listen`.
     pub(crate) readiness_interval: Option<Duration>,
@@ -85,11 +92,18 @@ pub(crate) struct Hook {
     pub(crate) timeout: Duration,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Routes {
+    pub(crate) hook: Hook,
+    pub(crate) prefixes: Vec<IpNet>,
+}
+
 /// The sections, unchecked.
 #[derive(Debug)]
 pub(super) struct RawServices {
     power: Section,
     hook: Section,
+    routes: Section,
     monitoring: Section,
 }
 
@@ -98,6 +112,7 @@ impl RawServices {
         Self {
             power: top.table("power", problems),
             hook: top.table("hook", problems),
+            routes: top.table("routes", problems),
             monitoring: top.table("monitoring", problems),
         }
     }
@@ -110,8 +125,15 @@ impl RawServices {
     fn settings(self, nodes: Option<&[NodeConfig]>, problems: &mut Problems) -> ServiceSettings {
         let power = check_power(self.power, nodes, problems);
         let (listen, readiness_interval) = check_monitoring(self.monitoring, problems).unzip();
-        let hook = check_hook(self.hook, problems);
-        ServiceSettings { hook, listen, readiness_interval: readiness_interval.flatten(), ..power }
+        let hook = check_hook(self.hook, "hook", problems);
+        let routes = check_routes(self.routes, problems);
+        ServiceSettings {
+            hook,
+            routes,
+            listen,
+            readiness_interval: readiness_interval.flatten(),
+            ..power
+        }
     }
 }
 
@@ -196,12 +218,24 @@ fn check_supplies(
     })
 }
 
-fn check_hook(mut section: Section, problems: &mut Problems) -> Option<Hook> {
+fn check_routes(mut section: Section, problems: &mut Problems) -> Option<Routes> {
+    let (line, prefixes) = (section.line, section.take("prefixes"));
+    let hook = check_hook(section, "routes", problems);
+    if hook.is_some() != prefixes.is_some() {
+        problems.at(line, "[routes] needs both a command and prefixes");
+    }
+    let prefixes = texts(prefixes, problems, |text| {
+        text.parse().map_err(|_| "it must be a prefix such as 192.0.2.0/24".into())
+    });
+    Some(Routes { hook: hook?, prefixes })
+}
+
+fn check_hook(mut section: Section, name: &str, problems: &mut Problems) -> Option<Hook> {
     let line = section.line;
     let [command, timeout] = ["command", "timeout"].map(|key| section.take(key));
     section.finish(problems);
     if command.is_none() && timeout.is_some() {
-        problems.at(line, "[hook] has no command; it is required");
+        problems.at(line, format!("[{name}] has no command; it is required"));
     }
     let timeout = timeout.and_then(|entry| scalar(&entry, problems, &parse_time));
     let command = command?;

@@ -47,6 +47,8 @@ impl RawStorage {
             mapping.bridges = pairs(&mut section, "bridges", problems, parse_interface);
             mapping.networks = pairs(&mut section, "networks", problems, parse_network);
             mapping.directories = pairs(&mut section, "directories", problems, parse_directory);
+            [mapping.routed, mapping.separate] = ["routed", "separate"]
+                .map(|key| texts(section.take(key), problems, parse_network).into_iter().collect());
             section.finish(problems);
             let Some(site) = site else { continue };
             if let Some(first) = lines.insert(site.clone(), line) {

@@ -125,7 +125,12 @@ impl Checks {
         match request.and_then(|request| PolicyJob::new(node, request)) {
             Ok(job) => {
                 let client = Arc::clone(&self.client);
-                tokio::spawn(async move { finish(responder, &job.run(&client).await) });
+                tokio::spawn(async move {
+                    match job.check_order(&client).await {
+                        Ok(()) => finish(responder, &job.run(&client).await),
+                        Err(why) => wrong(responder, why),
+                    }
+                });
             }
             Err(why) => wrong(responder, why),
         }
@@ -169,7 +174,14 @@ impl Checks {
         let within = if purpose == Purpose::QuickPlan { QUICK } else { CheckRequest::WITHIN };
         let client = Arc::clone(&self.client);
         self.surveys.spawn(async move {
-            survey.run(&client, Instant::now() + within).await;
+            let deadline = Instant::now() + within;
+            survey.run(&client, deadline).await;
+            if purpose == Purpose::Doctor {
+                survey.check_way_back(&client, deadline).await;
+            }
+            if purpose != Purpose::QuickPlan {
+                survey.probe_networks(&client, deadline).await;
+            }
             Finished::Survey(survey, purpose, responder)
         });
     }

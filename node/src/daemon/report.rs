@@ -180,7 +180,14 @@ impl<'a> Reporter<'a> {
         };
         let mut recovered: Vec<_> = recoveries.iter().map(recovered).collect();
         recovered.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(FullReport { report, savings, recovered, restarted, replica_age_s: BTreeMap::new() })
+        Ok(FullReport {
+            report,
+            savings,
+            recovered,
+            restarted,
+            replica_age_s: BTreeMap::new(),
+            services: Vec::new(),
+        })
     }
 
     fn restarted(&self, id: EvacuationId) -> BTreeMap<String, Restarted> {

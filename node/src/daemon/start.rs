@@ -87,7 +87,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (notify, notices) = mpsc::unbounded_channel();
     let (decider, calls) = Decider::new();
     let service = Service::open(&config, &hypervisor, carrier.link(), notify, decider, &node)?;
-    let services = Services::start(&config)?;
+    let services = Services::start(&config, Some(Arc::clone(&hypervisor)))?;
     let mut checks = Checks::new(
         Arc::clone(&config),
         Arc::clone(&hypervisor),
@@ -97,12 +97,19 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         vec![unreadable.clone(), services.findings()],
         &mut node,
     );
+    let boots = service.as_ref().map(|it| (it.boots(), checks.client()));
     let standby = Standby::start(service, checks.client(), notices, calls);
     standby.note_membership(&mut node, &membership);
     standby.configure(&mut node, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);
-    let (hypervisor, hypervisor_events) =
-        HypervisorDriver::start(hypervisor, &config, incarnation, carrier.link(), inputs_sender);
+    let (hypervisor, hypervisor_events) = HypervisorDriver::start(
+        hypervisor,
+        &config,
+        incarnation,
+        carrier.link(),
+        boots,
+        inputs_sender,
+    );
     let journal = JournalWriter::start(journal).context("cannot start the journal's thread")?;
     let sources = Sources {
         inputs,

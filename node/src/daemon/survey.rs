@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
+use futures::{StreamExt, future::join_all, stream};
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{
     Node, SiteId, VmId,
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::{
     infos::{host_info, link_info, plan_info},
     outage,
-    steering::select,
+    steering::{select, way_back},
 };
 use crate::{
     api::{
@@ -35,11 +35,15 @@ use crate::{
         hypervisor::convert,
         preflight::{Answers, check_host, check_vm, verdicts},
         requests::Client,
+        segments,
     },
 };
 
 /// Most destinations that one source contacts.
 const MAX_DESTINATIONS: usize = 32;
+
+/// Probes at a time. Each host serves 16 requests of a peer at once.
+const PROBES: usize = 8;
 
 pub(super) struct Survey {
     terms: Terms,
@@ -113,6 +117,61 @@ impl Survey {
             });
         }
         tokio::join!(join_all(hosts), join_all(vms));
+    }
+
+    /// Probes each guest network once for each pair of hosts. It takes a second, so an evacuation does without it.
+    pub(super) async fn probe_networks(&mut self, client: &Client, deadline: Instant) {
+        let mut users = BTreeMap::<_, Vec<usize>>::new();
+        for (index, one) in self.vms.iter().flatten().enumerate() {
+            for (to, found) in
+                one.answers.iter().filter_map(|(to, it)| Some((to, it.as_ref().ok()?)))
+            {
+                for segment in
+                    found.segments.iter().filter(|_| found.passes() || found.allows_restart)
+                {
+                    users
+                        .entry((segment.clone(), to.clone(), one.source.clone()))
+                        .or_default()
+                        .push(index);
+                }
+            }
+        }
+        let probes =
+            Vec::from_iter(users.into_iter().map(|((segment, to, from), vms)| async move {
+                Some((segments::check(client, &from, &to, &segment, deadline).await?, to, vms))
+            }));
+        let warnings: Vec<_> = stream::iter(probes).buffered(PROBES).collect().await;
+        for (warning, to, vms) in warnings.into_iter().flatten() {
+            for index in vms {
+                let answer = self.vms.as_mut().and_then(|all| all[index].answers.get_mut(&to));
+                answer.into_iter().flatten().for_each(|it| it.findings.push(warning.clone()));
+            }
+        }
+    }
+
+    /// Adds what would keep the VMs from returning.
+    pub(super) async fn check_way_back(&mut self, client: &Client, deadline: Instant) {
+        for found in
+            self.vms.iter_mut().flatten().flat_map(|one| one.answers.values_mut().flatten())
+        {
+            found.findings.append(&mut found.way_back);
+        }
+        let (sources, destinations): (Vec<_>, Vec<_>) = self
+            .hosts
+            .iter_mut()
+            .filter(|it| it.findings.is_ok())
+            .partition(|it| !it.peers.is_empty());
+        let sources =
+            &Vec::from_iter(sources.iter().take(MAX_DESTINATIONS).map(|it| it.view.name.clone()));
+        let mut checks = Vec::new();
+        for HostCheck { view, findings, .. } in destinations {
+            checks.push(async move {
+                let closed =
+                    way_back::closed_ports(client, &view.name, sources.clone(), deadline).await;
+                findings.iter_mut().for_each(|all| all.extend(closed.clone()));
+            });
+        }
+        join_all(checks).await;
     }
 
     pub(super) fn into_plan(self, node: &Node) -> CheckedPlan {

@@ -12,6 +12,7 @@ use super::{
     preflight::Checker,
     replicas,
     requests::{Client, Handler, RequestError, body},
+    segments,
 };
 
 pub(crate) struct Dispatcher {
@@ -40,6 +41,15 @@ impl Handler for Dispatcher {
                 Some(name @ replicas::SERVICE) => {
                     let service = self.standby.as_ref().ok_or_else(replicas::unsupported)?;
                     service.serve(client, from, body::decode(me, &request[name])?).await
+                }
+                Some(name @ segments::SERVICE) => {
+                    segments::serve(
+                        &*self.policies.hypervisor,
+                        client,
+                        body::decode(me, &request[name])?,
+                        deadline,
+                    )
+                    .await
                 }
                 // The requests of these two services are not wrapped in a service name.
                 Some(name) if body::has_variant::<policies::Request>(name) => {

@@ -13,4 +13,5 @@ pub(crate) mod policies;
 pub(crate) mod preflight;
 pub(crate) mod replicas;
 pub(crate) mod requests;
+pub(crate) mod segments;
 pub mod transport;

@@ -1,17 +1,21 @@
 //! Standby replicas as a table, and their problems.
 
-use std::fmt;
+use std::{
+    fmt,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use comfy_table::Cell;
 use lifeboat_protocol::codes::{Code, split};
 
 use super::{
-    table::{Mood, cell, table, text},
-    words::{short, size, time, vms},
+    table::{Mood, cell, row, table, text},
+    words::{moment, short, size, time, vms},
 };
 use crate::{
     api::{
         estimates::EvacuationTime,
+        points::ServiceInfo,
         replicas::{ReplicaInfo, ReplicaState},
     },
     legible,
@@ -107,6 +111,40 @@ pub(crate) fn title(one: &ReplicaInfo) -> String {
     legible::name(&format!("replica of {} on {}", one.name, one.replica_host))
 }
 
+/// A Unix time in milliseconds. The format ends with the year 9999.
+pub(crate) fn instant(time_ms: u64) -> String {
+    moment(UNIX_EPOCH + Duration::from_millis(time_ms.min(253_402_300_799_000)))
+}
+
+fn tested(one: &ReplicaInfo) -> String {
+    let never = if one.points.is_some() { "never" } else { "-" };
+    one.test_age_s.map_or(never.into(), |age| span(age) + " ago")
+        + if one.has_test_copy { ", copy running" } else { "" }
+}
+
+/// A further section of a report; empty without services.
+pub(crate) fn service_table<'a>(all: impl IntoIterator<Item = &'a ServiceInfo>) -> String {
+    let (mut made, mut all) =
+        (table(&["vm", "check", "booted", "~answered"]), all.into_iter().peekable());
+    if all.peek().is_none() {
+        return String::new();
+    }
+    for one in all {
+        let answered = match (one.answered_after_ms, &one.failure) {
+            (Some(ms), _) => format!("after {}", time(ms)),
+            (_, Some(why)) => format!("NO: {why}"),
+            _ => "not yet".into(),
+        };
+        made.add_row(row([
+            short(&one.name),
+            one.check.clone(),
+            instant(one.booted_at_ms),
+            answered,
+        ]));
+    }
+    format!("\n\nSERVICES\n{}", text(made))
+}
+
 /// Whole seconds.
 pub(crate) fn span(seconds: u64) -> String {
     match seconds {
@@ -125,8 +163,17 @@ pub(crate) fn state_name(state: ReplicaState) -> &'static str {
 }
 
 pub(crate) fn replica_table<'a>(all: impl IntoIterator<Item = &'a ReplicaInfo>) -> String {
-    let mut made =
-        table(&["vm", "host", "replica host", ">age", "?>interval", "?>pending", "state"]);
+    let mut made = table(&[
+        "vm",
+        "host",
+        "replica host",
+        ">age",
+        "?>interval",
+        "?>pending",
+        "state",
+        "?>points",
+        "?tested",
+    ]);
     for one in all {
         let (remark, mood) = match (one.overdue, &one.problem, one.state) {
             (true, ..) => (", overdue", Mood::Bad),
@@ -142,6 +189,8 @@ pub(crate) fn replica_table<'a>(all: impl IntoIterator<Item = &'a ReplicaInfo>) 
             Cell::new(span(one.every_s)),
             Cell::new(one.pending_bytes.map_or("-".to_owned(), size)),
             cell(format!("{}{remark}", state_name(one.state)), mood),
+            Cell::new(one.points.map_or("-".to_owned(), |count| count.to_string())),
+            Cell::new(tested(one)),
         ]);
     }
     text(made)

@@ -86,6 +86,29 @@ impl Node {
         self.ownership().check_recovery(now, order)
     }
 
+    /// Checks whether the order's `from`, which is reachable, may stop and undefine its instance for that recovery.
+    ///
+    /// # Errors
+    /// What forbids it.
+    pub fn check_replacement(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
+        self.ownership().check_replacement(now, order, NodeId::of(&order.from))
+    }
+
+    /// The host that a VM was recovered from, unless it has moved in another way since. Of several recoveries in a
+    /// row, the first counts.
+    pub fn recovered_from(&self, vm: VmId) -> Option<&str> {
+        let view = self.owner_view(vm)?;
+        let mut all = Vec::from_iter(self.recoveries().filter(|it| it.vm == vm));
+        let mut first =
+            all.pop().filter(|it| view.owners == [(it.to.clone(), ownership::Cause::Recovered)])?;
+        while let Some(earlier) =
+            all.pop_if(|it| it.to == first.from && it.epoch + 1 == first.epoch)
+        {
+            first = earlier;
+        }
+        Some(&first.from)
+    }
+
     /// Begins to recover a VM onto this host. Follow it with [`Self::recovery_progress`].
     ///
     /// # Errors

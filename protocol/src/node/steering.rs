@@ -81,7 +81,7 @@ impl Node {
     ) {
         // The sources of a restore are not in its record, so their number has no limit.
         let named = match selection {
-            Selection::MovedBy(_) => &from_hosts[..from_hosts.len().min(1)],
+            _ if selection.returns() => &from_hosts[..from_hosts.len().min(1)],
             _ => &from_hosts,
         };
         let mut refusals =

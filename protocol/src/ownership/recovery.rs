@@ -122,6 +122,31 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         }
     }
 
+    /// What forbids stopping the instance on a reachable `host` for a recovery, or would forbid that recovery afterwards.
+    pub(crate) fn check_replacement(
+        &self,
+        now: Instant,
+        order: &RecoveryOrder,
+        host: NodeId,
+    ) -> Result<(), Refusal> {
+        let (vm, record) = (order.vm, self.record(order.vm));
+        let name = |host| self.host_name(vm, host);
+        let silent = self.others().filter(|it| {
+            !self.is_up(now, *it) && (*it == host || !self.is_excused(now, order, *it))
+        });
+        let silent = self.host_names(vm, silent);
+        let mut holders = record.owners().map(|(it, _)| it).chain(self.active_on(now, vm));
+        let refusals = [
+            self.is_removed().then_some(Refusal::Removed),
+            (!self.is_ready()).then_some(Refusal::NotReady),
+            (!silent.is_empty()).then_some(Refusal::Silent(silent)),
+            holders.find(|it| *it != host).map(|it| Refusal::Elsewhere(name(it))),
+            record.intents().next().map(|(it, _)| Refusal::Recovering(name(it))),
+            self.handover(vm).map(|_| Refusal::Migrating(name(self.local.me))),
+        ];
+        refusals.into_iter().flatten().next().map_or(Ok(()), Err)
+    }
+
     /// The other hosts that take part, and that are recovering the VM too.
     fn competitors(&self, now: Instant, order: &RecoveryOrder) -> impl Iterator<Item = NodeId> {
         let hosts = self.record(order.vm).intents().map(|(host, _)| host);

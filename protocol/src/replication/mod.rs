@@ -48,12 +48,14 @@ pub struct Job {
     pub due_in: Duration,
     /// How long that round has been due.
     pub overdue: Duration,
+    /// Whether its round must run beside those of its group, and so waits for no other.
+    pub is_grouped: bool,
 }
 
 impl Job {
     /// A job that is not overdue.
     pub fn new(vm: VmId, to: NodeId, due_in: Duration) -> Self {
-        Self { vm, to, due_in, overdue: Duration::ZERO }
+        Self { vm, to, due_in, overdue: Duration::ZERO, is_grouped: false }
     }
 
     /// Sets how long the round has been due. The longest overdue goes first.

@@ -2,6 +2,7 @@
 //!
 //! Two rounds run at once. The *regular* lane takes the longest overdue and never interrupts it, so every round ends.
 //! The *express* lane takes short rounds first, and interrupts a long one for them, so a seeding delays nothing for long.
+//! The rounds of a group take no lane, because they wait for each other.
 
 use alloc::vec::Vec;
 use core::{cmp::Reverse, time::Duration};
@@ -76,6 +77,7 @@ pub(super) struct Queue {
     entries: Map<VmId, Entry>,
     regular: Option<Running>,
     express: Option<Running>,
+    grouped: Vec<Round>,
 }
 
 impl Queue {
@@ -84,7 +86,11 @@ impl Queue {
     }
 
     pub(super) fn running(&self) -> impl Iterator<Item = Round> {
-        self.regular.iter().chain(&self.express).map(|running| running.round)
+        self.regular
+            .iter()
+            .chain(&self.express)
+            .map(|running| running.round)
+            .chain(self.grouped.iter().copied())
     }
 
     /// The jobs that are due, and neither run nor back off.
@@ -148,6 +154,7 @@ impl Queue {
     }
 
     fn stop(&mut self, stops: impl Fn(&Round) -> bool) {
+        self.grouped.retain(|round| !stops(round));
         for lane in [&mut self.regular, &mut self.express] {
             lane.take_if(|running| stops(&running.round));
         }
@@ -162,6 +169,10 @@ impl Queue {
         has_tokens: impl Fn(LinkId) -> bool,
     ) -> Set<LinkId> {
         waiting.sort_by_key(|round| self.entries[&round.vm].rank(now));
+        let is_grouped = |round: &mut Round| self.entries[&round.vm].job.is_grouped;
+        let (grouped, unpaced): (Vec<Round>, Vec<Round>) =
+            waiting.extract_if(.., is_grouped).partition(|round| has_tokens(round.link));
+        self.grouped.extend(grouped);
         let begin = |round| Running { round, since: now };
         if self.regular.is_none()
             && let Some(first) = waiting.iter().position(|round| has_tokens(round.link))
@@ -173,7 +184,7 @@ impl Queue {
             self.express = Some(begin(*shortest));
         }
         waiting.retain(|round| self.regular.is_none() || self.fits(now, round));
-        self.running().chain(waiting).map(|round| round.link).collect()
+        self.running().chain(waiting).chain(unpaced).map(|round| round.link).collect()
     }
 
     /// Whether a round may take the express lane.

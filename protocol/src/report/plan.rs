@@ -333,7 +333,7 @@ impl Report<'_> {
             listed.into_values().filter_map(|all| self.only_one(now, all)).collect();
         candidates.sort_by_key(|candidate| rank(&candidate.one.vm));
         // A VM may return to a host from which others return.
-        let returns = matches!(selection, Selection::MovedBy(_));
+        let returns = selection.returns();
         let covers = |node, site| !returns && covers(node, site);
         let verdicts = &self.apply_consent(terms, consent, verdicts, &mut candidates);
         self.assign(now, (terms, selection), verdicts, &covers, &mut candidates);

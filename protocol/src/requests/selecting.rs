@@ -20,8 +20,13 @@ impl Requests {
 
     /// The host to which a selection returns a VM.
     pub(crate) fn home(&self, selection: &Selection, vm: VmId) -> Option<NodeId> {
-        let Selection::MovedBy(movers) = selection else { return None };
-        self.origin(movers, vm).map(NodeId::of)
+        match selection {
+            Selection::MovedBy(movers) => self.origin(movers, vm).map(NodeId::of),
+            Selection::Returning(homes) => {
+                homes.iter().find(|(id, _)| *id == vm).map(|(_, home)| *home)
+            }
+            Selection::All | Selection::Matching(_) => None,
+        }
     }
 
     /// Whether a selection includes a VM that is on the host `at`. None includes a pinned VM.
@@ -30,7 +35,9 @@ impl Requests {
             && match selection {
                 Selection::All => true,
                 Selection::Matching(patterns) => patterns.select(vm),
-                Selection::MovedBy(_) => self.home(selection, vm.id).is_some_and(|home| home != at),
+                Selection::MovedBy(_) | Selection::Returning(_) => {
+                    self.home(selection, vm.id).is_some_and(|home| home != at)
+                }
             }
     }
 

@@ -1,11 +1,10 @@
 #!/bin/bash
 # Without consent no guest is restarted. A power cut then loses at most two replication intervals, of a waiting VM and
-# of one in mid-migration that writes without gaps. The safe site reports them until they run.
+# of one in mid-migration. The safe site reports them until they run.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 load_hooks
-counter_vm a1 first 64 BUSY=1
-counter_vm a1 second 64
+for vm in first second; do counter_vm a1 $vm 64; done
 configure 5
 lab wan set --rate 5mbit
 start_lifeboat

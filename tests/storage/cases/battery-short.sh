@@ -23,6 +23,7 @@ eventually says a1 status '.evacuations != []'
 lab power-cut a2
 PATIENCE=$((ends - SECONDS)) eventually all_run_at b1 db deaf shared
 lifeboat report --follow
+eventually says b1 report '[.restarted[].forced] | sort == [false, false, true]'
 lab power-cut a1
 for vm in db deaf shared; do expect_booted a1 b1 $vm; done
 expect_output CLEAN console a1 db

@@ -17,6 +17,7 @@ HOSTS=()
 . "$lib/standby.sh"
 . "$lib/owners.sh"
 . "$lib/power.sh"
+. "$lib/networks.sh"
 
 lab() { "$lib/../../lab/lab" "$@"; }
 on() { lab exec "$1" -- "${@:2}"; }

@@ -103,3 +103,21 @@ boot_host() { # HOST
     lab power-on "$1"
     start_daemon "$1"
 }
+
+points_of() { lifeboat_at "$1" points "$2" --json | jq -r '.points[].time'; } # AT VM
+latest_point() { points_of "$@" | tail -n 1; } # AT VM
+
+# The checksum of a point of a VM's first disk.
+point_contents() { # HOST VM TIME
+    local -a files
+    mapfile -t files < <(lifeboat_at "$1" export "$2" --at "$3" --json | jq -r '.files[]')
+    contents "$1" "${files[0]}"
+    on "$1" rm "${files[@]}"
+}
+
+test_recovery() { lifeboat recover --test --json "$@" | tee "$WORK/test.json"; }
+
+has_no_test_copies() { # HOST
+    expect_equal "remains of test copies" \
+        "$(vms_at "$1" | sed -n /lifeboat-test/p)$(on "$1" sh -c "ip netns; pgrep dnsmasq; find /var/lib/libvirt -name '*lifeboat-test*'")" ''
+}

@@ -246,7 +246,7 @@ fn pieces(range: &Range<u64>) -> impl Iterator<Item = (u64, u64)> + use<> {
 }
 
 /// The parts of `all` that are in none of the ordered `ranges`.
-fn between(ranges: &[Range<u64>], all: Range<u64>) -> Vec<Range<u64>> {
+pub(super) fn between(ranges: &[Range<u64>], all: Range<u64>) -> Vec<Range<u64>> {
     let starts = [all.start].into_iter().chain(ranges.iter().map(|range| range.end));
     let ends = ranges.iter().map(|range| range.start).chain([all.end]);
     starts.zip(ends).map(|(start, end)| start..end).filter(|range| !range.is_empty()).collect()

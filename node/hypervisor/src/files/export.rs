@@ -14,7 +14,9 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 use super::{
-    at, image,
+    at,
+    chain::Layer,
+    image,
     nbd::{Context, Nbd},
 };
 
@@ -44,14 +46,21 @@ impl Export {
         format: &str,
         mode: Mode<'_>,
     ) -> io::Result<Self> {
+        Self::open_chain(sockets, &[Layer { file: image.into(), format: format.into() }], mode)
+    }
+
+    pub(crate) fn open_chain(sockets: &Path, chain: &[Layer], mode: Mode<'_>) -> io::Result<Self> {
         static OPENED: AtomicU64 = AtomicU64::new(0);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(sockets).map_err(at(sockets))?;
         let socket =
             sockets.join(format!("{}-{}", std::process::id(), OPENED.fetch_add(1, Relaxed)));
         super::if_present(fs::remove_file(&socket))?;
-        let file = image.to_string_lossy().replace(',', ",,");
-        let driver = image::protocol(image);
-        let mut options = format!("driver={format},file.driver={driver},file.filename={file}");
+        let layers = chain.iter().enumerate().map(|(depth, Layer { file, format })| {
+            let (key, driver) = ("backing.".repeat(depth), image::protocol(file));
+            let file = file.to_string_lossy().replace(',', ",,");
+            format!("{key}driver={format},{key}file.driver={driver},{key}file.filename={file}")
+        });
+        let mut options = Vec::from_iter(layers).join(",");
         let mut command = Command::new("qemu-nbd");
         let context = match mode {
             Mode::Read(context) => {
@@ -75,7 +84,9 @@ impl Export {
         // It listens before it opens the image, so a failure may show in either step.
         match server.connect(&socket).and_then(|stream| Nbd::open(stream, "", context)) {
             Ok(nbd) => Ok(Self { nbd, _server: server }),
-            Err(error) => Err(at(image)(server.complaint().map_or(error, io::Error::other))),
+            Err(error) => {
+                Err(at(&chain[0].file)(server.complaint().map_or(error, io::Error::other)))
+            }
         }
     }
 }

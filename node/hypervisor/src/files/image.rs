@@ -269,7 +269,7 @@ fn qemu_img(arguments: &[&str], path: &Path) -> io::Result<()> {
 }
 
 /// Returns what it prints.
-fn run(arguments: &[&str], path: &Path, operands: &[&str]) -> io::Result<Vec<u8>> {
+pub(super) fn run(arguments: &[&str], path: &Path, operands: &[&str]) -> io::Result<Vec<u8>> {
     let mut command = Command::new("qemu-img");
     let output = command.args(arguments).arg("--").arg(path).args(operands).output();
     let output = output.map_err(super::at(Path::new("qemu-img")))?;

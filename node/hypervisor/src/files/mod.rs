@@ -4,6 +4,7 @@
 
 pub(crate) mod access;
 pub(crate) mod blocks;
+pub(crate) mod chain;
 pub(crate) mod channel;
 mod chunks;
 pub(crate) mod copy;

@@ -80,6 +80,16 @@ pub(crate) fn try_lock(file: &File) -> io::Result<bool> {
     }
 }
 
+/// Has the file count as used until it is closed, without keeping anybody from writing to it.
+pub(crate) fn mark_used(path: &Path) -> io::Result<File> {
+    let file = access::open(path)?;
+    fcntl(
+        &file,
+        FcntlArg::F_OFD_SETLK(&libc::flock { l_type: libc::F_RDLCK as i16, ..exclusive(1, 1) }),
+    )?;
+    Ok(file)
+}
+
 fn exclusive(l_start: i64, l_len: i64) -> libc::flock {
     libc::flock {
         l_type: libc::F_WRLCK as i16,

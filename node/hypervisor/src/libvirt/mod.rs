@@ -36,10 +36,13 @@ mod api;
 mod compat;
 mod config;
 mod disks;
+mod drill;
+mod guests;
 mod host;
 mod inventory;
 mod migration;
 mod needs;
+mod points;
 mod preflight;
 mod records;
 mod replicas;
@@ -148,6 +151,14 @@ impl Hypervisor for LibvirtHypervisor {
         Some(self)
     }
 
+    fn guests(&self) -> Option<&dyn crate::guests::Guests> {
+        Some(self)
+    }
+
+    fn points(&self) -> Option<&dyn crate::points::Points> {
+        Some(self)
+    }
+
     fn events(&self) -> mpsc::UnboundedReceiver<HypervisorEvent> {
         self.host.subscribers.subscribe()
     }
@@ -176,7 +187,9 @@ impl Hypervisor for LibvirtHypervisor {
         vm: VmId,
         change: &PolicyChange,
     ) -> Result<StoredPolicy, HypervisorError> {
-        metadata::change(&self.host, vm, change.clone()).await
+        metadata::change(&self.host, vm, change.clone())
+            .await
+            .inspect(|_| self.replication.note_event(vm))
     }
 
     async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {

@@ -41,7 +41,7 @@ impl Standby for LibvirtHypervisor {
         stream: UnixStream,
         verify: bool,
     ) -> Result<Round, HypervisorError> {
-        self.replication.replicate(vm, stream, verify).await
+        self.replication.replicate(vm, stream, verify, None).await
     }
 
     async fn wind_down(&self) {
@@ -77,7 +77,7 @@ impl Standby for LibvirtHypervisor {
         vm: VmId,
         kept: Option<Definition>,
     ) -> Result<Prospect, HypervisorError> {
-        self.replication.recover(vm, kept).await
+        self.replication.recover(vm, kept, None).await
     }
 
     async fn start(&self, vm: VmId) -> Result<(), HypervisorError> {

@@ -28,7 +28,7 @@ Examples:
   lifeboat replicas --json | jq -r '.replicas[] | select(.overdue) | .name'
 
 AGE is the age of the recovery point: a recovery would lose the writes since. A replica is overdue after two \
-intervals and a minute. PENDING estimates what the next round has to go through. The evacuation times are those of a plan \
+intervals and a minute. PENDING estimates what the next round has to go through. TESTED is when `recover --test` last passed. The evacuation times are those of a plan \
 without destination checks.
 
 States:

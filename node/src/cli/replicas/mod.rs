@@ -1,9 +1,12 @@
 //! The commands for standby replicas, recovery and the start gate.
 
+mod drill;
+mod export;
 pub(super) mod gate;
 mod list;
 pub(super) mod overview;
 pub(super) mod owners;
+pub(super) mod points;
 mod probe;
 mod protect;
 mod recover;
@@ -33,7 +36,9 @@ pub(super) enum StandbyCommand {
     Protect(protect::ProtectArgs),
     Unprotect(unprotect::UnprotectArgs),
     Replicas(list::ReplicasArgs),
+    Points(points::PointsArgs),
     Recover(recover::RecoverArgs),
+    Export(export::ExportArgs),
     Owners(owners::OwnersArgs),
     Resolve(owners::ResolveArgs),
     Unfence(gate::UnfenceArgs),
@@ -47,6 +52,8 @@ impl StandbyCommand {
             Self::Unprotect(args) => args.client.json,
             Self::Replicas(args) => args.client.json,
             Self::Recover(args) => args.client.json,
+            Self::Points(args) => args.client.json,
+            Self::Export(args) => args.client.json,
             Self::Owners(args) => args.client.json,
             Self::Resolve(args) => args.client.json,
             Self::Unfence(args) => args.json,
@@ -61,6 +68,8 @@ impl StandbyCommand {
             Self::Unprotect(args) => unprotect::run(&daemon(&args.client)?, &args).await,
             Self::Replicas(args) => list::run(&daemon(&args.client)?, &args).await,
             Self::Recover(args) => recover::run(&daemon(&args.client)?, &args).await,
+            Self::Points(args) => points::run(&daemon(&args.client)?, &args).await,
+            Self::Export(args) => export::run(&args, config).await,
             Self::Owners(args) => owners::list(&daemon(&args.client)?, &args).await,
             Self::Resolve(args) => owners::resolve(&daemon(&args.client)?, &args).await,
             Self::Unfence(args) => gate::unfence(&args, config).await,

@@ -1,11 +1,11 @@
 //! `lifeboat protect`: keeps standby replicas of VMs at another site.
 
-use clap::Args;
+use clap::{Args, builder::BoolishValueParser};
 use lifeboat_protocol::codes::Code;
 
 use super::{ChosenArgs, fail_with, request, wait};
 use crate::{
-    api::replicas::{Changed, Protect, ReplicaInfo, ReplicaRequest},
+    api::replicas::{Changed, Keep, Protect, ReplicaInfo, ReplicaRequest},
     cli::{
         args::{ClientArgs, values::name},
         connect::Daemon,
@@ -18,7 +18,7 @@ use crate::{
         replicas::{span, title},
         words::{size, time},
     },
-    units::parse_duration,
+    units::{ByteSize, parse_duration},
 };
 
 const HELP: &str = "\
@@ -27,6 +27,7 @@ Examples:
   lifeboat protect --group shop --to b2 --every 1m
   lifeboat protect --from a --to b
   lifeboat protect db --verify
+  lifeboat protect db --keep-recent 6 --keep-hourly 24 --keep-daily 7
 
 The first round copies the VM's disks to a host that could run it; later rounds send what has changed. \
 An evacuation then sends only the last changes, and `lifeboat recover` can start the VM if its host is lost. \
@@ -55,6 +56,22 @@ pub(in crate::cli) struct ProtectArgs {
     /// The interval between recovery points, at least 1s [default: as before, or 5m].
     #[arg(long, value_name = "DURATION", value_parser = interval_s, allow_hyphen_values = true)]
     every: Option<u64>,
+    /// Keep so many recovery points before the latest [default: as before, or 0].
+    #[arg(long, value_name = "N")]
+    keep_recent: Option<u8>,
+    /// Also keep the first point of each of so many hours.
+    #[arg(long, value_name = "N")]
+    keep_hourly: Option<u8>,
+    /// Also keep the first point of each of so many days.
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u8>,
+    /// The most space for each VM's earlier points, such as 50GiB, or `unlimited`.
+    #[arg(long, value_name = "SIZE", value_parser = space_bytes)]
+    keep_space: Option<u64>,
+    /// Take the points of these VMs at one instant, which pauses them briefly.
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    together: Option<bool>,
     /// Wait until each VM has a new recovery point.
     #[arg(long)]
     wait: bool,
@@ -63,6 +80,28 @@ pub(in crate::cli) struct ProtectArgs {
     verify: bool,
     #[command(flatten)]
     pub(super) client: ClientArgs,
+}
+
+fn space_bytes(text: &str) -> Result<u64, String> {
+    match text.parse() {
+        _ if text == "unlimited" => Ok(0),
+        Ok(ByteSize(bytes)) if bytes >= 1 << 20 => Ok(bytes),
+        _ => Err("it must be a size of at least 1MiB, or `unlimited`".into()),
+    }
+}
+
+fn retention(ReplicaInfo { keep, together, .. }: &ReplicaInfo) -> String {
+    let counts = [(keep.recent, "recent"), (keep.hourly, "hourly"), (keep.daily, "daily")];
+    let counts = counts
+        .into_iter()
+        .filter_map(|(count, kind)| Some(format!("{} {kind}", count.filter(|it| *it > 0)?)));
+    let Some(counts) = counts.reduce(|all, one| all + ", " + &one) else { return String::new() };
+    let space =
+        keep.space_bytes.map(|bytes| format!(", within {}", size(bytes))).unwrap_or_default();
+    format!(
+        "{}. Earlier points kept: {counts}{space}",
+        if *together { ", together with its group" } else { "" }
+    )
 }
 
 fn interval_s(text: &str) -> Result<u64, String> {
@@ -75,14 +114,36 @@ fn interval_s(text: &str) -> Result<u64, String> {
 
 pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failure> {
     let (chosen, to) = (args.chosen.chosen(), args.to.clone());
-    let protect = Protect { chosen, to, every_s: args.every, verify: args.verify };
-    let mut changed: Changed = request(daemon, &ReplicaRequest::Protect(protect)).await?;
+    let keep = Keep {
+        recent: args.keep_recent,
+        hourly: args.keep_hourly,
+        daily: args.keep_daily,
+        space_bytes: args.keep_space,
+    };
+    let protect = Protect {
+        chosen,
+        to,
+        every_s: args.every,
+        verify: args.verify,
+        keep,
+        together: args.together,
+    };
+    let wrap = if keep.is_empty() && args.together.is_none() {
+        ReplicaRequest::Protect
+    } else {
+        ReplicaRequest::ProtectPoints
+    };
+    let mut changed: Changed = request(daemon, &wrap(protect)).await?;
     if changed.replicas.is_empty() && changed.failures.is_empty() {
         changed.failures.push("no VM matches, so none was protected; see `lifeboat vms`".into());
     }
     let say = |text: &str| if args.client.json { Ok(()) } else { print(&legible::name(text)) };
-    for ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
-        say(&format!("{name} on {host} replicates to {replica_host} every {}.", span(*every_s)))?;
+    for one @ ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
+        say(&format!(
+            "{name} on {host} replicates to {replica_host} every {}{}.",
+            span(*every_s),
+            retention(one)
+        ))?;
     }
     changed.warnings.iter().for_each(|text| remark(&format!("warning: {text}")));
     if args.wait || args.verify {

@@ -2,23 +2,26 @@
 //!
 //! Invariant: only VMs that were shown as planned are recovered, and only after the operator's confirmation.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use comfy_table::Cell;
 use lifeboat_protocol::problem;
 
-use super::request;
+use super::{drill, points::parse_at, request};
 use crate::{
+    api::points::Test,
     api::replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome, ReplicaRequest},
     cli::{
         args::{ClientArgs, values::name},
         connect::Daemon,
         failure::Failure,
-        output::{can_ask, print, print_json, prompt, remark},
+        output::{self, can_ask, print, print_json, prompt, remark},
     },
     legible,
     render::{
         problems::with_codes,
-        replicas::span,
+        replicas::{service_table, span},
         table::{Mood, cell, table, text},
         words::{short, vms},
     },
@@ -30,8 +33,10 @@ Examples:
   lifeboat recover --from a
   lifeboat recover --from a1,a2 --to b2 web db --source-is-off
   lifeboat recover --from a --without c
+  lifeboat recover --test --html drill.html
+  lifeboat recover db --replace --at 2h
 
-Boots the VMs in priority order, from shared storage or from their replicas. Writes after a replica's recovery \
+Boots the VMs by priority and boot order, from shared storage or from their replicas. Writes after a replica's recovery \
 point are lost; DATA AGE shows its age. A VM that a reachable host has is never recovered. \
 --from also takes removed and reinstalled hosts. Repeat the command to boot a recovered VM whose boot failed.
 
@@ -44,12 +49,17 @@ after making sure that the VMs do not run there, and that nobody recovers or unf
 A VM is blocked if its lost host would start it after a boot without asking a reachable host. Make sure that it \
 cannot, and add --not-held.
 
+--replace recovers VMs whose hosts are reachable. It powers them off and undefines them there, and keeps their disks.
+
+--test boots throw-away copies on isolated networks, runs their checks, and removes them. It changes no VM, \
+so it needs no confirmation.
+
 Exit status:
   0  no VM is blocked or has failed
-  1  a VM is blocked or has failed, no VM of these hosts is known, not confirmed, or no daemon answers
+  1  a VM is blocked, has failed or did not pass its check, no VM of these hosts is known, not confirmed, or no daemon answers
   2  invalid arguments or configuration, or no terminal and no --source-is-off; nothing was changed";
 
-/// Start the VMs of lost hosts from replicas or shared storage.
+/// Start the VMs of lost hosts from replicas or shared storage, or test that.
 #[derive(Debug, Args)]
 #[command(after_long_help = HELP)]
 pub(in crate::cli) struct RecoverArgs {
@@ -57,7 +67,7 @@ pub(in crate::cli) struct RecoverArgs {
     #[arg(value_name = "VM", value_parser = name)]
     vms: Vec<String>,
     /// The lost site or host. May be repeated.
-    #[arg(long, required = true, value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
+    #[arg(long, required_unless_present_any = ["test", "replace"], value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
     from: Vec<String>,
     /// A site or host that may start VMs. May be repeated [default: all reachable hosts].
     #[arg(long, value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
@@ -74,11 +84,57 @@ pub(in crate::cli) struct RecoverArgs {
     /// Only show what would be done.
     #[arg(long)]
     dry_run: bool,
+    /// Use each VM's newest recovery point that is no later than this UTC time or age, such as 90m.
+    #[arg(long, value_name = "TIME", value_parser = parse_at)]
+    at: Option<u64>,
+    /// Power off and undefine the named VMs on their reachable hosts first. Their disks are kept.
+    #[arg(long, requires = "vms", conflicts_with_all = ["from", "source_is_off"])]
+    replace: bool,
+    /// With --replace: do not ask.
+    #[arg(long, short)]
+    yes: bool,
+    /// Only boot and check copies [default: of all protected VMs].
+    #[arg(long, conflicts_with_all = ["replace", "source_is_off", "without", "not_held", "dry_run"])]
+    test: bool,
+    /// With --test: leave the copies running.
+    #[arg(long)]
+    keep: bool,
+    /// With --test: only remove the copies that were kept.
+    #[arg(long, conflicts_with_all = ["keep", "html", "at", "from", "to"])]
+    clean: bool,
+    /// With --test: also write the report as a page.
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
 
 pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
+    match args {
+        RecoverArgs { yes: true, replace: false, .. } => Err(Failure::Usage(
+            "--yes goes with --replace; confirm the loss of a host with --source-is-off".into(),
+        )),
+        RecoverArgs { test: true, clean: true, vms, .. } => {
+            drill::clean(daemon, vms.clone(), args.client.json).await
+        }
+        RecoverArgs { test: true, vms, from, to, at, keep, .. } => {
+            let test = Test {
+                vms: vms.clone(),
+                from: from.clone(),
+                to: to.clone(),
+                at_ms: *at,
+                keep: *keep,
+            };
+            drill::run(daemon, test, args.html.as_deref(), args.client.json).await
+        }
+        RecoverArgs { keep: false, clean: false, html: None, .. } => recover(daemon, args).await,
+        _ => Err(Failure::Usage(
+            "--keep, --clean and --html need --test; nothing was changed".into(),
+        )),
+    }
+}
+
+async fn recover(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
     let mut all: Recoveries = request(daemon, &args.request(args.vms.clone(), false)).await?;
     let planned: Vec<String> =
         with(&all, RecoveryOutcome::Planned).map(|vm| vm.id.clone()).collect();
@@ -108,7 +164,21 @@ impl RecoverArgs {
     fn request(&self, vms: Vec<String>, source_is_off: bool) -> ReplicaRequest {
         let (from, to) = (self.from.clone(), self.to.clone());
         let (without, not_held) = (self.without.clone(), self.not_held);
-        ReplicaRequest::Recover(Recover { from, to, vms, source_is_off, without, not_held })
+        let request = if self.at.is_some() || self.replace {
+            ReplicaRequest::RecoverPoint
+        } else {
+            ReplicaRequest::Recover
+        };
+        request(Recover {
+            from,
+            to,
+            vms,
+            source_is_off,
+            without,
+            not_held,
+            at_ms: self.at,
+            replace: self.replace,
+        })
     }
 }
 
@@ -118,6 +188,12 @@ fn with(all: &Recoveries, outcome: RecoveryOutcome) -> impl Iterator<Item = &Rec
 
 fn confirm(lost_hosts: &[String], args: &RecoverArgs) -> Result<(), Failure> {
     let hosts = legible::name(&lost_hosts.join(", "));
+    if args.replace {
+        let question = format!(
+            "\nThis powers off and undefines the VMs on {hosts}. Their later writes stay only on the disks that are kept there. Replace them?"
+        );
+        return if args.yes { Ok(()) } else { output::confirm(&question) };
+    }
     if !can_ask() {
         return Err(Failure::Usage(format!(
             "no terminal to confirm on, so nothing was changed; make sure that these hosts are \
@@ -169,6 +245,12 @@ fn verdict(all: &Recoveries, from: &[String]) -> Result<(), Failure> {
              that `lifeboat status` shows the other site's hosts as alive",
             legible::name(&from.join(", "))
         ))),
+        (_, 0) if all.vms.iter().flat_map(|vm| &vm.service).any(|it| it.failure.is_some()) => {
+            Err(Failure::NotDone(problem!(
+                ServiceNotReady,
+                "the VMs are recovered, but not every service has answered; check their consoles and networks"
+            )))
+        }
         (_, 0) => Ok(()),
         (total, _) => Err(Failure::NotDone(problem!(
             RecoveryFailed,
@@ -205,7 +287,11 @@ fn render(all: &Recoveries) -> String {
         }
     }
     let gap = if notes.is_empty() { "" } else { "\n" };
-    format!("{}{gap}{notes}", text(made))
+    format!(
+        "{}{gap}{notes}{}",
+        text(made),
+        service_table(all.vms.iter().flat_map(|vm| &vm.service))
+    )
 }
 
 fn state(vm: &RecoveryInfo) -> (&'static str, Mood) {

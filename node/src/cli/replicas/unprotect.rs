@@ -26,7 +26,7 @@ Examples:
   lifeboat unprotect --from a1 --yes
 
 The VMs and their own disks stay as they are. It asks for confirmation only if a replica may be a last copy: \
-no reachable host protects its VM, or the VM has lost a disk.
+no reachable host protects its VM, the VM has lost a disk, or it has earlier recovery points.
 
 Exit status:
   0  the replicas are deleted
@@ -51,7 +51,11 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
     if !args.yes {
         let detached = detached(daemon, &chosen).await?;
         for one in &detached {
-            let why = if one.source_missing { "has lost its VM or a disk" } else { "is detached" };
+            let why = match one.state {
+                _ if one.source_missing => "has lost its VM or a disk",
+                ReplicaState::Detached => "is detached",
+                _ => "has earlier recovery points",
+            };
             remark(&format!("warning: the {} {why}, and may be the last copy", title(one)));
         }
         if !detached.is_empty() {
@@ -72,11 +76,18 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
     fail_with(&changed.failures, Code::ProtectFailed)
 }
 
-/// The detached replicas that may be chosen. One whose group or site is no longer known counts as chosen.
+fn has_earlier_points(ReplicaInfo { points, keep, .. }: &ReplicaInfo) -> bool {
+    // Another host may have them.
+    *points > Some(1) || keep.recent.max(keep.hourly).max(keep.daily) > Some(0)
+}
+
+/// The possible last copies that may be chosen. One whose group or site is no longer known counts as chosen.
 async fn detached(daemon: &Daemon, chosen: &Chosen) -> Result<Vec<ReplicaInfo>, Failure> {
     let Replicas { mut replicas, .. } =
         request(daemon, &ReplicaRequest::Replicas { local: false }).await?;
-    replicas.retain(|one| one.state == ReplicaState::Detached || one.source_missing);
+    replicas.retain(|one| {
+        one.state == ReplicaState::Detached || one.source_missing || has_earlier_points(one)
+    });
     if replicas.is_empty() {
         return Ok(replicas);
     }

@@ -8,7 +8,7 @@ use lifeboat_hypervisor::{
     policy::{PolicyChange, StoredPolicy},
 };
 use lifeboat_protocol::{
-    Node,
+    Node, boot_order,
     codes::{Code, split},
     membership::Liveness,
     message::VmState,
@@ -37,6 +37,10 @@ pub(super) struct PolicyJob {
     change: Option<PolicyChange>,
     /// Hosts whose VMs were asked for and cannot be seen.
     failures: Vec<String>,
+    /// The name and host of every VM.
+    known: BTreeMap<VmId, (String, String)>,
+    /// The VMs that the changed ones are to boot after.
+    after: BTreeSet<VmId>,
 }
 
 struct Target {
@@ -48,13 +52,22 @@ struct Target {
 impl PolicyJob {
     /// Fails, before anything is changed, if a value is invalid or a name does not select exactly one VM.
     pub(super) fn new(node: &Node, request: PolicyRequest) -> Result<Self, String> {
-        let PolicyRequest { vms: names, change } = request;
+        let PolicyRequest { vms: names, mut change } = request;
+        let (hosts, vms) = (node.nodes_view(clock::now()), node.vms_view(clock::now()));
+        let mut after = BTreeSet::new();
+        // A UUID survives a rename.
+        if let Some(serde_json::Value::String(words)) = change.get_mut("after") {
+            after = words
+                .split(',')
+                .map(|name| find(name, &vms).map(|it| convert::hypervisor_id(it.vm.vm.id)))
+                .collect::<Result<_, _>>()?;
+            *words = Vec::from_iter(after.iter().map(VmId::to_string)).join(",");
+        }
         let change = (!change.is_empty()).then(|| PolicyChange::try_from(change)).transpose();
         let change = change.map_err(|why| legible::name(&why))?;
         if names.is_empty() && change.is_some() {
             return Err("name the VMs to change, as in `lifeboat policy web --priority 90`".into());
         }
-        let (hosts, vms) = (node.nodes_view(clock::now()), node.vms_view(clock::now()));
         let unseen: BTreeMap<&str, String> =
             hosts.iter().filter_map(|host| Some((&*host.name, why_unseen(host)?))).collect();
         let chosen = match names.is_empty() {
@@ -66,7 +79,13 @@ impl PolicyJob {
         };
         let moving = vms.iter().filter(|one| is_migrating(one));
         let moving: BTreeSet<_> = moving.map(|one| one.vm.vm.id).collect();
-        let mut job = Self { by_host: BTreeMap::new(), change, failures: Vec::new() };
+        let settled = vms.iter().filter(|it| it.vm.state != VmState::Arriving);
+        let known = settled
+            .map(|it| {
+                (convert::hypervisor_id(it.vm.vm.id), (it.vm.vm.name.clone(), it.host.clone()))
+            })
+            .collect();
+        let mut job = Self { by_host: BTreeMap::new(), change, failures: Vec::new(), known, after };
         for one in chosen {
             let vm = &one.vm.vm;
             match unseen.get(&*one.host) {
@@ -85,6 +104,35 @@ impl PolicyJob {
         Ok(job)
     }
 
+    /// Follows the boot order from the changed VMs, and fails if it leads back to one.
+    pub(super) async fn check_order(&self, client: &Client) -> Result<(), String> {
+        let (deadline, changed) = (Instant::now() + WITHIN / 4, || self.by_host.values().flatten());
+        let mut order = BTreeMap::from_iter(changed().map(|vm| (vm.id, self.after.clone())));
+        let mut open = self.after.clone();
+        while let Some(vm) = open.pop_first() {
+            let Some((name, host)) = self.known.get(&vm).filter(|_| !order.contains_key(&vm))
+            else {
+                continue;
+            };
+            let read = policies::read(client, host, vec![vm], deadline).await;
+            let after = read
+                .map_err(|why| format!("cannot read the boot order of {name}: {why}"))?
+                .remove(&vm)
+                .unwrap_or_default()
+                .service
+                .after;
+            open.extend(&after);
+            order.insert(vm, after);
+        }
+        match changed().find(|vm| boot_order::needs(&order, vm.id).contains(&vm.id)) {
+            Some(vm) => Err(format!(
+                "{} would wait for itself in a cycle, so nothing was changed; `lifeboat policy` shows the boot order",
+                vm.name
+            )),
+            None => Ok(()),
+        }
+    }
+
     pub(super) async fn run(self, client: &Client) -> PolicyAnswer {
         let deadline = Instant::now() + WITHIN;
         let change = self.change.as_ref();
@@ -99,6 +147,11 @@ impl PolicyJob {
             match outcome {
                 Ok(policy) => answer.policies.push(policy),
                 Err(why) => answer.failures.push(why),
+            }
+        }
+        for word in answer.policies.iter_mut().flat_map(|it| &mut it.after) {
+            if let Some((name, _)) = word.parse().ok().and_then(|vm: VmId| self.known.get(&vm)) {
+                word.clone_from(name);
             }
         }
         answer.policies.sort_by(|a, b| (&a.host, &a.name).cmp(&(&b.host, &b.name)));
@@ -161,8 +214,16 @@ impl Target {
         host: &str,
         stored: Result<StoredPolicy, RequestError>,
     ) -> Result<PolicyInfo, String> {
-        let StoredPolicy { policy, pinned, deduplicate, replication, restart, problem, .. } =
-            stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;
+        let StoredPolicy {
+            policy,
+            pinned,
+            deduplicate,
+            replication,
+            restart,
+            service,
+            problem,
+            ..
+        } = stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;
         Ok(PolicyInfo {
             id: self.id.to_string(),
             name: self.name.clone(),
@@ -177,6 +238,16 @@ impl Target {
             stop_and_copy: policy.stop_and_copy,
             deduplicate,
             restart,
+            ready: service.ready.map(|it| it.to_string()),
+            ready_timeout_ms: service.ready_timeout_ms,
+            after: service.after.iter().map(VmId::to_string).collect(),
+            addresses: service
+                .addresses
+                .into_iter()
+                .map(|(address, mac)| {
+                    mac.iter().fold(address.into(), |text: String, mac| text + "@" + mac)
+                })
+                .collect(),
             quiesce: replication.quiesce,
             track_changes: replication.track_changes,
             problem: problem.as_deref().map(legible::name),

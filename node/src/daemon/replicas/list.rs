@@ -8,7 +8,7 @@ use lifeboat_protocol::problem;
 
 use super::snapshot::{self, Snapshot};
 use crate::{
-    api::replicas::{ReplicaInfo, ReplicaState, Replicas, RoundInfo},
+    api::replicas::{Keep, ReplicaInfo, ReplicaState, Replicas, RoundInfo},
     drivers::{
         replicas::{Report, Request, Status, ask},
         requests::{Client, RequestError},
@@ -65,6 +65,13 @@ pub(super) fn join(reports: &Reports) -> Vec<ReplicaInfo> {
             all.push(detached(host, replica));
         }
     }
+    for one in &mut all {
+        let holding =
+            one.id.parse().ok().and_then(|vm| reports.get(&one.replica_host)?.holding(vm));
+        (one.points, one.has_test_copy) =
+            (holding.map(|it| it.points), holding.is_some_and(|it| it.copy_bytes.is_some()));
+        one.test_age_s = holding.and_then(|it| Some(it.test_age_ms? / 1000));
+    }
     all.sort_by(|one, other| (&one.host, &one.name).cmp(&(&other.host, &other.name)));
     all
 }
@@ -105,6 +112,14 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
             repaired_bytes: last.repaired_bytes,
         }),
         problem,
+        keep: Keep {
+            recent: Some(terms.retention.recent),
+            hourly: Some(terms.retention.hourly),
+            daily: Some(terms.retention.daily),
+            space_bytes: terms.retention.space_bytes,
+        },
+        together: !terms.together.is_empty(),
+        ..ReplicaInfo::default()
     })
 }
 

@@ -1,7 +1,10 @@
 //! Runs the replication rounds that the protocol allows, and answers the operator's requests about replicas.
 
+mod boot_order;
+mod drill;
 mod list;
 mod owners;
+mod points;
 mod protect;
 mod recover;
 mod snapshot;
@@ -27,6 +30,7 @@ use super::{
 use crate::{
     api::{
         owners::{OwnerRequest, Owners},
+        points::PointRequest,
         replicas::{ReplicaRequest, Replicas},
     },
     config::Config,
@@ -156,9 +160,14 @@ impl Standby {
                 .set_reachable(others.filter(snapshot::is_reachable).map(|it| it.name).collect());
         }
         let due = service.due(|vm| node.has_current_copy(convert::vm_id(vm)));
+        // When power may end, no round waits for another.
+        let is_calm = !node.power_of(node.id()).on_battery
+            && node.emptied_for(now).is_none()
+            && node.departures().all().next().is_none();
         let job = |it: &replicas::Due| {
-            Job::new(convert::vm_id(it.vm), NodeId::of(&it.host), it.due_in)
-                .overdue_by(it.overdue_by)
+            let mut job = Job::new(convert::vm_id(it.vm), NodeId::of(&it.host), it.due_in);
+            job.is_grouped = it.is_grouped && is_calm;
+            job.overdue_by(it.overdue_by)
         };
         node.replicate(now, due.iter().map(job));
         due.iter().filter(|it| it.is_new).for_each(|it| node.retry_round(convert::vm_id(it.vm)));
@@ -178,6 +187,7 @@ impl Standby {
                     link: node.directory().link_name(round.link),
                     streams: node.streams(now, round.link),
                     weight: node.round_weight(now, round.link),
+                    is_grouped: due.iter().map(job).any(|it| it.vm == round.vm && it.is_grouped),
                 };
                 let (service, client, vm) =
                     (Arc::clone(service), Arc::clone(&self.client), round.vm);
@@ -210,7 +220,11 @@ impl Standby {
     }
 
     pub(super) fn handles(request: &Value) -> bool {
-        ReplicaRequest::OPS.iter().chain(&OwnerRequest::OPS).any(|op| request["op"] == *op)
+        ReplicaRequest::OPS
+            .iter()
+            .chain(&OwnerRequest::OPS)
+            .chain(&PointRequest::OPS)
+            .any(|op| request["op"] == *op)
     }
 
     /// Answers once the hosts concerned have.
@@ -223,6 +237,9 @@ impl Standby {
     ) {
         let parsed = match OwnerRequest::OPS.iter().any(|op| request["op"] == *op) {
             true => serde_json::from_value(request).map(Request::Owners),
+            false if PointRequest::OPS.iter().any(|op| request["op"] == *op) => {
+                serde_json::from_value(request).map(Request::Points)
+            }
             false => serde_json::from_value(request).map(Request::Replicas),
         };
         let (request, service) = match (parsed, self.service.clone()) {
@@ -238,7 +255,9 @@ impl Standby {
         };
         let with_vms = !matches!(
             request,
-            Request::Owners(_) | Request::Replicas(ReplicaRequest::Replicas { .. })
+            Request::Owners(_)
+                | Request::Points(PointRequest::Services {})
+                | Request::Replicas(ReplicaRequest::Replicas { .. })
         );
         let (seen, client) =
             (Snapshot::of(node, with_vms, membership.former()), Arc::clone(&self.client));
@@ -255,6 +274,7 @@ impl Standby {
 enum Request {
     Replicas(ReplicaRequest),
     Owners(OwnerRequest),
+    Points(PointRequest),
 }
 
 async fn serve(
@@ -266,11 +286,22 @@ async fn serve(
     Ok(match request {
         Request::Replicas(request) => match request {
             ReplicaRequest::Replicas { local } => json!(list::replicas(client, seen, local).await),
-            ReplicaRequest::Protect(it) => json!(protect::protect(client, seen, it).await?),
+            ReplicaRequest::Protect(it) | ReplicaRequest::ProtectPoints(it) => {
+                json!(protect::protect(client, seen, it).await?)
+            }
             ReplicaRequest::Unprotect(it) => json!(protect::unprotect(client, seen, &it).await?),
-            ReplicaRequest::Recover(it) => {
+            ReplicaRequest::Recover(it) | ReplicaRequest::RecoverPoint(it) => {
                 json!(recover::run(client, service.decider(), seen, &it).await?)
             }
+        },
+        Request::Points(request) => match request {
+            PointRequest::Points { vms } => json!(points::list(client, seen, &vms).await?),
+            PointRequest::Export { vm, at_ms, local } => {
+                json!(points::export(client, seen, vm, at_ms, local).await?)
+            }
+            PointRequest::Test(it) => json!(drill::run(client, seen, &it).await?),
+            PointRequest::EndTests { vms } => json!(drill::end(client, seen, &vms).await?),
+            PointRequest::Services {} => json!(boot_order::services(client, seen).await),
         },
         Request::Owners(request) => match request {
             OwnerRequest::Owners {} => json!(owners::list(service).await),

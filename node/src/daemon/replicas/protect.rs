@@ -7,6 +7,7 @@ use std::{
 
 use lifeboat_hypervisor::{
     VmId,
+    points::Retention,
     preflight::{Assessment, Finding},
     replicas::Terms,
 };
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 use super::{
     Refusal,
     list::{self, Reports},
+    points,
     snapshot::{self, Snapshot},
 };
 use crate::{
@@ -30,7 +32,10 @@ use crate::{
     drivers::{
         hypervisor::convert,
         preflight::check_vm,
-        replicas::{ANSWER_WITHIN, Request, Status, WORK_WITHIN, ask},
+        replicas::{
+            ANSWER_WITHIN, Request, Status, WORK_WITHIN, ask, points::Request as PointRequest,
+            together::MOST_MEMBERS,
+        },
         requests::Client,
     },
     legible,
@@ -54,6 +59,14 @@ pub(super) async fn protect(
     let known = seen.vms.iter().filter(is_here).map(Known::of);
     let chosen = choose(seen, &request.chosen, known.collect())?;
     let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let group = BTreeSet::from_iter(
+        chosen.iter().filter(|vm| vm.is_named || !vm.is_pinned).map(|vm| vm.id),
+    );
+    if request.together == Some(true) && !(2..=MOST_MEMBERS).contains(&group.len()) {
+        return Err(Refusal::Wrong(format!(
+            "--together takes 2 to {MOST_MEMBERS} VMs; name all of the group at once"
+        )));
+    }
     let mut placing =
         Placing { client, seen, allowed, booked: Booked::of(&reports), reports: &reports };
     let mut changed = Changed::default();
@@ -68,7 +81,19 @@ pub(super) async fn protect(
     }
     for vm in chosen.iter().filter(|vm| vm.is_named || !vm.is_pinned) {
         let stored = async {
-            let terms = Some(placing.terms(vm, request.every_s).await?);
+            let terms = with_points(placing.terms(vm, request.every_s).await?, &request, &group)?;
+            let is_older =
+                |host: &&String| reports.get(*host).is_some_and(|it| it.holdings.is_none());
+            if let Some(host) = [&vm.host, &terms.host]
+                .into_iter()
+                .find(is_older)
+                .filter(|_| terms.retention.count() > 0)
+            {
+                return Err(format!(
+                    "{host} runs a release that keeps one recovery point; upgrade it"
+                ));
+            }
+            let terms = Some(terms);
             let request = Request::SetTerms { vm: vm.id, terms, verify: request.verify };
             ask::<Option<Status>>(client, &vm.host, request, WORK_WITHIN)
                 .await
@@ -100,6 +125,28 @@ pub(super) async fn protect(
     Ok(changed)
 }
 
+fn with_points(
+    mut terms: Terms,
+    Protect { keep, together, .. }: &Protect,
+    group: &BTreeSet<VmId>,
+) -> Result<Terms, String> {
+    if let Some(together) = together {
+        terms.together = group.iter().copied().filter(|_| *together).collect();
+    }
+    let kept = &mut terms.retention;
+    // A power cut can end a group's round for only some of its members.
+    kept.recent = keep.recent.unwrap_or(kept.recent).max((!terms.together.is_empty()).into());
+    (kept.hourly, kept.daily) =
+        (keep.hourly.unwrap_or(kept.hourly), keep.daily.unwrap_or(kept.daily));
+    kept.space_bytes = keep.space_bytes.or(kept.space_bytes).filter(|bytes| *bytes > 0);
+    match kept.count() {
+        0..=Retention::MOST => Ok(terms),
+        count => {
+            Err(format!("it would have {count} earlier points; keep at most {}", Retention::MOST))
+        }
+    }
+}
+
 pub(super) async fn unprotect(
     client: &Client,
     seen: &Snapshot,
@@ -113,7 +160,9 @@ pub(super) async fn unprotect(
         it.protected.iter().map(move |it| (it.protected.vm, &it.protected.name, host))
     });
     let held = reports.values().flat_map(|it| &it.replicas).map(|it| (it.vm, &it.name, &it.source));
-    for (id, name, host) in protected.chain(held) {
+    let earlier =
+        reports.iter().flat_map(|(host, it)| it.holdings().map(move |it| (it.vm, &it.name, host)));
+    for (id, name, host) in protected.chain(held).chain(earlier) {
         if known.iter().all(|it| it.id != id) {
             known.push(Known { id, name: legible::name(name), host: host.clone(), ..Known::NONE });
         }
@@ -153,6 +202,9 @@ async fn remove(
             .map_err(|error| error.to_string())?;
         left.remove(host);
         is_deleted = true;
+    }
+    for (host, _) in reports.iter().filter(|(_, it)| it.holding(vm.id).is_some()) {
+        points::ask::<()>(client, host, PointRequest::Delete { vm: vm.id }).await?;
     }
     if let Some(host) = left.first() {
         return Err(format!(
@@ -335,13 +387,16 @@ impl Placing<'_> {
         let before = report.protected.iter().find(|it| it.protected.vm == vm.id);
         let before = before.and_then(|it| it.protected.terms.as_ref());
         let every_s = every_s.or(before.map(|it| it.every_s)).unwrap_or(DEFAULT_EVERY_S);
+        let mut terms =
+            before.cloned().unwrap_or_else(|| Terms::new(String::new(), String::new(), every_s));
+        terms.every_s = every_s;
         let stays = |host: &str| {
             self.allowed
                 .as_ref()
                 .is_none_or(|it| it.contains(host) && self.reports.contains_key(host))
         };
-        if let Some(before) = before.filter(|it| stays(&it.host)) {
-            return Ok(Terms::new(before.site.clone(), before.host.clone(), every_s));
+        if before.is_some_and(|it| stays(&it.host)) {
+            return Ok(terms);
         }
         let allowed = self.allowed.as_ref().ok_or("it has no replica yet; say where with --to")?;
         let named = self
@@ -368,7 +423,7 @@ impl Placing<'_> {
                     .and_then(Clone::clone)
                     .and_then(|it| self.booked.book(&host.name, vm, &it))
                 {
-                    Ok(()) => return Ok(Terms::new(host.site.clone(), host.name.clone(), every_s)),
+                    Ok(()) => return Ok(terms.towards(&host.site, &host.name)),
                     Err(why) => {
                         first_refusal.get_or_insert(format!("at {}: {why}", host.name));
                     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, future::pending, path::PathBuf, sync::Arc};
 
-use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_hypervisor::{Hypervisor, preflight::Finding};
 use lifeboat_protocol::{
     codes,
     output::{Notice, NoticeKind},
@@ -30,6 +30,7 @@ pub(super) enum Topic {
     HookProgram,
     HookRun,
     HookQueue,
+    Routes,
     Listener,
     Reload,
     Crash,
@@ -39,6 +40,7 @@ pub(super) struct Context {
     pub(super) host: String,
     pub(super) run_dir: PathBuf,
     pub(super) daemon: Client,
+    pub(super) hypervisor: Option<Arc<dyn Hypervisor>>,
     pub(super) settings: watch::Receiver<ServiceSettings>,
     /// `None` if no UPS is configured.
     pub(super) ups: watch::Sender<Option<Ups>>,
@@ -52,6 +54,7 @@ pub(super) struct Context {
 impl Context {
     pub(super) fn new(
         config: &Config,
+        hypervisor: Option<Arc<dyn Hypervisor>>,
         settings: watch::Receiver<ServiceSettings>,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Notice>) {
         let (notices, receiver) = mpsc::unbounded_channel();
@@ -60,6 +63,7 @@ impl Context {
             run_dir: config.run_dir.clone(),
             daemon: Client { socket: config.control_socket() },
             settings,
+            hypervisor,
             ups: watch::Sender::default(),
             readiness: watch::Sender::default(),
             counters: Counters::default(),
@@ -137,7 +141,12 @@ impl Context {
             let mut finding = Finding::warning(code, text, format!("do that on {}", self.host));
             finding.blocks = matches!(
                 topic,
-                Topic::Ups | Topic::Rule | Topic::HookProgram | Topic::HookRun | Topic::Crash
+                Topic::Ups
+                    | Topic::Rule
+                    | Topic::HookProgram
+                    | Topic::HookRun
+                    | Topic::Routes
+                    | Topic::Crash
             );
             Some(finding)
         };

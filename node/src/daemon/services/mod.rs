@@ -1,4 +1,4 @@
-//! What runs beside the event loop: power monitoring, the hook and the metrics endpoint.
+//! What runs beside the event loop: power monitoring, the hooks and the metrics endpoint.
 //!
 //! Each service is a task that asks the daemon through its control socket, like any other client. A service that is
 //! not configured only waits for a reload.
@@ -10,10 +10,11 @@ mod memo;
 mod monitoring;
 mod observer;
 mod power;
+mod routes;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_hypervisor::{Hypervisor, preflight::Finding};
 use lifeboat_protocol::{Instant, output::Notice, problem, restart, time::milliseconds};
 use tokio::{
     sync::{mpsc, watch},
@@ -42,14 +43,18 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) fn start(config: &Arc<Config>) -> anyhow::Result<Self> {
+    pub(super) fn start(
+        config: &Arc<Config>,
+        hypervisor: Option<Arc<dyn Hypervisor>>,
+    ) -> anyhow::Result<Self> {
         let (publish, settings) = watch::channel(config.service_settings()?);
-        let (context, notices) = Context::new(config, settings);
+        let (context, notices) = Context::new(config, hypervisor, settings);
         let (reloads, configs) = watch::channel(Arc::clone(config));
         let (queue, queued) = hook::Queue::new(Arc::clone(&context));
         let mut tasks = JoinSet::new();
         tasks.spawn(reload(Arc::clone(&context), configs, publish));
         tasks.spawn(power::run(Arc::clone(&context)));
+        tasks.spawn(routes::run(Arc::clone(&context)));
         tasks.spawn(hook::run(Arc::clone(&context), queued));
         tasks.spawn(observer::run(Arc::clone(&context), queue));
         tasks.spawn(monitoring::serve(Arc::clone(&context)));
@@ -170,7 +175,7 @@ async fn reload(
                 Topic::Reload,
                 problem!(
                     ConfigInvalid,
-                    "[power], [hook] and [monitoring] keep their old settings: {why}"
+                    "[power], [hook], [routes] and [monitoring] keep their old settings: {why}"
                 ),
             ),
         }
@@ -217,7 +222,7 @@ mod tests {
         };
         write("");
         let config = Arc::new(Config::load(&file).unwrap());
-        let mut services = Services::start(&config).unwrap();
+        let mut services = Services::start(&config, None).unwrap();
         let mut reload = async |sections: &str, expect: &[&str]| {
             write(sections);
             services.reconfigure(&config);

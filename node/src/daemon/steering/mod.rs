@@ -3,6 +3,7 @@
 mod adjust;
 mod restore;
 pub(super) mod select;
+pub(super) mod way_back;
 
 use serde_json::Value;
 
@@ -22,6 +23,17 @@ impl Handler<'_> {
         let answer = match serde_json::from_value(request) {
             Ok(SteeringRequest::Restore { id, dry_run }) => {
                 self.restore(id.as_deref(), dry_run).map(|answer| serde_json::json!(answer))
+            }
+            Ok(SteeringRequest::RestoreAll { id, dry_run }) => {
+                self.restore_all(id.as_deref(), dry_run).map(|answer| serde_json::json!(answer))
+            }
+            Ok(SteeringRequest::WayBack { vms }) => {
+                let (client, has_preflight) =
+                    (self.checks.client(), self.hypervisor.has_preflight());
+                tokio::spawn(async move {
+                    finish(responder, &way_back::check(&client, &vms, has_preflight).await)
+                });
+                return;
             }
             Ok(SteeringRequest::Adjust { id, deadline_ms, ceiling_bytes_per_sec, link }) => self
                 .adjust(id.as_deref(), deadline_ms, ceiling_bytes_per_sec, link.as_deref())

@@ -45,16 +45,69 @@ impl Handler<'_> {
         if !dry_run {
             cancels.iter().for_each(|id| self.command(Command::Cancel { id: *id, abort: false }));
             if !vms.is_empty() {
-                started = Some(self.start_return(of, terms)?);
+                started = Some(self.start_return(Selection::MovedBy(self.node.movers(of)), terms)?);
             }
         }
         Ok(Restore {
-            of: of.to_string(),
+            of: Some(of.to_string()),
+            more_ids: Vec::new(),
             cancels: cancels.iter().map(ToString::to_string).collect(),
             vms,
             missing,
             id: started.map(|id| id.to_string()),
         })
+    }
+
+    pub(super) fn restore_all(
+        &mut self,
+        id: Option<&str>,
+        dry_run: bool,
+    ) -> Result<Restore, Refusal> {
+        let mut recovered = self.recovered();
+        let has_evacuation = id.is_some()
+            || recovered.is_empty()
+            || self.to_restore(None, &self.node.evacuations_view(clock::now())).is_ok();
+        let mut all = if has_evacuation { self.restore(id, true)? } else { Restore::default() };
+        recovered.retain(|_, it| all.vms.iter().all(|known| known.id != it.id));
+        let vms = Vec::from_iter(recovered.values().cloned());
+        let cancels = self
+            .node
+            .evacuation_records()
+            .map(|it| it.id)
+            .filter(|id| all.cancels.contains(&id.to_string()));
+        let terms = self.way_back(&vms, &Vec::from_iter(cancels))?;
+        if !dry_run && has_evacuation {
+            all = self.restore(id, false)?;
+        }
+        let homes = Vec::from_iter(
+            recovered.iter().filter(|_| !dry_run).map(|(vm, it)| (*vm, NodeId::of(&it.to))),
+        );
+        for some in homes.chunks(Selection::MOST_RETURNING) {
+            let id =
+                self.start_return(Selection::Returning(some.into()), terms.clone())?.to_string();
+            all.more_ids.extend(all.id.replace(id));
+        }
+        all.vms.extend(vms);
+        Ok(all)
+    }
+
+    /// The VMs that are still where they were recovered, if their hosts are members.
+    fn recovered(&self) -> BTreeMap<VmId, Returning> {
+        // An earlier release could not read the selection.
+        let listed = self
+            .node
+            .vms_view(clock::now())
+            .into_iter()
+            .filter(|it| self.node.can_restart() && it.heard && !it.vm.vm.is_pinned());
+        let returning = |VmView { host: from, vm, .. }| {
+            let is_owner =
+                self.node.owner_view(vm.vm.id)?.owners.iter().any(|(owner, _)| *owner == from);
+            let to =
+                self.node.recovered_from(vm.vm.id).filter(|to| is_owner && *to != from)?.to_owned();
+            self.node.directory().site_of(NodeId::of(&to))?;
+            Some((vm.vm.id, Returning { id: vm.vm.id.to_string(), name: vm.vm.name, from, to }))
+        };
+        listed.filter_map(returning).collect()
     }
 
     fn to_restore(
@@ -65,7 +118,7 @@ impl Handler<'_> {
         if let Some(id) = id {
             return ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::Wrong);
         }
-        let is_restore = |id| matches!(self.node.selection(id), Selection::MovedBy(_));
+        let is_restore = |id| self.node.selection(id).returns();
         let has_moved =
             |view: &EvacuationView| view.arrived > 0 || !self.node.recovered_in(view.id).is_empty();
         let newest = views.iter().rev().find(|view| has_moved(view) && !is_restore(view.id));
@@ -166,8 +219,11 @@ impl Handler<'_> {
     }
 
     /// Starts the return, unless it is under way already.
-    fn start_return(&mut self, of: EvacuationId, terms: Terms) -> Result<EvacuationId, Refusal> {
-        let selection = Selection::MovedBy(self.node.movers(of));
+    fn start_return(
+        &mut self,
+        selection: Selection,
+        terms: Terms,
+    ) -> Result<EvacuationId, Refusal> {
         let is_same = |record: &&Record| {
             self.node.goes_on(record.id)
                 && *self.node.selection(record.id) == selection

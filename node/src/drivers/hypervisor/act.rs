@@ -32,7 +32,9 @@ use tokio::{
 use tracing::{debug, info, warn};
 
 use super::{cleanup::Ticket, convert, queues::Queues};
-use crate::drivers::{carrier::CarrierLink, host::page_cache::CacheLink};
+use crate::drivers::{
+    carrier::CarrierLink, host::page_cache::CacheLink, replicas::boots::Boots, requests::Client,
+};
 
 /// How long a destination may take until the memory of a guest flows that is to go ahead of it.
 const FLOWS_WITHIN: Duration = Duration::from_secs(30);
@@ -83,6 +85,7 @@ pub(super) struct Means {
     pub(super) moves_dir: PathBuf,
     pub(super) copy_storage: bool,
     pub(super) direct: bool,
+    pub(super) boots: Option<(Arc<Boots>, Arc<Client>)>,
     pub(super) inputs: UnboundedSender<Input>,
 }
 
@@ -167,7 +170,16 @@ impl Means {
                 self.tell(Input::Arrival(id, ArrivalEvent::Resumed(resumed)));
             }
             Task::Boot(id) => {
+                // The protocol repeats its order.
+                if let Some((boots, client)) = &self.boots
+                    && !boots.may_boot(client, id).await
+                {
+                    return;
+                }
                 let booted = self.power(vm, PowerOrder::Start).await.map_err(|e| e.to_string());
+                if let Some((boots, _)) = self.boots.as_ref().filter(|_| booted.is_ok()) {
+                    boots.watch(there).await;
+                }
                 self.tell(Input::Arrival(id, ArrivalEvent::Resumed(booted)));
             }
             Task::Power(order) => logged("start or stop", vm, self.power(vm, order)).await,

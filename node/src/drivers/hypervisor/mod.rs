@@ -15,7 +15,9 @@ use lifeboat_hypervisor::{Hypervisor, HypervisorEvent};
 use lifeboat_protocol::{Incarnation, Input, Node, VmId, restart::Consent};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::{carrier::CarrierLink, host::page_cache::PageCache};
+use super::{
+    carrier::CarrierLink, host::page_cache::PageCache, replicas::boots::Boots, requests::Client,
+};
 use crate::config::Config;
 pub(crate) use act::{Endpoint, Task};
 use act::{Means, actor};
@@ -41,6 +43,7 @@ impl HypervisorDriver {
         config: &Arc<Config>,
         incarnation: Incarnation,
         carrier: CarrierLink,
+        boots: Option<(Arc<Boots>, Arc<Client>)>,
         inputs: UnboundedSender<Input>,
     ) -> (Self, UnboundedReceiver<HypervisorEvent>) {
         let (progress_wanted, asked) = unbounded_channel();
@@ -58,6 +61,7 @@ impl HypervisorDriver {
             moves_dir: config.moves_dir(),
             copy_storage: config.hypervisor.copy_storage,
             direct: config.hypervisor.direct,
+            boots,
             inputs,
         });
         let cleanups = Cleanups::default();

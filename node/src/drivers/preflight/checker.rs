@@ -233,6 +233,7 @@ fn unanswered(hosts: &[String], why: &RequestError) -> Answers {
 fn legible_answers(answers: Answers) -> Answers {
     let assessment = |mut assessment: Assessment| {
         make_legible(&mut assessment.findings);
+        make_legible(&mut assessment.way_back);
         for file in &mut assessment.files {
             file.source = legible::name(&file.source);
             file.destination = legible::name(&file.destination);

@@ -57,7 +57,7 @@ impl Service {
             return Ok(());
         }
         let back = config.node(from).filter(|_| is_here(&terms));
-        let back = back.map(|host| Terms::new(host.site.clone(), host.name.clone(), terms.every_s));
+        let back = back.map(|host| terms.towards(&host.site, &host.name));
         // The second terms make the first replica obsolete.
         for terms in [terms].into_iter().chain(back) {
             self.driver().set_terms(vm, Some(terms)).await?;

@@ -3,6 +3,7 @@
 //! Each [request](super::requests) can be repeated. Disk data goes through the
 //! carrier, on the link's tokens.
 
+pub(crate) mod boots;
 mod decider;
 mod export;
 mod fencing;
@@ -10,8 +11,10 @@ mod files;
 mod follow;
 mod gatekeeper;
 pub(crate) mod kept;
+pub(crate) mod points;
 mod rounds;
 mod takeover;
+pub(crate) mod together;
 mod witness;
 
 use std::{
@@ -23,6 +26,7 @@ use std::{
 use futures::future::BoxFuture;
 use lifeboat_hypervisor::{
     Hypervisor, HypervisorError, VmId,
+    points::{Holding, Points},
     replicas::{Definition, Protected, Replica, Standby, Terms},
 };
 use lifeboat_protocol::{
@@ -39,12 +43,15 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use self::{
+    boots::Boots, gatekeeper::Gatekeeper, kept::Kept, rounds::Progress, together::Meetings,
+    witness::Witness,
+};
 pub(crate) use self::{
     decider::{Call, Decider},
     rounds::{Due, Route},
     takeover::Recovered,
 };
-use self::{gatekeeper::Gatekeeper, kept::Kept, rounds::Progress, witness::Witness};
 use super::{
     carrier::CarrierLink,
     requests::{Client, RequestError},
@@ -113,6 +120,37 @@ pub(crate) enum Request {
         order: RecoveryOrder,
         kept: Option<Box<Definition>>,
     },
+    /// The same from a chosen point. It is a request of its own, since an earlier release would ignore a further key.
+    TakeOverAt {
+        order: RecoveryOrder,
+        kept: Option<Box<Definition>>,
+        at_ms: u64,
+    },
+    /// To the owner of a VM that is to be recovered: stop and undefine it, and keep its disks.
+    GiveUp(RecoveryOrder),
+    /// To a VM's host. Response: its [`Definition`], if that can be read.
+    Describe {
+        vm: VmId,
+    },
+    Points(Box<points::Request>),
+    /// Response: a [`boots::Boot`] by VM.
+    Boots,
+    /// Response: [`boots::Readiness`].
+    Readiness {
+        vm: VmId,
+    },
+    /// To a VM's host. Response: whether the VM takes its points together with this group.
+    Join {
+        vm: VmId,
+        group: BTreeSet<VmId>,
+        invites: bool,
+    },
+    /// Response: the Unix time at which all members were there, if they were.
+    Meet {
+        vm: VmId,
+        members: BTreeSet<VmId>,
+        step: together::Step,
+    },
     /// To the owner that an operator has chosen.
     KeepInstance {
         vm: lifeboat_protocol::VmId,
@@ -144,6 +182,18 @@ pub(crate) struct Report {
     pub(crate) replicas: Vec<Replica>,
     /// The hosts whose definitions it keeps.
     pub(crate) keeps: BTreeSet<String>,
+    /// `None` from a release that keeps one point.
+    pub(crate) holdings: Option<Vec<Holding>>,
+}
+
+impl Report {
+    pub(crate) fn holdings(&self) -> impl Iterator<Item = &Holding> {
+        self.holdings.iter().flatten()
+    }
+
+    pub(crate) fn holding(&self, vm: VmId) -> Option<&Holding> {
+        self.holdings().find(|it| it.vm == vm)
+    }
 }
 
 /// A protected VM, as its host sees it.
@@ -163,6 +213,8 @@ pub(crate) struct Service {
     carrier: CarrierLink,
     decider: Decider,
     gatekeeper: Gatekeeper,
+    boots: Arc<Boots>,
+    meetings: Meetings,
     witness: Arc<Witness>,
     kept: Arc<Kept>,
     claims: Arc<Claims>,
@@ -192,6 +244,8 @@ impl Service {
             hypervisor: Arc::clone(hypervisor),
             carrier,
             gatekeeper: Gatekeeper::open(gate, decider.clone(), node, &driver.protected())?,
+            boots: Boots::new(Arc::clone(hypervisor), decider.clone(), notices.clone()),
+            meetings: Meetings::default(),
             decider,
             witness: Arc::default(),
             kept: Arc::new(Kept::new(config.state_dir.join("kept"))),
@@ -215,6 +269,7 @@ impl Service {
                 this.do_duties(&config),
                 this.declare_standby(),
                 this.export(&client),
+                points::give_way(this.hypervisor.points(), &this.decider),
                 this.tend_protections(&client),
                 compat::recovery::import(&client, &this.decider, &this.claims, reachable),
             );
@@ -236,6 +291,14 @@ impl Service {
 
     pub(crate) fn decider(&self) -> &Decider {
         &self.decider
+    }
+
+    pub(crate) fn boots(&self) -> Arc<Boots> {
+        Arc::clone(&self.boots)
+    }
+
+    fn points(&self) -> Result<&dyn Points, RequestError> {
+        self.hypervisor.points().ok_or_else(unsupported)
     }
 
     pub(crate) fn gatekeeper(&self) -> &Gatekeeper {
@@ -263,6 +326,7 @@ impl Service {
                     protected: self.statuses(),
                     replicas: self.driver().replicas().await?,
                     keeps: files::blocking(move || kept.hosts()).await?,
+                    holdings: self.hypervisor.points().map(Points::holdings),
                 })
             }
             Request::SetTerms { vm, terms, verify } => {
@@ -305,7 +369,28 @@ impl Service {
                 json!(self.driver().check_recovery(vm, kept.map(|it| *it)).await?)
             }
             Request::TakeOver { order, kept } => {
-                json!(self.take_over(order, kept.map(|it| *it)).await?)
+                json!(self.take_over(order, kept.map(|it| *it), None).await?)
+            }
+            Request::TakeOverAt { order, kept, at_ms } => {
+                json!(self.take_over(order, kept.map(|it| *it), Some(at_ms)).await?)
+            }
+            Request::GiveUp(order) => json!(self.give_up(order).await?),
+            Request::Points(request) => {
+                points::serve(self.points()?, &self.decider, *request).await?
+            }
+            Request::Describe { vm } => json!(
+                self.driver()
+                    .definitions()
+                    .await?
+                    .into_iter()
+                    .find(|it| it.0 == vm)
+                    .and_then(|it| it.1)
+            ),
+            Request::Boots => json!(self.boots.all()),
+            Request::Readiness { vm } => json!(self.boots.readiness(vm).await),
+            Request::Join { vm, group, invites } => json!(self.join(vm, &group, invites)),
+            Request::Meet { vm, members, step } => {
+                json!(self.meetings.attend(vm, members, step).await)
             }
             Request::KeepInstance { vm } => json!(self.keep_instance(vm).await?),
             Request::Inherit { vm, terms } => json!(self.inherit(client, &from, vm, terms).await?),
@@ -392,7 +477,7 @@ impl Service {
         let prospect = self.driver().check_recovery(claim.vm, kept.clone()).await?;
         let mut order = compat::recovery::order(&claim);
         (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
-        match self.take_over(order, kept).await {
+        match self.take_over(order, kept, None).await {
             Err(RequestError::OutcomeUnknown(why)) => {
                 Ok(Recovered { prospect: None, failure: Some(why.text) })
             }

@@ -3,6 +3,7 @@
 //! Invariant: each end closes its carrier move by itself, whatever becomes of the other.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, Permissions},
     io,
     os::unix::{fs::PermissionsExt, net},
@@ -23,7 +24,7 @@ use tokio::{
 };
 use tracing::debug;
 
-use super::{ANSWER_WITHIN, Request, Service, Status, ask, files, lock, reason};
+use super::{ANSWER_WITHIN, Request, Service, Status, ask, files, lock, reason, together};
 use crate::{
     config::Config,
     drivers::{carrier::CarrierLink, requests::Client},
@@ -39,6 +40,7 @@ pub(crate) struct Route {
     pub(crate) link: String,
     pub(crate) streams: u16,
     pub(crate) weight: u16,
+    pub(crate) is_grouped: bool,
 }
 
 /// What is known about a VM's rounds since this daemon started.
@@ -51,6 +53,10 @@ pub(super) struct Progress {
     is_new: bool,
     verify: bool,
     running: u32,
+    /// Whether another member of its group has asked for the next round.
+    is_invited: bool,
+    /// Whether its last point was not taken together with its group.
+    is_apart: bool,
     /// The result of the last verification, which later rounds do not replace.
     repaired_bytes: Option<u64>,
     problem: Option<String>,
@@ -65,6 +71,7 @@ pub(crate) struct Due {
     pub(crate) overdue_by: Duration,
     /// Whether an operator has just asked for a round.
     pub(crate) is_new: bool,
+    pub(crate) is_grouped: bool,
 }
 
 /// One end of a carrier move, which is closed when this is dropped.
@@ -112,6 +119,18 @@ impl Service {
         (progress.is_new, progress.problem, progress.repaired_bytes) = (true, None, None);
     }
 
+    pub(super) fn join(&self, vm: VmId, group: &BTreeSet<VmId>, invites: bool) -> bool {
+        let is_member = self.driver().protected().iter().any(|it| {
+            it.vm == vm && it.terms.as_ref().is_some_and(|terms| terms.together == *group)
+        });
+        if let Some(progress) =
+            lock(&self.progress).get_mut(&vm).filter(|it| is_member && invites && it.running == 0)
+        {
+            progress.is_invited = true;
+        }
+        is_member
+    }
+
     /// Makes a round of every protected VM due.
     pub(crate) fn request_rounds(&self) {
         self.driver().protected().iter().for_each(|it| self.request_round(it.vm, false));
@@ -139,13 +158,15 @@ impl Service {
             let progress = all.entry(one.vm).or_default();
             let every = Duration::from_secs(terms.every_s);
             let age = age_ms(one).map_or(every, Duration::from_millis);
-            let is_wanted = progress.requested > progress.served || progress.running > 0;
+            let is_wanted =
+                progress.requested > progress.served || progress.running > 0 || progress.is_invited;
             Some(Due {
                 vm: one.vm,
                 host: terms.host.clone(),
                 due_in: if is_wanted { Duration::ZERO } else { every.saturating_sub(age) },
                 overdue_by: age.saturating_sub(every),
                 is_new: std::mem::take(&mut progress.is_new),
+                is_grouped: !terms.together.is_empty() && one.last.is_some(),
             })
         };
         protected.iter().filter_map(due).collect()
@@ -176,14 +197,14 @@ impl Service {
         let Some(protected) = self.driver().protected().into_iter().find(|it| it.vm == vm) else {
             return false;
         };
-        let (request, verify) = {
+        let (request, verify, invites) = {
             let mut all = lock(&self.progress);
             let progress = all.entry(vm).or_default();
             progress.running += 1;
-            (progress.requested, progress.verify)
+            (progress.requested, progress.verify, !std::mem::take(&mut progress.is_invited))
         };
         let (_running, name) = (Running(self, vm), &protected.name);
-        let result = self.send(client, &protected, &route, verify).await;
+        let result = self.send(client, &protected, &route, verify, invites).await;
         let mut all = lock(&self.progress);
         let progress = all.entry(vm).or_default();
         match &result {
@@ -225,6 +246,7 @@ impl Service {
         protected: &Protected,
         route: &Route,
         verify: bool,
+        invites: bool,
     ) -> Result<Round, String> {
         let (config, vm) = (client.config(), protected.vm);
         let to = config.node(&route.host).ok_or("that host is no longer a member")?;
@@ -247,7 +269,27 @@ impl Service {
         opened.await.map_err(|error| format!("the carrier failed ({error})"))?;
         let stream = async { for_driver(UnixStream::connect(&end.socket).await?) };
         let stream = stream.await.map_err(|error| format!("the carrier failed ({error})"))?;
-        self.driver().replicate(vm, stream, verify).await.map_err(reason)
+        let Some((points, terms)) =
+            self.hypervisor.points().zip(protected.terms.as_ref()).filter(|_| route.is_grouped)
+        else {
+            return self.driver().replicate(vm, stream, verify).await.map_err(reason);
+        };
+        let (barrier, meetings) =
+            together::barrier(client, &self.decider, vm, terms.together.clone(), invites);
+        let (round, instant_ms) =
+            tokio::join!(points.replicate_together(vm, stream, verify, barrier), meetings);
+        let (round, is_apart) = (round.map_err(reason)?, instant_ms.is_none());
+        if !std::mem::replace(&mut lock(&self.progress).entry(vm).or_default().is_apart, is_apart)
+            && is_apart
+        {
+            let text = problem!(
+                GroupApart,
+                "{} got a recovery point without the rest of its group; see `lifeboat replicas`",
+                protected.name
+            );
+            self.notify(NoticeKind::Failed, text);
+        }
+        Ok(round)
     }
 
     /// Ends the replica's previous round, whose source has given it up.

@@ -43,12 +43,13 @@ impl Service {
         &self,
         order: RecoveryOrder,
         kept: Option<Definition>,
+        at_ms: Option<u64>,
     ) -> Result<Recovered, RequestError> {
         let vm = order.vm;
         let prospect =
             match self.decider.with(move |node, _| is_owned_by(node, vm, Cause::Recovered)).await {
                 true => None,
-                false => self.acquire(order, kept).await?,
+                false => self.acquire(order, kept, at_ms).await?,
             };
         let failure = self.boot(vm).await.err().map(|why| why.problem().text.clone());
         Ok(Recovered { prospect, failure })
@@ -58,10 +59,19 @@ impl Service {
         &self,
         mut order: RecoveryOrder,
         kept: Option<Definition>,
+        at_ms: Option<u64>,
     ) -> Result<Option<Prospect>, RequestError> {
         let (vm, there) = (order.vm, convert::hypervisor_id(order.vm));
         order.shares_disks = self.hypervisor.preflight().is_some_and(|it| it.shares_disks(there));
         let promised = self.point_in_migration(there, &kept).await;
+        let chosen = at_ms.map(|at_ms| self.points().map(|points| (points, at_ms))).transpose()?;
+        // A reachable host has given the VM up, which this one may not have learnt yet.
+        if order.lost.is_empty() {
+            let order = order.clone();
+            self.decider
+                .until(READY_WITHIN, move |node, now| node.check_recovery(now, &order).is_ok())
+                .await;
+        }
         self.decider.with(move |node, now| node.recover(now, order)).await.map_err(
             |why| match why {
                 Refusal::Recovering(_) => RequestError::unknown(why),
@@ -71,8 +81,9 @@ impl Service {
         let mut defined = None;
         if self.next_step(vm).await == Progress::Define {
             self.await_clean_up(vm).await;
-            defined = Some(match promised {
-                Some(at_ms) if self.point(there, &kept).await < Some(at_ms.saturating_sub(SAME_POINT_MS)) => Err(HypervisorError::Refused {
+            defined = Some(match (chosen, promised) {
+                (Some((points, at_ms)), _) => points.recover_at(there, kept, at_ms).await,
+                (_, Some(at_ms)) if self.point(there, &kept).await < Some(at_ms.saturating_sub(SAME_POINT_MS)) => Err(HypervisorError::Refused {
                     what: "recover a VM".into(),
                     reason: "what its migration had sent is unusable, so its data is older than was shown; run `lifeboat recover` again".into(),
                 }),
@@ -140,8 +151,25 @@ impl Service {
         }
         if self.decider.with(move |node, _| is_due(node)).await {
             self.driver().start(convert::hypervisor_id(vm)).await?;
+            self.boots.watch(convert::hypervisor_id(vm)).await;
         }
         Ok(())
+    }
+
+    /// Does what an administrator would with `virsh destroy` and `virsh undefine`. Can be repeated.
+    pub(super) async fn give_up(&self, order: RecoveryOrder) -> Result<(), RequestError> {
+        let (vm, asked) = (convert::hypervisor_id(order.vm), order.clone());
+        self.decider
+            .with(move |node, now| node.check_replacement(now, &asked))
+            .await
+            .map_err(RequestError::failed)?;
+        self.driver().stop(vm).await?;
+        self.driver().retire(vm).await?;
+        let is_noted = self
+            .decider
+            .until(READY_WITHIN, move |node, now| node.check_recovery(now, &order).is_ok())
+            .await;
+        if is_noted { Ok(()) } else { Err(RequestError::unknown(Refusal::NotReady)) }
     }
 
     /// Ends a conflict in favour of this host. Can be repeated.

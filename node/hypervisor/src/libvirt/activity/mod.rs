@@ -3,6 +3,7 @@
 mod convergence;
 pub(super) mod incoming;
 pub(super) mod interrupt;
+mod leases;
 pub(super) mod moves;
 pub(super) mod outgoing;
 pub(super) mod phase;
@@ -34,6 +35,7 @@ const POLL: Duration = Duration::from_millis(20);
 type Turns = Arc<Mutex<BTreeMap<VmId, (Work, Arc<Interrupt>)>>>;
 
 pub(crate) struct Activity {
+    pub(crate) tests: leases::Leases,
     pub(crate) moves: Moves,
     pub(crate) outgoing: Outgoing,
     pub(crate) incoming: Incoming,
@@ -51,6 +53,7 @@ pub(crate) struct Turn {
 impl Activity {
     pub(crate) fn new(records: Arc<Records>, run_directory: &Path) -> Self {
         Self {
+            tests: leases::Leases::default(),
             moves: Moves::default(),
             outgoing: Outgoing::default(),
             incoming: Incoming::new(run_directory),

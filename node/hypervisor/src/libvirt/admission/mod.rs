@@ -8,6 +8,7 @@ mod files;
 mod occupant;
 pub(super) mod replicas;
 mod space;
+mod way_back;
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +31,7 @@ use crate::{
         disks::overlay,
         host::{Host, autostart, host_checks},
         needs::{
-            self, Manifest, machine,
+            self, Manifest, machine, networks,
             placement::Action,
             pools::Pool,
             residents::{Resident, Use},
@@ -112,6 +113,7 @@ pub(super) fn decide(
                 .filter_map(|(item, action)| space::count_holes(item, action)),
         );
     }
+    space::count_as_free(&mut actions, |filesystem| host.records.reclaimable(filesystem));
     let free_bytes = space::check(&mut actions, &arrivals, &mut findings);
 
     let mut directories = Vec::new();
@@ -152,6 +154,8 @@ pub(super) fn decide(
         |it: &Finding| it.blocks && !live_only.contains(it) && it.code != "snapshots-lost";
     let mut assessment = Assessment {
         allows_restart: !findings.iter().any(blocks_boot) && boots_with_its_disks(manifest),
+        segments: networks::segments(manifest, &mapping),
+        way_back: way_back::check(&host.settings, manifest).into_iter().collect(),
         free_bytes,
         migration_only,
         fingerprint: fingerprint(host, manifest),

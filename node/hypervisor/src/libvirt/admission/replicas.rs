@@ -6,7 +6,7 @@ use crate::{
     VmId,
     files::{paths, status::allocated_at},
     libvirt::{
-        disks::overlay,
+        disks::{overlay, retired},
         host::Host,
         needs::{self, Item, Kind, Manifest, Purpose, Role, Travelling, placement::Action},
         records::replica,
@@ -25,11 +25,14 @@ pub(crate) fn use_replica(
     actions: &mut [Action],
     findings: &mut Vec<Finding>,
 ) {
-    let Some(Travelling { purpose, pending, .. }) = &manifest.protection else { return };
+    let Some(Travelling { purpose, pending, terms, .. }) = &manifest.protection else { return };
     let replica = host.records.replicas.get(manifest.vm);
     let decided = || manifest.items.iter().zip(actions.iter());
     let obstacle =
         decided().find_map(|(item, action)| Some((item, obstacle(manifest, item, action)?)));
+    // Its kept disks then seed the replica.
+    let returns = terms.as_ref().is_some_and(|it| it.host == host.settings.host)
+        && retired::exists(&host.config.definitions, manifest.vm);
     match (purpose, obstacle) {
         (Purpose::Round, None) => {}
         (Purpose::Round, Some((item, why))) => {
@@ -40,7 +43,7 @@ pub(crate) fn use_replica(
             ));
         }
         (Purpose::Migration, None)
-            if replica.is_some()
+            if (replica.is_some() || returns)
                 && decided().all(|(item, action)| suits_migration(item, mapping, action)) => {}
         _ => return,
     }

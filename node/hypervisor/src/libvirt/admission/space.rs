@@ -79,6 +79,17 @@ pub(super) fn check(
     available
 }
 
+/// Adds the space that can be made on each file system.
+pub(super) fn count_as_free(actions: &mut [Action], reclaimable: impl Fn(u64) -> u64) {
+    for action in actions {
+        if let Action::Copy(placement) = action
+            && let Some(filesystem) = &mut placement.filesystem
+        {
+            filesystem.free_bytes += reclaimable(filesystem.id);
+        }
+    }
+}
+
 /// Reserves the whole size of a sparse raw image whose mirror will fill its holes.
 pub(super) fn count_holes(item: &Item, action: &mut Action) -> Option<Finding> {
     let Action::Copy(placement) = action else { return None };

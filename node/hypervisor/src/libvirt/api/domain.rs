@@ -152,8 +152,29 @@ pub(crate) fn refuse_over_saved_state(domain: &Domain) -> Result<(), Failure> {
     Ok(())
 }
 
+/// `None` for a test copy, which is no VM of this host.
 pub(crate) fn id_of(domain: &Domain) -> Option<VmId> {
-    domain.uuid_string().ok()?.parse().ok()
+    domain.uuid_string().ok()?.parse().ok().filter(|vm: &VmId| !vm.0.starts_with(TEST_COPY))
+}
+
+/// How the UUID of a test copy begins.
+const TEST_COPY: &[u8] = b"lifeboat";
+
+pub(crate) fn id_of_copy(vm: VmId) -> VmId {
+    let mut id = *blake3::hash(&vm.0).as_bytes().first_chunk().expect("a hash is longer");
+    id[..TEST_COPY.len()].copy_from_slice(TEST_COPY);
+    VmId(id)
+}
+
+pub(crate) const AGENT_CHANNEL: &str = "org.qemu.guest_agent.0";
+
+/// Whether a guest agent is connected, by the `live` definition.
+pub(crate) fn has_agent(live: &str) -> Result<bool, Failure> {
+    let document = xml::parse(live)?;
+    let targets = xml::Query::all(document.root_element(), "devices/channel/target");
+    Ok(targets.iter().any(|it| {
+        (it.attribute("name"), it.attribute("state")) == (Some(AGENT_CHANNEL), Some("connected"))
+    }))
 }
 
 /// How long libvirt may wait for a QEMU until it counts as one that hangs.

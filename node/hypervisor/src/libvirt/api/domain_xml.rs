@@ -185,6 +185,7 @@ pub(crate) fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
             "migrate" => {}
             // Read with the stored policy.
             "deduplicate" | "quiesce" | "track-changes" | "restart" => {}
+            "ready" | "ready-timeout-ms" | "after" | "addresses" => {}
             _ => return Err(format!("{name}: no such attribute")),
         }
     }

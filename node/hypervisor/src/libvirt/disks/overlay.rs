@@ -87,6 +87,19 @@ pub(crate) fn create(domain: &Domain, disks: &[&Item]) -> Result<(), Failure> {
     Ok(domain.create_snapshot_xml(&snapshot, flags).map(drop)?)
 }
 
+/// Puts an overlay on a disk of a VM that is shut off.
+pub(crate) fn create_offline(domain: &Domain, item: &Item) -> Result<(), Failure> {
+    let (text, file) = (definition_of(domain)?, path(item.path()));
+    let document = xml::parse(&text)?;
+    let mut disks = document.root_element().all("devices/disk").into_iter();
+    let Some(disk) = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref())
+    else {
+        return Ok(());
+    };
+    set_aside(&file).and_then(|()| create_image(item, &file)).map_err(at(&file))?;
+    add_to_definition(domain, disk, &file)
+}
+
 /// Makes `file` an empty image on top of an item, with the same owner.
 pub(crate) fn create_image(item: &Item, file: &Path) -> io::Result<()> {
     let size = item.virtual_size().unwrap_or(0);

@@ -26,6 +26,10 @@ pub(crate) fn save(directory: &Path, vm: VmId, domain: &Domain) -> Result<(), Fa
     Ok(())
 }
 
+pub(crate) fn exists(directory: &Path, vm: VmId) -> bool {
+    files(directory, vm).take(1).any(|file| file.exists())
+}
+
 /// The VM has returned and taken the paths of its kept disks. Their definition must not name its live ones.
 pub(crate) fn follow_renames(directory: &Path, vm: VmId, renamed: BTreeMap<PathBuf, PathBuf>) {
     let mut rewrite = Rewrite::default();

@@ -267,11 +267,14 @@ fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
         (record.untracked_bytes(manifest, run.as_deref()), record.has_lost_disk());
     let deleted = record.deleted_disks();
     let Protection { terms, obsolete, bitmaps, frozen, .. } = record;
-    let every_s = terms.as_ref().map_or(0, |terms| terms.every_s);
+    let (site, name) = (&host.settings.site, &host.settings.host);
+    let reversed = terms
+        .as_ref()
+        .map_or_else(|| Terms::new(site.clone(), name.clone(), 0), |it| it.towards(site, name));
     // QEMU has not activated the disks of a guest that arrived paused.
     let is_usable = terms.is_some() && host.activity.unresumed.waited(vm).is_none();
     Some(Travelling {
-        reversed: Terms::new(host.settings.site.clone(), host.settings.host.clone(), every_s),
+        reversed,
         pending: host.estimates.pending(vm),
         memory_bytes: host.listed.vm(vm).map_or(0, |known| known.memory),
         purpose: if is_usable { Purpose::Migration } else { Purpose::FullCopy },

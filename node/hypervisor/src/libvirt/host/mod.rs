@@ -2,6 +2,7 @@
 
 pub(super) mod autostart;
 pub(super) mod describe;
+pub(super) mod guests;
 pub(super) mod host_checks;
 pub(super) mod listed;
 pub(super) mod metadata;
@@ -31,6 +32,7 @@ pub(crate) struct Host {
     pub(crate) digests: Digests,
     pub(crate) estimates: Estimates,
     pub(crate) listed: Listed,
+    answers: Arc<guests::Answers>,
     pub(crate) subscribers: Subscribers,
     /// The user that QEMU runs as.
     pub(crate) owner: Arc<owner::Known>,
@@ -45,6 +47,7 @@ impl Host {
             digests: Digests::default(),
             estimates: Estimates::default(),
             listed: Listed::default(),
+            answers: Arc::default(),
             subscribers: Subscribers::default(),
             owner: Arc::default(),
             config,

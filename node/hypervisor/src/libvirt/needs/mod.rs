@@ -8,6 +8,7 @@
 pub(super) mod estimates;
 pub(super) mod hidden;
 pub(super) mod machine;
+pub(super) mod networks;
 pub(super) mod placement;
 pub(super) mod policy;
 pub(super) mod pools;

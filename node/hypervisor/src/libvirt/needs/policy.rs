@@ -10,6 +10,7 @@ use roxmltree::Node;
 
 use super::{Declared, Manifest};
 use crate::{
+    guests::Service,
     libvirt::api::{
         domain_xml::NAMESPACE,
         xml::{self, Query},
@@ -65,11 +66,24 @@ impl StoragePolicy {
 
 /// The replication policy of a VM's first definition.
 pub(crate) fn replication(manifest: &Manifest) -> Replication {
-    let document = manifest.definitions().next().and_then(|text| xml::parse(text).ok());
-    let policies = document.iter().flat_map(|it| it.root_element().all("metadata/policy"));
-    let policy = policies.into_iter().find(|it| it.tag_name().namespace() == Some(NAMESPACE));
-    Replication::read(|key| policy?.attribute(&*key.replace('_', "-")).map(String::from)).0
+    Replication::read(attributes(manifest.definitions().next().unwrap_or_default())).0
 }
+
+pub(crate) fn service(definition: &str) -> Service {
+    Service::read(attributes(definition)).0
+}
+
+/// Gives the attributes of a definition's policy by their JSON keys.
+fn attributes(definition: &str) -> impl Fn(&str) -> Option<String> {
+    let document = xml::parse(definition).ok();
+    move |key| {
+        let policies = document.as_ref()?.root_element().all("metadata/policy");
+        let policy =
+            policies.into_iter().find(|it| it.tag_name().namespace() == Some(NAMESPACE))?;
+        policy.attribute(&*key.replace('_', "-")).map(String::from)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -227,6 +227,11 @@ pub(crate) fn drop_top_image(text: &str, target: &str) -> Result<String, Failure
     }
 }
 
+/// For a disk whose top image has all of its data.
+pub(crate) fn drop_backing_images(text: &str, target: &str) -> Result<String, Failure> {
+    edit_disk(text, target, |disk| Some(vec![(disk.first("backingStore")?.range(), String::new())]))
+}
+
 /// Gives a disk a file as its top image.
 pub(crate) fn put_on_file(text: &str, target: &str, file: &Path) -> Result<String, Failure> {
     edit_disk(text, target, |disk| {

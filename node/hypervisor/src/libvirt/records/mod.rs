@@ -7,20 +7,26 @@
 
 pub(super) mod arrival;
 pub(super) mod departure;
+pub(super) mod history;
 pub(super) mod protection;
 pub(super) mod replica;
+pub(super) mod test_copy;
 
 use std::{
+    os::unix::fs::MetadataExt,
     path::Path,
     sync::{Mutex, MutexGuard},
 };
 
 use lifeboat_store::Error;
 
-use self::{arrival::Arrival, departure::Departure, protection::Protections, replica::Replica};
+use self::{
+    arrival::Arrival, departure::Departure, history::Histories, protection::Protections,
+    replica::Replica, test_copy::TestCopy,
+};
 use crate::{
     VmId,
-    files::{provenance::Provenance, store::Store},
+    files::{provenance::Provenance, status::allocated, store::Store},
     libvirt::{api::failure::Failure, needs::residents::Use, support::lock},
     preflight::Finding,
 };
@@ -44,6 +50,8 @@ pub(crate) struct Records {
     pub(crate) departures: Store<Departure>,
     pub(crate) protections: Protections,
     pub(crate) replicas: Store<Replica>,
+    pub(crate) histories: Histories,
+    pub(crate) copies: Store<TestCopy>,
     pub(crate) provenance: Provenance,
     host: String,
     admitting: Mutex<()>,
@@ -58,6 +66,8 @@ impl Records {
             departures: Store::open(beside("outgoing")),
             protections: Protections::open(beside("protected")),
             replicas: Store::open(beside("replicas")),
+            histories: Histories::open(beside("points")),
+            copies: Store::open(beside("test-copies")),
             provenance: Provenance::new(beside("origins")),
             host,
             admitting: Mutex::default(),
@@ -101,6 +111,27 @@ impl Records {
                 findings.push(self.blocker(&subject, &error, loss));
             }
         }
+        for (faults, what, loss) in [
+            (
+                self.histories.records.refresh(),
+                "a VM's rounds and earlier recovery points",
+                "those points are then lost, and their files stay",
+            ),
+            (
+                self.copies.refresh(),
+                "a VM's test recoveries",
+                "then destroy its test copy, and delete that copy's files",
+            ),
+        ] {
+            let warn = |(_, error): (_, Error)| {
+                Finding::warning(
+                    Error::CODE,
+                    format!("{what} are blocked on {} by {error}", self.host),
+                    error.remedy(loss),
+                )
+            };
+            findings.extend(faults.into_iter().map(warn));
+        }
         findings.extend(self.provenance.faults().iter().map(origin_blocker));
         findings
     }
@@ -140,6 +171,22 @@ impl Records {
             }));
         }
         uses
+    }
+
+    /// The space that earlier recovery points and test copies take on a file system.
+    pub(crate) fn reclaimable(&self, filesystem: u64) -> u64 {
+        let points = self.histories.vms().into_iter().flat_map(|vm| self.histories.get(vm).points);
+        let copies = self
+            .copies
+            .vms()
+            .into_iter()
+            .filter_map(|vm| self.copies.get(vm))
+            .flat_map(|it| it.files);
+        let files = points
+            .flat_map(|it| it.images.into_values())
+            .chain(copies)
+            .filter_map(|file| file.metadata().ok());
+        files.filter(|it| it.dev() == filesystem && it.nlink() == 1).map(|it| allocated(&it)).sum()
     }
 
     /// Whether a VM is known to write only to copies on this host.

@@ -41,7 +41,7 @@ pub(crate) struct Protection {
     /// The scratch files of a backup job that may be running. Noted before it starts.
     pub(crate) scratch: Vec<PathBuf>,
     pub(crate) last: Option<Round>,
-    /// Set while the guest may be paused to leave an overlay.
+    /// Set while the guest may be paused to leave an overlay, or together with its group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pause: Option<Pause>,
     /// The images that may have such bitmaps, whether or not the VM still has them.
@@ -351,7 +351,7 @@ impl Protection {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Pause {
-    pub(crate) overlay: Overlay,
+    pub(crate) overlay: Option<Overlay>,
     /// The QEMU process.
     pub(crate) run: Option<String>,
     /// False if the guest was paused already, and stays so.

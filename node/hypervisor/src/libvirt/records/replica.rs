@@ -6,7 +6,9 @@
 //! Invariants:
 //! - a file is recorded before it is created, so that it can be deleted;
 //! - while `merging` is set, the recovery point is the replicas with their deltas, and merging can be repeated.
-//!   Otherwise it is the replicas alone, and a delta is only what an interrupted round has sent.
+//!   Otherwise it is the replicas alone, and a delta is only what an interrupted round has sent;
+//! - a replica that something reads, such as a test copy, does not change. Rounds then merge into its *backlog*, which
+//!   lies between it and the delta, and is part of the recovery point.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +22,8 @@ use serde::{Deserialize, Serialize};
 use super::arrival::Arrival;
 use crate::{
     VmId,
-    files::{paths, provenance::Origin, status::Stamp},
+    files::{chain::Layer, paths, provenance::Origin, status::Stamp},
+    guests::Address,
     libvirt::{
         api::failure::Failure,
         needs::{Item, Manifest},
@@ -88,6 +91,9 @@ pub(crate) struct Point {
     /// The items that were proven to be on storage that this host shares.
     pub(crate) shared: BTreeSet<String>,
     pub(crate) merging: bool,
+    /// When its whole group was paused, by the clock of one of their hosts.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) instant_ms: Option<u64>,
 }
 
 /// One item of a recovery point.
@@ -116,7 +122,25 @@ pub(crate) fn delta_of(file: &Path) -> PathBuf {
     paths::sibling(file, "", ".delta")
 }
 
+pub(crate) fn backlog_of(file: &Path) -> PathBuf {
+    paths::sibling(file, "", ".backlog")
+}
+
+/// The image that reads as a replica's recovery point.
+pub(crate) fn top_of(file: &Path, format: &str) -> Layer {
+    let backlog = backlog_of(file);
+    if backlog.exists() {
+        Layer::qcow2(&backlog)
+    } else {
+        Layer { file: file.into(), format: format.into() }
+    }
+}
+
 impl Held {
+    pub(crate) fn top(&self, format: &str) -> Layer {
+        top_of(&self.file, format)
+    }
+
     /// Whether its file has the VM's path too.
     pub(crate) fn is_in_place(&self) -> bool {
         let id = |path: &Path| path.symlink_metadata().ok().map(|it| (it.dev(), it.ino()));
@@ -159,6 +183,11 @@ impl Point {
         item.ok_or_else(|| io::Error::other(format!("the definition does not have {}", held.name)))
     }
 
+    /// What identifies it.
+    pub(crate) fn time_ms(&self) -> u64 {
+        self.instant_ms.unwrap_or(self.captured_at_ms)
+    }
+
     pub(crate) fn age_ms(&self) -> u64 {
         now_ms().saturating_sub(self.captured_at_ms)
     }
@@ -173,6 +202,10 @@ impl Replica {
             .map(|it| &it.aside)
             .chain(arrival.into_iter().flat_map(Arrival::asides));
         self.point.as_ref()?.damage(&Vec::from_iter(asides.filter_map(|it| Stamp::read(it).ok())))
+    }
+
+    pub(crate) fn sound_point(&self) -> Option<&Point> {
+        self.point.as_ref().filter(|_| self.damage(None).is_none())
     }
 
     /// Whether its files are the VM's own, if the VM is defined here.
@@ -213,6 +246,8 @@ pub(crate) struct Commit {
     pub(crate) age_ms: u64,
     pub(crate) quiesced: bool,
     pub(crate) described: Described,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) instant_ms: Option<u64>,
 }
 
 /// A VM as it would boot.
@@ -223,6 +258,9 @@ pub(crate) struct Described {
     pub(crate) manifest: Manifest,
     /// The items that are on network file systems.
     pub(crate) networked: BTreeSet<String>,
+    /// What the guest has reported, by MAC. Only in a recovery point of a VM with a readiness check.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) addresses: BTreeMap<String, BTreeSet<Address>>,
 }
 
 impl Described {

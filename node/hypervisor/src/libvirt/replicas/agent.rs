@@ -12,6 +12,7 @@ use crate::{
     libvirt::{
         api::{
             calls,
+            domain::has_agent,
             failure::Failure,
             jobs, link, raw,
             xml::{self, Query},
@@ -96,11 +97,5 @@ fn bounded(
 }
 
 fn is_connected(domain: &Domain) -> Result<bool, Failure> {
-    let live = domain.xml_desc(0)?;
-    let document = xml::parse(&live)?;
-    let is_connected = document.root_element().all("devices/channel/target").iter().any(|target| {
-        target.attribute("name") == Some("org.qemu.guest_agent.0")
-            && target.attribute("state") == Some("connected")
-    });
-    Ok(is_connected && raw::state(domain)?.0 == sys::VIR_DOMAIN_RUNNING)
+    Ok(has_agent(&domain.xml_desc(0)?)? && raw::state(domain)?.0 == sys::VIR_DOMAIN_RUNNING)
 }

@@ -12,9 +12,9 @@ use std::{
 use virt::{domain::Domain, sys};
 
 use super::{
-    agent,
+    Replication, agent,
     backup::{self, Backup},
-    tracking,
+    pause, tracking,
 };
 use crate::{
     files::{
@@ -32,6 +32,7 @@ use crate::{
         needs::{Item, Manifest, policy},
         records::protection::{self, Baseline, Changes, Mark},
     },
+    points::Barrier,
 };
 
 /// How often a capture is repeated because device state changed in its instant.
@@ -40,8 +41,8 @@ const TRIES: usize = 3;
 /// How a running guest's disks are held.
 #[derive(Clone, Copy)]
 pub(super) enum Hold<'a> {
-    /// By a backup job, which ends with the round.
-    Backup(&'a Arc<Interrupt>),
+    /// By a backup job, which ends with the round. With a barrier, the guest is paused together with its group.
+    Backup(&'a Arc<Interrupt>, Option<(&'a Replication, &'a dyn Barrier)>),
     /// By overlays, which stay for the migration.
     Overlays,
 }
@@ -63,6 +64,7 @@ pub(super) struct Capture<'a> {
     pub(super) lineage: u64,
     pub(super) at: Instant,
     pub(super) quiesced: bool,
+    pub(super) instant_ms: Option<u64>,
     /// One for each of the subject's disks.
     pub(super) changes: Vec<Changes>,
     /// The contents of the subject's device state.
@@ -103,6 +105,7 @@ impl<'a> Capture<'a> {
             lineage: 0,
             at: Instant::now(),
             quiesced: false,
+            instant_ms: None,
             changes: subject.disks.iter().map(changes).collect(),
             state: Vec::new(),
             backup: None,
@@ -127,7 +130,7 @@ impl<'a> Capture<'a> {
                 // A bitmap may be missing or inconsistent.
                 Err(Failure::Libvirt(error))
                     if capture.changes.contains(&Changes::InBitmap)
-                        && matches!(hold, Hold::Backup(_)) =>
+                        && matches!(hold, Hold::Backup(..)) =>
                 {
                     tracing::info!(
                         vm = manifest.name,
@@ -167,7 +170,7 @@ impl<'a> Capture<'a> {
         let checkpoint = bitmaps::checkpoint(self.lineage, tracked.clone());
         let baseline = Baseline { lineage: self.lineage, disks: self.marks(run, tracks) };
         // A migration must not wait for an agent, and its recovery point is of use for seconds only.
-        let freezes = matches!(hold, Hold::Backup(_))
+        let freezes = matches!(hold, Hold::Backup(..))
             && !live.is_empty()
             && policy::replication(manifest).quiesce != Some(false);
         host.records.protections.change(manifest.vm, |record| {
@@ -178,8 +181,25 @@ impl<'a> Capture<'a> {
         })?;
 
         let question = host.client.open_question(manifest.vm, agent::FREEZE);
-        self.quiesced = freezes && question.is_ok() && agent::freeze(host, domain, manifest.vm)?;
-        let held = self.hold(hold, &live, checkpoint);
+        let group = match hold {
+            Hold::Backup(_, group) => group.filter(|(_, barrier)| barrier.all_ready()),
+            Hold::Overlays => None,
+        };
+        // The others would stay paused for as long as a freeze takes.
+        self.quiesced = freezes
+            && group.is_none()
+            && question.is_ok()
+            && agent::freeze(host, domain, manifest.vm)?;
+        let paused = group.map(|(_, barrier)| {
+            pause::begin(host, manifest.vm, domain, None).map(|()| barrier.all_paused())
+        });
+        let held = paused.transpose().and_then(|instant_ms| {
+            self.instant_ms = instant_ms.flatten();
+            self.hold(hold, &live, checkpoint)
+        });
+        group
+            .map(|(replication, _)| pause::end(replication, manifest.vm, Some(domain)))
+            .transpose()?;
         if self.quiesced {
             agent::thaw(host, Some(domain), manifest.vm)?;
         }
@@ -201,7 +221,7 @@ impl<'a> Capture<'a> {
         self.at = Instant::now();
         match hold {
             _ if live.is_empty() => {}
-            Hold::Backup(interrupt) => {
+            Hold::Backup(interrupt, _) => {
                 self.backup = Some(Backup::begin(domain, live, checkpoint.as_deref(), interrupt)?);
             }
             Hold::Overlays => {

@@ -80,7 +80,7 @@ pub(super) fn describe(
         ..manifest
     };
     manifest.items.retain(|item| item.role != Role::SavedMemory);
-    Ok(Described { summary, manifest, networked })
+    Ok(Described { summary, manifest, networked, addresses: BTreeMap::new() })
 }
 
 /// The definitions that were last read.

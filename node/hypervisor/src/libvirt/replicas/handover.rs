@@ -14,6 +14,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     Replication,
     capture::{self, Hold},
+    history::seal,
     merge, pause,
     round::Sender,
     storage, tracking, upkeep,
@@ -75,6 +76,7 @@ pub(crate) fn make_ready(
     let turn = replication.host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits);
     transfer.check()?;
     let turn = Some(turn?);
+    seal::wait(&replication.host, vm, || transfer.check())?;
     if let Err(failure) = upkeep::settle(replication, vm, Some(domain)) {
         tracing::warn!(%vm, %failure, "cannot clean up after replication before the migration");
         overlay::refuse_if_lost(domain)?;
@@ -185,6 +187,7 @@ fn keep_as_replica(host: &Host, vm: VmId, handover: &Handover) -> Result<(), Fai
     let point = match stored.filter(|point| point.lineage == handover.commit.lineage) {
         Some(point) => point,
         None => {
+            storage::keep_points(host, vm, None);
             storage::delete(host, vm, None)?;
             adopt_files(host, vm, handover)?
         }
@@ -261,6 +264,7 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
         backings,
         shared: shared.clone(),
         merging: false,
+        instant_ms: None,
     };
     replica.point = Some(point.clone());
     host.records.replicas.put(vm, &replica).map(|()| point)
@@ -302,6 +306,7 @@ pub(crate) fn arrived(
         }
         host.records.protections.change(vm, |stored| *stored = record)?;
     }
+    storage::keep_points(host, vm, Some(domain));
     storage::delete(host, vm, Some(&domain.connect()?))
 }
 

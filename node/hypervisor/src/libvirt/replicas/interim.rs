@@ -113,14 +113,14 @@ pub(crate) fn commit(
         host.records.replicas.get(vm).filter(|it| it.damage(None).is_none()).unwrap_or_default();
     // A rollback that keeps the files of an arrival leaves the replica their base.
     let is_alone = |held: &Held| held.file.metadata().is_ok_and(|it| it.nlink() == 1);
-    let fits = |it: &&mut Point| {
+    let fits = |it: &Point| {
         Some(it.lineage) == lineage
             && it.disks.len() == interim.overlays.len()
             && it.disks.iter().all(is_alone)
     };
-    let point = replica
+    let mut point = replica
         .point
-        .as_mut()
+        .clone()
         .filter(fits)
         .ok_or_else(|| io::Error::other("the replica has changed or is in use"))?;
     let mut disks = Vec::from_iter(&point.disks);
@@ -134,7 +134,12 @@ pub(crate) fn commit(
         fs::File::open(paths::directory(&held.file))?.sync_all()?;
     }
     (point.captured_at_ms, point.quiesced, point.merging) = (interim.at_ms, false, true);
+    point.instant_ms = None;
     point.disks.iter_mut().for_each(|held| held.stamp = None);
+    if let Err(error) = super::history::save(host, vm, &replica, &point) {
+        tracing::warn!(%vm, %error, "cannot keep the earlier recovery points");
+    }
+    replica.point = Some(point);
     host.records.replicas.put(vm, &replica)?;
     replica.merge(host, vm, false)
 }

@@ -48,9 +48,13 @@ impl Replica {
         Ok(())
     }
 
+    pub(super) fn has_lost_disks(&self, manifest: &Manifest) -> bool {
+        !self.lost_disks(manifest).is_empty()
+    }
+
     /// With the name under which each is kept.
     fn lost_disks(&self, manifest: &Manifest) -> Vec<(&Held, &Item, PathBuf)> {
-        let Some(point) = self.point.as_ref().filter(|_| self.damage(None).is_none()) else {
+        let Some(point) = self.sound_point() else {
             return Vec::new();
         };
         let suffix = format!(".lifeboat-kept-{}", point.captured_at_ms / 1000);

@@ -72,7 +72,8 @@ fn switch(
     overlay: &Overlay,
     complete: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let switched = pause::begin(&replication.host, vm, domain, overlay).and_then(|()| complete());
+    let switched =
+        pause::begin(&replication.host, vm, domain, Some(overlay)).and_then(|()| complete());
     finish_switch(replication, vm, Some(domain))?;
     switched
 }

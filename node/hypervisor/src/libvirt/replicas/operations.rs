@@ -12,8 +12,9 @@ use tokio::sync::oneshot;
 use virt::connect::Connect;
 
 use super::{
-    Replication, definitions, promotion, recovery, retirement, round, storage, tracking, update,
-    upkeep,
+    Replication, definitions,
+    history::{prune, seal},
+    promotion, recovery, retirement, round, storage, tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -27,10 +28,12 @@ use crate::{
             link,
         },
         disks::overlay,
+        drill,
         host::{Host, describe},
         records::protection,
         support::lock,
     },
+    points::Barrier,
     preflight::Finding,
     replicas::{Definition, Prospect, Protected, Replica, Round, Terms},
 };
@@ -142,13 +145,15 @@ impl Replication {
 
     pub(crate) async fn maintain(self: &Arc<Self>) {
         if !self.host.records.protections.vms().is_empty()
+            || !self.host.records.histories.vms().is_empty()
+            || !self.host.records.copies.vms().is_empty()
             || !promotion::candidates(&self.host).is_empty()
         {
             let work =
                 |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
                     promotion::maintain(&replication.host, connection);
                     upkeep::run(replication, connection);
-                    Ok(())
+                    maintain_points(&replication.host, connection)
                 };
             // The loss of libvirt is reported elsewhere.
             let _ = on_thread(self, "look at protected VMs", work).await;
@@ -160,11 +165,12 @@ impl Replication {
         vm: VmId,
         stream: UnixStream,
         verify: bool,
+        barrier: Option<Box<dyn Barrier>>,
     ) -> Result<Round, HypervisorError> {
         let work = move |replication: &Arc<Replication>,
                          connection: &Connect,
                          interrupt: &Arc<Interrupt>| {
-            round::run(replication, connection, vm, stream, interrupt, verify)
+            round::run(replication, connection, vm, stream, interrupt, verify, barrier.as_deref())
         };
         on_thread(self, "replicate a VM", work).await
     }
@@ -243,6 +249,9 @@ impl Replication {
                     .get(vm)
                     .unwrap_or_default()
                     .refuse_if_used(&replication.host, connection)?;
+                if !replication.host.records.histories.get(vm).points.is_empty() {
+                    storage::keep_points(&replication.host, vm, None);
+                }
                 // A VM that lives here needs the read-only files.
                 storage::delete(
                     &replication.host,
@@ -275,12 +284,13 @@ impl Replication {
         self: &Arc<Self>,
         vm: VmId,
         kept: Option<Definition>,
+        at_ms: Option<u64>,
     ) -> Result<Prospect, HypervisorError> {
         let qemu = self.host.owner.get().await?.map(|owner| (owner.user, owner.group));
         let work =
             move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
                 replication.host.records.check(vm)?;
-                recovery::recover(&replication.host, connection, vm, kept, qemu)
+                recovery::recover(&replication.host, connection, vm, kept, at_ms, qemu)
             };
         on_thread(self, "recover a VM", work).await
     }
@@ -359,8 +369,25 @@ impl Replication {
     }
 }
 
+fn maintain_points(host: &Arc<Host>, connection: &Connect) -> Result<(), Failure> {
+    let histories = host.records.histories.vms();
+    histories.iter().for_each(|vm| seal::soon(host, *vm));
+    drill::end_abandoned(host, connection)?;
+    for file in host
+        .records
+        .copies
+        .vms()
+        .into_iter()
+        .filter_map(|vm| host.records.copies.get(vm))
+        .flat_map(|it| it.files)
+    {
+        prune::make_room(host, &file, 0)?;
+    }
+    Ok(histories.into_iter().try_for_each(|vm| prune::expire(host, vm))?)
+}
+
 /// Runs work without a deadline, on a thread and a connection of its own. Dropping the future interrupts it.
-async fn on_thread<T: Send + 'static>(
+pub(crate) async fn on_thread<T: Send + 'static>(
     replication: &Arc<Replication>,
     what: &'static str,
     work: impl FnOnce(&Arc<Replication>, &Connect, &Arc<Interrupt>) -> Result<T, Failure>

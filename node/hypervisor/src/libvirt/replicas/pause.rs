@@ -1,4 +1,4 @@
-//! The short pause in which a guest leaves an overlay.
+//! The short pause in which a guest leaves an overlay, or gets a recovery point together with its group.
 //!
 //! It is recorded first, so a restarted daemon ends it. To the rest of Lifeboat the guest is running throughout.
 //! Otherwise a migration would take the pause for the operator's, and leave the guest paused.
@@ -39,12 +39,12 @@ pub(super) fn begin(
     host: &Host,
     vm: VmId,
     domain: &Domain,
-    overlay: &Overlay,
+    overlay: Option<&Overlay>,
 ) -> Result<(), Failure> {
     let name = domain.name()?;
     let run = protection::run_of(&host.config.run_directory, &name);
     let was_running = raw::state(domain)?.0 == sys::VIR_DOMAIN_RUNNING;
-    let pause = Pause { overlay: overlay.clone(), run, was_running };
+    let pause = Pause { overlay: overlay.cloned(), run, was_running };
     host.records.protections.change(vm, |it| (it.name, it.pause) = (name, Some(pause)))?;
     if was_running {
         domain.suspend()?;
@@ -54,7 +54,7 @@ pub(super) fn begin(
 
 /// The overlay that the VM's present QEMU process is paused for.
 pub(super) fn overlay(host: &Host, vm: VmId) -> Option<Overlay> {
-    current(host, vm).map(|pause| pause.overlay)
+    current(host, vm).and_then(|pause| pause.overlay)
 }
 
 fn current(host: &Host, vm: VmId) -> Option<Pause> {

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::storage;
+use super::{history::seal, storage};
 use crate::{
     VmId,
     files::{
@@ -153,12 +153,6 @@ pub(super) fn maintain(host: &Host, connection: &Connect) {
 
 fn finish(host: &Host, vm: VmId, domain: &Domain, replica: Replica) -> Result<(), Failure> {
     sync_definitions()?;
-    if !domain.is_active()? {
-        for held in replica.point.iter().flat_map(|point| &point.disks) {
-            // An aborted migration leaves a bitmap, which costs only a little space. A raw image has none.
-            let _ = image::reset_bitmaps(&held.file, None);
-        }
-    }
     keep_unplaced(&replica)?;
     let renamed = replica.promotion.clone().unwrap_or_default().asides;
     retired::follow_renames(&host.config.definitions, vm, renamed);
@@ -168,6 +162,13 @@ fn finish(host: &Host, vm: VmId, domain: &Domain, replica: Replica) -> Result<()
             record.name = name;
             record.set_terms(Some(terms));
         })?;
+    }
+    storage::keep_points(host, vm, Some(domain));
+    if !domain.is_active()? && !seal::is_pending(host, vm) {
+        for held in replica.point.iter().flat_map(|point| &point.disks) {
+            // An aborted migration leaves a bitmap, which costs only a little space. A raw image has none.
+            let _ = image::reset_bitmaps(&held.file, None);
+        }
     }
     storage::delete(host, vm, None)
 }

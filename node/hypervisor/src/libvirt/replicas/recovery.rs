@@ -1,10 +1,13 @@
 //! Defines a lost host's VM here, from its replica or on shared storage.
 
+use std::{collections::BTreeSet, sync::Arc};
+
 use virt::{connect::Connect, domain::Domain};
 
 use super::{
     definitions,
     evidence::{self, CODE, Files},
+    history::reading,
     promotion, update,
 };
 use crate::{
@@ -15,12 +18,13 @@ use crate::{
         admission::{self, Decision},
         api::{
             calls,
-            domain::{copy_here, sync_definitions},
+            domain::{copy_here, definition_of, sync_definitions},
             failure::Failure,
         },
         disks::staging,
+        drill,
         host::{Host, describe},
-        needs::{Item, Manifest, Role, pools::Pool, rewrite},
+        needs::{Item, Manifest, Role, policy, pools::Pool, rewrite},
         records::{
             arrival::Arrival,
             replica::{Described, Point, Replica},
@@ -35,6 +39,28 @@ struct Plan {
     replica: Replica,
     decision: Decision,
     prospect: Prospect,
+}
+
+/// What a recovery starts from.
+struct Basis {
+    replica: Replica,
+    /// What that has here is disregarded.
+    migration: Option<Unfinished>,
+    /// Whether the operator has chosen the point.
+    is_chosen: bool,
+    /// Whether an instance on this host will be undefined first.
+    replaces: bool,
+}
+
+impl Basis {
+    fn latest(host: &Host, vm: VmId) -> Self {
+        Self {
+            replica: host.records.replicas.get(vm).unwrap_or_default(),
+            migration: None,
+            is_chosen: false,
+            replaces: false,
+        }
+    }
 }
 
 pub(super) fn check(
@@ -52,8 +78,29 @@ pub(super) fn check(
     );
     match domain.filter(|_| migration == Some(Unfinished::Complete)) {
         Some(domain) => complete_copy(host, vm, &domain, kept),
-        None => Ok(plan(host, connection, vm, kept, migration)?.prospect),
+        None => {
+            Ok(plan(host, connection, vm, kept, Basis { migration, ..Basis::latest(host, vm) })?
+                .prospect)
+        }
     }
+}
+
+/// The same for a chosen recovery point.
+pub(crate) fn check_at(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    kept: Option<Definition>,
+    at_ms: u64,
+    replaces: bool,
+) -> Result<Prospect, Failure> {
+    let selected = reading::select(host, vm, at_ms)?;
+    let mut basis = Basis { is_chosen: true, replaces, ..Basis::latest(host, vm) };
+    if !selected.is_latest {
+        reading::check_room(&selected)?;
+        basis.replica = reading::as_replica(host, vm, &selected.point)?;
+    }
+    Ok(plan(host, connection, vm, kept, basis)?.prospect)
 }
 
 /// A domain that is here before the source's offer `is_accepted` is not the migration's.
@@ -83,6 +130,9 @@ fn complete_copy(
         quiesced: false,
         findings: vec![settled_first("a complete")],
         migration: Some(Unfinished::Complete),
+        service: policy::service(&definition_of(domain)?),
+        point_ms: None,
+        together: BTreeSet::new(),
     })
 }
 
@@ -104,15 +154,13 @@ pub(super) fn shares_storage(
     Ok(Files { described: &described, replica: &replica, arrival: None }.are_shared(&mapping))
 }
 
-/// Disregards what the `migration` has here.
 fn plan(
     host: &Host,
     connection: &Connect,
     vm: VmId,
     kept: Option<Definition>,
-    migration: Option<Unfinished>,
+    Basis { replica, migration, is_chosen, replaces }: Basis,
 ) -> Result<Plan, Failure> {
-    let replica = host.records.replicas.get(vm).unwrap_or_default();
     let point = replica.point.as_ref();
     let with_disks = point.filter(|point| !point.disks.is_empty());
     let kept = kept.map(Described::from_definition).transpose()?;
@@ -123,8 +171,10 @@ fn plan(
             Failure::Refused("no reachable host has its definition or a complete replica".into())
         })?;
     if let Some(latest) = &kept {
+        // A damaged guest is often shut down before its recovery.
+        let was_active = is_chosen && described.summary.is_active;
         (described.summary.is_active, described.summary.priority) =
-            (latest.summary.is_active, latest.summary.priority);
+            (latest.summary.is_active || was_active, latest.summary.priority);
         described.manifest.persistent_xml =
             Some(rewrite::copy_policy(described.text(), latest.text())?);
     }
@@ -136,9 +186,10 @@ fn plan(
     let decision = admission::decide(host, connection, &machine)?;
     let mut findings = decision.assessment.findings.clone();
     let has_domain = calls::find(connection, vm)?.is_some();
+    findings.retain(|it| !(replaces && it.code == "uuid-taken"));
     if migration.is_some() {
         findings.push(settled_first("a partial"));
-    } else if host.activity.is_migrating(vm) || has_domain {
+    } else if host.activity.is_migrating(vm) || has_domain && !replaces {
         let fix = "try again shortly; if the VM's definition there is outdated, remove it (virsh undefine)";
         findings.push(Finding::blocker(CODE, "the host has the VM, or part of its migration", fix));
     }
@@ -179,18 +230,25 @@ fn plan(
         quiesced: interim_age_ms.is_none() && with_disks.is_some_and(|point| point.quiesced),
         findings,
         migration,
+        service: policy::service(described.text()),
+        point_ms: with_disks.filter(|_| interim_age_ms.is_none()).map(Point::time_ms),
+        together: replica.source.iter().flat_map(|it| it.together.clone()).collect(),
     };
     Ok(Plan { described, replica, decision, prospect })
 }
 
 pub(super) fn recover(
-    host: &Host,
+    host: &Arc<Host>,
     connection: &Connect,
     vm: VmId,
     kept: Option<Definition>,
+    at_ms: Option<u64>,
     qemu: Option<(u32, u32)>,
 ) -> Result<Prospect, Failure> {
     let _turn = host.activity.begin(vm, Work::Recovery)?;
+    if let Err(failure) = drill::end_all(host) {
+        tracing::warn!(%failure, "cannot remove the test copies");
+    }
     promotion::settle(host, connection, vm)?;
     if let Some(mut replica) = host.records.replicas.get(vm) {
         // Another VM's unfinished round may have replaced a backing image that both have.
@@ -207,9 +265,30 @@ pub(super) fn recover(
         }
         replica.resume_merge(host, vm)?;
         replica.rebase(host, vm)?;
+        replica.take_back(host, vm)?;
+    }
+    if let Some(at_ms) = at_ms {
+        Failure::unless_clear(
+            check_at(host, connection, vm, kept.clone(), at_ms, false)?.findings,
+        )?;
+        let selected = reading::select(host, vm, at_ms)?;
+        if selected.point.time_ms() != at_ms {
+            return Err(Failure::Refused(
+                "that recovery point has just been removed; see `lifeboat points`".into(),
+            ));
+        }
+        if !selected.is_latest {
+            reading::rewind(host, vm, &selected)?;
+        }
     }
     let _alone = host.records.admit_alone();
-    let plan = plan(host, connection, vm, kept, None)?;
+    let plan = plan(
+        host,
+        connection,
+        vm,
+        kept,
+        Basis { is_chosen: at_ms.is_some(), ..Basis::latest(host, vm) },
+    )?;
     Failure::unless_clear(plan.prospect.findings.clone())?;
     let defined =
         promotion::begin(host, vm, &plan.replica, qemu).and_then(|()| define(&plan, connection));

@@ -94,6 +94,7 @@ impl Replica {
         if moved.is_empty() {
             return Ok(());
         }
+        self.take_back(host, vm).map_err(io::Error::other)?;
         point.disks.iter_mut().for_each(|held| held.stamp = None);
         self.doubted.extend(point.disks.iter().map(|held| held.file.clone()));
         self.point = Some(point.clone());

@@ -55,6 +55,7 @@ pub(super) fn retire(
         && replication.host.records.replicas.get(vm).is_some_and(|it| it.is_promoted())
     {
         // The disks keep their other names, and no round changes them below their overlays.
+        storage::keep_points(&replication.host, vm, None);
         storage::delete(&replication.host, vm, None)?;
     }
     replication.host.records.abandon(vm)?;

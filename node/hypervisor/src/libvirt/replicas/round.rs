@@ -20,7 +20,9 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     Replication,
     capture::{self, Capture, Hold, Reader, Subject},
-    definitions, upkeep,
+    definitions,
+    history::seal,
+    upkeep,
 };
 use crate::{
     VmId,
@@ -33,12 +35,13 @@ use crate::{
     libvirt::{
         activity::{interrupt::Interrupt, outgoing::Transfer, phase::Work},
         api::{calls, failure::Failure},
-        host::{Host, describe},
-        needs::{Item, Manifest, Purpose, Role, is_state},
+        host::{Host, describe, guests},
+        needs::{Item, Manifest, Purpose, Role, is_state, policy},
         records::{protection::Changes, replica::Commit},
         support::{milliseconds, now_ms},
         transfer::sender,
     },
+    points::Barrier,
     preflight::{Assessment, Disposition},
     replicas::Round,
 };
@@ -76,6 +79,7 @@ pub(super) fn run(
     stream: UnixStream,
     interrupt: &Arc<Interrupt>,
     verify: bool,
+    barrier: Option<&dyn Barrier>,
 ) -> Result<Round, Failure> {
     let began = Instant::now();
     interrupt.watch(&stream)?;
@@ -85,6 +89,7 @@ pub(super) fn run(
             "the VM is no longer on this host, so its replica may be the last copy; `lifeboat recover` boots that, and `lifeboat unprotect` deletes it".into(),
         )
     })?;
+    seal::wait(&replication.host, vm, || interrupt.check())?;
     upkeep::settle(replication, vm, Some(&domain))?;
     let mut manifest = describe::manifest(&replication.host, &domain, vm)?;
     narrow_to_round(&replication.host, &mut manifest)?;
@@ -103,7 +108,15 @@ pub(super) fn run(
             channel: &channel,
             transfer: &transfer,
         };
-        round = Some(sender.send(&assessment, Hold::Backup(interrupt), verify)?.0);
+        round = Some(
+            sender
+                .send(
+                    &assessment,
+                    Hold::Backup(interrupt, barrier.map(|it| (replication, it))),
+                    verify,
+                )?
+                .0,
+        );
         Ok(())
     };
     sender::serve(&replication.host, &manifest, &channel, &transfer, replicate)?;
@@ -148,7 +161,7 @@ impl Sender<'_> {
             .filter(|(_, (item, file))| is_state(item) && file.disposition != Disposition::Shared)
             .map(|(index, (item, _))| (index, item))
             .unzip();
-        let described = definitions::describe(host, domain, manifest.clone())?;
+        let mut described = definitions::describe(host, domain, manifest.clone())?;
         let subject = Subject { host, domain, manifest, disks, state, lineage: holding.lineage };
 
         let sent = Capture::take(&subject, hold).and_then(|capture| {
@@ -161,9 +174,22 @@ impl Sender<'_> {
                 channel.send_bytes(bytes)?;
             }
             capture.check_unchanged()?;
+            if manifest.is_round() && policy::service(described.text()).ready.is_some() {
+                let (interfaces, _) =
+                    guests::interfaces(host, manifest.vm, domain, guests::ANSWERS_WITHIN)
+                        .unwrap_or_default();
+                described.addresses =
+                    interfaces.into_iter().map(|it| (it.mac, it.reported)).collect();
+            }
             let (age_ms, quiesced) = (milliseconds(capture.at.elapsed()), capture.quiesced);
             let captured_at_ms = now_ms().saturating_sub(age_ms);
-            let commit = Commit { lineage: capture.lineage, age_ms, quiesced, described };
+            let commit = Commit {
+                lineage: capture.lineage,
+                age_ms,
+                quiesced,
+                described,
+                instant_ms: capture.instant_ms,
+            };
             channel.send(&Part::Commit(Box::new(commit.clone())))?;
             Ok((Round { captured_at_ms, quiesced, ..round }, commit))
         });

@@ -6,12 +6,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use virt::connect::Connect;
+use virt::{connect::Connect, domain::Domain};
 
+use super::history::seal;
 use crate::{
     VmId,
     files::{
-        at, if_present, image, paths,
+        access, at,
+        chain::Layer,
+        if_present,
+        image::{self, Qcow2},
+        paths,
         provenance::Origin,
         sharing,
         status::{Filesystem, Stamp},
@@ -19,12 +24,13 @@ use crate::{
     libvirt::{
         admission,
         api::failure::Failure,
-        disks::bitmaps,
+        disks::{bitmaps, overlay::is_open},
+        drill,
         host::Host,
-        needs::{pools::Pool, residents::Use},
+        needs::{Item, pools::Pool, residents::Use},
         records::{
             arrival::Arrival,
-            replica::{Held, Replica, delta_of},
+            replica::{Held, Replica, backlog_of, delta_of},
         },
     },
     preflight::Finding,
@@ -60,10 +66,14 @@ impl Replica {
         let mut stamps = Vec::new();
         for held in &point.disks {
             let (item, delta) = (point.item(held)?, delta_of(&held.file));
-            if delta.try_exists()? {
-                image::commit(&delta).map_err(at(&held.file))?;
-                image::resize(&held.file, &item.format, item.virtual_size().unwrap_or(0))?;
-                remove_durably(&delta)?;
+            let (top, is_read) = (held.top(&item.format), is_open(&held.file)?);
+            if is_read && top.file == held.file && delta.try_exists()? {
+                attach(&delta, &top)?;
+                paths::rename_new(&delta, &backlog_of(&held.file))?;
+            }
+            merge_down(&delta, &top, item)?;
+            if !is_read {
+                merge_backlog(held, item)?;
             }
             if tracked && item.header().is_some() {
                 image::reset_bitmaps(&held.file, Some(&bitmaps::name(point.lineage)))?;
@@ -79,6 +89,31 @@ impl Replica {
         host.records.replicas.put(vm, self)
     }
 
+    /// Ends its test copy, and makes its files the recovery point by themselves.
+    pub(super) fn take_back(&mut self, host: &Host, vm: VmId) -> Result<(), Failure> {
+        drill::end(host, vm)?;
+        Ok(self.merge_backlogs(host, vm)?)
+    }
+
+    /// The recovery point reads the same at every step.
+    pub(super) fn merge_backlogs(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
+        let is_due = |held: &Held| held.stamp.is_none() || backlog_of(&held.file).exists();
+        let Some(mut point) =
+            self.sound_point().filter(|it| !it.merging && it.disks.iter().any(is_due)).cloned()
+        else {
+            return Ok(());
+        };
+        point.disks.iter_mut().for_each(|held| held.stamp = None);
+        self.point = Some(point.clone());
+        host.records.replicas.put(vm, self)?;
+        point.disks.iter().try_for_each(|held| merge_backlog(held, point.item(held)?))?;
+        for held in &mut point.disks {
+            held.stamp = Some(Stamp::read(&held.file)?);
+        }
+        self.point = Some(point);
+        host.records.replicas.put(vm, self)
+    }
+
     /// Completes or undoes a round that a crash has interrupted. Nothing vouches for the files meanwhile.
     pub(super) fn resume_merge(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
         if let Some(point) = self.point.as_ref().filter(|point| point.merging) {
@@ -90,7 +125,7 @@ impl Replica {
 
     fn remove_files(&mut self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
         for file in self.owned.difference(kept) {
-            for one in [delta_of(file), paths::partial(file), file.clone()] {
+            for one in [delta_of(file), backlog_of(file), paths::partial(file), file.clone()] {
                 if_present(fs::remove_file(&one)).map_err(at(&one))?;
             }
         }
@@ -135,6 +170,50 @@ impl Replica {
     }
 }
 
+/// Makes an overlay's header name the image below it, which changes when a backlog comes or goes.
+pub(super) fn attach(overlay: &Path, below: &Layer) -> io::Result<()> {
+    let named = Qcow2::read(&access::open(overlay)?)?.and_then(|it| it.backing_path(overlay));
+    if named.as_ref() == Some(&below.file) {
+        Ok(())
+    } else {
+        image::set_backing(overlay, &below.file.to_string_lossy(), &below.format)
+    }
+}
+
+/// Does nothing without the overlay.
+fn merge_down(overlay: &Path, below: &Layer, item: &Item) -> io::Result<()> {
+    if overlay.try_exists()? {
+        attach(overlay, below).and_then(|()| image::commit(overlay)).map_err(at(&below.file))?;
+        image::resize(&below.file, &below.format, item.virtual_size().unwrap_or(0))?;
+        remove_durably(overlay)?;
+    }
+    Ok(())
+}
+
+fn merge_backlog(held: &Held, item: &Item) -> io::Result<()> {
+    merge_down(
+        &backlog_of(&held.file),
+        &Layer { file: held.file.clone(), format: item.format.clone() },
+        item,
+    )
+}
+
+/// Keeps the earlier recovery points of a replica that is about to be deleted. `domain` has taken its files over.
+pub(super) fn keep_points(host: &Host, vm: VmId, domain: Option<&Domain>) {
+    let Some(mut replica) = host.records.replicas.get(vm) else { return };
+    let kept = replica
+        .resume_merge(host, vm)
+        .map_err(Failure::from)
+        .and_then(|()| replica.take_back(host, vm));
+    // They must not keep a VM from booting.
+    if let Err(failure) = kept.and_then(|()| seal::detach(host, vm, &replica, domain)) {
+        tracing::warn!(
+            "the earlier recovery points of {} cannot be kept ({failure}) [replica-damaged]",
+            replica.name
+        );
+    }
+}
+
 /// Where a recovery point keeps an item of device state.
 pub(super) fn state_file(host: &Host, vm: VmId, key: u64, index: usize) -> PathBuf {
     host.config.definitions.with_file_name("replicas").join(format!("{vm}.{key:016x}.{index}"))
@@ -158,6 +237,7 @@ pub(super) fn report_unreadable(
 /// files that it brought go too.
 pub(super) fn delete(host: &Host, vm: VmId, connection: Option<&Connect>) -> Result<(), Failure> {
     let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    drill::end(host, vm)?;
     replica.undo_replacements(host, vm)?;
     for Held { path, stamp, .. } in replica.point.iter().flat_map(|point| &point.disks) {
         // An aborted migration may have left the replica this further name.
@@ -168,6 +248,8 @@ pub(super) fn delete(host: &Host, vm: VmId, connection: Option<&Connect>) -> Res
     (replica.point, replica.needs) = (None, BTreeSet::new());
     host.records.replicas.put(vm, &replica)?;
     replica.remove_files(&BTreeSet::new())?;
+    // Earlier recovery points need those files until they have been copied.
+    let connection = connection.filter(|_| !seal::is_pending(host, vm));
     connection.map(|connection| replica.release_brought(host, connection, vm)).transpose()?;
     Ok(host.records.replicas.remove(vm)?)
 }

@@ -13,6 +13,7 @@ use std::{
 use virt::connect::Connect;
 
 use super::{
+    history::{self, prune, seal},
     round::{Holding, Part},
     storage,
 };
@@ -20,6 +21,7 @@ use crate::{
     VmId,
     files::{
         access, at, blocks,
+        chain::Layer,
         channel::FileChannel,
         export::{Export, Mode},
         if_present,
@@ -31,10 +33,14 @@ use crate::{
     libvirt::{
         admission::{Decision, replicas::LARGEST_STATE},
         api::{failure::Failure, owner::Owner},
-        disks::staging::{self, Staged},
+        disks::{
+            retired,
+            staging::{self, Staged},
+        },
+        drill,
         host::Host,
         needs::{
-            self, Item, Manifest, Purpose,
+            self, Item, Manifest, Purpose, Role,
             placement::{Action, Placement},
             survey,
         },
@@ -48,7 +54,7 @@ use crate::{
 };
 
 struct Update<'a> {
-    host: &'a Host,
+    host: &'a Arc<Host>,
     connection: &'a Connect,
     channel: &'a FileChannel,
     manifest: &'a Manifest,
@@ -72,7 +78,59 @@ impl Update<'_> {
         replica.refuse_if_used(self.host, self.connection)?;
         replica.resume_merge(self.host, vm)?;
         replica.rebase(self.host, vm)?;
-        Ok(replica.keep_lost_disks(self.manifest)?)
+        let is_continued = self.continues(&replica);
+        if !self.manifest.is_round() || !is_continued || replica.has_lost_disks(self.manifest) {
+            replica.take_back(self.host, vm)?;
+        }
+        replica.keep_lost_disks(self.manifest)?;
+        if self.manifest.is_round() || self.decision.assessment.uses_replica() {
+            if !is_continued {
+                seal::begin(self.host, vm, &replica)?;
+            }
+            seal::wait(self.host, vm, || self.channel.check_open())?;
+        }
+        Ok(())
+    }
+
+    /// Whether each disk of the present point gets a delta, on the same backing images.
+    fn continues(&self, replica: &Replica) -> bool {
+        let disks = self.disks();
+        let replaces = self.decided().any(|(_, item, it)| {
+            !item.writable
+                && item.role == Role::Disk
+                && it.placement().is_some_and(|to| to.occupant.is_some())
+        });
+        !replaces
+            && replica.sound_point().is_some_and(|it| {
+                it.disks.iter().all(|held| disks.values().any(|disk| disk.file == held.file))
+            })
+    }
+
+    /// Test copies and earlier recovery points give way to what this and the other arrivals have reserved.
+    fn make_room(&self) -> Result<(), Failure> {
+        if !self.manifest.is_round() {
+            drill::end_all(self.host)?;
+        }
+        let (arrivals, mut needed) =
+            (self.host.records.other_arrivals(self.manifest.vm), BTreeMap::<u64, u64>::new());
+        for (to, filesystem) in self
+            .decision
+            .actions
+            .iter()
+            .filter_map(|it| it.placement().zip(it.placement()?.filesystem))
+        {
+            let reserved = || {
+                arrivals
+                    .iter()
+                    .flat_map(|it| it.outstanding(filesystem.id))
+                    .map(|(_, bytes)| bytes)
+                    .sum()
+            };
+            let bytes = needed.entry(filesystem.id).or_insert_with(reserved);
+            *bytes += to.bytes;
+            prune::make_room(self.host, &to.path, *bytes)?;
+        }
+        Ok(())
     }
 
     /// Records what the round may create. Call it before any file is copied.
@@ -191,6 +249,7 @@ impl Update<'_> {
         };
         // Its delta was made for other contents.
         storage::remove_durably(&replica::delta_of(file))?;
+        storage::remove_durably(&replica::backlog_of(file))?;
         let exists = is_usable(file).is_some();
         if !exists {
             if_present(fs::remove_file(file))?;
@@ -210,7 +269,13 @@ impl Update<'_> {
                 paths::rename_new(&to.path, file)?;
             } else {
                 let staged = Staged::open(file, self.channel)?;
-                staged.make_empty(item, local.size)?;
+                // So is a disk that was kept after a recovery. That stays as it is.
+                let is_kept = to.occupant.is_some()
+                    && retired::exists(&self.host.config.definitions, self.manifest.vm);
+                let kept = Layer { file: to.path.clone(), format: item.format.clone() };
+                if !is_kept || kept.copy_alone(&staged.path).is_err() {
+                    staged.make_empty(item, local.size)?;
+                }
                 paths::rename_new(&staged.path, file)?;
             }
         }
@@ -227,13 +292,15 @@ impl Update<'_> {
         let (target, format) =
             if is_held { (delta.as_path(), "qcow2") } else { (*file, &*item.format) };
         if is_held {
+            let top = replica::top_of(file, &item.format);
             let header = access::open(&delta).and_then(|open| Qcow2::read(&open));
             if !header.is_ok_and(|header| {
                 header.is_some_and(|it| it.virtual_size == size.next_multiple_of(512))
             }) {
-                image::create_overlay(&delta, size, file, &item.format, true)?;
+                image::create_overlay(&delta, size, &top.file, &top.format, true)?;
                 fs::File::open(paths::directory(&delta))?.sync_all()?;
             }
+            storage::attach(&delta, &top)?;
         } else {
             image::resize(file, format, size)?;
         }
@@ -259,7 +326,8 @@ impl Update<'_> {
 
     fn commit(&self, replica: &mut Replica, commit: Commit, state: Vec<Held>) -> io::Result<()> {
         let (vm, disks) = (self.manifest.vm, self.disks());
-        self.check_room_to_merge(&disks)?;
+        let has_room_for_history = self.check_room(&disks, 2).is_ok();
+        self.check_room(&disks, 1)?;
         let mapping = &self.decision.rewrite.mapping;
         let chains = disks.values().flat_map(|disk| self.manifest.backing_chain(disk.item));
         let backings = chains.filter(|item| item.local().is_some()).map(|item| {
@@ -283,8 +351,12 @@ impl Update<'_> {
             backings: backings.collect::<io::Result<_>>()?,
             shared: shared.map(|(_, item, _)| item.name.clone()).collect(),
             merging: true,
+            instant_ms: commit.instant_ms,
         };
         point.disks.iter().chain(&point.state).try_for_each(|held| point.item(held).map(drop))?;
+        if has_room_for_history {
+            history::save(self.host, vm, replica, &point)?;
+        }
         (replica.point, replica.doubted) = (Some(point), BTreeSet::new());
         replica.needed.extend(std::mem::replace(&mut replica.needs, self.needs().collect()));
         replica.needed.retain(|path| !replica.needs.contains(path) && path.exists());
@@ -294,14 +366,14 @@ impl Update<'_> {
         replica.merge(self.host, vm, runs_here_next)
     }
 
-    /// A merge that ran out of space could not be undone.
-    fn check_room_to_merge(&self, disks: &BTreeMap<usize, Disk<'_>>) -> io::Result<()> {
+    /// For so many `copies` of the deltas. A merge that ran out of space could not be undone.
+    fn check_room(&self, disks: &BTreeMap<usize, Disk<'_>>, copies: u64) -> io::Result<()> {
         let mut needed = BTreeMap::<u64, u64>::new();
         for Disk { file, .. } in disks.values() {
-            let filesystem = Filesystem::of(file)?;
-            let bytes = needed.entry(filesystem.id).or_default();
-            *bytes += allocated_at(&replica::delta_of(file));
-            if *bytes > filesystem.free_bytes {
+            let bytes = needed.entry(Filesystem::of(file)?.id).or_default();
+            *bytes += copies * allocated_at(&replica::delta_of(file));
+            prune::make_room(self.host, file, *bytes)?;
+            if *bytes > Filesystem::of(file)?.free_bytes {
                 return Err(io::Error::other(format!(
                     "not enough disk space in {} to merge {} MiB; free space there [no-space]",
                     paths::directory(file).display(),
@@ -341,6 +413,9 @@ pub(crate) fn obtain_all<'a>(
 ) -> Result<(Vec<Ready<'a>>, Option<u64>), Failure> {
     let Receiver { host, connection, channel, manifest, decision, qemu } = receiver;
     let update = Update { host, connection, channel, manifest, decision, qemu: *qemu };
+    if let Err(failure) = update.make_room() {
+        tracing::warn!(vm = manifest.name, %failure, "cannot remove test copies or earlier recovery points");
+    }
     let preserved = update.preserve_point();
     if !manifest.is_round() && !decision.assessment.uses_replica() {
         if let Err(failure) = preserved {
@@ -367,12 +442,20 @@ pub(crate) fn run_round(
     channel: &FileChannel,
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
+    if !host.records.histories.is_readable(vm) {
+        return Err(Failure::Refused(
+            "the record of its earlier recovery points is unreadable; see `lifeboat doctor`".into(),
+        ));
+    }
     settle_replacements(host, vm)?;
     let received = obtain_all(&Receiver::accept(host, vm, channel, qemu, true)?).map(drop);
     settle_replacements(host, vm)?;
     received?;
     // The source reads this before it closes the channel.
     channel.send(&Request::Done)?;
+    if let Err(error) = prune::by_retention(host, vm) {
+        tracing::warn!(%vm, %error, "cannot remove old recovery points");
+    }
     channel.wait_for_close();
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{Replication, agent, capture, merge, tracking};
+use super::{Replication, agent, capture, history::seal, merge, tracking};
 use crate::{
     VmId,
     libvirt::{
@@ -35,6 +35,10 @@ pub(super) fn settle(
     replication.host.records.check(vm)?;
     // QEMU has not activated the disks of a guest that arrived paused.
     if replication.host.activity.unresumed.waited(vm).is_some() {
+        return Ok(());
+    }
+    if seal::is_pending(&replication.host, vm) {
+        seal::soon(&replication.host, vm);
         return Ok(());
     }
     domain.map(|domain| merge::all(replication, vm, domain)).transpose()?;

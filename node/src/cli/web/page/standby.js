@@ -34,9 +34,10 @@ export function showStandby(standby) {
     || Number(!one.problem) - Number(!other.problem) || byName(one.name, other.name));
   put("replicas", table([
     ["VM", "name"], ["Host"], ["Replica host"], ["Age", "number"], ["Interval", "number"], ["Pending", "number"],
-    ["State"], ["Problem", "text"],
+    ["State"], ["Problem", "text"], ["Points", "number"], ["Last test"],
   ], sorted.map(one => [
     one.name, one.host, one.replica_host, optional(one.age_s, span, "none"), span(one.every_s),
-    optional(one.pending_bytes, size), badge(...replicaState(one)), one.problem,
+    optional(one.pending_bytes, size), badge(...replicaState(one)), one.problem, optional(one.points, count),
+    optional(one.test_age_s, age => `passed ${span(age)} ago`, "never"),
   ])));
 }

@@ -25,7 +25,7 @@ interface Standby { replicas: Replica[]; replicas_unknown_on: string[]; evacuati
 
 interface Replica {
   name: string; host: string; replica_host: string; every_s: number; state: string; age_s: number | null;
-  overdue: boolean; pending_bytes: number | null; problem: string | null;
+  overdue: boolean; pending_bytes: number | null; problem: string | null; points: number | null; test_age_s: number | null;
 }
 
 interface EvacuationTime {
@@ -71,6 +71,7 @@ interface EvacuationReport {
     vms_not_counted: number;
   } | null;
   restarted?: Record<string, { forced: boolean | null }>; replica_age_s?: Record<string, number>;
+  services?: { id: string; answered_after_ms: number | null; failure: string | null }[];
   savings?: { total: Saved | null; vms: Record<string, Saved> };
 }
 

@@ -55,7 +55,7 @@ function baseRows(vms) {
 }
 
 /** @param {Vm[]} vms @param {Outlook} outlook @param {EvacuationReport} report */
-export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, recovered, restarted = {}, replica_age_s: ages = {} }) {
+export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, recovered, restarted = {}, services = [], replica_age_s: ages = {} }) {
   const rows = baseRows(vms);
   /** A VM may be in the report although no host lists it. @param {{id: string, name: string}} vm */
   const rowOf = ({ id, name }) => {
@@ -71,7 +71,8 @@ export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, rec
     const downtime = vm.ran ? `, downtime ${optional(vm.downtime_ms, duration, "unknown")}` : ", was not running";
     const attempts = vm.attempts > 1 ? `, ${vm.attempts} attempts` : "";
     const restart = restarted[vm.id];
-    const how = restart ? `, ${restart.forced ? "powered off, as after a crash" : "with every write"}` : vm.ran ? ", live" : "";
+    const stop = restart?.forced ? ", powered off, as after a crash" : restart?.forced === false ? ", with every write" : "";
+    const how = vm.ran && !restart ? ", live" : stop;
     Object.assign(rowOf(vm), {
       kind: "arrived", label: restart ? "restarted" : "arrived", host: `${vm.from} → ${vm.to}`, progress: undefined,
       detail: `at ${duration(vm.end_ms)}, took ${duration(vm.end_ms - vm.start_ms)}${downtime}${attempts}${how}`,
@@ -81,6 +82,10 @@ export function evacuationRows(vms, outlook, { evacuation, arrived, waiting, rec
     Object.assign(rowOf(vm), {
       kind: "recovered", label: "recovered", host: `${vm.from} → ${vm.to}`, progress: undefined, detail: recoveredFrom(vm),
     });
+  }
+  for (const { id, answered_after_ms: after, failure } of services) {
+    const row = rows.get(id);
+    if (row) row.detail += `; ${failure ?? optional(after, ms => `its service answered after ${duration(ms)}`, "its service is awaited")}`;
   }
   for (const risk of outlook.at_risk) Object.assign(rowOf(risk), { kind: "risk", detail: risk.why });
   for (const row of waiting.filter(vm => !vm.heard).map(rowOf)) {

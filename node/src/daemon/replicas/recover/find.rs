@@ -11,7 +11,7 @@ use lifeboat_protocol::problem;
 
 use super::{
     super::{
-        Refusal,
+        Refusal, points,
         snapshot::{self, Snapshot},
     },
     Recovery,
@@ -66,7 +66,7 @@ impl Lost {
 fn alive(host: &str, how: &str) -> Refusal {
     Refusal::NotNow(problem!(
         HostAlive,
-        "{host} {how}; evacuate it with `lifeboat evacuate`, or power it off first"
+        "{host} {how}; evacuate it with `lifeboat evacuate`, or power it off first (to take a VM back to a recovery point, use --replace)"
     ))
 }
 
@@ -90,10 +90,48 @@ impl Recovery<'_> {
         Ok(all)
     }
 
+    /// The hosts that have the named VMs, or had them last. All must be reachable.
+    pub(super) fn hosts_of_replaced(&self) -> Result<BTreeSet<String>, Refusal> {
+        let mut hosts = BTreeSet::new();
+        for (vm, name) in points::named(&self.reports, &self.request.vms)? {
+            let host = self.last_host(vm).ok_or_else(|| {
+                Refusal::NotNow(format!(
+                    "no host is known to have had {name}; `lifeboat export` gives its disks"
+                ))
+            })?;
+            if !self.is_reachable(host) {
+                return Err(Refusal::NotNow(problem!(
+                    HostUnreachable,
+                    "{host} is unreachable, and cannot stop {name}; if it is off, use `--from {host}` in place of --replace"
+                )));
+            }
+            hosts.insert(host.clone());
+        }
+        Ok(hosts)
+    }
+
+    fn last_host(&self, vm: VmId) -> Option<&String> {
+        let replica = self.reports.values().flat_map(|it| &it.replicas).find(|it| it.vm == vm);
+        let holder = self.reports.iter().find(|(_, it)| it.holding(vm).is_some());
+        self.owners(vm)
+            .chain(self.listings(vm).map(|it| &it.host))
+            .chain(replica.map(|it| &it.source))
+            .chain(holder.map(|(host, _)| host))
+            .next()
+    }
+
     /// The VMs to recover, most urgent first. A site may be lost in part, but a reachable host that is named must have
     /// lost a VM, as a reinstalled one has.
     pub(super) async fn lost_vms(&self) -> Result<Vec<Lost>, Refusal> {
         let (mut vms, words) = (self.known().await?, &self.request.vms);
+        if self.request.replace {
+            let named =
+                points::named(&self.reports, words)?.into_iter().filter_map(|(id, name)| {
+                    let kept = vms.iter_mut().find(|it| it.id == id).and_then(|it| it.kept.take());
+                    Some(Lost { kept, is_named: true, ..Lost::new(id, &name, self.last_host(id)?) })
+                });
+            return Ok(named.collect());
+        }
         vms.retain(|vm| {
             let is_named = words.iter().any(|word| snapshot::is_named(word, vm.id, &vm.name));
             let is_there =

@@ -2,19 +2,16 @@
 //!
 //! Whether that host may take the VM is decided there, by [`lifeboat_protocol::ownership`].
 
+mod execute;
 mod find;
 mod place;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
-    time::Duration,
 };
 
-use lifeboat_hypervisor::{
-    VmId,
-    replicas::{Definition, Prospect},
-};
+use lifeboat_hypervisor::{VmId, replicas::Prospect};
 use lifeboat_protocol::{
     Node, NodeId,
     codes::Code,
@@ -25,7 +22,7 @@ use lifeboat_protocol::{
     vm::RunState,
 };
 
-use self::{find::Lost, place::Placed};
+use self::{execute::Step, find::Lost, place::Placed};
 use super::{
     Refusal,
     list::{self, Reports},
@@ -33,17 +30,13 @@ use super::{
 };
 use crate::{
     api::replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome},
-    compat::{claims::Claim, recovery::announced},
     drivers::{
         hypervisor::convert,
-        replicas::{ANSWER_WITHIN, Decider, Recovered, Request, ask},
-        requests::{Client, RequestError},
+        replicas::{ANSWER_WITHIN, Decider},
+        requests::Client,
     },
     legible,
 };
-
-/// A recovery may have to wait for a merge.
-const RECOVERED_WITHIN: Duration = Duration::from_secs(900);
 
 struct Recovery<'a> {
     client: &'a Client,
@@ -65,7 +58,10 @@ pub(super) async fn run(
     seen: &Snapshot,
     request: &Recover,
 ) -> Result<Recoveries, Refusal> {
-    if request.from.is_empty() {
+    if request.replace && request.vms.is_empty() {
+        return Err(Refusal::Wrong("name the VMs to replace".into()));
+    }
+    if request.from.is_empty() && !request.replace {
         return Err(Refusal::Wrong("name the lost site or hosts with --from".into()));
     }
     let allowed = seen.named(&request.to)?;
@@ -78,6 +74,9 @@ pub(super) async fn run(
         Recovery { client, decider, seen, request, reports, from, without, targets, booked };
     (recovery.from, recovery.without) =
         (recovery.hosts_named(&request.from)?, recovery.hosts_named(&request.without)?);
+    if request.replace {
+        recovery.from = recovery.hosts_of_replaced()?;
+    }
     if let Some(NodeView { name, .. }) =
         unready.into_iter().find(|it| !recovery.without.contains(&it.name))
     {
@@ -86,13 +85,38 @@ pub(super) async fn run(
             "{name} has not listed its VMs and replicas; try again in a few seconds"
         )));
     }
-    let mut vms = Vec::new();
-    for vm in recovery.lost_vms().await? {
-        vms.push(recovery.one(&vm).await);
+    let (lost, mut planned) = (recovery.lost_vms().await?, Vec::new());
+    for vm in &lost {
+        let mut info = recovery.blocked(vm);
+        let step =
+            recovery.plan(vm, &mut info).await.map_err(|reasons| info.reasons = reasons).ok();
+        if let Some(step) = &step {
+            (info.to, info.outcome) = (Some(step.target.clone()), RecoveryOutcome::Planned);
+        }
+        planned.push((vm, info, step));
     }
+    warn_of_split_groups(&mut planned);
+    if request.source_is_off {
+        recovery.execute(&mut planned).await;
+    }
+    let vms = Vec::from_iter(planned.into_iter().map(|(_, info, _)| info));
     let has_loss =
         |host: &&String| recovery.is_lost(host) || vms.iter().any(|vm| vm.from == **host);
     Ok(Recoveries { lost_hosts: recovery.from.iter().filter(has_loss).cloned().collect(), vms })
+}
+
+fn warn_of_split_groups(planned: &mut [(&Lost, RecoveryInfo, Option<Step>)]) {
+    let times = BTreeMap::from_iter(
+        planned.iter().filter_map(|(vm, _, step)| Some((vm.id, step.as_ref()?.point_ms))),
+    );
+    for (_, info, step) in planned {
+        if step
+            .as_ref()
+            .is_some_and(|it| it.together.iter().any(|vm| times.get(vm) != Some(&it.point_ms)))
+        {
+            info.warnings.push(problem!(GroupApart, "its group does not return to one instant; for that, recover all members with --at and a time that `lifeboat points` shows for each"));
+        }
+    }
 }
 
 impl Recovery<'_> {
@@ -134,13 +158,14 @@ impl Recovery<'_> {
         let ids = |hosts: &BTreeSet<String>| hosts.iter().map(|host| NodeId::of(host)).collect();
         let mut order = RecoveryOrder::new(convert::vm_id(vm.id), &vm.name, &vm.source);
         (order.lost, order.without) = (ids(&self.from), ids(&self.without));
+        order.lost.retain(|_| !self.request.replace);
         // Beside an older release, hosts hold every VM that it might recover.
         order.is_not_held = self.request.not_held || self.has_older_hosts();
         order
     }
 
-    async fn one(&mut self, vm: &Lost) -> RecoveryInfo {
-        let mut info = RecoveryInfo {
+    fn blocked(&self, vm: &Lost) -> RecoveryInfo {
+        RecoveryInfo {
             id: vm.id.to_string(),
             name: vm.name.clone(),
             from: vm.source.clone(),
@@ -152,36 +177,47 @@ impl Recovery<'_> {
             outcome: RecoveryOutcome::Blocked,
             reasons: Vec::new(),
             warnings: Vec::new(),
-        };
-        let mut order = self.order(vm);
-        if let Some(host) = self.owners(vm.id).next().filter(|_| self.awaits_boot(vm.id)) {
-            (info.data_age_s, info.starts) = (self.recorded_age_s(vm, host).await, true);
-            return self.carry_out(vm, host, order, None, info).await;
+            service: None,
         }
-        if let Some((why, is_safe)) = self.whereabouts(vm) {
+    }
+
+    /// Fails with the reasons for which nothing is done.
+    async fn plan(&mut self, vm: &Lost, info: &mut RecoveryInfo) -> Result<Step, Vec<String>> {
+        let mut order = self.order(vm);
+        let replaces = self.request.replace && self.listings(vm.id).any(|it| it.host == vm.source);
+        if let Some(host) =
+            self.owners(vm.id).next().filter(|_| self.awaits_boot(vm.id) && !replaces)
+        {
+            (info.data_age_s, info.starts) = (self.recorded_age_s(vm, host).await, true);
+            let (kept, service, point_ms, together) = Default::default();
+            return Ok(Step {
+                target: host.clone(),
+                order,
+                kept,
+                service,
+                point_ms,
+                together,
+                replaces,
+            });
+        }
+        if let Some((why, is_safe)) = self.whereabouts(vm).filter(|_| !replaces) {
             if is_safe && !vm.is_named {
                 info.outcome = RecoveryOutcome::Elsewhere;
             }
-            return RecoveryInfo { reasons: vec![why], ..info };
+            return Err(vec![why]);
         }
-        let Placed { host, kept, prospect } = match self.place(vm).await {
-            Ok(placed) => placed,
-            Err(reasons) => return RecoveryInfo { reasons, ..info },
-        };
+        let Placed { host, kept, prospect } = self.place(vm).await?;
         (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
-        let checked =
-            self.decider.with(move |node, now| node.check_recovery(now, &order).map(|()| order));
-        let order = match checked.await {
-            Ok(order) => order,
-            Err(why) => return RecoveryInfo { reasons: vec![failed(why)], ..info },
-        };
-        describe(&mut info, &prospect);
+        let check = if replaces { Node::check_replacement } else { Node::check_recovery };
+        let checked = self.decider.with(move |node, now| check(node, now, &order).map(|()| order));
+        let order = checked.await.map_err(|why| vec![failed(why)])?;
+        describe(info, &prospect);
         info.warnings.extend(self.warnings(vm, host, &prospect));
-        let info = self.carry_out(vm, &host.name, order, kept, info).await;
-        if info.starts && info.outcome != RecoveryOutcome::Failed {
+        if info.starts {
             *self.booked.entry(host.name.clone()).or_default() += prospect.summary.memory_bytes;
         }
-        info
+        let Prospect { service, point_ms, together, .. } = prospect;
+        Ok(Step { target: host.name.clone(), order, kept, service, point_ms, together, replaces })
     }
 
     /// The data age of the VM's recovery onto `host`, once its record has arrived here.
@@ -245,68 +281,6 @@ impl Recovery<'_> {
             Some(_) => (format!("it runs on {host}"), true),
             None => (format!("{host} has it"), true),
         })
-    }
-
-    /// Without the operator's confirmation, this only completes the plan.
-    async fn carry_out(
-        &self,
-        vm: &Lost,
-        target: &str,
-        order: RecoveryOrder,
-        kept: Option<Box<Definition>>,
-        mut info: RecoveryInfo,
-    ) -> RecoveryInfo {
-        (info.to, info.outcome) = (Some(target.into()), RecoveryOutcome::Planned);
-        if !self.request.source_is_off {
-            return info;
-        }
-        let failure = match self.send(vm, target, order, kept).await {
-            Ok(Recovered { prospect, failure }) => {
-                match prospect {
-                    Some(prospect) => describe(&mut info, &prospect),
-                    None => {
-                        info.data_age_s = self.recorded_age_s(vm, target).await.or(info.data_age_s)
-                    }
-                }
-                failure.map(|why| format!("it is defined on {target}, but did not boot ({why}); fix that, and repeat this command"))
-            }
-            Err(why) => Some(why.problem().text.clone()),
-        };
-        info.outcome =
-            if failure.is_some() { RecoveryOutcome::Failed } else { RecoveryOutcome::Recovered };
-        info.reasons.extend(failure.map(failed));
-        info
-    }
-
-    async fn send(
-        &self,
-        vm: &Lost,
-        target: &str,
-        order: RecoveryOrder,
-        kept: Option<Box<Definition>>,
-    ) -> Result<Recovered, RequestError> {
-        let request = |it| ask::<Recovered>(self.client, target, it, RECOVERED_WITHIN);
-        let is_older = self.seen.older.contains(target);
-        // A source without a record of the VM may run an older release, which learns of a recovery only by its claim.
-        let is_unrecorded =
-            self.owners(vm.id).next().is_none() && self.seen.host(&vm.source).is_some();
-        let needs_claim = self.is_lost(&vm.source) && (self.has_older_hosts() || is_unrecorded);
-        let fences = self.lost().cloned().collect();
-        let unfinished = vm.claim.as_ref().filter(|it| !it.completed).map(|it| it.id);
-        if !is_older && !needs_claim && unfinished.is_none() {
-            return request(Request::TakeOver { order, kept }).await;
-        }
-        let id = unfinished.map_or_else(getrandom::u64, Ok).map_err(RequestError::failed)?;
-        let (name, source) = (vm.name.clone(), vm.source.clone());
-        let claim =
-            Claim { id, vm: vm.id, name, source, target: target.into(), fences, completed: false };
-        let recovery = match is_older {
-            true => Request::Recover { claim: claim.clone(), kept },
-            false => Request::TakeOver { order, kept },
-        };
-        let hosts: Vec<&String> = self.reports.keys().collect();
-        announced(self.client, &hosts, claim, !is_older && vm.claim.is_none(), request(recovery))
-            .await
     }
 }
 

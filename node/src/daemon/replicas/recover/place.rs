@@ -7,13 +7,14 @@ use lifeboat_protocol::{
     placement::{self, Candidate},
     problem,
     view::NodeView,
+    vm::RunState,
 };
 
-use super::{Recovery, failed, find::Lost, is_migrating};
+use super::{super::points, Recovery, failed, find::Lost, is_migrating};
 use crate::{
     drivers::{
         hypervisor::convert,
-        replicas::{ANSWER_WITHIN, Request, WORK_WITHIN, ask},
+        replicas::{ANSWER_WITHIN, Request, WORK_WITHIN, ask, points::Request as PointRequest},
         requests::RequestError,
     },
     legible,
@@ -39,6 +40,9 @@ impl<'a> Recovery<'a> {
             }
             None => None,
         };
+        if self.request.at_ms.is_some() || self.request.replace {
+            return self.place_at_point(vm, kept).await;
+        }
         let check = |host: &'a NodeView| {
             let request = Request::CheckRecovery { vm: vm.id, kept: kept.clone() };
             ask::<Prospect>(self.client, &host.name, request, WORK_WITHIN)
@@ -67,8 +71,59 @@ impl<'a> Recovery<'a> {
         Err(first_refusal.unwrap_or_else(|| vec![failed(self.why_nowhere(vm))]))
     }
 
+    /// The host that has the chosen point.
+    async fn place_at_point(
+        &self,
+        vm: &Lost,
+        kept: Option<Box<Definition>>,
+    ) -> Result<Placed<'a>, Vec<String>> {
+        let refused = |why: String| vec![failed(why)];
+        if let Some(listed) = self.listings(vm.id).find(|it| is_migrating(it)) {
+            return Err(refused(format!(
+                "{} has an unfinished migration of it; wait for that, or recover it without --at first",
+                listed.host
+            )));
+        }
+        let (name, _) = points::locate(self.client, &self.reports, vm.id, self.request.at_ms)
+            .await
+            .map_err(refused)?;
+        let host = self.targets.iter().copied().find(|it| it.name == name);
+        let host =
+            host.ok_or_else(|| refused(format!("that point is on {name}; add that host to --to")))?;
+        let (at_ms, replaces) =
+            (self.request.at_ms.unwrap_or(u64::MAX), self.request.replace && name == vm.source);
+        let request = PointRequest::CheckRecovery {
+            vm: vm.id,
+            kept: kept.as_deref().cloned(),
+            at_ms,
+            replaces,
+        };
+        let prospect: Prospect = points::ask(self.client, name, request).await.map_err(refused)?;
+        if prospect.point_ms.is_none() {
+            return Err(refused(
+                "its disks are on shared storage, which has no recovery points".into(),
+            ));
+        }
+        match &self.blockers(vm, host, &Ok(prospect.clone()))[..] {
+            [] => Ok(Placed { host, kept, prospect }),
+            blockers => {
+                Err(blockers.iter().map(|it| legible::name(&format!("at {name}: {it}"))).collect())
+            }
+        }
+    }
+
     fn candidate(&self, vm: &Lost, host: &NodeView) -> Candidate {
-        let mut candidate = Candidate::new(host.id, host.host.map_or(0, |it| it.memory_free));
+        // Test copies give way, and so does an instance that is replaced.
+        let replaced = self.listings(vm.id).filter(|it| {
+            self.request.replace && it.host == host.name && it.vm.vm.state != RunState::ShutOff
+        });
+        let freed: u64 = self.reports[&host.name]
+            .holdings()
+            .filter_map(|it| it.copy_bytes)
+            .chain(replaced.map(|it| it.vm.vm.memory))
+            .sum();
+        let mut candidate =
+            Candidate::new(host.id, host.host.map_or(0, |it| it.memory_free) + freed);
         let replica = self.reports[&host.name].replicas.iter().find(|it| it.vm == vm.id);
         candidate.replica_age = replica.and_then(|it| it.age_ms).map(Duration::from_millis);
         candidate.booked_bytes = self.booked.get(&host.name).copied().unwrap_or(0);

@@ -2,7 +2,7 @@
 
 pub(super) mod lifecycle;
 pub(super) mod payload;
-mod process;
+pub(super) mod process;
 
 use std::{sync::Arc, time::Duration};
 
@@ -68,8 +68,9 @@ pub(super) async fn run(context: Arc<Context>, mut queued: mpsc::Receiver<Value>
                 shown_until = None;
             }
             payload = queued.recv() => {
-                let Some(payload) = payload else { return };
+                let Some(mut payload) = payload else { return };
                 let Some(hook) = &hook else { continue };
+                add_interfaces(&context, &mut payload).await;
                 let is_behind = queued.len() >= MAX_QUEUED - 1;
                 if !run_once(&context, hook, &payload).await || is_behind {
                     shown_until = Some(Instant::now() + SHOWN_FOR);
@@ -77,6 +78,15 @@ pub(super) async fn run(context: Arc<Context>, mut queued: mpsc::Receiver<Value>
             }
         }
     }
+}
+
+/// Adds nothing unless the event is about a VM that this host has.
+async fn add_interfaces(context: &Context, payload: &mut Value) -> Option<()> {
+    let (vm, guests) =
+        (payload["vm"]["id"].as_str()?.parse().ok()?, context.hypervisor.as_ref()?.guests()?);
+    let (_, interfaces) = guests.interfaces(vm, Duration::from_secs(1)).await.ok()?;
+    payload["interfaces"] = serde_json::json!(interfaces);
+    Some(())
 }
 
 /// Reports a missing program when it is configured, not when it is needed.

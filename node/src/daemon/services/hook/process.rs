@@ -17,7 +17,11 @@ const TAIL_BYTES: usize = 300;
 const LAST_OUTPUT: Duration = Duration::from_millis(200);
 
 /// An error says why the run failed.
-pub(super) async fn run(hook: &Hook, socket: &Path, input: &[u8]) -> Result<(), String> {
+pub(in crate::daemon::services) async fn run(
+    hook: &Hook,
+    socket: &Path,
+    input: &[u8],
+) -> Result<(), String> {
     let mut child = Command::new(&hook.program)
         .args(&hook.arguments)
         .env("LIFEBOAT_SOCKET", socket)

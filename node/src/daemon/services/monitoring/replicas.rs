@@ -46,8 +46,15 @@ impl Standby {
             ("replica_pending_bytes", "Data that is still to replicate", |it| it.pending_bytes),
         ];
         // The holder uses another name, so that no sum counts a replica twice.
-        let of_holder: [Column; 1] =
-            [("stored_replica_age_seconds", "Age of a replica on this host", |it| it.age_s)];
+        let of_holder: [Column; 3] = [
+            ("stored_replica_age_seconds", "Age of a replica on this host", |it| it.age_s),
+            ("stored_replica_points", "Recovery points on this host", |it| {
+                it.points.map(|count| count as u64)
+            }),
+            ("stored_replica_test_age_seconds", "Time since a test recovery passed", |it| {
+                it.test_age_s
+            }),
+        ];
         for (columns, is_stored) in [(&of_source[..], false), (&of_holder[..], true)] {
             for (name, help, value) in columns {
                 let all = self.replicas.iter();

@@ -1,0 +1,132 @@
+//! A disk as a list of images, from the top. Only the last one's header decides about further backing images.
+
+use std::{
+    fs::File,
+    io,
+    ops::Range,
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+use serde_json::{Value, json};
+
+use super::{
+    at,
+    blocks::between,
+    chunks::{CHUNK_BYTES, is_zero},
+    export::{Export, Mode},
+    image,
+};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Layer {
+    pub(crate) file: PathBuf,
+    pub(crate) format: String,
+}
+
+impl Layer {
+    pub(crate) fn qcow2(file: &Path) -> Self {
+        Self { file: file.into(), format: "qcow2".into() }
+    }
+
+    fn options(&self) -> Value {
+        json!({ "driver": self.format, "file": { "driver": "file", "filename": self.file } })
+    }
+
+    /// The name by which QEMU opens it without any backing image.
+    fn alone(&self) -> PathBuf {
+        let mut options = self.options();
+        if self.format == "qcow2" {
+            options["backing"] = Value::Null;
+        }
+        format!("json:{options}").into()
+    }
+
+    /// Copies it without its backing images, snapshots and bitmaps.
+    pub(crate) fn copy_alone(&self, copy: &Path) -> io::Result<()> {
+        convert(&self.alone(), copy, &self.format)
+    }
+
+    /// The ranges in which a qcow2 image hides those below it.
+    pub(crate) fn present(&self) -> io::Result<Vec<Range<u64>>> {
+        #[derive(serde::Deserialize)]
+        struct Extent {
+            start: u64,
+            length: u64,
+            present: bool,
+        }
+        let map: Vec<Extent> =
+            serde_json::from_slice(&image::run(&["map", "--output=json"], &self.alone(), &[])?)?;
+        Ok(map.iter().filter(|it| it.present).map(|it| it.start..it.start + it.length).collect())
+    }
+}
+
+/// The name by which QEMU opens a chain.
+fn name(chain: &[Layer]) -> PathBuf {
+    let nested = chain.iter().rev().map(Layer::options).reduce(|below, mut above| {
+        above["backing"] = below;
+        above
+    });
+    format!("json:{}", nested.unwrap_or_default()).into()
+}
+
+/// Copies what a guest sees of a chain to a new image. Takes no lock, so the caller must find out if the chain changed.
+pub(crate) fn flatten(chain: &[Layer], copy: &Path, format: &str) -> io::Result<()> {
+    convert(&name(chain), copy, format).inspect_err(|_| drop(std::fs::remove_file(copy)))?;
+    File::open(super::paths::directory(copy))?.sync_all()
+}
+
+fn convert(name: &Path, copy: &Path, format: &str) -> io::Result<()> {
+    let file = create(copy)?;
+    image::run(&["convert", "-U", "-O", format], name, &[&copy.to_string_lossy()])?;
+    file.sync_all()
+}
+
+/// Makes an empty qcow2 image that allocates single blocks of 4 KiB.
+pub(crate) fn create_layer(file: &Path, size: u64) -> io::Result<()> {
+    create(file)?;
+    image::run(
+        &["create", "-f", "qcow2", "-o", &format!("size={size},cluster_size=128k,extended_l2=on")],
+        file,
+        &[],
+    )?;
+    File::open(super::paths::directory(file))?.sync_all()
+}
+
+/// `qemu-img` would make it readable by all.
+fn create(file: &Path) -> io::Result<File> {
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(file).map_err(at(file))
+}
+
+/// Makes the top of a chain independent of the rest in these ranges, durably. It reads the same at every step.
+pub(crate) fn copy_up(sockets: &Path, chain: &[Layer], ranges: &[Range<u64>]) -> io::Result<()> {
+    let mut export = Export::open_chain(sockets, chain, Mode::Write)?;
+    let (disk, mut bytes) = (&mut export.nbd, Vec::new());
+    let pieces = |range: Range<u64>, step: u64| {
+        range.clone().step_by(step as usize).map(move |at| (at, step.min(range.end - at)))
+    };
+    for range in ranges {
+        let range = range.start..range.end.min(disk.size());
+        let zeros = if range.end > range.start + CHUNK_BYTES {
+            disk.flagged(range.clone())?
+        } else {
+            Vec::new()
+        };
+        for (offset, length) in
+            between(&zeros, range).into_iter().flat_map(|it| pieces(it, CHUNK_BYTES))
+        {
+            bytes.resize(length as usize, 0);
+            disk.read(offset, &mut bytes)?;
+            if is_zero(&bytes) {
+                disk.write_zeros(offset, length)
+            } else {
+                disk.write(offset, &bytes)
+            }?;
+        }
+        zeros
+            .into_iter()
+            .flat_map(|it| pieces(it, 1 << 30))
+            .try_for_each(|(offset, length)| disk.write_zeros(offset, length))?;
+    }
+    disk.flush()
+}

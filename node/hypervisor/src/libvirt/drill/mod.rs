@@ -1,0 +1,268 @@
+//! Throw-away copies of recovery points, for `recover --test`.
+//!
+//! A copy is a transient domain with a UUID that no inventory lists. `definition` gives it only devices that reach
+//! nothing outside it, and `network` isolates its interfaces before its first instruction.
+
+mod definition;
+mod network;
+
+use std::{fs, io, path::Path};
+
+use virt::{connect::Connect, domain::Domain, sys};
+
+use self::definition::Blueprint;
+use crate::{
+    VmId,
+    files::{at, if_present, image, paths},
+    guests::Interface,
+    libvirt::{
+        admission,
+        api::{
+            calls,
+            domain::{id_of_copy, written},
+            failure::Failure,
+            link,
+        },
+        disks::staging,
+        host::{Host, guests},
+        needs::{
+            self, networks, policy,
+            pools::Pool,
+            rewrite::{self, Rewrite},
+        },
+        records::{history::Selected, test_copy::TestCopy},
+        support::now_ms,
+    },
+    points::{TestPlan, TestState},
+    replicas::Definition,
+};
+
+/// The point's definition with the latest policy, and with this host's paths and networks.
+fn adapted(
+    host: &Host,
+    connection: &Connect,
+    selected: &Selected,
+    kept: Option<Definition>,
+) -> Result<String, Failure> {
+    let described = &selected.point.described;
+    let text = rewrite::copy_policy(
+        described.text(),
+        kept.as_ref().map_or(described.text(), |it| &it.text),
+    )?;
+    let mapping =
+        admission::mapping(host, &described.manifest, &Pool::all(connection)?, &mut Vec::new());
+    Rewrite { mapping, ..Rewrite::default() }.apply(&text)
+}
+
+pub(super) fn plan(
+    host: &Host,
+    connection: &Connect,
+    selected: &Selected,
+    kept: Option<Definition>,
+) -> Result<TestPlan, Failure> {
+    let text = adapted(host, connection, selected, kept)?;
+    let Blueprint { name, warnings, .. } = Blueprint::new(&text, selected)?;
+    let point = &selected.point;
+    Ok(TestPlan {
+        copy: name,
+        data_age_ms: point.age_ms(),
+        memory_bytes: point.described.summary.memory_bytes,
+        service: policy::service(&text),
+        warnings,
+        blockers: Vec::new(),
+    })
+}
+
+/// Whether the run has its copy already. Fails if another has one.
+pub(super) fn exists(host: &Host, vm: VmId, run: u64) -> Result<bool, Failure> {
+    match host.records.copies.get(vm) {
+        Some(copy) if copy.run != run => Err(Failure::Refused(
+            "it has a test copy already; `lifeboat recover --test --clean` removes that".into(),
+        )),
+        copy => Ok(copy.is_some()),
+    }
+}
+
+/// The caller has the VM's turn. After an error nothing is left.
+pub(super) fn start(
+    host: &Host,
+    connection: &Connect,
+    selected: &Selected,
+    kept: Option<Definition>,
+    (run, keep): (u64, bool),
+    qemu: Option<(u32, u32)>,
+) -> Result<(), Failure> {
+    let (text, described) = (adapted(host, connection, selected, kept)?, &selected.point.described);
+    let (vm, blueprint) = (described.manifest.vm, Blueprint::new(&text, selected)?);
+    let known = |it: Interface| Interface {
+        reported: described.addresses.get(&it.mac).cloned().unwrap_or_default(),
+        ..it
+    };
+    let copy = TestCopy {
+        run,
+        keep,
+        memory_bytes: described.summary.memory_bytes,
+        check: policy::service(&text).ready,
+        disks: blueprint.disks.iter().map(|it| it.target.clone()).collect(),
+        interfaces: blueprint
+            .ports
+            .iter()
+            .map(|(namespace, _)| namespace.clone())
+            .zip(networks::interfaces(&text)?.into_iter().map(known))
+            .collect(),
+        files: blueprint
+            .disks
+            .iter()
+            .map(|it| &it.file)
+            .chain(blueprint.state.iter().map(|(_, file)| file))
+            .cloned()
+            .collect(),
+    };
+    let _alone = host.activity.tests.change_alone();
+    if exists(host, vm, run)? {
+        return Ok(());
+    }
+    host.activity.tests.renew(run);
+    host.records.copies.put(vm, &copy)?;
+    let started = create_files(&blueprint, selected, qemu).map_err(Failure::from).and_then(|()| {
+        let domain = connection.create_domain_xml(&blueprint.xml, sys::VIR_DOMAIN_START_PAUSED)?;
+        for (namespace, tap) in &blueprint.ports {
+            network::attach(namespace, tap, &neighbours(host, namespace))?;
+        }
+        Ok(domain.resume().map(drop)?)
+    });
+    started.or_else(|failure| remove(host, connection, vm).and(Err(failure)))
+}
+
+fn create_files(
+    blueprint: &Blueprint<'_>,
+    selected: &Selected,
+    qemu: Option<(u32, u32)>,
+) -> io::Result<()> {
+    for disk in &blueprint.disks {
+        image::create_overlay(
+            &disk.file,
+            disk.size,
+            &disk.chain[0].file,
+            &disk.chain[0].format,
+            false,
+        )?;
+        // libvirt may be set up to change no owner.
+        for file in disk.chain.iter().map(|it| &it.file).chain([&disk.file]) {
+            std::os::unix::fs::chown(file, qemu.map(|it| it.0), qemu.map(|it| it.1))
+                .map_err(at(file))?;
+        }
+    }
+    for (held, file) in &blueprint.state {
+        let local = selected
+            .point
+            .item(held)?
+            .local()
+            .ok_or_else(|| io::Error::other("a held file is not local"))?;
+        staging::create_directory(paths::directory(file), Some(&local.directory_access), qemu)?;
+        fs::copy(&held.file, file).map_err(at(file))?;
+        local.access.apply(&fs::File::open(file)?, qemu)?;
+    }
+    Ok(())
+}
+
+/// The interfaces of all copies in a namespace.
+fn neighbours(host: &Host, namespace: &str) -> Vec<Interface> {
+    let copies = host.records.copies.vms().into_iter().filter_map(|vm| host.records.copies.get(vm));
+    copies
+        .flat_map(|it| it.interfaces)
+        .filter(|(of, _)| of == namespace)
+        .map(|(_, it)| it)
+        .collect()
+}
+
+fn running(connection: &Connect, vm: VmId) -> Result<Option<Domain>, Failure> {
+    Ok(calls::find(connection, id_of_copy(vm))?.filter(|it| it.id().is_some()))
+}
+
+pub(super) fn check(host: &Host, connection: &Connect, vm: VmId) -> Result<TestState, Failure> {
+    let Some((copy, domain)) = host.records.copies.get(vm).zip(running(connection, vm)?) else {
+        return Err(Failure::Refused(
+            "the copy has stopped, or has given way to an evacuation, a recovery or a full disk"
+                .into(),
+        ));
+    };
+    let (mut interfaces, has_answered) =
+        guests::interfaces(host, id_of_copy(vm), &domain, guests::ANSWERS_WITHIN)?;
+    interfaces.truncate(copy.interfaces.len());
+    for (now, (_, then)) in interfaces.iter_mut().zip(&copy.interfaces) {
+        now.declared.clone_from(&then.declared);
+        now.reported.extend(&then.reported);
+    }
+    let connect = |index: usize, address, port| {
+        let namespace = &copy.interfaces[index].0;
+        network::connect(namespace, address, port, &neighbours(host, namespace))
+    };
+    let passed = match copy.check {
+        Some(check) => {
+            guests::judge(check, (&interfaces, has_answered), connect).map(|()| check.to_string())
+        }
+        None if has_answered => Ok("agent".into()),
+        None if copy.disks.iter().any(|target| written(&domain, target) > 0) => {
+            Ok("disk write".into())
+        }
+        None => Err("it has not written to a disk, and no guest agent answers".into()),
+    };
+    if passed.is_ok() {
+        host.records.histories.change(vm, |history| history.tested_at_ms = Some(now_ms()))?;
+    }
+    Ok(passed.map_or_else(TestState::NotYet, TestState::Passed))
+}
+
+/// Removes a VM's copy, if it has one.
+pub(super) fn end(host: &Host, vm: VmId) -> Result<(), Failure> {
+    if !host.records.copies.contains(vm) {
+        return Ok(());
+    }
+    let _alone = host.activity.tests.change_alone();
+    remove(host, &link::open(&host.config.uri)?, vm)
+}
+
+pub(super) fn end_all(host: &Host) -> Result<(), Failure> {
+    host.records.copies.vms().into_iter().try_for_each(|vm| end(host, vm))
+}
+
+/// Removes the copies that have stopped, and those whose run has.
+pub(super) fn end_abandoned(host: &Host, connection: &Connect) -> Result<(), Failure> {
+    for vm in host.records.copies.vms() {
+        let _alone = host.activity.tests.change_alone();
+        let is_wanted = host
+            .records
+            .copies
+            .get(vm)
+            .is_some_and(|it| it.keep || host.activity.tests.holds(it.run));
+        if !is_wanted || running(connection, vm)?.is_none() {
+            remove(host, connection, vm)?;
+        }
+    }
+    Ok(())
+}
+
+fn remove(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
+    let Some(copy) = host.records.copies.get(vm) else { return Ok(()) };
+    running(connection, vm)?.map(|domain| domain.destroy()).transpose()?;
+    // An administrator may have made it persistent.
+    if let Some(domain) = calls::find(connection, id_of_copy(vm))? {
+        domain.undefine_flags(
+            sys::VIR_DOMAIN_UNDEFINE_NVRAM
+                | sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE
+                | sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA,
+        )?;
+    }
+    let remove = |file: &Path| if_present(fs::remove_file(file)).map(drop).map_err(at(file));
+    copy.files.iter().try_for_each(|file| remove(file))?;
+    if_present(fs::remove_dir_all(needs::tpm_directory(id_of_copy(vm))))?;
+    for (namespace, _) in &copy.interfaces {
+        if neighbours(host, namespace).len()
+            == copy.interfaces.iter().filter(|(of, _)| of == namespace).count()
+        {
+            network::remove(namespace)?;
+        }
+    }
+    Ok(host.records.copies.remove(vm)?)
+}

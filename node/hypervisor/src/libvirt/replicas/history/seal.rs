@@ -1,0 +1,184 @@
+//! Keeps a VM's recovery points when their replica is used up or replaced.
+//!
+//! The history first gives the replica's files a further name, which takes no time, and then copies them in the
+//! background. A guest that has taken those files over writes to an overlay until then.
+
+use std::{io, sync::Arc, thread, time::Duration};
+
+use virt::domain::Domain;
+
+use super::{describe, image_of, link, prune, to_keep};
+use crate::{
+    VmId,
+    files::{
+        chain::{self, Layer},
+        status::{Filesystem, Stamp, allocated_at},
+    },
+    libvirt::{
+        api::failure::Failure,
+        disks::overlay,
+        host::{self, Host},
+        needs,
+        records::{
+            history::{Earlier, Form},
+            replica::Replica,
+        },
+        support::now_ms,
+    },
+};
+
+const POLL: Duration = Duration::from_millis(50);
+const SEAL: &str = "copy a VM's recovery points";
+
+/// Call it before the replica's files change or go. They must have no backlog. Can be repeated.
+pub(crate) fn begin(host: &Host, vm: VmId, replica: &Replica) -> io::Result<()> {
+    if let Some(point) = to_keep(host, vm, replica)? {
+        let earlier = describe(host, vm, point, Form::Linked)?;
+        earlier.images.iter().try_for_each(|(file, name)| link(file, name))?;
+        host.records.histories.change(vm, |history| {
+            history.points.retain(|it| it.time_ms != earlier.time_ms);
+            history.points.push(earlier);
+        })?;
+    }
+    Ok(())
+}
+
+/// The replica goes. If that is because the VM now lives here, `domain` is kept from writing to the files.
+pub(crate) fn detach(
+    host: &Host,
+    vm: VmId,
+    replica: &Replica,
+    domain: Option<&Domain>,
+) -> Result<(), Failure> {
+    begin(host, vm, replica)?;
+    if !host.records.histories.vms().contains(&vm) {
+        return Ok(());
+    }
+    host.records
+        .histories
+        .change(vm, |it| (it.tested_at_ms, it.detached_at_ms) = (None, Some(now_ms())))?;
+    // Only a protected VM has its overlays merged.
+    let Some(domain) =
+        domain.filter(|_| is_pending(host, vm) && host.records.protections.get(vm).is_some())
+    else {
+        return Ok(());
+    };
+    if domain.is_active()? || needs::managed_save(&domain.name()?).exists() {
+        return Ok(());
+    }
+    let history = host.records.histories.get(vm);
+    let linked = history
+        .points
+        .iter()
+        .filter(|it| it.form == Form::Linked)
+        .flat_map(|it| it.images.values());
+    let stamps = Vec::from_iter(linked.filter_map(|file| Stamp::read(file).ok()));
+    for item in host::describe::manifest(host, domain, vm)?.items {
+        if item.writable && item.local().is_some_and(|local| stamps.contains(&local.stamp)) {
+            overlay::create_offline(domain, &item)?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn is_pending(host: &Host, vm: VmId) -> bool {
+    host.records.histories.is_readable(vm) && host.records.histories.get(vm).linked().is_some()
+}
+
+/// Starts the copy, if one is due.
+pub(crate) fn soon(host: &Arc<Host>, vm: VmId) {
+    let Some(Ok(question)) = is_pending(host, vm).then(|| host.client.open_question(vm, SEAL))
+    else {
+        return;
+    };
+    let host = Arc::clone(host);
+    // The next upkeep tries again.
+    let _ = thread::Builder::new().name("seal-points".into()).spawn(move || {
+        if let Err(error) = finish(&host, vm) {
+            tracing::warn!(%vm, %error, "cannot {SEAL}; retrying");
+            thread::sleep(100 * POLL);
+        }
+        drop(question);
+    });
+}
+
+/// Returns when no copy is pending, or when `goes_on` fails.
+pub(crate) fn wait(
+    host: &Arc<Host>,
+    vm: VmId,
+    goes_on: impl Fn() -> io::Result<()>,
+) -> io::Result<()> {
+    while is_pending(host, vm) {
+        soon(host, vm);
+        goes_on()?;
+        thread::sleep(POLL);
+    }
+    Ok(())
+}
+
+fn finish(host: &Host, vm: VmId) -> io::Result<()> {
+    let Some(linked) = host.records.histories.get(vm).linked().cloned() else { return Ok(()) };
+    let mut whole = Earlier { form: Form::Whole, ..linked.clone() };
+    whole
+        .images
+        .iter_mut()
+        .for_each(|(disk, file)| *file = image_of(disk, linked.time_ms, &Form::Whole));
+    host.records.histories.change(vm, |history| history.owned.extend(whole.files().cloned()))?;
+    let copied = copy(host, &linked, &whole);
+    let mut is_kept = false;
+    host.records.histories.change(vm, |history| {
+        let Some(index) = history.points.iter().position(|it| it.time_ms == whole.time_ms) else {
+            return;
+        };
+        if let Err(error) = &copied {
+            tracing::warn!(
+                "the earlier recovery points of {} cannot be kept ({error}) [replica-damaged]",
+                history.name
+            );
+            let first = history.points[..index]
+                .iter()
+                .rposition(|it| it.form != Form::Undo)
+                .map_or(0, |at| at + 1);
+            history.points.drain(first..=index);
+        } else {
+            (history.points[index], is_kept) = (whole.clone(), true);
+        }
+    })?;
+    whole
+        .images
+        .values()
+        .filter(|_| !is_kept)
+        .try_for_each(|file| super::super::storage::remove_durably(file))
+}
+
+fn copy(host: &Host, linked: &Earlier, whole: &Earlier) -> io::Result<()> {
+    let point = linked.read()?;
+    for held in &point.disks {
+        let (file, copy) = (&linked.images[&held.file], &whole.images[&held.file]);
+        let bytes = point
+            .backings
+            .iter()
+            .map(|(path, _)| path)
+            .chain([file])
+            .map(|it| allocated_at(it))
+            .sum();
+        prune::make_room(host, copy, bytes)?;
+        // Filling the disk would stop the guests on it.
+        if Filesystem::of(copy)?.free_bytes < bytes {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        chain::flatten(
+            &[Layer { file: file.clone(), format: point.item(held)?.format.clone() }],
+            copy,
+            "qcow2",
+        )?;
+        let backings = point.backings.iter().map(|(path, stamp)| (path, Some(*stamp)));
+        if let Some((changed, _)) = backings
+            .chain([(file, held.stamp)])
+            .find(|(path, stamp)| Stamp::read(path).ok() != *stamp)
+        {
+            return Err(io::Error::other(format!("{} was changed", changed.display())));
+        }
+    }
+    Ok(())
+}

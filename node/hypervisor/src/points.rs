@@ -1,0 +1,223 @@
+//! Earlier recovery points of [replicas](crate::replicas), and throw-away copies that boot from them.
+//!
+//! A point is known by its Unix time in milliseconds. An `at_ms` selects the newest one that is no later.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    os::unix::net::UnixStream,
+    path::PathBuf,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HypervisorError, VmId,
+    guests::Service,
+    replicas::{Definition, Prospect, Round},
+};
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// Which recovery points a replica keeps beside its latest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Retention {
+    /// So many of the newest.
+    pub recent: u8,
+    /// The first of each of so many hours that have any.
+    pub hourly: u8,
+    /// The same for days, in UTC.
+    pub daily: u8,
+    /// The most space that they take together. The oldest go first.
+    pub space_bytes: Option<u64>,
+}
+
+impl Retention {
+    /// The most for [`Self::count`]. libvirt allows chains of 200 images.
+    pub const MOST: usize = 150;
+
+    /// The most points that it keeps.
+    pub fn count(self) -> usize {
+        [self.recent, self.hourly, self.daily].map(usize::from).iter().sum()
+    }
+
+    /// Those of the points that stay, if there is space.
+    pub fn select(self, times_ms: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let firsts = |(period, count): (u64, u8)| {
+            let mut by_period = BTreeMap::new();
+            times_ms.iter().for_each(|time| _ = by_period.entry(time / period).or_insert(*time));
+            by_period.into_values().rev().take(count.into())
+        };
+        [(1, self.recent), (HOUR_MS, self.hourly), (DAY_MS, self.daily)]
+            .into_iter()
+            .flat_map(firsts)
+            .collect()
+    }
+
+    /// How long the points stay on a host that no longer has their replica.
+    pub fn span_ms(self) -> u64 {
+        (u64::from(self.daily.max(1)) * DAY_MS).max(u64::from(self.hourly) * HOUR_MS)
+    }
+}
+
+/// A VM's recovery points on this host, in brief.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Holding {
+    /// The VM.
+    pub vm: VmId,
+    /// Its name.
+    pub name: String,
+    /// How many there are.
+    pub points: usize,
+    /// The time since a test recovery last passed.
+    pub test_age_ms: Option<u64>,
+    /// The memory of its test copy, if that exists.
+    pub copy_bytes: Option<u64>,
+}
+
+/// One recovery point.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PointInfo {
+    /// Its time.
+    pub time_ms: u64,
+    /// Whether a guest agent had frozen the file systems.
+    pub quiesced: bool,
+    /// Whether its group was paused for it. Their points then have the same time.
+    pub together: bool,
+    /// The space that it takes.
+    pub bytes: u64,
+}
+
+/// What a test recovery would boot.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TestPlan {
+    /// The name of the copy.
+    pub copy: String,
+    /// The age of its data.
+    pub data_age_ms: u64,
+    /// Its memory.
+    pub memory_bytes: u64,
+    /// Its check, and the VMs that it needs.
+    pub service: Service,
+    /// How the copy differs from the VM.
+    pub warnings: Vec<String>,
+    /// What would prevent a real recovery.
+    pub blockers: Vec<String>,
+}
+
+/// The result of one check of a test copy.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum TestState {
+    /// With the check that passed.
+    Passed(String),
+    /// With the reason.
+    NotYet(String),
+}
+
+/// Lets the rounds of a group wait for each other. Both calls block, for a bounded time.
+pub trait Barrier: Send + Sync {
+    /// Whether all members are ready to be paused.
+    fn all_ready(&self) -> bool;
+
+    /// The Unix time at which all were paused, if they were.
+    fn all_paused(&self) -> Option<u64>;
+}
+
+/// A driver that keeps earlier recovery points, and tests them.
+#[async_trait::async_trait]
+pub trait Points: Send + Sync {
+    /// Every VM that has a point here.
+    fn holdings(&self) -> Vec<Holding>;
+
+    /// A VM's usable points, oldest first.
+    async fn list(&self, vm: VmId) -> Result<Vec<PointInfo>, HypervisorError>;
+
+    /// Deletes all but the replica's own.
+    async fn delete(&self, vm: VmId) -> Result<(), HypervisorError>;
+
+    /// Writes each disk of a point as a qcow2 image without a backing file, beside its replica.
+    async fn export(&self, vm: VmId, at_ms: u64) -> Result<Vec<PathBuf>, HypervisorError>;
+
+    /// As [`Standby::check_recovery`](crate::replicas::Standby::check_recovery). With `replaces` it disregards an
+    /// instance of the VM on this host.
+    async fn check_recovery_at(
+        &self,
+        vm: VmId,
+        kept: Option<Definition>,
+        at_ms: u64,
+        replaces: bool,
+    ) -> Result<Prospect, HypervisorError>;
+
+    /// As [`Standby::recover`](crate::replicas::Standby::recover). `at_ms` must be exact. The other points stay, the later ones too.
+    async fn recover_at(
+        &self,
+        vm: VmId,
+        kept: Option<Definition>,
+        at_ms: u64,
+    ) -> Result<Prospect, HypervisorError>;
+
+    /// As [`Standby::replicate`](crate::replicas::Standby::replicate), with the guest paused together with its group.
+    async fn replicate_together(
+        &self,
+        vm: VmId,
+        stream: UnixStream,
+        verify: bool,
+        barrier: Box<dyn Barrier>,
+    ) -> Result<Round, HypervisorError>;
+
+    /// Changes nothing. `kept` gives the latest policy. `None` if the VM has no disk in its replica.
+    async fn plan_test(
+        &self,
+        vm: VmId,
+        kept: Option<Definition>,
+        at_ms: u64,
+    ) -> Result<Option<TestPlan>, HypervisorError>;
+
+    /// Boots a copy for the test `run`. Can be repeated. Without `keep`, it ends unless it is [renewed](Self::renew_test).
+    async fn start_test(
+        &self,
+        run: u64,
+        vm: VmId,
+        kept: Option<Definition>,
+        at_ms: u64,
+        keep: bool,
+    ) -> Result<(), HypervisorError>;
+
+    /// Keeps the copies of a run for another half minute.
+    fn renew_test(&self, run: u64);
+
+    /// Tries the copy's check once, and records a pass. Refused if the copy has ended.
+    async fn check_test(&self, vm: VmId) -> Result<TestState, HypervisorError>;
+
+    /// Removes a VM's copy, if there is one. With `run`, only if it is of that run.
+    async fn end_test(&self, vm: VmId, run: Option<u64>) -> Result<(), HypervisorError>;
+
+    /// The VMs that have a copy.
+    fn tested(&self) -> Vec<VmId>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pruning_after_each_round_keeps_the_first_point_of_each_period() {
+        let retention = Retention { recent: 2, hourly: 3, daily: 2, space_bytes: None };
+        let mut kept = BTreeSet::new();
+        for minute in (5..=3 * 1440 + 245).step_by(20) {
+            kept.insert(minute * 60_000);
+            kept = retention.select(&kept);
+        }
+        assert_eq!(
+            Vec::from_iter(kept.iter().map(|ms| ms / 60_000)),
+            [2885, 4325, 4445, 4505, 4545, 4565]
+        );
+        assert!(Retention::default().select(&kept).is_empty());
+    }
+}

@@ -1,0 +1,172 @@
+//! `lifeboat recover --test`, and its report.
+
+use std::{fs, path::Path, time::SystemTime};
+
+use lifeboat_protocol::problem;
+
+use super::points::{incomplete, request};
+use crate::{
+    api::points::{PointRequest, Test, TestInfo, TestOutcome, Tests},
+    cli::{
+        connect::Daemon,
+        failure::Failure,
+        output::{print, print_json, remark},
+    },
+    render::{
+        problems::with_codes,
+        replicas::span,
+        table::{row, table, text},
+        words::{moment, time, vms},
+    },
+};
+
+const TITLES: [&str; 7] =
+    ["VM", "Host", "Data age", "Started after", "Boot time", "Check", "Result"];
+
+pub(super) async fn run(
+    daemon: &Daemon,
+    test: Test,
+    html: Option<&Path>,
+    json: bool,
+) -> Result<(), Failure> {
+    let unwritable =
+        |error| format!("cannot write the report: {error}; give --html a writable file");
+    // An earlier report must not stand for a test that did not finish.
+    let unfinished = page("The test has not finished.", &[], &[]);
+    html.map(|file| fs::write(file, unfinished))
+        .transpose()
+        .map_err(|error| Failure::Usage(unwritable(error)))?;
+    remark("Booting test copies on isolated networks, and waiting for their checks.");
+    let all: Tests = request(daemon, &PointRequest::Test(test)).await?;
+    let count = |outcome| all.vms.iter().filter(|vm| vm.outcome == outcome).count();
+    let (passed, failed, notes) =
+        (count(TestOutcome::Passed), count(TestOutcome::Failed), notes(&all));
+    let verdict = format!("{passed} of {} passed.", vms(passed + failed));
+    if json {
+        print_json(&with_codes(&all))?;
+    } else if !all.vms.is_empty() {
+        let mut made = table(&TITLES);
+        all.vms.iter().for_each(|vm| made.add_row(row(cells(vm))));
+        print(&format!(
+            "{}\n\n{}",
+            text(made),
+            [&notes[..], std::slice::from_ref(&verdict)].concat().join("\n")
+        ))?;
+    }
+    html.map(|file| fs::write(file, page(&verdict, &all.vms, &notes)))
+        .transpose()
+        .map_err(|error| Failure::NotDone(unwritable(error)))?;
+    match (passed, failed) {
+        (0, 0) => Err(Failure::NotDone(problem!(
+            TestFailed,
+            "there is no replica to test; see `lifeboat replicas`"
+        ))),
+        (_, 0) => Ok(()),
+        _ => Err(Failure::NotDone(problem!(
+            TestFailed,
+            "{} failed the test; fix the causes shown, and repeat it",
+            vms(failed)
+        ))),
+    }
+}
+
+pub(super) async fn clean(daemon: &Daemon, vms: Vec<String>, json: bool) -> Result<(), Failure> {
+    let removed: Vec<String> = request(daemon, &PointRequest::EndTests { vms }).await?;
+    match &removed[..] {
+        _ if json => print_json(&serde_json::json!({ "removed": removed })),
+        [] => print("No reachable host has such a test copy."),
+        names => print(&format!("Removed the test copies of {}.", names.join(", "))),
+    }
+}
+
+fn outcome(vm: &TestInfo) -> &'static str {
+    match vm.outcome {
+        TestOutcome::Passed => "passed",
+        TestOutcome::Failed => "failed",
+        TestOutcome::Skipped => "skipped",
+    }
+}
+
+fn cells(vm: &TestInfo) -> [String; 7] {
+    [
+        Some(vm.name.clone()),
+        vm.host.clone(),
+        vm.data_age_s.map(span),
+        vm.started_after_ms.map(time),
+        vm.boot_ms.map(time),
+        vm.check.clone(),
+        Some(outcome(vm).into()),
+    ]
+    .map(|it| it.unwrap_or_else(|| "-".into()))
+}
+
+fn notes(all: &Tests) -> Vec<String> {
+    let mut notes =
+        Vec::from_iter(incomplete(&all.unreachable).map(|text| format!("warning: {text}")));
+    for vm in &all.vms {
+        let kept =
+            Vec::from_iter(vm.kept.iter().map(|copy| {
+                format!("its copy {copy} runs until `lifeboat recover --test --clean`")
+            }));
+        for (label, texts) in
+            [(outcome(vm), &vm.reasons), ("warning", &vm.warnings), ("kept", &kept)]
+        {
+            notes.extend(texts.iter().map(|text| format!("{label}: {}: {text}", vm.name)));
+        }
+    }
+    notes
+}
+
+fn element(name: &str, text: &str) -> String {
+    format!("<{name}>{}</{name}>", text.replace('&', "&amp;").replace('<', "&lt;"))
+}
+
+fn page(verdict: &str, all: &[TestInfo], notes: &[String]) -> String {
+    let row = |vm: &TestInfo| {
+        format!(
+            "<tr class=\"{}\">{}</tr>\n",
+            outcome(vm),
+            cells(vm).map(|it| element("td", &it)).concat()
+        )
+    };
+    format!(
+        r#"<!doctype html>
+<html lang="en">
+<meta charset="utf-8">
+<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>Lifeboat test recovery</title>
+<style>
+body {{ font: 15px/1.5 system-ui, sans-serif; max-width: 60rem; margin: 2rem auto; padding: 0 1rem }}
+div {{ overflow-x: auto }} table {{ border-collapse: collapse; width: 100% }}
+th, td {{ text-align: left; padding: .4rem .8rem .4rem 0; border-bottom: 1px solid #ccc }}
+.passed td:last-child {{ color: #17753a }} .failed td:last-child {{ color: #c0261c; font-weight: bold }}
+</style>
+<h1>Test recovery: {verdict}</h1>
+<p>{}</p>
+<div><table><tr>{}</tr>
+{}</table></div>
+<ul>{}</ul>
+</html>
+"#,
+        moment(SystemTime::now()),
+        TITLES.map(|it| element("th", it)).concat(),
+        String::from_iter(all.iter().map(row)),
+        String::from_iter(notes.iter().map(|it| element("li", it))),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_stays_text_in_the_page() {
+        let name = "<script>&amp;".to_owned();
+        let page = page("", &[TestInfo { name: name.clone(), ..TestInfo::default() }], &[name]);
+        assert_eq!(
+            (page.matches("&lt;script>&amp;amp;").count(), page.contains("<script")),
+            (2, false)
+        );
+    }
+}

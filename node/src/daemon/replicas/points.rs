@@ -1,0 +1,181 @@
+//! Finds recovery points on all hosts. Those of a VM that has moved are on several.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use lifeboat_hypervisor::{VmId, points::PointInfo};
+use serde::de::DeserializeOwned;
+
+use super::{
+    Refusal,
+    list::{self, Reports},
+    snapshot::{self, Snapshot},
+};
+use crate::{
+    api::points::{Exported, Point, Points},
+    drivers::{
+        replicas::{self, ANSWER_WITHIN, WORK_WITHIN, points::Request},
+        requests::Client,
+    },
+    legible,
+};
+
+/// For a request that may copy whole disks. It ends sooner if the host falls silent.
+pub(super) const COPIED_WITHIN: Duration = Duration::from_secs(86_400);
+
+pub(super) async fn ask<T: DeserializeOwned>(
+    client: &Client,
+    host: &str,
+    request: Request,
+) -> Result<T, String> {
+    let within = if matches!(request, Request::Export { .. } | Request::StartTest { .. }) {
+        COPIED_WITHIN
+    } else {
+        WORK_WITHIN
+    };
+    let answer =
+        replicas::ask(client, host, replicas::Request::Points(Box::new(request)), within).await;
+    answer.map_err(|why| why.problem().text.clone())
+}
+
+/// The reports of all hosts, and the names of those without one.
+pub(super) async fn survey(client: &Client, seen: &Snapshot) -> (Reports, Vec<String>) {
+    let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
+    let silent = seen
+        .hosts
+        .iter()
+        .map(|it| it.name.clone())
+        .filter(|it| !reports.contains_key(it))
+        .collect();
+    (reports, silent)
+}
+
+/// The named VMs that are protected or have points, or all of those, each with its name.
+pub(super) fn named(
+    reports: &Reports,
+    words: &[String],
+) -> Result<BTreeMap<VmId, String>, Refusal> {
+    let held =
+        reports.values().flat_map(|it| it.holdings()).map(|it| (it.vm, legible::name(&it.name)));
+    let listed =
+        list::join(reports).into_iter().filter_map(|it| Some((it.id.parse().ok()?, it.name)));
+    let mut all = BTreeMap::from_iter(held.chain(listed));
+    for word in words {
+        let why = match all.iter().filter(|(vm, name)| snapshot::is_named(word, vm, name)).count() {
+            1 => continue,
+            0 => {
+                format!("no reachable host has a recovery point of {word}; see `lifeboat replicas`")
+            }
+            _ => format!(
+                "several VMs are named {word}; give the UUID, from `lifeboat points --json`"
+            ),
+        };
+        return Err(Refusal::Wrong(legible::name(&why)));
+    }
+    all.retain(|vm, name| {
+        words.is_empty() || words.iter().any(|word| snapshot::is_named(word, vm, name))
+    });
+    Ok(all)
+}
+
+/// Oldest first.
+async fn of_vm<'a>(
+    client: &Client,
+    reports: &'a Reports,
+    vm: VmId,
+) -> Result<Vec<(&'a str, PointInfo)>, String> {
+    let mut all = Vec::new();
+    for (host, report) in reports {
+        if report.holding(vm).is_some() || report.replicas.iter().any(|it| it.vm == vm) {
+            all.extend(
+                ask::<Vec<PointInfo>>(client, host, Request::List { vm })
+                    .await?
+                    .into_iter()
+                    .map(|it| (&**host, it)),
+            );
+        }
+    }
+    all.sort_by_key(|(_, it)| it.time_ms);
+    Ok(all)
+}
+
+/// The host and the time of the newest point that is no later than `at_ms`. Without that, of the replica's own.
+pub(super) async fn locate<'a>(
+    client: &Client,
+    reports: &'a Reports,
+    vm: VmId,
+    at_ms: Option<u64>,
+) -> Result<(&'a str, u64), String> {
+    let all = of_vm(client, reports, vm).await?;
+    let is_sound = |host: &str| {
+        reports[host]
+            .replicas
+            .iter()
+            .any(|it| it.vm == vm && it.age_ms.is_some() && it.damage.is_none())
+    };
+    match (
+        all.iter().rfind(|(host, it)| at_ms.map_or_else(|| is_sound(host), |at| it.time_ms <= at)),
+        at_ms,
+    ) {
+        (Some((host, point)), _) => Ok((host, point.time_ms)),
+        (None, Some(_)) => Err(
+            "no reachable host has a recovery point of it that is so old; see `lifeboat points`"
+                .into(),
+        ),
+        (None, None) => Err(
+            "no reachable host has a complete, undamaged replica of it; see `lifeboat replicas`"
+                .into(),
+        ),
+    }
+}
+
+pub(super) async fn list(
+    client: &Client,
+    seen: &Snapshot,
+    words: &[String],
+) -> Result<Points, Refusal> {
+    let ((reports, unreachable), mut points) = (survey(client, seen).await, Vec::new());
+    for (vm, name) in named(&reports, words)? {
+        for (host, PointInfo { time_ms, quiesced, together, bytes, .. }) in
+            of_vm(client, &reports, vm).await.map_err(Refusal::NotNow)?
+        {
+            points.push(Point {
+                id: vm.to_string(),
+                name: name.clone(),
+                host: host.into(),
+                time_ms,
+                quiesced,
+                together,
+                bytes,
+            });
+        }
+    }
+    points.sort_by(|one, other| one.name.cmp(&other.name));
+    Ok(Points { points, unreachable })
+}
+
+pub(super) async fn export(
+    client: &Client,
+    seen: &Snapshot,
+    word: String,
+    at_ms: Option<u64>,
+    local: bool,
+) -> Result<Exported, Refusal> {
+    let (reports, _) = survey(client, seen).await;
+    let (vm, name) = named(&reports, &[word])?.pop_first().expect("a word names one VM");
+    let refused = |why: String| Refusal::NotNow(format!("cannot export {name}: {why}"));
+    let (host, time_ms) = locate(client, &reports, vm, at_ms).await.map_err(refused)?;
+    if local && host != seen.me {
+        return Err(refused(format!(
+            "that point is on {host}; run this command there, or leave out --output"
+        )));
+    }
+    let files: Vec<_> = ask(client, host, Request::Export { vm, at_ms: at_ms.unwrap_or(u64::MAX) })
+        .await
+        .map_err(refused)?;
+    if files.is_empty() {
+        return Err(refused(
+            "its replica has no disk; copy its disks from their shared storage".into(),
+        ));
+    }
+    Ok(Exported { host: Some(host.into()), time_ms: Some(time_ms), files })
+}
