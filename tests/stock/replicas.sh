@@ -28,9 +28,20 @@ protect_guest() {
     start_guest "$protected" qcow2
     wait_until 60 "h1 lists the guest" on h1 "lifeboat vms --json | grep -q $protected"
     read_disk h1 >"$work/expected"
-    on h1 "virsh -q autostart $protected && lifeboat protect $protected --to b --every 1h --wait"
+    on h1 "virsh -q autostart $protected && lifeboat protect $protected --to b --every 1h --keep-recent 2 --wait"
     check_increment h1 1
     write_disk h1 2
+}
+
+# The guest cannot boot, so the test fails. Its copy must run confined all the same.
+test_earlier_point() {
+    local first
+    first=$(on h1 "lifeboat points $protected --json" | jq -r '.points[0].time')
+    on h1 "lifeboat policy $protected --ready-timeout 1s && lifeboat protect $protected --wait"
+    on h1 "! lifeboat recover --test $protected --at $first --keep"
+    check_confined h2 "lifeboat-test-$protected"
+    check_increment h1 4
+    write_disk h1 5
 }
 
 # libvirt may not answer for seconds meanwhile, which would end a command that waits.

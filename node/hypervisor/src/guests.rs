@@ -54,6 +54,8 @@ pub struct Attachment {
     pub port_group: Option<String>,
     /// The interface's own VLAN tag.
     pub vlan: Option<u16>,
+    /// The MTU that the guest is told.
+    pub mtu: Option<usize>,
 }
 
 /// A guest's network interface.

@@ -245,6 +245,17 @@ mod tests {
     }
 
     #[test]
+    fn a_group_runs_beside_two_full_lanes() {
+        let (mut queue, mut jobs) =
+            (Queue::default(), due(&[(1, 9), (2, 8), (3, 7), (4, 2), (5, 1)]));
+        jobs[3..].iter_mut().for_each(|job| job.is_grouped = true);
+        queue.set_jobs(at(0), jobs);
+        assert_eq!(run(&mut queue, 0), [1, 2, 4, 5]);
+        queue.ended(at(1), vm(4), true);
+        assert_eq!(run(&mut queue, 1), [1, 2, 5]);
+    }
+
+    #[test]
     fn seedings_delay_an_increment_by_a_minute_at_most() {
         let mut queue = Queue::default();
         queue.set_jobs(at(0), due(&[(1, 0)]));

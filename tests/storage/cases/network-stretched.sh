@@ -9,7 +9,7 @@ guest_bridge b1 3
 echo_vm a1 web 10
 start_lifeboat
 plan
-expect_json plan 'tostring | test("br0[^\"]*network-separate")'
+expect_output "br0 on a1 and br0 at the destination are separate" lifeboat plan --from A --to B
 expect_planned web b1
 warns_of '["network-separate"]'
 

@@ -27,8 +27,10 @@ episode() { # SEED
     create_vm b1 web "$IMAGES"
     create_vm a1 shared "$SHARED"
     policy a1 shared "<policy><disk target='vda' storage='shared'/></policy>"
+    policy a1 db "<policy ready-timeout-ms='1000'/>"
+    policy b1 web "<policy ready-timeout-ms='1000'/>"
     join_cluster
-    eventually lifeboat_at a1 protect db --to B --every 20s
+    eventually lifeboat_at a1 protect db --to B --every 20s --keep-recent 3
     eventually lifeboat_at b1 protect web --to C --every 20s
     heal
     for ((step = 1; step <= STEPS; step++)); do

@@ -1,6 +1,7 @@
 #!/bin/bash
 # Applies the same random administration to a protected VM and to its unprotected twin, between rounds and moves.
 # Each step succeeds on both or on neither, both keep the same state and data, and each round equals the disks.
+# Earlier recovery points stay as they were, also while a test copy runs from one.
 #   SEED    the seeds, one for each episode (default: 1 2 3 4 5 6)
 #   STEPS   steps in each episode (default: 50)
 . "$(dirname "$0")/../lib/case.sh"
@@ -40,6 +41,26 @@ round() {
             expect_replica_equals "$here" "$file" "$there"
         fi
     done
+    contents "$here" "$(active_disk "$here" kept)" >"$WORK/point-$(latest_point "$there" kept)"
+    check_a_point
+}
+
+check_a_point() {
+    local time
+    local -a all
+    lifeboat_at "$here" recover --test --clean
+    mapfile -t all < <(lifeboat_at "$there" points --json | jq -r ".points[] | select(.host == \"$there\") | .time")
+    time=${all[step % ${#all[@]}]}
+    # A move makes a point of its own.
+    [[ -e $WORK/point-$time ]] || return 0
+    eventually point_contents "$there" kept "$time"
+    diff "$WORK"/{polled,"point-$time"}
+    echo earlier_point >>"$EFFECTS"
+    ((step % 3 == 0)) || return 0
+    # The guest cannot boot.
+    expect_exit 1 lifeboat_at "$here" recover --test kept --keep --at "$time"
+    guest_io "$there" lifeboat-test-kept 0 'write -q -P 255 0 1M'
+    echo test_copy >>"$EFFECTS"
 }
 
 is_idle() { [[ -z $(find "$LIFEBOAT_LAB_DIR"/hosts/*/var/lib/lifeboat/{incoming,outgoing} -name '*.json' 2>/dev/null) ]]; }
@@ -76,12 +97,12 @@ episode() { # SEED
         on a1 qemu-img create -q -f qcow2 "$IMAGES/$vm.qcow2" 8M
         define a1 $vm --memory 16 --machine pc --controller usb,model=none --controller scsi,model=virtio-scsi \
             --disk "$IMAGES/$vm.qcow2,discard=unmap" --disk device=cdrom,bus=ide,target.dev=hdc
-        policy a1 $vm "<policy accept-loss='snapshots checkpoints'/>"
+        policy a1 $vm "<policy accept-loss='snapshots checkpoints' ready-timeout-ms='1000'/>"
         virsh_at a1 start $vm
     done
     start_lifeboat
     eventually is_current a1
-    protect kept --to B --every 1h
+    protect kept --to B --every 1h --keep-recent 3 --keep-daily 1
     for ((step = 1; step <= STEPS; step++)); do
         RANDOM=$(cksum <<<"$1 $step" | cut -d' ' -f1)
         # shellcheck disable=SC2034 # twin-steps.sh reads it.
@@ -103,5 +124,5 @@ episode() { # SEED
 for seed in "${seeds[@]}"; do (episode "$seed"); done
 sort "$EFFECTS" | uniq -c
 if ((${#seeds[@]} * STEPS >= 300)); then
-    for kind in "${KINDS[@]}"; do grep -qx "$kind" "$EFFECTS" || fail "no step of the kind $kind succeeded"; done
+    for kind in "${KINDS[@]}" earlier_point test_copy; do grep -qx "$kind" "$EFFECTS" || fail "no step of the kind $kind succeeded"; done
 fi

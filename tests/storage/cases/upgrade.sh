@@ -82,8 +82,10 @@ await_cluster
 eventually says b1 doctor '.ownership | .older_hosts + .pending_guarantees == []'
 write_live a1 db 7
 before=$(sent_mib)
-protect db
+old=$(contents b1 "$(replica_file b1 db.qcow2)") first=$(latest_point b1 db)
+protect db --keep-recent 1
 expect_below "MiB sent by the round" $(($(sent_mib) - before)) 8
+expect_equal "the first recovery point" "$(point_contents b1 db "$first")" "$old"
 for host in "${HOSTS[@]}"; do has_no_alarm "$host"; done
 lose b1 a1
 eventually misses a2 a1

@@ -3,7 +3,7 @@
 
 # KIND:WEIGHT
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
-    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6)
+    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:2 replace:2 restore:2)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
@@ -308,6 +308,41 @@ do_unfence_former() {
 }
 
 start_at() { virsh_at "$1" start "$2" || [[ $(state "$1" "$2") == running ]]; } # HOST VM
+
+# These guests cannot boot, so the test fails. The copy stays, for the next steps to meet.
+can_drill() { is_usable "$1" && [[ $3 != shared ]]; }
+do_drill() {
+    operate "$1" recover --test "$3" --keep --at "$(any_point "$1" "$3")" || true
+    if runs "lifeboat-test-$3"; then took_effect drill; fi
+}
+
+any_point() { # AT VM
+    local -a all
+    mapfile -t all < <(points_of "$@" | grep . || echo 1s)
+    echo "${all[${step:?} % ${#all[@]}]}"
+}
+
+# Recovers a VM that runs on HOST. Any host may lose power meanwhile.
+can_replace() { can_evacuate "$@" && in_contact "$1" "$4" && [[ $3 != shared && -z ${excluded[$2/$3]:-}${excluded[$4/$3]:-} ]]; }
+do_replace() {
+    local command
+    home[$3]=''
+    allow_older_disk "$3"
+    (operate "$2" recover "$3" --replace --yes --at "$(any_point "$2" "$3")" || exit) &
+    command=$!
+    if ((RANDOM % 2)); then
+        pause_up_to 3000
+        lab power-cut "${HOSTS[RANDOM % 3]}"
+    fi
+    if wait "$command"; then took_effect replace; fi
+}
+
+can_restore() { in_contact "$1" "$2" && in_contact "$1" "$4"; }
+do_restore() {
+    home=()
+    if PATIENCE=30 operate "$1" restore --yes; then took_effect restore; fi
+    cancel_evacuations "$1"
+}
 
 # Membership: HOST removes or invites OTHER_HOST
 

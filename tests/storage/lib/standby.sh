@@ -119,5 +119,5 @@ test_recovery() { lifeboat recover --test --json "$@" | tee "$WORK/test.json"; }
 
 has_no_test_copies() { # HOST
     expect_equal "remains of test copies" \
-        "$(vms_at "$1" | sed -n /lifeboat-test/p)$(on "$1" sh -c "ip netns; pgrep dnsmasq; find /var/lib/libvirt -name '*lifeboat-test*'")" ''
+        "$(vms_at "$1" | sed -n /lifeboat-test/p)$(on "$1" sh -c "ip netns; pgrep dnsmasq; find /var/lib/libvirt -name '*lifeboat-test*' -o -name '*.test.qcow2'")" ''
 }

@@ -17,6 +17,7 @@ use crate::legible;
 
 /// The name that wraps a [`Request`].
 pub(super) const SERVICE: &str = "segment";
+const ETHERNET_MTU: usize = 1500;
 const TRIES: usize = 4;
 const ARRIVES_WITHIN: Duration = Duration::from_millis(200);
 
@@ -96,10 +97,14 @@ pub(crate) async fn check(
         own: own.clone(),
     });
     let outcome = client.call(destination, request, deadline).await;
-    judge(&legible::name(&format!("{theirs} on {source} and {own} at the destination")), outcome)
+    judge(
+        &legible::name(&format!("{theirs} on {source} and {own} at the destination")),
+        theirs.mtu.unwrap_or(ETHERNET_MTU),
+        outcome,
+    )
 }
 
-fn judge(both: &str, outcome: Result<Outcome, RequestError>) -> Option<Finding> {
+fn judge(both: &str, guest_mtu: usize, outcome: Result<Outcome, RequestError>) -> Option<Finding> {
     let (code, problem, fix) = match outcome {
         Err(why) => (
             Code::NetworkUnverified,
@@ -125,6 +130,12 @@ fn judge(both: &str, outcome: Result<Outcome, RequestError>) -> Option<Finding> 
             Code::NetworkMtu,
             format!("are one segment, which loses frames of {source_mtu} bytes"),
             "raise the MTU between the sites, or lower that of the bridges and the guests",
+        ),
+        // A tunnel lowers the MTU of the bridge that it joins.
+        Ok(Outcome { source_mtu, .. }) if source_mtu < guest_mtu => (
+            Code::NetworkMtu,
+            format!("carry frames of {source_mtu} bytes, and the guest may send {guest_mtu}"),
+            "raise the MTU of each port, or set <mtu size> on the guest's interface",
         ),
         Ok(_) => return None,
     };

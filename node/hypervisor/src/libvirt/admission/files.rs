@@ -38,6 +38,8 @@ pub(super) struct Destination<'a> {
     pub(super) digests: &'a Digests,
     pub(super) earlier: &'a Earlier,
     pub(super) arrivals: &'a [Arrival],
+    /// The files that test copies read. Those give way.
+    pub(super) tested: Vec<std::path::PathBuf>,
     /// Whether an unreadable record may name further uses, so that no file may be deleted.
     pub(super) has_hidden_uses: bool,
     /// Called at most once, and not at all if everything is shared.
@@ -187,7 +189,9 @@ impl Destination<'_> {
                     ),
                 ));
             }
-            if status::has_user(&access::open(&resolved).map_err(&unreadable)?) {
+            if !self.tested.contains(&resolved)
+                && status::has_user(&access::open(&resolved).map_err(&unreadable)?)
+            {
                 return Err(in_use(&path, "a process that holds a lock on it"));
             }
         }

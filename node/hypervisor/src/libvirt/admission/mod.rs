@@ -91,6 +91,7 @@ pub(super) fn decide(
         },
         uses: OnceCell::new(),
         arrivals: &arrivals,
+        tested: host.records.read_by_copies().map(|(_, file)| file).collect(),
         has_hidden_uses: host.records.hide_uses(),
     };
     let (mut actions, mut migration_only) = (Vec::new(), Vec::new());

@@ -127,6 +127,7 @@ impl Hosts {
             allowed: &Allowed::new(&manifest, &[], &directories),
             provenance: &self.provenance,
             has_hidden_uses: self.has_hidden_uses,
+            tested: Vec::new(),
             digests: &digests,
             arrivals: &[],
             find_uses: &|| Ok(self.uses.clone()),

@@ -20,6 +20,8 @@ use crate::{
 };
 
 const PREFIX: &str = "lifeboat-test-";
+/// libvirt creates it only when it first starts a guest.
+pub(super) const LOGS: &str = "/var/log/libvirt/qemu";
 const MACHINE: &str =
     "maxMemory memory currentMemory vcpu vcpus iothreads iothreadids features cpu clock pm";
 const OS: &str =
@@ -169,7 +171,7 @@ impl<'a> Blueprint<'a> {
                 let is_first = name == "serial" && node.attribute_at("target", "port") == Some("0");
                 let log = is_first.then(|| {
                     format!(
-                        "<log file='/var/log/libvirt/qemu/{}-console.log' append='off'/>",
+                        "<log file='{LOGS}/{}-console.log' append='off'/>",
                         escape(self.name.replace('/', "_"))
                     )
                 });

@@ -139,6 +139,7 @@ fn create_files(
     selected: &Selected,
     qemu: Option<(u32, u32)>,
 ) -> io::Result<()> {
+    fs::create_dir_all(definition::LOGS).map_err(at(definition::LOGS.as_ref()))?;
     for disk in &blueprint.disks {
         image::create_overlay(
             &disk.file,

@@ -28,6 +28,7 @@ pub(crate) fn attachments<'a>(interface: Node<'a, 'a>) -> Vec<Attachment> {
         is_network: source("network").is_some(),
         port_group: source("portgroup").map(Into::into),
         vlan,
+        mtu: interface.attribute_at("mtu", "size").and_then(|it| it.parse().ok()),
     };
     vlans.into_iter().map(attachment).collect()
 }

@@ -58,6 +58,13 @@ pub(crate) struct Records {
 }
 
 impl Records {
+    /// The backing and CD-ROM images of each VM that has a test copy.
+    pub(crate) fn read_by_copies(&self) -> impl Iterator<Item = (VmId, std::path::PathBuf)> {
+        self.copies.vms().into_iter().flat_map(|vm| {
+            self.replicas.get(vm).unwrap_or_default().needs.into_iter().map(move |file| (vm, file))
+        })
+    }
+
     /// The stores lie beside the directory of the saved `definitions`.
     pub(crate) fn open(definitions: &Path, host: String) -> Self {
         let beside = |name: &str| definitions.with_file_name(name);

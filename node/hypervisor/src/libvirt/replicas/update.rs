@@ -111,6 +111,16 @@ impl Update<'_> {
         if !self.manifest.is_round() {
             drill::end_all(self.host)?;
         }
+        for (vm, file) in self.host.records.read_by_copies() {
+            if self
+                .decision
+                .actions
+                .iter()
+                .any(|it| it.placement().is_some_and(|to| to.path == file))
+            {
+                drill::end(self.host, vm)?;
+            }
+        }
         let (arrivals, mut needed) =
             (self.host.records.other_arrivals(self.manifest.vm), BTreeMap::<u64, u64>::new());
         for (to, filesystem) in self
