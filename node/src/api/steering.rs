@@ -77,6 +77,9 @@ pub(crate) struct Restore {
     /// Further evacuations, for recovered VMs.
     #[serde(default)]
     pub(crate) more_ids: Vec<String>,
+    /// Whether some of the VMs were recovered outside that evacuation.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_others: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -109,16 +109,19 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
         (false, []) => print("\nThe sources accept VMs again.")?,
         (false, ids) => print(&format!("\nRestore {} started.", ids.join(" and ")))?,
     }
+    let mut results = Vec::new();
     for id in ids.into_iter().filter(|_| !args.detach) {
-        follow::to_the_end(
-            daemon,
-            id,
-            args.client.json,
-            interrupt.take().map_or_else(Interrupt::catch, Ok)?,
-        )
-        .await?;
+        results.push(
+            follow::to_the_end(
+                daemon,
+                id,
+                args.client.json,
+                interrupt.take().map_or_else(Interrupt::catch, Ok)?,
+            )
+            .await,
+        );
     }
-    Ok(())
+    results.into_iter().collect()
 }
 
 fn render(plan: &Restore, checked: &WayBack) -> String {
@@ -131,7 +134,12 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
         lines.push(format!("{}\n", text(made)));
     }
     lines.extend(checked.obstacles.iter().map(|it| format!("! {it}\n")));
-    let of = plan.of.as_ref().map(|id| format!(" of evacuation {id}")).unwrap_or_default();
+    let of = plan
+        .of
+        .as_ref()
+        .filter(|_| !plan.has_others)
+        .map(|id| format!(" of evacuation {id}"))
+        .unwrap_or_default();
     lines.push(match plan.vms.len() {
         0 => format!("No VM{of} has to return."),
         count if checked.obstacles.is_empty() => format!("{}{of} will return.", vms(count)),

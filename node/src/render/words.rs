@@ -156,7 +156,7 @@ pub(crate) fn fallen(one: &EvacuationInfo) -> Vec<String> {
             _ => problem!(
                 VmMissing,
                 "arrived on {host}, but now on no reachable host: {names}; unless they \
-                 were removed or `lifeboat owners` names another host, boot them from their disks \
+                 were removed or `lifeboat owners` names another host, `lifeboat recover` them or boot them from their disks \
                  with `virsh start`"
             ),
         }

@@ -14,7 +14,9 @@ expect_exit 2 lifeboat policy db --after web
 local_vm a1 blank
 eventually is_current a1
 lifeboat policy blank --ready-timeout 3s
-protect_once a1 B db web blank
+protect_once a1 B blank
+protect db web --to B --every 1h --together
+expect_equal "times of the group's points" "$(latest_point a1 db)" "$(latest_point a1 web)"
 start_client a1 11
 
 before=$(checksum b1 "$(replica_file b1 db.qcow2)")

@@ -23,6 +23,7 @@ echo_vm a1 web 10
 start_lifeboat
 eventually is_current a1
 lifeboat policy web --address 192.0.2.10/24 --address 203.0.113.5
+expect_exit 1 lifeboat policy web --address 192.0.2.10@52:54:00:00:00:99
 eventually has_routes a1 192.0.2.10
 eventually routes_to 192.0.2.10 a1
 warns_of '[]'

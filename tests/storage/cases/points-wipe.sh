@@ -36,3 +36,15 @@ expect_runs_with b1 db 5
 eventually expect_protected b1 db a1 6
 lifeboat_at b1 restore --yes
 expect_runs_with a1 db 6
+
+echo "== a VM that was rebuilt under its name is another VM"
+local_vm a1 web
+protect_once a1 B web
+virsh_at a1 'destroy web; domrename web shop'
+eventually points_of a1 shop
+expect_output 'the name of its recovery point, web' lifeboat recover shop --replace --dry-run
+virsh_at a1 undefine shop
+boot a1 web
+eventually is_current a1
+if lifeboat recover web --replace --yes; then fail "it was recovered beside its successor"; fi
+expect_only_at a1 web running

@@ -58,7 +58,6 @@ eventually says a1 points '[.points[] | select(.name == "log")] | length == 3'
 expect_points c1 log
 
 echo "== a group"
-for vm in db log; do lifeboat policy $vm --group shop; done
 protect db log --together
 expect_equal "times of the group's points" "$(latest_point a1 db)" "$(latest_point a1 log)"
 all_run_at a1 db log

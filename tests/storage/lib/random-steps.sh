@@ -3,7 +3,7 @@
 
 # KIND:WEIGHT
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
-    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:2 replace:2 restore:2)
+    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:3 replace:4 restore:2)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
@@ -310,7 +310,7 @@ do_unfence_former() {
 start_at() { virsh_at "$1" start "$2" || [[ $(state "$1" "$2") == running ]]; } # HOST VM
 
 # These guests cannot boot, so the test fails. The copy stays, for the next steps to meet.
-can_drill() { is_usable "$1" && [[ $3 != shared ]]; }
+can_drill() { in_contact "$1" "$2" && [[ $3 != shared ]]; }
 do_drill() {
     operate "$1" recover --test "$3" --keep --at "$(any_point "$1" "$3")" || true
     if runs "lifeboat-test-$3"; then took_effect drill; fi

@@ -34,7 +34,10 @@ contents() { # HOST FILE
 expect_replica_equals() { # HOST FILE REPLICA_HOST
     local disk replica
     disk=$(contents "$1" "$2")
-    replica=$(contents "$3" "$(replica_file "$3" "${2##*/}")")
+    replica=$(replica_file "$3" "${2##*/}")
+    # Rounds go there while a test copy reads the replica.
+    if on "$3" test -e "$replica.backlog"; then replica+=.backlog; fi
+    replica=$(contents "$3" "$replica")
     expect_equal "replica of $2" "$replica" "$disk"
 }
 

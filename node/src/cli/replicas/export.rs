@@ -51,9 +51,9 @@ pub(in crate::cli) struct ExportArgs {
     /// A disk that Lifeboat has kept on this host, in place of a point.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["vm", "at"])]
     kept: Option<PathBuf>,
-    /// The format of that file, unless its name has .qcow2 or .raw.
+    /// The format that this file has [default: the .qcow2 or .raw in its name].
     #[arg(long, value_parser = ["qcow2", "raw"], conflicts_with = "vm")]
-    format: Option<String>,
+    input_format: Option<String>,
     /// Where the images go; needs the host that has the point [default: beside the replica or the file].
     #[arg(long, short, value_name = "DIRECTORY")]
     output: Option<PathBuf>,
@@ -111,11 +111,10 @@ fn of_kept(file: &Path, args: &ExportArgs) -> Result<PathBuf, Failure> {
     })?;
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     // A guest can write a qcow2 header to its raw disk, and name any file of the host in it.
-    let format =
-        args.format.as_deref().or(name.rsplit('.').find(|it| ["qcow2", "raw"].contains(it)));
-    let format = format.ok_or_else(|| {
+    let named = name.rsplit('.').find(|it| ["qcow2", "raw"].contains(it));
+    let format = args.input_format.as_deref().or(named).ok_or_else(|| {
         Failure::Usage(format!(
-            "the name {name} does not give its format; add --format, as in the VM's definition"
+            "the name {name} does not give its format; add --input-format, as in the VM's definition"
         ))
     })?;
     let new = format!("{}.export.qcow2", name.replace(".lifeboat-", "."));

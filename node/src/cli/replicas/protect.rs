@@ -133,7 +133,16 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
     } else {
         ReplicaRequest::ProtectPoints
     };
-    let mut changed: Changed = request(daemon, &wrap(protect)).await?;
+    let protect = wrap(protect);
+    let mut changed: Changed = request(daemon, &protect).await?;
+    // First rounds differ too much in length to wait for each other.
+    if args.wait
+        && args.together == Some(true)
+        && changed.replicas.iter().any(|it| it.age_s.is_none())
+    {
+        wait::for_rounds(daemon, changed.replicas).await;
+        changed = request(daemon, &protect).await?;
+    }
     if changed.replicas.is_empty() && changed.failures.is_empty() {
         changed.failures.push("no VM matches, so none was protected; see `lifeboat vms`".into());
     }

@@ -89,8 +89,8 @@ pub(super) async fn end(
     seen: &Snapshot,
     words: &[String],
 ) -> Result<Vec<String>, Refusal> {
-    let ((reports, _), mut removed) = (points::survey(client, seen).await, Vec::new());
-    for (vm, name) in points::named(&reports, words)? {
+    let ((reports, silent), mut removed) = (points::survey(client, seen).await, Vec::new());
+    for (vm, name) in points::named(seen, &reports, words)? {
         for (host, _) in reports
             .iter()
             .filter(|(_, it)| it.holding(vm).is_some_and(|it| it.copy_bytes.is_some()))
@@ -102,12 +102,18 @@ pub(super) async fn end(
             removed.push(name.clone());
         }
     }
-    Ok(removed)
+    match silent.join(", ").as_str() {
+        "" => Ok(removed),
+        hosts => Err(Refusal::NotNow(lifeboat_protocol::problem!(
+            HostUnreachable,
+            "the copies on reachable hosts are removed, but not any on {hosts}; repeat this later, unless those are off"
+        ))),
+    }
 }
 
 impl<'a> Drill<'a> {
     fn chosen(&self) -> Result<BTreeMap<VmId, String>, Refusal> {
-        let mut vms = points::named(self.reports, &self.request.vms)?;
+        let mut vms = points::named(self.seen, self.reports, &self.request.vms)?;
         let (from, to) = (self.seen.named(&self.request.from)?, self.seen.named(&self.request.to)?);
         let fits = |hosts: &BTreeSet<&str>, host: &str| hosts.is_empty() || hosts.contains(host);
         let mut replicas = list::join(self.reports);
@@ -120,7 +126,7 @@ impl<'a> Drill<'a> {
 
     /// Adds the protected VMs that these need.
     async fn plan_all(&self, mut open: BTreeMap<VmId, String>) -> Copies<'a> {
-        let protected = points::named(self.reports, &[]).unwrap_or_default();
+        let protected = points::named(self.seen, self.reports, &[]).unwrap_or_default();
         let (mut copies, mut booked) = (Copies::new(), BTreeMap::<&str, u64>::new());
         while let Some((vm, name)) = open.pop_first() {
             let mut planned = self.plan(vm).await;
@@ -231,7 +237,7 @@ impl<'a> Drill<'a> {
         match copies.get(&needed) {
             Some((_, Ok(Some(other)))) if other.host == host => None,
             Some((name, Ok(Some(other)))) => Some(format!(
-                "it cannot reach the copy of {name}, which is on {}; protect both with `--to {host}`",
+                "it cannot reach the copy of {name}, which is on {}; keep both replicas on one host, with `protect --to`",
                 other.host
             )),
             _ => Some(format!(

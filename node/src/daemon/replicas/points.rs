@@ -13,6 +13,7 @@ use super::{
 use crate::{
     api::points::{Exported, Point, Points},
     drivers::{
+        hypervisor::convert,
         replicas::{self, ANSWER_WITHIN, WORK_WITHIN, points::Request},
         requests::Client,
     },
@@ -51,6 +52,7 @@ pub(super) async fn survey(client: &Client, seen: &Snapshot) -> (Reports, Vec<St
 
 /// The named VMs that are protected or have points, or all of those, each with its name.
 pub(super) fn named(
+    seen: &Snapshot,
     reports: &Reports,
     words: &[String],
 ) -> Result<BTreeMap<VmId, String>, Refusal> {
@@ -59,6 +61,10 @@ pub(super) fn named(
     let listed =
         list::join(reports).into_iter().filter_map(|it| Some((it.id.parse().ok()?, it.name)));
     let mut all = BTreeMap::from_iter(held.chain(listed));
+    // A VM may have been renamed since its last round.
+    for vm in seen.vms.iter().filter(|it| it.heard).map(|it| &it.vm.vm) {
+        all.entry(convert::hypervisor_id(vm.id)).and_modify(|name| *name = legible::name(&vm.name));
+    }
     for word in words {
         let why = match all.iter().filter(|(vm, name)| snapshot::is_named(word, vm, name)).count() {
             1 => continue,
@@ -117,12 +123,13 @@ pub(super) async fn locate<'a>(
         at_ms,
     ) {
         (Some((host, point)), _) => Ok((host, point.time_ms)),
+        (None, _) if all.is_empty() => Err("no reachable host has a recovery point of it; see `lifeboat replicas`".into()),
         (None, Some(_)) => Err(
             "no reachable host has a recovery point of it that is so old; see `lifeboat points`"
                 .into(),
         ),
         (None, None) => Err(
-            "no reachable host has a complete, undamaged replica of it; see `lifeboat replicas`"
+            "no reachable host has a complete, undamaged replica of it; for an earlier point, use --at with a time from `lifeboat points`"
                 .into(),
         ),
     }
@@ -134,7 +141,7 @@ pub(super) async fn list(
     words: &[String],
 ) -> Result<Points, Refusal> {
     let ((reports, unreachable), mut points) = (survey(client, seen).await, Vec::new());
-    for (vm, name) in named(&reports, words)? {
+    for (vm, name) in named(seen, &reports, words)? {
         for (host, PointInfo { time_ms, quiesced, together, bytes, .. }) in
             of_vm(client, &reports, vm).await.map_err(Refusal::NotNow)?
         {
@@ -161,7 +168,7 @@ pub(super) async fn export(
     local: bool,
 ) -> Result<Exported, Refusal> {
     let (reports, _) = survey(client, seen).await;
-    let (vm, name) = named(&reports, &[word])?.pop_first().expect("a word names one VM");
+    let (vm, name) = named(seen, &reports, &[word])?.pop_first().expect("a word names one VM");
     let refused = |why: String| Refusal::NotNow(format!("cannot export {name}: {why}"));
     let (host, time_ms) = locate(client, &reports, vm, at_ms).await.map_err(refused)?;
     if local && host != seen.me {

@@ -12,7 +12,7 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use lifeboat_hypervisor::{Copy, Hypervisor, HypervisorEvent, RunState, VmId, guests::Interface};
-use lifeboat_protocol::problem;
+use lifeboat_protocol::{output::NoticeKind, problem};
 use serde::Serialize;
 use serde_json::json;
 use tokio::{
@@ -134,6 +134,18 @@ async fn look(
     Some(Some(Guest { id, name, interfaces: interfaces.into_iter().map(routed).collect() }))
 }
 
+fn warn_of_lost_routes(context: &Context, before: &Guests, now: &Guests) {
+    let has_route = |guest: &Guest| guest.interfaces.iter().any(|it| !it.announce.is_empty());
+    let is_declared =
+        |guest: &Guest| guest.interfaces.iter().any(|it| !it.interface.declared.is_empty());
+    for Guest { name, .. } in now
+        .values()
+        .filter(|it| is_declared(it) && !has_route(it) && before.get(&it.id).is_some_and(has_route))
+    {
+        context.event(NoticeKind::Failed, problem!(NetworkSeparate, "{name} has lost its host route, since it has no address inside routes.prefixes; see `lifeboat policy`"));
+    }
+}
+
 async fn tell(context: &Context, routes: &Routes, mut published: watch::Receiver<Option<Guests>>) {
     let mut told = Guests::new();
     loop {
@@ -156,6 +168,7 @@ async fn tell(context: &Context, routes: &Routes, mut published: watch::Receiver
         {
             Ok(()) => {
                 context.clear(Topic::Routes);
+                warn_of_lost_routes(context, &told, &guests);
                 told = guests;
             }
             Err(why) => {

@@ -27,7 +27,15 @@ impl Handler<'_> {
             Ok(SteeringRequest::RestoreAll { id, dry_run }) => {
                 self.restore_all(id.as_deref(), dry_run).map(|answer| serde_json::json!(answer))
             }
-            Ok(SteeringRequest::WayBack { vms }) => {
+            Ok(SteeringRequest::WayBack { mut vms }) => {
+                // A check would find the files of their own migrations in the way.
+                let listed = self.node.vms_view(crate::drivers::clock::now());
+                for one in listed
+                    .iter()
+                    .filter(|it| it.vm.state == lifeboat_protocol::message::VmState::Moving)
+                {
+                    vms.retain(|vm| vm.id != one.vm.vm.id.to_string());
+                }
                 let (client, has_preflight) =
                     (self.checks.client(), self.hypervisor.has_preflight());
                 tokio::spawn(async move {

@@ -51,6 +51,7 @@ impl Handler<'_> {
         Ok(Restore {
             of: Some(of.to_string()),
             more_ids: Vec::new(),
+            has_others: false,
             cancels: cancels.iter().map(ToString::to_string).collect(),
             vms,
             missing,
@@ -87,6 +88,7 @@ impl Handler<'_> {
                 self.start_return(Selection::Returning(some.into()), terms.clone())?.to_string();
             all.more_ids.extend(all.id.replace(id));
         }
+        all.has_others = !vms.is_empty();
         all.vms.extend(vms);
         Ok(all)
     }
@@ -226,7 +228,12 @@ impl Handler<'_> {
     ) -> Result<EvacuationId, Refusal> {
         let is_same = |record: &&Record| {
             self.node.goes_on(record.id)
-                && *self.node.selection(record.id) == selection
+                && match (self.node.selection(record.id), &selection) {
+                    (Selection::Returning(all), Selection::Returning(some)) => some
+                        .iter()
+                        .all(|it| all.contains(it) && self.node.origin(record.id, it.0).is_none()),
+                    (earlier, now) => earlier == now,
+                }
                 && terms.from_hosts.iter().all(|host| record.from_hosts.contains(host))
         };
         if let Some(record) = self.node.evacuation_records().find(is_same) {

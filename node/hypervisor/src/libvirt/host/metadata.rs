@@ -11,6 +11,7 @@ use virt::{connect::Connect, domain::Domain, error::ErrorNumber, sys};
 use super::{Host, obstacles};
 use crate::{
     Copy, HypervisorError, HypervisorEvent, Policy, VmId,
+    guests::Service,
     libvirt::api::{
         calls::{self, QUICK, SLOW},
         domain::{copy_here, job_side, refuse_if_it_hangs},
@@ -18,6 +19,7 @@ use crate::{
         failure::Failure,
         xml,
     },
+    libvirt::needs::networks,
     policy::{DEDUPLICATE, PolicyChange, StoredPolicy},
     preflight::Finding,
 };
@@ -57,6 +59,7 @@ pub(crate) async fn change(
             {
                 return Err(Failure::Refused("it is migrating; try again afterwards".into()));
             }
+            check_addresses(domain, &change)?;
             let written = write_both(domain, &change);
             host.subscribers.publish(&HypervisorEvent::Changed(vm));
             written.and_then(|()| stored(domain))
@@ -64,6 +67,23 @@ pub(crate) async fn change(
     };
     let stored = host.client.on_storage_once(host, vm, "change a VM's policy", work).await?;
     stored.ok_or(HypervisorError::NoSuchVm(vm))
+}
+
+/// An address of an interface that the VM lacks would have no effect.
+fn check_addresses(domain: &Domain, change: &PolicyChange) -> Result<(), Failure> {
+    let (service, _) = Service::read(|key| Some(change.attributes().get(key)?.as_str()?.into()));
+    for (address, mac) in &service.addresses {
+        if !networks::interfaces(&domain.xml_desc(0)?)?
+            .iter()
+            .any(|it| mac.as_ref().is_none_or(|mac| *mac == it.mac))
+        {
+            return Err(Failure::Refused(format!(
+                "it has no such interface for {}; see `virsh domiflist`",
+                address.ip()
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses `what` for a VM that its policy pins. The pin may be newer than the list that the caller goes by.

@@ -93,7 +93,7 @@ impl Recovery<'_> {
     /// The hosts that have the named VMs, or had them last. All must be reachable.
     pub(super) fn hosts_of_replaced(&self) -> Result<BTreeSet<String>, Refusal> {
         let mut hosts = BTreeSet::new();
-        for (vm, name) in points::named(&self.reports, &self.request.vms)? {
+        for (vm, name) in points::named(self.seen, &self.reports, &self.request.vms)? {
             let host = self.last_host(vm).ok_or_else(|| {
                 Refusal::NotNow(format!(
                     "no host is known to have had {name}; `lifeboat export` gives its disks"
@@ -125,11 +125,12 @@ impl Recovery<'_> {
     pub(super) async fn lost_vms(&self) -> Result<Vec<Lost>, Refusal> {
         let (mut vms, words) = (self.known().await?, &self.request.vms);
         if self.request.replace {
-            let named =
-                points::named(&self.reports, words)?.into_iter().filter_map(|(id, name)| {
+            let named = points::named(self.seen, &self.reports, words)?.into_iter().filter_map(
+                |(id, name)| {
                     let kept = vms.iter_mut().find(|it| it.id == id).and_then(|it| it.kept.take());
                     Some(Lost { kept, is_named: true, ..Lost::new(id, &name, self.last_host(id)?) })
-                });
+                },
+            );
             return Ok(named.collect());
         }
         vms.retain(|vm| {

@@ -206,6 +206,16 @@ impl Recovery<'_> {
             }
             return Err(vec![why]);
         }
+        if let Some(host) = self
+            .namesake(vm)
+            .filter(|_| self.request.replace && self.request.vms.contains(&vm.name))
+        {
+            return Err(vec![problem!(
+                NameTaken,
+                "the VM of this name on {host} is another one, and would run on; rename or undefine that, or give the UUID {}",
+                vm.id
+            )]);
+        }
         let Placed { host, kept, prospect } = self.place(vm).await?;
         (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
         let check = if replaces { Node::check_replacement } else { Node::check_recovery };
@@ -218,6 +228,14 @@ impl Recovery<'_> {
         }
         let Prospect { service, point_ms, together, .. } = prospect;
         Ok(Step { target: host.name.clone(), order, kept, service, point_ms, together, replaces })
+    }
+
+    /// The host of another VM with the same name, such as one that was rebuilt.
+    fn namesake(&self, vm: &Lost) -> Option<&String> {
+        let is_other = |it: &&VmView| {
+            it.heard && it.vm.vm.name == vm.name && it.vm.vm.id != convert::vm_id(vm.id)
+        };
+        self.seen.vms.iter().find(is_other).map(|it| &it.host)
     }
 
     /// The data age of the VM's recovery onto `host`, once its record has arrived here.
@@ -246,7 +264,17 @@ impl Recovery<'_> {
                 "{host} is unreachable, and may have a newer replica; check the data age"
             )
         });
-        drained.into_iter().chain(newer).collect()
+        let namesake = self.namesake(vm).map(|host| {
+            problem!(NameTaken, "{host} has another VM of this name; check that both may run")
+        });
+        let earlier = legible::name(&prospect.summary.name);
+        let renamed = (earlier != vm.name).then(|| {
+            problem!(
+                VmRecovered,
+                "it gets the name of its recovery point, {earlier}; `virsh domrename` changes that"
+            )
+        });
+        [drained, newer, namesake, renamed].into_iter().flatten().collect()
     }
 
     /// What another host has of the VM, and whether that leaves nothing to do.

@@ -32,7 +32,15 @@ pub(super) struct Placed<'a> {
 impl<'a> Recovery<'a> {
     /// A host with a complete copy from a migration, or else the first in the scheduler's ranking that passes the checks.
     pub(super) async fn place(&self, vm: &Lost) -> Result<Placed<'a>, Vec<String>> {
+        let current = async {
+            let request = self.request.replace.then_some(Request::Describe { vm: vm.id })?;
+            ask::<Option<Box<Definition>>>(self.client, &vm.source, request, WORK_WITHIN)
+                .await
+                .ok()?
+        }
+        .await;
         let kept = match &vm.kept {
+            _ if current.is_some() => current,
             Some(kept) => {
                 let request = Request::Fetch { host: kept.of.clone(), vm: vm.id };
                 let fetched = ask(self.client, &kept.keeper, request, ANSWER_WITHIN).await;
