@@ -29,6 +29,7 @@ use crate::{
         AcceptMove, Channel, CloseReason, Event, LinkStatus, OpenMove, PeerStatus, Report, SetMove,
         SetShare, Status, Usage,
     },
+    disk_pages::{Image, Indexes},
     endpoint,
     moves::{Move, Plan, Side, Surroundings},
     pace::{Link, Share},
@@ -40,6 +41,8 @@ use crate::{
 const MAX_MOVE_ID: usize = 128;
 const MAX_CHANNELS: usize = 16;
 const MAX_MOVES: usize = 1024;
+/// Every status lists them.
+const MAX_CLOSED: usize = 32;
 const EVENTS_KEPT: usize = 1024;
 /// How long a closed move stays in the status: 10 min.
 const KEEP_CLOSED_NS: u64 = 600_000_000_000;
@@ -84,6 +87,7 @@ pub(crate) struct Carrier {
     received: Mutex<BTreeMap<PeerId, Arc<AtomicU64>>>,
     upstream: Mutex<Option<SocketAddr>>,
     around: Surroundings,
+    indexes: Indexes,
     settings: BTreeMap<String, String>,
 }
 
@@ -118,6 +122,7 @@ impl Carrier {
             received: Mutex::default(),
             upstream: Mutex::new(upstream),
             around,
+            indexes: Indexes::default(),
             settings,
         })
     }
@@ -238,6 +243,19 @@ impl Carrier {
         Ok(())
     }
 
+    pub(crate) fn index_images(&self, images: Vec<Image>, limit_bytes: u64) {
+        self.indexes.keep(images, limit_bytes);
+    }
+
+    pub(crate) fn supply_pages(&self, move_id: &str, images: Vec<Image>) -> Result<(), OrderError> {
+        let open = self.find(move_id).filter(|mv| mv.ended().is_none());
+        let mv = open.ok_or_else(|| OrderError::NoSuchMove(move_id.to_owned()))?;
+        let (supply, mv) = (mv.supply.clone(), Arc::downgrade(&mv));
+        self.indexes
+            .supply(supply, images, move || mv.upgrade().is_some_and(|it| it.ended().is_none()));
+        Ok(())
+    }
+
     pub(crate) fn set_cache_limit(&self, bytes: u64) {
         let cache = self.around.cache.clone();
         cache.set_limit(bytes);
@@ -308,6 +326,10 @@ impl Carrier {
     fn remembered_moves(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Move>>> {
         let forget_before_ns = now_ns().saturating_sub(KEEP_CLOSED_NS);
         let mut moves = lock(&self.moves);
+        let mut ends_ns = Vec::from_iter(moves.values().filter_map(|mv| Some(mv.ended()?.1)));
+        ends_ns.sort_unstable();
+        let forget_before_ns =
+            forget_before_ns.max(ends_ns.into_iter().nth_back(MAX_CLOSED).unwrap_or(0));
         moves.retain(|_, mv| mv.ended().is_none_or(|(_, at_ns)| at_ns > forget_before_ns));
         moves
     }

@@ -4,7 +4,7 @@ use std::io;
 
 use crate::{
     checksum::Checksum,
-    dedup::{Assembler, Cache, Invalid, PageSet},
+    dedup::{Assembler, Cache, Invalid, PageSet, Supplied},
     squeeze::Expander,
     wire::{Frame, Kind},
 };
@@ -24,9 +24,15 @@ pub(crate) struct Decoder {
     expander: Expander,
     assembler: Assembler,
     checksum: Checksum,
+    supplied: Supplied,
 }
 
 impl Decoder {
+    /// Adds to what the cache has, for the next offer.
+    pub(crate) fn supply(&mut self, pages: Supplied) {
+        self.supplied = pages;
+    }
+
     /// Takes the next `Data`, `Offer` or `Patch` frame. After an error the substream cannot continue.
     pub(crate) fn decode(&mut self, frame: Frame, cache: &Cache) -> io::Result<Decoded> {
         let Frame { header, mut payload } = frame;
@@ -35,7 +41,12 @@ impl Decoder {
         let invalid = |error: Invalid| io::Error::new(io::ErrorKind::InvalidData, error);
         let block = match header.kind {
             Kind::Offer => {
-                let reply = self.assembler.offer(&payload, raw_len, cache);
+                let reply = self.assembler.offer(
+                    &payload,
+                    raw_len,
+                    cache,
+                    &std::mem::take(&mut self.supplied),
+                );
                 return reply.map(Decoded::Reply).map_err(invalid);
             }
             Kind::Patch => {

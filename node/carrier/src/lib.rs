@@ -13,6 +13,7 @@
 //! | `stripe` | one order of bytes over many streams, without I/O |
 //! | `pace` | the budget of each link |
 //! | `dedup` | pages that the destination already has, without I/O |
+//! | `disk_pages` | pages that are in the arriving VM's images |
 //! | `squeeze`, `speed` | compression when it pays |
 //! | `decode`, `checksum` | from frames back to bytes, which are verified |
 //! | `moves` | the moves: tasks around all this |
@@ -31,6 +32,7 @@ mod config;
 mod control;
 mod decode;
 mod dedup;
+mod disk_pages;
 mod endpoint;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
@@ -61,6 +63,7 @@ pub use control::{
     LimitedBy, LinkStatus, MoveState, MoveStatus, OpenMove, PeerStatus, Savings, SetMove, SetShare,
     Status, Usage,
 };
+pub use disk_pages::Image;
 pub use moves::attainable_window_bytes;
 
 /// Runs a carrier until its process ends; needs a multi-threaded tokio runtime to be fast.

@@ -25,8 +25,8 @@ use lifeboat_sim_net::live::{
     hypervisor::{
         Uuid,
         protocol::{
-            Capacity, Definition, Description, Event, Look, PatchPolicy, Progress as Figures,
-            Request, SetPower, State,
+            Capacity, Definition, Description, Event, ListOne, Look, PatchPolicy,
+            Progress as Figures, Request, SetPower, State,
         },
     },
 };
@@ -82,6 +82,18 @@ impl EmbeddedHypervisor {
         request: Request,
     ) -> Result<A, HypervisorError> {
         self.ask_about(subject(&request), what, &request).await
+    }
+
+    /// Lists these VMs, and perhaps others.
+    async fn list(&self, what: &str, vms: &[VmId]) -> Result<Vec<Description>, HypervisorError> {
+        if let [vm] = vms {
+            match self.ask_about(None, what, &ListOne::new(uuid(*vm))).await {
+                // An earlier release can only list all.
+                Err(HypervisorError::Refused { .. }) => {}
+                answer => return answer,
+            }
+        }
+        self.ask(what, Request::List).await
     }
 
     async fn ask_about<A: DeserializeOwned>(
@@ -161,7 +173,7 @@ impl Hypervisor for EmbeddedHypervisor {
         &self,
         vms: &[VmId],
     ) -> Result<BTreeMap<VmId, StoredPolicy>, HypervisorError> {
-        let list: Vec<Description> = self.ask("read the VMs' policies", Request::List).await?;
+        let list = self.list("read the VMs' policies", vms).await?;
         let all = list.into_iter().map(|one| (id(&one.definition.uuid), one.definition.policy));
         let asked = all.filter(|(vm, _)| vms.contains(vm));
         Ok(asked.map(|(vm, policy)| (vm, stored(policy))).collect())
@@ -191,7 +203,7 @@ impl Hypervisor for EmbeddedHypervisor {
     }
 
     async fn is_leaving(&self, vm: VmId) -> Result<bool, HypervisorError> {
-        let list: Vec<Description> = self.ask("list its migrations", Request::List).await?;
+        let list = self.list("list its migrations", &[vm]).await?;
         Ok(list.iter().any(|one| one.migrating && id(&one.definition.uuid) == vm))
     }
 
@@ -219,7 +231,7 @@ impl Hypervisor for EmbeddedHypervisor {
         if order.direct.is_some() {
             return Err(refused(what, "it migrates only through the carrier".into()));
         }
-        let list: Vec<Description> = self.ask(what, Request::List).await?;
+        let list = self.list(what, &[order.vm]).await?;
         if let Some(one) = list.iter().find(|one| id(&one.definition.uuid) == order.vm) {
             refuse_if_pinned(what, &one.definition)?;
             if order.shut_off != (one.state == State::ShutOff) {

@@ -221,6 +221,11 @@ pub trait Hypervisor: Send + Sync + 'static {
     /// policy pins.
     async fn begin(&self, order: MigrationOrder) -> Result<(), HypervisorError>;
 
+    /// As [`Self::begin`], with several threads and connections for the memory if the driver can.
+    async fn begin_parallel(&self, order: MigrationOrder) -> Result<(), HypervisorError> {
+        self.begin(order).await
+    }
+
     /// Source: how far the migration has come; `None` if none is under way.
     async fn progress(&self, vm: VmId) -> Result<Option<Progress>, HypervisorError>;
 

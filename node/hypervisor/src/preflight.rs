@@ -243,6 +243,12 @@ pub trait Preflight: Send + Sync {
     /// VMs with a migration, in or out, that has not been [concluded](Self::conclude). Survives restarts.
     fn unconcluded(&self) -> Vec<VmId>;
 
+    /// Destination: the images here that hold data of an incoming VM, or else of all VMs with a replica, each with
+    /// whether it is on shared storage. `None` until the VM has been assessed. Does not touch the disk.
+    fn page_sources(&self, _vm: Option<VmId>) -> Option<BTreeMap<std::path::PathBuf, bool>> {
+        Some(BTreeMap::new())
+    }
+
     /// Destination: whether an incoming VM may write to storage that its source can write to as well.
     fn shares_disks(&self, _vm: VmId) -> bool {
         true

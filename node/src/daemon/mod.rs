@@ -136,8 +136,8 @@ impl Daemon {
                 Some(input) = sources.inputs.recv() => {
                     self.handle(input);
                     // Whatever else has come meanwhile is taken in before anything is decided anew.
-                    while let Ok(input) = sources.inputs.try_recv() {
-                        self.handle(input);
+                    for _ in 0..sources.inputs.len() {
+                        sources.inputs.try_recv().into_iter().for_each(|input| self.handle(input));
                     }
                 }
                 Some(event) = sources.hypervisor.recv() => self.hypervisor_event(event),
@@ -187,6 +187,14 @@ impl Daemon {
                     }
                 }
                 () = tokio::time::sleep(LOOKS_WHETHER_OVER), if stopping.is_some() => {}
+            }
+            // Heartbeats and commits do not wait their turn among the other sources.
+            for _ in 0..sources.transport.len() {
+                sources
+                    .transport
+                    .try_recv()
+                    .into_iter()
+                    .for_each(|event| self.transport_event(event));
             }
             match sources.hypervisor.try_recv() {
                 Ok(event) => self.hypervisor_event(event),
@@ -356,11 +364,12 @@ impl Daemon {
                 self.hypervisor.submit(id.vm, task);
             }
             Output::BeginMove { id, vm, to, max_downtime_ms } => {
-                let (vm, to) = (Box::new(vm), self.peers.endpoint(to));
                 let link = self.node.departures().get(id.vm).map(|one| one.link);
+                let capacity = link.map_or(0, |link| self.node.proven_rate(link, to).0);
+                let (vm, to) = (Box::new(vm), self.peers.endpoint(to));
                 let trusted = link.map_or(0, |link| self.node.trusted_rate(clock::now(), link).0);
                 let rate = self.granted_rate(id).min(trusted.max(GRAIN));
-                let task = Task::Begin { id, vm, to, rate, max_downtime_ms };
+                let task = Task::Begin { id, vm, to, rate, capacity, max_downtime_ms };
                 self.hypervisor.submit(id.vm, task);
             }
             Output::SetWeight { id, weight } => {

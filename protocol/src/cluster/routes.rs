@@ -14,8 +14,11 @@ use crate::{
     time::Instant,
 };
 
-/// Hosts probed per round in a site without a partner. With a partner, one better-ranked host is.
+/// Most hosts probed per round in a site without a partner. With a partner, one better-ranked host is.
 const PROBES: usize = 8;
+/// The first probes go to the stewards, which are connected already. A partner that is merely late answers those, and
+/// so does not make every host connect to every other.
+const FIRST_PROBES: usize = 3;
 
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Routes {
@@ -73,6 +76,7 @@ impl Routes {
             let candidates = candidates(&self.directory, *site, self.me);
             let (better, most) = match route.partner {
                 Some((rank, _)) => (&candidates[..rank], 1),
+                None if route.probed == 0 => (candidates, FIRST_PROBES),
                 None => (candidates, PROBES),
             };
             for _ in 0..most.min(better.len()) {

@@ -163,8 +163,9 @@ impl Inventories<'_, &mut State> {
                 ..core::mem::take(known)
             };
         }
-        known.parts.insert(inventory.part, Arc::clone(inventory));
-        if known.parts.len() == usize::from(inventory.parts) {
+        let is_new = known.parts.insert(inventory.part, Arc::clone(inventory)).is_none();
+        // A status confirms every part again.
+        if known.parts.len() == usize::from(inventory.parts) && (is_new || inventory.part == 0) {
             known.complete(as_of);
             known.is_overtaken = is_blind;
             self.state.has_changed = true;

@@ -43,6 +43,13 @@ impl Node {
         self.bandwidth().capacities().get(&link)?.ceiling()
     }
 
+    /// What one migration to a host can expect of a link, without the increase that a probe may be trying.
+    pub fn proven_rate(&self, link: LinkId, to: crate::NodeId) -> BytesPerSec {
+        let rate =
+            self.bandwidth().capacities().get(&link).map(|it| it.proven()).unwrap_or_default();
+        rate.limited_by([self.bandwidth().most_to(to)])
+    }
+
     /// The most that a migration which starts now may count on when it pauses its guest: the link's first guess, or
     /// what this host is sending over it. An estimate may be months old.
     pub fn trusted_rate(&self, now: Instant, link: LinkId) -> BytesPerSec {

@@ -23,6 +23,10 @@ const FACTS_PER_PART: usize = 40;
 /// Most reasons sent for one VM. There is one for each host that cannot take it.
 const REASONS_TOLD: usize = 8;
 
+/// A larger inventory is not published in every round. Its readers would never finish a version, and the statuses
+/// behind it would never reach them.
+const BYTES_PER_ROUND: usize = 8 * 1024;
+
 /// The inventory in parts that each fit a message, at least one.
 fn parts_of(vms: &[InventoryVm]) -> Vec<Vec<InventoryVm>> {
     let mut parts: Vec<Vec<InventoryVm>> = alloc::vec![Vec::new()];
@@ -52,6 +56,9 @@ pub(crate) struct Publisher {
     version: u64,
     vms: Vec<InventoryVm>,
     facts: Vec<Fact>,
+    next_round: u64,
+    /// Whether the queue was empty, the host on battery, and the daemon stopping. A change does not wait.
+    outline: [bool; 3],
 }
 
 impl Publisher {
@@ -60,18 +67,31 @@ impl Publisher {
     pub(crate) fn records(&mut self, now: Instant, round: u64, report: &Report) -> Vec<Replicated> {
         let facts = report.facts_to_publish(now);
         let mut records = Vec::new();
-        if self.version == 0 || report.differs_from(now, &self.vms) || facts != self.facts {
+        let status = Box::new(report.status(now, round));
+        let outline = [
+            status.heartbeat.queue.vms == 0,
+            report.host.power().on_battery,
+            report.host.is_stopping(),
+        ];
+        let is_due = core::mem::replace(&mut self.outline, outline) != outline
+            || round >= self.next_round
+            || outline[0] && report.requests.is_source() && facts != self.facts;
+        let has_changed =
+            self.version == 0 || report.differs_from(now, &self.vms) || facts != self.facts;
+        if has_changed && is_due {
             let mut vms = report.own_inventory(now);
             if report.local.config.planted(Bug::EndlessInventory) {
                 vms.extend(self.vms.iter().chain(&self.vms).cloned());
             }
             (self.version, self.vms, self.facts) = (self.version + 1, vms, facts);
             records.extend(self.parts(report.local).map(Replicated::Inventory));
+            let bytes: usize = records.iter().map(|it| wire::encode(it).len()).sum();
+            self.next_round = round + (bytes / BYTES_PER_ROUND) as u64;
         }
-        let status = Box::new(report.status(now, round));
         records.push(Replicated::Status(
             status,
-            self.version,
+            // It must not confirm an outdated version.
+            self.version + u64::from(has_changed && !is_due),
             report.bandwidth.own_round_trips(now),
         ));
         records

@@ -9,6 +9,7 @@ pub(crate) mod placement;
 pub(crate) mod placing;
 pub(crate) mod queue;
 pub(crate) mod reservations;
+mod shortlist;
 pub(crate) mod triage;
 
 use self::{groups::StartedGroups, placement::Placement};
@@ -28,6 +29,7 @@ use crate::{
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct State {
     placement: Placement,
+    shortlist: Option<shortlist::Shortlist>,
     triage: triage::Triage,
     started_groups: StartedGroups,
     /// Since when the VMs are blocked that have not been reported yet.

@@ -238,6 +238,10 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
 impl Scheduler<'_, &mut State, &mut migration::State> {
     /// Places the VMs anew, and gives up the reservations and migrations that have a better choice.
     pub(crate) fn place(&mut self, now: Instant, fx: &mut Effects) {
+        if self.has_current_shortlist(now) {
+            return;
+        }
+        self.state.shortlist = None;
         let Some(targets) = self.migration.own_targets(now) else {
             self.state.placement = Placement::default();
             return self.state.started_groups.clear();
@@ -247,6 +251,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
         let settings = (tuning.of(MARGIN), tuning.of(WORTH_SAVING));
         self.state.placement =
             Placement::new(self.snapshot(now, &targets), self.jobs(now, &targets), fit, settings);
+        self.state.shortlist = self.new_shortlist(now, &targets);
         let is_misplaced = |one: &&Departure| {
             let placed = self.state.placement.of(one.id.vm);
             // A destination that is merely unreachable is given up by the migration's own timers.

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 use core::ops::Deref;
 
-use super::{Scheduler, State};
+use super::{Scheduler, State, shortlist::Totals};
 use crate::{
     departures::Departure,
     ids::{LinkId, NodeId},
@@ -22,16 +22,21 @@ use crate::{
 pub(crate) const HEAD: Constant<usize> = Name::Head.of(4);
 
 impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_, S, M> {
-    /// The VMs that wait for their turn, in this host's order.
+    /// The shortlisted VMs that wait for their turn, in this host's order.
     pub(super) fn waiting(&self, now: Instant) -> Vec<&Vm> {
+        self.waiting_among(now, self.shortlisted())
+    }
+
+    pub(super) fn waiting_among<'v>(
+        &self,
+        now: Instant,
+        vms: impl Iterator<Item = &'v Vm>,
+    ) -> Vec<&'v Vm> {
         let able = self.host.hypervisor_down().is_none() && self.host.fault().is_none();
         if !self.requests.is_source() || !able {
             return Vec::new();
         }
-        let may_go = self
-            .host
-            .vms()
-            .values()
+        let may_go = vms
             .filter(|vm| self.migration.departures().get(vm.id).is_none())
             .filter(|vm| self.migration.arrivals().get(vm.id).is_none())
             .filter(|vm| vm.obstacles.is_empty() && self.migration.may_leave(vm))
@@ -39,8 +44,7 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             .filter(|vm| {
                 self.migration.retries().get(&vm.id).is_none_or(|retry| retry.not_before <= now)
             });
-        let mut waiting: Vec<&Vm> = Vec::with_capacity(self.host.vms().len());
-        waiting.extend(may_go);
+        let mut waiting: Vec<&Vm> = may_go.collect();
         if self.local.config.planted(Bug::LeftBehind) {
             waiting.retain(|vm| self.host.vms().keys().next_back() != Some(&vm.id));
         }
@@ -57,12 +61,22 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
 
     /// The next waiting VMs, each with its destination and link.
     pub(super) fn choices(&self, now: Instant, targets: &[Target]) -> Vec<(&Vm, NodeId, LinkId)> {
+        self.first_of(now, targets, self.waiting(now), self.local.config.tuning().of(HEAD))
+    }
+
+    pub(super) fn first_of<'v>(
+        &self,
+        now: Instant,
+        targets: &[Target],
+        waiting: Vec<&'v Vm>,
+        count: usize,
+    ) -> Vec<(&'v Vm, NodeId, LinkId)> {
         let mut chosen: Vec<(&Vm, NodeId, LinkId)> = Vec::new();
-        for vm in self.waiting(now).into_iter().filter(|vm| !self.is_withheld(now, vm)) {
+        for vm in waiting.into_iter().filter(|vm| !self.is_withheld(now, vm)) {
             let Some((to, link)) = self.state.placement.of(vm.id) else { continue };
             // Beyond the first few, the first VM of each other link is listed, or that link would be idle.
-            let is_listed = chosen.len() < self.local.config.tuning().of(HEAD)
-                || chosen.iter().all(|(_, _, other)| *other != link);
+            let is_listed =
+                chosen.len() < count || chosen.iter().all(|(_, _, other)| *other != link);
             // Its memory may still be reserved for a VM that has to yield it.
             if is_listed
                 && targets.iter().any(|one| one.node == to && self.migration.takes(now, one, vm))
@@ -109,13 +123,17 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
             };
             let reach = reach(departure.link);
             let told = now.since(departure.left_at);
+            // Untouched memory takes no time, so the next VM must be prepared before it is reached.
+            let left = departure
+                .transfer(self.host.touched(departure.id.vm))
+                .map_or(departure.foreseen(), |it| it.left);
             let head = HeadVm {
                 vm: departure.id.vm,
                 evacuation: departure.evacuation,
                 link: departure.link,
                 stage: departure.stage()?,
                 priority: departure.vm.policy.priority,
-                bytes: departure.on_the_wire(departure.foreseen()),
+                bytes: departure.on_the_wire(left),
                 whole: departure.on_the_wire(departure.vm.bytes()),
                 dirty_rate: departure.progress.dirty_rate.max(departure.vm.rewrites()),
                 floor: self.floor(&departure.vm, capacity, most, reach),
@@ -161,45 +179,34 @@ impl<S: Deref<Target = State>, M: Deref<Target = migration::State>> Scheduler<'_
         heads
     }
 
-    /// The VMs that have to leave this host and are not migrating.
-    fn idle_vms(&self) -> impl Iterator<Item = &Vm> {
-        self.host.vms().values().filter(|vm| {
-            self.migration.departures().get(vm.id).is_none()
-                && self.migration.arrivals().get(vm.id).is_none()
-                && !self.migration.is_stale_definition(vm)
-                && self.requests.moves(vm)
-        })
+    /// Whether a VM has to leave this host and is not migrating.
+    pub(super) fn is_idle(&self, vm: &Vm) -> bool {
+        self.migration.departures().get(vm.id).is_none()
+            && self.migration.arrivals().get(vm.id).is_none()
+            && !self.migration.is_stale_definition(vm)
+            && self.requests.moves(vm)
     }
 
     /// Bytes that this host still has to send, without blocked VMs.
-    pub(super) fn bytes_left(&self, now: Instant, targets: Option<&[Target]>) -> u64 {
-        let under_way = self.migration.departures().all().map(Departure::remaining);
-        let going = targets
-            .into_iter()
-            .flat_map(|targets| self.idle_vms().filter(move |vm| self.can_go(now, targets, vm)));
-        let waiting = going.map(Vm::bytes);
-        under_way.chain(waiting).fold(0, u64::saturating_add)
+    pub(super) fn bytes_left(&self, waiting: Totals) -> u64 {
+        self.migration
+            .departures()
+            .all()
+            .map(Departure::remaining)
+            .fold(waiting.bytes, u64::saturating_add)
     }
 
     /// What this host still has to migrate.
     pub(crate) fn queue_report(&self, now: Instant) -> QueueReport {
         let targets = self.migration.own_targets(now);
-        let targets = targets.as_deref();
-        let mut report = QueueReport {
-            head: self.heads(now, targets.unwrap_or_default()),
-            vms: self.migration.departures().all().count().try_into().unwrap_or(u32::MAX),
-            bytes: self.bytes_left(now, targets),
+        let waiting = self.totals(now, targets.as_deref());
+        let under_way = self.migration.departures().all().count().try_into().unwrap_or(u32::MAX);
+        QueueReport {
+            head: self.heads(now, targets.as_deref().unwrap_or_default()),
+            vms: waiting.vms.saturating_add(under_way),
+            bytes: self.bytes_left(waiting),
             unknown: self.migration.count_in_doubt(now).try_into().unwrap_or(u32::MAX),
-            stuck: 0,
-        };
-        if let Some(targets) = targets {
-            for vm in self.idle_vms() {
-                match self.can_go(now, targets, vm) {
-                    true => report.vms += 1,
-                    false => report.stuck += 1,
-                }
-            }
+            stuck: waiting.blocked,
         }
-        report
     }
 }

@@ -70,7 +70,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
             }
             let capacity = self.bandwidth.usable(link);
             let targets = self.migration.own_targets(now);
-            let bytes = self.bytes_left(now, targets.as_deref());
+            let bytes = self.bytes_left(self.totals(now, targets.as_deref()));
             let heads = self.heads(now, targets.as_deref().unwrap_or_default());
             let heads = heads.into_iter().filter(|vm| vm.link == link);
             let source = self.bandwidth.source(now, self.local.me, bytes, None);

@@ -152,8 +152,8 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
         if self.state.triage.due.is_empty() || self.host.is_stopping() {
             return;
         }
-        let due = self.waiting(now).into_iter().filter(|vm| self.state.triage.due.contains(&vm.id));
-        let due = due.filter(|vm| {
+        let due = self.state.triage.due.iter().filter_map(|vm| self.host.vms().get(vm));
+        let due = self.waiting_among(now, due).into_iter().filter(|vm| {
             !self.migration.awaits_boot(vm.id) && self.own_consent(now, vm) != Consent::Never
         });
         for vm in Vec::from_iter(due.cloned()) {

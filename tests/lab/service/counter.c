@@ -1,6 +1,7 @@
 /* The init process of a small guest that behaves like a database. Ten times a second it commits a counter to
  * /dev/vda and prints "COMMIT n". It powers off on the ACPI button.
  * Kernel arguments: FILL=MiB of incompressible memory, DEAF=1 ignores the button, BUSY=1 also writes without gaps.
+ * CACHE=1 reads the disk into the page cache.
  * With ADDR=an address in a /24, whose first is the gateway, it echoes on TCP port 7. Receiving "!" makes it wipe its
  * counter. With NEEDS=an address, it serves only if that echoes at once. */
 #define _GNU_SOURCE
@@ -64,6 +65,8 @@ int main(void) {
     printf("BOOT %lu\n", counter);
     signal(SIGUSR1, wipe);
     if (getenv("ADDR") && !fork()) serve(inet_addr(getenv("ADDR")));
+    static char block[1 << 16];
+    while (getenv("CACHE") && read(disk, block, sizeof block) > 0) continue;
     if (getenv("FILL")) fill(atoi(getenv("FILL")));
     if (getenv("BUSY") && !fork())
         for (uint64_t n = 0;; n++)

@@ -132,6 +132,25 @@ impl Client {
         self.order(Request::Deduplicate { move_id: move_id.to_owned() }).await
     }
 
+    /// Names the images that later migrations may take pages from, and bounds the memory of all indexes. Repeat it to
+    /// have changed images indexed again. A carrier of an earlier release refuses.
+    pub async fn index_images(
+        &self,
+        images: Vec<crate::Image>,
+        limit_bytes: u64,
+    ) -> Result<(), ClientError> {
+        self.order(Request::IndexImages { images, limit_bytes }).await
+    }
+
+    /// Lets an incoming migration take pages from these images. Those without an index get one meanwhile.
+    pub async fn supply_pages(
+        &self,
+        move_id: &str,
+        images: Vec<crate::Image>,
+    ) -> Result<(), ClientError> {
+        self.order(Request::SupplyPages { move_id: move_id.to_owned(), images }).await
+    }
+
     /// Bounds the memory of this host's page cache, and starts to free what is beyond. 0, the initial value, drops
     /// the cache. A migration that starts while it is 0 is not deduplicated. A carrier of an earlier release refuses.
     pub async fn set_cache_limit(&self, bytes: u64) -> Result<(), ClientError> {

@@ -141,6 +141,8 @@ pub(crate) enum Request {
     CloseMove { move_id: String },
     Deduplicate { move_id: String },
     SetCacheLimit { bytes: u64 },
+    IndexImages { images: Vec<crate::Image>, limit_bytes: u64 },
+    SupplyPages { move_id: String, images: Vec<crate::Image> },
     SetShare(SetShare),
     SetUpstream { address: Option<SocketAddr> },
     Status,

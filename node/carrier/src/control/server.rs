@@ -148,6 +148,11 @@ fn answer(carrier: &Arc<Carrier>, asked: Asked) -> (Reply, bool) {
             carrier.set_cache_limit(bytes);
             Ok(())
         }
+        Request::IndexImages { images, limit_bytes } => {
+            carrier.index_images(images, limit_bytes);
+            Ok(())
+        }
+        Request::SupplyPages { move_id, images } => carrier.supply_pages(&move_id, images),
         Request::SetShare(request) => {
             carrier.set_share(request);
             Ok(())

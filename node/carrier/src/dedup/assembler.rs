@@ -1,11 +1,21 @@
 //! The destination's side: rebuilds each offered block from cached pages and its patch.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     Cache, PAGE,
-    messages::{Entry, Invalid, PageSet, Reply},
+    messages::{Entry, Fingerprint, Invalid, PageSet, Reply},
 };
+
+/// Pages that were read from disks for one offer.
+pub(crate) type Supplied = BTreeMap<Fingerprint, Vec<u8>>;
+
+/// The pages of an offer that the cache lacks. None, if the offer is invalid.
+pub(crate) fn uncached(payload: &[u8], length: usize, cache: &Cache) -> Vec<Fingerprint> {
+    let all =
+        Entry::decode_all(payload, length).unwrap_or_default().into_iter().map(|it| it.fingerprint);
+    all.filter(|it| !cache.contains(*it)).collect()
+}
 
 /// A block that waits for its patch. Its cached pages are in place.
 #[derive(Debug)]
@@ -26,11 +36,17 @@ impl Assembler {
         payload: &[u8],
         length: usize,
         cache: &Cache,
+        supplied: &Supplied,
     ) -> Result<Vec<u8>, Invalid> {
         let entries = Entry::decode_all(payload, length)?;
         let mut bytes = vec![0; length];
         let reply = Reply::new(entries.iter().enumerate().filter_map(|(index, entry)| {
-            Some((index, cache.read(entry.fingerprint, &mut bytes[entry.offset..][..PAGE])?))
+            let page = &mut bytes[entry.offset..][..PAGE];
+            let hash = cache.read(entry.fingerprint, page).or_else(|| {
+                page.copy_from_slice(supplied.get(&entry.fingerprint)?);
+                Some(blake3::hash(page)).filter(|hash| Fingerprint::of(hash) == entry.fingerprint)
+            });
+            Some((index, hash?))
         }));
         self.0.push_back(Partial { bytes, entries, cached: reply.cached });
         Ok(reply.encode())

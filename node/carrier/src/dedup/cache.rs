@@ -90,6 +90,10 @@ impl Cache {
         }
     }
 
+    pub(super) fn contains(&self, fingerprint: Fingerprint) -> bool {
+        self.store().index.contains_key(&fingerprint)
+    }
+
     /// Copies a cached page into `page` and returns its hash. A page that does not match its key is a miss.
     pub(super) fn read(&self, fingerprint: Fingerprint, page: &mut [u8]) -> Option<Hash> {
         {

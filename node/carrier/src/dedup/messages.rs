@@ -25,10 +25,15 @@ pub(crate) struct Invalid(pub(super) &'static str);
 
 /// The key of a page in the cache. Two pages with the same key only cost a block's savings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Fingerprint(u64);
+pub(crate) struct Fingerprint(u64);
 
 impl Fingerprint {
-    pub(super) fn of(hash: &Hash) -> Self {
+    /// Its first 32 bits.
+    pub(crate) fn prefix(self) -> u32 {
+        (self.0 >> (u32::BITS - OFFSET_BITS)) as u32
+    }
+
+    pub(crate) fn of(hash: &Hash) -> Self {
         let first = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
         Self(u64::from_be_bytes(*first) >> OFFSET_BITS)
     }

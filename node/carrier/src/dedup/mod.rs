@@ -24,11 +24,13 @@ mod messages;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use assembler::Assembler;
+pub(crate) use assembler::{Assembler, Supplied, uncached};
 pub(crate) use backlog::{Backlog, Block};
 pub(crate) use cache::Cache;
 pub(crate) use finder::Finder;
-pub(crate) use messages::{ENTRY_BYTES, Invalid, MAX_REPLY_BYTES, PAGE_SET_BYTES, PageSet};
+pub(crate) use messages::{
+    ENTRY_BYTES, Fingerprint, Invalid, MAX_REPLY_BYTES, PAGE_SET_BYTES, PageSet,
+};
 
 /// The unit of deduplication: a guest's memory page, and a file system's block.
 pub(crate) const PAGE: usize = 4096;

@@ -310,7 +310,7 @@ fn another_page_with_the_same_fingerprint_is_not_used() {
 fn a_patch_cannot_refer_to_a_page_that_is_not_cached() {
     let (cache, mut assembler) = (cache_of(2), Assembler::default());
     let offer = Backlog::default().push(page(1), &[0]).unwrap();
-    assert_eq!(assembler.offer(&offer, PAGE, &cache), Ok(Vec::new()));
+    assert_eq!(assembler.offer(&offer, PAGE, &cache, &Default::default()), Ok(Vec::new()));
     let mut first = PageSet::default();
     first.insert(0);
     assert_eq!(assembler.patch(first, &[], &cache), Err(Invalid("patch")));

@@ -128,6 +128,7 @@ pub(crate) struct Move {
     pub(super) features: OnceLock<Option<Features>>,
     pub(super) peer_verifies: AtomicBool,
     may_deduplicate: AtomicBool,
+    pub(crate) supply: Arc<crate::disk_pages::Supply>,
     core: Mutex<Core>,
     pub(super) ended: watch::Sender<Option<Ended>>,
     /// The control lane has something to send.
@@ -183,6 +184,7 @@ impl Move {
             features: OnceLock::new(),
             peer_verifies: AtomicBool::new(false),
             may_deduplicate: AtomicBool::new(false),
+            supply: Arc::default(),
             core: Mutex::default(),
             ended: watch::Sender::new(None),
             control: Notify::new(),

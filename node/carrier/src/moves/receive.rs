@@ -11,6 +11,7 @@ use tracing::{debug, warn};
 use super::{core::End, local::Outcome, moving::Move};
 use crate::{
     decode::{Decoded, Decoder},
+    dedup::uncached,
     wire::{Frame, Kind},
 };
 
@@ -38,6 +39,11 @@ pub(super) async fn receive(mv: &Arc<Move>, number: u32, mut writer: OwnedWriteH
             Next::Finish | Next::Break => return Outcome::Broken,
         };
         mv.peer_verifies.fetch_or(frame.header.checked, Relaxed);
+        if frame.header.kind == Kind::Offer {
+            let wanted =
+                || uncached(&frame.payload, frame.header.raw_len as usize, &mv.around.cache);
+            decoder.supply(mv.supply.read(wanted).await);
+        }
         match decoder.decode(frame, &mv.around.cache) {
             Ok(Decoded::Reply(reply)) => {
                 mv.core().push_signal(Kind::Reply, number, &reply);

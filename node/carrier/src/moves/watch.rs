@@ -41,7 +41,9 @@ const STREAMS_EVERY: Duration = Duration::from_secs(1);
 /// So much of the last second no stream took anything, where the streams are too few: in milliseconds.
 const BLOCKED_MS: u64 = 500;
 /// The most data streams that a move is given without being asked to.
-pub(super) const MOST_STREAMS: u16 = 16;
+const MOST_STREAMS: u16 = 16;
+/// What one stream keeps in flight with the default TCP buffers of Linux. A link that holds more gets more streams.
+const STREAM_WINDOW_BYTES: f64 = (2 << 20) as f64;
 
 /// What the watch remembers from tick to tick.
 struct Watch {
@@ -235,8 +237,12 @@ impl Watch {
         let wanted = mv.streams_wanted.load(Relaxed);
         let all_up = mv.core().data_lanes() >= usize::from(wanted);
         let blocked = mv.link.limited_by().link_ms >= BLOCKED_MS;
-        if wanted < MOST_STREAMS && all_up && blocked && !mv.path_queues() {
-            let streams = (wanted * 2).min(MOST_STREAMS);
+        let in_flight =
+            mv.share().rate_bytes_per_sec as f64 * mv.rtt().unwrap_or_default().as_secs_f64();
+        let most = ((in_flight / STREAM_WINDOW_BYTES).ceil() as u16)
+            .clamp(MOST_STREAMS, crate::wire::MAX_STREAMS);
+        if wanted < most && all_up && blocked && !mv.path_queues() {
+            let streams = (wanted * 2).min(most);
             debug!(move_id = %mv.id, streams, "more streams are opened");
             mv.link.needs_streams(streams);
             mv.set_streams(streams);

@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use super::{core::Core, moving::Move, watch::MOST_STREAMS};
+use super::{core::Core, moving::Move};
 use crate::{
     Channel,
     control::{Compress, GuestState},
@@ -128,7 +128,7 @@ pub fn attainable_window_bytes() -> u64 {
 fn attainable_window(tcp_wmem: &str) -> u64 {
     const LINUX_DEFAULT: u64 = 4 << 20;
     let most = tcp_wmem.split_whitespace().nth(2).and_then(|bytes| bytes.parse().ok());
-    let all = most.unwrap_or(LINUX_DEFAULT).saturating_mul(MOST_STREAMS.into()) / 2;
+    let all = most.unwrap_or(LINUX_DEFAULT).saturating_mul(crate::wire::MAX_STREAMS.into()) / 2;
     all.min(Channel::MAX_WINDOW_BYTES)
 }
 
@@ -150,7 +150,7 @@ mod tests {
 
     #[test]
     fn the_kernels_buffers_limit_the_window() {
-        for (tcp_wmem, mib) in [("", 32), ("4096\t16384\t16777216\n", 128), ("1 1 2000000000", 256)]
+        for (tcp_wmem, mib) in [("", 128), ("4096\t16384\t1048576\n", 32), ("1 1 2000000000", 256)]
         {
             assert_eq!(attainable_window(tcp_wmem), mib << 20);
         }

@@ -8,9 +8,9 @@
 //!   block, and the new data
 //! ```
 //!
-//! A batch costs one round trip. What an interrupted copy has written compares equal, so a copy resumes.
+//! A batch costs one round trip, so several are open at a time. What an interrupted copy has written compares equal, so a copy resumes.
 
-use std::{io, ops::Range};
+use std::{collections::VecDeque, io, ops::Range};
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,8 @@ use super::{
     nbd::Nbd,
 };
 
-/// Each end holds this much in memory.
+/// Each end holds these in memory. Four fill 10 Gbit/s at 80 ms.
+const OPEN_BATCHES: usize = 4;
 const BATCH_BYTES: u64 = 32 << 20;
 const BATCH_RANGES: usize = 4096;
 /// A false match of these is caught by the range's full hash.
@@ -37,6 +38,9 @@ const ZERO: u8 = 2;
 enum Order {
     /// Offsets and lengths. The answer is a list of [`Differs`].
     Compare(Vec<(u64, u64)>),
+    /// The same, but the blocks follow only after a [`Self::Patch`]. For a peer that [pipelines](FileChannel::pipelines).
+    CompareAhead(Vec<(u64, u64)>),
+    Patch,
     /// This offset and length read as zeros.
     Zeros(u64, u64),
     /// The answer is the number of bytes changed, once they are durable.
@@ -92,6 +96,7 @@ pub(crate) fn send(
         channel.send(&Order::Zeros(range.start, range.end - range.start))?;
     }
     let mut ranges = extents.data.iter().flat_map(pieces).peekable();
+    let mut open = VecDeque::new();
     while ranges.peek().is_some() {
         let (mut batch, mut contents, mut hashes, mut bytes) = (vec![], vec![], vec![], 0);
         while let Some((offset, length)) = ranges
@@ -104,29 +109,54 @@ pub(crate) fn send(
             bytes += length;
             report(Step::Compared);
         }
-        channel.check_open()?;
-        channel.send(&Order::Compare(batch))?;
+        if open.is_empty() {
+            channel.check_open()?;
+        }
+        channel.send(&if channel.pipelines() {
+            Order::CompareAhead(batch)
+        } else {
+            Order::Compare(batch)
+        })?;
         channel.send_bytes(&hashes)?;
-        let mut patches = Vec::new();
-        for (index, has_hashes) in channel.receive::<Vec<Differs>>()? {
-            let content = contents.get(index).ok_or_else(|| invalid("an unknown range"))?;
-            patches.push((content, instructions(channel, content, has_hashes)?));
+        open.push_back(contents);
+        if open.len() == OPEN_BATCHES || !channel.pipelines() {
+            open.drain(..1)
+                .try_for_each(|contents| send_patches(channel, &contents, &mut report))?;
         }
-        for (content, instructions) in patches {
-            let blocks = content.chunks(BLOCK_BYTES).zip(&instructions);
-            let written = blocks.filter(|(_, what)| **what == WRITE).map(|(block, _)| block);
-            let data = Vec::from_iter(written).concat();
-            channel.send_bytes(&instructions)?;
-            for piece in data.chunks(STEP_BYTES) {
-                channel.send_bytes(piece)?;
-                bytes = bytes.saturating_sub(piece.len() as u64);
-                report(Step::Sent(piece.len() as u64));
-            }
-        }
-        report(Step::Skipped(bytes));
     }
+    open.into_iter().try_for_each(|contents| send_patches(channel, &contents, &mut report))?;
     channel.send(&Order::End)?;
     channel.receive()
+}
+
+/// Completes the oldest open batch.
+fn send_patches(
+    channel: &FileChannel,
+    contents: &[Vec<u8>],
+    mut report: impl FnMut(Step),
+) -> io::Result<()> {
+    let (mut patches, mut bytes) =
+        (Vec::new(), contents.iter().map(|it| it.len() as u64).sum::<u64>());
+    for (index, has_hashes) in channel.receive::<Vec<Differs>>()? {
+        let content = contents.get(index).ok_or_else(|| invalid("an unknown range"))?;
+        patches.push((content, instructions(channel, content, has_hashes)?));
+    }
+    if channel.pipelines() {
+        channel.send(&Order::Patch)?;
+    }
+    for (content, instructions) in patches {
+        let blocks = content.chunks(BLOCK_BYTES).zip(&instructions);
+        let written = blocks.filter(|(_, what)| **what == WRITE).map(|(block, _)| block);
+        let data = Vec::from_iter(written).concat();
+        channel.send_bytes(&instructions)?;
+        for piece in data.chunks(STEP_BYTES) {
+            channel.send_bytes(piece)?;
+            bytes = bytes.saturating_sub(piece.len() as u64);
+            report(Step::Sent(piece.len() as u64));
+        }
+    }
+    report(Step::Skipped(bytes));
+    Ok(())
 }
 
 /// What the receiver must do with each block of a range.
@@ -146,10 +176,25 @@ fn instructions(channel: &FileChannel, content: &[u8], has_hashes: bool) -> io::
 
 /// `disk` must be opened for writing.
 pub(crate) fn receive(channel: &FileChannel, disk: &mut Nbd) -> io::Result<()> {
-    let mut changed = 0;
+    let (mut changed, mut open) = (0, VecDeque::new());
     loop {
         match channel.receive()? {
-            Order::Compare(ranges) => changed += receive_batch(channel, disk, &ranges)?,
+            Order::Compare(ranges) => {
+                let outdated = compare(channel, disk, &ranges)?;
+                changed += patch_all(channel, disk, outdated)?;
+            }
+            Order::CompareAhead(_) if open.len() == OPEN_BATCHES => {
+                return Err(invalid("too many batches"));
+            }
+            Order::CompareAhead(ranges) => open.push_back(compare(channel, disk, &ranges)?),
+            Order::Patch => {
+                changed += patch_all(
+                    channel,
+                    disk,
+                    open.pop_front().ok_or_else(|| invalid("blocks of no batch"))?,
+                )?
+            }
+            Order::End if !open.is_empty() => return Err(invalid("an incomplete batch")),
             Order::Zeros(offset, length) => {
                 let range = within(disk, offset, length)?;
                 let unknown = between(&disk.flagged(range.clone())?, range);
@@ -165,7 +210,14 @@ pub(crate) fn receive(channel: &FileChannel, disk: &mut Nbd) -> io::Result<()> {
     }
 }
 
-fn receive_batch(channel: &FileChannel, disk: &mut Nbd, ranges: &[(u64, u64)]) -> io::Result<u64> {
+/// The offset of a range, its present content, and the hash that it should have.
+type Outdated = (u64, Vec<u8>, Vec<u8>);
+
+fn compare(
+    channel: &FileChannel,
+    disk: &mut Nbd,
+    ranges: &[(u64, u64)],
+) -> io::Result<Vec<Outdated>> {
     let lengths = || ranges.iter().map(|(_, length)| *length);
     if ranges.len() > BATCH_RANGES
         || lengths().any(|length| length == 0 || length > CHUNK_BYTES)
@@ -187,13 +239,19 @@ fn receive_batch(channel: &FileChannel, disk: &mut Nbd, ranges: &[(u64, u64)]) -
                 hashes.extend(content.chunks(BLOCK_BYTES).flat_map(block_hash));
             }
             answer.push((index, has_data));
-            outdated.push((offset, content, wanted));
+            outdated.push((offset, content, wanted.to_vec()));
         }
     }
     channel.send(&answer)?;
     channel.send_bytes(&hashes)?;
-    let patch = |(offset, content, wanted)| patch(channel, disk, offset, content, wanted);
-    outdated.into_iter().map(patch).sum()
+    Ok(outdated)
+}
+
+fn patch_all(channel: &FileChannel, disk: &mut Nbd, outdated: Vec<Outdated>) -> io::Result<u64> {
+    outdated
+        .into_iter()
+        .map(|(offset, content, wanted)| patch(channel, disk, offset, content, &wanted))
+        .sum()
 }
 
 /// Returns the bytes changed.
@@ -352,6 +410,22 @@ mod tests {
         assert_eq!(copy(&from, &to, Context::Zeros), (4096 + 512, 4096 + 8192 + 4096 + 512));
         assert!(fs::read(&from).unwrap() == fs::read(&to).unwrap());
         assert_eq!(copy(&from, &to, Context::Zeros), (0, 0));
+    }
+
+    #[test]
+    fn open_batches_do_not_block_each_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let [from, to] = [("a", 1), ("b", 2)]
+            .map(|(name, byte)| raw(directory.path(), name, &[(0, 170 * MIB, byte)]));
+        let ((near, far), mut source) =
+            (channels(), open(&from, Mode::Read(Context::Zeros)).unwrap());
+        near.set_pipelines(true);
+        let extents = Extents::whole(&mut source.nbd).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| receive(&far, &mut open(&to, Mode::Write).unwrap().nbd).unwrap());
+            assert_eq!(send(&near, &mut source.nbd, &extents, |_| {}).unwrap(), 170 * MIB);
+        });
+        assert!(fs::read(&from).unwrap() == fs::read(&to).unwrap());
     }
 
     #[test]

@@ -1,12 +1,21 @@
 //! Framing on the `files` channel: a 4-byte length, then JSON that holds a message or the peer's error.
 
 use std::{
+    collections::VecDeque,
     io::{self, Read, Write},
     os::unix::net::UnixStream,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::{Errno, retry_on_intr},
+    net::{RecvFlags, SendFlags, recv, send},
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Room for a definition with hundreds of snapshots.
@@ -19,11 +28,33 @@ pub(crate) struct FileChannel {
     stream: UnixStream,
     closed: AtomicBool,
     peer_failed: AtomicBool,
+    pipelines: AtomicBool,
+    /// What has arrived while this end was sending.
+    inbox: Mutex<VecDeque<u8>>,
 }
 
 impl FileChannel {
     pub(crate) fn new(stream: UnixStream) -> Self {
-        Self { stream, closed: AtomicBool::default(), peer_failed: AtomicBool::default() }
+        Self {
+            stream,
+            closed: AtomicBool::default(),
+            peer_failed: AtomicBool::default(),
+            pipelines: AtomicBool::default(),
+            inbox: Mutex::default(),
+        }
+    }
+
+    /// Whether the peer takes further requests before its answers have been read.
+    pub(crate) fn pipelines(&self) -> bool {
+        self.pipelines.load(Relaxed)
+    }
+
+    pub(crate) fn set_pipelines(&self, pipelines: bool) {
+        self.pipelines.store(pipelines, Relaxed);
+    }
+
+    fn inbox(&self) -> MutexGuard<'_, VecDeque<u8>> {
+        self.inbox.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the connection ended without a reason from the peer.
@@ -66,7 +97,36 @@ impl FileChannel {
     }
 
     pub(crate) fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
-        (&self.stream).write_all(bytes).map_err(|_| self.closing_reason())
+        let written = if self.pipelines() {
+            self.write_and_listen(bytes)
+        } else {
+            (&self.stream).write_all(bytes)
+        };
+        written.map_err(|_| self.closing_reason())
+    }
+
+    /// The peer may be writing too, and read nothing until it has finished.
+    fn write_and_listen(&self, mut bytes: &[u8]) -> io::Result<()> {
+        loop {
+            match send(&self.stream, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
+                Err(Errno::AGAIN) => {}
+                written => bytes = &bytes[written?..],
+            }
+            if bytes.is_empty() {
+                return Ok(());
+            }
+            retry_on_intr(|| {
+                poll(&mut [PollFd::new(&self.stream, PollFlags::IN | PollFlags::OUT)], None)
+            })?;
+            let mut buffer = [0; 4096];
+            match recv(&self.stream, &mut buffer, RecvFlags::DONTWAIT) {
+                Err(Errno::AGAIN) => {}
+                Ok((length @ 1.., _)) if self.inbox().len() < LONGEST_MESSAGE as usize => {
+                    self.inbox().extend(&buffer[..length])
+                }
+                _ => return Err(closed()),
+            }
+        }
     }
 
     pub(crate) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
@@ -88,7 +148,7 @@ impl FileChannel {
     }
 
     pub(crate) fn receive_bytes(&self, bytes: &mut [u8]) -> io::Result<()> {
-        (&self.stream).read_exact(bytes).map_err(|_| {
+        (&mut *self.inbox()).chain(&self.stream).read_exact(bytes).map_err(|_| {
             self.closed.store(true, Relaxed);
             closed()
         })
@@ -96,9 +156,8 @@ impl FileChannel {
 
     /// Fails if the peer has closed the channel or spoken out of turn, which it does only to report an error.
     pub(crate) fn check_open(&self) -> io::Result<()> {
-        use rustix::net::{RecvFlags, recv};
         match recv(&self.stream, &mut [0u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT) {
-            Err(rustix::io::Errno::AGAIN) => Ok(()),
+            Err(Errno::AGAIN) if self.inbox().is_empty() => Ok(()),
             _ => Err(self.closing_reason()),
         }
     }

@@ -216,7 +216,11 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn begin(&self, order: MigrationOrder) -> Result<(), HypervisorError> {
-        self.migrations.begin(order).await
+        self.migrations.begin(order, false).await
+    }
+
+    async fn begin_parallel(&self, order: MigrationOrder) -> Result<(), HypervisorError> {
+        self.migrations.begin(order, true).await
     }
 
     async fn progress(&self, vm: VmId) -> Result<Option<Progress>, HypervisorError> {

@@ -70,6 +70,14 @@ impl Preflight for LibvirtHypervisor {
         described.await?.map(Requirements::new).ok_or(HypervisorError::NoSuchVm(vm))
     }
 
+    fn page_sources(
+        &self,
+        vm: Option<VmId>,
+    ) -> Option<std::collections::BTreeMap<std::path::PathBuf, bool>> {
+        use super::host::page_sources::{of, of_replicas};
+        vm.map_or_else(|| Some(of_replicas(&self.host)), |vm| of(&self.host, vm))
+    }
+
     async fn assess(&self, requirements: Requirements) -> Result<Assessment, HypervisorError> {
         let what = "check whether a VM can run here";
         let manifest: Manifest =

@@ -31,7 +31,7 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use super::{cleanup::Ticket, convert, queues::Queues};
+use super::{cleanup::Ticket, convert, disk_pages::DiskPages, queues::Queues};
 use crate::drivers::{
     carrier::CarrierLink, host::page_cache::CacheLink, replicas::boots::Boots, requests::Client,
 };
@@ -44,6 +44,9 @@ const FLOWS_POLL: Duration = Duration::from_millis(50);
 const CLEANUP_RETRY: Duration = Duration::from_secs(10);
 /// How long a migration waits for its VM's policy before it starts without deduplication.
 const POLICY_WITHIN: Duration = Duration::from_secs(2);
+/// From this capacity on, in bytes per second, one thread of QEMU or of the carrier would be the limit. The carrier cannot
+/// deduplicate parallel streams, but stops that at about this rate anyway.
+const PARALLEL_FROM: u64 = 300_000_000;
 
 /// Where a node can be reached, and by which key it is known.
 #[derive(Debug, Clone, Default)]
@@ -58,7 +61,7 @@ pub(crate) enum Task {
     Look,
     ReadDefinition(MoveId),
     Open { id: MoveId, name: String, to: Endpoint, link: String, streams: u16 },
-    Begin { id: MoveId, vm: Box<Vm>, to: Endpoint, rate: u64, max_downtime_ms: u64 },
+    Begin { id: MoveId, vm: Box<Vm>, to: Endpoint, rate: u64, capacity: u64, max_downtime_ms: u64 },
     Weight(MoveId, u16),
     Guest(MoveId, Guest),
     Escalate(MoveId, Escalation),
@@ -82,6 +85,7 @@ pub(super) struct Means {
     pub(super) hypervisor: Arc<dyn Hypervisor>,
     pub(super) carrier: CarrierLink,
     pub(super) page_cache: CacheLink,
+    pub(super) disk_pages: DiskPages,
     pub(super) moves_dir: PathBuf,
     pub(super) copy_storage: bool,
     pub(super) direct: bool,
@@ -118,8 +122,8 @@ impl Means {
                     self.tell(Input::Departure(id, DepartureEvent::OpenFailed(reason)));
                 }
             }
-            Task::Begin { id, vm, to, rate, max_downtime_ms } => {
-                let begun = self.begin(id, *vm, &to, rate, max_downtime_ms).await;
+            Task::Begin { id, vm, to, rate, capacity, max_downtime_ms } => {
+                let begun = self.begin(id, *vm, &to, rate, capacity, max_downtime_ms).await;
                 self.tell(Input::Departure(id, DepartureEvent::Begun(begun)));
             }
             Task::Weight(id, weight) => {
@@ -291,6 +295,7 @@ impl Means {
         vm: Vm,
         to: &Endpoint,
         rate: u64,
+        capacity: u64,
         max_downtime_ms: u64,
     ) -> Result<(), String> {
         let direct = self.direct.then(|| to.addresses.first().map(SocketAddr::ip)).flatten();
@@ -306,7 +311,12 @@ impl Means {
             direct: direct.map(|address| Direct { host: in_uri(address), rate }),
         };
         self.deduplicate(id).await;
-        self.hypervisor.begin(order).await.map_err(|error| error.to_string())
+        let begun = if capacity >= PARALLEL_FROM {
+            self.hypervisor.begin_parallel(order)
+        } else {
+            self.hypervisor.begin(order)
+        };
+        begun.await.map_err(|error| error.to_string())
     }
 
     /// Turns deduplication on if the configuration and the VM's policy allow it. This cannot be done when the move is
@@ -417,7 +427,9 @@ impl Means {
         }
         let accept = AcceptMove { move_id: id.to_string(), from_peer: from.peer, channels };
         let carrier = self.carrier.client().map_err(|error| error.to_string())?;
-        carrier.accept_move(accept).await.map_err(|error| error.to_string())
+        carrier.accept_move(accept).await.map_err(|error| error.to_string())?;
+        tokio::spawn(self.disk_pages.clone().supply(id));
+        Ok(())
     }
 
     /// Has a guest run at its destination while its memory follows, as soon as that flows. The carrier knows before

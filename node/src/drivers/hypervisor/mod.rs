@@ -4,6 +4,7 @@ mod act;
 mod cleanup;
 mod connect;
 pub(crate) mod convert;
+mod disk_pages;
 mod last_pages;
 mod progress;
 mod queues;
@@ -54,7 +55,14 @@ impl HypervisorDriver {
         let (configure, configs) = tokio::sync::watch::channel(Arc::clone(config));
         let page_cache = PageCache::start(configs.clone(), carrier.clone());
         tokio::spawn(watch::inventory(watched, configs, page_cache.link(), inputs.clone(), sender));
+        let disk_pages = disk_pages::DiskPages {
+            hypervisor: Arc::clone(&hypervisor),
+            carrier: carrier.clone(),
+            page_cache: page_cache.link(),
+        };
+        tokio::spawn(disk_pages.clone().index_ahead());
         let queues = actor(Means {
+            disk_pages,
             hypervisor: Arc::clone(&hypervisor),
             carrier,
             page_cache: page_cache.link(),

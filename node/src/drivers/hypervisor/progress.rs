@@ -2,7 +2,11 @@
 //!
 //! The carrier compresses: what a hypervisor may send is the share times what a byte on the wire holds.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Instant,
+};
 
 use lifeboat_hypervisor::Hypervisor;
 use lifeboat_protocol::{
@@ -126,6 +130,22 @@ impl Limit {
     }
 }
 
+/// A newer question about a migration replaces the one that waits. Otherwise a slow hypervisor would fall ever further
+/// behind, and be given outdated limits.
+async fn next_question(
+    asked: &mut UnboundedReceiver<Asked>,
+    waiting: &mut VecDeque<Asked>,
+) -> Option<Asked> {
+    while waiting.is_empty() || !asked.is_empty() {
+        let new = asked.recv().await?;
+        match waiting.iter_mut().find(|it| it.id == new.id) {
+            Some(old) => *old = new,
+            None => waiting.push_back(new),
+        }
+    }
+    waiting.pop_front()
+}
+
 /// Answers one question after the other, apart from the daemon's loop: a hypervisor may take its time.
 /// `unlimited`: the life of this daemon whose moves begin without a limit, if any do.
 pub(super) async fn answer(
@@ -135,8 +155,9 @@ pub(super) async fn answer(
     unlimited: Option<Incarnation>,
 ) {
     let mut limits: BTreeMap<MoveId, Limit> = BTreeMap::new();
+    let mut waiting = VecDeque::new();
     while let Some(Asked { id, wire, share, most, post_copy, is_paused, pause }) =
-        asked.recv().await
+        next_question(&mut asked, &mut waiting).await
     {
         let vm = convert::hypervisor_id(id.vm);
         let event = match hypervisor.progress(vm).await {
@@ -200,7 +221,37 @@ pub(super) async fn answer(
 
 #[cfg(test)]
 mod tests {
-    use super::{Limit, Pause};
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_newest_question_about_each_migration_is_answered() {
+        use lifeboat_protocol::{NodeId, VmId};
+        let ((ask, mut asked), mut waiting) =
+            (tokio::sync::mpsc::unbounded_channel(), VecDeque::new());
+        for (vm, wire) in [(1, 10), (2, 20), (1, 30)] {
+            let id = MoveId {
+                vm: VmId([vm; 16]),
+                source: NodeId(1),
+                incarnation: Incarnation(1),
+                attempt: 1,
+            };
+            let pause = Pause { longest_ms: 1, escalated: false };
+            ask.send(Asked {
+                id,
+                wire,
+                share: 0,
+                most: 0,
+                post_copy: false,
+                is_paused: false,
+                pause,
+            })
+            .unwrap();
+        }
+        drop(ask);
+        for wire in [Some(30), Some(20), None] {
+            assert_eq!(next_question(&mut asked, &mut waiting).await.map(|it| it.wire), wire);
+        }
+    }
 
     #[test]
     fn a_limit_follows_what_changes_much() {

@@ -19,6 +19,8 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// How long news are gathered before the list is read: one switchover brings several.
 const GATHER: Duration = Duration::from_millis(60);
+/// A slow list is followed by a pause so many times as long, which leaves the hypervisor to the migrations.
+const RESTS_PER_LIST: u32 = 3;
 
 /// Reads the hypervisor's list after every event and now and then, for ever.
 ///
@@ -40,10 +42,14 @@ pub(super) async fn inventory(
         if !Arc::ptr_eq(&newest, &config) {
             (figures, config) = (host_figures(&newest), newest);
         }
+        let began = tokio::time::Instant::now();
         let mut told =
             look(&*hypervisor, &config, &page_cache, &mut figures, &mut without_effect, &inputs)
                 .await;
+        let rest = began.elapsed().saturating_sub(GATHER) * RESTS_PER_LIST;
+        let earliest = tokio::time::Instant::now() + rest.min(LOOK_EVERY);
         let pause = tokio::time::sleep(LOOK_EVERY);
+        let latest = pause.deadline();
         tokio::pin!(pause);
         loop {
             tokio::select! {
@@ -56,7 +62,7 @@ pub(super) async fn inventory(
                         return;
                     }
                     if !quiet {
-                        pause.as_mut().reset(tokio::time::Instant::now() + GATHER);
+                        pause.as_mut().reset((tokio::time::Instant::now() + GATHER).max(earliest).min(latest));
                     }
                 }
             }

@@ -455,9 +455,12 @@ impl Driver {
             }
             request_response::Event::Message {
                 peer,
+                connection_id,
                 message: request_response::Message::Response { .. },
-                ..
-            } => self.direct_settled(&peer),
+            } => {
+                self.peers.heard(&peer, connection_id, Instant::now());
+                self.direct_settled(&peer);
+            }
             request_response::Event::OutboundFailure { peer, error, .. } => {
                 debug!(node = self.peers.name(&peer), %error, "a direct message was lost");
                 self.direct_settled(&peer);

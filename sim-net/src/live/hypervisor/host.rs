@@ -141,7 +141,7 @@ impl Host {
     }
 
     /// All VMs whose definition is known here.
-    pub(crate) fn list(&self) -> Vec<Description> {
+    pub(crate) fn list(&self, vms: impl std::ops::RangeBounds<Uuid>) -> Vec<Description> {
         let table = locked(&self.table);
         let describe = |slot: &Slot| {
             let Look { state, migrating } = slot.look();
@@ -152,7 +152,7 @@ impl Host {
             let definition = slot.definition()?;
             Some(Description { definition, state, migrating, last_downtime_ms })
         };
-        table.slots.values().filter_map(describe).collect()
+        table.slots.range(vms).filter_map(|(_, slot)| describe(slot)).collect()
     }
 
     /// What is here of one VM.

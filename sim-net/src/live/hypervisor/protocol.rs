@@ -215,6 +215,22 @@ impl SetPower {
     }
 }
 
+/// As [`Request::List`], for one VM, which need not exist.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "do", rename = "list_one")]
+#[non_exhaustive]
+pub struct ListOne {
+    /// Which VM.
+    pub vm: Uuid,
+}
+
+impl ListOne {
+    /// The request for `vm`.
+    pub fn new(vm: Uuid) -> Self {
+        Self { vm }
+    }
+}
+
 /// What a host has of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

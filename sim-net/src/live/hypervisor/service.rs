@@ -14,7 +14,7 @@ use super::{
     guest::Guest,
     host::{Host, to_json},
     incoming, offline, outgoing,
-    protocol::{Inspection, PatchPolicy, Request, SetPower, State},
+    protocol::{Inspection, ListOne, PatchPolicy, Request, SetPower, State},
 };
 use crate::live::{
     control::{Events, Refusal, Service},
@@ -41,6 +41,7 @@ pub(crate) enum AnyRequest {
     Basic(Request),
     PatchPolicy(PatchPolicy),
     SetPower(SetPower),
+    ListOne(ListOne),
 }
 
 impl TryFrom<Value> for AnyRequest {
@@ -49,6 +50,7 @@ impl TryFrom<Value> for AnyRequest {
     fn try_from(request: Value) -> Result<Self, Self::Error> {
         match request["do"].as_str() {
             Some("patch_policy") => serde_json::from_value(request).map(Self::PatchPolicy),
+            Some("list_one") => serde_json::from_value(request).map(Self::ListOne),
             Some("set_power") => serde_json::from_value(request).map(Self::SetPower),
             _ => serde_json::from_value(request).map(Self::Basic),
         }
@@ -71,6 +73,7 @@ impl Service for HypervisorService {
                 match request {
                     AnyRequest::Basic(request) => answer(&host, request),
                     AnyRequest::PatchPolicy(request) => host.patch_policy(request),
+                    AnyRequest::ListOne(ListOne { vm }) => Ok(to_json(&host.list(&vm..=&vm))),
                     AnyRequest::SetPower(SetPower { vm, on }) => done(host.set_power(&vm, on)),
                 }
             };
@@ -94,7 +97,7 @@ impl Service for HypervisorService {
 fn answer(host: &Arc<Host>, request: Request) -> Result<Value, Refusal> {
     match request {
         Request::Capacity => Ok(to_json(&host.capacity())),
-        Request::List => Ok(to_json(&host.list())),
+        Request::List => Ok(to_json(&host.list(..))),
         Request::Look { vm } => Ok(to_json(&host.look(&vm))),
         Request::Create { definition, paused } => done(host.create(definition, paused)),
         Request::Define { definition } => done(host.define(definition)),

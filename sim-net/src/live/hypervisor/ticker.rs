@@ -10,6 +10,8 @@ use super::host::Host;
 
 /// How often guests execute.
 const PERIOD: Duration = Duration::from_millis(10);
+/// More guests execute less often, and for longer each time.
+const GUESTS_PER_PERIOD: usize = 200;
 
 /// Starts the ticking; it ends with the host.
 ///
@@ -23,10 +25,11 @@ pub(crate) fn start(host: &Arc<Host>) -> io::Result<()> {
 
 fn tick(host: &Weak<Host>) {
     while let Some(host) = host.upgrade() {
-        for guest in host.live_guests() {
-            guest.tick();
-        }
+        let guests = host.live_guests();
+        guests.iter().for_each(|guest| guest.tick());
+        let periods = guests.len().div_ceil(GUESTS_PER_PERIOD).clamp(1, 5) as u32;
+        drop(guests);
         drop(host);
-        std::thread::sleep(PERIOD);
+        std::thread::sleep(PERIOD * periods);
     }
 }

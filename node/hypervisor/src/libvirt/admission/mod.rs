@@ -188,6 +188,7 @@ pub(super) fn decide(
             assessment.findings.push(finding);
         }
     }
+    host.assessed.note(manifest, &assessment);
     Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories })
 }
 

@@ -6,7 +6,8 @@ pub(super) mod guests;
 pub(super) mod host_checks;
 pub(super) mod listed;
 pub(super) mod metadata;
-pub(super) mod obstacles;
+pub(crate) mod obstacles;
+pub(crate) mod page_sources;
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -32,6 +33,7 @@ pub(crate) struct Host {
     pub(crate) digests: Digests,
     pub(crate) estimates: Estimates,
     pub(crate) listed: Listed,
+    pub(crate) assessed: page_sources::Assessed,
     answers: Arc<guests::Answers>,
     pub(crate) subscribers: Subscribers,
     /// The user that QEMU runs as.
@@ -47,6 +49,7 @@ impl Host {
             digests: Digests::default(),
             estimates: Estimates::default(),
             listed: Listed::default(),
+            assessed: page_sources::Assessed::default(),
             answers: Arc::default(),
             subscribers: Subscribers::default(),
             owner: Arc::default(),

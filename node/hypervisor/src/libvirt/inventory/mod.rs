@@ -154,7 +154,17 @@ async fn listed(
             }
         }))
     };
-    Ok(inventory.host.client.call("describe a VM", QUICK, describe).await?.map(|mut vm| {
+    let described = match inventory.host.client.call("describe a VM", QUICK, describe).await {
+        // libvirt locks an arriving domain while it starts its QEMU. That is no sign of a hung hypervisor.
+        Err(HypervisorError::Timeout { .. })
+            if inventory.host.listed.vm(id).is_none()
+                && inventory.host.activity.moves.part(id).incoming =>
+        {
+            None
+        }
+        described => described?,
+    };
+    Ok(described.map(|mut vm| {
         if hung {
             vm.obstacles.push(HANGS.into());
         }

@@ -37,6 +37,8 @@ const FURTHER_SLOWDOWN: i32 = 20;
 /// no guest arrives before that. One that did would run without the source's word.
 const BEFORE_POST_COPY: u64 = 1;
 
+const PARALLEL_CONNECTIONS: i32 = 4;
+
 /// The terms of the switchover that a call is made with.
 pub(super) struct Offer {
     /// The domain is prepared for these.
@@ -127,6 +129,14 @@ impl Call {
         })
     }
 
+    /// Uses multifd. That ignores libvirt's rate limit, which post-copy and direct migration depend on.
+    pub(super) fn parallel_if(mut self, is_wanted: bool) -> Self {
+        if is_wanted && self.bandwidth == UNLIMITED {
+            self.flags |= sys::VIR_MIGRATE_PARALLEL;
+        }
+        self
+    }
+
     /// Without a list libvirt would mirror every writable disk, shared ones onto themselves. So the flag for
     /// mirroring is set only together with one.
     pub(super) fn with_storage(mut self, storage: StoragePlan) -> Self {
@@ -200,7 +210,12 @@ impl Call {
     fn migrate(&self, domain: &Domain, terms: Terms) -> Result<(), virt::error::Error> {
         let slows = self.flags & sys::VIR_MIGRATE_AUTO_CONVERGE != 0;
         let slowdown = |per_cent| slows.then_some(Integer(per_cent));
+        let is_parallel = self.flags & sys::VIR_MIGRATE_PARALLEL != 0;
         let mut parameters = vec![
+            (
+                sys::VIR_MIGRATE_PARAM_PARALLEL_CONNECTIONS,
+                is_parallel.then_some(Integer(PARALLEL_CONNECTIONS)),
+            ),
             (sys::VIR_MIGRATE_PARAM_URI, self.memory.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_DISKS_URI, self.disks.as_deref().map(Text)),
             (sys::VIR_MIGRATE_PARAM_PERSIST_XML, self.storage.persistent_xml.as_deref().map(Text)),

@@ -77,9 +77,10 @@ impl Migrations {
     pub(crate) async fn begin(
         self: &Arc<Self>,
         order: MigrationOrder,
+        is_parallel: bool,
     ) -> Result<(), HypervisorError> {
         self.arrivals.forget(order.vm);
-        source::begin(Arc::clone(self), order).await
+        source::begin(Arc::clone(self), order, is_parallel).await
     }
 
     pub(crate) async fn progress(

@@ -97,7 +97,7 @@ fn exchange(
     let probes =
         describe::add_evidence(&migrations.host, &domain, &mut manifest, &Probes::default())?;
     let channel = transfer.connect(socket).map_err(at(socket))?;
-    let Acceptance { assessment, rewrite, mirrors_holes } =
+    let Acceptance { assessment, rewrite, mirrors_holes, .. } =
         offer(&migrations.host, &channel, &mut manifest)?;
     drop(probes);
     migrations.host.estimates.learn(vm, std::slice::from_ref(&assessment));

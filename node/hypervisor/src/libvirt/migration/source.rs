@@ -58,12 +58,20 @@ type Ended = oneshot::Receiver<Result<(), String>>;
 pub(super) async fn begin(
     migrations: Arc<Migrations>,
     order: MigrationOrder,
+    is_parallel: bool,
 ) -> Result<(), HypervisorError> {
     let runtime = migrations.host.client.runtime.clone();
-    runtime.spawn(start(migrations, order)).await.expect("starting a migration does not panic")
+    runtime
+        .spawn(start(migrations, order, is_parallel))
+        .await
+        .expect("starting a migration does not panic")
 }
 
-async fn start(migrations: Arc<Migrations>, order: MigrationOrder) -> Result<(), HypervisorError> {
+async fn start(
+    migrations: Arc<Migrations>,
+    order: MigrationOrder,
+    is_parallel: bool,
+) -> Result<(), HypervisorError> {
     let vm = order.vm;
     metadata::refuse_if_pinned(&migrations.host, vm, BEGIN).await?;
     conclude(Arc::clone(&migrations), vm, Absence::Unexplained).await?;
@@ -71,7 +79,7 @@ async fn start(migrations: Arc<Migrations>, order: MigrationOrder) -> Result<(),
     if order.shut_off {
         return offline::begin(migrations, order).await;
     }
-    let call = Call::new(&order).map_err(|reason| refused(BEGIN, reason))?;
+    let call = Call::new(&order).map_err(|reason| refused(BEGIN, reason))?.parallel_if(is_parallel);
     let busy = || refused(BEGIN, "it is being migrated already");
     let attempt = migrations.host.activity.moves.leave(vm).ok_or_else(busy)?;
     let otherwise = Terms::measured(&order);

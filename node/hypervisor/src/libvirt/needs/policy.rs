@@ -69,6 +69,11 @@ pub(crate) fn replication(manifest: &Manifest) -> Replication {
     Replication::read(attributes(manifest.definitions().next().unwrap_or_default())).0
 }
 
+pub(crate) fn deduplicates(manifest: &Manifest) -> bool {
+    attributes(manifest.definitions().next().unwrap_or_default())(crate::policy::DEDUPLICATE)
+        .is_none_or(|it| it == "yes")
+}
+
 pub(crate) fn service(definition: &str) -> Service {
     Service::read(attributes(definition)).0
 }

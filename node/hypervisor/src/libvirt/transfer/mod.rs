@@ -50,6 +50,8 @@ pub(super) struct Acceptance {
     pub(super) assessment: Assessment,
     pub(crate) rewrite: Rewrite,
     pub(crate) mirrors_holes: bool,
+    #[serde(default)]
+    pipelines: bool,
 }
 
 /// Items are given by their index in the manifest.

@@ -52,6 +52,7 @@ pub(super) fn accept(
             assessment,
             rewrite: decision.rewrite.clone(),
             mirrors_holes: decision.mirrors_holes,
+            pipelines: true,
         })))?;
         return Ok((manifest, decision));
     }

@@ -30,6 +30,7 @@ pub(crate) fn offer(
         channel.send(&Offer::V1(manifest.clone()))?;
         match channel.receive()? {
             Answer::Accept(accepted) if accepted.assessment.files.len() == manifest.items.len() => {
+                channel.set_pipelines(accepted.pipelines);
                 return Ok(*accepted);
             }
             Answer::Accept(_) => {

@@ -58,6 +58,12 @@ impl CacheLink {
         self.target.borrow().size == CacheSize::Off
     }
 
+    /// The memory for indexes of images: a quarter of the cache's size. `None` until the host has been sampled.
+    pub(crate) fn index_bytes(&self) -> Option<u64> {
+        let Target { size, budget } = *self.target.borrow();
+        Some(size.bytes(budget?.total_bytes) / 4)
+    }
+
     /// What the cache held at the last poll.
     pub(crate) fn held_bytes(&self) -> u64 {
         self.held_bytes.load(Relaxed)

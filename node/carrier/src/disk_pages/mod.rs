@@ -1,0 +1,175 @@
+//! Supplies an arriving guest's pages from its own images, since much of its memory is its page cache.
+//!
+//! Invariants:
+//! - a migration reads only the images that the daemon has named for it;
+//! - slow or hung storage costs savings, and does not hold a migration up;
+//! - no image stays open beyond its scan or its migration.
+
+mod index;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    os::unix::fs::FileExt,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
+    thread,
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+use tokio::{sync::Mutex as Turn, task::spawn_blocking, time::timeout};
+use tracing::debug;
+
+use self::index::{Budget, Index, Reader};
+use crate::dedup::{Fingerprint, PAGE, Supplied};
+
+/// How long an offer waits for its pages.
+const READ_WITHIN: Duration = Duration::from_millis(50);
+/// Pause after a late read. It is spent without the disk.
+const REST_IF_LATE: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(200);
+
+/// A file or block device with data of a VM.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Image {
+    path: PathBuf,
+    is_shared: bool,
+}
+
+impl Image {
+    /// `is_shared` says whether another host may write to it.
+    pub fn new(path: PathBuf, is_shared: bool) -> Self {
+        Self { path, is_shared }
+    }
+}
+
+type ByIdentity = BTreeMap<(u64, u64), Arc<Index>>;
+
+/// The indexes that are made ahead of time.
+#[derive(Clone, Default)]
+pub(crate) struct Indexes {
+    known: Arc<Mutex<ByIdentity>>,
+    budget: Arc<Budget>,
+    scanning: Arc<Turn<()>>,
+}
+
+impl Indexes {
+    /// Brings the indexes of these images up to date and drops the others, unless an earlier call is still at work.
+    pub(crate) fn keep(&self, images: Vec<Image>, limit_bytes: u64) {
+        if self.budget.limit.swap(limit_bytes, Relaxed) != limit_bytes {
+            lock(&self.known).clear();
+        }
+        let Ok(turn) = self.scanning.clone().try_lock_owned() else { return };
+        let Self { known, budget, .. } = self.clone();
+        background(move || {
+            // On Linux this concerns one thread, and its disk reads too. It is only a courtesy.
+            let _ = rustix::process::nice(10);
+            let readers = || images.iter().filter_map(open);
+            let wanted = BTreeSet::from_iter(readers().map(|it| it.identity));
+            lock(&known).retain(|identity, _| wanted.contains(identity));
+            for reader in readers() {
+                if lock(&known).get(&reader.identity).is_some_and(|it| !it.is_due(&reader)) {
+                    continue;
+                }
+                if budget.used.load(Relaxed) > limit_bytes / 2 {
+                    lock(&known).remove(&reader.identity);
+                }
+                if let Ok(index) = Index::scan(&reader, &budget, &|| true) {
+                    lock(&known).insert(reader.identity, index.into());
+                    debug!(inode = reader.identity.1, "an image is indexed");
+                }
+            }
+            drop(turn);
+        });
+    }
+
+    /// Gives a migration its images, for as long as it `is_open`.
+    pub(crate) fn supply(
+        &self,
+        supply: Arc<Supply>,
+        images: Vec<Image>,
+        is_open: impl Fn() -> bool + Send + 'static,
+    ) {
+        let Self { known, budget, .. } = self.clone();
+        background(move || {
+            let indexed = |reader: Reader| (lock(&known).get(&reader.identity).cloned(), reader);
+            let mut all = Vec::from_iter(images.iter().filter_map(open).map(indexed));
+            all.sort_by_key(|(index, _)| index.is_none());
+            for (index, reader) in all {
+                let index =
+                    index.or_else(|| Some(Index::scan(&reader, &budget, &is_open).ok()?.into()));
+                lock(&supply.images).extend(index.map(|index| (index, reader.into())));
+            }
+            while is_open() {
+                thread::sleep(POLL);
+            }
+            drop(std::mem::take(&mut *lock(&supply.images)));
+        });
+    }
+}
+
+/// The images of one incoming migration.
+#[derive(Default)]
+pub(crate) struct Supply {
+    images: Mutex<Vec<(Arc<Index>, Arc<Reader>)>>,
+    reading: Arc<Turn<()>>,
+}
+
+#[repr(align(4096))]
+struct Aligned([u8; PAGE]);
+
+impl Supply {
+    /// What the images have where these pages were. The caller verifies it.
+    pub(crate) async fn read(&self, wanted: impl FnOnce() -> Vec<Fingerprint>) -> Supplied {
+        let images = lock(&self.images).clone();
+        let place = |page| {
+            images
+                .iter()
+                .find_map(|(index, reader)| Some((index.offset_of(page)?, reader.clone(), page)))
+        };
+        let mut places = Vec::from_iter(
+            (!images.is_empty()).then(wanted).into_iter().flatten().filter_map(place),
+        );
+        let Some(turn) = self.reading.clone().try_lock_owned().ok().filter(|_| !places.is_empty())
+        else {
+            return Supplied::new();
+        };
+        places.sort_by_key(|(offset, ..)| *offset);
+        let mut reads = spawn_blocking(move || {
+            let mut page = Aligned([0; PAGE]);
+            let read = |(offset, reader, fingerprint): (u64, Arc<Reader>, _)| {
+                reader
+                    .file
+                    .read_exact_at(&mut page.0, offset)
+                    .ok()
+                    .map(|()| (fingerprint, page.0.to_vec()))
+            };
+            places.into_iter().filter_map(read).collect::<Supplied>()
+        });
+        if let Ok(pages) = timeout(READ_WITHIN, &mut reads).await {
+            return pages.unwrap_or_default();
+        }
+        tokio::spawn(async move {
+            drop(reads.await);
+            tokio::time::sleep(REST_IF_LATE).await;
+            drop(turn);
+        });
+        Supplied::new()
+    }
+}
+
+fn open(image: &Image) -> Option<Reader> {
+    Reader::open(image).inspect_err(|error| debug!(?image, %error, "it supplies no pages")).ok()
+}
+
+/// Not on the runtime, whose end would wait for it.
+fn background(work: impl FnOnce() + Send + 'static) {
+    if let Err(error) = thread::Builder::new().name("index-images".into()).spawn(work) {
+        debug!(%error, "images are not indexed");
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("nothing panics under this lock")
+}
