@@ -57,6 +57,15 @@ throttle_linux() {
     on h2 'virsh -q destroy busy'
 }
 
+# Plain virsh moves this guest in one attempt, however slow the hosts are.
+move_quiet_linux() {
+    boot_linux h1 quiet 'lifeboat.fill_kib=16384 lifeboat.dirty_kib_s=128'
+    on h1 'lifeboat protect quiet --to b --every 1h --wait && lifeboat evacuate --from a --to b --vm quiet --yes'
+    on h1 'lifeboat report --json' | jq -e '[.arrived[].attempts] == [1]' || fail "the guest took several attempts"
+    check_linux h2 quiet 0
+    on h2 'virsh -q destroy quiet'
+}
+
 protect_linux() {
     boot_linux h2 db lifeboat.fill_kib=1024
     on h2 'lifeboat protect db --to a --every 1h --wait'

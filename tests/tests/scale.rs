@@ -63,3 +63,25 @@ fn eight_and_eight_hosts() {
 fn seventeen_and_seventeen_hosts() {
     evacuate_with_the_initiator_killed(17);
 }
+
+/// The queue is longer than the scheduler's shortlist, and the inventories are too large for one round.
+#[test]
+fn a_long_queue() {
+    const VMS: usize = 300;
+    let sketch = Sketch {
+        sources: 1,
+        destinations: 2,
+        vms: vec![1; VMS],
+        dirty_rate: 0,
+        capacity: 1000,
+        ..Sketch::default()
+    };
+    run(sketch, async |world| {
+        world.tokens_can_be_granted().await?;
+        let id = world.evacuate("a1").await?;
+        let report = world.done("b1", &id, 3 * PATIENCE).await?;
+        ensure!(report.arrived.len() == VMS, "it is done with {} VMs", report.arrived.len());
+        world.all_arrive_intact(PATIENCE).await?;
+        Ok(())
+    });
+}

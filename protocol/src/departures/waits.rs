@@ -65,7 +65,11 @@ impl Departure {
             }
             Phase::Reserving { asked_at, since, preparing } => {
                 let (within, why) = match preparing {
-                    true => (PREPARE_WITHIN, Cause::PreparationTimedOut),
+                    // An overloaded destination would otherwise never be ready in time.
+                    true => (
+                        PREPARE_WITHIN * self.attempts.saturating_sub(1).clamp(1, 8),
+                        Cause::PreparationTimedOut,
+                    ),
                     false => (RESERVE_WITHIN, Cause::ReservationTimedOut),
                 };
                 if destination_lost
