@@ -84,8 +84,10 @@ impl Index {
             modified: reader.modified,
             rests_until: began,
         };
-        // Direct reads need an aligned buffer.
-        let (mut chunk, mut offset, mut allowed) = (MmapMut::map_anon(CHUNK_BYTES)?, 0, GRACE);
+        // Direct reads need an aligned buffer. Its last page stays unused: QEMU's CPU emulation reads beyond the operand of
+        // one of BLAKE3's instructions.
+        let (mut chunk, mut offset, mut allowed) =
+            (MmapMut::map_anon(CHUNK_BYTES + PAGE)?, 0, GRACE);
         'chunks: while is_wanted() && !(reader.is_shared && allowed.is_zero()) {
             offset = match rustix::fs::seek(&reader.file, SeekFrom::Data(offset)) {
                 Ok(data) => data - data % PAGE as u64,
@@ -93,7 +95,7 @@ impl Index {
                 Err(_) => offset,
             };
             let asked = Instant::now();
-            let length = reader.file.read_at(&mut chunk, offset)?;
+            let length = reader.file.read_at(&mut chunk[..CHUNK_BYTES], offset)?;
             allowed = (allowed + SLOWEST_CHUNK).saturating_sub(asked.elapsed());
             for page in chunk[..length].as_chunks::<PAGE>().0 {
                 if *page != [0; PAGE] && index.add(page, offset).is_none() {
