@@ -106,13 +106,13 @@ describe("the dashboard", { concurrency: 3 }, () => {
     const late = replica({ id: "2", name, state: "waiting", age_s: 3600, overdue: true, problem: `${name} is full` });
     const { shows, count, check } = await dashboard(t, {
       ...peacetime(),
-      replicas: { replicas: [replica(), late], unreachable: [] },
+      replicas: { replicas: [replica({ points: 3, test_age_s: 7200 }), late], unreachable: [] },
       evacuation_times: [{
         site: "a", to: ["b"], duration_ms: 200_000, bytes: 2 ** 30, vms: 12, blocked_vms: 0, capacity_assumed: true,
         unknown_hosts: [],
       }],
     });
-    await shows("#replicas tbody", `${name} a1 b1 1h 5m 1 MiB waiting, overdue ${name} is full db a1 b1 42s 5m 1 MiB idle`);
+    await shows("#replicas tbody", `${name} a1 b1 1h 5m 1 MiB waiting, overdue ${name} is full – never db a1 b1 42s 5m 1 MiB idle 3 passed 2h ago`);
     await shows("#standby-notes", "Evacuating site a would take about 3m 20s now, for 1 GiB. The link's capacity is only assumed.");
     await shows("#headline", "Needs attention");
     await shows("#problems", /the recovery point is 1h old.* replica-overdue/);

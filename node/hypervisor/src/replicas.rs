@@ -115,6 +115,9 @@ pub struct Definition {
     pub text: String,
     /// Only a driver reads this.
     pub details: serde_json::Value,
+    /// In a recovery: whether the VM's latest recovery point is newer than this.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub predates_point: bool,
 }
 
 /// The part of a [`Definition`] that holds no secret.

@@ -172,7 +172,12 @@ impl Destination<'_> {
 
         self.check_copyable(item, theirs, findings)?;
         let is_outdated = !item.writable && self.earlier.files.contains(&resolved);
-        let objects = |user: &&Use| !(is_outdated && self.earlier.neighbours.contains(&user.vm));
+        // Whichever transfer comes second verifies the file that the first has brought.
+        let is_awaited = !item.writable && own.is_none();
+        let objects = |user: &&Use| {
+            !(is_outdated && self.earlier.neighbours.contains(&user.vm)
+                || is_awaited && self.earlier.seeding.contains(&user.vm))
+        };
         if let Some(user) =
             users.iter().copied().find(objects).or(arriving.first().filter(|_| own.is_some()))
         {

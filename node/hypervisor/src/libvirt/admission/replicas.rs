@@ -71,13 +71,20 @@ pub(super) struct Earlier {
     pub(super) files: BTreeSet<PathBuf>,
     /// The VMs whose replicas come from the same host, and so mean the same file by a path.
     pub(super) neighbours: BTreeSet<VmId>,
+    /// The VMs whose first round has not completed. The files that they need may still be on their way.
+    pub(super) seeding: BTreeSet<VmId>,
 }
 
 impl Earlier {
     pub(super) fn of(host: &Host, vm: VmId) -> Self {
         let replicas = &host.records.replicas;
         let source = |vm: VmId| Some(replicas.get(vm)?.source?.host);
-        let Some(own) = replicas.get(vm) else { return Self::default() };
+        let is_seeding = |other: &VmId| {
+            replicas.get(*other).is_some_and(|it| it.point.is_none())
+                && host.listed.vm(*other).is_none()
+        };
+        let seeding = replicas.vms().into_iter().filter(is_seeding).collect();
+        let Some(own) = replicas.get(vm) else { return Self { seeding, ..Self::default() } };
         let from = own.source.map(|terms| terms.host);
         let is_neighbour = |other: &VmId| {
             source(*other) == from
@@ -85,6 +92,7 @@ impl Earlier {
                 && host.listed.vm(*other).is_none()
         };
         Self {
+            seeding,
             files: &own.needs | &own.needed,
             neighbours: replicas.vms().into_iter().filter(is_neighbour).collect(),
         }

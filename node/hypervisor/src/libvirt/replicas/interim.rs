@@ -141,7 +141,7 @@ pub(crate) fn commit(
     }
     replica.point = Some(point);
     host.records.replicas.put(vm, &replica)?;
-    replica.merge(host, vm, false)
+    replica.merge(host, vm, super::storage::Next::Replica)
 }
 
 fn write_overlay(file: &Path, content: &[u8], base: &Held, format: &str) -> io::Result<()> {

@@ -373,6 +373,7 @@ fn maintain_points(host: &Arc<Host>, connection: &Connect) -> Result<(), Failure
     let histories = host.records.histories.vms();
     histories.iter().for_each(|vm| seal::soon(host, *vm));
     drill::end_abandoned(host, connection)?;
+    host.records.replicas.vms().into_iter().for_each(|vm| storage::merge_backlogs_soon(host, vm));
     for file in host
         .records
         .copies

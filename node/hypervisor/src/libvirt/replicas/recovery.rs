@@ -163,6 +163,7 @@ fn plan(
 ) -> Result<Plan, Failure> {
     let point = replica.point.as_ref();
     let with_disks = point.filter(|point| !point.disks.is_empty());
+    let is_point_newer = kept.as_ref().is_some_and(|it| it.predates_point);
     let kept = kept.map(Described::from_definition).transpose()?;
     // Only a recovery point's own definition is known to fit its disks.
     let described = with_disks.map(|point| point.described.clone()).or_else(|| kept.clone());
@@ -172,7 +173,7 @@ fn plan(
         })?;
     if let Some(latest) = &kept {
         // A damaged guest is often shut down before its recovery.
-        let was_active = is_chosen && described.summary.is_active;
+        let was_active = (is_chosen || is_point_newer) && described.summary.is_active;
         (described.summary.is_active, described.summary.priority) =
             (latest.summary.is_active || was_active, latest.summary.priority);
         described.manifest.persistent_xml =

@@ -4,6 +4,8 @@ use std::{
     collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
+    thread,
 };
 
 use virt::{connect::Connect, domain::Domain};
@@ -22,6 +24,7 @@ use crate::{
         status::{Filesystem, Stamp},
     },
     libvirt::{
+        activity::phase::Work,
         admission,
         api::failure::Failure,
         disks::{bitmaps, overlay::is_open},
@@ -39,6 +42,17 @@ use crate::{
 
 /// libvirt gives no domain the nil UUID.
 const NO_VM: VmId = VmId([0; 16]);
+
+/// What a replica's files become after a merge.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    /// A file that something reads stays as it is, under a backlog.
+    Replica,
+    /// The VM's disks, so they must be complete by themselves.
+    Disks,
+    /// The same for a running guest. Each qcow2 image gets an empty bitmap of the point.
+    TrackedDisks,
+}
 
 impl Replica {
     /// A blocker if one of its files is a VM's disk, under any name.
@@ -60,13 +74,14 @@ impl Replica {
         Failure::unless_clear(self.check_unused(&uses))
     }
 
-    /// Merges the deltas of a new recovery point. `tracked` gives each qcow2 replica an empty bitmap of that point.
-    pub(super) fn merge(&mut self, host: &Host, vm: VmId, tracked: bool) -> io::Result<()> {
+    /// Merges the deltas of a new recovery point.
+    pub(super) fn merge(&mut self, host: &Host, vm: VmId, next: Next) -> io::Result<()> {
         let Some(point) = self.point.as_mut().filter(|point| point.merging) else { return Ok(()) };
         let mut stamps = Vec::new();
         for held in &point.disks {
             let (item, delta) = (point.item(held)?, delta_of(&held.file));
-            let (top, is_read) = (held.top(&item.format), is_open(&held.file)?);
+            let (top, is_read) =
+                (held.top(&item.format), next == Next::Replica && is_open(&held.file)?);
             if is_read && top.file == held.file && delta.try_exists()? {
                 attach(&delta, &top)?;
                 paths::rename_new(&delta, &backlog_of(&held.file))?;
@@ -75,7 +90,7 @@ impl Replica {
             if !is_read {
                 merge_backlog(held, item)?;
             }
-            if tracked && item.header().is_some() {
+            if next == Next::TrackedDisks && item.header().is_some() {
                 image::reset_bitmaps(&held.file, Some(&bitmaps::name(point.lineage)))?;
             }
             fs::File::open(&held.file).and_then(|file| file.sync_all()).map_err(at(&held.file))?;
@@ -119,7 +134,7 @@ impl Replica {
         if let Some(point) = self.point.as_ref().filter(|point| point.merging) {
             self.doubted.extend(point.disks.iter().map(|held| held.file.clone()));
         }
-        self.merge(host, vm, false)?;
+        self.merge(host, vm, Next::Replica)?;
         self.undo_replacements(host, vm)
     }
 
@@ -168,6 +183,25 @@ impl Replica {
         }
         Ok(host.records.replicas.put(vm, self)?)
     }
+}
+
+/// Merges a replica's backlogs once nothing reads it, on a thread of its own.
+pub(super) fn merge_backlogs_soon(host: &Arc<Host>, vm: VmId) {
+    let due = || {
+        host.records.replicas.get(vm).filter(|it| {
+            it.disk_files().any(|file| backlog_of(file).exists())
+                && !it.disk_files().any(|file| is_open(file).unwrap_or(true))
+        })
+    };
+    let Some(Ok(turn)) = due().map(|_| host.activity.begin(vm, Work::CleanUp)) else { return };
+    let (Some(mut replica), host) = (due(), Arc::clone(host)) else { return };
+    // The next upkeep tries again, and the next round reports what goes wrong.
+    let _ = thread::Builder::new().name("merge-backlog".into()).spawn(move || {
+        if let Err(error) = replica.merge_backlogs(&host, vm) {
+            tracing::debug!(%vm, %error, "cannot merge the backlog of a replica");
+        }
+        drop(turn);
+    });
 }
 
 /// Makes an overlay's header name the image below it, which changes when a backlog comes or goes.

@@ -371,9 +371,12 @@ impl Update<'_> {
         replica.needed.extend(std::mem::replace(&mut replica.needs, self.needs().collect()));
         replica.needed.retain(|path| !replica.needs.contains(path) && path.exists());
         self.host.records.replicas.put(vm, replica)?;
-        let runs_here_next =
-            self.manifest.purpose() == Some(Purpose::Migration) && self.manifest.run.is_some();
-        replica.merge(self.host, vm, runs_here_next)
+        let next = match (self.manifest.purpose(), &self.manifest.run) {
+            (Some(Purpose::Migration), Some(_)) => storage::Next::TrackedDisks,
+            _ if self.manifest.is_round() => storage::Next::Replica,
+            _ => storage::Next::Disks,
+        };
+        replica.merge(self.host, vm, next)
     }
 
     /// For so many `copies` of the deltas. A merge that ran out of space could not be undone.

@@ -42,7 +42,7 @@ pub(super) struct Lost {
 }
 
 pub(super) struct Kept {
-    age_ms: u64,
+    pub(super) age_ms: u64,
     pub(super) keeper: String,
     /// The host that sent it.
     pub(super) of: String,

@@ -44,7 +44,12 @@ impl<'a> Recovery<'a> {
             Some(kept) => {
                 let request = Request::Fetch { host: kept.of.clone(), vm: vm.id };
                 let fetched = ask(self.client, &kept.keeper, request, ANSWER_WITHIN).await;
-                Some(fetched.map_err(|why| vec![failed(&why.problem().text)])?)
+                let mut definition: Box<Definition> =
+                    fetched.map_err(|why| vec![failed(&why.problem().text)])?;
+                let mut replicas = self.reports.values().flat_map(|it| &it.replicas);
+                definition.predates_point = replicas
+                    .any(|it| it.vm == vm.id && it.age_ms.is_some_and(|age| age < kept.age_ms));
+                Some(definition)
             }
             None => None,
         };

@@ -218,7 +218,7 @@ pub(crate) fn rewind(host: &Arc<Host>, vm: VmId, selected: &Selected) -> Result<
     seal::begin(host, vm, &replica)?;
     replica.point = Some(Point { merging: true, ..point });
     host.records.replicas.put(vm, &replica)?;
-    replica.merge(host, vm, false)?;
+    replica.merge(host, vm, storage::Next::Disks)?;
     seal::soon(host, vm);
     Ok(())
 }
