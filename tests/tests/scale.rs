@@ -1,14 +1,16 @@
 //! Evacuations by many real daemons. They keep both processors busy, so they have a test program of their own.
 
-use std::time::Duration;
+use std::{sync::Mutex, time::Duration};
 
 use anyhow::ensure;
 use lifeboat_tests::{Sketch, run, until};
 
 const PATIENCE: Duration = Duration::from_secs(90);
+static PROCESSORS: Mutex<()> = Mutex::new(());
 
 /// Every source has a VM, and the initiator's daemon is killed. The hypervisors decide whether it worked.
 fn evacuate_with_the_initiator_killed(hosts_per_site: usize) {
+    let _alone = PROCESSORS.lock();
     let sketch = Sketch {
         sources: hosts_per_site,
         destinations: hosts_per_site,
@@ -68,6 +70,7 @@ fn seventeen_and_seventeen_hosts() {
 #[test]
 fn a_long_queue() {
     const VMS: usize = 300;
+    let _alone = PROCESSORS.lock();
     let sketch = Sketch {
         sources: 1,
         destinations: 2,
@@ -79,6 +82,10 @@ fn a_long_queue() {
     run(sketch, async |world| {
         world.tokens_can_be_granted().await?;
         let id = world.evacuate("a1").await?;
+        until("another host knows the evacuation", PATIENCE, async || {
+            Ok(world.evacuation("b1", &id).await.ok())
+        })
+        .await?;
         let report = world.done("b1", &id, 3 * PATIENCE).await?;
         ensure!(report.arrived.len() == VMS, "it is done with {} VMs", report.arrived.len());
         world.all_arrive_intact(PATIENCE).await?;

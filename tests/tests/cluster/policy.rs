@@ -54,6 +54,7 @@ fn any_host_shows_and_changes_a_policy() {
             "max_downtime_escalated_ms": 2000, "auto_converge": false, "post_copy": true,
             "stop_and_copy": true, "deduplicate": false, "problem": null,
             "quiesce": false, "track_changes": null, "restart": "if-late",
+            "ready": null, "ready_timeout_ms": null, "after": [], "addresses": [],
         }]);
         assert_eq!(stored, expect);
         let all = shown(world, "")?;
