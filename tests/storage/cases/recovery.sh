@@ -18,7 +18,7 @@ for vm in shared local uefi spared; do virsh_at a1 "autostart $vm; start $vm"; d
 virsh_at a1 suspend uefi
 # An unrelated file with the path of a lost disk.
 image b1 "$IMAGES/local.qcow2"
-install_gate a1
+for host in a1 b1; do install_gate $host; done
 configure 400
 for host in a1 b1; do printf '[monitoring]\nlisten = "127.0.0.1:7422"\n' >>"$(config $host)"; done
 start_lifeboat

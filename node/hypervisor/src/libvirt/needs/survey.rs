@@ -62,6 +62,14 @@ impl Survey {
                 {
                     return;
                 }
+                // Another definition names a deleted image that the guest's QEMU still has open.
+                Err(_)
+                    if self.items.iter().any(|it| {
+                        it.name == name && it.role == Role::Media && it.local().is_some()
+                    }) =>
+                {
+                    return;
+                }
                 Err(error) => {
                     self.errors.push((name.clone(), error));
                     Backend::Opaque

@@ -145,6 +145,7 @@ impl Replication {
 
     pub(crate) async fn maintain(self: &Arc<Self>) {
         if !self.host.records.protections.vms().is_empty()
+            || !self.host.records.replicas.vms().is_empty()
             || !self.host.records.histories.vms().is_empty()
             || !self.host.records.copies.vms().is_empty()
             || !promotion::candidates(&self.host).is_empty()
