@@ -123,5 +123,5 @@ test_recovery() { lifeboat recover --test --json "$@" | tee "$WORK/test.json"; }
 # After a power cut, libvirt leaves its own directory of every domain behind.
 has_no_test_copies() { # HOST
     expect_equal "remains of test copies" \
-        "$(vms_at "$1" | sed -n /lifeboat-test/p)$(on "$1" sh -c "ip netns; pgrep dnsmasq; find /var/lib/libvirt -path '*/qemu/domain-*' -prune -false -o -name '*lifeboat-test*' -o -name '*.test.qcow2'")" ''
+        "$(vms_at "$1" | sed -n /lifeboat-test/p)$(on "$1" sh -c "ip netns; pgrep dnsmasq; find /var/lib/libvirt ! -name 'domain-*' -name '*lifeboat-test*' -o -name '*.test.qcow2'")" ''
 }
