@@ -283,3 +283,11 @@ fn ownership_walks_with_unguarded_vms_and_removed_hosts_hold() {
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }
+
+#[test]
+fn ownership_walks_with_a_vm_on_a_removed_host_hold() {
+    for seed in [121_751, 121_814] {
+        let walk = ownership::walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}

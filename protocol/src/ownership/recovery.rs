@@ -194,6 +194,15 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         let from = match self.handover(vm)? {
             Handover::Receiving { from, .. } => from,
             Handover::Arrived => return None,
+            // A removed host never confirms, and the VM has been recovered from it since.
+            Handover::Committed { to, .. }
+                if !self.is_member(to)
+                    && record.is_displaced(to)
+                    && !record.is_owner(me)
+                    && self.listed(vm).is_none() =>
+            {
+                return Some(Order::AbandonDeparture);
+            }
             _ => {
                 return (record.is_displaced(me) && !self.is_active(vm))
                     .then_some(Order::AbandonDeparture);

@@ -23,6 +23,7 @@ impl World {
             self.apply(Action::Round);
             self.apply(Action::Settle);
             if self.is_healthy() {
+                self.fence_removed_hosts();
                 return self.audit.note_healing();
             }
             if self.audit.broken().is_some() || !self.is_recoverable() {
@@ -34,6 +35,15 @@ impl World {
         let states: Vec<_> = self.members().map(|it| (it, self[it].domain)).collect();
         let rule = if self.running().len() > 1 { Rule::BothAlarm } else { Rule::RunsAgain };
         self.fail(rule, format!("{states:?}"));
+    }
+
+    /// Only an operator can end a second instance that a wrong confirmation has left outside the cluster.
+    fn fence_removed_hosts(&mut self) {
+        for host in self.names() {
+            if self[host].is_removed && self[host].runs() {
+                self.apply(Action::PowerCut(host));
+            }
+        }
     }
 
     fn running(&self) -> Vec<Name> {
