@@ -18,6 +18,8 @@ pub(crate) struct Meter {
     last: (u64, u64),
     /// The same as a decaying sum.
     recent: (u64, u64),
+    /// All bytes on the wire at the last progress report.
+    wire: u64,
     savings: Option<Savings>,
 }
 
@@ -25,7 +27,8 @@ impl Meter {
     pub(super) fn progressed(&mut self, before: &Progress, after: &Progress) {
         let sent = after.sent.saturating_sub(before.sent);
         // Without a carrier, what the hypervisor sends is on the wire.
-        let wire = if after.wire == 0 { sent } else { after.wire.saturating_sub(before.wire) };
+        let wire = if after.wire == 0 { sent } else { after.wire.saturating_sub(self.wire) };
+        self.wire = self.wire.max(after.wire);
         let add = |sum: u64, more| (sum - sum / FORGETS_ONE_IN).saturating_add(more);
         self.last = (sent, wire);
         self.recent = (add(self.recent.0, sent), add(self.recent.1, wire));

@@ -234,6 +234,8 @@ pub(crate) enum GivingUp {
     Outruns(Remedy),
     /// It would miss its deadline, or its VM is to restart.
     Late,
+    /// The destination has refused to renew its reservation.
+    ReservationLost,
 }
 
 /// Time within which a hypervisor begins, as a rule, once it is told to. One that takes longer, or a

@@ -160,6 +160,27 @@ mod tests {
     }
 
     #[test]
+    fn data_on_the_wire_is_progress_while_the_hypervisor_reports_nothing() {
+        for (bytes_per_sec, stalls) in [(MIB, false), (100, true)] {
+            let (mut departure, fx) = (moving(), &mut Effects::default());
+            for second in 1..=20 {
+                let sent = DepartureEvent::Sent(second * bytes_per_sec);
+                departure.happened(at(second), Tuning::default(), sent, fx);
+                departure.tick(at(second), &Default::default(), true, false, Duration::ZERO, fx);
+            }
+            assert_eq!((departure.stands_still(at(20)), departure.is_moving()), (stalls, !stalls));
+            assert_eq!(departure.renewed_at, at(20), "the reservation is kept either way");
+        }
+    }
+
+    #[test]
+    fn a_refused_renewal_aborts_the_migration() {
+        let mut departure = moving();
+        departure.answered(at(1), Err("gone".into()), &mut Effects::default());
+        assert_eq!(departure.giving_up, Some(GivingUp::ReservationLost));
+    }
+
+    #[test]
     fn what_stands_still_asks_for_little_until_it_flows() {
         let mut departure = moving();
         let granted = BytesPerSec(10 * MIB);

@@ -3,7 +3,7 @@
 use alloc::{string::String, vec::Vec};
 use core::time::Duration;
 
-use super::{Departure, Phase, Remedy, patience::Patience};
+use super::{Departure, GivingUp, Phase, Remedy, patience::Patience, stall::SHOWS_FLOW};
 use crate::{
     effects::Effects,
     ids::{EvacuationId, LinkId, MoveId, NodeId},
@@ -106,6 +106,9 @@ impl Departure {
             self.keep(now, fx);
             return Ended::Failed(reason);
         }
+        if answer.is_err() && self.is_moving() && !self.is_post_copy() && self.giving_up.is_none() {
+            self.abort(GivingUp::ReservationLost, fx);
+        }
         if !matches!(self.phase, Phase::Reserving { .. }) {
             return Ended::No;
         }
@@ -167,10 +170,13 @@ impl Departure {
         fx: &mut Effects,
     ) -> Ended {
         if let DepartureEvent::Sent(bytes) = event {
-            // It says nothing of how the move stands, but that a paused guest's last pages flow.
+            // The carrier's count shows that data flows, even if the hypervisor reports nothing.
             let before = self.progress.wire;
             self.carried(now, bytes);
             let flowed = self.progress.wire - before;
+            if self.is_copying() && flowed >= SHOWS_FLOW {
+                (self.heard_at, self.flowed_at) = (now, now);
+            }
             if self.guest_is_paused() && flowed > 0 {
                 // Its hypervisor does not say any more how much is left. What flows for longer than that
                 // took goes on to flow.

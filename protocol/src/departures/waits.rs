@@ -135,7 +135,8 @@ impl Departure {
             self.phase,
             Phase::Reserved | Phase::Beginning { .. } | Phase::Moving | Phase::Switching
         );
-        if renews && now.since(self.renewed_at) >= RENEW_EVERY {
+        // A migration can go on while its hypervisor is too busy to report on it.
+        if (renews || self.is_copying()) && now.since(self.renewed_at) >= RENEW_EVERY {
             self.renewed_at = now;
             fx.send(self.to, Direct::Renew { id: self.id });
         }

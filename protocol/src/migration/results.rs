@@ -253,6 +253,7 @@ impl Migrations<'_, &mut State> {
             Some(GivingUp::PausedTooLong) => Transfer::DowntimeExceeded { there: &there }.text(),
             Some(GivingUp::Outruns(Remedy::PostCopy)) => Cause::NeedsPostCopy.into(),
             Some(GivingUp::Outruns(_)) => Cause::NeedsThrottling.into(),
+            Some(GivingUp::ReservationLost) => alloc::format!("its reservation on {there} expired"),
             Some(GivingUp::Asked | GivingUp::Late) | None => reason,
         };
         let stood_still = giving_up == Some(GivingUp::StandsStill);
@@ -297,7 +298,9 @@ impl Migrations<'_, &mut State> {
             Some(GivingUp::SlowLink) => Code::LinkSlow,
             Some(GivingUp::PausedTooLong) => Code::DowntimeExceeded,
             Some(GivingUp::Outruns(_)) => Code::NotConverging,
-            Some(GivingUp::Asked | GivingUp::Late) | None => Code::MigrationFailed,
+            Some(GivingUp::Asked | GivingUp::Late | GivingUp::ReservationLost) | None => {
+                Code::MigrationFailed
+            }
         };
         let text =
             code.tag(Transfer::Failed { name: &name, there: &there, reason: &reason, next }.text());

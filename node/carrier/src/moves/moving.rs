@@ -405,6 +405,8 @@ impl Queue for Move {
         }
         let core = self.core();
         match core.outbound.head_len() {
+            // Time spent connecting says nothing about the link's capacity.
+            _ if core.data_lanes() == 0 => Head::Empty,
             None if self.window_full(&core) => Head::Blocked,
             None => Head::Empty,
             Some(length) if core.has_free_lane() => Head::Ready(wire_length(length)),

@@ -49,7 +49,7 @@ impl HypervisorDriver {
     ) -> (Self, UnboundedReceiver<HypervisorEvent>) {
         let (progress_wanted, asked) = unbounded_channel();
         let unlimited = (!config.hypervisor.direct).then_some(incarnation);
-        tokio::spawn(progress::answer(Arc::clone(&hypervisor), asked, inputs.clone(), unlimited));
+        tokio::spawn(progress::serve(Arc::clone(&hypervisor), asked, inputs.clone(), unlimited));
         let (sender, events) = unbounded_channel();
         let watched = Arc::clone(&hypervisor);
         let (configure, configs) = tokio::sync::watch::channel(Arc::clone(config));

@@ -5,14 +5,14 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use lifeboat_hypervisor::Hypervisor;
 use lifeboat_protocol::{
     Incarnation, Input, MoveId, input::DepartureEvent, pause::FIRST_PAUSE_MS, vm::Progress,
 };
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::debug;
 
 use super::{
@@ -26,6 +26,9 @@ const COMPARED_EVERY: u64 = 256 * 1024;
 /// Seconds before its end from which on the first pass is limited. Before that the hypervisor does not think of
 /// the pause, and memory that compresses well by turns would be held up.
 const ENDS_WITHIN: u64 = 2;
+
+const OVERDUE_AFTER: Duration = Duration::from_secs(1);
+const SLOW_ANSWER: Duration = Duration::from_millis(100);
 
 /// libvirt limits rates in whole MiB per second.
 pub(crate) const GRAIN: u64 = 1 << 20;
@@ -146,12 +149,45 @@ async fn next_question(
     waiting.pop_front()
 }
 
-/// Answers one question after the other, apart from the daemon's loop: a hypervisor may take its time.
-/// `unlimited`: the life of this daemon whose moves begin without a limit, if any do.
-pub(super) async fn answer(
+/// Passes the questions on to [`answer`]. While that is overdue, reports the carrier's counts alone, so that a slow
+/// hypervisor is not taken for a stalled migration.
+pub(super) async fn serve(
     hypervisor: Arc<dyn Hypervisor>,
     mut asked: UnboundedReceiver<Asked>,
     inputs: UnboundedSender<Input>,
+    unlimited: Option<Incarnation>,
+) {
+    let ((ask, questions), (reply, mut replies)) = (unbounded_channel(), unbounded_channel());
+    tokio::spawn(answer(hypervisor, questions, reply, unlimited));
+    let mut open_since: BTreeMap<MoveId, Instant> = BTreeMap::new();
+    loop {
+        let (id, event) = tokio::select! {
+            question = asked.recv() => {
+                let Some(question @ Asked { id, wire, .. }) = question else { return };
+                let since = open_since.entry(id).or_insert_with(Instant::now);
+                if ask.send(question).is_ok() && since.elapsed() < OVERDUE_AFTER {
+                    continue;
+                }
+                *since = Instant::now();
+                (id, DepartureEvent::Sent(wire))
+            }
+            Some((id, event)) = replies.recv() => {
+                open_since.remove(&id);
+                (id, event)
+            }
+        };
+        if inputs.send(Input::Departure(id, event)).is_err() {
+            return;
+        }
+    }
+}
+
+/// Answers one question after the other, apart from the daemon's loop: a hypervisor may take its time.
+/// `unlimited`: the life of this daemon whose moves begin without a limit, if any do.
+async fn answer(
+    hypervisor: Arc<dyn Hypervisor>,
+    mut asked: UnboundedReceiver<Asked>,
+    replies: UnboundedSender<(MoveId, DepartureEvent)>,
     unlimited: Option<Incarnation>,
 ) {
     let mut limits: BTreeMap<MoveId, Limit> = BTreeMap::new();
@@ -159,7 +195,7 @@ pub(super) async fn answer(
     while let Some(Asked { id, wire, share, most, post_copy, is_paused, pause }) =
         next_question(&mut asked, &mut waiting).await
     {
-        let vm = convert::hypervisor_id(id.vm);
+        let (vm, began) = (convert::hypervisor_id(id.vm), Instant::now());
         let event = match hypervisor.progress(vm).await {
             Ok(Some(found)) => {
                 let limit = limits.entry(id).or_insert_with(|| match unlimited {
@@ -213,8 +249,12 @@ pub(super) async fn answer(
             // What was set is still in force.
             Err(_) => DepartureEvent::Sent(wire),
         };
-        if inputs.send(Input::Departure(id, event)).is_err() {
+        if replies.send((id, event)).is_err() {
             return;
+        }
+        if waiting.is_empty() && began.elapsed() > SLOW_ANSWER {
+            // Questions without a pause would take the processor from the migration.
+            tokio::time::sleep(began.elapsed().min(OVERDUE_AFTER)).await;
         }
     }
 }

@@ -2,9 +2,12 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use lifeboat_hypervisor::{Hypervisor, HypervisorEvent, Vm, VmId};
+use lifeboat_hypervisor::{HostCapacity, Hypervisor, HypervisorError, HypervisorEvent, Vm, VmId};
 use lifeboat_protocol::{Input, input::HostSample, units::BytesPerSec};
-use tokio::sync::{mpsc::UnboundedSender, watch};
+use tokio::sync::{
+    mpsc::{UnboundedReceiver, UnboundedSender},
+    watch,
+};
 use tracing::warn;
 
 use super::convert;
@@ -21,6 +24,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 const GATHER: Duration = Duration::from_millis(60);
 /// A slow list is followed by a pause so many times as long, which leaves the hypervisor to the migrations.
 const RESTS_PER_LIST: u32 = 3;
+/// How long a list may delay events. It doubles with each outdated list, so that one gets through in the end.
+const EVENTS_WAIT: Duration = Duration::from_millis(250);
 
 /// Reads the hypervisor's list after every event and now and then, for ever.
 ///
@@ -36,6 +41,7 @@ pub(super) async fn inventory(
     let mut config = Arc::clone(&configs.borrow());
     let mut figures = host_figures(&config);
     let mut without_effect = WithoutEffect::default();
+    let mut events_wait = EVENTS_WAIT;
     page_cache.adopt(&config.carrier_socket()).await;
     loop {
         let newest = Arc::clone(&configs.borrow());
@@ -43,9 +49,21 @@ pub(super) async fn inventory(
             (figures, config) = (host_figures(&newest), newest);
         }
         let began = tokio::time::Instant::now();
-        let mut told =
-            look(&*hypervisor, &config, &page_cache, &mut figures, &mut without_effect, &inputs)
-                .await;
+        let Some(found) = list(&*hypervisor, events_wait, &mut events, &own_events).await else {
+            events_wait *= 2;
+            continue;
+        };
+        events_wait = EVENTS_WAIT;
+        let mut told = look(
+            &*hypervisor,
+            found,
+            &config,
+            &page_cache,
+            &mut figures,
+            &mut without_effect,
+            &inputs,
+        )
+        .await;
         let rest = began.elapsed().saturating_sub(GATHER) * RESTS_PER_LIST;
         let earliest = tokio::time::Instant::now() + rest.min(LOOK_EVERY);
         let pause = tokio::time::sleep(LOOK_EVERY);
@@ -77,20 +95,43 @@ fn host_figures(config: &Config) -> HostFigures {
         .towards(remote.flat_map(|node| node.addresses.clone()))
 }
 
+type Listed = Result<(HostCapacity, Vec<Vm>), HypervisorError>;
+
+/// Events normally follow the list that was being read. If that is slow, they go first, since a paused guest may depend
+/// on one. The list is then outdated, and the result is `None`.
+async fn list(
+    hypervisor: &dyn Hypervisor,
+    events_wait: Duration,
+    events: &mut UnboundedReceiver<HypervisorEvent>,
+    own_events: &UnboundedSender<HypervisorEvent>,
+) -> Option<Listed> {
+    // The figures are read after the list, so that they hold everything that is listed.
+    let listed = async {
+        let vms = hypervisor.vms().await?;
+        Ok((hypervisor.capacity().await?, vms))
+    };
+    tokio::pin!(listed);
+    if let Ok(found) = tokio::time::timeout(events_wait, &mut listed).await {
+        return Some(found);
+    }
+    let mut is_outdated = false;
+    loop {
+        tokio::select! {
+            found = &mut listed => return Some(found).filter(|it| it.is_err() || !is_outdated),
+            Some(event) = events.recv() => is_outdated |= own_events.send(event).is_ok(),
+        }
+    }
+}
+
 async fn look(
     hypervisor: &dyn Hypervisor,
+    found: Listed,
     config: &Config,
     page_cache: &CacheLink,
     figures: &mut HostFigures,
     without_effect: &mut WithoutEffect,
     inputs: &UnboundedSender<Input>,
 ) -> bool {
-    // The figures are read after the list, so that they hold everything that is listed.
-    let listed = async {
-        let vms = hypervisor.vms().await?;
-        Ok((hypervisor.capacity().await?, vms))
-    };
-    let found: Result<_, lifeboat_hypervisor::HypervisorError> = listed.await;
     let (capacity, vms) = match found {
         Ok(found) => found,
         Err(error) => return inputs.send(Input::HypervisorDown(error.to_string())).is_ok(),

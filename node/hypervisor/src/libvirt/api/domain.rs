@@ -61,7 +61,18 @@ pub(crate) fn copy_here(domain: &Domain, part: Part) -> Result<Copy, Failure> {
 
 /// The side of a domain's migration, if it has one under way.
 pub(crate) fn job_side(domain: &Domain) -> Result<Option<Side>, virt::error::Error> {
-    match raw::job(domain) {
+    side_of(raw::job(domain))
+}
+
+/// The job of a domain's outgoing migration, from one query of its monitor.
+pub(crate) fn outgoing_job(domain: &Domain) -> Result<Option<Job>, Error> {
+    let found = raw::job(domain);
+    let job = found.as_ref().ok().copied();
+    Ok(side_of(found)?.filter(|side| *side == Side::Source).and(job))
+}
+
+fn side_of(job: Result<Job, Error>) -> Result<Option<Side>, Error> {
+    match job {
         Ok(job) => Ok(match (job.kind, job.operation) {
             (sys::VIR_DOMAIN_JOB_BOUNDED | sys::VIR_DOMAIN_JOB_UNBOUNDED, operation) => {
                 match operation {

@@ -4,12 +4,22 @@
 //! does: a libvirt that hangs can hold up no more threads than there are places, and never the runtime. The
 //! threads are not the runtime's own, so that a stuck one does not hold up its shutdown either.
 
-use std::{sync::Arc, thread, time::Duration};
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use tokio::{
-    sync::{Semaphore, oneshot},
+    runtime::{Builder, Runtime},
+    sync::Semaphore,
     time,
 };
+
+/// Used only for its blocking threads, which it reuses. It is never shut down.
+static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
+    let built = Builder::new_current_thread().thread_name("hypervisor-call").build();
+    built.expect("a runtime without drivers needs no resources")
+});
 
 /// No answer within the deadline; the outcome is unknown.
 #[derive(Debug, PartialEq, Eq)]
@@ -33,17 +43,11 @@ impl Pool {
         let places = Arc::clone(&self.places);
         let answer = async move {
             let place = places.acquire_owned().await.map_err(|_| Overdue)?;
-            let (sender, receiver) = oneshot::channel();
-            thread::Builder::new()
-                .name("hypervisor-call".into())
-                .spawn(move || {
-                    let answer = call();
-                    drop(place);
-                    // Nobody waits any more if the deadline has passed.
-                    let _ = sender.send(answer);
-                })
-                .map_err(|_| Overdue)?;
-            receiver.await.map_err(|_| Overdue)
+            let call = THREADS.spawn_blocking(move || {
+                let _place = place;
+                call()
+            });
+            call.await.map_err(|_| Overdue)
         };
         time::timeout(deadline, answer).await.map_err(|_| Overdue)?
     }

@@ -22,7 +22,7 @@ use crate::{
     Copy, HypervisorError, Policy, RunState, Vm, VmId,
     libvirt::{
         api::{
-            calls::{self, QUICK},
+            calls::{self, QUICK, SLOW},
             domain::{self, HANGS, HANGS_AFTER, copy_here, hangs, id_of, may_throttle},
             domain_xml,
             failure::Failure,
@@ -77,7 +77,9 @@ struct Described {
 
 /// All VMs of this host.
 pub(super) async fn vms(inventory: &Arc<Inventory>) -> Result<Vec<Vm>, HypervisorError> {
-    let domains = inventory.host.client.call("list the VMs", QUICK, |connection| {
+    // libvirt locks a domain while it starts its QEMU, and the list waits for every domain's lock.
+    let deadline = if inventory.host.activity.incoming.vms().is_empty() { QUICK } else { SLOW };
+    let domains = inventory.host.client.call("list the VMs", deadline, |connection| {
         let domains = connection.list_all_domains(0)?;
         Ok(domains.into_iter().filter_map(|one| Some((id_of(&one)?, one))).collect::<Vec<_>>())
     });

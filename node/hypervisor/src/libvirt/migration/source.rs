@@ -185,10 +185,8 @@ pub(super) async fn progress(
         return Ok(Some(transfer.progress(&raw::Job::default(), Progress::default())));
     }
     let found = host.client.call_once_about(vm, "report migration progress", |domain| {
-        Ok(match job_side(domain)? {
-            Some(Side::Source) => Some((raw::job(domain)?, switchover::bandwidth(domain)?)),
-            _ => None,
-        })
+        let Some(job) = domain::outgoing_job(domain)? else { return Ok(None) };
+        Ok(Some((job, switchover::bandwidth(domain)?)))
     });
     let Some((job, bandwidth)) = found.await?.flatten() else { return Ok(None) };
     let progress = progress_of(&job, bandwidth);
