@@ -1,18 +1,23 @@
 # shellcheck shell=bash
 # Certificates for `virsh migrate --tls`.
 
-# One key pair serves every host, as server and as client.
-enable_tls() {
-    local host pki=$WORK/pki
+# One key pair serves every host, as server and as client. Reads their names as lines of a certtool template.
+make_certificates() { # DIRECTORY
+    local pki=$1
     mkdir "$pki"
     certify "$pki/ca" --generate-self-signed <<<$'cn = lab\nca\ncert_signing_key'
     {
         printf '%s\n' 'cn = host' tls_www_server tls_www_client signing_key encryption_key
-        for host in "${HOSTS[@]}"; do printf 'dns_name = %s\nip_address = %s\n' "$host" "$(address "$host")"; done
+        cat
     } | certify "$pki/server" --generate-certificate \
         --load-ca-certificate "$pki/ca-cert.pem" --load-ca-privkey "$pki/ca-key.pem"
     cp "$pki"/{server,client}-cert.pem
     cp "$pki"/{server,client}-key.pem
+}
+
+enable_tls() {
+    local host pki=$WORK/pki
+    for host in "${HOSTS[@]}"; do printf 'dns_name = %s\nip_address = %s\n' "$host" "$(address "$host")"; done | make_certificates "$pki"
     chown -R libvirt-qemu "$pki"
     for host in "${HOSTS[@]}"; do
         echo "migrate_tls_x509_cert_dir = \"$pki\"" >>"$(host_path "$host" /etc/libvirt/qemu.conf)"
@@ -28,5 +33,5 @@ certify() { # PREFIX OPTION...
     {
         certtool --generate-privkey --key-type rsa --bits 2048 --outfile "$1-key.pem" &&
             certtool "${@:2}" --load-privkey "$1-key.pem" --template "$1.template" --outfile "$1-cert.pem"
-    } >"$1.log" 2>&1 || fail "certtool failed: $(<"$1.log")"
+    } </dev/null >"$1.log" 2>&1 || fail "certtool failed: $(<"$1.log")"
 }

@@ -1,0 +1,42 @@
+# ./test --bench: Lifeboat moves a quiet KVM guest to h2, and virsh brings it back with TLS.
+# shellcheck shell=bash disable=SC2154
+
+# shellcheck source=/dev/null
+. "$here/../fleet/lib/tls.sh"
+
+let_virsh_migrate() {
+    local host
+    make_certificates "$work/pki" <<<$'dns_name = h1\ndns_name = h2'
+    for host in h1 h2; do
+        tar -cC "$work/pki" . | on "$host" 'mkdir -p /etc/pki/qemu && tar -xmC /etc/pki/qemu && chown -R libvirt-qemu /etc/pki/qemu'
+    done
+    on h2 'install -m 600 /dev/stdin .ssh/id_ed25519' <"$work/key"
+}
+
+measure() { # LABEL SOURCE COMMAND
+    local count='cat /sys/class/net/e*/statistics/tx_bytes' before began
+    before=$(on "$2" "$count" | jq -s add)
+    began=$SECONDS
+    on "$2" "$3" >"$work/output" 2>&1 || fail "$1: $(<"$work/output")"
+    echo "$1: $((SECONDS - began)) s, $((($(on "$2" "$count" | jq -s add) - before) >> 20)) MiB"
+}
+
+return_with_virsh() {
+    on h2 'lifeboat unprotect quiet --yes' >/dev/null
+    on h1 "qemu-img create -q -f qcow2 $images/quiet.qcow2 64M"
+    measure 'virsh --tls' h2 "virsh migrate quiet 'qemu+ssh://h1/system?no_verify=1' --live --tls --persistent --undefinesource --copy-storage-all"
+    on h2 "rm $images/quiet.qcow2"
+}
+
+compare_with_virsh() {
+    local round
+    let_virsh_migrate
+    boot_linux h1 quiet 'lifeboat.fill_kib=16384 lifeboat.dirty_kib_s=128'
+    for ((round = 0; round < ${ROUNDS:-3}; round++)); do
+        wait_until 300 "the guest is protected" on h1 'lifeboat protect quiet --to b --every 1h --wait' >/dev/null
+        measure lifeboat h1 'lifeboat evacuate --from a --to b --yes'
+        on h1 'lifeboat report --json' | jq -e '[.arrived[].attempts] == [1]' >/dev/null || fail "the guest took several attempts"
+        reopen >/dev/null
+        return_with_virsh
+    done
+}
