@@ -22,7 +22,7 @@ measure() { # LABEL SOURCE COMMAND
 }
 
 return_with_virsh() {
-    on h2 'lifeboat unprotect quiet --yes' >/dev/null
+    wait_until 120 "the protection ends" on h2 'lifeboat unprotect quiet --yes' >/dev/null
     on h1 "qemu-img create -q -f qcow2 $images/quiet.qcow2 64M"
     measure 'virsh --tls' h2 "virsh migrate quiet 'qemu+ssh://h1/system?no_verify=1' --live --tls --persistent --undefinesource --copy-storage-all"
     on h2 "rm $images/quiet.qcow2"
