@@ -2,7 +2,7 @@
 //!
 //! A host that has a VM *claims* it, and thereby supersedes the claims that it knows. The host with the one remaining
 //! claim is the *owner*. A host that could recover the VM declares itself a *standby*, and becomes a *witness* once the
-//! owner has promised to ask it after a boot. `docs/ownership.md` has the argument.
+//! owner has promised to ask it after a boot. `docs/internals/ownership.md` has the argument.
 //!
 //! Invariants:
 //! - *ask after a boot*: a guarded VM starts only when every host that could have taken it has answered in this boot;

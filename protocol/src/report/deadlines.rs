@@ -27,7 +27,7 @@ use crate::{
 const EVERY: Duration = Duration::from_secs(5);
 
 /// How late a VM must be to be named, in thousandths of the time to its predicted finish. This is the forecast error,
-/// see `docs/benchmarks.md`. With less, VMs are named that finish in time.
+/// see `docs/internals/benchmarks.md`. With less, VMs are named that finish in time.
 const ERRS_PERMILLE: u64 = 100;
 
 /// Most VMs that one notice names.

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Nine in ten forecasts err by less than the time to the predicted finish divided by this; measured, see
-/// `docs/benchmarks.md`. With more, VMs that were predicted to be in time are late.
+/// `docs/internals/benchmarks.md`. With more, VMs that were predicted to be in time are late.
 const ERRS_BY: u64 = 6;
 
 /// One VM of a plan.
