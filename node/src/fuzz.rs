@@ -68,3 +68,37 @@ pub fn config(text: &str) {
 pub fn vm(one: lifeboat_hypervisor::Vm) -> Vm {
     crate::drivers::hypervisor::convert::vm(one, true, true)
 }
+
+/// What a daemon reads from the network beside the protocol's messages: their wrappers, requests, membership connections,
+/// shared settings, join tokens and the answers of `upsd`.
+///
+/// # Panics
+/// If a setting's key is not read as it is written.
+pub fn network(bytes: &[u8]) {
+    use crate::{
+        config::{members::Token, shared::Setting},
+        drivers::{host::nut, membership, replicas, requests, transport},
+    };
+    transport::fuzz(bytes);
+    requests::fuzz(bytes);
+    nut::fuzz(bytes);
+    if let Ok(value) = serde_json::from_slice::<Value>(bytes) {
+        drop(requests::body::decode::<replicas::Request>("a1", &value));
+        let signed = serde_json::from_value::<requests::signed::Signed>(value);
+        drop(signed.map(|it| it.open("a1", "b1", &Default::default())));
+    }
+    drop(serde_json::from_slice::<membership::Reply>(bytes));
+    match serde_json::from_slice(bytes) {
+        Ok(membership::Request::Exchange(all)) => {
+            all.iter().for_each(|(_, it)| _ = it.is_authentic())
+        }
+        Ok(membership::Request::Join { member, .. }) => drop(member.check()),
+        Ok(membership::Request::ExchangeLog(log)) => crate::config::shared::fuzz(&log),
+        _ => {}
+    }
+    let text = String::from_utf8_lossy(bytes);
+    drop(text.parse::<Token>());
+    if let Ok(setting) = text.parse::<Setting>() {
+        assert_eq!(setting.to_string().parse(), Ok(setting));
+    }
+}

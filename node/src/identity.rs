@@ -96,11 +96,18 @@ impl NodeIdentity {
         }
         let mut bytes = Vec::new();
         file.take(MAX_KEY_FILE_BYTES).read_to_end(&mut bytes).map_err(failed)?;
-        Keypair::from_protobuf_encoding(&bytes)
-            .ok()
-            .filter(|keypair| keypair.clone().try_into_ed25519().is_ok())
-            .map(|keypair| Self { keypair })
-            .ok_or_else(|| IdentityError::Malformed(path.to_owned()))
+        Self::from_protobuf(&bytes).ok_or_else(|| IdentityError::Malformed(path.to_owned()))
+    }
+
+    pub(crate) fn from_protobuf(bytes: &[u8]) -> Option<Self> {
+        let keypair = Keypair::from_protobuf_encoding(bytes).ok()?;
+        keypair.clone().try_into_ed25519().is_ok().then_some(Self { keypair })
+    }
+
+    /// A signature in Base64.
+    pub(crate) fn sign(&self, bytes: &[u8]) -> String {
+        data_encoding::BASE64
+            .encode(&self.keypair.sign(bytes).expect("an ed25519 key always signs"))
     }
 
     /// Writes the key with mode 0600. Never overwrites; a file that was begun and could not be

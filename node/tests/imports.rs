@@ -7,7 +7,10 @@ const SHARED: &str = "units legible gate identity lifeline logging problem lifeb
 
 /// A directory or file, and what it may import besides its own top-level module. Matching rows add up.
 const RULES: &[(&str, &str)] = &[
-    ("config/", "lifeboat_protocol::Config lifeboat_hypervisor::preflight"),
+    (
+        "config/",
+        "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement",
+    ),
     ("drivers/", "config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor"),
     (
         "daemon/",
@@ -22,7 +25,10 @@ const RULES: &[(&str, &str)] = &[
     ("cli/", "api control config render"),
     ("demo/", "api control config render lifeboat_sim_net"),
     // The launchers.
-    ("cli/processes.rs", "daemon drivers::carrier::process lifeboat_carrier lifeboat_sim_net"),
+    (
+        "cli/processes.rs",
+        "daemon drivers::carrier::process drivers::carrier::broker lifeboat_carrier lifeboat_sim_net",
+    ),
     ("cli/demo.rs", "demo"),
     ("cli/args/", "demo::DemoOptions"),
     // Findings are plain data, sent as the hypervisor reports them.

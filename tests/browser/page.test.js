@@ -146,7 +146,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
     await shows("#race", "Time needed 2m 10s Until deadline 4m 10s Battery (a1) 20m");
     await shows(row("vm-6"), "vm-6 moving a3 → b1 50 – 2 GiB 1 GiB to send");
     await shows(row("vm-1"), "vm-1 arrived a1 → b1 90 shop 2 GiB at 20s, took 20s, downtime 80ms, live");
-    await shows("#hosts", /a1 a alive no arrivals 20m .* b1 b alive accepted/);
+    await shows("#hosts", /a1 a alive drained 20m .* b1 b alive accepted/);
     await shows("#link-legend", "a1 a2 a3 current capacity");
     assert.deepEqual([await count("#vms tbody tr"), await count("#timeline rect"), await count("#link-chart path")], [12, 6, 3]);
     await check("evacuating");

@@ -33,7 +33,6 @@ use crate::{
     endpoint,
     moves::{Move, Plan, Side, Surroundings},
     pace::{Link, Share},
-    socket::remove_socket,
     tls::Identity,
     wire::{MAX_CHANNEL_NAME, MAX_STREAMS},
 };
@@ -386,7 +385,7 @@ fn listen_all(channels: Vec<Channel>) -> Result<Vec<(Channel, UnixListener)>, Or
             Err(error) => {
                 for path in made {
                     // What cannot be removed is replaced by the next move that wants the path.
-                    let _ = remove_socket(&path);
+                    let _ = endpoint::remove(&path);
                 }
                 return Err(OrderError::Listen { path, error });
             }

@@ -18,6 +18,7 @@
 //! | `decode`, `checksum` | from frames back to bytes, which are verified |
 //! | `moves` | the moves: tasks around all this |
 //! | `endpoint`, `selinux` | the hypervisor's sockets: links, credentials and labels |
+//! | [`broker`] | what needs root |
 //! | `control` | the daemon's orders |
 //!
 //! Architecture invariants: the carrier decides nothing about the cluster; it keeps no state on disk; the
@@ -25,6 +26,7 @@
 //! share that has run out ([`Patience::deserted`]); a peer
 //! reaches only sockets of a move that both daemons agreed on; no input of a peer makes it panic.
 
+pub mod broker;
 mod carrier;
 mod checksum;
 mod clock;
@@ -73,11 +75,24 @@ pub use moves::attainable_window_bytes;
 /// If the key cannot be read, the port or the control socket cannot be had, or another carrier already
 /// listens on the control socket.
 pub async fn run(config: CarrierConfig) -> anyhow::Result<()> {
+    run_with(config, None).await
+}
+
+/// As [`run`]. Given the command of a [`broker`], the process gives up root before it accepts a connection.
+///
+/// # Errors
+///
+/// Also if that fails.
+pub async fn run_with(
+    config: CarrierConfig,
+    broker: Option<std::process::Command>,
+) -> anyhow::Result<()> {
     let CarrierConfig { control_socket, key_file, listen, upstream, patience, settings } = config;
     let identity = tls::Identity::new(read_key(&key_file)?)?;
     let daemons = control::listen(&control_socket)
         .with_context(|| format!("cannot listen on {}", control_socket.display()))?;
     let hosts = TcpListener::bind(listen).await.with_context(|| cannot_listen(listen))?;
+    broker.map(broker::start).transpose().context("cannot give up root")?;
     info!(peer = %identity.peer_id(), %listen, "the carrier is ready");
     let carrier = carrier::Carrier::new(identity, upstream, patience, settings);
     let members = membership::socket(&control_socket);

@@ -85,7 +85,8 @@ pub(crate) fn socket(control_socket: &Path) -> PathBuf {
 pub(crate) async fn relay(mut stream: TcpStream, address: SocketAddr, socket: &Path) {
     let relayed = async {
         stream.set_nodelay(true)?;
-        let mut daemon = UnixStream::connect(socket).await?;
+        let mut daemon =
+            crate::endpoint::connect(crate::broker::Request::Members(socket.into())).await?;
         daemon.write_all(format!("{address}\n").as_bytes()).await?;
         tokio::io::copy_bidirectional(&mut stream, &mut daemon).await
     };

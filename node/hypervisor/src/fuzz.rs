@@ -25,3 +25,23 @@ pub fn domain_xml(xml: &str) {
 pub fn described(json: &[u8]) -> Option<Vm> {
     embedded::vm(serde_json::from_slice(json).ok()?)
 }
+
+/// Reads what a source sends to the libvirt driver. The first byte chooses libvirt's calls or a definition (`l`), an
+/// image's header (`h`), or a file transfer. Without the feature `libvirt` there is no such code.
+pub fn incoming(_bytes: &[u8]) {
+    #[cfg(feature = "libvirt")]
+    match _bytes {
+        [b'l', rest @ ..] => crate::libvirt::fuzz::libvirt_calls(rest),
+        [b'h', rest @ ..] => crate::libvirt::fuzz::image_headers(rest),
+        all => drop(crate::libvirt::fuzz::file_transfer(all)),
+    }
+}
+
+/// A definition, and the call of libvirt that carries it.
+pub fn with_call(definition: &str) -> Vec<Vec<u8>> {
+    vec![
+        definition.into(),
+        #[cfg(feature = "libvirt")]
+        crate::libvirt::fuzz::prepare(definition),
+    ]
+}

@@ -16,6 +16,7 @@ mod error;
 mod files;
 mod vm;
 
+pub mod confinement;
 pub mod embedded;
 // The driver around it needs libvirt; it does not. With both features it is compiled twice.
 #[cfg(feature = "fuzz")]

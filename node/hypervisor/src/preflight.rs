@@ -30,6 +30,8 @@ pub struct Settings {
     pub directories: Vec<PathBuf>,
     /// Names to replace, by destination site.
     pub mappings: BTreeMap<String, Mapping>,
+    /// What this host accepts.
+    pub confinement: crate::confinement::Confinement,
 }
 
 impl Default for Settings {
@@ -40,6 +42,7 @@ impl Default for Settings {
             addresses: Vec::new(),
             directories: vec!["/var/lib/libvirt/images".into(), "/var/lib/libvirt/boot".into()],
             mappings: BTreeMap::new(),
+            confinement: Default::default(),
         }
     }
 }
@@ -190,6 +193,9 @@ pub struct Assessment {
     /// What would keep the VM from returning afterwards.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub way_back: Vec<Finding>,
+    /// What the destination would refuse if it enforced its allow-list.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub unconfined: Vec<Finding>,
 }
 
 impl Assessment {
@@ -214,6 +220,9 @@ impl Assessment {
 pub trait Preflight: Send + Sync {
     /// Problems of this host's hypervisor set-up.
     async fn check_host(&self) -> Vec<Finding>;
+
+    /// Applies new settings to the checks and transfers that begin from now on.
+    fn reconfigure(&self, _settings: Settings) {}
 
     /// Reads the driver's stored records again, and reports those that are unreadable. Each blocks its VM until a
     /// call finds it repaired or removed. Waits for the disk, so call it outside the runtime's threads.

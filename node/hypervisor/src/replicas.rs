@@ -218,6 +218,16 @@ pub trait Standby: Send + Sync {
     /// Destination: takes part in one round.
     async fn receive(&self, vm: VmId, stream: UnixStream) -> Result<(), HypervisorError>;
 
+    /// As [`Self::receive`], and refuses a round that names another source than this host and site.
+    async fn receive_from(
+        &self,
+        vm: VmId,
+        stream: UnixStream,
+        _sender: (String, String),
+    ) -> Result<(), HypervisorError> {
+        self.receive(vm, stream).await
+    }
+
     /// Destination: the replicas on this host.
     async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError>;
 

@@ -22,6 +22,7 @@ cp -a "%{_sourcedir}/usr" "%{_sourcedir}/etc" "%{buildroot}/"
 
 %post
 if [ -d /run/systemd/system ]; then
+    systemd-sysusers lifeboat.conf || :
     systemctl daemon-reload || :
     # This restarts only the daemon. The carrier keeps the migrations, and the new daemon adopts them.
     systemctl try-restart lifeboat.service || :
@@ -43,6 +44,7 @@ if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi
 /usr/bin/lifeboat
 /usr/lib/systemd/system/libvirt-guests.service.d
 /usr/lib/systemd/system/lifeboat*
+/usr/lib/sysusers.d/lifeboat.conf
 /usr/libexec/lifeboat
 /usr/share/bash-completion/completions/lifeboat
 /usr/share/fish/vendor_completions.d/lifeboat.fish

@@ -1,4 +1,4 @@
-//! Control requests that change the membership, and their answers.
+//! Control requests that change the membership or the shared settings, and their answers.
 
 use std::time::Duration;
 
@@ -20,10 +20,19 @@ pub(crate) enum MembershipRequest {
     Remove { host: String, peer: String, force: bool },
     /// Answered with the names of the hosts that have yet to confirm this host's changes.
     Unconfirmed,
+    /// Answered with [`Settings`](super::settings::Settings).
+    Settings,
+    /// The same once the change is durable. Null removes a setting.
+    ChangeSettings {
+        values: std::collections::BTreeMap<String, Option<String>>,
+        #[serde(default)]
+        dry_run: bool,
+    },
 }
 
 impl MembershipRequest {
-    pub(crate) const OPS: [&str; 4] = ["invite", "plan-removal", "remove", "unconfirmed"];
+    pub(crate) const OPS: [&str; 6] =
+        ["invite", "plan-removal", "remove", "unconfirmed", "settings", "change-settings"];
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,6 +17,7 @@ pub(crate) mod policy;
 pub(crate) mod recovered;
 pub(crate) mod replicas;
 pub(crate) mod savings;
+pub(crate) mod settings;
 pub(crate) mod steering;
 
 use std::time::Duration;

@@ -33,6 +33,18 @@ pub(crate) struct FullEvent {
     pub(crate) event: EventInfo,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) recovery: Option<RecoveryEvent>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<CommandEvent>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct CommandEvent {
+    pub(crate) user: String,
+    pub(crate) host: String,
+    pub(crate) request: String,
+    /// The public key.
+    pub(crate) operator_key: Option<String>,
+    pub(crate) denied: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

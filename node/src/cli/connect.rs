@@ -58,6 +58,18 @@ impl Daemon {
         usual.map(|socket| Self { socket }).ok_or(error.into())
     }
 
+    /// A user who may not use the control socket may still have read-only access.
+    async fn connect(&self) -> Result<ControlClient, ClientError> {
+        match ControlClient::connect(&self.socket).await {
+            Err(denied @ ClientError::Denied(_)) => {
+                ControlClient::connect(&crate::control::read_only_socket(&self.socket))
+                    .await
+                    .or(Err(denied))
+            }
+            connected => connected,
+        }
+    }
+
     /// Asks, and waits for the one answer.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,
@@ -80,8 +92,7 @@ impl Daemon {
         patience: Duration,
     ) -> Result<T, Failure> {
         let answer = async {
-            let mut client = ControlClient::connect(&self.socket).await?;
-            client.call(request).await
+            self.connect().await?.call(&super::operator::attach(serde_json::json!(request))).await
         };
         let answer = timeout(patience, answer)
             .await
@@ -91,7 +102,7 @@ impl Daemon {
 
     /// Asks, and lets the parts of the answer come one by one.
     pub(super) async fn stream(&self, request: &Request) -> Result<Answers, Failure> {
-        let mut client = ControlClient::connect(&self.socket).await?;
+        let mut client = self.connect().await?;
         client.request(request).await?;
         Ok(Answers { client })
     }

@@ -20,7 +20,7 @@ pub(super) async fn run(daemon: &Daemon, args: &EventsArgs) -> Result<(), Failur
     let _: Status = daemon.ask(&Request::Status).await?;
     let mut events = daemon.stream(&Request::Events { follow: args.follow }).await?;
     let mut names = Names::default();
-    while let Some(FullEvent { event, recovery }) = events.next().await? {
+    while let Some(FullEvent { event, recovery, command }) = events.next().await? {
         if !args.kind.is_empty() && !args.kind.contains(&event.kind) {
             continue;
         }
@@ -28,6 +28,9 @@ pub(super) async fn run(daemon: &Daemon, args: &EventsArgs) -> Result<(), Failur
             let mut value = json(&event, names.of(daemon, &event).await);
             if let Some(recovery) = recovery {
                 value["recovery"] = serde_json::json!(recovery);
+            }
+            if let Some(command) = command {
+                value["command"] = serde_json::json!(command);
             }
             print_json_line(&value)?;
         } else {

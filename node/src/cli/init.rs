@@ -3,11 +3,12 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::args::{HypervisorName, InitArgs};
 use super::failure::Failure;
 use super::output::{print, print_json};
+use crate::config::access::{Trust, parse_operator_key};
 use crate::config::address::Address;
 use crate::config::{self, DEFAULT_PATH, FILE_NAME, HypervisorKind, InitOptions, Initialised};
 
@@ -30,20 +31,53 @@ pub(super) fn accept_names(command: Command) -> Command {
     })
 }
 
+pub(super) fn add_trust(command: Command) -> Command {
+    let confine = Arg::new("confine").long("confine").action(ArgAction::SetTrue);
+    let operator = Arg::new("require-operator")
+        .long("require-operator")
+        .value_name("PUBLIC_KEY")
+        .action(ArgAction::Append);
+    command.args([
+        confine.help("Enforce the allow-list for incoming VMs. Hosts that join inherit this"),
+        operator.value_parser(parse_operator_key).help(
+            "Require this key from `lifeboat keygen` for membership, settings and recovery. May be repeated. Hosts that join inherit this",
+        ),
+    ])
+}
+
+fn trust(given: &ArgMatches) -> Trust {
+    Trust {
+        confine: given.get_flag("confine"),
+        operator_keys: given
+            .get_many::<config::members::Key>("require-operator")
+            .into_iter()
+            .flatten()
+            .copied()
+            .collect(),
+    }
+}
+
 /// The `--address` of `lifeboat init`, as it was given.
-pub(super) fn address(given: &ArgMatches) -> Option<Address> {
+fn address(given: &ArgMatches) -> Option<Address> {
     let text = given.get_raw("address")?.next()?.to_str()?;
     Address::with_default_port(text).ok()
 }
 
-/// Writes both files and says what to do next. `address` replaces that of `args`.
+/// Writes both files and says what to do next. `given` has what `args` cannot hold.
 pub(super) fn run(
     args: &InitArgs,
-    address: Option<Address>,
+    given: Option<&ArgMatches>,
     config: Option<&Path>,
 ) -> Result<(), Failure> {
-    let (options, address) = (options(args)?, address.unwrap_or(Address::Ip(args.address)));
-    let made = config::init_at(&directory(args, config)?, &args.name, address, &options)?;
+    let (options, address) =
+        (options(args)?, given.and_then(address).unwrap_or(Address::Ip(args.address)));
+    let made = config::init_at(
+        &directory(args, config)?,
+        &args.name,
+        address,
+        &options,
+        given.map(trust).unwrap_or_default(),
+    )?;
     if args.json { print_json(&made) } else { print(&text(&args.name, &made)) }
 }
 

@@ -19,6 +19,7 @@ mod follow;
 mod init;
 mod man;
 mod membership;
+mod operator;
 mod output;
 mod plan;
 mod policy;
@@ -58,10 +59,22 @@ pub async fn main() -> ExitCode {
         Tool::Restore(args) => args.client.json,
         Tool::Adjust(args) => args.client.json,
         Tool::Policy(args) => args.client.json,
-        Tool::Validate | Tool::Completions { .. } => false,
+        Tool::Validate
+        | Tool::Keygen { .. }
+        | Tool::SocketBroker { .. }
+        | Tool::Completions { .. } => false,
     };
     let config = given.get_one("config").map(PathBuf::as_path);
-    let done = match tool {
+    let done = operator::with_key(&given, run_tool(tool, config)).await;
+    done.map_or_else(|failure| failure.tell(json), |()| ExitCode::SUCCESS)
+}
+
+async fn run_tool(tool: Tool, config: Option<&Path>) -> Result<(), Failure> {
+    match tool {
+        Tool::Keygen { file } => operator::keygen(&file),
+        Tool::SocketBroker { uri, socket, moves, images } => {
+            processes::socket_broker(&uri, &socket, moves, images)
+        }
         Tool::Doctor(args) => doctor::run(args, config).await,
         Tool::Membership(command) => command.run(config).await,
         Tool::Standby(command) => command.run(config).await,
@@ -74,8 +87,7 @@ pub async fn main() -> ExitCode {
         Tool::Policy(args) => policy::run(args, config).await,
         Tool::Validate => validate::run(config.unwrap_or(Path::new(DEFAULT_PATH))),
         Tool::Completions { shell } => completions::run(shell),
-    };
-    done.map_or_else(|failure| failure.tell(json), |()| ExitCode::SUCCESS)
+    }
 }
 
 /// Does what the command line says.
@@ -113,7 +125,7 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     let daemon = |args: &ClientArgs| Daemon::find(args, config);
     let choices = || matches.map(args::select::choices).unwrap_or_default();
     match cli.command {
-        Command::Init(args) => init::run(&args, matches.and_then(init::address), config),
+        Command::Init(args) => init::run(&args, matches, config),
         Command::Status(args) => {
             let gate = replicas::gate::of_client(&args.client, config);
             status::run(&daemon(&args.client)?, gate, &args).await

@@ -15,7 +15,10 @@ use super::{failure::Failure, output::print};
 use crate::{
     config::Config,
     daemon,
-    drivers::carrier::process::{self as carrier_process, End},
+    drivers::carrier::{
+        broker,
+        process::{self as carrier_process, End},
+    },
     lifeline,
     logging::{self, LogLevel, LogTarget},
 };
@@ -61,15 +64,28 @@ pub(super) async fn carrier(config: &Path) -> Result<(), Failure> {
     let pid_file = pid_file(&config);
     std::fs::write(&pid_file, format!("{}\n", process::id()))
         .with_context(|| format!("cannot write {}", pid_file.display()))?;
-    let run = lifeboat_carrier::run(CarrierConfig {
-        control_socket: config.carrier_socket(),
-        key_file: config.key_file.clone(),
-        listen: config.listen,
-        upstream: None,
-        patience: Patience::default(),
-        settings: carrier_process::settings(&config),
-    });
+    let run = lifeboat_carrier::run_with(
+        CarrierConfig {
+            control_socket: config.carrier_socket(),
+            key_file: config.key_file.clone(),
+            listen: config.listen,
+            upstream: None,
+            patience: Patience::default(),
+            settings: carrier_process::settings(&config),
+        },
+        broker::command(&config),
+    );
     Ok(run.await?)
+}
+
+pub(super) fn socket_broker(
+    uri: &str,
+    socket: &Path,
+    moves: PathBuf,
+    images: PathBuf,
+) -> Result<(), Failure> {
+    let _log = logging::init(LogLevel::Warn, LogTarget::Terminal)?;
+    Ok(broker::run(uri, socket, moves, images)?)
 }
 
 fn pid_file(config: &Config) -> PathBuf {

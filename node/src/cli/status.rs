@@ -335,7 +335,7 @@ fn state_of(host: &HostInfo) -> (String, Mood) {
         (false, _) => (format!("{}, no hypervisor", host.state), Mood::Bad),
         (true, false) => match &host.lacks {
             Some(what) => (format!("{}, no {what}", host.state), Mood::Bad),
-            None => (format!("{}, cordoned", host.state), mood),
+            None => (format!("{}, drained", host.state), mood),
         },
         (true, true) => (host.state.clone(), mood),
     }
@@ -592,7 +592,7 @@ mod tests {
         let made = sheet_of_hosts(&[gone, host("b1", "b")], &PeerData::default());
         let text = text_within(made, Some(80));
         assert!(text.lines().all(|line| line.starts_with('(') || line.len() <= 80), "{text}");
-        assert!(text.contains("alive, cordoned") && text.contains("20m"), "{text}");
+        assert!(text.contains("alive, drained") && text.contains("20m"), "{text}");
         let one = EvacuationInfo { deadline_left_ms: Some(600_000), ..evacuation() };
         let text = text_within(sheet_of_evacuations(&[&one]), Some(80));
         assert!(text.lines().all(|line| line.starts_with('(') || line.len() <= 80), "{text}");

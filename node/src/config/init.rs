@@ -10,6 +10,7 @@ use libp2p::PeerId;
 use serde::{Serialize, Serializer};
 use thiserror::Error;
 
+use super::access::Trust;
 use super::address::Address;
 use super::check::values::parse_name;
 use super::members::{Key, Member};
@@ -109,7 +110,7 @@ pub enum InitError {
 /// Writes `lifeboat.toml` and `node.key` for the host `name` into `dir`, which is made if needed.
 /// Overwrites nothing, and writes nothing unless the configuration would load.
 pub fn init(dir: &Path, name: &str, options: &InitOptions) -> Result<Initialised, InitError> {
-    init_at(dir, name, Address::Ip(options.address), options)
+    init_at(dir, name, Address::Ip(options.address), options, Trust::default())
 }
 
 /// Like [`init`], with `address` in place of [`InitOptions::address`].
@@ -118,6 +119,7 @@ pub(crate) fn init_at(
     name: &str,
     address: Address,
     options: &InitOptions,
+    trust: Trust,
 ) -> Result<Initialised, InitError> {
     let config_file = dir.join(FILE_NAME);
     let key_file = dir.join(KEY_FILE_NAME);
@@ -131,7 +133,8 @@ pub(crate) fn init_at(
     let identity = NodeIdentity::generate();
     let own = Member { addresses: vec![address], ..own_member(name, &identity, options) };
     // Checked before anything is made, and written once it is known where it will stand.
-    let text = |key_file: &Path| render(name, key_file, options, &Shared::new(&own, options));
+    let shared = Shared { trust, ..Shared::new(&own, options) };
+    let text = |key_file: &Path| render(name, key_file, options, &shared);
     let absolute = std::path::absolute(&key_file).map_err(|cause| failed(&key_file, cause))?;
     Source::check(&config_file, &text(&absolute), |_, _| Vec::new()).map_err(InitError::Unsound)?;
 

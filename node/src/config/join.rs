@@ -9,9 +9,11 @@ use std::time::Duration;
 use lifeboat_hypervisor::preflight::Mapping;
 use serde::{Deserialize, Serialize};
 
+use super::access::Trust;
 use super::address::Resolved;
 use super::init::{check_names, own_member, write_new};
 use super::members::{Key, Member, Roster, Stored, store};
+use super::shared::Log;
 use super::source::{Source, hosts};
 use super::template::{Shared, link_entry, mapping_entry, member_entry, render};
 use super::{FILE_NAME, InitError, InitOptions, KEY_FILE_NAME, Timing};
@@ -32,14 +34,20 @@ pub(crate) struct Welcome {
     /// The `[[link]]` tables.
     links: String,
     mappings: BTreeMap<String, Mapping>,
+    #[serde(default)]
+    pub(crate) trust: Trust,
+    #[serde(default)]
+    log: Log,
 }
 
 impl Welcome {
+    /// `source` is without the shared settings, which would otherwise end up in the new host's file.
     pub(crate) fn new(
         source: &Source,
         roster: &Roster,
         stored: &Stored,
         resolved: &Resolved,
+        log: &Log,
     ) -> Self {
         let (config, joined) = (&source.config, stored.changes.joined());
         let listed = roster.members().iter().filter(|member| !joined.contains(&member.peer));
@@ -54,7 +62,20 @@ impl Welcome {
             timing: [heartbeat, dead_after, lease],
             links: config.links.iter().map(link_entry).collect(),
             mappings: source.storage.mappings.clone(),
+            trust: source.access.trust.clone(),
+            log: log.clone(),
         }
+    }
+}
+
+/// The text goes into this host's file, where another table could name a program to run.
+fn only_links(text: &str) -> Result<String, InitError> {
+    match text.parse::<toml::Table>() {
+        Ok(tables) if tables.keys().all(|name| name == "link") => Ok(text.to_owned()),
+        _ => Err(InitError::Unsound(vec![super::Problem {
+            line: 1,
+            what: "the inviter has sent other settings as its links".into(),
+        }])),
     }
 }
 
@@ -117,7 +138,8 @@ impl Applicant {
             direct: welcome.direct,
             timing: Timing { heartbeat, dead_after, lease },
             nodes: std::iter::once(own).chain(&welcome.listed).map(member_entry).collect(),
-            links: welcome.links.clone(),
+            links: only_links(&welcome.links)?,
+            trust: welcome.trust.clone(),
             mappings: mappings.collect(),
         };
         let text = render(&own.name, &self.key_file, options, &shared);
@@ -125,6 +147,13 @@ impl Applicant {
             .map_err(InitError::Unsound)?;
         let (state_dir, me) = (&options.state_dir, Key(self.identity.peer_id()));
         (welcome.stored.write(state_dir, me))
+            .and_then(|()| {
+                if welcome.log.is_empty() {
+                    Ok(())
+                } else {
+                    store::write(state_dir, me, &welcome.log)
+                }
+            })
             .and_then(|()| store::write_addresses(state_dir, me, &welcome.resolved))
             .map_err(|cause| InitError::Io { path: state_dir.clone(), cause })?;
         write_new(&self.config_file, &text)

@@ -4,6 +4,7 @@
 //! that tie knobs together; whoever holds a `Config` checks nothing again. A file with problems is
 //! refused with all of them at once, each with its line and what is accepted instead.
 
+pub(crate) mod access;
 pub(crate) mod address;
 mod check;
 mod deduplication;
@@ -15,6 +16,7 @@ pub(crate) mod members;
 mod raw;
 mod replication;
 pub(crate) mod services;
+pub(crate) mod shared;
 mod source;
 mod storage;
 mod template;
@@ -237,7 +239,7 @@ pub struct IdentityMismatch {
 }
 
 impl Config {
-    /// Reads and checks a file, and applies the membership changes and the addresses that are stored in its
+    /// Reads and checks a file, and applies the membership changes, the shared settings and the addresses that are stored in its
     /// `state_dir`. Asks no resolver.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let (source, stored) = Source::load(path)?;

@@ -1,6 +1,7 @@
 //! The configuration file as it was written: known keys, any values.
 
 use super::CacheSize;
+use super::access::RawAccess;
 use super::document::{Entry, Problems, Section};
 use super::services::RawServices;
 use super::storage::RawStorage;
@@ -18,6 +19,7 @@ pub(super) struct RawConfig {
     pub(super) hypervisor: RawHypervisor,
     pub(super) storage: RawStorage,
     pub(super) services: RawServices,
+    pub(super) access: RawAccess,
     pub(super) host: RawHost,
     pub(super) timing: RawTiming,
     pub(super) nodes: Vec<RawNode>,
@@ -89,6 +91,7 @@ impl RawConfig {
             hypervisor: RawHypervisor::read(top.table("hypervisor", problems), problems),
             storage: RawStorage::read(&mut top, problems),
             services: RawServices::read(&mut top, problems),
+            access: RawAccess::read(&mut top, problems),
             host: RawHost::read(top.table("host", problems), problems),
             timing: RawTiming::read(top.table("timing", problems), problems),
             nodes: read_all(top.tables("node", problems), problems, RawNode::read),

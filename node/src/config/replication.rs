@@ -2,7 +2,7 @@
 
 use super::check::entries::scalar;
 use super::document::{Problems, Section};
-use super::{Config, ConfigError, file};
+use super::{Config, ConfigError};
 use crate::units::Rate;
 
 /// The section as comments, for the template.
@@ -52,7 +52,7 @@ impl Config {
     /// Reads the section from [`Config::file`].
     pub(crate) fn replication(&self) -> Result<Replication, ConfigError> {
         let mut problems = Problems::default();
-        let top = Section::parse(&file::read(&self.file)?, &mut problems);
+        let top = Section::parse(&self.merged_text()?.0, &mut problems);
         let read = top.map(|mut top| Replication::read(&mut top, &mut problems));
         let invalid = |problems| ConfigError::Invalid { path: self.file.clone(), problems };
         problems.into_result().map_err(invalid)?;

@@ -1,4 +1,4 @@
-//! `[power]`, `[hook]`, `[routes]` and `[monitoring]`: the daemon's optional services.
+//! `[power]`, `[hook]`, `[routes]`, `[protect]` and `[monitoring]`: the daemon's optional services.
 
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use lifeboat_protocol::restart::Consent;
 use super::check::entries::{required, scalar, texts};
 use super::check::values::{parse_path, parse_site};
 use super::document::{Entry, Problems, Section, Value};
-use super::{Config, ConfigError, NodeConfig, file};
+use super::{Config, ConfigError, NodeConfig};
 use crate::units::parse_duration;
 
 /// The sections as comments, for the template.
@@ -58,6 +58,18 @@ pub(crate) struct ServiceSettings {
     pub(crate) listen: Option<SocketAddr>,
     /// Only together with `listen`.
     pub(crate) readiness_interval: Option<Duration>,
+    pub(crate) protect: Option<AutoProtect>,
+    /// The shared settings that do not fit this host's file, each with the reason.
+    pub(crate) skipped: std::collections::BTreeMap<String, String>,
+}
+
+/// How this host protects its new VMs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AutoProtect {
+    pub(crate) to: String,
+    pub(crate) every: Option<Duration>,
+    /// Recent, hourly and daily points.
+    pub(crate) keep: [Option<u8>; 3],
 }
 
 /// The UPS of each of a host's power supplies.
@@ -105,6 +117,7 @@ pub(super) struct RawServices {
     hook: Section,
     routes: Section,
     monitoring: Section,
+    protect: Section,
 }
 
 impl RawServices {
@@ -114,6 +127,7 @@ impl RawServices {
             hook: top.table("hook", problems),
             routes: top.table("routes", problems),
             monitoring: top.table("monitoring", problems),
+            protect: top.table("protect", problems),
         }
     }
 
@@ -128,6 +142,7 @@ impl RawServices {
         let hook = check_hook(self.hook, "hook", problems);
         let routes = check_routes(self.routes, problems);
         ServiceSettings {
+            protect: check_protect(self.protect, nodes, problems),
             hook,
             routes,
             listen,
@@ -140,7 +155,8 @@ impl RawServices {
 impl Config {
     /// Reads the services' settings from [`Config::file`]. A configuration without a file has no services.
     pub(crate) fn service_settings(&self) -> Result<ServiceSettings, ConfigError> {
-        let text = if self.file.is_file() { file::read(&self.file)? } else { String::new() };
+        let (text, skipped) =
+            self.file.is_file().then(|| self.merged_text()).transpose()?.unwrap_or_default();
         let mut problems = Problems::default();
         let mut settings = Section::parse(&text, &mut problems)
             .map(|mut top| RawServices::read(&mut top, &mut problems).settings(None, &mut problems))
@@ -156,7 +172,7 @@ impl Config {
             rule.from.retain(|name| sites.contains(&&**name) || self.node(name).is_some());
             rule.to.retain(|name| sites.contains(&&**name));
         }
-        Ok(settings)
+        Ok(ServiceSettings { skipped, ..settings })
     }
 }
 
@@ -198,6 +214,26 @@ fn check_power(
     });
     let to = texts(to, problems, site);
     ServiceSettings { rule: after.map(|after| PowerRule { after, from, to }), ..settings }
+}
+
+fn check_protect(
+    mut section: Section,
+    nodes: Option<&[NodeConfig]>,
+    problems: &mut Problems,
+) -> Option<AutoProtect> {
+    let site = |text: &str| nodes.map_or(Ok(text.to_owned()), |nodes| parse_site(nodes, text));
+    let count = |text: &str| {
+        text.parse()
+            .ok()
+            .filter(|it| *it <= 50)
+            .ok_or("it must be a number from 0 to 50".to_owned())
+    };
+    let to = section.take("to").and_then(|entry| scalar(&entry, problems, &site));
+    let every = section.take("every").and_then(|entry| scalar(&entry, problems, &parse_time));
+    let keep = ["keep_recent", "keep_hourly", "keep_daily"]
+        .map(|key| scalar(&section.take(key)?, problems, &count));
+    section.finish(problems);
+    Some(AutoProtect { to: to?, every, keep })
 }
 
 fn check_supplies(

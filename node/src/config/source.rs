@@ -5,6 +5,7 @@ use std::path::Path;
 
 use lifeboat_hypervisor::preflight::Settings;
 
+use super::access::Access;
 use super::address::Resolved;
 use super::document::{Problems, Section};
 use super::members::{Key, Member, Roster, Stored, store};
@@ -19,11 +20,20 @@ pub(crate) struct Source {
     /// The `[[node]]` entries.
     pub(crate) listed: Vec<Member>,
     pub(crate) storage: Settings,
+    pub(crate) access: Access,
+    /// Empty for a configuration that has no file.
+    pub(crate) text: String,
 }
 
 impl Source {
-    /// Reads a file, and the membership changes in its `state_dir`.
+    /// Reads a file with the shared settings, and the membership changes in its `state_dir`.
     pub(crate) fn load(path: &Path) -> Result<(Self, Stored), ConfigError> {
+        let (local, stored) = Self::load_local(path)?;
+        Ok((local.with_shared(&stored, &local.config.shared_log()?).source, stored))
+    }
+
+    /// The same without the shared settings.
+    pub(super) fn load_local(path: &Path) -> Result<(Self, Stored), ConfigError> {
         let mut stored = Ok(Stored::default());
         let source = Self::check(path, &file::read(path)?, |state_dir, me| {
             stored = Stored::read(state_dir, me);
@@ -33,14 +43,20 @@ impl Source {
         Ok((source.map_err(|problems| invalid(path, problems))?, stored))
     }
 
-    /// The source of `config`: its file, or `config` itself if the file does not give it.
+    /// The source of `config`, without the shared settings: its file, or `config` itself if the file does not give it.
     pub(crate) fn of(config: &Config) -> Result<(Self, Stored), ConfigError> {
-        let loaded = Self::load(&config.file).ok();
-        if let Some(found) = loaded.filter(|(source, stored)| source.current(stored) == *config) {
+        let (loaded, log) = (Self::load_local(&config.file).ok(), config.shared_log()?);
+        let (storage, access) = loaded
+            .as_ref()
+            .map(|(it, _)| (it.storage.clone(), it.access.clone()))
+            .unwrap_or_default();
+        if let Some(found) = loaded.filter(|(local, stored)| {
+            local.with_shared(stored, &log).source.current(stored) == *config
+        }) {
             return Ok(found);
         }
         let listed = config.nodes.iter().map(Member::from).collect();
-        let source = Self { config: config.clone(), listed, storage: Settings::default() };
+        let source = Self { config: config.clone(), listed, storage, access, text: String::new() };
         Ok((source, Stored::read(&config.state_dir, Key(config.own_node().peer))?))
     }
 
@@ -62,7 +78,10 @@ impl Source {
             check::check(path, raw, more, &mut problems)
         });
         problems.into_result()?;
-        Ok(source.expect("a file without problems has a configuration"))
+        Ok(Self {
+            text: text.into(),
+            ..source.expect("a file without problems has a configuration")
+        })
     }
 
     /// This host's entry.

@@ -67,11 +67,15 @@ impl Config {
     /// Reads the driver's settings from [`Config::file`]. A configuration without a file gets the defaults.
     pub(crate) fn driver_settings(&self) -> Result<Settings, ConfigError> {
         let source = self.file.is_file().then(|| Source::load(&self.file)).transpose()?;
-        let mut settings = source.map(|(source, _)| source.storage).unwrap_or_default();
+        Ok(self.with_identity(source.map(|(source, _)| source.storage).unwrap_or_default()))
+    }
+
+    /// Adds this host's name, site and addresses.
+    pub(crate) fn with_identity(&self, mut settings: Settings) -> Settings {
         settings.host.clone_from(&self.name);
         settings.site = self.own_node().site.clone();
         settings.addresses = self.own_node().addresses.iter().map(SocketAddr::ip).collect();
-        Ok(settings)
+        settings
     }
 }
 
@@ -91,7 +95,7 @@ fn pairs<T: Ord>(
     pairs
 }
 
-fn parse_directory(text: &str) -> Result<PathBuf, String> {
+pub(super) fn parse_directory(text: &str) -> Result<PathBuf, String> {
     let path = parse_path(text)?;
     if path.components().any(|part| part == Component::ParentDir) {
         return Err("it must not contain \"..\"".into());

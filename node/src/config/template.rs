@@ -5,6 +5,7 @@ use std::path::Path;
 
 use lifeboat_hypervisor::preflight::Mapping;
 
+use super::access::Trust;
 use super::members::Member;
 use super::{HypervisorKind, InitOptions, LinkConfig, NodeConfig, Timing};
 
@@ -16,6 +17,7 @@ pub(super) struct Shared {
     pub(super) nodes: String,
     pub(super) links: String,
     pub(super) mappings: String,
+    pub(super) trust: Trust,
 }
 
 impl Shared {
@@ -29,6 +31,7 @@ impl Shared {
             nodes: std::iter::once(member_entry(own)).chain(others).collect(),
             links: options.links.iter().map(link_entry).collect(),
             mappings: String::new(),
+            trust: Trust::default(),
         }
     }
 }
@@ -106,7 +109,8 @@ direct = {direct}
 # networks = {{ production = "recovery" }}
 # directories = {{ "/srv/a" = "/srv/b" }}
 
-{mappings}[host]
+{mappings}{trust}
+[host]
 # How long this host can still run once power fails, such as "20m"; counted from the start of the
 # evacuation that drains it. A UPS in [power] replaces it.
 runtime = "unknown"
@@ -132,6 +136,7 @@ preset = "{preset}"
 
 # This host and the static members. Hosts added with `lifeboat join` need no entry.
 {nodes}{links}"#,
+        trust = shared.trust.sections(),
         name = quoted(name),
         key_file = quoted_path(key_file),
         state_dir = quoted_path(&options.state_dir),

@@ -24,7 +24,7 @@ pub enum ClientError {
     /// The socket is closed to this user.
     #[error(
         "no permission to use {0}; run this as root, or as a member of the group that \
-         control_group names in the configuration of the daemon"
+         control_group or read_group names in the configuration of the daemon"
     )]
     Denied(PathBuf),
     /// The request does not fit into a line.

@@ -2,7 +2,7 @@
 //!
 //! One JSON value per line in either direction. A request gets any number of `more` lines and ends
 //! with one `done` or `error` line; then the next request may follow. Only the owner of the daemon
-//! and its group can connect, which is all the authority there is. The meaning of requests is the
+//! and its group can connect, and the daemon decides what each may ask. The meaning of requests is the
 //! daemon's; here they are values.
 
 mod client;
@@ -21,6 +21,14 @@ pub use server::{ClientGone, ControlError, ControlServer, Request, Responder};
 
 /// The longest line in either direction, in bytes.
 pub const MAX_LINE_BYTES: usize = 16 << 20;
+
+/// The key of a request that holds an operator's secret key, in Base64.
+pub(crate) const OPERATOR_KEY: &str = "operator_key";
+
+/// The socket for `read_group`, beside the control socket.
+pub(crate) fn read_only_socket(control: &std::path::Path) -> std::path::PathBuf {
+    control.with_file_name("read-only.sock")
+}
 
 /// A line from the daemon.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

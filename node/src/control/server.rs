@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::Value;
 use thiserror::Error;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Interest};
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf, UCred};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
@@ -53,7 +53,7 @@ pub enum ControlError {
     NotASocket(PathBuf),
     /// The group does not exist.
     #[error(
-        "control_group \"{0}\" is neither in {GROUP_FILE} nor a number; create it with \
+        "the group \"{0}\" is neither in {GROUP_FILE} nor a number; create it with \
          `groupadd {0}`, or correct the configuration"
     )]
     NoSuchGroup(String),
@@ -93,9 +93,15 @@ pub struct Request {
 #[derive(Debug)]
 pub struct Responder {
     lines: mpsc::Sender<Reply>,
+    client: Option<UCred>,
 }
 
 impl Responder {
+    /// The user and the process that asked.
+    pub(crate) fn client(&self) -> Option<UCred> {
+        self.client
+    }
+
     /// Sends a part of the answer. Waits while the client is slow, at most for some seconds.
     pub async fn send(&self, value: &impl Serialize) -> Result<(), ClientGone> {
         self.reply(as_value(value).map_or_else(Reply::Error, Reply::More)).await
@@ -306,7 +312,10 @@ async fn answer(
     requests: &mpsc::Sender<Request>,
 ) -> bool {
     let (lines, mut replies) = mpsc::channel(MAX_LINES);
-    let request = Request { value, responder: Responder { lines } };
+    let request = Request {
+        value,
+        responder: Responder { lines, client: client.writer.as_ref().peer_cred().ok() },
+    };
     if requests.send(request).await.is_err() {
         return client.write(Reply::Error("the daemon is stopping".to_owned())).await;
     }

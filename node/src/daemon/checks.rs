@@ -31,7 +31,7 @@ use crate::{
     drivers::{
         carrier::CarrierLink,
         clock,
-        dispatcher::Dispatcher,
+        dispatcher::{Dispatcher, Oversight},
         hypervisor::convert,
         measure,
         policies::{Attempt, Inquiry, Policies},
@@ -79,7 +79,7 @@ impl Checks {
         transport: Transport,
         carrier: CarrierLink,
         standby: Option<Arc<Service>>,
-        findings: Vec<watch::Receiver<Vec<Finding>>>,
+        (findings, oversight): (Vec<watch::Receiver<Vec<Finding>>>, Oversight),
         node: &mut Node,
     ) -> Self {
         let (sender, results) = unbounded_channel();
@@ -91,6 +91,7 @@ impl Checks {
             policies: Policies { hypervisor, inquiries: inquire },
             measurer: links.measurer(),
             standby,
+            oversight,
         };
         let client = Client::new(config, dispatcher, move |to, bytes| transport.send(to, bytes));
         Self {

@@ -17,7 +17,7 @@ use super::infos::recovered;
 use crate::{
     api::{
         EventInfo,
-        recovered::{FullEvent, RecoveryEvent},
+        recovered::{CommandEvent, FullEvent, RecoveryEvent},
     },
     drivers::clock,
     legible,
@@ -86,7 +86,7 @@ impl EventLog {
             Level::WARN => warn!("{text}"),
             _ => info!("{text}"),
         }
-        self.record(Notice { text, ..notice }, None);
+        self.record(Notice { text, ..notice }, None, None);
     }
 
     /// Logs each new recovery once it is in the journal, so that no later daemon logs it again.
@@ -106,11 +106,30 @@ impl EventLog {
             let text = vm.problem();
             warn!("{text}");
             let notice = Notice { kind: NoticeKind::Vm, vm: Some(one.vm), evacuation, text };
-            self.record(notice, Some(RecoveryEvent { vm, local }));
+            self.record(notice, Some(RecoveryEvent { vm, local }), None);
         }
     }
 
-    fn record(&mut self, notice: Notice, recovery: Option<RecoveryEvent>) {
+    pub(super) fn add_command(&mut self, command: CommandEvent) {
+        let CommandEvent { user, host, request, denied, .. } = &command;
+        let (kind, verb) = if *denied {
+            (NoticeKind::Rejected, "was denied")
+        } else {
+            (NoticeKind::Member, "requested")
+        };
+        let text = legible::name(&format!("{user} on {host} {verb} `{request}`"));
+        info!(operator_key = command.operator_key, "{text}");
+        if !*denied || self.refusals.next(Instant::now()).is_some() {
+            self.record(Notice { kind, vm: None, evacuation: None, text }, None, Some(command));
+        }
+    }
+
+    fn record(
+        &mut self,
+        notice: Notice,
+        recovery: Option<RecoveryEvent>,
+        command: Option<CommandEvent>,
+    ) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let event = EventInfo {
             unix_seconds: now.as_secs(),
@@ -120,7 +139,7 @@ impl EventLog {
             evacuation: notice.evacuation.map(|id| id.to_string()),
             text: notice.text,
         };
-        let event = FullEvent { event, recovery };
+        let event = FullEvent { event, recovery, command };
         if self.past.len() == REMEMBERED {
             self.past.pop_front();
         }

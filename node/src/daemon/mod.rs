@@ -6,6 +6,7 @@
 mod agreement;
 mod answer;
 mod checks;
+mod commands;
 mod estimates;
 mod events;
 mod host_shutdown;
@@ -91,6 +92,7 @@ struct Daemon {
     events: EventLog,
     estimates: estimates::Estimates,
     host_shutdown: Option<HostShutdown>,
+    commands: commands::Commands,
     _control: ControlServer,
 }
 
@@ -102,6 +104,8 @@ struct Sources {
     transport: tokio::sync::mpsc::Receiver<TransportEvent>,
     journal: tokio::sync::watch::Receiver<JournalState>,
     control: tokio::sync::mpsc::Receiver<Request>,
+    /// From the read-only socket.
+    queries: Option<tokio::sync::mpsc::Receiver<Request>>,
     membership: UnboundedReceiver<News>,
 }
 
@@ -156,8 +160,10 @@ impl Daemon {
                     while let Ok(news) = sources.membership.try_recv() {
                         self.membership_news(news);
                     }
-                    self.answer(request);
+                    self.answer(request, true);
                 }
+                Some(request) = async { sources.queries.as_mut()?.recv().await } => self.answer(request, false),
+                Some(command) = self.commands.next_reported() => self.events.add_command(command),
                 () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
                 _ = housekeeping.tick(), if has_preflight => {
                     self.hypervisor.clean_up(&self.node);
@@ -225,15 +231,26 @@ impl Daemon {
         self.node.set_power(power);
     }
 
-    fn answer(&mut self, request: Request) {
+    fn answer(&mut self, mut request: Request, may_change: bool) {
+        let caller = match self.commands.admit(
+            &mut request,
+            may_change,
+            &self.node,
+            &self.checks.client(),
+            &mut self.events,
+        ) {
+            Ok(caller) => caller,
+            Err(why) => return answer::refuse(request.responder, why),
+        };
         if Membership::handles(&request) {
-            return self.membership.answer(request, &self.node, &self.config);
+            return self.membership.answer(request, caller, &self.node, &self.config);
         }
         if Standby::handles(&request.value) {
             return self.standby.answer(
                 &self.node,
                 &self.membership,
                 request.value,
+                caller.operator,
                 request.responder,
             );
         }
@@ -259,6 +276,10 @@ impl Daemon {
     fn membership_news(&mut self, news: News) {
         match news {
             News::Notice(kind, text) => self.notice(kind, text),
+            News::Rules(settings, trust) => {
+                self.hypervisor.set_settings(*settings);
+                self.commands.set_trust(trust);
+            }
             News::Standing(standing) => {
                 self.membership.set_standing(standing);
                 self.standby.note_membership(&mut self.node, &self.membership);

@@ -67,6 +67,10 @@ fn scan(config: &Config, hypervisor: &dyn Hypervisor) -> Vec<Finding> {
             Gate::check(state_dir),
             "until then every VM is held after a boot; restart the daemon to write it again",
         ),
+        (
+            store::check::<crate::config::shared::Log>(state_dir),
+            "then restart the daemon, which fetches the shared settings",
+        ),
         (store::check::<Resolved>(state_dir), "DNS is then needed at the next start"),
         (membership::check_invitations(state_dir), "this host's join tokens are then void"),
         (checks::check_links(state_dir), "the links' capacities are then learned again"),

@@ -24,6 +24,7 @@ use tracing::info;
 use super::{
     Daemon, Sources, agreement,
     checks::Checks,
+    commands::Commands,
     events::EventLog,
     membership::{Membership, Peers},
     records,
@@ -32,8 +33,8 @@ use super::{
     watchdog::Watchdog,
 };
 use crate::{
-    config::{Config, LinkConfig},
-    control::ControlServer,
+    config::{Config, LinkConfig, Source},
+    control::{ControlServer, read_only_socket},
     drivers::{
         carrier::Carrier,
         clock,
@@ -60,6 +61,12 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     make_private(&config.moves_dir())?;
     let (control, requests) =
         ControlServer::bind(&config.control_socket(), config.control_group.as_deref())?;
+    let access = Source::of(&config)?.0.access;
+    let bind = |group: String| {
+        ControlServer::bind(&read_only_socket(&config.control_socket()), Some(&group))
+    };
+    let (_read_only, queries) = access.read_group.map(bind).transpose()?.unzip();
+    let (commands, oversight) = Commands::new(access.trust);
     let (journal, incarnation, records) = open_in_time(config.journal_file()).await?;
     let peers = Peers::new(&config);
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -94,7 +101,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         transport.clone(),
         carrier.link(),
         service.clone(),
-        vec![unreadable.clone(), services.findings()],
+        (vec![unreadable.clone(), services.findings()], oversight),
         &mut node,
     );
     let boots = service.as_ref().map(|it| (it.boots(), checks.client()));
@@ -118,6 +125,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         transport: transport_events,
         journal: journal.state(),
         control: requests,
+        queries,
         membership: membership_news,
     };
     let daemon = Daemon {
@@ -136,6 +144,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         host_shutdown: None,
         unreadable,
         estimates: Default::default(),
+        commands,
         _control: control,
         config: Arc::clone(&config),
     };

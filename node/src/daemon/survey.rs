@@ -149,12 +149,13 @@ impl Survey {
         }
     }
 
-    /// Adds what would keep the VMs from returning.
+    /// Adds what would keep the VMs from returning, or from a destination that enforced its allow-list.
     pub(super) async fn check_way_back(&mut self, client: &Client, deadline: Instant) {
         for found in
             self.vms.iter_mut().flatten().flat_map(|one| one.answers.values_mut().flatten())
         {
             found.findings.append(&mut found.way_back);
+            found.findings.append(&mut found.unconfined);
         }
         let (sources, destinations): (Vec<_>, Vec<_>) = self
             .hosts

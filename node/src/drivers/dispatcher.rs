@@ -7,11 +7,12 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
+    authority::{self, Need},
     measure::{self, Measurer},
     policies::{self, Policies},
     preflight::Checker,
     replicas,
-    requests::{Client, Handler, RequestError, body},
+    requests::{Client, Handler, RequestError, body, signed},
     segments,
 };
 
@@ -21,6 +22,16 @@ pub(crate) struct Dispatcher {
     pub(crate) measurer: Arc<Measurer>,
     /// `None` if the hypervisor keeps no replicas.
     pub(crate) standby: Option<Arc<replicas::Service>>,
+    pub(crate) oversight: Oversight,
+}
+
+/// The name of the request that reports a command.
+pub(crate) const COMMAND: &str = "command";
+
+pub(crate) struct Oversight {
+    pub(crate) trust: tokio::sync::watch::Receiver<crate::config::access::Trust>,
+    /// The commands that other hosts report, each with that host's name.
+    pub(crate) commands: tokio::sync::mpsc::Sender<(String, Value)>,
 }
 
 impl Handler for Dispatcher {
@@ -34,13 +45,39 @@ impl Handler for Dispatcher {
         Box::pin(async move {
             let config = client.config();
             let me = &config.name;
+            let trust = self.oversight.trust.borrow().clone();
+            let (request, is_signed) = match body::name(&request) {
+                Some(name @ signed::NAME) => {
+                    let opened = serde_json::from_value(request[name].clone())
+                        .and_then(|it: signed::Signed| it.open(from, me, &trust.operator_keys));
+                    opened.map_err(|error| RequestError::malformed(me, error))?
+                }
+                _ => (request, false),
+            };
+            let check = |need| {
+                authority::check(
+                    if is_signed { Need::Nothing } else { need },
+                    from,
+                    &trust,
+                    &config,
+                    self.standby.as_deref(),
+                )
+            };
             match body::name(&request) {
+                Some(name @ COMMAND) => self
+                    .oversight
+                    .commands
+                    .try_send((from.to_owned(), request[name].clone()))
+                    .map(|()| Value::Null)
+                    .map_err(RequestError::failed),
                 Some(name @ measure::SERVICE) => {
                     self.measurer.serve(&config, from, body::decode(me, &request[name])?).await
                 }
                 Some(name @ replicas::SERVICE) => {
                     let service = self.standby.as_ref().ok_or_else(replicas::unsupported)?;
-                    service.serve(client, from, body::decode(me, &request[name])?).await
+                    let request = body::decode(me, &request[name])?;
+                    check(Need::from(&request)).await?;
+                    service.serve(client, from, request).await
                 }
                 Some(name @ segments::SERVICE) => {
                     segments::serve(
@@ -53,7 +90,11 @@ impl Handler for Dispatcher {
                 }
                 // The requests of these two services are not wrapped in a service name.
                 Some(name) if body::has_variant::<policies::Request>(name) => {
-                    self.policies.serve(body::decode(me, &request)?).await
+                    let request = body::decode(me, &request)?;
+                    if let policies::Request::ChangePolicy { vm, .. } = request {
+                        check(Need::Part(vm)).await?;
+                    }
+                    self.policies.serve(request).await
                 }
                 _ => self.checker.serve(client, body::decode(me, &request)?, deadline).await,
             }

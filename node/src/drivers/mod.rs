@@ -1,6 +1,7 @@
 //! The daemon's I/O. Each driver owns its state and tasks, and reports to the daemon's loop through channels or
 //! return values. A driver may read the protocol's `Node`, but only the daemon changes it.
 
+mod authority;
 pub(crate) mod carrier;
 pub(crate) mod clock;
 pub(crate) mod dispatcher;

@@ -10,12 +10,14 @@ boot a2 ups-monitor
 boot b1 resident
 
 lifeboat_at a1 init a1 --site A --address "$(address a1):7420"
+confine a1
 start_daemon a1
 eventually is_ready a1
 token=$(lifeboat_at a1 invite --uses 3)
 for host in a2 b1 b2; do
     site=${host:0:1}
     lifeboat_at "$host" join "$token" --site "${site^}" --name "$host"
+    confine "$host"
     start_daemon "$host"
 done
 knows_all() { lifeboat_at "$1" status --json | jq -e '(.hosts | length) == 4 and .problems == []'; }

@@ -4,6 +4,7 @@
 . "$(dirname "$0")/../lib/case.sh"
 [[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release deba3da"
 new=$LB
+export CONFINE=no
 # A link, of which each host has its own.
 LB=/etc/lifeboat/release
 install_release() { ln -sfn "$(readlink -e "$2")" "$(host_path "$1" $LB)"; } # HOST BINARY

@@ -20,6 +20,12 @@ expect_output() { # TEXT COMMAND...
     [[ $output == *"$1"* ]] || fail "${*:2}: '$1' is missing from: $output"
 }
 
+expect_refusal() { # TEXT COMMAND...
+    local output
+    if output=$("${@:2}" 2>&1); then fail "${*:2} has succeeded: $output"; fi
+    [[ $output == *"$1"* ]] || fail "${*:2}: '$1' is missing from: $output"
+}
+
 expect_json() { # NAME FILTER: holds for $WORK/NAME.json
     [[ $(jq "$2" "$WORK/$1.json") == true ]] || fail "$2 does not hold for the $1: $(jq -c . "$WORK/$1.json")"
 }

@@ -9,6 +9,25 @@ config() { host_path "$1" /etc/lifeboat/lifeboat.toml; }
 # In its own session, as under systemd. The kernel divides CPU time by session, and each QEMU has one.
 start_daemon() { lab spawn "$1" lifeboat -- setsid "$LB" node; }
 
+# Enforces the allow-list, unless CONFINE is no. It gains the lab's own files, PATHS and EMULATORS, and the keys in ALLOW.
+confine() { # HOST
+    [[ ${CONFINE:-yes} == yes ]] || return 0
+    sed -i '/^\[confine\]/d; /^enforce = /d' "$(config "$1")"
+    printf '\n[confine]\nenforce = true\npaths = ["%s", "%s", %s]\nemulators = ["%s/emulator", %s]\n%s\n' \
+        "$GUEST" "$SHARED" "${PATHS:-}" "$GUEST" "${EMULATORS:-}" "${ALLOW:-}" >>"$(config "$1")"
+}
+
+reloads() { lifeboat_at "$1" events | grep -c reloaded || true; }
+has_reloaded() { (($(reloads "$1") > $2)); }
+
+edit_config() { # HOST SED_SCRIPT
+    local before
+    before=$(reloads "$1")
+    sed -i "$2" "$(config "$1")"
+    lab kill "$1" lifeboat HUP
+    eventually has_reloaded "$1" "$before"
+}
+
 # Keeps what `lifeboat init` writes, and adds the peers and the links.
 configure() { # [MBIT_PER_SECOND]
     local host other site rate=${1:-400}Mbit/s
@@ -16,6 +35,7 @@ configure() { # [MBIT_PER_SECOND]
         site=${host:0:1}
         lifeboat_at "$host" init "$host" --site "${site^}" --address "$(address "$host"):7420" |
             sed -n '/^\[\[node\]\]/,/^$/p' >"$WORK/$host.entry"
+        confine "$host"
     done
     for host in "${HOSTS[@]}"; do
         {

@@ -4,6 +4,7 @@
 join_cluster() {
     local host
     lifeboat_at a1 init a1 --site A --address "$(address a1):7420" >/dev/null
+    confine a1
     start_daemon a1
     eventually lifeboat_at a1 status
     for host in "${HOSTS[@]}"; do
@@ -16,6 +17,7 @@ join_cluster() {
 join_host() { # HOST INVITER
     local site=${1:0:1}
     lifeboat_at "$1" join "$(lifeboat_at "$2" invite)" --site "${site^}" --name "$1" >/dev/null
+    confine "$1"
     start_daemon "$1"
 }
 

@@ -6,7 +6,7 @@
 use std::{
     fs::File,
     io,
-    os::unix::fs::{FileExt, FileTypeExt, MetadataExt},
+    os::unix::fs::{FileExt, MetadataExt},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -15,7 +15,7 @@ use std::{
 };
 
 use memmap2::MmapMut;
-use rustix::fs::{Mode, OFlags, SeekFrom};
+use rustix::fs::SeekFrom;
 
 use super::Image;
 use crate::dedup::{Fingerprint, PAGE};
@@ -44,20 +44,14 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Shared storage is read past this host's page cache, where QEMU could later find outdated data.
-    pub(super) fn open(Image { path, is_shared }: &Image) -> io::Result<Self> {
-        let kind = path.metadata()?.file_type();
-        if !kind.is_file() && !kind.is_block_device() {
-            return Err(io::ErrorKind::Unsupported.into());
-        }
-        let direct = if *is_shared { OFlags::DIRECT } else { OFlags::empty() };
-        let file = File::from(rustix::fs::open(path, OFlags::CLOEXEC | direct, Mode::empty())?);
+    pub(super) fn open(image: &Image) -> io::Result<Self> {
+        let file: File = crate::broker::open(&crate::broker::Request::Read(image.clone()))?;
         let found = file.metadata()?;
         Ok(Self {
             file,
             identity: (found.dev(), found.ino()),
             modified: found.modified()?,
-            is_shared: *is_shared,
+            is_shared: image.is_shared,
         })
     }
 }

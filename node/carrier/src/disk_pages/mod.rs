@@ -9,13 +9,18 @@ mod index;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    os::unix::fs::FileExt,
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::fs::{FileExt, FileTypeExt},
+    },
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
     thread,
     time::Duration,
 };
 
+use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::Mutex as Turn, task::spawn_blocking, time::timeout};
 use tracing::debug;
@@ -41,6 +46,20 @@ impl Image {
     /// `is_shared` says whether another host may write to it.
     pub fn new(path: PathBuf, is_shared: bool) -> Self {
         Self { path, is_shared }
+    }
+
+    pub(crate) fn path(&self) -> &std::path::Path {
+        &self.path
+    }
+
+    /// Shared storage is read past this host's page cache, where QEMU could later find outdated data.
+    pub(crate) fn open(&self) -> io::Result<OwnedFd> {
+        let kind = self.path.metadata()?.file_type();
+        if !kind.is_file() && !kind.is_block_device() {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        let direct = if self.is_shared { OFlags::DIRECT } else { OFlags::empty() };
+        Ok(rustix::fs::open(&self.path, OFlags::CLOEXEC | direct, Mode::empty())?)
     }
 }
 

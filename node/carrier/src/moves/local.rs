@@ -53,7 +53,12 @@ pub(super) async fn take_connections(mv: Arc<Move>, channel: Channel, listener: 
 
 /// At the destination: connects a new substream to the socket that the daemon named for its channel.
 pub(super) async fn connect(mv: Arc<Move>, number: u32, channel: Channel) {
-    match endpoint::connect(&channel).await {
+    match endpoint::connect(crate::broker::Request::Connect {
+        move_id: mv.id.clone(),
+        channel: channel.clone(),
+    })
+    .await
+    {
         Ok(stream) => carry(mv, number, stream).await,
         Err(error) => {
             warn!(move_id = %mv.id, path = %channel.path.display(), %error, "cannot connect");

@@ -27,7 +27,6 @@ use crate::{
     control::{Channel, CloseReason, Compress, Event, GuestState, MoveState},
     dedup::Cache,
     pace::{Head, Link, Queue, Share},
-    socket::remove_socket,
     wire::{Features, LaneKey, wire_length},
 };
 
@@ -229,7 +228,7 @@ impl Move {
         self.link.wake();
         if let Side::Source { sockets, .. } = &self.side {
             for socket in sockets {
-                if let Err(error) = remove_socket(socket) {
+                if let Err(error) = crate::endpoint::remove(socket) {
                     warn!(path = %socket.display(), %error, "cannot remove a migration socket");
                 }
             }

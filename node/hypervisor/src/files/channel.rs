@@ -31,6 +31,8 @@ pub(crate) struct FileChannel {
     pipelines: AtomicBool,
     /// What has arrived while this end was sending.
     inbox: Mutex<VecDeque<u8>>,
+    /// The data that may still arrive, and the reason to give beyond it.
+    limit: Mutex<Option<(u64, String)>>,
 }
 
 impl FileChannel {
@@ -41,6 +43,7 @@ impl FileChannel {
             peer_failed: AtomicBool::default(),
             pipelines: AtomicBool::default(),
             inbox: Mutex::default(),
+            limit: Mutex::default(),
         }
     }
 
@@ -131,7 +134,7 @@ impl FileChannel {
 
     pub(crate) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
         let mut length = [0; 4];
-        self.receive_bytes(&mut length)?;
+        self.read(&mut length)?;
         let length = u32::from_be_bytes(length);
         if length > LONGEST_MESSAGE {
             return Err(io::Error::new(
@@ -140,14 +143,30 @@ impl FileChannel {
             ));
         }
         let mut body = vec![0; length as usize];
-        self.receive_bytes(&mut body)?;
+        self.read(&mut body)?;
         serde_json::from_slice::<Result<T, String>>(&body)?.map_err(|reason| {
             self.peer_failed.store(true, Relaxed);
             io::Error::other(reason)
         })
     }
 
+    /// Limits what [`Self::receive_bytes`] takes from now on.
+    pub(crate) fn limit(&self, bytes: u64, reason: String) {
+        *self.limit.lock().unwrap_or_else(PoisonError::into_inner) = Some((bytes, reason));
+    }
+
     pub(crate) fn receive_bytes(&self, bytes: &mut [u8]) -> io::Result<()> {
+        if let Some((left, reason)) =
+            &mut *self.limit.lock().unwrap_or_else(PoisonError::into_inner)
+        {
+            *left = left
+                .checked_sub(bytes.len() as u64)
+                .ok_or_else(|| io::Error::other(reason.clone()))?;
+        }
+        self.read(bytes)
+    }
+
+    fn read(&self, bytes: &mut [u8]) -> io::Result<()> {
         (&mut *self.inbox()).chain(&self.stream).read_exact(bytes).map_err(|_| {
             self.closed.store(true, Relaxed);
             closed()

@@ -58,6 +58,12 @@ pub(crate) fn sibling(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
+/// Whether a file has one of the hidden names of replicas, recovery points, probes and partial copies.
+pub(crate) fn is_reserved(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with('.') && name.contains(".lifeboat-")
+}
+
 /// Where a file is written until it is complete.
 pub(crate) fn partial(path: &Path) -> PathBuf {
     sibling(path, ".", ".lifeboat-part")

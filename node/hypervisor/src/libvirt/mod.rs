@@ -35,8 +35,11 @@ mod admission;
 mod api;
 mod compat;
 mod config;
+mod confine;
 mod disks;
 mod drill;
+#[cfg(feature = "fuzz")]
+pub(crate) mod fuzz;
 mod guests;
 mod host;
 mod inventory;
@@ -78,6 +81,7 @@ use crate::{
 
 pub use self::{
     config::{LibvirtConfig, Storage},
+    confine::filter::filter_migration,
     replicas::tracking::remove_bitmaps,
 };
 

@@ -25,7 +25,14 @@ impl Preflight for LibvirtHypervisor {
     async fn check_host(&self) -> Vec<Finding> {
         let checked =
             self.host.client.on_storage(&self.host, "check the host", |host, connection| {
-                host_checks::run(&host.config, connection)
+                let unconfined = Finding::warning(
+                    "unconfined",
+                    "this host runs any definition that a member sends, so a member's key amounts to root here",
+                    "allow what doctor reports under this code, set enforce = true in [confine], and reload",
+                );
+                let mut findings = host_checks::run(&host.config, connection)?;
+                findings.extend((!host.settings().confinement.enforce).then_some(unconfined));
+                Ok(findings)
             });
         let failed = |error: HypervisorError| {
             vec![Finding::blocker(
@@ -35,6 +42,10 @@ impl Preflight for LibvirtHypervisor {
             )]
         };
         checked.await.unwrap_or_else(failed)
+    }
+
+    fn reconfigure(&self, settings: crate::preflight::Settings) {
+        self.host.reconfigure(settings);
     }
 
     fn check_records(&self) -> Vec<Finding> {

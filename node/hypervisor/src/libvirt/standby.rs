@@ -49,7 +49,16 @@ impl Standby for LibvirtHypervisor {
     }
 
     async fn receive(&self, vm: VmId, stream: UnixStream) -> Result<(), HypervisorError> {
-        self.replication.receive(vm, stream).await
+        self.replication.receive(vm, stream, None).await
+    }
+
+    async fn receive_from(
+        &self,
+        vm: VmId,
+        stream: UnixStream,
+        sender: (String, String),
+    ) -> Result<(), HypervisorError> {
+        self.replication.receive(vm, stream, Some(sender)).await
     }
 
     async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError> {

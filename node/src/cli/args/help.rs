@@ -98,7 +98,7 @@ Examples:
   lifeboat status --json | jq '.hosts[] | select(.state != \"alive\")'
 
 Problems come first. This is the local host's view; other hosts may differ. AGE is the age of each host's data. \
-A `cordoned` host accepts no VMs. Narrow terminals omit some columns. --json has everything; \
+A `drained` host accepts no VMs. Narrow terminals omit some columns. --json has everything; \
 there `unreachable` is `dead` and `stopped` is `left`.
 
 Exit status:
@@ -247,7 +247,7 @@ Each source and destination host checks its hypervisor set-up, and each source c
 each destination. Every VM is checked as in `lifeboat plan`. Nothing is moved. If the daemon is \
 down, this host's configuration, key, hypervisor socket and the peers' ports are still checked.
 
-Overdue or failing replicas, held VMs and a missing libvirt hook are warnings: an evacuation works without replicas.
+Overdue or failing replicas and held VMs are warnings: an evacuation works without replicas.
 
 With --measure, this host sends random data over each link, up to the link's ceiling. That slows other \
 traffic meanwhile. All hosts remember the result, and plans and evacuations start from it. A measurement \

@@ -116,6 +116,20 @@ pub(super) enum Tool {
     /// Check the configuration file. Needs no daemon.
     #[command(after_long_help = help::VALIDATE_EXAMPLES)]
     Validate,
+    /// Make an operator's key, and print its public key.
+    #[command(after_long_help = super::operator::HELP)]
+    Keygen {
+        /// The file for the secret key.
+        file: PathBuf,
+    },
+    /// Opens local sockets for the carrier, which starts it.
+    #[command(hide = true)]
+    SocketBroker {
+        uri: String,
+        socket: PathBuf,
+        moves: PathBuf,
+        images: PathBuf,
+    },
     /// Print a shell completion script.
     #[command(after_long_help = help::COMPLETIONS_EXAMPLES)]
     Completions {
@@ -375,7 +389,8 @@ pub fn command() -> clap::Command {
     for name in ["plan", "evacuate"] {
         command = command.mut_subcommand(name, select::add_flags);
     }
-    command = command.mut_subcommand("init", super::init::accept_names);
+    command = super::operator::add_flag(command)
+        .mut_subcommand("init", |it| super::init::add_trust(super::init::accept_names(it)));
     for name in WITHOUT_CONFIG {
         // One that a command has of its own takes the place of the one that all have.
         command = command.mut_subcommand(name, |one| one.arg(hidden.clone()));

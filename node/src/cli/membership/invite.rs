@@ -17,8 +17,8 @@ Examples:
   lifeboat invite
   lifeboat invite --uses 20 --ttl 8h
 
-Only the token goes to standard output. Keep it secret: a host that joins can act as root on the \
-other hosts. This host's daemon must be reachable during the join.
+Only the token goes to standard output. Keep it secret: a host that joins can move any VM, and act as root on \
+hosts that are not confined. This host's daemon must be reachable during the join.
 
 Exit status:
   0  the token is printed

@@ -70,6 +70,9 @@ pub(in crate::cli) struct JoinArgs {
     /// The socket of the embedded hypervisor [default: hypervisor.sock in --run-dir].
     #[arg(long, value_name = "PATH")]
     hypervisor_socket: Option<PathBuf>,
+    /// Enforce the allow-list for incoming VMs, even if the inviter does not.
+    #[arg(long)]
+    confine: bool,
     /// Print JSON: the name, site, address, peer id and both paths.
     #[arg(long)]
     pub(super) json: bool,
@@ -136,7 +139,7 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
     let own = Member { name, site: args.site.clone(), peer, addresses: vec![address] };
     let request = Request::Join { secret: token.secret, member: own.clone() };
     let replied = timeout(LIFETIME, connection.call(&request)).await;
-    let welcome = match replied {
+    let mut welcome = match replied {
         Ok(Ok(Reply::Welcome(welcome))) => welcome,
         Ok(Ok(Reply::Refused(why))) => {
             return Err(not_joined(format!("the inviter {}", legible::text(&why))));
@@ -148,6 +151,7 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
             ));
         }
     };
+    welcome.trust.confine |= args.confine;
     let members = applicant.settle(&own, &init::options(&draft)?, &welcome).map_err(unsettled)?;
     report(&own, &applicant, members, args.json)
 }

@@ -1,8 +1,9 @@
-//! `lifeboat invite`, `join` and `remove`.
+//! `lifeboat invite`, `join`, `remove` and `config`.
 
 mod invite;
 mod join;
 mod remove;
+mod settings;
 
 use std::path::Path;
 
@@ -21,6 +22,9 @@ pub(super) enum MembershipCommand {
     /// Remove a host from the cluster and revoke its key.
     #[command(after_long_help = remove::HELP)]
     Remove(remove::RemoveArgs),
+    /// Show or change the settings that the cluster or a site shares.
+    #[command(subcommand, after_long_help = settings::HELP)]
+    Config(settings::ConfigCommand),
 }
 
 impl MembershipCommand {
@@ -28,6 +32,7 @@ impl MembershipCommand {
         match self {
             Self::Invite(args) => args.client.json,
             Self::Join(args) => args.json,
+            Self::Config(command) => command.client().json,
             Self::Remove(args) => args.client.json,
         }
     }
@@ -36,6 +41,7 @@ impl MembershipCommand {
         match self {
             Self::Invite(args) => invite::run(&args, config).await,
             Self::Join(args) => join::run(&args, config).await,
+            Self::Config(command) => command.run(config).await,
             Self::Remove(args) => remove::run(&args, config).await,
         }
     }

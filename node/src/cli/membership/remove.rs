@@ -77,14 +77,7 @@ pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), 
     let request = MembershipRequest::Remove { host: host.clone(), peer: removal.peer, force };
     let removal: Removal = daemon.ask(&request).await?;
 
-    let deadline = Instant::now() + CONFIRM_WITHIN;
-    let unconfirmed = loop {
-        let names: Vec<String> = daemon.ask(&MembershipRequest::Unconfirmed).await?;
-        if names.is_empty() || Instant::now() >= deadline {
-            break names;
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    };
+    let unconfirmed = unconfirmed(&daemon).await?;
     if args.client.json {
         return print_json(&Removed { removal, unconfirmed, unrecovered_vms });
     }
@@ -97,6 +90,18 @@ pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), 
         "Not confirmed yet by {}. They accept the key until they reach a member that knows.",
         unconfirmed.join(", ")
     ))
+}
+
+/// The members that have not confirmed this host's changes in time.
+pub(super) async fn unconfirmed(daemon: &Daemon) -> Result<Vec<String>, Failure> {
+    let deadline = Instant::now() + CONFIRM_WITHIN;
+    loop {
+        let names: Vec<String> = daemon.ask(&MembershipRequest::Unconfirmed).await?;
+        if names.is_empty() || Instant::now() >= deadline {
+            return Ok(names);
+        }
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
 }
 
 fn confirm(removal: &Removal, yes: bool) -> Result<(), Failure> {

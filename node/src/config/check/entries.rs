@@ -20,7 +20,7 @@ pub(in crate::config) fn required<T>(
     optional(entry, problems, parse)
 }
 
-pub(super) fn optional<T>(
+pub(in crate::config) fn optional<T>(
     entry: Option<Entry>,
     problems: &mut Problems,
     parse: impl Fn(&str) -> Result<T, String>,
@@ -65,7 +65,7 @@ pub(in crate::config) fn scalar<T>(
     parsed.map_err(|reason| problems.at(*line, format!("{key} = {shown}: {reason}"))).ok()
 }
 
-pub(super) fn flag(entry: Option<Entry>, problems: &mut Problems) -> bool {
+pub(in crate::config) fn flag(entry: Option<Entry>, problems: &mut Problems) -> bool {
     match entry {
         None => false,
         Some(Entry { value: Value::Flag(flag), .. }) => flag,

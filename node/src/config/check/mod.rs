@@ -59,11 +59,14 @@ pub(super) fn check(
     let more = own.map(|own| more(&state_dir, own.peer)).unwrap_or_default();
     let known: Vec<NodeConfig> = listed.iter().chain(&more).map(as_node).collect();
     let links = check_links(raw.links, &known, problems);
-    let storage = raw.storage.check(&known, problems);
+    let mut storage = raw.storage.check(&known, problems);
     raw.services.check(&known, problems);
     let directory = path.parent().unwrap_or(Path::new("/"));
     let run_dir = optional(raw.run_dir, problems, parse_run_dir)
         .unwrap_or_else(|| PathBuf::from("/run/lifeboat"));
+    let hypervisor = check_hypervisor(raw.hypervisor, &run_dir, problems);
+    let access;
+    (access, storage.confinement) = raw.access.check(&known, hypervisor.direct, problems);
     let config = Config {
         file: path.to_owned(),
         key_file: optional(raw.key_file, problems, parse_path)
@@ -73,7 +76,7 @@ pub(super) fn check(
             .unwrap_or_else(|| SocketAddr::from(([0, 0, 0, 0], DEFAULT_PORT))),
         control_group: optional(raw.control_group, problems, parse_name),
         log: check_log(raw.log, problems),
-        hypervisor: check_hypervisor(raw.hypervisor, &run_dir, problems),
+        hypervisor,
         host: check_host(raw.host, problems),
         timing: check_timing(raw.timing, problems),
         run_dir,
@@ -81,7 +84,7 @@ pub(super) fn check(
         nodes,
         links,
     };
-    Some(Source { config, listed, storage })
+    Some(Source { config, listed, storage, access, text: String::new() })
 }
 
 fn check_log(raw: RawLog, problems: &mut Problems) -> LogConfig {

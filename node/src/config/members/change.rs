@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use data_encoding::BASE64;
-use libp2p::identity::PublicKey;
 use serde::{Deserialize, Serialize};
 
 use super::{Key, Member};
@@ -47,19 +45,13 @@ impl Change {
     pub(crate) fn sign(action: Action, member: Member, unix_ms: u64, by: &NodeIdentity) -> Self {
         let mut change =
             Self { action, member, by: Key(by.peer_id()), unix_ms, signature: String::new() };
-        let signature = by.keypair().sign(&change.signed_bytes());
-        change.signature = BASE64.encode(&signature.expect("an ed25519 key always signs"));
+        change.signature = by.sign(&change.signed_bytes());
         change
     }
 
     /// Whether it is well formed and carries its signer's signature.
     pub(crate) fn is_authentic(&self) -> bool {
-        // The peer id of an ed25519 key contains the key.
-        let key = PublicKey::try_decode_protobuf(self.by.0.as_ref().digest());
-        let (Ok(key), Ok(signature)) = (key, BASE64.decode(self.signature.as_bytes())) else {
-            return false;
-        };
-        self.member.check().is_ok() && key.verify(&self.signed_bytes(), &signature)
+        self.member.check().is_ok() && self.by.has_signed(&self.signed_bytes(), &self.signature)
     }
 
     pub(crate) fn id(&self) -> Hash {
@@ -90,6 +82,14 @@ impl Changes {
 
     pub(crate) fn insert(&mut self, change: Change) {
         self.0.insert(change.id(), change);
+    }
+
+    pub(crate) fn contains(&self, id: &Hash) -> bool {
+        self.0.contains_key(id)
+    }
+
+    pub(crate) fn retain(&mut self, keep: impl Fn(&Hash) -> bool) {
+        self.0.retain(|id, _| keep(id));
     }
 
     /// Adds `others`, and returns those that were new.

@@ -77,6 +77,15 @@ impl From<&NodeConfig> for Member {
     }
 }
 
+impl Key {
+    pub(crate) fn has_signed(self, bytes: &[u8], signature: &str) -> bool {
+        // The peer id of an ed25519 key contains the key.
+        let key = libp2p::identity::PublicKey::try_decode_protobuf(self.0.as_ref().digest()).ok();
+        key.zip(data_encoding::BASE64.decode(signature.as_bytes()).ok())
+            .is_some_and(|(key, it)| key.verify(bytes, &it))
+    }
+}
+
 impl fmt::Display for Key {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(out)

@@ -50,21 +50,7 @@ impl Content for Resolved {
 impl Stored {
     /// A file that cannot be read is an error, since ignoring it would admit revoked keys.
     pub(crate) fn read(state_dir: &Path, owner: Key) -> Result<Self, ConfigError> {
-        read(state_dir, owner).or_else(|Error { path, cause, .. }| {
-            let cause = match cause {
-                // The daemon reports a `state_dir` that is no directory.
-                Cause::Read(cause) if cause.kind() == ErrorKind::NotADirectory => {
-                    return Ok(Self::default());
-                }
-                Cause::Read(cause) => io::Error::new(cause.kind(), cause),
-                Cause::Newer { .. } => io::Error::new(ErrorKind::Unsupported, cause),
-                _ => io::Error::other(format!(
-                    "{cause}; restore the file, or delete it so that the daemon fetches the \
-                     membership changes from the other hosts"
-                )),
-            };
-            Err(ConfigError::Unreadable { path, cause })
-        })
+        require(state_dir, owner)
     }
 
     pub(crate) fn write(&self, state_dir: &Path, owner: Key) -> io::Result<()> {
@@ -78,6 +64,24 @@ impl Stored {
         let keys = listed.iter().map(|member| member.peer);
         self.anchors.extend(keys.filter(|key| signers.contains(key) && !joined.contains(key)));
     }
+}
+
+/// Reads a file that is part of the configuration.
+pub(crate) fn require<T: Content>(state_dir: &Path, owner: Key) -> Result<T, ConfigError> {
+    read(state_dir, owner).or_else(|Error { path, cause, .. }| {
+            let cause = match cause {
+                // The daemon reports a `state_dir` that is no directory.
+                Cause::Read(cause) if cause.kind() == ErrorKind::NotADirectory => {
+                    return Ok(T::default());
+                }
+                Cause::Read(cause) => io::Error::new(cause.kind(), cause),
+                Cause::Newer { .. } => io::Error::new(ErrorKind::Unsupported, cause),
+                _ => io::Error::other(format!(
+                    "{cause}; restore the file, or delete it so that the daemon fetches it from the other hosts"
+                )),
+            };
+            Err(ConfigError::Unreadable { path, cause })
+        })
 }
 
 /// The file is a cache, so one that cannot be read counts as empty. The daemon reports it.

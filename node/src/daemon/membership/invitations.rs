@@ -9,6 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::config::members::{Hash, Key, Secret, store};
+use crate::drivers::requests::Operator;
 
 /// An expired token is remembered for a week, so that its refusal can name the reason.
 const REMEMBERED_MS: u64 = 7 * 24 * 3600 * 1000;
@@ -36,11 +37,33 @@ pub(in crate::daemon) fn check(state_dir: &Path) -> Result<(), lifeboat_store::E
 pub(super) struct Invitations {
     state_dir: PathBuf,
     owner: Key,
+    /// The key that approves each token's joins. It is never stored.
+    operators: BTreeMap<Hash, Operator>,
 }
 
 impl Invitations {
     pub(super) fn open(state_dir: &Path, owner: Key) -> Self {
-        Self { state_dir: state_dir.to_owned(), owner }
+        Self { state_dir: state_dir.to_owned(), owner, operators: BTreeMap::new() }
+    }
+
+    pub(super) fn keep_operator(&mut self, secret: &Secret, operator: Option<Operator>) {
+        self.operators.extend(operator.map(|it| (secret.hash(), it)));
+    }
+
+    pub(super) fn operator(&self, secret: &Secret) -> Option<Operator> {
+        self.operators.get(&secret.hash()).cloned()
+    }
+
+    /// Drops the keys of the tokens that have expired or are used up.
+    pub(super) fn drop_operators(&mut self, now_ms: u64) {
+        if !self.operators.is_empty() {
+            let all = self.read().unwrap_or_default();
+            self.operators.retain(|token, _| {
+                all.get(token).is_some_and(|it| {
+                    now_ms < it.expires_unix_ms && it.used_by.len() < it.uses as usize
+                })
+            });
+        }
     }
 
     pub(super) fn issue(&mut self, now_ms: u64, ttl_ms: u64, uses: u32) -> io::Result<Secret> {

@@ -1,4 +1,4 @@
-//! This host's member list and the rules for changing it. A change is durable before it takes effect.
+//! This host's member list and shared settings, and the rules for changing them. A change is durable before it takes effect.
 
 use std::{
     io,
@@ -11,7 +11,8 @@ use crate::{
     config::{
         Source,
         address::Resolved,
-        members::{Action, Change, Changes, Exclusion, Key, Member, Roster, Stored},
+        members::{Action, Change, Changes, Exclusion, Key, Member, Roster, Stored, store},
+        shared::{Body, Entry, Log, Values},
     },
     daemon::start::directory,
     identity::NodeIdentity,
@@ -20,14 +21,32 @@ use crate::{
 /// After an error nothing has changed.
 pub(super) struct Ledger {
     identity: NodeIdentity,
+    /// The file alone, and with the shared settings.
+    local: Source,
     source: Source,
     stored: Stored,
     roster: Roster,
+    log: Log,
 }
 
 impl Ledger {
-    pub(super) fn new(identity: NodeIdentity, source: Source, stored: Stored) -> Self {
-        Self { roster: source.roster(&stored), identity, source, stored }
+    pub(super) fn new(identity: NodeIdentity, local: Source, stored: Stored, log: Log) -> Self {
+        Self {
+            roster: local.roster(&stored),
+            source: merged(&local, &stored, &log),
+            identity,
+            local,
+            stored,
+            log,
+        }
+    }
+
+    pub(super) fn local(&self) -> &Source {
+        &self.local
+    }
+
+    pub(super) fn log(&self) -> &Log {
+        &self.log
     }
 
     pub(super) fn me(&self) -> Key {
@@ -47,10 +66,11 @@ impl Ledger {
     }
 
     /// Applies a reloaded file.
-    pub(super) fn set_source(&mut self, source: Source) -> Result<(), String> {
+    pub(super) fn set_source(&mut self, local: Source) -> Result<(), String> {
+        let source = merged(&local, &self.stored, &self.log);
         let roster = source.roster(&self.stored);
         directory(&source.effective(&roster, &Resolved::new()))?;
-        (self.source, self.roster) = (source, roster);
+        (self.local, self.source, self.roster) = (local, source, roster);
         Ok(())
     }
 
@@ -99,14 +119,23 @@ impl Ledger {
         directory(&config).map(|_| true)
     }
 
-    pub(super) fn join(&mut self, member: Member) -> io::Result<()> {
+    pub(super) fn join(
+        &mut self,
+        member: Member,
+        operator: Option<&NodeIdentity>,
+    ) -> io::Result<()> {
         let mut stored = self.stored.clone();
         stored.changes.insert(Change::sign(Action::Join, member, unix_ms(), &self.identity));
+        self.commit_log(approved(self.log.clone(), &stored, operator))?;
         self.commit(stored)
     }
 
     /// Also revokes the hosts that lost a clash, which could otherwise take the place of `member`.
-    pub(super) fn remove(&mut self, member: &Member) -> io::Result<()> {
+    pub(super) fn remove(
+        &mut self,
+        member: &Member,
+        operator: Option<&NodeIdentity>,
+    ) -> io::Result<()> {
         let mut stored = self.stored.clone();
         let losers =
             self.roster.all_former().filter(|(_, why)| matches!(why, Exclusion::Clash { .. }));
@@ -114,13 +143,77 @@ impl Ledger {
             let action = Action::Remove { keeps: self.stored.changes.signed_by(member.peer) };
             stored.changes.insert(Change::sign(action, member.clone(), unix_ms(), &self.identity));
         }
+        self.commit_log(approved(self.log.clone(), &stored, operator))?;
         self.commit(stored)
+    }
+
+    /// The log with a change of settings, if that is valid. Pass it to [`Self::commit_log`].
+    pub(super) fn propose(
+        &self,
+        author: String,
+        values: &Values,
+        operator: Option<&NodeIdentity>,
+    ) -> Result<Log, String> {
+        let mut log = self.log.clone();
+        let is_in_force = |(key, value): (&String, &Option<String>)| {
+            self.log
+                .latest()
+                .get(&**key)
+                .is_some_and(|all| all.iter().all(|it| it.value == value.as_deref()))
+        };
+        if !values.iter().all(is_in_force) {
+            log.insert(Entry::sign(log.change(author, values.clone()), unix_ms(), &self.identity));
+        }
+        self.local.check_change(&self.stored, &log, values)?;
+        Ok(approved(log, &self.stored, operator))
+    }
+
+    /// Takes in the entries that `from` may give this host. Returns whether any was new.
+    pub(super) fn merge_log(&mut self, from: Key, theirs: &Log) -> io::Result<bool> {
+        let (operators, mut log) = (&self.local.access.trust.operator_keys, self.log.clone());
+        let is_member = self.roster.member(from).is_some();
+        let is_trusted = is_member && operators.is_empty();
+        // An approval counts whoever brings it: a new host may be the first to bring its own.
+        let new = theirs
+            .beyond(&self.log)
+            .filter(|(_, it)| (is_member || operators.contains(&it.by)) && it.is_authentic());
+        let (approvals, changes): (Vec<_>, Vec<_>) =
+            new.partition(|(_, it)| matches!(it.body, Body::Approve(_)));
+        approvals
+            .into_iter()
+            .filter(|(_, it)| is_trusted || operators.contains(&it.by))
+            .for_each(|(_, it)| log.insert(it.clone()));
+        let approved = log.approved_by(operators);
+        changes
+            .into_iter()
+            .filter(|(id, _)| is_trusted || approved.contains(id))
+            .for_each(|(_, it)| log.insert(it.clone()));
+        let is_new = log != self.log;
+        self.commit_log(log).map(|()| is_new)
+    }
+
+    pub(super) fn commit_log(&mut self, log: Log) -> io::Result<()> {
+        if log != self.log {
+            store::write(&self.local.config.state_dir, self.me(), &log)?;
+            (self.source, self.log) = (merged(&self.local, &self.stored, &log), log);
+        }
+        Ok(())
+    }
+
+    /// Leaves out the new changes that lack an operator's approval, if this host requires one.
+    pub(super) fn acceptable(&self, mut changes: Changes) -> Changes {
+        let operators = &self.local.access.trust.operator_keys;
+        let approved = self.log.approved_by(operators);
+        changes.retain(|id| {
+            operators.is_empty() || approved.contains(id) || self.stored.changes.contains(id)
+        });
+        changes
     }
 
     /// Takes in the changes of `from`, if it is a member or they prove that it is. Returns whether any was new.
     pub(super) fn merge(&mut self, from: Key, changes: Changes) -> Result<bool, String> {
         let mut stored = self.stored.clone();
-        let new = stored.changes.merge(changes);
+        let new = stored.changes.merge(self.acceptable(changes));
         if self.roster.member(from).is_none() && self.source.roster(&stored).member(from).is_none()
         {
             return Err("its key is not a member's".to_owned());
@@ -147,9 +240,30 @@ impl Ledger {
         stored.anchor(&self.source.listed);
         stored.write(&self.source.config.state_dir, self.me())?;
         self.roster = self.source.roster(&stored);
+        self.source = merged(&self.local, &stored, &self.log);
         self.stored = stored;
         Ok(())
     }
+}
+
+/// Takes only what can be shared, since the file's text may have changes that wait for a restart.
+fn merged(local: &Source, stored: &Stored, log: &Log) -> Source {
+    let (mut source, shared) = (local.clone(), local.with_shared(stored, log).source);
+    (source.config.links, source.storage.mappings, source.text) =
+        (shared.config.links, shared.storage.mappings, shared.text);
+    source
+}
+
+/// An operator approves all that this host has, including what is older than the key.
+fn approved(mut log: Log, stored: &Stored, operator: Option<&NodeIdentity>) -> Log {
+    let Some(operator) = operator else { return log };
+    let mut ids = log.changes();
+    ids.extend(stored.changes.iter().map(|(id, _)| id.clone()));
+    let ids = &ids - &log.approved_by(&[Key(operator.peer_id())].into());
+    if !ids.is_empty() {
+        log.insert(Entry::sign(Body::Approve(ids), unix_ms(), operator));
+    }
+    log
 }
 
 pub(super) fn explain(why: &Exclusion) -> String {

@@ -1,4 +1,4 @@
-//! Everything that changes the configuration of a running daemon: joins, removals, SIGHUP and DNS.
+//! Everything that changes the configuration of a running daemon: joins, removals, shared settings, SIGHUP and DNS.
 //!
 //! The `registry` thread does the work, and sends the event loop each new configuration as [`News`].
 
@@ -10,6 +10,7 @@ mod registry;
 mod rejections;
 mod reload;
 mod removal;
+mod settings;
 mod spread;
 #[cfg(test)]
 mod tests;
@@ -30,7 +31,10 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::answer::{finish, refuse, wrong};
+use super::{
+    answer::{finish, refuse, wrong},
+    commands::Caller,
+};
 use crate::{
     api::membership::{LONGEST_TTL, MOST_USES, MembershipRequest, Removal},
     config::{
@@ -41,6 +45,7 @@ use crate::{
     drivers::{
         clock,
         membership::{Endpoint, listen},
+        requests::Operator,
     },
     identity::NodeIdentity,
     legible,
@@ -52,6 +57,7 @@ use rejections::Rejections;
 
 pub(super) enum News {
     Config(Arc<Config>, Directory),
+    Rules(Box<lifeboat_hypervisor::preflight::Settings>, crate::config::access::Trust),
     Notice(NoticeKind, String),
     Standing(Standing),
 }
@@ -95,7 +101,7 @@ impl Membership {
                 reloads.submit(Task::Reload);
             }
         });
-        let ledger = Ledger::new(identity, source, stored);
+        let ledger = Ledger::new(identity, source, stored, config.shared_log()?);
         let mut registry =
             Registry::new(ledger, Arc::clone(config), endpoint, tasks.clone(), sender);
         let standing = registry.start();
@@ -171,11 +177,17 @@ impl Membership {
         MembershipRequest::OPS.iter().any(|op| request.value["op"] == *op)
     }
 
-    pub(super) fn answer(&self, request: Request, node: &Node, config: &Config) {
+    pub(super) fn answer(&self, request: Request, caller: Caller, node: &Node, config: &Config) {
         let Request { value, responder } = request;
         match serde_json::from_value(value) {
             Err(why) => wrong(responder, format!("invalid request: {why}")),
-            Ok(MembershipRequest::Invite { ttl_ms, uses }) => self.invite(ttl_ms, uses, responder),
+            Ok(MembershipRequest::Invite { ttl_ms, uses }) => {
+                self.invite(ttl_ms, uses, caller.operator, responder)
+            }
+            Ok(MembershipRequest::Settings) => self.tasks.submit(Task::ShowSettings(responder)),
+            Ok(MembershipRequest::ChangeSettings { values, dry_run }) => {
+                self.tasks.submit(Task::ChangeSettings { values, dry_run, caller, responder })
+            }
             Ok(MembershipRequest::Unconfirmed) => self.tasks.submit(Task::Unconfirmed(responder)),
             Ok(MembershipRequest::PlanRemoval { host, force }) => {
                 if let Some((removal, _, responder)) =
@@ -187,7 +199,12 @@ impl Membership {
             Ok(MembershipRequest::Remove { host, peer, force }) => {
                 match self.plan_removal(&host, force, node, config, responder) {
                     Some((removal, key, responder)) if removal.peer == peer => {
-                        self.tasks.submit(Task::Remove { key, removal, responder });
+                        self.tasks.submit(Task::Remove {
+                            key,
+                            removal,
+                            operator: caller.operator,
+                            responder,
+                        });
                     }
                     Some((_, _, responder)) => {
                         refuse(responder, format!("{host} has another key now; try again"));
@@ -198,7 +215,7 @@ impl Membership {
         }
     }
 
-    fn invite(&self, ttl_ms: u64, uses: u32, responder: Responder) {
+    fn invite(&self, ttl_ms: u64, uses: u32, operator: Option<Operator>, responder: Responder) {
         if !(1..=LONGEST_TTL.as_millis()).contains(&ttl_ms.into()) {
             let days = LONGEST_TTL.as_secs() / 86_400;
             return wrong(responder, format!("--ttl must be above zero and at most {days} days"));
@@ -206,7 +223,7 @@ impl Membership {
         if !(1..=MOST_USES).contains(&uses) {
             return wrong(responder, format!("--uses must be from 1 to {MOST_USES}"));
         }
-        self.tasks.submit(Task::Invite { ttl_ms, uses, responder });
+        self.tasks.submit(Task::Invite { ttl_ms, uses, operator, responder });
     }
 
     /// Answers the client itself if the host cannot be removed.

@@ -14,6 +14,7 @@ use crate::{
     config::{
         NodeConfig,
         members::{Changes, Key},
+        shared::Log,
     },
     drivers::membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply, Request, connect},
 };
@@ -66,24 +67,62 @@ async fn answer(
     Ok(())
 }
 
-/// Makes sure that a host has `changes`. Returns its own, unless they are the same.
+/// Offers a host `changes`, and returns those that it then has.
 pub(super) async fn exchange(
     endpoint: &Endpoint,
     node: &NodeConfig,
     changes: Changes,
 ) -> Result<Changes, String> {
+    match compare(
+        endpoint,
+        node,
+        Request::Compare(changes.digest()),
+        Request::Exchange(changes.clone()),
+    )
+    .await?
+    {
+        Reply::Same => Ok(changes),
+        Reply::Changes(theirs) => Ok(theirs),
+        _ => Err("an unexpected answer".to_owned()),
+    }
+}
+
+/// The same for the shared settings.
+pub(super) async fn exchange_log(
+    endpoint: &Endpoint,
+    node: &NodeConfig,
+    log: Log,
+) -> Result<Log, String> {
+    match compare(
+        endpoint,
+        node,
+        Request::CompareLog(log.digest()),
+        Request::ExchangeLog(log.clone()),
+    )
+    .await?
+    {
+        Reply::Same => Ok(log),
+        Reply::Log(theirs) => Ok(theirs),
+        _ => Err("an unexpected answer".to_owned()),
+    }
+}
+
+async fn compare(
+    endpoint: &Endpoint,
+    node: &NodeConfig,
+    digest: Request,
+    whole: Request,
+) -> Result<Reply, String> {
     let (mut connection, _) = connect(endpoint, Key(node.peer), &node.addresses).await?;
     let replied = timeout(LIFETIME, async {
-        match connection.call(&Request::Compare(changes.digest())).await? {
-            Reply::Different => connection.call(&Request::Exchange(changes)).await,
+        match connection.call(&digest).await? {
+            Reply::Different => connection.call(&whole).await,
             reply => Ok(reply),
         }
     });
     match replied.await.unwrap_or_else(|late| Err(late.into())) {
-        Ok(Reply::Same) => Ok(Changes::default()),
-        Ok(Reply::Changes(theirs)) => Ok(theirs),
         Ok(Reply::Refused(why)) => Err(why),
-        Ok(Reply::Different | Reply::Welcome(_)) => Err("an unexpected answer".to_owned()),
+        Ok(reply) => Ok(reply),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -15,7 +15,7 @@ use super::{
     News, Standing,
     invitations::Invitations,
     ledger::{Ledger, explain, unix_ms},
-    network, reload,
+    network, reload, settings,
     spread::{FANOUT, Spread},
 };
 use crate::{
@@ -25,13 +25,18 @@ use crate::{
         address::Address,
         join::Welcome,
         members::{Changes, Hash, Key, Member, Secret, Token, store},
+        shared::{Body, Log, Values},
     },
     control::Responder,
     daemon::{
-        answer::{finish, refuse},
+        answer::{finish, refuse, wrong},
+        commands::Caller,
         start::directory,
     },
-    drivers::membership::{Endpoint, Reply, Request, names::Names},
+    drivers::{
+        membership::{Endpoint, Reply, Request, names::Names},
+        requests::Operator,
+    },
 };
 
 const TICK: Duration = Duration::from_secs(1);
@@ -47,14 +52,23 @@ pub(super) enum Task {
     Invite {
         ttl_ms: u64,
         uses: u32,
+        operator: Option<Operator>,
         responder: Responder,
     },
     Remove {
         key: Key,
         removal: Removal,
+        operator: Option<Operator>,
         responder: Responder,
     },
     Unconfirmed(Responder),
+    ShowSettings(Responder),
+    ChangeSettings {
+        values: Values,
+        dry_run: bool,
+        caller: Caller,
+        responder: Responder,
+    },
     /// A host has connected or tried to. It may have been away.
     Seen(Key),
     Request {
@@ -63,10 +77,11 @@ pub(super) enum Task {
         request: Request,
         reply: oneshot::Sender<Reply>,
     },
-    /// `digest` is that of this host's changes when the exchange began.
+    /// `digest` is that of this host's changes and log when the exchange began.
     Exchanged {
         with: Key,
-        digest: Hash,
+        digest: [Hash; 2],
+        log: Result<Log, String>,
         result: Result<Changes, String>,
     },
     Stop,
@@ -95,6 +110,8 @@ pub(super) struct Registry {
     news: UnboundedSender<News>,
     /// What the event loop was told last.
     config: Arc<Config>,
+    text: String,
+    log: Hash,
     standing: Standing,
 }
 
@@ -108,6 +125,8 @@ impl Registry {
         news: UnboundedSender<News>,
     ) -> Self {
         Self {
+            text: ledger.source().text.clone(),
+            log: ledger.log().digest(),
             started: ledger.source().clone(),
             invitations: Invitations::open(&config.state_dir, ledger.me()),
             names: Names::new(store::read_addresses(&config.state_dir, ledger.me())),
@@ -137,14 +156,24 @@ impl Registry {
             match task {
                 Task::Stop => return,
                 Task::Reload => self.reload(),
-                Task::Invite { ttl_ms, uses, responder } => match self.invite(ttl_ms, uses) {
-                    Ok(invitation) => finish(responder, &invitation),
-                    Err(why) => refuse(responder, why),
-                },
-                Task::Remove { key, removal, responder } => match self.remove(key) {
-                    Ok(()) => finish(responder, &removal),
-                    Err(why) => refuse(responder, why),
-                },
+                Task::Invite { ttl_ms, uses, operator, responder } => {
+                    match self.invite(ttl_ms, uses, operator) {
+                        Ok(invitation) => finish(responder, &invitation),
+                        Err(why) => refuse(responder, why),
+                    }
+                }
+                Task::Remove { key, removal, operator, responder } => {
+                    match self.remove(key, operator) {
+                        Ok(()) => finish(responder, &removal),
+                        Err(why) => refuse(responder, why),
+                    }
+                }
+                Task::ShowSettings(responder) => {
+                    finish(responder, &settings::view(&self.ledger, self.ledger.log()))
+                }
+                Task::ChangeSettings { values, dry_run, caller, responder } => {
+                    self.change_settings(values, dry_run, caller, responder)
+                }
                 Task::Unconfirmed(responder) => {
                     let pending = self.spread.pending();
                     let members = pending.filter_map(|key| self.ledger.roster().member(key));
@@ -158,7 +187,9 @@ impl Registry {
                 Task::Request { from, address, request, reply } => {
                     _ = reply.send(self.answer(from, address, request));
                 }
-                Task::Exchanged { with, digest, result } => self.exchanged(with, &digest, result),
+                Task::Exchanged { with, digest, log, result } => {
+                    self.exchanged(with, &digest, log, result)
+                }
             }
         }
     }
@@ -172,12 +203,14 @@ impl Registry {
             self.publish();
         }
         self.report();
+        self.invitations.drop_operators(unix_ms());
         if now - self.compared_at >= COMPARE_EVERY {
             self.compared_at = now;
             self.spread.hurry_some(self.others(), 1);
         }
         // Without changes there is nothing to spread: a static cluster makes no membership connections.
-        let spreads = !self.ledger.stored().changes.is_empty() && self.ledger.exclusion().is_none();
+        let spreads = !(self.ledger.stored().changes.is_empty() && self.ledger.log().is_empty())
+            && self.ledger.exclusion().is_none();
         if !spreads {
             self.spread.settle_all();
         }
@@ -192,20 +225,45 @@ impl Registry {
         let node = member.map(|member| member.node(self.names.resolved()));
         let (digest, changes) = (self.digest(), self.ledger.changes_for(with));
         let (endpoint, tasks) = (Arc::clone(&self.endpoint), self.tasks.clone());
+        let own_log = self.log_for(with);
         tokio::spawn(async move {
+            // The log goes first, because it has the approvals of the membership changes.
+            let log = match &node {
+                Some(node) if !own_log.is_empty() => {
+                    network::exchange_log(&endpoint, node, own_log).await
+                }
+                _ => Ok(own_log),
+            };
             let result = match node {
                 Some(node) => network::exchange(&endpoint, &node, changes).await,
                 None => Err("it is no longer listed".to_owned()),
             };
-            tasks.submit(Task::Exchanged { with, digest, result });
+            tasks.submit(Task::Exchanged { with, digest, log, result });
         });
     }
 
-    fn exchanged(&mut self, with: Key, digest: &Hash, result: Result<Changes, String>) {
+    fn exchanged(
+        &mut self,
+        with: Key,
+        digest: &[Hash; 2],
+        log: Result<Log, String>,
+        result: Result<Changes, String>,
+    ) {
         let is_current = *digest == self.digest();
         let is_member = self.ledger.roster().member(with).is_some();
         let merged = result.and_then(|theirs| match is_member {
-            true => self.merge(with, theirs),
+            true => {
+                let has_log = log.and_then(|log| {
+                    self.merge_log(with, &log)
+                        .map(|()| self.ledger.log().changes().is_subset(&log.changes()))
+                });
+                let has_changes =
+                    self.ledger.stored().changes.iter().all(|(id, _)| theirs.contains(id));
+                self.merge(with, theirs)?;
+                (has_log? && has_changes || !is_current)
+                    .then_some(())
+                    .ok_or("it has not accepted all changes".to_owned())
+            }
             false => Ok(()),
         });
         if let Err(why) = &merged {
@@ -220,11 +278,21 @@ impl Registry {
 
     fn answer(&mut self, from: Key, address: IpAddr, request: Request) -> Reply {
         let refused = match request {
-            Request::Compare(digest) if digest == self.digest() => {
-                self.spread.settle(from);
+            Request::Compare(digest) if digest == self.ledger.stored().changes.digest() => {
+                if self.ledger.log().is_empty() {
+                    self.spread.settle(from);
+                }
                 return Reply::Same;
             }
-            Request::Compare(_) => return Reply::Different,
+            Request::CompareLog(digest) if digest == self.ledger.log().digest() => {
+                return Reply::Same;
+            }
+            Request::Compare(_) | Request::CompareLog(_) => return Reply::Different,
+            Request::ExchangeLog(log) => {
+                return self
+                    .merge_log(from, &log)
+                    .map_or_else(Reply::Refused, |()| Reply::Log(self.log_for(from)));
+            }
             Request::Exchange(changes) => match self.merge(from, changes) {
                 Ok(()) => return Reply::Changes(self.ledger.changes_for(from)),
                 Err(_) if self.ledger.roster().former(from).is_some() => {
@@ -249,16 +317,92 @@ impl Registry {
     }
 
     fn merge(&mut self, from: Key, changes: Changes) -> Result<(), String> {
+        if self.ledger.acceptable(changes.clone()) != changes {
+            self.report_unapproved(from, "membership");
+        }
         if self.ledger.merge(from, changes)? {
             self.changed(FANOUT);
         }
         Ok(())
     }
 
-    fn invite(&mut self, ttl_ms: u64, uses: u32) -> Result<Invitation, String> {
+    fn merge_log(&mut self, from: Key, theirs: &Log) -> Result<(), String> {
+        let before = self.ledger.log().clone();
+        if self.ledger.merge_log(from, theirs).map_err(not_stored)? {
+            self.log_changed(&before, FANOUT);
+        }
+        if !theirs.changes().is_subset(&self.ledger.log().changes()) {
+            self.report_unapproved(from, "settings");
+        }
+        Ok(())
+    }
+
+    fn report_unapproved(&self, from: Key, what: &str) {
+        if let Some(Member { name, .. }) = self.ledger.roster().member(from) {
+            let text = problem!(
+                PermissionDenied,
+                "ignored a change of {what} from {name}, which no operator's key has signed; check that host"
+            );
+            self.notice(NoticeKind::Rejected, text);
+        }
+    }
+
+    /// Only members see the settings. A former member needs the approval of its removal.
+    fn log_for(&self, key: Key) -> Log {
+        let (roster, mut entries) = (self.ledger.roster(), Vec::from(self.ledger.log().clone()));
+        entries.retain(|it| {
+            roster.member(key).is_some()
+                || roster.former(key).is_some() && matches!(it.body, Body::Approve(_))
+        });
+        entries.into()
+    }
+
+    fn change_settings(
+        &mut self,
+        values: Values,
+        dry_run: bool,
+        caller: Caller,
+        responder: Responder,
+    ) {
+        if let Some(why) = self.ledger.exclusion() {
+            return refuse(responder, why);
+        }
+        let (before, author) =
+            (self.ledger.log().clone(), format!("{} on {}", caller.user, self.config.name));
+        let log = match settings::normalized(values, &before)
+            .and_then(|it| self.ledger.propose(author, &it, caller.operator.as_deref()))
+        {
+            Ok(log) => log,
+            Err(why) => {
+                return wrong(responder, problem!(ConfigInvalid, "nothing was changed: {why}"));
+            }
+        };
+        let view = settings::view(&self.ledger, &log);
+        if !dry_run {
+            if let Err(error) = self.ledger.commit_log(log) {
+                return refuse(responder, not_stored(error));
+            }
+            self.log_changed(&before, usize::MAX);
+        }
+        finish(responder, &view);
+    }
+
+    fn log_changed(&mut self, before: &Log, fanout: usize) {
+        self.changed(fanout);
+        settings::events(before, self.ledger.log())
+            .for_each(|(kind, text)| self.notice(kind, text));
+    }
+
+    fn invite(
+        &mut self,
+        ttl_ms: u64,
+        uses: u32,
+        operator: Option<Operator>,
+    ) -> Result<Invitation, String> {
         self.ledger.exclusion().map_or(Ok(()), Err)?;
         let now_ms = unix_ms();
         let secret = self.invitations.issue(now_ms, ttl_ms, uses).map_err(not_stored)?;
+        self.invitations.keep_operator(&secret, operator);
         let own = self.ledger.source().own();
         let mut addresses = own.addresses.clone();
         // Joins work without DNS, too. Many hosts resolve their own name to a loopback address.
@@ -286,22 +430,43 @@ impl Registry {
         }
         let failed = |why: String| problem!(RequestRefused, "{refused}: {why}");
         if self.ledger.is_new(&member).map_err(failed)? {
+            let (operator, required) = (
+                self.invitations.operator(secret),
+                &self.ledger.local().access.trust.operator_keys,
+            );
+            if !required.is_empty()
+                && !operator.as_ref().is_some_and(|it| required.contains(&Key(it.peer_id())))
+            {
+                return Err(problem!(
+                    TokenRefused,
+                    "{refused}: the token has no operator's key, as after a restart of the inviter; run `lifeboat invite` again"
+                ));
+            }
             // The token first: after a crash in between, the same key can repeat its join.
             let key = member.peer;
-            (self.invitations.spend(secret, key).and_then(|()| self.ledger.join(member)))
-                .map_err(|error| failed(not_stored(error)))?;
+            (self
+                .invitations
+                .spend(secret, key)
+                .and_then(|()| self.ledger.join(member, operator.as_deref())))
+            .map_err(|error| failed(not_stored(error)))?;
             self.changed(usize::MAX);
             // Its daemon does not run yet.
             self.spread.settle(key);
         }
         let ledger = &self.ledger;
-        Ok(Welcome::new(ledger.source(), ledger.roster(), ledger.stored(), self.names.resolved()))
+        Ok(Welcome::new(
+            ledger.local(),
+            ledger.roster(),
+            ledger.stored(),
+            self.names.resolved(),
+            ledger.log(),
+        ))
     }
 
-    fn remove(&mut self, key: Key) -> Result<(), String> {
+    fn remove(&mut self, key: Key, operator: Option<Operator>) -> Result<(), String> {
         self.ledger.exclusion().map_or(Ok(()), Err)?;
         if let Some(member) = self.ledger.roster().member(key).cloned() {
-            self.ledger.remove(&member).map_err(not_stored)?;
+            self.ledger.remove(&member, operator.as_deref()).map_err(not_stored)?;
             self.changed(usize::MAX);
         }
         Ok(())
@@ -368,13 +533,22 @@ impl Registry {
 
     fn publish(&mut self) {
         let config = self.ledger.source().effective(self.ledger.roster(), self.names.resolved());
-        if config != *self.config {
-            self.config = Arc::new(config);
+        if config != *self.config
+            || self.ledger.source().text != self.text
+            || self.ledger.log().digest() != self.log
+        {
+            (self.config, self.text, self.log) =
+                (Arc::new(config), self.ledger.source().text.clone(), self.ledger.log().digest());
             self.send_config();
         }
     }
 
     fn send_config(&self) {
+        let Source { storage, access, .. } = self.ledger.source();
+        self.send(News::Rules(
+            Box::new(self.config.with_identity(storage.clone())),
+            access.trust.clone(),
+        ));
         match directory(&self.config) {
             Ok(directory) => self.send(News::Config(Arc::clone(&self.config), directory)),
             Err(why) => {
@@ -413,8 +587,8 @@ impl Registry {
         keys.filter(|key| *key != self.ledger.me()).collect()
     }
 
-    fn digest(&self) -> Hash {
-        self.ledger.stored().changes.digest()
+    fn digest(&self) -> [Hash; 2] {
+        [self.ledger.stored().changes.digest(), self.ledger.log().digest()]
     }
 
     fn notice(&self, kind: NoticeKind, text: String) {

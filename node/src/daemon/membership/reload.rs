@@ -27,8 +27,7 @@ pub(super) fn keep_fixed(started: &Source, new: &mut Source) -> Vec<&'static str
         ("[log]", was.log != is.log),
         ("[hypervisor]", keep(&was.hypervisor, &mut is.hypervisor)),
         ("[timing]", keep(&was.timing, &mut is.timing)),
-        ("[storage]", keep(&started.storage.directories, &mut new.storage.directories)),
-        ("[[mapping]]", keep(&started.storage.mappings, &mut new.storage.mappings)),
+        ("read_group", started.access.read_group != new.access.read_group),
     ])
 }
 

@@ -17,7 +17,15 @@ fn ledger() -> (TempDir, Ledger) {
     options.state_dir = dir.path().to_owned();
     let made = config::init(dir.path(), "a1", &options).unwrap();
     let (source, stored) = Source::load(&made.config_file).unwrap();
-    (dir, Ledger::new(NodeIdentity::load(&made.key_file).unwrap(), source, stored))
+    (
+        dir,
+        Ledger::new(
+            NodeIdentity::load(&made.key_file).unwrap(),
+            source,
+            stored,
+            Default::default(),
+        ),
+    )
 }
 
 fn host(name: &str, port: u16) -> (NodeIdentity, Member) {
@@ -35,7 +43,7 @@ fn join(new: &Member, unix_ms: u64, by: &NodeIdentity) -> Changes {
 fn changes_are_taken_only_from_members_and_only_if_signed() {
     let (_dir, mut ledger) = ledger();
     let [(b1_key, b1), (b2_key, b2), (_, b3)] = [host("b1", 1), host("b2", 2), host("b3", 3)];
-    ledger.join(b1.clone()).unwrap();
+    ledger.join(b1.clone(), None).unwrap();
     assert!(ledger.merge(b2.peer, join(&b2, 1, &b2_key)).is_err());
     let mut forged = Change::sign(Action::Join, b2.clone(), 1, &b2_key);
     forged.by = b1.peer;
@@ -44,7 +52,7 @@ fn changes_are_taken_only_from_members_and_only_if_signed() {
 
     // A newcomer proves its own membership.
     assert_eq!(ledger.merge(b2.peer, join(&b2, 1, &b1_key)), Ok(true));
-    ledger.remove(&b1).unwrap();
+    ledger.remove(&b1, None).unwrap();
     assert!(ledger.merge(b1.peer, join(&b3, 1, &b1_key)).is_err());
     assert_eq!(ledger.merge(b2.peer, join(&b3, 1, &b1_key)), Ok(true));
     assert!(ledger.roster().members().iter().map(|one| &one.name).eq(["a1", "b2"]));
@@ -56,10 +64,10 @@ fn changes_are_taken_only_from_members_and_only_if_signed() {
 fn the_loser_of_a_clash_does_not_inherit_the_name() {
     let (_dir, mut ledger) = ledger();
     let [(b1_key, b1), (_, winner), (_, loser)] = [host("b1", 1), host("b2", 2), host("b2", 3)];
-    ledger.join(b1.clone()).unwrap();
-    ledger.join(winner.clone()).unwrap();
+    ledger.join(b1.clone(), None).unwrap();
+    ledger.join(winner.clone(), None).unwrap();
     ledger.merge(b1.peer, join(&loser, u64::MAX, &b1_key)).unwrap();
-    ledger.remove(&winner).unwrap();
+    ledger.remove(&winner, None).unwrap();
     assert!(ledger.roster().members().iter().map(|one| &one.name).eq(["a1", "b1"]));
 }
 
@@ -67,7 +75,7 @@ fn the_loser_of_a_clash_does_not_inherit_the_name() {
 fn a_change_that_cannot_be_stored_has_no_effect() {
     let (dir, mut ledger) = ledger();
     std::fs::create_dir(dir.path().join("members.json.new")).unwrap();
-    assert!(ledger.join(host("b1", 1).1).is_err());
+    assert!(ledger.join(host("b1", 1).1, None).is_err());
     assert_eq!(ledger.roster().members().len(), 1);
 }
 

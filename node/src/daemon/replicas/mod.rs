@@ -39,7 +39,7 @@ use crate::{
         clock,
         hypervisor::convert,
         replicas::{self, Call, Route, Service},
-        requests::Client,
+        requests::{Client, Operator, signing},
     },
 };
 
@@ -233,6 +233,7 @@ impl Standby {
         node: &Node,
         membership: &Membership,
         request: Value,
+        operator: Option<Operator>,
         responder: Responder,
     ) {
         let parsed = match OwnerRequest::OPS.iter().any(|op| request["op"] == *op) {
@@ -262,7 +263,7 @@ impl Standby {
         let (seen, client) =
             (Snapshot::of(node, with_vms, membership.former()), Arc::clone(&self.client));
         tokio::spawn(async move {
-            match serve(&service, &client, &seen, request).await {
+            match signing(operator, serve(&service, &client, &seen, request)).await {
                 Ok(answer) => finish(responder, &answer),
                 Err(Refusal::Wrong(why)) => wrong(responder, why),
                 Err(Refusal::NotNow(why)) => refuse(responder, why),

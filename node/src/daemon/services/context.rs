@@ -33,6 +33,8 @@ pub(super) enum Topic {
     Routes,
     Listener,
     Reload,
+    Shared,
+    Protect,
     Crash,
 }
 
@@ -147,6 +149,7 @@ impl Context {
                     | Topic::HookRun
                     | Topic::Routes
                     | Topic::Crash
+                    | Topic::Shared
             );
             Some(finding)
         };

@@ -10,6 +10,7 @@ mod memo;
 mod monitoring;
 mod observer;
 mod power;
+mod protect;
 mod routes;
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -54,6 +55,7 @@ impl Services {
         let mut tasks = JoinSet::new();
         tasks.spawn(reload(Arc::clone(&context), configs, publish));
         tasks.spawn(power::run(Arc::clone(&context)));
+        tasks.spawn(protect::run(Arc::clone(&context), config.state_dir.clone()));
         tasks.spawn(routes::run(Arc::clone(&context)));
         tasks.spawn(hook::run(Arc::clone(&context), queued));
         tasks.spawn(observer::run(Arc::clone(&context), queue));
@@ -157,18 +159,32 @@ fn runtime_left(
     ups.runtime_left(now).or(estimate).filter(|_| !on_mains)
 }
 
+fn report_skipped(context: &Context, settings: &ServiceSettings) {
+    let Some((key, why)) = settings.skipped.first_key_value() else {
+        context.clear(Topic::Shared);
+        return;
+    };
+    let text = problem!(
+        ConfigInvalid,
+        "the shared setting {key} is not applied: {why}; correct it or the file, and see `lifeboat config show`"
+    );
+    context.raise(Topic::Shared, text);
+}
+
 /// Reads the settings again for each new configuration, off the event loop.
 async fn reload(
     context: Arc<Context>,
     mut configs: watch::Receiver<Arc<Config>>,
     publish: watch::Sender<ServiceSettings>,
 ) {
+    report_skipped(&context, &publish.borrow());
     while configs.changed().await.is_ok() {
         let config = Arc::clone(&configs.borrow_and_update());
         let Ok(read) = spawn_blocking(move || config.service_settings()).await else { return };
         match read {
             Ok(settings) => {
                 context.clear(Topic::Reload);
+                report_skipped(&context, &settings);
                 publish.send_replace(settings);
             }
             Err(why) => context.raise(

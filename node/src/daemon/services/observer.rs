@@ -40,7 +40,7 @@ pub(super) async fn run(context: Arc<Context>, queue: Queue) {
 async fn count(context: &Context) {
     let (sender, mut events) = mpsc::channel(BACKLOG);
     let counting = async {
-        while let Some(FullEvent { event, recovery }) = events.recv().await {
+        while let Some(FullEvent { event, recovery, .. }) = events.recv().await {
             if recovery.is_some_and(|it| it.local) {
                 context.counters.recoveries.inc();
             } else if arrival(&event).is_some() {
@@ -120,7 +120,7 @@ async fn translate(context: &Context, mut events: mpsc::Receiver<FullEvent>, que
             false => Vec::new(),
         };
         let had_events = !batch.is_empty();
-        for FullEvent { event, recovery } in batch.drain(..) {
+        for FullEvent { event, recovery, .. } in batch.drain(..) {
             if let Some(recovery) = recovery.filter(|it| it.local) {
                 queue.push(payload::of_recovery(&view, &event, &recovery.vm));
             } else if let Some(name) = arrival(&event) {

@@ -1,6 +1,7 @@
 //! The daemon's side of the carrier: keeps one running, gives it each link's share, and turns its news into
 //! protocol inputs and notices.
 
+pub(crate) mod broker;
 mod hung;
 mod log;
 mod meter;

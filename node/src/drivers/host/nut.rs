@@ -4,7 +4,7 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use thiserror::Error;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::timeout,
 };
@@ -79,7 +79,19 @@ impl NutClient {
     }
 }
 
-async fn read(connection: &mut BufReader<TcpStream>, ups: &str) -> Result<Reading, NutError> {
+/// Reads these answers.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz(bytes: &[u8]) {
+    futures::FutureExt::now_or_never(read(
+        &mut BufReader::new(tokio::io::join(bytes, Vec::new())),
+        "ups",
+    ));
+}
+
+async fn read(
+    connection: &mut BufReader<impl AsyncRead + AsyncWrite + Unpin>,
+    ups: &str,
+) -> Result<Reading, NutError> {
     let status = get(connection, ups, "ups.status").await?.unwrap_or_default();
     let mut numbers = [None; 4];
     for (number, name) in numbers.iter_mut().zip(["runtime", "runtime.low", "charge", "charge.low"])
@@ -118,7 +130,7 @@ fn until_low(
 
 /// One variable; `None` if this UPS does not have it.
 async fn get(
-    connection: &mut BufReader<TcpStream>,
+    connection: &mut BufReader<impl AsyncRead + AsyncWrite + Unpin>,
     ups: &str,
     variable: &str,
 ) -> Result<Option<String>, NutError> {

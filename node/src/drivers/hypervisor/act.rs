@@ -359,6 +359,11 @@ impl Means {
             Err(reason) => return ArrivalEvent::Prepared(Err(reason)),
         };
         let ready = match &definition {
+            Some(_) if self.hypervisor.preflight().is_some() => {
+                return ArrivalEvent::Prepared(Err(
+                    "this host accepts a definition only with the VM's files".into(),
+                ));
+            }
             Some(definition) => self.hypervisor.define(definition).await,
             None if vm.is_only_disks() => self.prepare_for_disks(id.vm, &channels).await,
             None => self.hypervisor.prepare_arrival(there, &channels).await,

@@ -1,6 +1,12 @@
 //! Tells the carrier which images it may take an arriving guest's pages from.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    fs, io,
+    os::unix::fs::{DirBuilderExt, symlink},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use lifeboat_carrier::Image;
 use lifeboat_hypervisor::{Hypervisor, VmId};
@@ -12,6 +18,8 @@ use super::convert;
 use crate::drivers::{carrier::CarrierLink, host::page_cache::CacheLink};
 
 const INDEX_EVERY: Duration = Duration::from_secs(10);
+/// An image that a long scan has not reached by then is indexed by the next.
+const LINKED_FOR: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
@@ -19,6 +27,8 @@ pub(super) struct DiskPages {
     pub(super) hypervisor: Arc<dyn Hypervisor>,
     pub(super) carrier: CarrierLink,
     pub(super) page_cache: CacheLink,
+    /// The carrier can read an image only through a link in this directory.
+    pub(super) links: PathBuf,
 }
 
 impl DiskPages {
@@ -31,9 +41,30 @@ impl DiskPages {
             preflight
                 .page_sources(vm)?
                 .into_iter()
-                .map(|(path, is_shared)| Image::new(path, is_shared))
+                .filter_map(|(path, is_shared)| Some(Image::new(self.link(&path).ok()?, is_shared)))
                 .collect(),
         )
+    }
+
+    fn link(&self, image: &Path) -> io::Result<PathBuf> {
+        let link = self.links.join(format!(
+            "{:016x}",
+            getrandom::u64().map_err(|it| io::Error::other(it.to_string()))?
+        ));
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.links)?;
+        symlink(image, &link).map(|()| link)
+    }
+
+    fn remove_old_links(&self) {
+        let is_old = |link: &fs::DirEntry| {
+            link.metadata()
+                .and_then(|it| it.modified())
+                .is_ok_and(|at| at.elapsed().is_ok_and(|age| age > LINKED_FOR))
+        };
+        for link in fs::read_dir(&self.links).into_iter().flatten().flatten().filter(is_old) {
+            // The next call tries again.
+            let _ = fs::remove_file(link.path());
+        }
     }
 
     /// Keeps the images of the VMs that have a replica here indexed, until the daemon ends.
@@ -50,6 +81,7 @@ impl DiskPages {
             {
                 debug!(%error, "images are not indexed");
             }
+            self.remove_old_links();
             sleep(INDEX_EVERY).await;
         }
     }

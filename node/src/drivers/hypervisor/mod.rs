@@ -59,6 +59,7 @@ impl HypervisorDriver {
             hypervisor: Arc::clone(&hypervisor),
             carrier: carrier.clone(),
             page_cache: page_cache.link(),
+            links: super::carrier::broker::images(config),
         };
         tokio::spawn(disk_pages.clone().index_ahead());
         let queues = actor(Means {
@@ -80,6 +81,13 @@ impl HypervisorDriver {
     /// Applies a changed `[host]` section and member list to the next sample, and `[deduplication]` at once.
     pub(crate) fn reconfigure(&self, config: &Arc<Config>) {
         self.config.send_replace(Arc::clone(config));
+    }
+
+    /// Applies `[storage]`, `[[mapping]]` and `[confine]`.
+    pub(crate) fn set_settings(&self, settings: lifeboat_hypervisor::preflight::Settings) {
+        if let Some(preflight) = self.hypervisor.preflight() {
+            preflight.reconfigure(settings);
+        }
     }
 
     /// The carrier's page cache, which shares the host's memory with the VMs.

@@ -19,6 +19,7 @@ use tokio::{
 use crate::config::{
     join::Welcome,
     members::{Changes, Hash, Key, Member, Secret},
+    shared::Log,
 };
 
 /// The longest message: about 15,000 changes.
@@ -35,6 +36,9 @@ pub(crate) enum Request {
     /// The digest of the client's changes.
     Compare(Hash),
     Exchange(Changes),
+    /// The same two for the shared settings. An earlier release closes the connection.
+    CompareLog(Hash),
+    ExchangeLog(Log),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,6 +49,8 @@ pub(crate) enum Reply {
     Different,
     /// The client's changes are durable. These are the server's.
     Changes(Changes),
+    /// The server's log, with what it has accepted of the client's.
+    Log(Log),
     Refused(String),
 }
 

@@ -234,6 +234,7 @@ fn legible_answers(answers: Answers) -> Answers {
     let assessment = |mut assessment: Assessment| {
         make_legible(&mut assessment.findings);
         make_legible(&mut assessment.way_back);
+        make_legible(&mut assessment.unconfined);
         for file in &mut assessment.files {
             file.source = legible::name(&file.source);
             file.destination = legible::name(&file.destination);

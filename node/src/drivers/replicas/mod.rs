@@ -128,6 +128,10 @@ pub(crate) enum Request {
     },
     /// To the owner of a VM that is to be recovered: stop and undefine it, and keep its disks.
     GiveUp(RecoveryOrder),
+    /// Does nothing, but is refused unless the sender may recover the VM here.
+    MayRecover {
+        vm: VmId,
+    },
     /// To a VM's host. Response: its [`Definition`], if that can be read.
     Describe {
         vm: VmId,
@@ -374,6 +378,7 @@ impl Service {
             Request::TakeOverAt { order, kept, at_ms } => {
                 json!(self.take_over(order, kept.map(|it| *it), Some(at_ms)).await?)
             }
+            Request::MayRecover { .. } => json!(()),
             Request::GiveUp(order) => json!(self.give_up(order).await?),
             Request::Points(request) => {
                 points::serve(self.points()?, &self.decider, *request).await?

@@ -327,12 +327,12 @@ impl Service {
         accepted
             .await
             .map_err(|error| format!("the carrier of {} failed ({error})", config.name))?;
-        let this = Arc::clone(self);
+        let (this, sender) = (Arc::clone(self), (peer.name.clone(), peer.site.clone()));
         let task = tokio::spawn(async move {
             let _end = end;
             let connected = timeout(CONNECTS_WITHIN, listener.accept()).await;
             if let Ok(Ok(Ok(stream))) = connected.map(|it| it.map(|(stream, _)| for_driver(stream)))
-                && let Err(error) = this.driver().receive(vm, stream).await
+                && let Err(error) = this.driver().receive_from(vm, stream, sender).await
             {
                 debug!(%vm, %error, "a replication round ended");
             }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::{
     RequestError,
     rpc::{Incoming, Rpc},
+    signed::Signed,
 };
 use crate::config::Config;
 
@@ -58,9 +59,13 @@ impl Client {
         deadline: Instant,
     ) -> Result<T, RequestError> {
         let body = serde_json::to_value(request).map_err(RequestError::failed)?;
-        let response = match host == self.config().name {
-            true => self.handler.serve(self, host, body, deadline).await,
-            false => self.rpc.call(host, body, deadline).await,
+        let response = match Signed::wrap(&body, &self.config().name, host) {
+            None => self.deliver(host, body, deadline).await,
+            Some(signed) => match self.deliver(host, signed, deadline).await {
+                // An earlier release knows no signatures, and needs none.
+                Err(RequestError::Unsupported(_)) => self.deliver(host, body, deadline).await,
+                response => response,
+            },
         };
         let unreadable = |error| {
             RequestError::unknown(format!(
@@ -70,6 +75,18 @@ impl Client {
         response
             .and_then(|body| serde_json::from_value(body).map_err(unreadable))
             .map_err(RequestError::legible)
+    }
+
+    async fn deliver(
+        &self,
+        host: &str,
+        body: Value,
+        deadline: Instant,
+    ) -> Result<Value, RequestError> {
+        match host == self.config().name {
+            true => self.handler.serve(self, host, body, deadline).await,
+            false => self.rpc.call(host, body, deadline).await,
+        }
     }
 
     /// Takes in a peer's message. Requests are served in the background.

@@ -10,6 +10,7 @@ mod client;
 mod error;
 mod frame;
 mod rpc;
+pub(crate) mod signed;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -18,3 +19,13 @@ pub(crate) use self::{
     error::RequestError,
     frame::is_frame,
 };
+pub(crate) use signed::{Operator, signing};
+
+/// Decodes bytes as a frame, and as the JSON inside one.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz(bytes: &[u8]) {
+    let rpc = rpc::Rpc::new(|_, _| {});
+    let compressed = [vec![0], zstd::bulk::compress(bytes, 1).unwrap_or_default()].concat();
+    drop([bytes, &compressed].map(|it| rpc.receive("a1", it)));
+    crate::compat::requests::error("a1", &"report".into(), &String::from_utf8_lossy(bytes));
+}

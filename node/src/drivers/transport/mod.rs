@@ -353,3 +353,16 @@ fn listen_error(address: SocketAddr, error: libp2p::TransportError<io::Error>) -
     };
     TransportError::Listen { address, reason }
 }
+
+/// Decodes the wrappers of a message.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz(bytes: &[u8]) {
+    if let Some(message) = relayed::Relayed::decoded(bytes) {
+        assert_eq!(message.encoded(), bytes);
+    }
+    let _ = versions::Negotiation::new(versions::Supported::CURRENT).decode(
+        "a1",
+        bytes,
+        std::time::Instant::now(),
+    );
+}

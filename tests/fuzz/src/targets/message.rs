@@ -7,7 +7,7 @@ use crate::world::World;
 
 /// What every node decodes of what every other says.
 pub(super) const TARGET: Target =
-    Target { name: "message", run, seeds, longest: 4096, share_permille: 243 };
+    Target { name: "message", run, seeds, longest: 4096, share_permille: 200 };
 
 fn run(bytes: &[u8]) {
     // The version byte is the same in every message that gets any further.

@@ -10,6 +10,7 @@ mod journal;
 mod journal_file;
 mod message;
 mod node;
+mod peers;
 mod scenario;
 mod units;
 
@@ -51,6 +52,10 @@ pub const TARGETS: &[Target] = &[
     hypervisor::CONTROL,
     domain_xml::TARGET,
     units::TARGET,
+    peers::REQUESTS,
+    peers::LIBVIRT,
+    peers::HEADERS,
+    peers::FILES,
 ];
 
 /// The target of this name.

@@ -27,6 +27,7 @@ pub(crate) struct Incoming {
     interims: Mutex<BTreeMap<VmId, Interim>>,
     /// Has a file for each VM whose last transfer began in this boot.
     begun: PathBuf,
+    run_directory: PathBuf,
 }
 
 /// What a migrating guest has written since its replica's recovery point.
@@ -52,6 +53,7 @@ impl Incoming {
             sessions: Mutex::default(),
             interims: Mutex::default(),
             begun: run_directory.join("lifeboat-incoming"),
+            run_directory: run_directory.into(),
         }
     }
 
@@ -130,6 +132,16 @@ impl Incoming {
 
     /// Returns once the VM's thread can change nothing more.
     pub(crate) fn stop(&self, vm: VmId) {
+        self.end_session(vm);
+        if let Err(error) = if_present(fs::remove_file(crate::libvirt::api::sockets::permit(
+            &self.run_directory,
+            vm,
+        ))) {
+            tracing::warn!(%vm, %error, "cannot remove a migration's permit");
+        }
+    }
+
+    fn end_session(&self, vm: VmId) {
         let Some(session) = lock(&self.sessions).get(&vm).cloned() else { return };
         session.interrupt.trigger("the migration was cancelled");
         drop(lock(&session.working));

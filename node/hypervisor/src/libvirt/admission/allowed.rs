@@ -64,7 +64,11 @@ impl<'a> Allowed<'a> {
         ];
         let allowed = pools.next().is_some()
             || is_below(&resolved, self.directories.iter().chain(&of_libvirt));
-        if allowed { Ok(resolved) } else { Err(not_allowed(path)) }
+        if allowed && !paths::is_reserved(&resolved) {
+            Ok(resolved)
+        } else {
+            Err(not_allowed(path))
+        }
     }
 }
 

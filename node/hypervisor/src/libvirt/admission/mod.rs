@@ -3,6 +3,7 @@
 //! The same decision answers `plan` and opens every migration. It changes nothing on the host.
 
 mod allowed;
+pub(super) mod confinement;
 mod devices;
 mod files;
 mod occupant;
@@ -28,6 +29,7 @@ use crate::{
     files::paths,
     libvirt::{
         api::{calls, domain::id_of, domain_xml, failure::Failure, raw, xml},
+        confine::Inspector,
         disks::overlay,
         host::{Host, autostart, host_checks},
         needs::{
@@ -56,6 +58,7 @@ pub(super) struct Decision {
     pub(super) mirrors_holes: bool,
     /// Directories to create for console logs and sockets.
     pub(super) directories: Vec<PathBuf>,
+    pub(super) inspector: Inspector,
 }
 
 pub(super) fn decide(
@@ -77,7 +80,26 @@ pub(super) fn decide(
         Rewrite { mapping: mapping(host, manifest, &pools, &mut findings), ..Rewrite::default() };
 
     let mapping = rewrite.mapping.clone();
-    let allowed = Allowed::new(manifest, &pools, &host.settings.directories);
+    let (inspector, settings) =
+        (confinement::inspector(host, connection, manifest)?, host.settings());
+    let mut refusals = confinement::review(&inspector, manifest, &rewrite)?;
+    if inspector.enforces() && !refusals.is_empty() {
+        let assessment = Assessment {
+            findings: distinct([findings, refusals].concat()),
+            fingerprint: fingerprint(host, manifest),
+            ..Assessment::default()
+        };
+        let actions = manifest.items.iter().map(|_| Action::Blocked).collect();
+        return Ok(Decision {
+            assessment,
+            actions,
+            rewrite,
+            mirrors_holes: false,
+            directories: Vec::new(),
+            inspector,
+        });
+    }
+    let allowed = Allowed::new(manifest, &pools, &settings.directories);
     let earlier = Earlier::of(host, manifest.vm);
     let destination = Destination {
         earlier: &earlier,
@@ -102,6 +124,15 @@ pub(super) fn decide(
             migration_only.extend_from_slice(&findings[before..]);
         }
     }
+    for (refusal, spares_replica) in
+        confinement::review_actions(&inspector, manifest, &rewrite, &actions)
+    {
+        migration_only.extend((spares_replica && inspector.enforces()).then(|| refusal.clone()));
+        refusals.push(refusal);
+    }
+    if inspector.enforces() {
+        findings.append(&mut refusals);
+    }
     replicas::use_replica(host, manifest, &mapping, &mut actions, &mut findings);
     let mirrors_holes =
         connection.lib_version()?.min(manifest.libvirt_version) >= MIRRORS_HOLES_SINCE;
@@ -114,7 +145,9 @@ pub(super) fn decide(
                 .filter_map(|(item, action)| space::count_holes(item, action)),
         );
     }
-    space::count_as_free(&mut actions, |filesystem| host.records.reclaimable(filesystem));
+    if settings.confinement.min_retention.is_none() {
+        space::count_as_free(&mut actions, |filesystem| host.records.reclaimable(filesystem));
+    }
     let free_bytes = space::check(&mut actions, &arrivals, &mut findings);
 
     let mut directories = Vec::new();
@@ -139,7 +172,7 @@ pub(super) fn decide(
         findings.extend(rewrite.adapt_consoles(
             domain,
             &manifest.addresses,
-            &host.settings.addresses,
+            &host.settings().addresses,
             running,
         ));
         for directory in devices::missing_directories(domain) {
@@ -156,7 +189,7 @@ pub(super) fn decide(
     let mut assessment = Assessment {
         allows_restart: !findings.iter().any(blocks_boot) && boots_with_its_disks(manifest),
         segments: networks::segments(manifest, &mapping),
-        way_back: way_back::check(&host.settings, manifest).into_iter().collect(),
+        way_back: way_back::check(&host.settings(), manifest).into_iter().collect(),
         free_bytes,
         migration_only,
         fingerprint: fingerprint(host, manifest),
@@ -183,13 +216,23 @@ pub(super) fn decide(
             replica,
         });
     }
-    for finding in findings {
-        if !assessment.findings.contains(&finding) {
-            assessment.findings.push(finding);
-        }
-    }
+    let as_warning = |it: Finding| {
+        Finding::warning(
+            "unconfined",
+            format!("confinement would refuse it: {}", it.problem),
+            it.fix,
+        )
+    };
+    assessment.unconfined = distinct(refusals).into_iter().map(as_warning).collect();
+    assessment.findings = distinct(findings);
     host.assessed.note(manifest, &assessment);
-    Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories })
+    Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories, inspector })
+}
+
+fn distinct(mut findings: Vec<Finding>) -> Vec<Finding> {
+    let mut seen = BTreeSet::new();
+    findings.retain(|it| seen.insert((it.blocks, it.to_string())));
+    findings
 }
 
 /// False for a transient VM, and for one that writes to a disk that its persistent definition lacks.
@@ -230,14 +273,10 @@ pub(super) fn mapping(
     pools: &[Pool],
     findings: &mut Vec<Finding>,
 ) -> Mapping {
-    let site = &host.settings.site;
-    let mut mapping = host
-        .settings
-        .mappings
-        .get(site)
-        .or(manifest.mappings.get(site))
-        .cloned()
-        .unwrap_or_default();
+    let settings = host.settings();
+    let site = &settings.site;
+    let mut mapping =
+        settings.mappings.get(site).or(manifest.mappings.get(site)).cloned().unwrap_or_default();
     for theirs in &manifest.pools {
         match pools
             .iter()

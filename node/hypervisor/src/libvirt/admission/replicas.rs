@@ -31,7 +31,7 @@ pub(crate) fn use_replica(
     let obstacle =
         decided().find_map(|(item, action)| Some((item, obstacle(manifest, item, action)?)));
     // Its kept disks then seed the replica.
-    let returns = terms.as_ref().is_some_and(|it| it.host == host.settings.host)
+    let returns = terms.as_ref().is_some_and(|it| it.host == host.settings().host)
         && retired::exists(&host.config.definitions, manifest.vm);
     match (purpose, obstacle) {
         (Purpose::Round, None) => {}

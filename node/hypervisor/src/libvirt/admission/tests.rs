@@ -99,6 +99,7 @@ impl Hosts {
             change(item);
         }
         let manifest = Manifest {
+            snapshots: None,
             checkpoints: [].into(),
             vm: VM,
             name: "web".into(),

@@ -60,6 +60,11 @@ pub(crate) fn daemon_socket(configured: &Path) -> PathBuf {
     }
 }
 
+/// The file that lets a VM's source reach libvirt.
+pub(crate) fn permit(run_directory: &Path, vm: VmId) -> PathBuf {
+    run_directory.join(format!("lifeboat-permits/{vm}.json"))
+}
+
 pub(crate) fn files(channels: &[Channel]) -> Option<PathBuf> {
     channels
         .iter()

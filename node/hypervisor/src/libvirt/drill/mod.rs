@@ -51,7 +51,10 @@ fn adapted(
     )?;
     let mapping =
         admission::mapping(host, &described.manifest, &Pool::all(connection)?, &mut Vec::new());
-    Rewrite { mapping, ..Rewrite::default() }.apply(&text)
+    let rewrite = Rewrite { mapping, ..Rewrite::default() };
+    let inspector = admission::confinement::inspector(host, connection, &described.manifest)?;
+    inspector.admit(&rewrite.apply(&described.manifest.with_devices_on_files(&text)?)?)?;
+    rewrite.apply(&text)
 }
 
 pub(super) fn plan(

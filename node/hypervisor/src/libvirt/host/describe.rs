@@ -57,9 +57,10 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         may_lose_snapshots: false,
         host_cpu: None,
         libvirt_version: connection.lib_version()?,
-        addresses: host.settings.addresses.clone(),
-        mappings: host.settings.mappings.clone(),
+        addresses: host.settings().addresses.clone(),
+        mappings: host.settings().mappings.clone(),
         protection: None,
+        snapshots: None,
         checkpoints: bitmaps::foreign_checkpoints(domain)?,
         name,
     };
@@ -145,6 +146,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
     }
     manifest.pools = pools.into_iter().filter(|pool| named_pools.contains(&pool.name)).collect();
     manifest.items = survey.items;
+    manifest.snapshots = snapshots::hardware(&snapshots)?;
     Ok(Manifest {
         protection: travelling(host, &manifest),
         findings,
@@ -233,8 +235,8 @@ pub(crate) fn add_evidence(
                 });
                 let on_other_hosts = *shareable && Filesystem::of(&local.resolved)?.networked;
                 let unseen = on_other_hosts.then(|| "a VM of another host probably".into());
-                local.other_writer =
-                    writer.map(|name| format!("VM {name}")).or(unseen).filter(|_| *writable);
+                local.written_by = writer.map(|name| format!("VM {name}")).or(unseen);
+                local.other_writer = local.written_by.clone().filter(|_| *writable);
             }
             Backend::Network { servers, addresses } => *addresses = sharing::addresses(servers),
             Backend::Opaque => {}
@@ -267,7 +269,7 @@ fn travelling(host: &Host, manifest: &Manifest) -> Option<Travelling> {
         (record.untracked_bytes(manifest, run.as_deref()), record.has_lost_disk());
     let deleted = record.deleted_disks();
     let Protection { terms, obsolete, bitmaps, frozen, .. } = record;
-    let (site, name) = (&host.settings.site, &host.settings.host);
+    let (site, name) = (&host.settings().site, &host.settings().host);
     let reversed = terms
         .as_ref()
         .map_or_else(|| Terms::new(site.clone(), name.clone(), 0), |it| it.towards(site, name));

@@ -2,6 +2,7 @@
 
 pub(super) mod autostart;
 pub(super) mod describe;
+mod emulators;
 pub(super) mod guests;
 pub(super) mod host_checks;
 pub(super) mod listed;
@@ -9,7 +10,10 @@ pub(super) mod metadata;
 pub(crate) mod obstacles;
 pub(crate) mod page_sources;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
 
 use self::listed::Listed;
 use crate::{
@@ -26,7 +30,8 @@ use crate::{
 
 pub(crate) struct Host {
     pub(crate) config: LibvirtConfig,
-    pub(crate) settings: Settings,
+    settings: Mutex<Arc<Settings>>,
+    pub(crate) emulators: emulators::Emulators,
     pub(crate) client: Arc<Client>,
     pub(crate) records: Arc<Records>,
     pub(crate) activity: Activity,
@@ -54,9 +59,18 @@ impl Host {
             subscribers: Subscribers::default(),
             owner: Arc::default(),
             config,
-            settings,
+            settings: Mutex::new(settings.into()),
+            emulators: Default::default(),
             records,
         })
+    }
+
+    pub(crate) fn settings(&self) -> Arc<Settings> {
+        Arc::clone(&super::support::lock(&self.settings))
+    }
+
+    pub(crate) fn reconfigure(&self, settings: Settings) {
+        *super::support::lock(&self.settings) = settings.into();
     }
 
     /// The directory for the sockets of `qemu-nbd`.

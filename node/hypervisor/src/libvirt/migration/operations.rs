@@ -58,9 +58,10 @@ impl Migrations {
         let owner = self.host.owner.get().await?;
         let prepare = move |migrations: &Arc<Migrations>, _: &Connect| {
             let listen = |socket: std::path::PathBuf| {
-                let host = Arc::downgrade(&migrations.host);
+                let (host, channels) = (Arc::downgrade(&migrations.host), channels.clone());
                 migrations.host.activity.incoming.listen(vm, &socket, move |channel| {
-                    host.upgrade().map_or(Ok(()), |host| receive::run(&host, vm, channel, owner))
+                    host.upgrade()
+                        .map_or(Ok(()), |host| receive::run(&host, vm, channel, &channels, owner))
                 })
             };
             sockets::prepare_for_qemu(&channels, owner)

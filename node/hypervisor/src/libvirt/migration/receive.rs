@@ -5,18 +5,19 @@ use std::{io, sync::Arc};
 use virt::sys;
 
 use crate::{
-    VmId,
+    Channel, VmId,
     files::{at, channel::FileChannel, image, paths, status::Stamp},
     libvirt::{
         activity::phase::Work,
-        admission,
+        admission::{self, confinement},
         api::{calls, client::DEFINE, domain_xml, failure::Failure, owner::Owner, snapshots},
+        confine::{Inspector, permit::Permit},
         disks::{
             overlay,
             staging::{self, Staged},
         },
         host::Host,
-        needs::{self, Item, placement::Placement, pools::Pool},
+        needs::{self, Item, placement::Placement, pools::Pool, rewrite::Rewrite},
         records::arrival::{Arrival, Placed},
         replicas::{interim, update},
         transfer::{
@@ -30,18 +31,19 @@ pub(super) fn run(
     host: &Arc<Host>,
     vm: VmId,
     channel: &FileChannel,
+    channels: &[Channel],
     qemu: Option<Owner>,
 ) -> Result<(), Failure> {
     let waits = |_| channel.check_open().is_ok();
     let turn = host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits)?;
     update::settle_replacements(host, vm)?;
-    Receiver::accept(host, vm, channel, qemu, false)?.receive()?;
+    Receiver::accept(host, vm, channel, qemu, false)?.receive(channels)?;
     drop(turn);
     Ok(interim::receive(host, vm, channel)?)
 }
 
 impl Receiver<'_> {
-    fn receive(&self) -> Result<(), Failure> {
+    fn receive(&self, channels: &[Channel]) -> Result<(), Failure> {
         let (mut ready, lineage) = update::obtain_all(self)?;
         let replicated = self.manifest.items.iter().zip(&self.decision.actions);
         for (item, to) in replicated.filter_map(|(item, action)| Some((item, action.placement()?)))
@@ -59,10 +61,24 @@ impl Receiver<'_> {
             staging::create_directory(directory, None, None).map_err(at(directory))?;
         }
         self.refresh_pools()?;
-        if let Some(definition) = &finish.definition {
-            self.define(definition, &finish)?;
+        let inspector = confinement::inspector(self.host, &self.connection, &self.manifest)?;
+        finish.snapshots.iter().try_for_each(|it| inspector.admit(&it.xml))?;
+        match &finish.definition {
+            Some(definition) => self.define(&inspector, definition, &finish)?,
+            None => self.permit(inspector, channels)?,
         }
         Ok(self.channel.send(&())?)
+    }
+
+    /// Lets the source's libvirt migrate the guest.
+    fn permit(&self, inspector: Inspector, channels: &[Channel]) -> Result<(), Failure> {
+        confinement::admit_save(&inspector, &self.manifest.name, &Rewrite::default())?;
+        let retains = self.host.settings().confinement.min_retention.is_some();
+        let placed = self.decision.actions.iter().filter_map(|action| action.placement());
+        let retained =
+            placed.filter(|to| retains && to.replica.is_some()).map(|to| to.path.clone());
+        Ok(Permit::new(inspector, channels, retained.collect())
+            .issue(&self.host.config.run_directory)?)
     }
 
     /// A disk's replica under the disk's name, and for a running guest an empty overlay for QEMU to mirror into.
@@ -153,14 +169,21 @@ impl Receiver<'_> {
         Ok(())
     }
 
-    fn define(&self, definition: &str, finish: &Finish) -> Result<(), Failure> {
+    fn define(
+        &self,
+        inspector: &Inspector,
+        definition: &str,
+        finish: &Finish,
+    ) -> Result<(), Failure> {
         let (vm, connection) = (self.manifest.vm, &self.connection);
         if domain_xml::describe(definition).map_err(Failure::Refused)?.id != Some(vm)
             || calls::find(connection, vm)?.is_some()
         {
             return Err(Failure::Refused("the definition would replace that of another VM".into()));
         }
+        inspector.admit(definition)?;
         if self.manifest.live_xml.is_some() {
+            confinement::admit_save(inspector, &self.manifest.name, &self.decision.rewrite)?;
             let save = needs::managed_save(&self.manifest.name);
             let saved = connection.save_image_xml_desc(
                 &save.to_string_lossy(),
@@ -171,6 +194,7 @@ impl Receiver<'_> {
                 connection.save_image_define_xml(&save.to_string_lossy(), &adapted, 0)?;
             }
         }
+        confinement::admit_save(inspector, &self.manifest.name, &Rewrite::default())?;
         // The VM is reported neither as absent nor as complete until this is done.
         let _order = self
             .host

@@ -77,11 +77,28 @@ pub(crate) struct Manifest {
     /// The names of other tools' checkpoints.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) checkpoints: BTreeSet<String>,
+    /// The hardware of all its snapshots, as one definition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) snapshots: Option<String>,
 }
 
 impl Manifest {
     pub(crate) fn definitions(&self) -> impl Iterator<Item = &str> {
         self.live_xml.iter().chain(&self.persistent_xml).map(String::as_str)
+    }
+
+    /// A definition as it is after a recovery, which puts the block devices that the guest writes to on files.
+    pub(crate) fn with_devices_on_files(
+        &self,
+        text: &str,
+    ) -> Result<String, super::api::failure::Failure> {
+        let mut devices = self.items.iter().filter(|item| item.is_device() && item.writable);
+        devices.try_fold(text.to_owned(), |text, item| match &item.target {
+            Some(target) if text.contains(&item.name) => {
+                rewrite::put_on_file(&text, target, &item.file_path())
+            }
+            _ => Ok(text),
+        })
     }
 
     /// `None` for a VM that is not protected.
@@ -214,6 +231,9 @@ pub(crate) struct Local {
     pub(crate) has_writer: bool,
     /// Who else is defined to write to it.
     pub(crate) other_writer: Option<String>,
+    /// The same, also if this VM only reads it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) written_by: Option<String>,
     pub(crate) access: Access,
     pub(crate) directory_access: Access,
     pub(crate) header: Option<Qcow2>,

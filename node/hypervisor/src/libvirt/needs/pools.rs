@@ -75,7 +75,7 @@ impl Pool {
     }
 
     /// Does not ask libvirt, whose list of volumes is only as new as the last refresh.
-    pub(super) fn address_of(&self, volume: &str) -> Address {
+    pub(crate) fn address_of(&self, volume: &str) -> Address {
         let name = format!("volume {volume} of pool {}", self.name);
         match (&self.remote, &self.directory) {
             (Some((_, servers)), _) => Address::Network { name, servers: servers.clone() },

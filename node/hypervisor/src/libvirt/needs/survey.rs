@@ -238,6 +238,7 @@ fn examine_at(path: &Path, resolved: PathBuf, may_be_qcow2: bool) -> io::Result<
         directory_access: Access::of(&fs::metadata(paths::directory(path))?),
         header: if may_be_qcow2 && size > 0 { Qcow2::read(&file)? } else { None },
         other_writer: None,
+        written_by: None,
         probe: None,
         digest: None,
         resolved,

@@ -68,7 +68,7 @@ pub(super) fn describe(
     let lasting = format!(
         "{summary:?} {text} {networked:?} {:?} {:?}",
         Vec::from_iter(files),
-        host.settings.mappings
+        host.settings().mappings
     );
     summary.digest = blake3::hash(lasting.as_bytes()).to_hex()[..32].to_owned();
     let mut manifest = Manifest {

@@ -292,10 +292,10 @@ pub(crate) fn arrived(
             frozen: protection.frozen,
             ..Protection::default()
         };
-        if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings.site) {
+        if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings().site) {
             record.set_terms(Some(protection.reversed.clone()));
         }
-        record.obsolete.remove(&host.settings.host);
+        record.obsolete.remove(&host.settings().host);
         if let Some(terms) = protection.terms.as_ref().filter(|_| protection.is_last_copy) {
             record.obsolete.remove(&terms.host);
         }

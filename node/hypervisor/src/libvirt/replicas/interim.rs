@@ -137,6 +137,9 @@ pub(crate) fn commit(
     point.instant_ms = None;
     point.disks.iter_mut().for_each(|held| held.stamp = None);
     if let Err(error) = super::history::save(host, vm, &replica, &point) {
+        if super::history::minimum::applies(host) {
+            return Err(error);
+        }
         tracing::warn!(%vm, %error, "cannot keep the earlier recovery points");
     }
     replica.point = Some(point);

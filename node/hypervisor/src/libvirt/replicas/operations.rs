@@ -187,6 +187,7 @@ impl Replication {
         self: &Arc<Self>,
         vm: VmId,
         stream: UnixStream,
+        sender: Option<(String, String)>,
     ) -> Result<(), HypervisorError> {
         let qemu = self.host.owner.get().await?;
         let work = move |replication: &Arc<Replication>,
@@ -197,7 +198,7 @@ impl Replication {
             let turn = replication.host.activity.begin_while(vm, Work::Round, interrupt, |_| true);
             let received = turn.map_err(Failure::from).and_then(|_turn| {
                 promotion::settle(&replication.host, connection, vm)?;
-                update::run_round(&replication.host, vm, &channel, qemu)
+                update::run_round(&replication.host, vm, &channel, qemu, sender)
             });
             received.inspect_err(|failure| channel.fail_and_drain(&failure.to_string()))
         };
@@ -250,7 +251,9 @@ impl Replication {
                     .get(vm)
                     .unwrap_or_default()
                     .refuse_if_used(&replication.host, connection)?;
-                if !replication.host.records.histories.get(vm).points.is_empty() {
+                if super::history::minimum::applies(&replication.host) {
+                    storage::try_keep_points(&replication.host, vm, None)?;
+                } else if !replication.host.records.histories.get(vm).points.is_empty() {
                     storage::keep_points(&replication.host, vm, None);
                 }
                 // A VM that lives here needs the read-only files.

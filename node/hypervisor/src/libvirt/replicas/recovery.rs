@@ -183,7 +183,13 @@ fn plan(
         return Err(Failure::Refused("the definition is of another VM".into()));
     }
 
-    let machine = Manifest { items: Vec::new(), ..described.manifest.clone() };
+    let persistent_xml = Some(described.manifest.with_devices_on_files(described.text())?);
+    let machine = Manifest {
+        items: Vec::new(),
+        snapshots: None,
+        persistent_xml,
+        ..described.manifest.clone()
+    };
     let decision = admission::decide(host, connection, &machine)?;
     let mut findings = decision.assessment.findings.clone();
     let has_domain = calls::find(connection, vm)?.is_some();
@@ -315,6 +321,12 @@ fn define(
             text = rewrite::put_on_file(&text, target, &held.path)?;
         }
     }
+    decision.inspector.admit(&text)?;
+    admission::confinement::admit_save(
+        &decision.inspector,
+        &described.manifest.name,
+        &Default::default(),
+    )?;
     connection.define_domain_xml(&text)?;
     Ok(sync_definitions()?)
 }

@@ -234,18 +234,25 @@ fn merge_backlog(held: &Held, item: &Item) -> io::Result<()> {
 
 /// Keeps the earlier recovery points of a replica that is about to be deleted. `domain` has taken its files over.
 pub(super) fn keep_points(host: &Host, vm: VmId, domain: Option<&Domain>) {
-    let Some(mut replica) = host.records.replicas.get(vm) else { return };
-    let kept = replica
-        .resume_merge(host, vm)
-        .map_err(Failure::from)
-        .and_then(|()| replica.take_back(host, vm));
+    let Some(replica) = host.records.replicas.get(vm) else { return };
     // They must not keep a VM from booting.
-    if let Err(failure) = kept.and_then(|()| seal::detach(host, vm, &replica, domain)) {
+    if let Err(failure) = try_keep_points(host, vm, domain) {
         tracing::warn!(
             "the earlier recovery points of {} cannot be kept ({failure}) [replica-damaged]",
             replica.name
         );
     }
+}
+
+pub(super) fn try_keep_points(
+    host: &Host,
+    vm: VmId,
+    domain: Option<&Domain>,
+) -> Result<(), Failure> {
+    let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    replica.resume_merge(host, vm)?;
+    replica.take_back(host, vm)?;
+    seal::detach(host, vm, &replica, domain)
 }
 
 /// Where a recovery point keeps an item of device state.

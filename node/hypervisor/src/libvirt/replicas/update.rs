@@ -189,7 +189,14 @@ impl Update<'_> {
             let point = replica.point.as_ref();
             let old =
                 point.and_then(|it| Some((it, it.disks.iter().find(|it| it.file == disk.file)?)));
-            if !self.prepare(disk, old.is_some() && damage.is_none()).map_err(at(disk.file))? {
+            let exists =
+                self.prepare(disk, old.is_some() && damage.is_none()).map_err(at(disk.file))?;
+            crate::libvirt::confine::check_backing(
+                &self.decision.inspector,
+                disk.file,
+                &disk.item.format,
+            )?;
+            if !exists {
                 continue;
             }
             let Some((point, old)) = old else { continue };
@@ -336,8 +343,16 @@ impl Update<'_> {
 
     fn commit(&self, replica: &mut Replica, commit: Commit, state: Vec<Held>) -> io::Result<()> {
         let (vm, disks) = (self.manifest.vm, self.disks());
+        let described = &commit.described.manifest;
+        // The replica is later opened in the format that is described here.
+        let differs = |it: &Item| {
+            disks.values().any(|disk| disk.item.name == it.name && disk.item.format != it.format)
+        };
+        if described.vm != vm || described.items.iter().any(differs) {
+            return Err(unexpected("another VM's description"));
+        }
         let has_room_for_history = self.check_room(&disks, 2).is_ok();
-        self.check_room(&disks, 1)?;
+        self.check_room(&disks, 1 + u64::from(history::minimum::applies(self.host)))?;
         let mapping = &self.decision.rewrite.mapping;
         let chains = disks.values().flat_map(|disk| self.manifest.backing_chain(disk.item));
         let backings = chains.filter(|item| item.local().is_some()).map(|item| {
@@ -364,7 +379,7 @@ impl Update<'_> {
             instant_ms: commit.instant_ms,
         };
         point.disks.iter().chain(&point.state).try_for_each(|held| point.item(held).map(drop))?;
-        if has_room_for_history {
+        if has_room_for_history || history::minimum::applies(self.host) {
             history::save(self.host, vm, replica, &point)?;
         }
         (replica.point, replica.doubted) = (Some(point), BTreeSet::new());
@@ -454,6 +469,7 @@ pub(crate) fn run_round(
     vm: VmId,
     channel: &FileChannel,
     qemu: Option<Owner>,
+    sender: Option<(String, String)>,
 ) -> Result<(), Failure> {
     if !host.records.histories.is_readable(vm) {
         return Err(Failure::Refused(
@@ -461,7 +477,18 @@ pub(crate) fn run_round(
         ));
     }
     settle_replacements(host, vm)?;
-    let received = obtain_all(&Receiver::accept(host, vm, channel, qemu, true)?).map(drop);
+    let receiver = Receiver::accept(host, vm, channel, qemu, true)?;
+    if let Some((sender, site)) = sender {
+        let named =
+            receiver.manifest.protection.as_ref().map(|it| (&it.reversed.host, &it.reversed.site));
+        if named != Some((&sender, &site)) {
+            return Err(Failure::Refused(format!(
+                "the round comes from {sender}, but names another source"
+            )));
+        }
+        super::quota::apply(&receiver, &site)?;
+    }
+    let received = obtain_all(&receiver).map(drop);
     settle_replacements(host, vm)?;
     received?;
     // The source reads this before it closes the channel.

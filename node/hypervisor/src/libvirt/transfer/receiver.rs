@@ -18,7 +18,9 @@ use crate::{
         channel::FileChannel,
         copy,
         digests::Digest,
-        if_present, paths,
+        if_present,
+        image::Qcow2,
+        paths,
         provenance::Origin,
         status::{self, Stamp},
     },
@@ -158,10 +160,19 @@ impl<'a> Receiver<'a> {
             None
         } else {
             staged.file.set_len(local.size)?;
-            Some(Origin::CopyOf {
-                source: local.stamp,
-                digest: self.fetch(index, &staged.file, local.size)?,
-            })
+            let digest = self.fetch(index, &staged.file, local.size)?;
+            let names = |it: &Qcow2| {
+                (it.backing_file.clone(), it.backing_format.clone(), it.data_file.clone())
+            };
+            if item.format == "qcow2"
+                && Qcow2::read(&staged.file)?.as_ref().map(names) != item.header().map(names)
+            {
+                fs::remove_file(&staged.path)?;
+                return Err(io::Error::other(
+                    "its header names other files than the source has offered",
+                ));
+            }
+            Some(Origin::CopyOf { source: local.stamp, digest })
         };
         if let Some(backing) =
             self.manifest.items.iter().find(|other| Some(&other.name) == item.backing.as_ref())

@@ -30,7 +30,7 @@ export function showCluster({ hosts, links, evacuations, data_age_ms: dataAges }
   ], sorted.map(host => [
     host.name, host.site, badge(...hostState(host)),
     ...[
-      host.takes_arrivals ? "accepted" : badge("warning", "no arrivals"),
+      host.takes_arrivals ? "accepted" : badge("warning", "drained"),
       optional(host.runtime_left_ms, duration), count(host.vms_left + host.vms_stuck),
       `${size(host.memory_free_bytes)} of ${size(host.memory_total_bytes)}`,
       rate(host.nic_sent_bytes_per_sec), rate(host.nic_received_bytes_per_sec),

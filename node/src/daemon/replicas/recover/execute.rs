@@ -46,17 +46,10 @@ impl Recovery<'_> {
         let (turn, began) = (&Mutex::new(()), Instant::now());
         // No instance that is replaced may talk to one that has gone back in time.
         for (vm, info, step) in vms.iter_mut() {
-            let Some(Step { order, replaces: true, .. }) = step else { continue };
-            if let Err(why) =
-                ask::<()>(self.client, &vm.source, Request::GiveUp(order.clone()), WORK_WITHIN)
-                    .await
-            {
+            let Some(replacing) = step.as_ref().filter(|it| it.replaces) else { continue };
+            if let Err(why) = self.give_up(vm, replacing).await {
                 (info.outcome, *step) = (RecoveryOutcome::Failed, None);
-                info.reasons.push(failed(format!(
-                    "{} has not given it up: {}",
-                    vm.source,
-                    why.problem().text
-                )));
+                info.reasons.push(failed(why));
             }
         }
         let mut all = Vec::new();
@@ -83,6 +76,19 @@ impl Recovery<'_> {
             });
         }
         join_all(all).await;
+    }
+
+    /// Stops the VM only if its new host will accept the recovery from this one.
+    async fn give_up(&self, vm: &Lost, step: &Step) -> Result<(), String> {
+        match ask::<()>(self.client, &step.target, Request::MayRecover { vm: vm.id }, WORK_WITHIN)
+            .await
+        {
+            Ok(()) | Err(RequestError::Unsupported(_)) => {}
+            Err(why) => return Err(why.problem().text.clone()),
+        }
+        let asked =
+            ask(self.client, &vm.source, Request::GiveUp(step.order.clone()), WORK_WITHIN).await;
+        asked.map_err(|why| format!("{} has not given it up: {}", vm.source, why.problem().text))
     }
 
     async fn carry_out(&self, vm: &Lost, step: &Step, info: &mut RecoveryInfo) {

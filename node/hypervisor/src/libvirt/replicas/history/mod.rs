@@ -2,6 +2,7 @@
 //!
 //! `prune` removes them, `seal` makes them independent of the replica, and `reading` gives access to one.
 
+pub(crate) mod minimum;
 pub(crate) mod prune;
 pub(crate) mod reading;
 pub(crate) mod seal;
@@ -29,6 +30,7 @@ use crate::{
 
 /// Call it before `new` replaces the replica's point, whose deltas are complete. Can be repeated with larger deltas.
 pub(super) fn save(host: &Host, vm: VmId, replica: &Replica, new: &Point) -> io::Result<()> {
+    minimum::check_time(host, vm, replica, new)?;
     let Some(old) = to_keep(host, vm, replica)? else { return Ok(()) };
     let repeated =
         host.records.histories.get(vm).points.pop().filter(|it| it.time_ms == old.time_ms());
@@ -63,7 +65,7 @@ fn to_keep<'a>(host: &Host, vm: VmId, replica: &'a Replica) -> io::Result<Option
     let histories = &host.records.histories;
     let wanted = replica.source.as_ref().map_or(0, |it| it.retention.count());
     let before = histories.get(vm).points.len();
-    if wanted + before == 0 || !histories.is_readable(vm) {
+    if wanted + before == 0 && !minimum::applies(host) || !histories.is_readable(vm) {
         return Ok(None);
     }
     let latest = replica.sound_point();

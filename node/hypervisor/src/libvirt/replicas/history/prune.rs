@@ -2,6 +2,7 @@
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
+use super::minimum;
 use crate::{
     VmId,
     files::{
@@ -30,7 +31,8 @@ pub(crate) fn by_retention(host: &Host, vm: VmId) -> io::Result<()> {
         return Ok(());
     }
     let retention = history.retention();
-    let kept = retention.select(&history.points.iter().map(|it| it.time_ms).collect());
+    let kept = &retention.select(&history.points.iter().map(|it| it.time_ms).collect())
+        | &minimum::held(host, vm);
     let mut older: Option<&Earlier> = None;
     for point in &history.points {
         let dependant = older.filter(|it| it.form == Form::Undo);
@@ -63,13 +65,23 @@ pub(crate) fn by_retention(host: &Host, vm: VmId) -> io::Result<()> {
         }
         histories.change(vm, |history| history.points.retain(|it| it.time_ms != point.time_ms))?;
     }
-    while retention
-        .space_bytes
-        .is_some_and(|most| histories.get(vm).points.iter().map(Earlier::bytes).sum::<u64>() > most)
+    while may_drop_oldest(host, vm)
+        && retention.space_bytes.is_some_and(|most| {
+            histories.get(vm).points.iter().map(Earlier::bytes).sum::<u64>() > most
+        })
     {
         drop_oldest(host, vm)?;
     }
     histories.sweep(vm)
+}
+
+fn may_drop_oldest(host: &Host, vm: VmId) -> bool {
+    host.records
+        .histories
+        .get(vm)
+        .points
+        .first()
+        .is_some_and(|it| !minimum::held(host, vm).contains(&it.time_ms))
 }
 
 fn is_read(point: &Earlier) -> bool {
@@ -112,7 +124,7 @@ pub(crate) fn make_room(host: &Host, path: &Path, bytes: u64) -> io::Result<()> 
                 history.points.first().filter(|it| it.form != Form::Linked && !is_read(it))?;
             let frees =
                 history.points.iter().flat_map(|it| it.images.values()).any(|it| is_here(it));
-            frees.then_some((first.time_ms, vm, history.name))
+            (frees && may_drop_oldest(host, vm)).then_some((first.time_ms, vm, history.name))
         });
         let Some((_, vm, name)) = oldest.min() else { break };
         tracing::warn!(
@@ -129,7 +141,7 @@ pub(crate) fn expire(host: &Host, vm: VmId) -> io::Result<()> {
     let is_over = history
         .detached_at_ms
         .is_some_and(|at| now_ms().saturating_sub(at) > history.retention().span_ms());
-    match (is_over && !host.records.replicas.contains(vm))
+    match (is_over && minimum::held(host, vm).is_empty() && !host.records.replicas.contains(vm))
         .then(|| host.activity.begin(vm, Work::CleanUp))
     {
         Some(Ok(_turn)) => all(host, vm),
@@ -139,6 +151,12 @@ pub(crate) fn expire(host: &Host, vm: VmId) -> io::Result<()> {
 
 /// The caller has the VM's turn.
 pub(crate) fn all(host: &Host, vm: VmId) -> io::Result<()> {
+    if !minimum::held(host, vm).is_empty() {
+        return Err(io::Error::other(format!(
+            "{} keeps its recovery points until they are older than its [confine] min_retention, and then deletes them",
+            host.settings().host
+        )));
+    }
     drill::end(host, vm).map_err(io::Error::other)?;
     host.records
         .histories

@@ -57,6 +57,19 @@ pub(crate) fn detach(
     host.records
         .histories
         .change(vm, |it| (it.tested_at_ms, it.detached_at_ms) = (None, Some(now_ms())))?;
+    let gets_no_overlay = |it: &Domain| {
+        it.is_active().is_ok_and(|is_active| !is_active)
+            && (host.records.protections.get(vm).is_none()
+                || it.name().is_ok_and(|name| needs::managed_save(&name).exists()))
+    };
+    if super::minimum::applies(host) && domain.is_some_and(gets_no_overlay) {
+        while is_pending(host, vm) {
+            match host.client.open_question(vm, SEAL) {
+                Ok(_question) => finish(host, vm)?,
+                Err(_) => thread::sleep(POLL),
+            }
+        }
+    }
     // Only a protected VM has its overlays merged.
     let Some(domain) =
         domain.filter(|_| is_pending(host, vm) && host.records.protections.get(vm).is_some())
@@ -125,6 +138,11 @@ fn finish(host: &Host, vm: VmId) -> io::Result<()> {
         .for_each(|(disk, file)| *file = image_of(disk, linked.time_ms, &Form::Whole));
     host.records.histories.change(vm, |history| history.owned.extend(whole.files().cloned()))?;
     let copied = copy(host, &linked, &whole);
+    if super::minimum::applies(host)
+        && copied.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull)
+    {
+        return copied;
+    }
     let mut is_kept = false;
     host.records.histories.change(vm, |history| {
         let Some(index) = history.points.iter().position(|it| it.time_ms == whole.time_ms) else {

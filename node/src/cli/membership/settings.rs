@@ -1,0 +1,163 @@
+//! `lifeboat config`: the settings that are shared by the cluster or a site.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use crate::api::{
+    membership::MembershipRequest,
+    settings::{Origin, SettingInfo, Settings, State},
+};
+use crate::cli::{
+    args::ClientArgs,
+    connect::Daemon,
+    failure::Failure,
+    output::{print, print_json, remark},
+};
+use crate::config::shared::{Values, read_file};
+use crate::render::table;
+
+pub(super) const HELP: &str = "\
+Examples:
+  lifeboat config show
+  lifeboat config set link.a.b.ceiling=400Mbit/s mapping.b.bridges.br0=br1
+  lifeboat config set --site a power.ups=rack1@10.0.0.5 power.evacuate_after=2m power.evacuate_to=b
+  lifeboat config unset site.a.protect.to
+  lifeboat config apply shared.toml
+
+The tables link, mapping, replication, monitoring, power and protect can be shared. A host's file goes \
+before its site's values, and those before the cluster's. Write a list with commas.
+
+Exit status:
+  0  the change is stored on this host; members that have yet to confirm it are named
+  1  refused, or no daemon answers
+  2  invalid arguments or settings; nothing was changed";
+
+#[derive(Debug, Subcommand)]
+pub(in crate::cli) enum ConfigCommand {
+    /// List the settings that are set, each with its origin.
+    Show(ClientArgs),
+    /// Change settings on all hosts, in one step.
+    Set {
+        /// For example replication.ceiling=50Mbit/s.
+        #[arg(required = true, value_name = "KEY=VALUE", value_parser = pair)]
+        values: Vec<(String, String)>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Remove shared settings.
+    Unset {
+        /// As `lifeboat config show` lists them.
+        #[arg(required = true, value_name = "KEY")]
+        keys: Vec<String>,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+    /// Set all values of a file. Other settings stay.
+    Apply {
+        /// Tables as in a host's file. Those of one site are named `site.NAME.power` and so on.
+        file: PathBuf,
+        #[command(flatten)]
+        change: ChangeArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ChangeArgs {
+    /// Only for the hosts of this site. The same as `site.SITE.` before each key.
+    #[arg(long)]
+    site: Option<String>,
+    /// Check the change and show its result, without making it.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+fn pair(text: &str) -> Result<(String, String), &'static str> {
+    text.split_once('=')
+        .map(|(key, value)| (key.trim().into(), value.trim().into()))
+        .ok_or("write KEY=VALUE, without spaces")
+}
+
+impl ConfigCommand {
+    pub(super) fn client(&self) -> &ClientArgs {
+        match self {
+            Self::Show(client) => client,
+            Self::Set { change, .. } | Self::Unset { change, .. } | Self::Apply { change, .. } => {
+                &change.client
+            }
+        }
+    }
+
+    pub(super) async fn run(self, config: Option<&Path>) -> Result<(), Failure> {
+        let (daemon, set) =
+            (Daemon::find(self.client(), config)?, |(key, value)| (key, Some(value)));
+        let (values, args): (Values, _) = match self {
+            Self::Show(client) => {
+                let settings = daemon.ask(&MembershipRequest::Settings).await?;
+                return if client.json { print_json(&settings) } else { show(&settings) };
+            }
+            Self::Set { values, change } => (values.into_iter().map(set).collect(), change),
+            Self::Unset { keys, change } => {
+                (keys.into_iter().map(|key| (key, None)).collect(), change)
+            }
+            Self::Apply { file, change } => {
+                (read_file(&file).map_err(Failure::Usage)?.into_iter().map(set).collect(), change)
+            }
+        };
+        let prefix = args.site.map_or(String::new(), |site| {
+            if site.contains('.') { format!("site.\"{site}\".") } else { format!("site.{site}.") }
+        });
+        let values =
+            values.into_iter().map(|(key, value)| (format!("{prefix}{key}"), value)).collect();
+        let settings: Settings = daemon
+            .ask(&MembershipRequest::ChangeSettings { values, dry_run: args.dry_run })
+            .await?;
+        let unconfirmed =
+            if args.dry_run { Vec::new() } else { super::remove::unconfirmed(&daemon).await? };
+        if args.client.json {
+            return print_json(
+                &json!({ "settings": settings.settings, "lost": settings.lost, "unconfirmed": unconfirmed }),
+            );
+        }
+        show(&settings)?;
+        print(&match unconfirmed.join(", ") {
+            _ if args.dry_run => "The change is valid. Nothing was changed.".into(),
+            hosts if hosts.is_empty() => "All hosts have these settings.".into(),
+            hosts => format!(
+                "Not confirmed yet by {hosts}. A host that is down gets the change when it returns; one that is up may need an upgrade or an operator's key."
+            ),
+        })
+    }
+}
+
+fn show(Settings { settings, lost }: &Settings) -> Result<(), Failure> {
+    let mut sheet = table::table(&["KEY", "VALUE", "ORIGIN", "SET BY", "ON THIS HOST"]);
+    for SettingInfo { key, value, origin, state, author, problem, .. } in settings {
+        let origin = match origin {
+            Origin::File => "file",
+            Origin::Site => "site",
+            Origin::Cluster => "cluster",
+        };
+        let state = match state {
+            State::InForce => "in force",
+            State::Overridden => "overridden",
+            State::OtherSite => "-",
+            State::Invalid => "invalid",
+        };
+        sheet.add_row(table::row(
+            [key, value, origin, author.as_deref().unwrap_or("-"), state].map(str::to_owned),
+        ));
+        problem
+            .iter()
+            .for_each(|why| remark(&format!("warning: {key} is not applied here: {why}")));
+    }
+    lost.iter().for_each(|it| remark(&format!("warning: {it}")));
+    print(&if settings.is_empty() {
+        "All settings have their defaults.".into()
+    } else {
+        table::text(sheet)
+    })
+}

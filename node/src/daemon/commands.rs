@@ -1,0 +1,188 @@
+//! Decides whether a client of the control socket may give a command, and records who gave it.
+
+use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
+
+use lifeboat_protocol::{Node, membership::Liveness, problem};
+use serde_json::{Value, json};
+use tokio::{
+    net::unix::UCred,
+    sync::{mpsc, watch},
+    time::Instant,
+};
+
+use super::events::EventLog;
+use crate::{
+    api::recovered::CommandEvent,
+    config::{access::Trust, members::Key},
+    control::{OPERATOR_KEY, Request},
+    drivers::{
+        clock,
+        dispatcher::{COMMAND, Oversight},
+        requests::{Client, Operator},
+    },
+    identity::NodeIdentity,
+};
+
+/// An unknown request counts as a change.
+const QUERIES: [&str; 16] = [
+    "status",
+    "vms",
+    "plan",
+    "full_plan",
+    "doctor",
+    "events",
+    "report",
+    "replicas",
+    "owners",
+    "points",
+    "services",
+    "evacuation_times",
+    "way_back",
+    "plan-removal",
+    "unconfirmed",
+    "settings",
+];
+const FOR_OPERATORS: [&str; 6] =
+    ["invite", "remove", "change-settings", "recover", "recover_point", "resolve"];
+/// So many other hosts of each site record a command too, in case its own host is lost.
+const WITNESSES_PER_SITE: usize = 2;
+const REPORTED_WITHIN: Duration = Duration::from_secs(10);
+const LONGEST_CHARS: usize = 500;
+
+#[derive(Default)]
+pub(super) struct Caller {
+    pub(super) user: String,
+    pub(super) operator: Option<Operator>,
+}
+
+pub(super) struct Commands {
+    trust: watch::Sender<Trust>,
+    reported: mpsc::Receiver<(String, Value)>,
+}
+
+impl Commands {
+    pub(super) fn new(trust: Trust) -> (Self, Oversight) {
+        let ((sender, trust), (commands, reported)) = (watch::channel(trust), mpsc::channel(64));
+        (Self { trust: sender, reported }, Oversight { trust, commands })
+    }
+
+    pub(super) fn set_trust(&self, trust: Trust) {
+        self.trust.send_replace(trust);
+    }
+
+    /// Takes the operator's key out of the request. A change is recorded whether or not it is allowed.
+    pub(super) fn admit(
+        &self,
+        request: &mut Request,
+        may_change: bool,
+        node: &Node,
+        client: &Arc<Client>,
+        events: &mut EventLog,
+    ) -> Result<Caller, String> {
+        let secret = request.value.as_object_mut().and_then(|it| it.remove(OPERATOR_KEY));
+        let (value, keys) = (&request.value, &self.trust.borrow().operator_keys);
+        let op = value["op"].as_str().unwrap_or_default();
+        if is_query(op, value) {
+            return Ok(Caller::default());
+        }
+        let operator = secret.and_then(|it| {
+            NodeIdentity::from_protobuf(
+                &data_encoding::BASE64.decode(it.as_str()?.as_bytes()).ok()?,
+            )
+        });
+        let key = operator.as_ref().map(|it| Key(it.peer_id()));
+        let refusal = match key {
+            _ if !may_change => Some(
+                "you have read-only access; run this as root, or as a member of control_group"
+                    .into(),
+            ),
+            None if !keys.is_empty() && FOR_OPERATORS.contains(&op) => Some(
+                "this command needs an operator's key; give its file with --operator-key".into(),
+            ),
+            Some(key)
+                if !keys.is_empty() && !keys.contains(&key) && FOR_OPERATORS.contains(&op) =>
+            {
+                Some(format!("the key {key} is not in this host's [access] operator_keys"))
+            }
+            _ => None,
+        };
+        let event = CommandEvent {
+            user: request.responder.client().map_or("an unknown user".into(), user_of),
+            host: client.config().name.clone(),
+            request: summary(value),
+            operator_key: key.map(|it| it.to_string()),
+            denied: refusal.is_some(),
+        };
+        if !event.denied {
+            report(&event, node, client);
+        }
+        let caller = Caller { user: event.user.clone(), operator: operator.map(Arc::new) };
+        events.add_command(event);
+        refusal.map_or(Ok(caller), |why| Err(problem!(PermissionDenied, "{why}")))
+    }
+
+    /// The next command that was given on another host. Cancel safe.
+    pub(super) async fn next_reported(&mut self) -> Option<CommandEvent> {
+        let (host, event) = self.reported.recv().await?;
+        Some(CommandEvent { host, ..serde_json::from_value(event).ok()? })
+    }
+}
+
+fn is_query(op: &str, request: &Value) -> bool {
+    match op {
+        "restore" | "restore_all" | "change-settings" => request["dry_run"] == true,
+        "recover" | "recover_point" => request["source_is_off"] != true,
+        "policy" => request["change"].is_null() || request["change"] == json!({}),
+        _ => QUERIES.contains(&op),
+    }
+}
+
+fn report(event: &CommandEvent, node: &Node, client: &Arc<Client>) {
+    let mut by_site = BTreeMap::<String, Vec<String>>::new();
+    for host in node
+        .nodes_view(clock::now())
+        .into_iter()
+        .filter(|it| it.id != node.id() && it.liveness == Liveness::Alive)
+    {
+        by_site.entry(host.site).or_default().push(host.name);
+    }
+    by_site.values_mut().for_each(|hosts| hosts.sort());
+    for host in by_site.into_values().flat_map(|hosts| hosts.into_iter().take(WITNESSES_PER_SITE)) {
+        let (client, request) = (Arc::clone(client), json!({ COMMAND: event }));
+        // No command waits for this.
+        tokio::spawn(async move {
+            client.call::<()>(&host, request, Instant::now() + REPORTED_WITHIN).await
+        });
+    }
+}
+
+/// The operation, and those of its arguments that are given.
+fn summary(request: &Value) -> String {
+    let is_given = |it: &Value| !it.is_null() && *it != false && *it != json!([]);
+    let arguments =
+        request.as_object().into_iter().flatten().filter(|(key, it)| *key != "op" && is_given(it));
+    let text = arguments
+        .fold(request["op"].as_str().unwrap_or("?").to_owned(), |text, (key, it)| {
+            format!("{text} {key}={it}")
+        });
+    text.chars().take(LONGEST_CHARS).collect()
+}
+
+/// Names the user who logged in, also behind sudo. A directory service is not asked, since it may be down.
+fn user_of(client: UCred) -> String {
+    if client.pid().map(i32::unsigned_abs) == Some(std::process::id()) {
+        return "the daemon".into();
+    }
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let name = |uid: u32| {
+        let line = users.lines().find(|line| line.split(':').nth(2) == Some(&uid.to_string()));
+        line.and_then(|it| it.split(':').next()).map_or(format!("uid {uid}"), str::to_owned)
+    };
+    let login = client
+        .pid()
+        .and_then(|pid| fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?.parse().ok());
+    match login.filter(|login| ![u32::MAX, client.uid()].contains(login)) {
+        Some(login) => format!("{} as {}", name(login), name(client.uid())),
+        None => name(client.uid()),
+    }
+}

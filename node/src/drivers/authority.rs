@@ -1,0 +1,130 @@
+//! Decides whether the sender of a request may ask it.
+
+use std::collections::BTreeSet;
+
+use lifeboat_hypervisor::VmId;
+use lifeboat_protocol::codes::Code;
+
+use super::{
+    hypervisor::convert,
+    replicas::{Request, Service, points},
+    requests::RequestError,
+};
+use crate::config::{Config, access::Trust};
+
+/// What a request needs, unless an operator has signed it.
+#[derive(Clone, Copy)]
+pub(super) enum Need {
+    /// It changes nothing, or only what is stored for the sender, or has a check of its own.
+    Nothing,
+    /// On a confined host: the sender's site has the VM or its replica, or is this host's.
+    Part(VmId),
+    /// The same, and the signature if this host lists operators.
+    Recovery(Option<VmId>),
+    /// As a recovery, but a site with no part in the VM cannot know who has one.
+    Announcement(VmId),
+}
+
+impl From<&Request> for Need {
+    fn from(request: &Request) -> Self {
+        use {Request as R, points::Request as P};
+        match request {
+            R::TakeOver { order, .. } | R::TakeOverAt { order, .. } | R::GiveUp(order) => {
+                Self::Recovery(Some(convert::hypervisor_id(order.vm)))
+            }
+            R::KeepInstance { vm } => Self::Recovery(Some(convert::hypervisor_id(*vm))),
+            R::MayRecover { vm } => Self::Recovery(Some(*vm)),
+            R::Recover { claim, .. } => Self::Recovery(Some(claim.vm)),
+            R::Claim(claim) => Self::Announcement(claim.vm),
+            R::Withdraw { .. } => Self::Recovery(None),
+            R::SetTerms { vm, .. } | R::DeleteReplica { vm } | R::Inherit { vm, .. } => {
+                Self::Part(*vm)
+            }
+            R::Points(request) => match **request {
+                P::Delete { vm }
+                | P::Export { vm, .. }
+                | P::StartTest { vm, .. }
+                | P::EndTest { vm, .. } => Self::Part(vm),
+                P::List { .. }
+                | P::CheckRecovery { .. }
+                | P::PlanTest { .. }
+                | P::RenewTest { .. }
+                | P::CheckTest { .. } => Self::Nothing,
+            },
+            R::Report
+            | R::Accept { .. }
+            | R::Warnings { .. }
+            | R::Index(_)
+            | R::Keep(_)
+            | R::Listing { .. }
+            | R::Fetch { .. }
+            | R::CheckRecovery { .. }
+            | R::Describe { .. }
+            | R::Boots
+            | R::Readiness { .. }
+            | R::Join { .. }
+            | R::Meet { .. }
+            | R::Claims { .. } => Self::Nothing,
+        }
+    }
+}
+
+pub(super) async fn check(
+    need: Need,
+    from: &str,
+    trust: &Trust,
+    config: &Config,
+    service: Option<&Service>,
+) -> Result<(), RequestError> {
+    let (me, site) = (&config.name, &config.own_node().site);
+    let sender = config.node(from).map_or("", |it| &it.site);
+    let need = match need {
+        Need::Announcement(vm) => Need::Recovery(
+            (trust.confine && sites_of(vm, config, service).await?.contains(site)).then_some(vm),
+        ),
+        other => other,
+    };
+    let why = match need {
+        Need::Recovery(_) if !trust.operator_keys.is_empty() => {
+            format!(
+                "{me} needs the signature of one of its operators for this; give --operator-key, and check both hosts' clocks"
+            )
+        }
+        Need::Part(vm) | Need::Recovery(Some(vm))
+            if trust.confine
+                && sender != site
+                && !sites_of(vm, config, service).await?.contains(sender) =>
+        {
+            format!(
+                "{me} refuses this from site {sender}, which has neither the VM nor its replica; run the command at site {site}"
+            )
+        }
+        _ => return Ok(()),
+    };
+    tracing::warn!(from, why, "refused a request");
+    Err(RequestError::refused(Code::PermissionDenied, why))
+}
+
+/// The sites that this host knows to have a VM or its replica.
+async fn sites_of(
+    vm: VmId,
+    config: &Config,
+    service: Option<&Service>,
+) -> Result<BTreeSet<String>, RequestError> {
+    let Some(service) = service else { return Ok(BTreeSet::new()) };
+    let owners = service.decider().with(move |node, _| node.owner_view(convert::vm_id(vm))).await;
+    let mut hosts =
+        Vec::from_iter(owners.into_iter().flat_map(|it| it.owners).map(|(host, _)| host));
+    hosts.extend(
+        service
+            .driver()
+            .protected()
+            .into_iter()
+            .filter(|it| it.vm == vm)
+            .filter_map(|it| Some(it.terms?.host)),
+    );
+    hosts.extend(
+        service.driver().replicas().await?.into_iter().filter(|it| it.vm == vm).map(|it| it.source),
+    );
+    Ok(hosts.iter().filter_map(|host| Some(config.node(host)?.site.clone())).collect())
+}
