@@ -49,6 +49,6 @@ expect_refusal 'one of its operators' recover_at c1 --from A web
 expect_starts b1 web 0
 recover_at c1 --from A web --operator-key "$WORK/operator.key"
 expect_state b1 web running
-recover_at b1 --from A db --at "$first" --operator-key "$WORK/operator.key"
+recover_at b1 --from A db --at "$first" --not-held --operator-key "$WORK/operator.key"
 expect_state b1 db running
 expect_exit 1 has_write b1 "$(active_disk b1 db)" 3

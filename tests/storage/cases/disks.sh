@@ -2,6 +2,7 @@
 # Ordinary disks and devices arrive with the configuration that `lifeboat init` writes.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
+export PATHS="\"$IMAGES/4f2c/console.log\""
 for vm in seed-on seed-off shareable mixed volume pending pending-extra; do image a1 "$IMAGES/$vm.qcow2"; done
 
 for vm in seed-on seed-off; do

@@ -3,6 +3,7 @@
 # had, with the same disks, and cold-boots. Every VM runs the lab's guest, which verifies its disks and TPM.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1,a2 B=b1,b2
+export ALLOW='features = ["disk:network"]'
 
 # A cloud image with its cloud-init ISO, in a directory of its own, with a console on its host's address.
 cloud() { # HOST VM

@@ -2,6 +2,7 @@
 # The plan names what a destination lacks to run a VM, before any data moves.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
+export PATHS='"/var/lib/libvirt/bios.bin"' EMULATORS='"/var/lib/libvirt/qemu-only-here", "/var/lib/libvirt/qemu-wrapped"'
 uuid=5d1c0a52-0000-4000-8000-000000000001
 # Each host has its own files below this directory.
 own=/var/lib/libvirt

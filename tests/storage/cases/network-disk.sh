@@ -2,6 +2,7 @@
 # A network disk that both sites reach is not mirrored onto itself, which would undo the guest's writes.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
+export ALLOW='features = ["disk:network"]'
 image a1 "$IMAGES/root.qcow2"
 image a1 "$WORK/data.raw" 160M 128
 cp "$WORK/data.raw" "$WORK/data.before"

@@ -4,6 +4,7 @@
 . "$(dirname "$0")/../lib/case.sh"
 losetup --find >/dev/null || skip "this machine has no loop devices"
 lab_up A=a1,a2 B=b1
+export ALLOW='features = ["disk:network"]'
 
 # The script of libvirt-guests.service, with upstream's defaults.
 libvirt_guests() { # start|stop

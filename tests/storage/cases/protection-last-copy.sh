@@ -4,6 +4,7 @@
 . "$(dirname "$0")/../lib/case.sh"
 export LIFEBOAT_TEST_THROTTLE_TCG=0
 lab_up A=a1 B=b1
+export ALLOW='features = ["qemu:commandline"]'
 on a1 touch "$IMAGES/db.ign"
 local_vm a1 deleted --qemu-commandline="-fw_cfg name=opt/example/config,file=$IMAGES/db.ign"
 local_vm a1 emptied

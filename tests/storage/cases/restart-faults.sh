@@ -3,6 +3,7 @@
 # commit. A VM that cannot migrate live restarts.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
+export ALLOW='features = ["shmem"]'
 load_hooks
 counter_vm a1 db 0 '' "<shmem name='ring'><model type='ivshmem-plain'/><size unit='M'>1</size></shmem>"
 join_cluster

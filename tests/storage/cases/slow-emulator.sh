@@ -2,6 +2,7 @@
 # A destination that takes 40 s to start QEMU is not a stalled migration.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
+export EMULATORS='"/var/lib/libvirt/slow-qemu"'
 emulator=/var/lib/libvirt/slow-qemu
 for host in a1 b1; do
     install -m 755 /dev/stdin "$(host_path $host $emulator)" <<SCRIPT
