@@ -40,6 +40,7 @@ make_image() {
     ssh-keygen -q -t ed25519 -N '' -f "$work/key"
     install -D -m 600 "$work/key.pub" "$root/root/.ssh/authorized_keys"
     cp "$1" "$root/root/lifeboat.deb"
+    ! $selinux || prepare_selinux
     mke2fs -q -t ext4 -d "$root" "$work/base.raw" 6G >/dev/null
     # One shared connection per host: a login takes seconds under TCG.
     cat >"$work/ssh" <<CONFIG
@@ -71,7 +72,7 @@ boot() { # HOST listen|connect
         -m 3072 -uuid "00000000-1111-4000-8000-00000000000$number" \
         -display none -daemonize -pidfile "$work/$1.pid" -serial "file:$work/$1.log" \
         -kernel "$root"/boot/vmlinuz* -initrd "$root"/boot/initrd* -drive "file=$work/$1.qcow2,if=virtio,cache=unsafe" \
-        -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off tsc=reliable systemd.hostname=$1 systemd.firstboot=off sysctl.kernel.printk_ratelimit=0" \
+        -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off tsc=reliable systemd.hostname=$1 systemd.firstboot=off sysctl.kernel.printk_ratelimit=0 ${kernel_options:-}" \
         -nic "user,restrict=on,model=virtio,mac=52:54:00:00:00:aa,hostfwd=tcp:127.0.0.1:$((port + number))-:22" \
         -nic "socket,$2=127.0.0.1:$port,model=virtio,mac=52:54:00:00:01:0$number"
 }
@@ -85,7 +86,7 @@ cut_power() { # HOST
 print_logs() { # HOST
     echo "==== logs of $1"
     limit=120 on "$1" 'journalctl --no-pager -n 120 -u lifeboat; tail -v -n 40 /run/lifeboat/carrier.log
-        journalctl --no-pager -n 30 -u libvirtd; tail -v -n 6 /var/log/libvirt/qemu/*.log; dmesg | grep DENIED
+        journalctl --no-pager -n 30 -u libvirtd -u virtqemud; tail -v -n 6 /var/log/libvirt/qemu/*.log; dmesg | grep -i denied
         ls -la /run/libvirt/qemu/lifeboat /var/lib/libvirt/images; virsh list --all' || tail -n 40 "$work/$1.log"
 }
 

@@ -72,7 +72,7 @@ check_fencing() {
     boot h2 connect
     wait_until 600 "h2 boots" on h2 true
     wait_until 300 "h2 undefines the recovered guest" on h2 "virsh list --all --name >left && ! grep $protected left"
-    on h2 "journalctl -q -b --no-pager -u libvirtd | grep -A1 'autostart.*$protected' | grep 'qemu.d/lifeboat'" ||
+    on h2 "journalctl -q -b --no-pager -u $libvirt | grep -A1 'autostart.*$protected' | grep 'qemu.d/lifeboat'" ||
         fail "the hook did not refuse the guest's autostart"
     check_disk h2
     check_confined h1 "$protected"
