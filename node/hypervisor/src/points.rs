@@ -75,6 +75,9 @@ pub struct Holding {
     pub test_age_ms: Option<u64>,
     /// The memory of its test copy, if that exists.
     pub copy_bytes: Option<u64>,
+    /// The site that has sent them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 /// One recovery point.

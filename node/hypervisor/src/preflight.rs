@@ -196,6 +196,9 @@ pub struct Assessment {
     /// What the destination would refuse if it enforced its allow-list.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub unconfined: Vec<Finding>,
+    /// The bytes that the replicas of each site with a quota may still take.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub quota_left: BTreeMap<String, u64>,
 }
 
 impl Assessment {

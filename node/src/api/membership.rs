@@ -22,6 +22,8 @@ pub(crate) enum MembershipRequest {
     Unconfirmed,
     /// Answered with [`Settings`](super::settings::Settings).
     Settings,
+    /// The same, after signing all changes of members and settings that the host has.
+    Approve,
     /// The same once the change is durable. Null removes a setting.
     ChangeSettings {
         values: std::collections::BTreeMap<String, Option<String>>,
@@ -31,8 +33,15 @@ pub(crate) enum MembershipRequest {
 }
 
 impl MembershipRequest {
-    pub(crate) const OPS: [&str; 6] =
-        ["invite", "plan-removal", "remove", "unconfirmed", "settings", "change-settings"];
+    pub(crate) const OPS: [&str; 7] = [
+        "invite",
+        "plan-removal",
+        "remove",
+        "unconfirmed",
+        "settings",
+        "change-settings",
+        "approve",
+    ];
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

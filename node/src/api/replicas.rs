@@ -45,6 +45,8 @@ pub(crate) struct Chosen {
     pub(crate) from: Vec<String>,
 }
 
+pub(crate) const DEFAULT_EVERY_S: u64 = 300;
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Protect {

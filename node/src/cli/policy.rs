@@ -178,7 +178,9 @@ pub(super) async fn run(args: PolicyArgs, config: Option<&Path>) -> Result<(), F
     let daemon = Daemon::find(&args.client, config)?;
     let PolicyAnswer { policies, mut failures } =
         match daemon.call(&request, WITHIN + Duration::from_secs(15)).await {
-            Err(Failure::Client(ClientError::Refused(why))) => {
+            Err(Failure::Client(ClientError::Refused(why)))
+                if lifeboat_protocol::codes::split(&why).is_none() =>
+            {
                 let advice = "if lifeboat was upgraded, restart the daemon";
                 return Err(Failure::NotDone(format!("{why}; {advice}")));
             }

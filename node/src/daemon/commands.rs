@@ -42,8 +42,8 @@ const QUERIES: [&str; 16] = [
     "unconfirmed",
     "settings",
 ];
-const FOR_OPERATORS: [&str; 6] =
-    ["invite", "remove", "change-settings", "recover", "recover_point", "resolve"];
+const FOR_OPERATORS: [&str; 7] =
+    ["approve", "invite", "remove", "change-settings", "recover", "recover_point", "resolve"];
 /// So many other hosts of each site record a command too, in case its own host is lost.
 const WITNESSES_PER_SITE: usize = 2;
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);

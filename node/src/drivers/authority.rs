@@ -121,10 +121,16 @@ async fn sites_of(
             .protected()
             .into_iter()
             .filter(|it| it.vm == vm)
-            .filter_map(|it| Some(it.terms?.host)),
+            .flat_map(|it| it.obsolete.into_iter().chain(it.terms.map(|it| it.host))),
     );
     hosts.extend(
         service.driver().replicas().await?.into_iter().filter(|it| it.vm == vm).map(|it| it.source),
     );
-    Ok(hosts.iter().filter_map(|host| Some(config.node(host)?.site.clone())).collect())
+    let of_points =
+        service.holdings().into_iter().flatten().filter(|it| it.vm == vm).filter_map(|it| it.site);
+    Ok(hosts
+        .iter()
+        .filter_map(|host| Some(config.node(host)?.site.clone()))
+        .chain(of_points)
+        .collect())
 }

@@ -21,7 +21,6 @@ expect_only_at a1 db running
 
 expect_refusal 'that site A may use' lifeboat protect large --to B --wait
 expect_equal "files of large" "$(on b1 find "$IMAGES" -name '*large*')" ''
-lifeboat unprotect large --yes
 write_noise a1 db
 expect_refusal 'that site A may use' lifeboat protect db --wait
 expect_equal "the latest point" "$(latest_point b1 db)" "$first"
@@ -32,7 +31,7 @@ for byte in 1 2 3; do
     write_live a1 db $byte
     eventually lifeboat protect db --keep-recent 0 --keep-space 1MiB --wait
 done
-expect_refusal min_retention lifeboat unprotect db --yes
+expect_refusal 'no longer protected, but b1 keeps' lifeboat unprotect db --yes
 has_first() { expect_equal "the first point" "$(point_contents b1 db "$first")" "$content"; }
 eventually has_first
 
@@ -49,6 +48,7 @@ expect_refusal 'one of its operators' recover_at c1 --from A web
 expect_starts b1 web 0
 recover_at c1 --from A web --operator-key "$WORK/operator.key"
 expect_state b1 web running
+expect_refusal 'add --at' recover_at b1 --from A db --not-held --operator-key "$WORK/operator.key"
 recover_at b1 --from A db --at "$first" --not-held --operator-key "$WORK/operator.key"
 expect_state b1 db running
 expect_exit 1 has_write b1 "$(active_disk b1 db)" 3

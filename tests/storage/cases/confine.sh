@@ -53,6 +53,7 @@ expect_only_at a1 arguments running
 
 expect_refusal 'cannot be shared' lifeboat config set confine.features=qemu:commandline
 edit_config b1 's/^enforce = true/&\nfeatures = ["qemu:commandline"]/'
+says a1 doctor '[.. | objects | select(.code == "no-way-back")] | tostring | test("on a1 .*qemu:commandline")'
 lifeboat evacuate --from A --to B --vm arguments saved snapshot --yes
 expect_only_at b1 arguments running
 virsh_at b1 start saved

@@ -13,7 +13,7 @@ protect modern --to B --every 1h
 virsh_at a1 suspend modern
 
 lab spawn b1 monitor -- sh -c 'while sleep 0.02; do echo domstats; done | virsh -q >/dev/null'
-protect monitored --to A --every 1h
+lifeboat_at b1 protect monitored --to A --every 1h --wait
 for round in {1..100}; do
     guest_io b1 monitored 0 "write -q -P $round 4M 4k"
     protect monitored

@@ -26,6 +26,8 @@ done
 eventually says b1 status '.power | keys == ["a1", "a2"]'
 local_vm a2 db
 eventually says a1 replicas '.replicas[0] | .name == "db" and .age_s != null'
+signed a1 config set site.A.protect.every=2h
+eventually says a1 replicas '.replicas[0].every_s == 7200'
 lifeboat unprotect db --yes
 eventually says a1 replicas '.replicas == []'
 for host in a1 b2; do eventually logs $host 'root on a1 requested `unprotect'; done
@@ -33,7 +35,7 @@ for host in a1 b2; do eventually logs $host 'root on a1 requested `unprotect'; d
 expect_exit 2 signed b1 config set replication.ceiling=9Mbit/s site.A.power.evacuate_after=soon
 expect_exit 2 signed b1 config set hook.command=/bin/true
 expect_refusal --operator-key lifeboat config set replication.ceiling=9Mbit/s
-shows b1 '.settings | length == 5'
+shows b1 '.settings | length == 6'
 
 # A mapping applies at once, and reaches a host that was down.
 bridge a1 br0
@@ -80,9 +82,17 @@ says b1 replicas 'all(.replicas[]; .name != "db")'
 edit_config a2 '/^operator_keys/d'
 lifeboat_at a2 evacuate --from A --to B --vm db --yes
 expect_output 'Not confirmed yet by a1, b1, b2' lifeboat_at a2 config set replication.ceiling=1Mbit/s
-lifeboat_at a2 remove b2 --yes --force
-eventually logs b1 'ignored a change of membership from a2'
+is_disputed() { says "$1" status "any(.problems[]; test(\"on a2 is ignored by\")) == $2"; }
+for host in a2 b1; do eventually is_disputed $host true; done
+# A signature covers only its own command.
+signed a2 config set monitoring.readiness_interval=13m
+eventually has b1 monitoring.readiness_interval 13m
 has b1 replication.ceiling 30Mbit/s
+signed a2 config approve
+for host in a2 b1; do eventually is_disputed $host false; done
+has b1 replication.ceiling 1Mbit/s
+lifeboat_at a2 remove b2 --yes --force
+eventually is_disputed b1 true
 says b1 status '.hosts | length == 4'
 signed b1 remove a2 --yes --force
 eventually says a1 status '[.hosts[].name] == ["a1", "b1", "b2"]'

@@ -13,6 +13,7 @@ heal() {
     expect_guarantee
     [[ -z $removed ]] || do_rejoin "$(next_host "$removed")" "$removed"
     await_cluster
+    eventually have_equal_settings
     for host in "${HOSTS[@]}"; do cancel_evacuations "$host"; done
     for vm in "${VMS[@]}"; do revive "$vm"; done
     for vm in "${VMS[@]}"; do
@@ -22,6 +23,13 @@ heal() {
     done
     expect_guarantee
     excluded=() had_removal=''
+}
+
+have_equal_settings() {
+    local host
+    for host in b1 c1; do
+        expect_equal "the settings of $host" "$(lifeboat_at $host config show --json)" "$(lifeboat_at a1 config show --json)"
+    done
 }
 
 is_settled() { # VM

@@ -3,7 +3,7 @@
 
 # KIND:WEIGHT
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
-    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:3 replace:4 restore:2)
+    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:1)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
@@ -342,6 +342,19 @@ do_restore() {
     home=()
     if PATIENCE=30 operate "$1" restore --yes; then took_effect restore; fi
     cancel_evacuations "$1"
+}
+
+# A change that the command has confirmed survives a power cut.
+can_set() { is_usable "$1"; }
+do_set() {
+    local value=$((100 + ${step:?}))Mbit/s command
+    (operate "$1" config set "replication.ceiling=$value" || exit) &
+    command=$!
+    pause_up_to 2000
+    do_reboot "$1"
+    wait "$command" || return 0
+    expect_output "$value" lifeboat_at "$1" config show
+    took_effect set
 }
 
 # Membership: HOST removes or invites OTHER_HOST

@@ -20,6 +20,15 @@ use crate::{
     preflight::{Assessment, Finding, PROBE_SECONDS, Preflight, Requirements},
 };
 
+/// What a source tells a destination that is to assess its VM.
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Offer {
+    #[serde(flatten)]
+    manifest: Manifest,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    way_back: Vec<Finding>,
+}
+
 #[async_trait::async_trait]
 impl Preflight for LibvirtHypervisor {
     async fn check_host(&self) -> Vec<Finding> {
@@ -73,7 +82,10 @@ impl Preflight for LibvirtHypervisor {
                     // Removing them waits for their storage.
                     let _ = std::thread::Builder::new().spawn(move || drop(probes));
                 });
-                serde_json::to_value(manifest)
+                // These are only warnings, which must not keep the VM from leaving.
+                let way_back = admission::confinement::review_return(host, connection, &manifest)
+                    .unwrap_or_default();
+                serde_json::to_value(Offer { manifest, way_back })
                     .map(Some)
                     .map_err(|error| Failure::Refused(error.to_string()))
             },
@@ -91,7 +103,7 @@ impl Preflight for LibvirtHypervisor {
 
     async fn assess(&self, requirements: Requirements) -> Result<Assessment, HypervisorError> {
         let what = "check whether a VM can run here";
-        let manifest: Manifest =
+        let Offer { manifest, way_back } =
             serde_json::from_value(requirements.manifest).map_err(|error| {
                 refused(what, format!("{error}; run the same lifeboat version on both hosts"))
             })?;
@@ -99,7 +111,12 @@ impl Preflight for LibvirtHypervisor {
             &self.host,
             manifest.vm,
             what,
-            move |host, connection| Ok(admission::decide(host, connection, &manifest)?.assessment),
+            move |host, connection| {
+                let mut assessment = admission::decide(host, connection, &manifest)?.assessment;
+                assessment.way_back.extend(way_back);
+                assessment.quota_left = super::replicas::quota::left(host);
+                Ok(assessment)
+            },
         );
         assessed.await
     }

@@ -87,7 +87,7 @@ pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), 
         return Ok(());
     }
     print(&format!(
-        "Not confirmed yet by {}. They accept the key until they reach a member that knows.",
+        "Not confirmed yet by {}. They accept the key until they reach a member that knows; if one is up, see `lifeboat status`.",
         unconfirmed.join(", ")
     ))
 }

@@ -46,6 +46,8 @@ pub(in crate::cli) enum ConfigCommand {
         #[command(flatten)]
         change: ChangeArgs,
     },
+    /// Sign all members and settings that this host has, for hosts that ignore them. Check `show` and `status` first.
+    Approve(ClientArgs),
     /// Remove shared settings.
     Unset {
         /// As `lifeboat config show` lists them.
@@ -84,7 +86,7 @@ fn pair(text: &str) -> Result<(String, String), &'static str> {
 impl ConfigCommand {
     pub(super) fn client(&self) -> &ClientArgs {
         match self {
-            Self::Show(client) => client,
+            Self::Show(client) | Self::Approve(client) => client,
             Self::Set { change, .. } | Self::Unset { change, .. } | Self::Apply { change, .. } => {
                 &change.client
             }
@@ -94,10 +96,14 @@ impl ConfigCommand {
     pub(super) async fn run(self, config: Option<&Path>) -> Result<(), Failure> {
         let (daemon, set) =
             (Daemon::find(self.client(), config)?, |(key, value)| (key, Some(value)));
+        let is_file = matches!(self, Self::Apply { .. });
         let (values, args): (Values, _) = match self {
             Self::Show(client) => {
                 let settings = daemon.ask(&MembershipRequest::Settings).await?;
                 return if client.json { print_json(&settings) } else { show(&settings) };
+            }
+            Self::Approve(client) => {
+                return submit(&daemon, MembershipRequest::Approve, client.json).await;
             }
             Self::Set { values, change } => (values.into_iter().map(set).collect(), change),
             Self::Unset { keys, change } => {
@@ -110,27 +116,39 @@ impl ConfigCommand {
         let prefix = args.site.map_or(String::new(), |site| {
             if site.contains('.') { format!("site.\"{site}\".") } else { format!("site.{site}.") }
         });
-        let values =
-            values.into_iter().map(|(key, value)| (format!("{prefix}{key}"), value)).collect();
-        let settings: Settings = daemon
-            .ask(&MembershipRequest::ChangeSettings { values, dry_run: args.dry_run })
-            .await?;
-        let unconfirmed =
-            if args.dry_run { Vec::new() } else { super::remove::unconfirmed(&daemon).await? };
-        if args.client.json {
-            return print_json(
-                &json!({ "settings": settings.settings, "lost": settings.lost, "unconfirmed": unconfirmed }),
-            );
-        }
-        show(&settings)?;
-        print(&match unconfirmed.join(", ") {
-            _ if args.dry_run => "The change is valid. Nothing was changed.".into(),
-            hosts if hosts.is_empty() => "All hosts have these settings.".into(),
-            hosts => format!(
-                "Not confirmed yet by {hosts}. A host that is down gets the change when it returns; one that is up may need an upgrade or an operator's key."
-            ),
-        })
+        // A file may mix a site's tables with those that hold for the whole cluster.
+        let scoped = |key: String| match key.split('.').next() {
+            Some("link" | "mapping") if is_file => key,
+            _ => format!("{prefix}{key}"),
+        };
+        let values = values.into_iter().map(|(key, value)| (scoped(key), value)).collect();
+        submit(
+            &daemon,
+            MembershipRequest::ChangeSettings { values, dry_run: args.dry_run },
+            args.client.json,
+        )
+        .await
     }
+}
+
+async fn submit(daemon: &Daemon, request: MembershipRequest, as_json: bool) -> Result<(), Failure> {
+    let is_dry_run = matches!(request, MembershipRequest::ChangeSettings { dry_run: true, .. });
+    let settings: Settings = daemon.ask(&request).await?;
+    let unconfirmed =
+        if is_dry_run { Vec::new() } else { super::remove::unconfirmed(daemon).await? };
+    if as_json {
+        return print_json(
+            &json!({ "settings": settings.settings, "lost": settings.lost, "unconfirmed": unconfirmed }),
+        );
+    }
+    show(&settings)?;
+    print(&match unconfirmed.join(", ") {
+        _ if is_dry_run => "The change is valid. Nothing was changed.".into(),
+        hosts if hosts.is_empty() => "All hosts have these settings.".into(),
+        hosts => format!(
+            "Not confirmed yet by {hosts}. A host that is down gets the change when it returns; one that is up may need an upgrade or an operator's key."
+        ),
+    })
 }
 
 fn show(Settings { settings, lost }: &Settings) -> Result<(), Failure> {

@@ -87,9 +87,12 @@ impl Source {
             self.check_table(&bare, stored).map_err(|why| format!("at site {site}: {why}"))?;
         }
         let skipped = self.with_shared(stored, log).skipped.into_iter();
-        let mut concerned = skipped
+        let concerned = skipped
             .filter(|(key, _)| key.parse().is_ok_and(|it: Setting| changed.contains(&it.table)));
-        concerned.next().map_or(Ok(()), |(_, why)| Err(format!("on this host: {why}")))
+        // A value that was skipped later also misses those skipped before it.
+        concerned
+            .min_by_key(|(_, why)| why.len())
+            .map_or(Ok(()), |(_, why)| Err(format!("on this host: {why}")))
     }
 
     fn check_table(&self, file: &Table, stored: &Stored) -> Result<Self, String> {

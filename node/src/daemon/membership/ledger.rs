@@ -1,5 +1,6 @@
 //! This host's member list and shared settings, and the rules for changing them. A change is durable before it takes effect.
 
+use std::collections::BTreeSet;
 use std::{
     io,
     time::{SystemTime, UNIX_EPOCH},
@@ -11,7 +12,7 @@ use crate::{
     config::{
         Source,
         address::Resolved,
-        members::{Action, Change, Changes, Exclusion, Key, Member, Roster, Stored, store},
+        members::{Action, Change, Changes, Exclusion, Hash, Key, Member, Roster, Stored, store},
         shared::{Body, Entry, Log, Values},
     },
     daemon::start::directory,
@@ -126,7 +127,7 @@ impl Ledger {
     ) -> io::Result<()> {
         let mut stored = self.stored.clone();
         stored.changes.insert(Change::sign(Action::Join, member, unix_ms(), &self.identity));
-        self.commit_log(approved(self.log.clone(), &stored, operator))?;
+        self.commit_log(self.with_news_approved(self.log.clone(), &stored, operator))?;
         self.commit(stored)
     }
 
@@ -143,7 +144,7 @@ impl Ledger {
             let action = Action::Remove { keeps: self.stored.changes.signed_by(member.peer) };
             stored.changes.insert(Change::sign(action, member.clone(), unix_ms(), &self.identity));
         }
-        self.commit_log(approved(self.log.clone(), &stored, operator))?;
+        self.commit_log(self.with_news_approved(self.log.clone(), &stored, operator))?;
         self.commit(stored)
     }
 
@@ -165,7 +166,28 @@ impl Ledger {
             log.insert(Entry::sign(log.change(author, values.clone()), unix_ms(), &self.identity));
         }
         self.local.check_change(&self.stored, &log, values)?;
-        Ok(approved(log, &self.stored, operator))
+        Ok(self.with_news_approved(log, &self.stored, operator))
+    }
+
+    /// A command's signature covers only the changes that it makes.
+    fn with_news_approved(
+        &self,
+        log: Log,
+        stored: &Stored,
+        operator: Option<&NodeIdentity>,
+    ) -> Log {
+        let new = &ids(&log, stored) - &self.ids();
+        approved(log, &new, operator)
+    }
+
+    /// The log with an approval of all that this host has. Pass it to [`Self::commit_log`].
+    pub(super) fn approve_all(&self, operator: &NodeIdentity) -> Log {
+        approved(self.log.clone(), &self.ids(), Some(operator))
+    }
+
+    /// All changes of members and settings.
+    pub(super) fn ids(&self) -> BTreeSet<Hash> {
+        ids(&self.log, &self.stored)
     }
 
     /// Takes in the entries that `from` may give this host. Returns whether any was new.
@@ -201,7 +223,7 @@ impl Ledger {
     }
 
     /// Leaves out the new changes that lack an operator's approval, if this host requires one.
-    pub(super) fn acceptable(&self, mut changes: Changes) -> Changes {
+    fn acceptable(&self, mut changes: Changes) -> Changes {
         let operators = &self.local.access.trust.operator_keys;
         let approved = self.log.approved_by(operators);
         changes.retain(|id| {
@@ -254,12 +276,13 @@ fn merged(local: &Source, stored: &Stored, log: &Log) -> Source {
     source
 }
 
-/// An operator approves all that this host has, including what is older than the key.
-fn approved(mut log: Log, stored: &Stored, operator: Option<&NodeIdentity>) -> Log {
+fn ids(log: &Log, stored: &Stored) -> BTreeSet<Hash> {
+    stored.changes.iter().map(|(id, _)| id.clone()).chain(log.changes()).collect()
+}
+
+fn approved(mut log: Log, ids: &BTreeSet<Hash>, operator: Option<&NodeIdentity>) -> Log {
     let Some(operator) = operator else { return log };
-    let mut ids = log.changes();
-    ids.extend(stored.changes.iter().map(|(id, _)| id.clone()));
-    let ids = &ids - &log.approved_by(&[Key(operator.peer_id())].into());
+    let ids = ids - &log.approved_by(&[Key(operator.peer_id())].into());
     if !ids.is_empty() {
         log.insert(Entry::sign(Body::Approve(ids), unix_ms(), operator));
     }

@@ -2,6 +2,7 @@
 //!
 //! The `registry` thread does the work, and sends the event loop each new configuration as [`News`].
 
+mod disputes;
 mod invitations;
 mod ledger;
 mod network;
@@ -188,6 +189,12 @@ impl Membership {
             Ok(MembershipRequest::ChangeSettings { values, dry_run }) => {
                 self.tasks.submit(Task::ChangeSettings { values, dry_run, caller, responder })
             }
+            Ok(MembershipRequest::Approve) => match caller.operator {
+                Some(operator) => self.tasks.submit(Task::Approve(operator, responder)),
+                None => {
+                    wrong(responder, "give the key to sign with, with --operator-key".to_owned())
+                }
+            },
             Ok(MembershipRequest::Unconfirmed) => self.tasks.submit(Task::Unconfirmed(responder)),
             Ok(MembershipRequest::PlanRemoval { host, force }) => {
                 if let Some((removal, _, responder)) =

@@ -13,6 +13,7 @@ use tracing::{debug, error, warn};
 
 use super::{
     News, Standing,
+    disputes::Disputes,
     invitations::Invitations,
     ledger::{Ledger, explain, unix_ms},
     network, reload, settings,
@@ -63,6 +64,7 @@ pub(super) enum Task {
     },
     Unconfirmed(Responder),
     ShowSettings(Responder),
+    Approve(Operator, Responder),
     ChangeSettings {
         values: Values,
         dry_run: bool,
@@ -104,6 +106,7 @@ pub(super) struct Registry {
     invitations: Invitations,
     names: Names,
     spread: Spread,
+    disputes: Disputes,
     compared_at: Instant,
     endpoint: Arc<Endpoint>,
     tasks: Tasks,
@@ -131,6 +134,7 @@ impl Registry {
             invitations: Invitations::open(&config.state_dir, ledger.me()),
             names: Names::new(store::read_addresses(&config.state_dir, ledger.me())),
             spread: Spread::default(),
+            disputes: Disputes::default(),
             compared_at: Instant::now(),
             standing: Standing::default(),
             ledger,
@@ -167,6 +171,9 @@ impl Registry {
                         Ok(()) => finish(responder, &removal),
                         Err(why) => refuse(responder, why),
                     }
+                }
+                Task::Approve(operator, responder) => {
+                    self.commit_log(self.ledger.approve_all(&operator), responder)
                 }
                 Task::ShowSettings(responder) => {
                     finish(responder, &settings::view(&self.ledger, self.ledger.log()))
@@ -253,16 +260,19 @@ impl Registry {
         let is_member = self.ledger.roster().member(with).is_some();
         let merged = result.and_then(|theirs| match is_member {
             true => {
-                let has_log = log.and_then(|log| {
+                let ids = theirs.iter().map(|(id, _)| id.clone());
+                let ids = log.and_then(|log| {
                     self.merge_log(with, &log)
-                        .map(|()| self.ledger.log().changes().is_subset(&log.changes()))
+                        .map(|()| BTreeSet::from_iter(ids.chain(log.changes())))
                 });
-                let has_changes =
-                    self.ledger.stored().changes.iter().all(|(id, _)| theirs.contains(id));
                 self.merge(with, theirs)?;
-                (has_log? && has_changes || !is_current)
+                let (theirs, own) = (ids?, self.ledger.ids());
+                if is_current {
+                    self.disputes.answered(with, own.is_subset(&theirs));
+                }
+                (own == theirs || !is_current)
                     .then_some(())
-                    .ok_or("it has not accepted all changes".to_owned())
+                    .ok_or("one side has not accepted all changes".to_owned())
             }
             false => Ok(()),
         });
@@ -317,12 +327,11 @@ impl Registry {
     }
 
     fn merge(&mut self, from: Key, changes: Changes) -> Result<(), String> {
-        if self.ledger.acceptable(changes.clone()) != changes {
-            self.report_unapproved(from, "membership");
-        }
+        let offered = changes.iter().map(|(id, _)| id.clone()).collect();
         if self.ledger.merge(from, changes)? {
             self.changed(FANOUT);
         }
+        self.disputes.offered(from, &offered, &self.ledger);
         Ok(())
     }
 
@@ -331,20 +340,8 @@ impl Registry {
         if self.ledger.merge_log(from, theirs).map_err(not_stored)? {
             self.log_changed(&before, FANOUT);
         }
-        if !theirs.changes().is_subset(&self.ledger.log().changes()) {
-            self.report_unapproved(from, "settings");
-        }
+        self.disputes.offered(from, &theirs.changes(), &self.ledger);
         Ok(())
-    }
-
-    fn report_unapproved(&self, from: Key, what: &str) {
-        if let Some(Member { name, .. }) = self.ledger.roster().member(from) {
-            let text = problem!(
-                PermissionDenied,
-                "ignored a change of {what} from {name}, which no operator's key has signed; check that host"
-            );
-            self.notice(NoticeKind::Rejected, text);
-        }
     }
 
     /// Only members see the settings. A former member needs the approval of its removal.
@@ -367,24 +364,27 @@ impl Registry {
         if let Some(why) = self.ledger.exclusion() {
             return refuse(responder, why);
         }
-        let (before, author) =
-            (self.ledger.log().clone(), format!("{} on {}", caller.user, self.config.name));
-        let log = match settings::normalized(values, &before)
+        let author = if dry_run {
+            "(dry run)".into()
+        } else {
+            format!("{} on {}", caller.user, self.config.name)
+        };
+        match settings::normalized(values, self.ledger.log())
             .and_then(|it| self.ledger.propose(author, &it, caller.operator.as_deref()))
         {
-            Ok(log) => log,
-            Err(why) => {
-                return wrong(responder, problem!(ConfigInvalid, "nothing was changed: {why}"));
-            }
-        };
-        let view = settings::view(&self.ledger, &log);
-        if !dry_run {
-            if let Err(error) = self.ledger.commit_log(log) {
-                return refuse(responder, not_stored(error));
-            }
-            self.log_changed(&before, usize::MAX);
+            Ok(log) if dry_run => finish(responder, &settings::view(&self.ledger, &log)),
+            Ok(log) => self.commit_log(log, responder),
+            Err(why) => wrong(responder, problem!(ConfigInvalid, "nothing was changed: {why}")),
         }
-        finish(responder, &view);
+    }
+
+    fn commit_log(&mut self, log: Log, responder: Responder) {
+        let before = self.ledger.log().clone();
+        if let Err(error) = self.ledger.commit_log(log) {
+            return refuse(responder, not_stored(error));
+        }
+        self.log_changed(&before, usize::MAX);
+        finish(responder, &settings::view(&self.ledger, self.ledger.log()));
     }
 
     fn log_changed(&mut self, before: &Log, fanout: usize) {
@@ -569,8 +569,14 @@ impl Registry {
         });
         let more = failures.len().checked_sub(NAMES_SHOWN).filter(|more| *more > 0);
         let more = more.map(|more| problem!(NameUnresolved, "{more} more names do not resolve"));
-        let problems: Vec<String> =
-            self.ledger.exclusion().into_iter().chain(unresolved).chain(more).collect();
+        let problems: Vec<String> = self
+            .ledger
+            .exclusion()
+            .into_iter()
+            .chain(unresolved)
+            .chain(more)
+            .chain(self.disputes.problems(&self.ledger))
+            .collect();
         let former = self.ledger.roster().all_former().map(|(member, _)| member);
         if problems != self.standing.problems || former.clone().ne(&self.standing.former) {
             for new in problems.iter().filter(|new| !self.standing.problems.contains(new)) {

@@ -66,14 +66,15 @@ pub(super) fn named(
         all.entry(convert::hypervisor_id(vm.id)).and_modify(|name| *name = legible::name(&vm.name));
     }
     for word in words {
-        let why = match all.iter().filter(|(vm, name)| snapshot::is_named(word, vm, name)).count() {
+        let found = Vec::from_iter(
+            all.iter().filter(|(vm, name)| snapshot::is_named(word, vm, name)).map(|(vm, _)| *vm),
+        );
+        let why = match found.len() {
             1 => continue,
             0 => {
                 format!("no reachable host has a recovery point of {word}; see `lifeboat replicas`")
             }
-            _ => format!(
-                "several VMs are named {word}; give the UUID, from `lifeboat points --json`"
-            ),
+            _ => seen.ambiguity(word, found),
         };
         return Err(Refusal::Wrong(legible::name(&why)));
     }

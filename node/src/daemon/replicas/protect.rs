@@ -28,7 +28,7 @@ use super::{
     snapshot::{self, Snapshot},
 };
 use crate::{
-    api::replicas::{Changed, Chosen, Protect},
+    api::replicas::{Changed, Chosen, DEFAULT_EVERY_S, Protect},
     drivers::{
         hypervisor::convert,
         preflight::check_vm,
@@ -41,7 +41,6 @@ use crate::{
     legible,
 };
 
-const DEFAULT_EVERY_S: u64 = 300;
 const CHECKED_WITHIN: Duration = Duration::from_secs(25);
 /// Hosts that are checked for one VM at a time.
 const CANDIDATES: usize = 4;
@@ -173,7 +172,7 @@ pub(super) async fn unprotect(
             Ok(()) => changed
                 .replicas
                 .extend(listed.iter().filter(|it| it.id == vm.id.to_string()).cloned()),
-            Err(why) => changed.failures.push(failure("unprotect", &vm.name, &why)),
+            Err(why) => changed.failures.push(failure("fully unprotect", &vm.name, &why)),
         }
     }
     Ok(changed)
@@ -194,17 +193,23 @@ async fn remove(
             ask(client, host, request, WORK_WITHIN).await.map_err(|error| error.to_string())?;
         left.extend(status.into_iter().flat_map(|it| it.protected.obsolete));
     }
+    let unfinished = |why: String| match reports.contains_key(&vm.host) {
+        true => format!("replication has ended and the VM is no longer protected, but {why}"),
+        false => why,
+    };
     let holders = reports.iter().filter(|(_, it)| it.replicas.iter().any(|it| it.vm == vm.id));
     let mut is_deleted = false;
     for (host, _) in holders {
         ask::<()>(client, host, Request::DeleteReplica { vm: vm.id }, WORK_WITHIN)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| unfinished(error.to_string()))?;
         left.remove(host);
         is_deleted = true;
     }
     for (host, _) in reports.iter().filter(|(_, it)| it.holding(vm.id).is_some()) {
-        points::ask::<()>(client, host, PointRequest::Delete { vm: vm.id }).await?;
+        points::ask::<()>(client, host, PointRequest::Delete { vm: vm.id })
+            .await
+            .map_err(unfinished)?;
     }
     if let Some(host) = left.first() {
         return Err(format!(
@@ -287,9 +292,7 @@ fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec
             }
             1 => {}
             _ => {
-                return wrong(format!(
-                    "several VMs are named {word}; give the UUID, from `lifeboat vms --json`"
-                ));
+                return wrong(seen.ambiguity(word, found));
             }
         }
     }
@@ -324,7 +327,13 @@ impl Booked {
     }
 
     /// Books a replica, or says why the host cannot have it.
-    fn book(&mut self, host: &str, vm: &Known, assessment: &Assessment) -> Result<(), String> {
+    fn book(
+        &mut self,
+        host: &str,
+        vm: &Known,
+        site: &str,
+        assessment: &Assessment,
+    ) -> Result<(), String> {
         // These concern only a live migration, and a recovery point is of use without one.
         let blocker = assessment.findings.iter().find(|it| {
             it.blocks && !it.code.ends_with("-lost") && !assessment.migration_only.contains(it)
@@ -346,6 +355,13 @@ impl Booked {
                     "its disk space is taken by the other replicas; free space there".into()
                 );
             }
+        }
+        let needed: u64 =
+            disk.iter().filter(|((on, _), _)| on == host).map(|(_, bytes)| bytes).sum();
+        if assessment.quota_left.get(site).is_some_and(|left| needed > *left) {
+            return Err(format!(
+                "it does not fit into the space that site {site} may use; raise [confine] quota there"
+            ));
         }
         self.disk = disk;
         *self.memory.entry(host.to_owned()).or_default() += vm.memory_bytes;
@@ -421,7 +437,7 @@ impl Placing<'_> {
                     answers.get(&host.name).ok_or("it was not checked").map_err(String::from);
                 match answer
                     .and_then(Clone::clone)
-                    .and_then(|it| self.booked.book(&host.name, vm, &it))
+                    .and_then(|it| self.booked.book(&host.name, vm, &source.site, &it))
                 {
                     Ok(()) => return Ok(terms.towards(&host.site, &host.name)),
                     Err(why) => {

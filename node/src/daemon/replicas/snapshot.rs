@@ -39,6 +39,18 @@ pub(super) fn older(node: &Node) -> BTreeSet<String> {
 }
 
 impl Snapshot {
+    /// Tells VMs of one name apart. One may have been deleted, and have only its replica left.
+    pub(crate) fn ambiguity(&self, name: &str, vms: impl IntoIterator<Item = VmId>) -> String {
+        let describe = |vm| {
+            let listed = self.vms.iter().find(|it| it.vm.vm.id == convert::vm_id(vm));
+            format!("{vm} (on {})", listed.map_or("no host", |it| &it.host))
+        };
+        format!(
+            "several VMs are named {name}; give the UUID: {}",
+            Vec::from_iter(vms.into_iter().map(describe)).join(", ")
+        )
+    }
+
     pub(super) fn of(node: &Node, with_vms: bool, former: Vec<(String, String)>) -> Self {
         let mut hosts = node.nodes_view(clock::now());
         hosts.sort_by(|one, other| one.name.cmp(&other.name));

@@ -1,18 +1,26 @@
 //! Protects each VM of this host once, as `[protect]` says. A later `lifeboat unprotect` therefore stands.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::ensure;
-use lifeboat_hypervisor::VmId;
-use lifeboat_protocol::problem;
+use lifeboat_hypervisor::{VmId, replicas::Terms};
+use lifeboat_protocol::{codes::split, problem};
 use serde::{Deserialize, Serialize};
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 
 use super::context::{Context, Topic};
 use crate::{
     api::{
         Request, VmInfo,
-        replicas::{Changed, Chosen, Keep, Protect, ReplicaRequest},
+        replicas::{Changed, Chosen, DEFAULT_EVERY_S, Keep, Protect, ReplicaRequest},
     },
     config::services::AutoProtect,
     drivers::hypervisor::convert,
@@ -26,7 +34,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Seen {
     vms: BTreeSet<VmId>,
+    /// The rule's interval and counts when it was last applied. VMs that still have those follow a change.
+    #[serde(default)]
+    schedule: Option<(u64, [u8; 3])>,
 }
+
+/// When and why each VM could not be protected.
+type Failures = BTreeMap<VmId, (Instant, String)>;
 
 impl lifeboat_store::Format for Seen {
     const KIND: &'static str = "auto-protected";
@@ -36,9 +50,10 @@ impl lifeboat_store::Format for Seen {
 pub(super) async fn run(context: Arc<Context>, state_dir: PathBuf) {
     let (context, file) = (&*context, &state_dir.join("auto-protected.json"));
     let service = |rule: AutoProtect| async move {
+        let mut failures = Failures::new();
         loop {
             sleep(EVERY).await;
-            let Err(why) = protect_new(context, &rule, file.clone()).await else {
+            let Err(why) = protect_new(context, &rule, file.clone(), &mut failures).await else {
                 context.clear(Topic::Protect);
                 continue;
             };
@@ -46,10 +61,9 @@ pub(super) async fn run(context: Arc<Context>, state_dir: PathBuf) {
                 Topic::Protect,
                 problem!(
                     ProtectFailed,
-                    "new VMs are not protected automatically ({why}); fix that, or pin the VM"
+                    "automatic protection has failed ({why}); fix that, or pin the VM"
                 ),
             );
-            sleep(RETRY_AFTER).await;
         }
     };
     context
@@ -57,7 +71,12 @@ pub(super) async fn run(context: Arc<Context>, state_dir: PathBuf) {
         .await;
 }
 
-async fn protect_new(context: &Context, rule: &AutoProtect, file: PathBuf) -> anyhow::Result<()> {
+async fn protect_new(
+    context: &Context,
+    rule: &AutoProtect,
+    file: PathBuf,
+    failures: &mut Failures,
+) -> anyhow::Result<()> {
     let Some((hypervisor, driver)) =
         context.hypervisor.as_ref().and_then(|it| Some((it, it.standby()?)))
     else {
@@ -66,7 +85,7 @@ async fn protect_new(context: &Context, rule: &AutoProtect, file: PathBuf) -> an
     let stored = file.clone();
     let before: Seen =
         spawn_blocking(move || lifeboat_store::read(&stored)).await??.unwrap_or_default();
-    let (mut seen, mut failures) = (before.clone(), Vec::new());
+    let mut seen = before.clone();
     seen.vms.extend(driver.protected().iter().map(|it| it.vm));
     let mut new = hypervisor.vms().await?;
     new.retain(|vm| {
@@ -81,24 +100,60 @@ async fn protect_new(context: &Context, rule: &AutoProtect, file: PathBuf) -> an
                 it.id == vm.id.to_string() && it.host == context.host && it.state == "resting"
             })
     });
-    for vm in new {
-        let [recent, hourly, daily] = rule.keep;
+    let schedule = (
+        rule.every.map_or(DEFAULT_EVERY_S, |it| it.as_secs()),
+        rule.keep.map(Option::unwrap_or_default),
+    );
+    let follows = |it: &Terms| {
+        before.schedule.is_some_and(|old| {
+            old != schedule
+                && it.together.is_empty()
+                && old
+                    == (it.every_s, [it.retention.recent, it.retention.hourly, it.retention.daily])
+        })
+    };
+    let following = driver
+        .protected()
+        .into_iter()
+        .filter(|it| !it.is_missing && it.terms.as_ref().is_some_and(follows));
+    // A protected VM keeps its replica's host.
+    let mut due = BTreeMap::from_iter(following.map(|it| (it.vm, None)));
+    if due.is_empty() {
+        seen.schedule = Some(schedule);
+    }
+    due.extend(new.iter().map(|vm| (vm.id, Some(rule.to.clone()))));
+    failures.retain(|vm, (at, _)| due.contains_key(vm) && at.elapsed() < RETRY_AFTER);
+    due.retain(|vm, _| !failures.contains_key(vm));
+    for (vm, to) in due {
+        let [recent, hourly, daily] = schedule.1.map(Some);
         let request = ReplicaRequest::ProtectPoints(Protect {
-            chosen: Chosen { vms: vec![vm.id.to_string()], ..Chosen::default() },
-            to: Some(rule.to.clone()),
-            every_s: rule.every.map(|it| it.as_secs()),
+            chosen: Chosen { vms: vec![vm.to_string()], ..Chosen::default() },
+            to,
+            every_s: Some(schedule.0),
             keep: Keep { recent, hourly, daily, space_bytes: None },
             ..Protect::default()
         });
-        let changed: Changed = context.daemon.ask_within(&request, ANSWER_WITHIN).await?;
-        seen.vms.extend(changed.failures.is_empty().then_some(vm.id));
-        failures.extend(changed.failures);
+        let changed = context.daemon.ask_within(&request, ANSWER_WITHIN).await;
+        match changed
+            .map_or_else(|error| Some(error.to_string()), |mut it: Changed| it.failures.pop())
+        {
+            None => _ = seen.vms.insert(vm),
+            Some(why) => {
+                _ = failures.insert(
+                    vm,
+                    (Instant::now(), split(&why).map_or(&*why, |(text, _)| text).into()),
+                )
+            }
+        }
     }
     if seen != before {
         spawn_blocking(move || lifeboat_store::write(&file, &seen, lifeboat_store::PUBLIC))
             .await??;
     }
-    ensure!(failures.is_empty(), failures.join("; "));
+    ensure!(
+        failures.is_empty(),
+        Vec::from_iter(failures.values().map(|(_, why)| why.as_str())).join("; ")
+    );
     Ok(())
 }
 
@@ -109,7 +164,7 @@ mod tests {
     #[test]
     fn the_first_format_opens_whole() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, r#"{"format":"auto-protected","version":1,"vms":["01010101-0101-0101-0101-010101010101"]}"#).unwrap();
+        std::fs::write(&file, r#"{"format":"auto-protected","version":1,"schedule":[300,[0,24,0]],"vms":["01010101-0101-0101-0101-010101010101"]}"#).unwrap();
         assert_eq!(
             lifeboat_store::read::<Seen>(file.path()).unwrap().unwrap().vms,
             [VmId([1; 16])].into()

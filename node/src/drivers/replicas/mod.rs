@@ -230,6 +230,10 @@ pub(crate) struct Service {
 }
 
 impl Service {
+    pub(super) fn holdings(&self) -> Option<Vec<Holding>> {
+        self.hypervisor.points().map(Points::holdings)
+    }
+
     /// `None` if the hypervisor keeps no replicas.
     ///
     /// # Errors
@@ -330,7 +334,7 @@ impl Service {
                     protected: self.statuses(),
                     replicas: self.driver().replicas().await?,
                     keeps: files::blocking(move || kept.hosts()).await?,
-                    holdings: self.hypervisor.points().map(Points::holdings),
+                    holdings: self.holdings(),
                 })
             }
             Request::SetTerms { vm, terms, verify } => {

@@ -31,6 +31,34 @@ pub(crate) fn inspector(
     })
 }
 
+/// What this host's allow-list would refuse if the VM left and came back, or had its replica here.
+pub(crate) fn review_return(
+    host: &Host,
+    connection: &Connect,
+    manifest: &Manifest,
+) -> Result<Vec<Finding>, Failure> {
+    let inspector = Inspector::new(
+        host,
+        connection,
+        (manifest.vm, &manifest.name),
+        &Pool::all(connection)?,
+        || Ok(Vec::new()),
+    )?;
+    let (code, me) =
+        (if inspector.enforces() { "no-way-back" } else { "unconfined" }, &host.settings().host);
+    let warning = |it: Finding| {
+        Finding::warning(
+            code,
+            format!("confinement on {me} would refuse its return: {}", it.problem),
+            it.fix,
+        )
+    };
+    Ok(super::distinct(review(&inspector, manifest, &Rewrite::default())?)
+        .into_iter()
+        .map(warning)
+        .collect())
+}
+
 fn has_file_as_replica(item: &Item) -> bool {
     item.is_device() && item.writable
 }

@@ -109,7 +109,7 @@ fn security_driver(connection: &Connect) -> Result<Option<Finding>, Failure> {
     if has_security_model(connection, "selinux")? {
         return Ok(Some(Finding::warning(
             "selinux-untested",
-            "migration under SELinux is implemented but untested",
+            "SELinux is tested only with Debian's policy and the package's module",
             "evacuate a test VM, and check ausearch -m avc",
         )));
     }

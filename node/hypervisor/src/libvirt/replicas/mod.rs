@@ -17,7 +17,7 @@ mod merge;
 pub(super) mod operations;
 pub(super) mod pause;
 mod promotion;
-mod quota;
+pub(super) mod quota;
 pub(super) mod recovery;
 mod replacement;
 mod retirement;

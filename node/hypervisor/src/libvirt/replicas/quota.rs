@@ -1,6 +1,9 @@
 //! Limits the space that one site's replicas and recovery points take on this host.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use super::history::prune;
 use crate::{
@@ -24,7 +27,7 @@ pub(super) fn apply(receiver: &Receiver<'_>, site: &str) -> Result<(), Failure> 
             quota >> 20,
             used >> 20
         ),
-        "unprotect a VM, keep fewer recovery points, or raise [confine] quota there",
+        "raise [confine] quota or lower min_retention there, keep fewer recovery points, or name another host with `protect --to`",
     );
     let placed = receiver.decision.actions.iter().filter_map(|it| it.placement());
     let new = placed.filter(|to| !to.replica.as_ref().is_some_and(|file| file.exists()));
@@ -33,6 +36,16 @@ pub(super) fn apply(receiver: &Receiver<'_>, site: &str) -> Result<(), Failure> 
     }
     receiver.channel.limit(quota - used, refusal.to_string());
     Ok(())
+}
+
+/// By site.
+pub(crate) fn left(host: &Host) -> BTreeMap<String, u64> {
+    host.settings()
+        .confinement
+        .quotas
+        .iter()
+        .map(|(site, quota)| (site.clone(), quota.saturating_sub(used_bytes(host, site))))
+        .collect()
 }
 
 fn used_bytes(host: &Host, site: &str) -> u64 {

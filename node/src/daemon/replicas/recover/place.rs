@@ -198,6 +198,12 @@ impl<'a> Recovery<'a> {
                 "its replica on {host} is unusable ({damage}); see `lifeboat status` there"
             );
         }
+        let earlier = self.reports.iter().find(|(_, it)| it.holding(vm.id).is_some());
+        if let Some((host, _)) = earlier.filter(|_| holder.is_none() && vm.claim.is_none()) {
+            return format!(
+                "it has no replica, but {host} has earlier recovery points; add --at with a time from `lifeboat points`"
+            );
+        }
         match (&vm.claim, holder, &vm.kept) {
             (Some(claim), ..) => format!(
                 "its recovery on {} has begun, and can only be finished there",

@@ -53,6 +53,7 @@ pub(crate) fn holdings(host: &Host) -> Vec<Holding> {
             points: BTreeSet::from_iter(times).len(),
             name: if replica.name.is_empty() { history.name } else { replica.name },
             test_age_ms: history.tested_at_ms.map(|at| now_ms().saturating_sub(at)),
+            site: history.source.map(|it| it.site),
             copy_bytes: records.copies.get(vm).map(|it| it.memory_bytes),
         }
     };
