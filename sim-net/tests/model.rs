@@ -286,7 +286,15 @@ fn ownership_walks_with_unguarded_vms_and_removed_hosts_hold() {
 
 #[test]
 fn ownership_walks_with_a_vm_on_a_removed_host_hold() {
-    for seed in [121_751, 121_814] {
+    for seed in [121_751, 121_814, 125_499] {
+        let walk = ownership::walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}
+
+#[test]
+fn a_definition_that_was_left_behind_does_not_start_beside_a_vm_that_has_just_moved() {
+    for seed in [125_200, 125_721, 126_721] {
         let walk = ownership::walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }

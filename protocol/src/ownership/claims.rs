@@ -129,6 +129,13 @@ impl Ownership<'_, &mut State> {
                 }
                 self.set_holding(now, vm, Holding::Sent, fx)
             }
+            // The definition has left, and a removed host never completes the handover.
+            Some(leaving)
+                if leaving.destination().is_some_and(|to| !self.is_member(to))
+                    && self.listed(vm).is_none() =>
+            {
+                self.set_holding(now, vm, Holding::Sent, fx)
+            }
             _ => {}
         }
         if self.record(vm).copy(me).is_none() && self.listed(vm).is_some() {
@@ -251,7 +258,12 @@ impl Ownership<'_, &mut State> {
         let (has_started, stays, name) =
             (listed.has_started, listed.runs_unowned.is_some_and(stays), listed.name.clone());
         let record = self.record(vm);
-        let is_last = record.fate(me) == Some(Fate::Spare) && self.is_vacant(now, vm);
+        let is_spare = record.fate(me) == Some(Fate::Spare);
+        let is_last = is_spare && self.is_vacant(now, vm);
+        let is_outdated = is_spare
+            && record.is_guarded()
+            && self.is_confirmed(vm)
+            && self.active_on(now, vm).any(|host| record.is_owner(host));
         if is_owner {
             self.change_claim(now, vm, fx, |claim| {
                 (claim.name, claim.awaits_boot) = (name, claim.awaits_boot && !is_active);
@@ -269,6 +281,9 @@ impl Ownership<'_, &mut State> {
             );
         } else if is_last {
             self.claim(now, vm, Cause::Found, None, fx);
+        } else if is_outdated {
+            // It must not take over in the instant without an owner that the next `virsh migrate` leaves.
+            self.give_way(now, vm, Fate::Moved, fx);
         }
     }
 

@@ -28,9 +28,21 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         let mut owners = record.rivals(me).map(|(host, _)| host).filter(|_| is_spare);
         let was_off = |host| record.copy(me).is_some_and(|claim| claim.lost.contains(&host));
         let silent = self.unanswered(vm);
+        // A VM that has moved onto its only standby is not held there until the next one has its promise.
+        let may_be_unguarded = |host| {
+            record
+                .copy(host)
+                .is_some_and(|it| matches!(it.cause, Cause::Migrated | Cause::Observed))
+                && !record.has_sent(host)
+                && record.fate(host).is_none_or(|it| it == Fate::Rejected)
+                && !record.standbys().any(|(standby, _)| record.asks(host, standby))
+        };
         owners
             .find(|host| !record.asks(*host, me))
             .or_else(|| self.uninformed(vm).find(|host| silent.contains(host) && !was_off(*host)))
+            .or_else(|| {
+                silent.iter().copied().find(|host| may_be_unguarded(*host) && !was_off(*host))
+            })
     }
 
     /// The ids of the older claims that need not be reported again.

@@ -160,7 +160,14 @@ impl<S: Deref<Target = State>> Replication<'_, S> {
     /// again and again, the rounds here continue in between.
     fn busy_links(&self, now: Instant) -> Vec<LinkId> {
         let outgoing = self.bandwidth.holders().keys().copied();
-        let used = self.bandwidth.links_in_use(now);
+        let mut used = self.bandwidth.links_in_use(now);
+        // A migration can outlast its cancelled evacuation.
+        let own = self
+            .migration
+            .departures()
+            .all()
+            .filter(|it| it.is_moving() && !self.requests.is_source());
+        used.extend(own.map(|it| it.link));
         let directory = &self.local.directory;
         let opposite = |link: LinkId| {
             let sites = directory.link(link).into_iter().flat_map(|entry| &entry.to);

@@ -82,7 +82,7 @@ says b1 replicas 'all(.replicas[]; .name != "db")'
 edit_config a2 '/^operator_keys/d'
 lifeboat_at a2 evacuate --from A --to B --vm db --yes
 expect_output 'Not confirmed yet by a1, b1, b2' lifeboat_at a2 config set replication.ceiling=1Mbit/s
-is_disputed() { says "$1" status "any(.problems[]; test(\"on a2 is ignored by\")) == $2"; }
+is_disputed() { says "$1" status "any(.daemon_problems[]; test(\"on a2 is ignored by\")) == $2"; }
 for host in a2 b1; do eventually is_disputed $host true; done
 # A signature covers only its own command.
 signed a2 config set monitoring.readiness_interval=13m
