@@ -157,6 +157,8 @@ impl Migrations<'_, &mut State> {
             };
             match claimed {
                 None => arrival.source_declared_dead(now, fx),
+                // A living source would revoke this commit.
+                Some(_) if arrival.lost => arrival.source_withholds(fx),
                 Some(third) => fx.notice(
                     NoticeKind::Rejected,
                     Handover::NotResumedWhileClaimed { vm: &arrival.vm.name, third: &third }.text(),
