@@ -2,6 +2,7 @@
 //!
 //! Each subject of an evacuation is a last-writer-wins register, so amendments merge in any order. A host that has
 //! amendments sends a summary to its replication partners, who ask for those that differ from theirs.
+//! New ones also go ahead of the next heartbeats, so that an evacuation does not outlive its initiator without them.
 
 use alloc::{string::String, string::ToString, vec::Vec};
 use core::time::Duration;
@@ -82,7 +83,7 @@ pub(crate) enum Frame {
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct Amendments {
     all: Map<EvacuationId, Map<Subject, Amendment>>,
-    changed_at: Instant,
+    changed_at: Map<EvacuationId, Instant>,
     /// When each partner was last sent a summary since the last change.
     summarised_at: Map<NodeId, Instant>,
 }
@@ -164,7 +165,7 @@ impl Amendments {
         let is_new = all.get(&subject).is_none_or(|known| known < amendment);
         if is_new {
             all.insert(subject, amendment.clone());
-            self.changed_at = now;
+            self.changed_at.insert(amendment.evacuation, now);
             self.summarised_at.clear();
         }
         is_new
@@ -172,12 +173,18 @@ impl Amendments {
 
     /// Removes an evacuation's amendments, and returns their journal keys.
     pub(crate) fn forget(&mut self, id: EvacuationId) -> Vec<Vec<u8>> {
+        self.changed_at.remove(&id);
         self.all.remove(&id).unwrap_or_default().values().map(Amendment::key).collect()
+    }
+
+    /// The evacuations that were amended lately, and when.
+    pub(crate) fn news(&self, now: Instant) -> impl Iterator<Item = (&EvacuationId, &Instant)> {
+        self.changed_at.iter().filter(move |(_, at)| now.since(**at) < SUMMARY_EVERY)
     }
 
     /// The summary for a partner, if one is due.
     pub(crate) fn summary_for(&mut self, now: Instant, to: NodeId) -> Option<Frame> {
-        let is_news = now.since(self.changed_at) < SUMMARY_EVERY;
+        let is_news = self.news(now).next().is_some();
         let every = if is_news { NEWS_EVERY } else { SUMMARY_EVERY };
         if self.all.is_empty()
             || self.summarised_at.get(&to).is_some_and(|at| now.since(*at) < every)

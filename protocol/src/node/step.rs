@@ -131,6 +131,7 @@ impl Node {
         if !turns.is_empty() {
             let has_work = self.requests.is_source() || !self.migration.departures().is_empty();
             let accepted = self.bandwidth_mut().acceptances(now, has_work);
+            turns.iter().for_each(|it| self.requests.push_amendments(now, it.to, it.before, fx));
             self.report().heartbeats(now, &turns, accepted, fx);
         }
         if let Some(round) = self.cluster.due_round(now) {

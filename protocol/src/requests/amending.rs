@@ -105,6 +105,22 @@ impl Requests {
         set.last()
     }
 
+    /// Call this before each heartbeat. `before` is when the last one went to that host.
+    pub(crate) fn push_amendments(
+        &self,
+        now: Instant,
+        to: NodeId,
+        before: Option<Instant>,
+        fx: &mut Effects,
+    ) {
+        for (&id, &at) in self.amendments.news(now) {
+            if before <= Some(at) && !self.evacuations.is_finished(id) {
+                let frame = Frame::Amendments(self.amendments.of(id).cloned().collect());
+                fx.out(Output::Send { to, bytes: frame.encode() });
+            }
+        }
+    }
+
     /// Call this for each batch from a replication partner.
     pub(crate) fn offer_amendments(&mut self, now: Instant, to: NodeId, fx: &mut Effects) {
         if let Some(summary) = self.amendments.summary_for(now, to) {

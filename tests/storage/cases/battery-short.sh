@@ -20,6 +20,8 @@ lifeboat policy db --restart if-late
 lifeboat_at a2 evacuate --from a1 --to B --deadline 75s --restart if-late --yes --detach
 ends=$((SECONDS + 75))
 eventually says a1 status '.evacuations != []'
+# At once, since its consent to restarts must not lag behind the evacuation.
+kill -KILL "$(<"$(host_path a2 /pid)")"
 lab power-cut a2
 PATIENCE=$((ends - SECONDS)) eventually all_run_at b1 db deaf shared
 lifeboat report --follow

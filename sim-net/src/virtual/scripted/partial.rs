@@ -72,6 +72,18 @@ fn only_the_selected_vms_move_despite_loss_and_a_restart() {
 }
 
 #[test]
+fn amendments_survive_an_initiator_that_dies_at_once() {
+    for (initiator, delay_ms) in (1..6).flat_map(|host| [(host, 0), (host, 170), (host, 340)]) {
+        let mut world = warm(&Setup::new(3, 3), 1);
+        world.run(Duration::from_millis(delay_ms));
+        drill(&mut world, initiator, &["vm1"]);
+        world.run(Duration::from_millis(100));
+        world.crash(initiator);
+        world.run_until(LIMIT, "the selected VM has moved", Cluster::all_safe);
+    }
+}
+
+#[test]
 fn a_finished_drill_takes_no_later_vm_even_after_all_daemons_restart() {
     let mut world = warm(&Setup::new(2, 2), 2);
     drill(&mut world, 0, &["vm*"]);
