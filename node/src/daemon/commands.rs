@@ -156,15 +156,23 @@ fn report(event: &CommandEvent, node: &Node, client: &Arc<Client>) {
     }
 }
 
-/// The operation, and those of its arguments that are given.
+/// The command, and those of its arguments that are given.
 fn summary(request: &Value) -> String {
     let is_given = |it: &Value| !it.is_null() && *it != false && *it != json!([]);
     let arguments =
         request.as_object().into_iter().flatten().filter(|(key, it)| *key != "op" && is_given(it));
-    let text = arguments
-        .fold(request["op"].as_str().unwrap_or("?").to_owned(), |text, (key, it)| {
-            format!("{text} {key}={it}")
-        });
+    let command = match request["op"].as_str().unwrap_or("?") {
+        "restore_all" => "restore",
+        "recover_point" => "recover",
+        "protect_points" => "protect",
+        "test" => "recover --test",
+        "end_tests" => "recover --test --clean",
+        "measure_link" => "doctor --measure",
+        "change-settings" => "config",
+        "approve" => "config approve",
+        same => same,
+    };
+    let text = arguments.fold(command.to_owned(), |text, (key, it)| format!("{text} {key}={it}"));
     text.chars().take(LONGEST_CHARS).collect()
 }
 

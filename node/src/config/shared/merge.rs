@@ -1,6 +1,9 @@
 //! Adds the shared settings to a host's file, and checks a change before it is made.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use toml::Table;
 
@@ -66,6 +69,16 @@ impl Source {
                     if setting.is_destination() && to.split(',').any(|it| it.trim() == site) =>
                 {
                     return Err(format!("{key}: name another site than {site} itself"));
+                }
+                (_, Some(address))
+                    if setting.table == ["monitoring"]
+                        && address
+                            .parse()
+                            .is_ok_and(|it: SocketAddr| it.port() == self.config.listen.port()) =>
+                {
+                    return Err(format!(
+                        "{key}: hosts reach each other on that port; choose another, such as 7422"
+                    ));
                 }
                 _ => {}
             }

@@ -80,6 +80,8 @@ fn a_change_is_checked_for_other_sites_and_behind_this_hosts_file() {
         ("replication.ceiling=fast", Some("fast")),
         ("site.c.power.ups=x", Some("site c")),
         ("link.a.c.ceiling=1Gbit/s", Some("no host is in a site")),
+        ("monitoring.listen=0.0.0.0:7420", Some("that port")),
+        ("monitoring.listen=0.0.0.0:7422", None),
         ("protect.to=b", Some("--site")),
         ("site.b.protect.to=b", Some("another site")),
         ("routes.command=/bin/true", Some("cannot be shared")),
