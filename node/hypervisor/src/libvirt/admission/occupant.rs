@@ -50,6 +50,7 @@ pub(super) fn check(
     // Such an image does not hold the path, but the file is then kept with it.
     let is_kept = |image: &PathBuf| {
         image.to_string_lossy().contains(".lifeboat-kept-")
+            || is_own && item.writable && overlay::is_outdated(image, &own.resolved)
             || destination
                 .provenance
                 .get(image)

@@ -137,6 +137,12 @@ pub(crate) fn is_leftover(file: &Path, image: &Path) -> bool {
         || file == paths::partial(&temporary)
 }
 
+/// Whether an image was written after the overlay on it, which is what `virsh blockcommit` leaves.
+pub(crate) fn is_outdated(overlay: &Path, image: &Path) -> bool {
+    let modified = |file: &Path| file.metadata().and_then(|it| it.modified()).ok();
+    modified(overlay).is_some_and(|then| Some(then) < modified(image))
+}
+
 /// Call it before another file takes an image's name. Sets the image's unmerged overlay aside, backed by a further
 /// name of the image, so that it stays readable at every step.
 pub(crate) fn keep_with_image(image: &Path) -> io::Result<()> {

@@ -116,6 +116,19 @@ impl Manifest {
             |above: &&Item| self.items.iter().find(|it| Some(&it.name) == above.backing.as_ref());
         std::iter::successors(below(&item), below).take(self.items.len())
     }
+
+    /// Images that only a snapshot names, and below which the guest writes by now, as after `virsh blockcommit`.
+    pub(crate) fn outdated_overlays(&self) -> impl Iterator<Item = &Item> {
+        self.items.iter().filter(|item| {
+            let mut used =
+                self.items.iter().filter(|it| it.writable).flat_map(|it| self.backing_chain(it));
+            !item.writable
+                && self
+                    .backing_chain(item)
+                    .any(|it| it.writable && (item.target.is_none() || it.target == item.target))
+                && used.all(|it| it.name != item.name)
+        })
+    }
 }
 
 /// One file, device or network disk.

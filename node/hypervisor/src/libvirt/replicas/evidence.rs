@@ -96,8 +96,10 @@ impl Files<'_> {
         let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
         // A file that a replica replaces is kept together with its temporary overlay.
         let is_replaced = self.held(item).is_some();
-        let image = admission::overlays_beside(&resolved)
-            .find(|it| !(is_replaced && overlay::is_leftover(it, &resolved)))?;
+        let is_left =
+            |it: &Path| overlay::is_leftover(it, &resolved) || overlay::is_outdated(it, &resolved);
+        let image =
+            admission::overlays_beside(&resolved).find(|it| !(is_replaced && is_left(it)))?;
         Some(admission::in_use(path, &format!("the image {}", image.display())))
     }
 

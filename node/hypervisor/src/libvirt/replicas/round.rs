@@ -273,7 +273,8 @@ pub(super) fn narrow_to_round(host: &Host, manifest: &mut Manifest) -> Result<()
     if host.activity.unresumed.waited(manifest.vm).is_some() {
         return Err(Failure::Refused("it arrived paused and has not run since; resume it".into()));
     }
-    manifest.items.retain(|item| item.role != Role::SavedMemory);
+    let outdated = Vec::from_iter(manifest.outdated_overlays().map(|item| item.name.clone()));
+    manifest.items.retain(|item| item.role != Role::SavedMemory && !outdated.contains(&item.name));
     manifest.findings.retain(|finding| !finding.code.ends_with("-lost"));
     manifest.may_lose_snapshots = true;
     Ok(())
