@@ -22,7 +22,7 @@ heal() {
         await_standbys "$host" "$vm"
     done
     expect_guarantee
-    excluded=() had_removal=''
+    excluded=() interrupted=() had_removal=''
 }
 
 have_equal_settings() {
@@ -73,6 +73,8 @@ follow_runbook() { # VM
         start_at "${owners[0]}" "$1" && return
         # A VM that waits for a removed host stays held.
         [[ -n $had_removal ]] && operate "${owners[0]}" unfence "$1" --yes --not-held
+    elif ((${#owners[@]} == 0)) && [[ -n ${interrupted[$1]:-} ]]; then
+        operate "${interrupted[$1]% *}" recover "$1" --replace --yes --at "${interrupted[$1]#* }"
     fi
 }
 

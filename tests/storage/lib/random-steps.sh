@@ -3,12 +3,13 @@
 
 # KIND:WEIGHT
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
-    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:1)
+    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
 # home[VM], standbys[VM]: where it ran and who could recover it when the faults last healed, unless that may have changed.
-declare -A isolated=() excluded=() home=() standbys=()
+# interrupted[VM]: the host and the recovery point of a `recover --replace` that has failed.
+declare -A interrupted=() isolated=() excluded=() home=() standbys=()
 # The host that is removed now, and whether any was since the faults last healed.
 removed='' had_removal=''
 
@@ -325,16 +326,17 @@ any_point() { # AT VM
 # Recovers a VM that runs on HOST. Any host may lose power meanwhile.
 can_replace() { can_evacuate "$@" && in_contact "$1" "$4" && [[ $3 != shared && -z ${excluded[$2/$3]:-}${excluded[$4/$3]:-} ]]; }
 do_replace() {
-    local command
+    local command point
+    point=$(any_point "$2" "$3")
     home[$3]=''
     allow_older_disk "$3"
-    (operate "$2" recover "$3" --replace --yes --at "$(any_point "$2" "$3")" || exit) &
+    (operate "$2" recover "$3" --replace --yes --at "$point" || exit) &
     command=$!
     if ((RANDOM % 2)); then
         pause_up_to 3000
         lab power-cut "${HOSTS[RANDOM % 3]}"
     fi
-    if wait "$command"; then took_effect replace; fi
+    if wait "$command"; then took_effect replace; else interrupted[$3]="$2 $point"; fi
 }
 
 can_restore() { in_contact "$1" "$2" && in_contact "$1" "$4"; }
