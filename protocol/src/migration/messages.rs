@@ -203,6 +203,19 @@ impl Migrations<'_, &mut State> {
                 arrival.is_disowned = self.ownership.is_ready();
             }
             Direct::SourceKept { .. } => arrival.source_kept(now, fx),
+            // The source repeats it until this host knows whether the VM was unfenced there.
+            Direct::Withheld { .. }
+                if arrival.restored
+                    && arrival.vm.state.resumes()
+                    && !arrival.waits_complete()
+                    && self.ownership.may_have_stopped_copy(id.vm) =>
+            {
+                match self.ownership.is_unfenced_on(id.vm, from) {
+                    None => {}
+                    Some(true) => arrival.is_disowned = true,
+                    Some(false) => arrival.source_withholds(fx),
+                }
+            }
             Direct::Withheld { .. } => arrival.source_withholds(fx),
             Direct::Ask { .. } => {
                 self.state.departures.asked.insert(id.vm, Asked { id, from, offline: false });

@@ -116,6 +116,10 @@ impl Ownership<'_, &mut State> {
                 {
                     self.claim(now, vm, Cause::Migrated, None, fx);
                     self.give_way(now, vm, Fate::Displaced, fx);
+                    // It has not run since the boot, or it would have settled. So it contests nothing.
+                    if is_disowned && !self.is_active(vm) {
+                        self.set_confirmed(now, vm, false, fx);
+                    }
                 } else if is_lost && self.is_unclaimed(vm) {
                     // The disks here are the newest. The migration settles when the VM is started.
                     self.claim(now, vm, Cause::Migrated, None, fx);

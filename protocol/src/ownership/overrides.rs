@@ -45,6 +45,15 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
             })
     }
 
+    /// Whether an operator has made `host` the owner. `None` until it has answered in this boot.
+    pub(crate) fn is_unfenced_on(&self, vm: VmId, host: NodeId) -> Option<bool> {
+        let is_known =
+            self.is_ready() && (self.is_confirmed(vm) || !self.unanswered(vm).contains(&host));
+        is_known.then(|| {
+            self.record(vm).owners().any(|(it, claim)| it == host && claim.cause == Cause::Unfenced)
+        })
+    }
+
     /// The ids of the older claims that need not be reported again.
     pub(crate) fn settled_older_claims(&self) -> BTreeSet<u64> {
         let is_settled = |claim: &&OlderClaim| {

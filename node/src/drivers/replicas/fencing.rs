@@ -70,8 +70,7 @@ impl Service {
         self.flush_gate().await?;
         let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
         let vm = vms.iter().find(|vm| vm.name == name).map(|vm| convert::vm_id(vm.id));
-        let unknown =
-            "it is neither held nor fenced on this host; check its name in `virsh list --all`";
+        let unknown = "it is neither held nor fenced on this host; check its name in `virsh list --all`, or see `lifeboat status` if it has migrated";
         let vm = vm.ok_or_else(|| RequestError::failed(unknown))?;
         self.decider
             .with(
