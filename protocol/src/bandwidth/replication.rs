@@ -26,7 +26,7 @@ use crate::{
 /// How long the same senders get the tokens that do not divide evenly.
 const TURN: Duration = Duration::from_secs(5);
 
-/// With more, a guest that needs nine tenths of the link to start would never get them.
+/// A migration starts without the last tenth of its share, so this must stay below that.
 const BESIDE_MIGRATIONS: u16 = 80;
 
 impl Demand {

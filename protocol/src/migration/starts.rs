@@ -128,11 +128,14 @@ impl Migrations<'_, &mut State> {
         let tuning = self.local.config.tuning();
         let usable = self.bandwidth.usable_tokens(now, link);
         let expected = usable.saturating_add(soon.saturating_sub(tokens));
+        // Issuers keep under a tenth of each share for replication. Waiting for that would idle the link for ever.
+        let kept_back = Some(tokens.saturating_sub(usable)).filter(|it| *it <= tokens / 10);
+        let assigned = expected.saturating_add(kept_back.unwrap_or(0));
         let rate = self.bandwidth.usable(link);
         let enough = departure.offline()
             || (tokens > 0
                 && usable > 0
-                && rate.share(expected) >= contender.vm.floor.permille(tuning.of(ENOUGH_PERMILLE)));
+                && rate.share(assigned) >= contender.vm.floor.permille(tuning.of(ENOUGH_PERMILLE)));
         let Some(known) = self.requests.evacuations().get(evacuation).filter(|_| enough) else {
             return false;
         };
