@@ -299,3 +299,13 @@ fn a_definition_that_was_left_behind_does_not_start_beside_a_vm_that_has_just_mo
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }
+
+/// In these a former witness did not ask after its boot, an old arrival kept a recovered VM off, an outdated copy took
+/// over, or `resolve` stopped an instance that the operator did not know of.
+#[test]
+fn ownership_walks_with_claims_that_had_not_spread_hold() {
+    for seed in [133_593, 137_181, 138_223, 138_821] {
+        let walk = ownership::walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}

@@ -196,7 +196,8 @@ impl Migrations<'_, &mut State> {
             // A guest is resumed before either end has journalled the commit, so its disks may have newer writes.
             // And the source may have committed, and have the VM again from an older replica.
             Direct::SourceKept { .. }
-                if arrival.restored
+                if (arrival.restored
+                    || arrival.waits_for_word(now) && self.ownership.is_guarded(id.vm))
                     && (arrival.vm.state.resumes() || arrival.vm.is_only_disks())
                     && self.ownership.may_have_stopped_copy(id.vm) =>
             {
@@ -354,7 +355,9 @@ impl Migrations<'_, &mut State> {
                     fx.out(Output::AbortMove { id });
                 }
                 let elsewhere = self.has_settled_elsewhere(vm, from);
-                match elsewhere && !copy.is_live() {
+                let is_recovered =
+                    copy == Copy::ShutOff && !outgoing && self.ownership.awaits_first_boot(vm);
+                match elsewhere && !copy.is_live() || is_recovered {
                     _ if busy => None,
                     true => Some(Answer::Kept),
                     false => answer_without_record(offline, copy, outgoing),

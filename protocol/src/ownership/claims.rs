@@ -46,9 +46,12 @@ impl Ownership<'_, &mut State> {
         });
         if let Some(fate) = others {
             self.store(now, vm, fx, |stored| {
-                replaced
-                    .into_iter()
-                    .for_each(|(host, stamp)| stored.record.supersede(host, stamp, fate));
+                for (host, stamp) in replaced {
+                    // An operator rejects only the owners that were shown, and no unfinished recovery.
+                    let most =
+                        if stored.record.is_owner(host) { Fate::Rejected } else { Fate::Displaced };
+                    stored.record.supersede(host, stamp, fate.min(most));
+                }
             });
         }
     }
@@ -218,7 +221,20 @@ impl Ownership<'_, &mut State> {
     /// Ends a second ownership that needs no operator.
     fn yield_to_rivals(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let (me, record) = (self.local.me, self.record(vm));
-        let Some(own) = record.copy(me).filter(|_| record.fate(me).is_none()) else { return };
+        let Some(own) = record.copy(me) else { return };
+        match record.fate(me) {
+            None => {}
+            // It came by `virsh migrate` just before its host was lost, and the VM has been recovered since.
+            Some(Fate::Spare)
+                if !self.is_confirmed(vm)
+                    && record
+                        .claims()
+                        .any(|(_, it)| it.lost.contains(&me) && it.epoch >= own.epoch) =>
+            {
+                return self.give_way(now, vm, Fate::Displaced, fx);
+            }
+            Some(_) => return,
+        }
         let was_recovered = record.current().any(|(host, it)| host != me && it.lost.contains(&me));
         let is_outranked = record.rivals(me).any(|(host, rival)| {
             (rival.cause != Cause::Found, rival.epoch, me)
@@ -338,7 +354,11 @@ impl Ownership<'_, &mut State> {
         let witnesses: BTreeMap<_, _> =
             record.standbys().filter(|(host, _)| promises(*host)).collect();
         if witnesses != entry.witnesses {
+            self.store(now, vm, fx, |stored| {
+                stored.informed.retain(|it| stored.record.asks(me, *it))
+            });
             self.write(now, vm, fx, |entry| entry.witnesses = witnesses);
+            self.inform_again(vm);
         }
     }
 

@@ -149,6 +149,14 @@ impl Ownership<'_, &mut State> {
         questions.into_iter().for_each(|(host, all)| send_all(host, all, Frame::Questions, fx));
     }
 
+    /// Has the standbys acknowledge this host's entry at the next review.
+    pub(super) fn inform_again(&mut self, vm: VmId) {
+        if let Some(poll) = self.state.polls.get_mut(&vm).filter(|it| it.purpose == Purpose::Inform)
+        {
+            poll.asked_at = None;
+        }
+    }
+
     fn listens(&self, now: Instant, host: NodeId) -> bool {
         host != self.local.me && self.is_up(now, host) && !self.is_older(host)
     }
@@ -231,8 +239,8 @@ impl Ownership<'_, &mut State> {
         let own = |record: &Record| record.copy(me).map(|claim| claim.stamp);
         self.store(now, vm, fx, |stored| {
             stored.record.merge(record);
-            let is_standby = stored.record.standbys().any(|(host, _)| host == from);
-            if is_standby && own(record).is_some() && own(record) == own(&stored.record) {
+            let has_promise = record.asks(me, from) && stored.record.asks(me, from);
+            if has_promise && own(record).is_some() && own(record) == own(&stored.record) {
                 stored.informed.insert(from);
             }
         });

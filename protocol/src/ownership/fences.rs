@@ -31,7 +31,7 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         })
     }
 
-    pub(super) fn is_guarded(&self, vm: VmId) -> bool {
+    pub(crate) fn is_guarded(&self, vm: VmId) -> bool {
         self.state.is_enabled() && (self.record(vm).is_guarded() || self.is_exposed(vm))
     }
 

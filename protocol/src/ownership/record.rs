@@ -233,6 +233,10 @@ impl Record {
             || self.intents().next().is_some()
             || copies().any(|(host, _)| self.is_displaced(host))
             || copies().count() > 1 && copies().any(|(_, claim)| claim.cause.is_forced())
+            // The source of a `virsh migrate` counts on being asked, until it learns that its witness has the VM.
+            || self.owners().any(|(owner, it)| {
+                it.cause == Cause::Observed && copies().any(|(host, _)| self.entries[&host].witnesses.contains_key(&owner))
+            })
             // A conflict outlasts the move of its recovered instance.
             || self.recoveries().next().is_some() && self.owners().filter(|(_, it)| it.cause != Cause::Found).count() > 1
     }

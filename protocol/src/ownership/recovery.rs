@@ -49,6 +49,11 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         self.record(vm).entries.get(&self.local.me)?.intent.as_ref()
     }
 
+    /// Whether the VM was recovered onto this host, and has not run since.
+    pub(crate) fn awaits_first_boot(&self, vm: VmId) -> bool {
+        self.record(vm).owners().any(|(host, claim)| host == self.local.me && claim.awaits_boot)
+    }
+
     fn ordered(&self, vm: VmId) -> Option<&RecoveryOrder> {
         match self.state.attempts.get(&vm)? {
             Attempt::Ordered(order, _) => Some(order),

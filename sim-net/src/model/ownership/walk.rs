@@ -123,3 +123,27 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Action {
         weighted.flat_map(|(weight, it)| (0..weight).map(move |_| it)).collect();
     *random.pick(&lots)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Action::*, Name::*, *};
+
+    #[test]
+    fn a_waiting_copy_keeps_its_disks_when_its_source_has_the_recovered_vm() {
+        let mut world = World::new(Setup { hosts: 3, standbys: 2, shares_disks: false }, None);
+        assert!(world.apply(Restart(B1)));
+        assert!((0..500).any(|_| world.apply(Step) && world[B1].is_shut_off()));
+        let writes = world[B1].disk.clone();
+        assert!(world.apply(Isolate(B1)));
+        for action in
+            [PowerCut(A1), RecoverWithout(C1), Boot(A1), VirshMigrate { to: A1, undefines: true }]
+        {
+            assert!(world.apply(action), "{action:?}");
+            world.apply(Settle);
+            world.cancel_evacuations();
+        }
+        world.apply(Heal);
+        assert_eq!(world.audit.broken(), None);
+        assert!(!writes.is_empty() && writes.iter().all(|it| world[B1].has_write(it)));
+    }
+}
