@@ -336,6 +336,7 @@ do_replace() {
         pause_up_to 3000
         lab power-cut "${HOSTS[RANDOM % 3]}"
     fi
+    # shellcheck disable=SC2034 # random-healing.sh reads it.
     if wait "$command"; then took_effect replace; else interrupted[$3]="$2 $point"; fi
 }
 
