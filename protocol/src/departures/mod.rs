@@ -355,10 +355,10 @@ impl Departure {
             Phase::Moving => !destination_alive && !self.ahead,
             _ => false,
         };
-        if held {
-            self.patience.begin_anew(self.progress.pass);
-        }
         if self.held && !held && self.is_copying() {
+            if now.since(self.flowed_at) >= stall::STANDS_STILL_AFTER {
+                self.patience.begin_anew(self.progress.pass);
+            }
             // Its destination is back, and it has time to flow.
             (self.flowed_at, self.told_still) = (now, false);
         }
@@ -383,12 +383,13 @@ impl Departure {
                 self.patience.begin_anew(progress.pass);
             } else {
                 let passes = progress.pass.saturating_sub(self.progress.pass);
+                let is_limited = self.on_leftovers || self.held;
                 match passes {
-                    _ if self.on_leftovers => self.patience.made_on_leftovers(passes),
+                    _ if is_limited => self.patience.made_on_leftovers(passes),
                     0 => {}
                     _ => self.patience.pass_begins(tuning, passes, progress.remaining),
                 }
-                if progress.pass > 1 && !self.on_leftovers {
+                if progress.pass > 1 && !is_limited {
                     self.patience.flowed(since);
                 }
             }

@@ -58,7 +58,7 @@ impl Patience {
         self.pass_left = left;
     }
 
-    /// It is held, or stood still, in this pass.
+    /// It stood still in this pass.
     pub(crate) fn begin_anew(&mut self, pass: u32) {
         *self = Self { since_pass: pass, ..Self::default() };
     }
@@ -170,6 +170,17 @@ mod tests {
             assert!(!escalates(&mut departure, second, 5, second), "it has had two passes since");
         }
         assert!(escalates(&mut departure, 80, 9, 80));
+    }
+
+    #[test]
+    fn lost_heartbeats_do_not_put_an_escalation_off() {
+        let mut departure = moving();
+        let first = (1..30).find(|second| {
+            departure.hold(at(*second), false);
+            departure.hold(at(*second), true);
+            escalates(&mut departure, *second, 4, *second)
+        });
+        assert_eq!(first, Some(8));
     }
 
     #[test]

@@ -197,7 +197,7 @@ impl Departure {
         let is_over = self.patience.is_over(tuning, self.progress.pass, slows, outruns);
         let goes_on =
             self.phase != Phase::Moving || self.is_post_copy() || self.giving_up.is_some();
-        if goes_on || !is_over {
+        if goes_on || self.held || !is_over {
             return;
         }
         let policy = &self.vm.policy;
