@@ -42,6 +42,7 @@ pub mod membership;
 mod moves;
 mod pace;
 mod port;
+mod priority;
 mod relay;
 mod selinux;
 mod socket;
@@ -67,6 +68,8 @@ pub use control::{
 };
 pub use disk_pages::Image;
 pub use moves::attainable_window_bytes;
+#[doc(hidden)]
+pub use priority::PriorityThread;
 
 /// Runs a carrier until its process ends; needs a multi-threaded tokio runtime to be fast.
 ///
@@ -92,12 +95,14 @@ pub async fn run_with(
     let daemons = control::listen(&control_socket)
         .with_context(|| format!("cannot listen on {}", control_socket.display()))?;
     let hosts = TcpListener::bind(listen).await.with_context(|| cannot_listen(listen))?;
+    let relay = relay::Relay::start().context("cannot start the thread for control connections")?;
     broker.map(broker::start).transpose().context("cannot give up root")?;
+    identity.seed_in_background();
     info!(peer = %identity.peer_id(), %listen, "the carrier is ready");
     let carrier = carrier::Carrier::new(identity, upstream, patience, settings);
     let members = membership::socket(&control_socket);
     tokio::join!(
-        port::serve(carrier.clone(), hosts, members),
+        port::serve(carrier.clone(), hosts, relay, members),
         control::serve(carrier.clone(), daemons),
         carrier.expire_cache()
     );

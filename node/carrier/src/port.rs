@@ -18,22 +18,26 @@ use tokio::{
 };
 use tracing::{debug, info, warn};
 
-use crate::{carrier::Carrier, membership, moves, relay::relay, socket::ACCEPT_PAUSE};
+use crate::{carrier::Carrier, membership, moves, relay::Relay, socket::ACCEPT_PAUSE};
 
 /// The first byte of a TLS ClientHello, and of libp2p's multistream-select greeting.
 const TLS: u8 = 0x16;
 const LIBP2P: u8 = 0x13;
 const PEEK_WITHIN: Duration = Duration::from_secs(10);
 const MAX_UNAUTHENTICATED: usize = 256;
-const MAX_RELAYED: usize = 1024;
 const MAX_MEMBERSHIP: usize = 64;
 
 /// Serves the port for ever. `members` is the daemon's socket for membership connections.
-pub(crate) async fn serve(carrier: Arc<Carrier>, listener: TcpListener, members: PathBuf) {
+pub(crate) async fn serve(
+    carrier: Arc<Carrier>,
+    listener: TcpListener,
+    relay: Relay,
+    members: PathBuf,
+) {
     let members: Arc<Path> = members.into();
     let applicants = Arc::new(Semaphore::new(MAX_MEMBERSHIP));
     let unauthenticated = Arc::new(Semaphore::new(MAX_UNAUTHENTICATED));
-    let relayed = Arc::new(Semaphore::new(MAX_RELAYED));
+    let relay = Arc::new(relay);
     loop {
         let (stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -47,17 +51,12 @@ pub(crate) async fn serve(carrier: Arc<Carrier>, listener: TcpListener, members:
             debug!(%address, "closed: too many connections that have not authenticated");
             continue;
         };
-        let (carrier, relayed) = (carrier.clone(), relayed.clone());
+        let (carrier, relay) = (carrier.clone(), relay.clone());
         let (members, applicants) = (members.clone(), applicants.clone());
         tokio::spawn(async move {
             match first_byte(&stream).await {
                 Ok(TLS) => moves::welcome(&carrier, stream, address, slot).await,
-                Ok(LIBP2P) => {
-                    drop(slot);
-                    if let Ok(_slot) = relayed.try_acquire() {
-                        relay(stream, carrier.upstream()).await;
-                    }
-                }
+                Ok(LIBP2P) => relay.take(stream, carrier.upstream()),
                 Ok(membership::TAG) => {
                     drop(slot);
                     if let Ok(_slot) = applicants.try_acquire() {

@@ -41,6 +41,13 @@ impl Identity {
         Ok(Self { keypair, acceptor: TlsAcceptor::from(Arc::new(config)) })
     }
 
+    /// AWS-LC seeds its random generator from CPU jitter at the first use, which would delay the first migration.
+    pub(crate) fn seed_in_background(&self) {
+        let random = self.acceptor.config().crypto_provider().secure_random;
+        // A handshake reports a failure.
+        tokio::task::spawn_blocking(move || random.fill(&mut [0]));
+    }
+
     pub(crate) fn peer_id(&self) -> PeerId {
         self.keypair.public().to_peer_id()
     }

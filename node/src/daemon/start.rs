@@ -70,14 +70,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (journal, incarnation, records) = open_in_time(config.journal_file()).await?;
     let peers = Peers::new(&config);
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let (transport, transport_events, bound) = transport::start(
-        identity.keypair(),
-        &config.name,
-        peers.for_transport(),
-        loopback,
-        Limits::default(),
-    )
-    .await?;
+    let network = lifeboat_carrier::PriorityThread::start("transport")
+        .context("cannot start the network thread")?;
+    let (keypair, name, listed) =
+        (identity.keypair().clone(), config.name.clone(), peers.for_transport());
+    let start =
+        async move { transport::start(&keypair, &name, listed, loopback, Limits::default()).await };
+    let (transport, transport_events, bound) = network.spawn(start).await??;
 
     let hypervisor = hypervisor::connect(&config)?;
     let unreadable = records::watch(Arc::clone(&config), Arc::clone(&hypervisor));

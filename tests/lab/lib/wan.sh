@@ -42,9 +42,10 @@ wan_start() {
     wan_write_delay
     wan_enter iptables-legacy -w -A FORWARD -j NFQUEUE --queue-num "$delay_queue"
     # What is sent before the program listens for it must not end it: it reads its settings after that anyway.
+    # It has the priority of the daemons' control traffic, which it carries.
     # shellcheck disable=SC2016
     wan_enter bash -c 'trap "" HUP; setsid "$@" </dev/null >>"$0/wan.log" 2>&1 & echo $! >"$0/delay-pid"' \
-        "$lab" "$cache/wan-delay" "$delay_queue" "$lab/delay"
+        "$lab" nice -n -10 "$cache/wan-delay" "$delay_queue" "$lab/delay"
     wan_set --rate "$rate"
 }
 
