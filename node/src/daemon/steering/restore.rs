@@ -38,8 +38,8 @@ impl Handler<'_> {
         }
         let drains = |id: &EvacuationId| self.node.goes_on(*id);
         let cancels: Vec<EvacuationId> = twins.into_iter().filter(drains).collect();
-        let (vms, missing) =
-            self.returning(views.iter().find(|view| view.id == of).expect("it is one of them"));
+        let index = views.iter().position(|view| view.id == of).expect("it is one of them");
+        let (vms, missing) = self.returning(&views[index], &views[index..]);
         let terms = self.way_back(&vms, &cancels)?;
         let mut started = None;
         if !dry_run {
@@ -137,29 +137,31 @@ impl Handler<'_> {
     }
 
     /// The moved and recovered VMs that are not on their original hosts, and the names of those that are nowhere.
-    fn returning(&self, of: &EvacuationView) -> (Vec<Returning>, Vec<String>) {
-        let mut listed = self.node.vms_view(clock::now());
-        // Both ends of a handover that has just ended may still be listed.
-        listed.retain(|one| {
-            !matches!(one.vm.state, VmState::Arriving | VmState::Switching | VmState::Committing)
-        });
-        // The last listing of a VM counts. A source may still have a definition, or an old report.
-        listed.sort_by_key(|one| (one.heard, one.vm.vm.state != RunState::ShutOff));
-        let listed: BTreeMap<VmId, VmView> =
-            listed.into_iter().map(|it| (it.vm.vm.id, it)).collect();
+    /// `since` is that evacuation and the later ones.
+    fn returning(
+        &self,
+        of: &EvacuationView,
+        since: &[EvacuationView],
+    ) -> (Vec<Returning>, Vec<String>) {
+        let outcomes = since.iter().flat_map(|view| self.node.outcomes_view(view.id));
+        let mut arrived = BTreeMap::from_iter(outcomes.map(|it| (it.vm, it.to)));
+        let listed = locate(self.node.vms_view(clock::now()), &arrived);
         let is_gone =
             |vm| of.fallen.iter().any(|one| one.outcome.vm == vm && one.fall == Fall::Gone);
         let (mut vms, mut missing) = (Vec::new(), Vec::new());
         for moved in self.node.outcomes_view(of.id) {
             let from = match listed.get(&moved.vm) {
-                Some(now) if now.vm.vm.is_pinned() || now.host == moved.from => continue,
+                Some(now) if now.vm.vm.is_pinned() => continue,
                 Some(now) => now.host.clone(),
                 None if is_gone(moved.vm) => {
                     missing.push(moved.name);
                     continue;
                 }
-                None => moved.to,
+                None => arrived.remove(&moved.vm).unwrap_or(moved.to),
             };
+            if from == moved.from {
+                continue;
+            }
             vms.push(Returning {
                 id: moved.vm.to_string(),
                 name: moved.name,
@@ -244,5 +246,47 @@ impl Handler<'_> {
         let refused =
             || Refusal::NotNow("the restore was refused; see `lifeboat events`".to_owned());
         self.node.knows_of(id).then_some(id).ok_or_else(refused)
+    }
+}
+
+/// Chooses one listing of each VM, given the hosts where they last `arrived`. The two ends of a migration report
+/// at different times, and its source may still have a definition.
+fn locate(mut listed: Vec<VmView>, arrived: &BTreeMap<VmId, String>) -> BTreeMap<VmId, VmView> {
+    let has_arrived = |one: &VmView| arrived.get(&one.vm.vm.id) == Some(&one.host);
+    listed.retain(|one| match one.vm.state {
+        VmState::Arriving => has_arrived(one),
+        VmState::Switching | VmState::Committing => false,
+        _ => true,
+    });
+    listed.sort_by_key(|one| (one.heard, one.vm.vm.state != RunState::ShutOff, has_arrived(one)));
+    listed.into_iter().map(|it| (it.vm.vm.id, it)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::daemon::infos::tests::sample;
+
+    #[test]
+    fn a_source_that_reports_late_does_not_keep_a_vm() {
+        let on = |host: &str, run_state, state| VmView {
+            host: host.into(),
+            ..sample(run_state, state, true)
+        };
+        let host = |listed: [VmView; 2]| {
+            let vm = listed[0].vm.vm.id;
+            locate(listed.into(), &[(vm, "a1".into())].into())[&vm].host.clone()
+        };
+        for late in [VmState::Resting, VmState::Queued, VmState::Moving, VmState::Committing] {
+            for state in [VmState::Resting, VmState::Arriving] {
+                assert_eq!(
+                    host([on("a1", RunState::Running, state), on("b1", RunState::Running, late)]),
+                    "a1"
+                );
+            }
+        }
+        // `virsh migrate` has taken it away since.
+        let left = on("a1", RunState::ShutOff, VmState::Resting);
+        assert_eq!(host([on("b1", RunState::Running, VmState::Resting), left]), "b1");
     }
 }
