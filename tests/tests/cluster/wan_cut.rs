@@ -9,7 +9,8 @@ const CUT: Duration = Duration::from_secs(10);
 
 #[test]
 fn moves_continue_where_they_were() {
-    let sketch = Sketch { vms: vec![48, 48, 24], capacity: 100, ..Sketch::default() };
+    // The cut must come well before a switchover, which it would abort so that the guest runs on.
+    let sketch = Sketch { vms: vec![96, 96], capacity: 100, ..Sketch::default() };
     run(sketch, async |world| {
         world.tokens_can_be_granted().await?;
         let traffic = world.watch_traffic();
