@@ -40,6 +40,9 @@ lose a1 b1
 recover_at a1 committed --from B || true
 expect_json recover '.vms[0].codes == ["file-in-use"]'
 expect_equal "the overlay" "$(contents a1 "$IMAGES/orphan.qcow2")" "$orphan"
-on a1 rm "$IMAGES/orphan.qcow2"
+
+echo "== also if the overlay seems outdated"
+on a1 touch "$IMAGES/committed.qcow2"
 recover_at a1 committed --from B
 expect_runs_with a1 committed 8
+expect_equal "the overlay" "$(contents a1 "$IMAGES/orphan.qcow2")" "$orphan"

@@ -143,26 +143,41 @@ pub(crate) fn is_outdated(overlay: &Path, image: &Path) -> bool {
     modified(overlay).is_some_and(|then| Some(then) < modified(image))
 }
 
-/// Call it before another file takes an image's name. Sets the image's unmerged overlay aside, backed by a further
-/// name of the image, so that it stays readable at every step.
-pub(crate) fn keep_with_image(image: &Path) -> io::Result<()> {
-    let file = path(image);
-    let header = access::open(&file).and_then(|open| image::Qcow2::read(&open)).ok().flatten();
-    let Some(header) = header.filter(|_| image.exists()) else { return Ok(()) };
-    if header.backing_path(&file).and_then(|it| it.canonicalize().ok()).as_deref() == Some(image) {
-        let base = dated(image, "base");
+/// Call it before another file takes an image's name. Backs its unmerged overlay, and the outdated ones among
+/// `others`, by a further name of the image, so that they stay readable at every step. Sets the former aside.
+///
+/// Modification times do not prove that an overlay is outdated: the image may only have been touched.
+pub(crate) fn keep_with_image(
+    image: &Path,
+    others: impl Iterator<Item = PathBuf>,
+) -> io::Result<()> {
+    let header_of = |file: &Path| image::Qcow2::read(&access::open(file).ok()?).ok()?;
+    let (unmerged, base) = (path(image), dated(image, "base"));
+    let others = others.filter(|it| !is_leftover(it, image) && is_outdated(it, image));
+    let backed = Vec::from_iter(others.chain([unmerged.clone()]).filter_map(|file| {
+        let header = header_of(&file)?;
+        (header.backing_path(&file)?.canonicalize().ok()? == image).then_some((file, header))
+    }));
+    if !backed.is_empty() {
         fs::hard_link(image, &base).map_err(at(&base))?;
         fs::File::open(paths::directory(&base))?.sync_all()?;
+    }
+    for (file, header) in backed {
         let format = header.backing_format.as_deref().unwrap_or("raw");
         image::set_backing(&file, &base.to_string_lossy(), format).map_err(at(&file))?;
         fs::File::open(&file)?.sync_all()?;
-        tracing::warn!(
-            "{0} may hold a VM's last writes; it is kept as {0}.lifeboat-kept-TIME, backed by {1}",
-            file.display(),
-            base.display()
-        );
+        let (name, base) = (file.display(), base.display());
+        match file == unmerged {
+            true => tracing::warn!(
+                "{name} may hold a VM's last writes; it is kept as {name}.lifeboat-kept-TIME, backed by {base}"
+            ),
+            false => tracing::warn!("the unused overlay {name} is now backed by {base}"),
+        }
     }
-    set_aside(&file)
+    match header_of(&unmerged).is_some() && image.exists() {
+        true => set_aside(&unmerged),
+        false => Ok(()),
+    }
 }
 
 /// Whether a process, such as QEMU, has the file open as an image.
@@ -232,7 +247,9 @@ mod tests {
         let disk = top.path().join("disk");
         fs::write(&disk, [7; 512]).unwrap();
         image::create_overlay(&path(&disk), 512, &disk, "raw", false).unwrap();
-        keep_with_image(&disk).and_then(|()| keep_with_image(&disk)).unwrap();
+        for _ in 0..2 {
+            keep_with_image(&disk, [path(&disk)].into_iter()).unwrap();
+        }
         fs::remove_file(&disk).unwrap();
         let mut files = fs::read_dir(&top).unwrap().map(|entry| entry.unwrap().path());
         let kept = files.find(|file| is_leftover(file, &disk)).unwrap();

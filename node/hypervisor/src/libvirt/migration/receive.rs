@@ -49,7 +49,12 @@ impl Receiver<'_> {
         for (item, to) in replicated.filter_map(|(item, action)| Some((item, action.placement()?)))
         {
             if to.occupant.as_ref().is_some_and(|occupant| !occupant.own) {
-                overlay::keep_with_image(&to.path)?;
+                // A file that this migration replaces must stay as it was checked.
+                let others = admission::overlays_beside(&to.path).filter(|file| {
+                    let mut placed = self.decision.actions.iter().filter_map(|it| it.placement());
+                    item.writable && placed.all(|it| it.path != *file)
+                });
+                overlay::keep_with_image(&to.path, others)?;
             }
             ready.extend(self.stage_replica(item, to).map_err(at(&to.path))?);
         }

@@ -19,6 +19,7 @@ use crate::{
     },
     libvirt::{
         activity::phase::Work,
+        admission,
         api::{calls, domain::sync_definitions, failure::Failure},
         disks::{overlay, retired, staging},
         host::Host,
@@ -47,7 +48,7 @@ impl Promotion {
             let (path, directory) = (&held.path, paths::directory(&held.path));
             staging::create_directory(directory, Some(&local.directory_access), qemu)?;
             if let Some(aside) = self.asides.get(path) {
-                overlay::keep_with_image(path)?;
+                overlay::keep_with_image(path, admission::overlays_beside(path))?;
                 paths::rename_new(path, aside)?;
             }
             if !is_disk {
