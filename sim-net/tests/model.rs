@@ -309,3 +309,11 @@ fn ownership_walks_with_claims_that_had_not_spread_hold() {
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }
+
+#[test]
+fn an_old_arrival_gives_way_when_the_vm_was_recovered_onto_its_source() {
+    for seed in [140_915, 142_516] {
+        let walk = ownership::walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}

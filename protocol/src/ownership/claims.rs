@@ -108,11 +108,16 @@ impl Ownership<'_, &mut State> {
             Some(Handover::Receiving { from, is_restored, is_disowned, is_lost, .. }) => {
                 // A complete copy of a displaced VM is displaced too.
                 let record = self.record(vm);
-                // The source's claim may have been replaced since, so that only the new owner shows it.
+                // The source's claim may have been replaced since, so that only the new owner shows it. That can be the
+                // source again: the claim with which it sent the VM was stored here before the migration began.
+                let is_later_recovery = |claim: &Claim| {
+                    claim.cause == Cause::Recovered
+                        && self.state.ledger.is_new_since_start(vm, claim.epoch)
+                };
                 let has_moved_on = is_restored
                     && !self.is_active(vm)
                     && record.is_guarded()
-                    && record.rivals(me).any(|(host, _)| host != from);
+                    && record.rivals(me).any(|(host, it)| host != from || is_later_recovery(it));
                 if (self.is_overtaken(vm, from) || is_disowned || has_moved_on)
                     && self.listed(vm).is_some()
                     && !record.is_displaced(me)

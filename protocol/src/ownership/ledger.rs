@@ -25,6 +25,8 @@ pub(super) struct Ledger {
     /// By bucket. Tombstones do not count, so that each host can forget them in its own time.
     digests: BTreeMap<usize, u64>,
     tombstones: BTreeMap<VmId, Instant>,
+    /// The epochs that the journal had when this daemon started.
+    restored_epochs: BTreeMap<VmId, u64>,
 }
 
 pub(super) fn bucket(vm: VmId) -> usize {
@@ -44,6 +46,11 @@ impl Ledger {
         self.all.iter().map(|(vm, stored)| (*vm, &stored.record))
     }
 
+    /// Whether an epoch is later than all that this host had stored of a VM before this daemon started.
+    pub(super) fn is_new_since_start(&self, vm: VmId, epoch: u64) -> bool {
+        self.restored_epochs.get(&vm).is_some_and(|restored| epoch > *restored)
+    }
+
     pub(super) fn summary(&self) -> u64 {
         self.digests.values().fold(0, |all, one| all ^ one)
     }
@@ -58,7 +65,9 @@ impl Ledger {
         key: &[u8],
         value: &[u8],
     ) -> Result<(), DecodeError> {
-        self.insert(now, frame::decode(key)?, Stored::decode(value)?);
+        let (vm, stored) = (frame::decode(key)?, Stored::decode(value)?);
+        self.restored_epochs.insert(vm, stored.record.epoch());
+        self.insert(now, vm, stored);
         Ok(())
     }
 
