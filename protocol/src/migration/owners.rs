@@ -38,6 +38,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                     from,
                     is_restored,
                     may_be_stale,
+                    is_committed: one.committed,
                     is_disowned: one.is_disowned,
                     is_lost: one.lost && one.committed,
                 },

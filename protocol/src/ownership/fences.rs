@@ -195,7 +195,15 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
     pub(super) fn is_overtaken(&self, vm: VmId, source: NodeId) -> bool {
         let record = self.record(vm);
         let claim = record.claims().find(|(host, _)| *host == source);
-        claim.is_some_and(|(_, it)| record.fate_at(source, it.stamp) >= Some(Fate::Displaced))
+        // Unfencing the copy that has come displaces its source too.
+        let is_unfenced =
+            matches!(self.handover(vm), Some(Handover::Receiving { is_committed: true, .. }))
+                && record
+                    .owners()
+                    .any(|(host, it)| host == self.local.me && it.cause == Cause::Unfenced);
+        !is_unfenced
+            && claim
+                .is_some_and(|(_, it)| record.fate_at(source, it.stamp) >= Some(Fate::Displaced))
     }
 
     /// Whether a migration from `source` may be committed, and its copy resumed.

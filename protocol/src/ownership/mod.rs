@@ -100,6 +100,7 @@ pub(crate) enum Handover {
         from: NodeId,
         is_restored: bool,
         may_be_stale: bool,
+        is_committed: bool,
         /// Its source has kept the VM, and the disks here must be kept too.
         is_disowned: bool,
         /// Its source has committed, and the guest has stopped here.

@@ -88,8 +88,9 @@ impl Ownership<'_, &mut State> {
         if let Some((host, _)) = record.intents().find(|(host, _)| self.is_up(now, *host)) {
             return Err(Refusal::Recovering(name(host)));
         }
-        if matches!(self.handover(vm), Some(Handover::Receiving { .. }))
-            && !matches!(fence, Fence::Held(_))
+        // Before the commit, the disks here may be incomplete.
+        if let Some(Handover::Receiving { is_committed, .. }) = self.handover(vm)
+            && !(is_committed && matches!(fence, Fence::Held(_)))
         {
             return Err(Refusal::Migrating(name(me)));
         }

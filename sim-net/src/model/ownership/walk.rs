@@ -146,4 +146,20 @@ mod tests {
         assert_eq!(world.audit.broken(), None);
         assert!(!writes.is_empty() && writes.iter().all(|it| world[B1].has_write(it)));
     }
+
+    #[test]
+    fn a_held_destination_runs_the_vm_once_it_is_unfenced() {
+        let mut world = World::new(Setup { hosts: 3, standbys: 2, shares_disks: false }, None);
+        assert!(world.apply(Restart(B1)));
+        assert!((0..500).any(|_| world.apply(Step) && world[A1].domain.is_none()));
+        assert!(world.apply(PowerCut(B1)));
+        for action in [PowerCut(C1), Boot(B1), UnfenceNotHeld(B1), Settle] {
+            assert!(!world[B1].runs() || action == Settle, "{action:?}");
+            world.apply(action);
+            world.apply(Settle);
+        }
+        assert!(world[B1].runs());
+        world.apply(Heal);
+        assert_eq!(world.audit.broken(), None);
+    }
 }
