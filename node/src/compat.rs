@@ -3,6 +3,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod messages;
+pub(crate) mod pings;
 pub(crate) mod recovery;
 pub(crate) mod requests;
 

@@ -9,10 +9,11 @@ use libp2p::gossipsub::{self, ConfigBuilder, IdentTopic, MessageAuthenticity, Va
 use libp2p::identity::Keypair;
 use libp2p::request_response::{self, ProtocolSupport};
 use libp2p::swarm::NetworkBehaviour;
-use libp2p::{PeerId, Swarm, SwarmBuilder, Transport as _, noise, ping, tcp, yamux};
+use libp2p::{PeerId, Swarm, SwarmBuilder, Transport as _, noise, tcp, yamux};
 
 use super::codec::{BytesCodec, PROTOCOL};
 use super::stall::StallLimit;
+use super::streams::Streams;
 use super::versions::HEADER_BYTES;
 use super::{Limits, TransportError};
 
@@ -34,7 +35,7 @@ pub(super) struct Behaviour {
     pub(super) limits: connection_limits::Behaviour,
     pub(super) gossip: gossipsub::Behaviour,
     pub(super) direct: request_response::Behaviour<BytesCodec>,
-    pub(super) ping: ping::Behaviour,
+    pub(super) streams: Streams,
 }
 
 pub(super) fn topic() -> IdentTopic {
@@ -65,9 +66,7 @@ pub(super) fn build_swarm(
             [(PROTOCOL, ProtocolSupport::Full)],
             request_response::Config::default().with_request_timeout(limits.direct_timeout),
         ),
-        ping: ping::Behaviour::new(
-            ping::Config::new().with_interval(limits.silence / 3).with_timeout(limits.silence),
-        ),
+        streams: Streams::new(limits.clone()),
     };
     for peer in peers {
         behaviour.allowed.allow_peer(*peer);
@@ -91,7 +90,7 @@ pub(super) fn build_swarm(
             config
                 // The driver decides when a connection ends.
                 .with_idle_connection_timeout(Duration::MAX)
-                // Each direct message has a stream of its own, and must not wait a round trip to open it.
+                // Each request has a stream of its own, and must not wait a round trip to open it.
                 .with_substream_upgrade_protocol_override(upgrade::Version::V1Lazy)
         })
         .build();

@@ -12,7 +12,7 @@ use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, PublishError};
 use libp2p::request_response;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, ListenError, SwarmEvent};
-use libp2p::{Multiaddr, PeerId, Swarm, ping};
+use libp2p::{Multiaddr, PeerId, Swarm};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, warn};
@@ -25,7 +25,7 @@ use super::relayed::Relayed;
 use super::versions::{Decoded, HEADER_BYTES};
 use super::{
     Limits, Outgoing, Shared, TransportError, TransportEvent, listen_error, multiaddr, others,
-    socket_addr,
+    socket_addr, streams,
 };
 
 /// How often dialling and silence are looked at.
@@ -95,7 +95,7 @@ pub(super) struct Driver {
     shared: Arc<Shared>,
     events: mpsc::Sender<TransportEvent>,
     inbox: BoundedQueue<TransportEvent>,
-    /// Direct messages that are not yet acknowledged.
+    /// Requests that are not yet acknowledged.
     in_flight: HashMap<PeerId, usize>,
     max_in_flight: usize,
     max_bytes: usize,
@@ -185,6 +185,7 @@ impl Driver {
             let changes = self.peers.disconnect(&idle);
             self.apply(changes);
         }
+        self.swarm.behaviour_mut().streams.send_keepalives(now);
         self.dial(now);
     }
 
@@ -295,6 +296,12 @@ impl Driver {
             debug!(node = to, "not reachable directly; relaying through other hosts");
             return self.gossip(relay_topic(), Relayed { to, bytes: &bytes }.encoded());
         }
+        let streams = &mut self.swarm.behaviour_mut().streams;
+        let open =
+            peer.and_then(|peer| self.peers.connections(&peer).find(|it| streams.is_open(*it)));
+        if let Some(connection) = open {
+            return streams.send(now, connection, bytes);
+        }
         let Some(peer) = peer.filter(|peer| self.waiting_on(peer) < self.max_in_flight) else {
             debug!(node = to, "a direct message was not sent: not reachable, or too slow");
             self.count(|counts| &counts.direct_lost, 1);
@@ -329,14 +336,7 @@ impl Driver {
         match event {
             SwarmEvent::Behaviour(BehaviourEvent::Gossip(event)) => self.on_gossip(event),
             SwarmEvent::Behaviour(BehaviourEvent::Direct(event)) => self.on_direct(event),
-            SwarmEvent::Behaviour(BehaviourEvent::Ping(ping::Event {
-                peer,
-                connection,
-                result,
-            })) => match result {
-                Ok(_) => self.peers.heard(&peer, connection, now),
-                Err(error) => debug!(node = self.peers.name(&peer), %error, "no answer to a ping"),
-            },
+            SwarmEvent::Behaviour(BehaviourEvent::Streams(event)) => self.on_stream(event),
             SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
                 let outgoing = endpoint.is_dialer();
                 let changes = self.peers.connected(&peer_id, connection_id, outgoing, now);
@@ -437,6 +437,18 @@ impl Driver {
         MessageAcceptance::Accept
     }
 
+    fn on_stream(&mut self, event: streams::Event) {
+        match event {
+            streams::Event::Received { peer, connection, message } => {
+                self.peers.heard(&peer, connection, Instant::now());
+                if !message.is_empty() {
+                    self.take_direct(&peer, connection, &message);
+                }
+            }
+            streams::Event::Lost(count) => self.count(|counts| &counts.direct_lost, count as u64),
+        }
+    }
+
     fn on_direct(&mut self, event: request_response::Event<Vec<u8>, ()>) {
         match event {
             request_response::Event::Message {
@@ -444,11 +456,6 @@ impl Driver {
                 connection_id,
                 message: request_response::Message::Request { request, channel, .. },
             } => {
-                if request.len() > self.max_bytes + HEADER_BYTES {
-                    let max = self.max_bytes;
-                    self.reject(&peer, format!("a direct message of more than {max} bytes"));
-                    return;
-                }
                 // An answer that cannot be sent means that the other end has gone; it will know.
                 let _ = self.swarm.behaviour_mut().direct.send_response(channel, ());
                 self.take_direct(&peer, connection_id, &request);
@@ -474,6 +481,10 @@ impl Driver {
     }
 
     fn take_direct(&mut self, peer: &PeerId, connection: ConnectionId, bytes: &[u8]) {
+        if bytes.len() > self.max_bytes + HEADER_BYTES {
+            let max = self.max_bytes;
+            return self.reject(peer, format!("a direct message of more than {max} bytes"));
+        }
         if !self.peers.is_live_connection(peer, connection) {
             return;
         }

@@ -1,6 +1,7 @@
 //! What nodes say to each other: the only way between the daemon and the network.
 //!
-//! The daemon sends only direct messages (request-response). If the direct path is cut, a message can be relayed
+//! The daemon sends only direct messages: on a long-lived stream, or by request-response where none is open.
+//! If the direct path is cut, a message can be relayed
 //! over the connections that exist (gossipsub, signed by its author). Broadcasts use gossipsub, too; they remain for
 //! users of this library, and to recognise hosts of release 0.1.0. All delivery is best effort.
 //! The sender of every delivered message is authenticated. A node is known by its key alone,
@@ -22,6 +23,7 @@ mod peers;
 mod queue;
 mod relayed;
 mod stall;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -357,6 +359,8 @@ fn listen_error(address: SocketAddr, error: libp2p::TransportError<io::Error>) -
 /// Decodes the wrappers of a message.
 #[cfg(feature = "fuzz")]
 pub(crate) fn fuzz(bytes: &[u8]) {
+    let mut rest = bytes;
+    while let Some(Ok(_)) = futures::FutureExt::now_or_never(streams::Frame::read(&mut rest, 64)) {}
     if let Some(message) = relayed::Relayed::decoded(bytes) {
         assert_eq!(message.encoded(), bytes);
     }

@@ -158,10 +158,13 @@ impl PeerTable {
 
     /// Whether this connection still counts.
     pub(super) fn is_live_connection(&self, id: &PeerId, connection: ConnectionId) -> bool {
-        self.peers
-            .get(id)
-            .and_then(|peer| peer.connections.get(&connection))
-            .is_some_and(|connection| !connection.closing)
+        self.connections(id).any(|live| live == connection)
+    }
+
+    /// The peer's connections that are not being closed.
+    pub(super) fn connections(&self, id: &PeerId) -> impl Iterator<Item = ConnectionId> {
+        let all = self.peers.get(id).into_iter().flat_map(|peer| &peer.connections);
+        all.filter(|(_, connection)| !connection.closing).map(|(id, _)| *id)
     }
 
     /// Whom to dial now, and where. Each is taken to be dialled from here on.

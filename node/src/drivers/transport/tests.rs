@@ -1,4 +1,5 @@
 mod demand;
+mod streams;
 mod versions;
 
 use std::time::Duration;
