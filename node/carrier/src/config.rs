@@ -29,8 +29,8 @@ pub struct Patience {
     pub hold: Duration,
     /// Silence after which a move ends while the guest is paused, or when it has hardly begun, and time without
     /// a share while it is paused, or may be and no daemon is there. Default 1.5 s: shorter takes a lost packet
-    /// for an outage, longer freezes the guest longer. At the start of a move, a peer that was slow before gets
-    /// up to 20 s while no guest is paused.
+    /// for an outage, longer freezes the guest longer. At the start of a move, and while no guest is paused,
+    /// a peer gets 3 s, or up to 20 s if it was slow before.
     pub paused: Duration,
     /// Silence after which a move ends while no daemon is connected, or while its first streams are being made.
     /// Default 5 s. Nobody says then whether the

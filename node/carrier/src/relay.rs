@@ -1,5 +1,5 @@
 //! Liveness and gossip through the one port: bytes pass between a peer's libp2p and the daemon's, untouched
-//! and outside the budget. The relay has its own thread, so that heartbeats never wait for a migration's work.
+//! and outside the budget. The relay has its own thread, so that an accepted connection never waits for a migration's work.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 

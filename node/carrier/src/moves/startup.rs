@@ -13,6 +13,8 @@ use libp2p_identity::PeerId;
 
 /// The limit is this multiple of the longest recent silence of the peer.
 const MARGIN: u32 = 4;
+/// The limit without such evidence, if no guest is paused. A host counts as reachable for as long.
+const MIN_LIMIT: Duration = Duration::from_secs(3);
 /// No extension goes beyond this.
 const MAX_LIMIT: Duration = Duration::from_secs(20);
 /// How long a silence counts as recent.
@@ -48,10 +50,11 @@ impl StartupLimits {
     /// The limit for `peer`; never less than `basic`.
     pub(super) fn limit(&self, peer: &PeerId, basic: Duration, now: Instant) -> Duration {
         let observed = self.observed(now);
-        match (observed.longest_silence.get(peer), observed.last_pause) {
-            (Some(&(silence, _)), None) => (silence * MARGIN).min(MAX_LIMIT).max(basic),
-            _ => basic,
+        if observed.last_pause.is_some() {
+            return basic;
         }
+        let silence = observed.longest_silence.get(peer).map_or(Duration::ZERO, |it| it.0);
+        (silence * MARGIN).clamp(MIN_LIMIT, MAX_LIMIT).max(basic)
     }
 
     /// The observations that have not expired.
@@ -72,12 +75,12 @@ mod tests {
     #[test]
     fn the_limit_follows_the_longest_recent_silence_of_that_peer() {
         let (limits, peer, now) = (StartupLimits::default(), PeerId::random(), Instant::now());
-        for (silence_ms, limit_ms) in [(250, 1500), (1500, 6000), (250, 6000), (6000, 20_000)] {
+        for (silence_ms, limit_ms) in [(250, 3000), (1500, 6000), (250, 6000), (6000, 20_000)] {
             limits.record_silence(peer, Duration::from_millis(silence_ms), now);
             assert_eq!(limits.limit(&peer, BASIC, now).as_millis(), limit_ms);
         }
-        assert_eq!(limits.limit(&PeerId::random(), BASIC, now), BASIC);
-        assert_eq!(limits.limit(&peer, BASIC, now + REMEMBERED), BASIC);
+        assert_eq!(limits.limit(&PeerId::random(), BASIC, now), MIN_LIMIT);
+        assert_eq!(limits.limit(&peer, BASIC, now + REMEMBERED), MIN_LIMIT);
     }
 
     #[test]

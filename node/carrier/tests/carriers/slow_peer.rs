@@ -36,7 +36,7 @@ async fn the_next_attempt_outlasts_the_same_silence() {
     let (world, relay, near, far) = second_attempt().await;
     relay.cut();
     // The extension needs a daemon, which polls like this.
-    for _ in 0..10 {
+    for _ in 0..14 {
         world.from.status().await.expect("a status");
         sleep(Duration::from_millis(250)).await;
     }
