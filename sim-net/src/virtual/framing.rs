@@ -1,6 +1,7 @@
 //! What the daemon's transport adds to a message on the wire: libp2p over Yamux, Noise, TCP, IPv4 and Ethernet.
 //!
-//! The sizes follow `node/src/drivers/transport/behaviour.rs`. Connection setup and retransmissions are left out.
+//! The sizes follow request-response with pings, which a daemon uses with the previous release. That is the worst case:
+//! the streams between current daemons cost less. Connection setup and retransmissions are left out.
 
 use super::SECOND;
 

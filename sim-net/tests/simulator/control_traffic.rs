@@ -26,7 +26,7 @@ fn cluster(hosts: usize, capacity: &str) -> World {
     World::new(&parse(&text).unwrap()).unwrap()
 }
 
-/// The figures are what real daemons sent in one direction of a shaped link, from 45 to 55 s after their start.
+/// The figures are what real daemons sent by request-response in one direction of a shaped link, from 45 to 55 s after their start.
 /// By then the connections made during start-up have closed.
 #[test]
 fn idle_traffic_is_within_a_factor_of_1_25_of_real_daemons() {

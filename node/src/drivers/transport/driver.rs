@@ -28,8 +28,8 @@ use super::{
     socket_addr, streams,
 };
 
-/// How often dialling and silence are looked at.
-const TICK: Duration = Duration::from_millis(100);
+/// How often dialling, keepalives and silence are looked at, per [`Limits::silence`].
+const TICKS_PER_SILENCE: u32 = 12;
 /// An unused connection is closed after so many times [`Limits::silence`]: by default after six of the longest
 /// intervals between heartbeats.
 const IDLE_SILENCES: u32 = 10;
@@ -136,7 +136,8 @@ impl Driver {
     pub(super) async fn run(mut self) {
         let shared = Arc::clone(&self.shared);
         let events = self.events.clone();
-        let mut tick = tokio::time::interval(TICK);
+        let mut tick =
+            tokio::time::interval((self.silence / TICKS_PER_SILENCE).max(Duration::from_millis(1)));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
