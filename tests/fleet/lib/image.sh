@@ -29,6 +29,8 @@ configure_services() { # ROOT
     local root=$1 units=$1/etc/systemd/system unit
     printf '%s\n' 'jit = off' 'ssl = off' 'shared_buffers = 16MB' 'wal_level = minimal' 'max_wal_senders = 0' \
         >"$root/etc/postgresql/17/main/conf.d/guest.conf"
+    # Like a timer, it would add load to some runs only.
+    echo 'autovacuum = off' >>"$root/etc/postgresql/17/main/conf.d/guest.conf"
     echo 'local all all trust' >"$root/etc/postgresql/17/main/pg_hba.conf"
     echo 'server { listen 80; root /srv/www; }' >"$root/etc/nginx/sites-available/default"
     install "$FLEET/guest/workload" "$root/usr/local/bin"
