@@ -93,7 +93,9 @@ impl Migrations<'_, &mut State> {
         if !departure.held || again.is_some() {
             departure.give_up_standing(now, again, fx);
         }
-        if stands_long && !core::mem::replace(&mut departure.told_still, true) {
+        // `watch_flow` discounts time without a grant, as after a stall of this daemon.
+        if departure.stands_still_long(now) && !core::mem::replace(&mut departure.told_still, true)
+        {
             let evacuation = departure.evacuation;
             let departure = departure.clone();
             let why = list::clauses(&self.outgoing_problems(now, &departure));

@@ -34,6 +34,20 @@ fn others_are_safe(world: &Cluster, but: VmId) -> bool {
 }
 
 #[test]
+fn a_frozen_daemon_reports_no_stall_without_a_reason() {
+    let mut world = Cluster::new(&Setup::new(1, 1));
+    let vm = world.add_vm(0, 1000 * MIB, 1_000_000);
+    world.run(Duration::from_secs(10));
+    world.evacuate(0);
+    world.run(Duration::from_secs(3));
+    assert!(world.places(vm).iter().any(|one| one.1 == Place::Incoming));
+    world.freeze(0, Duration::from_secs(11));
+    world.run_until(LIMIT, "it arrives", |world| world.home(vm) == Some(1));
+    let notices = world.notices(NoticeKind::Failed);
+    assert!(notices.iter().all(|one| !one.text.ends_with(": ")), "{notices:?}");
+}
+
+#[test]
 fn a_source_that_hangs_holds_up_no_other_and_is_named() {
     let (mut world, vm) = with_one_that_hangs(End::Source);
     let took = world.run_until(LIMIT, "the others are safe", |world| others_are_safe(world, vm));
