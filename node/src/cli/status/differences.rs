@@ -14,8 +14,8 @@ const ASK_EVERY: Duration = Duration::from_millis(500);
 const LONGEST_WAIT: Duration = Duration::from_secs(60);
 /// Most hosts, and most details, in one message.
 const NAMED: usize = 8;
-pub(in crate::cli) const FIX: &str =
-    "make the configurations equal, then reload or restart the daemons";
+pub(in crate::cli) const FIX: &str = "make the configurations equal, then reload or restart the daemons; \
+     if a host is too old for a shared setting, upgrade it or run `lifeboat config unset`";
 
 /// The present differences, including those that may be a change on its way.
 pub(in crate::cli) async fn current(daemon: &Daemon) -> Result<Vec<DifferenceInfo>, Failure> {

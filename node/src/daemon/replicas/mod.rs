@@ -249,7 +249,8 @@ impl Standby {
                 return finish(responder, &Replicas::default());
             }
             (Ok(Request::Owners(OwnerRequest::Owners {})), None) => {
-                return finish(responder, &Owners::default());
+                let older_hosts = Vec::from_iter(snapshot::older(node));
+                return finish(responder, &Owners { older_hosts, ..Owners::default() });
             }
             (Ok(_), None) => return refuse(responder, replicas::unsupported().to_string()),
             (Err(why), _) => return refuse(responder, format!("invalid request: {why}")),
