@@ -51,6 +51,8 @@ const RULES: &[(&str, &str)] = &[
     // Chooses the problem code when the daemon cannot start.
     ("cli/failure.rs", "drivers::journal::JournalError"),
     ("daemon/mod.rs", "compat::daemon"),
+    // Keepalives for the previous release.
+    ("drivers/transport/streams/", "compat::pings"),
     // Errors as earlier releases word them.
     ("drivers/requests/", "compat::requests"),
     ("cli/", "compat::messages"),
