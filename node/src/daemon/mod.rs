@@ -35,10 +35,11 @@ use lifeboat_protocol::{
     Input, LinkId, MoveId, Node, NodeId, Output,
     departures::Departure,
     input::{ArrivalEvent, DepartureEvent},
-    message::Stage,
+    message::{Direct, Message, Stage},
     output::{Notice, NoticeKind},
     problem,
     savings::Savings,
+    wire,
 };
 use tokio::sync::mpsc::{UnboundedReceiver, error::TryRecvError};
 use tracing::{info, trace};
@@ -453,6 +454,21 @@ impl Daemon {
         (part - part % GRAIN).max(GRAIN)
     }
 
+    /// The message that closes a migration waits for the final counters, which go into its outcome.
+    /// The guest already runs at its destination, so this adds no downtime.
+    fn receive(&mut self, from: NodeId, bytes: Vec<u8>) {
+        let is_open = |id: MoveId| {
+            self.node.departures().get(id.vm).is_some_and(|it| it.id == id && it.to == from)
+        };
+        let (message, input) = (wire::decode(&bytes), Input::Received { from, bytes });
+        match message {
+            Ok(Message::Direct(Direct::Settled { id, .. })) if is_open(id) => {
+                self.carrier.count_last(id, Some(input));
+            }
+            _ => self.handle(input),
+        }
+    }
+
     fn transport_event(&mut self, event: TransportEvent) {
         match event {
             TransportEvent::Received { from, bytes, .. } if requests::is_frame(&bytes) => {
@@ -468,7 +484,7 @@ impl Daemon {
                 }
             }
             TransportEvent::Received { from, bytes, .. } => {
-                self.handle(Input::Received { from: NodeId::of(&from), bytes });
+                self.receive(NodeId::of(&from), bytes);
             }
             TransportEvent::PeerUp(node) => {
                 info!(node, "connected");
@@ -545,13 +561,8 @@ impl Daemon {
         let vm = convert::vm_id(vm);
         let leaving = self.node.departures().get(vm).map(|departure| departure.id);
         if let (Some(event), Some(id)) = (departure, leaving) {
-            if matches!(
-                event,
-                DepartureEvent::SourceGone
-                    | DepartureEvent::ProcessExited
-                    | DepartureEvent::JobEnded(_)
-            ) {
-                self.carrier.count_last(id);
+            if matches!(event, DepartureEvent::JobEnded(_)) {
+                self.carrier.count_last(id, None);
             }
             self.handle(Input::Departure(id, event));
         }

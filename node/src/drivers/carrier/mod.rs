@@ -142,20 +142,22 @@ impl Carrier {
         let _ = (&mut self.supervisor).await;
     }
 
-    /// Asks the carrier once more what it sent for a move whose hypervisor has handed over all that it
-    /// had: the switchover takes less than the time between two counts. Nothing waits for that; the
-    /// word that the guest runs at its destination takes a round trip at least.
-    pub(crate) fn count_last(&self, id: MoveId) {
-        if self.config.hypervisor.direct {
-            return;
-        }
-        let (carrier, news) = (self.link.clone(), self.news.clone());
+    /// Reads a migration's final counters, which the periodic samples may miss. `then` is passed on after them, or
+    /// without them if the carrier does not answer.
+    pub(crate) fn count_last(&self, id: MoveId, then: Option<Input>) {
+        const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+        let client = self.link.client().ok().filter(|_| !self.config.hypervisor.direct);
+        let news = self.news.clone();
         tokio::spawn(async move {
-            let Ok(client) = carrier.client() else { return };
-            // A carrier that does not answer is noticed by those who need it.
-            let Ok((status, usage)) = client.status_and_usage().await else { return };
-            // The loop has ended only if the daemon has.
-            let _ = news.send(CarrierNews::LastCount(id, Box::new(status), usage));
+            let count = async {
+                let (status, usage) = client?.status_and_usage().await.ok()?;
+                Some(CarrierNews::LastCount(id, Box::new(status), usage))
+            };
+            let count = tokio::time::timeout(ANSWER_WITHIN, count).await.ok().flatten();
+            for next in count.into_iter().chain(then.map(Box::new).map(CarrierNews::Deferred)) {
+                // The loop has ended only if the daemon has.
+                let _ = news.send(next);
+            }
         });
     }
 
@@ -203,6 +205,7 @@ impl Carrier {
             }
             CarrierNews::Stranger { peer, address } => events.extend(self.refused(peer, address)),
             CarrierNews::LastCount(..) => {}
+            CarrierNews::Deferred(input) => events.push(Event::Input(Input::clone(input))),
             CarrierNews::Status(status, _) => {
                 if !std::mem::replace(&mut self.adopted, true) {
                     self.adopt(status, node, &mut events);

@@ -15,7 +15,7 @@ use std::{
 };
 
 use lifeboat_carrier::{Client, ClientError, CloseReason, Event, MoveState, Status, Usage};
-use lifeboat_protocol::MoveId;
+use lifeboat_protocol::{Input, MoveId};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
 
@@ -49,6 +49,8 @@ pub(crate) enum CarrierNews {
     Status(Box<Status>, Usage),
     /// The same, asked for at the end of a migration.
     LastCount(MoveId, Box<Status>, Usage),
+    /// An input that has waited for those.
+    Deferred(Box<Input>),
     /// A move ended at its own will.
     Closed {
         /// Which.
