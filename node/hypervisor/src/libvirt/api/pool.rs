@@ -16,10 +16,16 @@ use tokio::{
 };
 
 /// Used only for its blocking threads, which it reuses. It is never shut down.
-static THREADS: LazyLock<Runtime> = LazyLock::new(|| {
-    let built = Builder::new_current_thread().thread_name("hypervisor-call").build();
-    built.expect("a runtime without drivers needs no resources")
-});
+fn threads() -> &'static Runtime {
+    fn start() -> Runtime {
+        let built = Builder::new_current_thread().thread_name("hypervisor-call").build();
+        built.expect("a runtime without drivers needs no resources")
+    }
+    static SHARED: LazyLock<Runtime> = LazyLock::new(start);
+    // The lab's tests are two hosts in one process, so a call must stay in its caller's mount namespace.
+    thread_local!(static OWN: &'static Runtime = Box::leak(Box::new(start())));
+    if cfg!(test) { OWN.with(|it| *it) } else { &SHARED }
+}
 
 /// No answer within the deadline; the outcome is unknown.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,7 +49,7 @@ impl Pool {
         let places = Arc::clone(&self.places);
         let answer = async move {
             let place = places.acquire_owned().await.map_err(|_| Overdue)?;
-            let call = THREADS.spawn_blocking(move || {
+            let call = threads().spawn_blocking(move || {
                 let _place = place;
                 call()
             });
