@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use lifeboat::api::Request;
-use lifeboat_tests::{Sketch, run, tell, until};
+use lifeboat_tests::{Sketch, run, tell};
 
 #[test]
 fn all_arrive_once_and_intact() {
@@ -52,19 +52,22 @@ fn all_arrive_once_and_intact() {
     });
 }
 
-/// These migrations end between two samples of the carrier's counters.
+/// Much of such a migration lies after the last periodic sample of the carrier's counters.
 #[test]
-fn the_shortest_migrations_are_counted() {
-    let sketch = Sketch { vms: vec![1; 40], dirty_rate: 0, round_trip: 0.0, ..Sketch::default() };
-    run(sketch, async |world| {
-        let id = world.evacuate("a1").await?;
-        world.all_arrive_intact(Duration::from_secs(120)).await?;
-        world.done("b1", &id, Duration::from_secs(10)).await?;
-        until("every VM has its savings", Duration::from_secs(10), async || {
-            let full: serde_json::Value =
-                world.cluster().ask("b1", &Request::Report { id: None }).await?;
-            Ok(full["savings"]["vms"].as_object().is_some_and(|vms| vms.len() == 40).then_some(()))
-        })
-        .await
-    });
+fn the_shortest_migrations_are_counted_whole() {
+    let (vms, round_trip) = (vec![1; 100], 0.0);
+    run(
+        Sketch { sources: 1, vms, round_trip, capacity: 1000, ..Sketch::default() },
+        async |world| {
+            let id = world.evacuate("a1").await?;
+            world.all_arrive_intact(Duration::from_secs(180)).await?;
+            let report = world.done("a1", &id, Duration::from_secs(10)).await?;
+            ensure!(report.arrived.len() == 100);
+            for one in report.arrived {
+                // About half of each guest is random.
+                ensure!(one.bytes_sent >= Some(300 << 10), "{one:?}");
+            }
+            Ok(())
+        },
+    );
 }
