@@ -62,7 +62,7 @@ use tokio::sync::mpsc;
 
 use self::{
     api::{
-        calls::{KIND, QUICK, refused},
+        calls::{KIND, refused},
         sockets,
     },
     host::{Host, metadata},
@@ -168,10 +168,11 @@ impl Hypervisor for LibvirtHypervisor {
     }
 
     async fn capacity(&self) -> Result<HostCapacity, HypervisorError> {
-        let answer = self.host.client.call("report the host's capacity", QUICK, |connection| {
-            let node = connection.node_info()?;
-            Ok(HostCapacity { memory_total: node.memory * 1024, processors: node.cpus })
-        });
+        let answer =
+            self.host.client.call_behind_lock("report the host's capacity", |connection| {
+                let node = connection.node_info()?;
+                Ok(HostCapacity { memory_total: node.memory * 1024, processors: node.cpus })
+            });
         answer.await
     }
 

@@ -27,6 +27,7 @@ use super::{
 use crate::{HypervisorError, VmId};
 
 const TURN_POLL: Duration = Duration::from_millis(20);
+const FIRST_PROBE_AFTER: Duration = Duration::from_secs(2);
 
 pub(crate) const DEFINE: &str = "define a VM";
 pub(crate) const MAKE_READY: &str = "prepare an incoming migration";
@@ -47,6 +48,8 @@ pub(crate) struct Client {
     pool: Pool,
     /// For calls that wait for a QEMU.
     patient: Pool,
+    /// For checks that libvirtd is alive while other calls wait.
+    probes: Pool,
     /// For samples of what guests rewrite.
     pub(crate) samplers: Pool,
     /// For work on files of disks, which waits for their storage.
@@ -76,6 +79,7 @@ impl Client {
             runtime: Handle::current(),
             pool: Pool::new(PLACES),
             patient: Pool::new(PLACES),
+            probes: Pool::new(1),
             samplers: Pool::new(PLACES_FOR_SAMPLES),
             storage: Pool::new(PLACES_FOR_STORAGE),
             questions: Mutex::default(),
@@ -104,6 +108,27 @@ impl Client {
         ask: impl FnOnce(&Connect) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, HypervisorError> {
         calls::call(&self.link, &self.pool, what, deadline, ask).await
+    }
+
+    /// As `call`, for what may queue behind a domain's lock. libvirt holds that for seconds while it starts a QEMU, runs a hook or
+    /// reloads a security profile, so this waits longer as long as libvirtd answers otherwise.
+    pub(crate) async fn call_behind_lock<T: Send + 'static>(
+        &self,
+        what: &str,
+        ask: impl FnOnce(&Connect) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, HypervisorError> {
+        let probes = async {
+            let mut pause = FIRST_PROBE_AFTER;
+            loop {
+                tokio::time::sleep(std::mem::replace(&mut pause, QUICK)).await;
+                let version = |connection: &Connect| Ok(connection.lib_version()?);
+                calls::call_alone(&self.link, &self.probes, what, QUICK, version).await?;
+            }
+        };
+        tokio::select! {
+            answer = self.call(what, SLOW, ask) => answer,
+            silence = probes => silence,
+        }
     }
 
     pub(crate) async fn call_about<T: Send + 'static>(

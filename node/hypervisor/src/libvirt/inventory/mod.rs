@@ -22,7 +22,7 @@ use crate::{
     Copy, HypervisorError, Policy, RunState, Vm, VmId,
     libvirt::{
         api::{
-            calls::{self, QUICK, SLOW},
+            calls::{self, QUICK},
             domain::{self, HANGS, HANGS_AFTER, copy_here, hangs, id_of, may_throttle},
             domain_xml,
             failure::Failure,
@@ -77,9 +77,7 @@ struct Described {
 
 /// All VMs of this host.
 pub(super) async fn vms(inventory: &Arc<Inventory>) -> Result<Vec<Vm>, HypervisorError> {
-    // libvirt locks a domain while it starts its QEMU, and the list waits for every domain's lock.
-    let deadline = if inventory.host.activity.incoming.vms().is_empty() { QUICK } else { SLOW };
-    let domains = inventory.host.client.call("list the VMs", deadline, |connection| {
+    let domains = inventory.host.client.call_behind_lock("list the VMs", |connection| {
         let domains = connection.list_all_domains(0)?;
         Ok(domains.into_iter().filter_map(|one| Some((id_of(&one)?, one))).collect::<Vec<_>>())
     });
@@ -147,31 +145,29 @@ async fn listed(
     let asking = Arc::clone(inventory);
     let describe = move |_: &Connect| {
         let Some(now) = bare(&asking, id, &domain)? else { return Ok(None) };
-        Ok(Some(match known {
+        // A VM that was only locked answers again by now.
+        let hung = hung && (known.is_none() || raw::busy(&domain)?.is_some());
+        let mut vm = match known {
             Some(known) => Vm { state: now.state, ..known },
             None => {
                 asking.host.listed.set_consent(id, Some(Consent::Never));
                 let obstacles = metadata::pin(&domain)?.iter().map(ToString::to_string).collect();
                 Vm { obstacles, ..now }
             }
-        }))
+        };
+        vm.obstacles.extend(hung.then(|| HANGS.into()));
+        Ok(Some(vm))
     };
-    let described = match inventory.host.client.call("describe a VM", QUICK, describe).await {
+    match inventory.host.client.call_behind_lock("describe a VM", describe).await {
         // libvirt locks an arriving domain while it starts its QEMU. That is no sign of a hung hypervisor.
         Err(HypervisorError::Timeout { .. })
             if inventory.host.listed.vm(id).is_none()
                 && inventory.host.activity.moves.part(id).incoming =>
         {
-            None
+            Ok(None)
         }
-        described => described?,
-    };
-    Ok(described.map(|mut vm| {
-        if hung {
-            vm.obstacles.push(HANGS.into());
-        }
-        vm
-    }))
+        described => described,
+    }
 }
 
 /// A domain as lifeboat knows it.
