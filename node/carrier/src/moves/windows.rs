@@ -76,6 +76,8 @@ impl Move {
             Compress::Never => BLOCK,
             Compress::Always | Compress::Auto => SQUEEZED_BLOCK,
         };
+        // Smaller blocks would cost a busy host processor time, and still leave together.
+        let holds = holds.max(self.link.pacing_delay());
         let usual = part_of(rate, holds).clamp(LEAST_BLOCK, USUAL_BLOCK);
         let large = self.features().map_or(0, |_| part_of(rate, LARGE_BLOCK).min(MAX_BLOCK));
         usual.max(large)

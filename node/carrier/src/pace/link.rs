@@ -60,6 +60,7 @@ pub(crate) struct Link {
     work: Notify,
     state: Mutex<State>,
     wire_sent: AtomicU64,
+    delay_ns: AtomicU64,
     /// Data streams that a move was found to need.
     streams: AtomicU16,
     /// The weight of the heaviest move.
@@ -82,6 +83,7 @@ impl Link {
             work: Notify::new(),
             state: Mutex::new(state),
             wire_sent: AtomicU64::new(0),
+            delay_ns: AtomicU64::new(0),
             streams: AtomicU16::new(0),
             heaviest: AtomicU32::new(0),
         })
@@ -105,6 +107,11 @@ impl Link {
     /// Bytes handed to streams since the start, frame headers and TLS records included.
     pub(crate) fn wire_sent(&self) -> u64 {
         self.wire_sent.load(Relaxed)
+    }
+
+    /// How late the pacer has recently run. It cannot pace more finely than that.
+    pub(crate) fn pacing_delay(&self) -> Duration {
+        Duration::from_nanos(self.delay_ns.load(Relaxed))
     }
 
     /// Data streams that the moves of this link need at least, as far as was found out.
@@ -182,6 +189,8 @@ impl Link {
     /// Hands out all frames that can go now.
     fn step(&self) -> Step {
         let state = &mut *self.state();
+        state.bucket.end_wait(now_ns());
+        self.delay_ns.store(state.bucket.delay_ns(), Relaxed);
         loop {
             let now_ns = now_ns();
             let heads: Vec<Head> = state.queues.iter().map(|queue| queue.head()).collect();

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - *within the share*: over any interval the bytes dispatched on a link are at most rate x interval, plus
-//!   one burst (10 ms of the rate) and one frame;
+//!   one burst (10 ms of the rate; up to 200 ms while timers are late) and one frame;
 //! - *a grant that ran out stops the bytes*: 22 ms before `valid_until_ns` the last frame is dispatched, and
 //!   the streams' writers stop in the middle of one ([`Share::lapses_in`]). The kernel has at most about 20 ms
 //!   of the share unsent ([`crate::socket::Tuning`]); a stream that has any left when the grant ends is cut;

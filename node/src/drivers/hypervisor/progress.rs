@@ -29,6 +29,8 @@ const ENDS_WITHIN: u64 = 2;
 
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
 const SLOW_ANSWER: Duration = Duration::from_millis(100);
+/// A slow answer is followed by a pause so many times as long.
+const RESTS_PER_ANSWER: u32 = 3;
 
 /// libvirt limits rates in whole MiB per second.
 pub(crate) const GRAIN: u64 = 1 << 20;
@@ -254,7 +256,7 @@ async fn answer(
         }
         if waiting.is_empty() && began.elapsed() > SLOW_ANSWER {
             // Questions without a pause would take the processor from the migration.
-            tokio::time::sleep(began.elapsed().min(OVERDUE_AFTER)).await;
+            tokio::time::sleep((began.elapsed() * RESTS_PER_ANSWER).min(OVERDUE_AFTER)).await;
         }
     }
 }
