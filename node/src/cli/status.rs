@@ -76,7 +76,7 @@ fn evacuations(evacuations: &[EvacuationInfo], peers: &PeerData, all: bool) -> S
     let shown: Vec<&EvacuationInfo> =
         evacuations.iter().filter(|one| all || is_of_now(one, peers)).collect();
     let selection = |one: &&EvacuationInfo| {
-        Some(format!("\n{} is partial: {}", one.id, peers.selections.get(&one.id)?))
+        Some(format!("\n{} covers: {}", one.id, peers.selections.get(&one.id)?))
     };
     let partial: String = shown.iter().filter_map(selection).collect();
     let older = match evacuations.len() - shown.len() {
