@@ -434,7 +434,9 @@ impl Capacity {
                 && round.is_used_up(tuning)
             || round.was_followed && passed_on && round.is_used_up(tuning)
             || sunken && round.arrived > 0 && round.arrived >= sent && held_back(HeldBack::Tokens);
-        let queueing = round.arrived < sent && steady;
+        // Late reports look like a queue. Far below the estimate, only a blocked sender proves one.
+        let is_loaded = round.blocked > 0 || round.sent >= self.usable().0 / 2;
+        let queueing = round.arrived < sent && steady && is_loaded;
         // As TCP's slow start does until it meets the end: three quarters of what is allowed are enough.
         let explores = !self.was_full
             && round.blocked == 0

@@ -6,7 +6,7 @@ use super::{Capacity, Outlook, Probe, constants::*, width::trial};
 use crate::{
     directory::DEFAULT_RESERVE_PERMILLE,
     time::Instant,
-    units::{BytesPerSec, scaled},
+    units::{BytesPerSec, LINK_TOKENS, scaled},
 };
 
 impl Capacity {
@@ -51,6 +51,8 @@ impl Capacity {
             .probe
             .is_some_and(|probe| self.value > probe.before.permille(1000 + first_step * 2));
         let overshot = wide || leapt || self.step_permille > first_step * 2;
+        // A step that was hardly used cannot have been too much.
+        let overshot = overshot && self.round.tokens >= u64::from(LINK_TOKENS) / 4;
         if !overshot && self.full_rounds < self.tuning.of(ROUNDS_TO_CUT) {
             return false;
         }

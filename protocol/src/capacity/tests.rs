@@ -598,3 +598,41 @@ fn a_memory_ranks_above_the_first_guess_and_below_the_ceiling_and_running_hosts(
     let mut restarted = recalled(50_000_000);
     assert!(!running.adopt(&restarted.gossip(link)) && restarted.adopt(&running.gossip(link)));
 }
+
+/// A migration that is being set up has few tokens, and a busy host uses only a part of its share.
+#[test]
+fn late_reports_of_a_lightly_used_link_do_not_cut_its_estimate() {
+    for (tokens, sent, held_back, is_cut) in [
+        (6, 60_000, HeldBack::Tokens, false),
+        (1000, 3_000_000, HeldBack::Tokens, false),
+        (1000, 11_800_000, HeldBack::Tokens, true),
+        (6, 60_000, HeldBack::Link, true),
+    ] {
+        let mut capacity = believed(12_500_000);
+        let sender = SenderReport { sent: BytesPerSec(sent), held_back, tokens };
+        for round in 0..4 {
+            let (now, arrived) = (Instant(round * 700_000_000), BytesPerSec(sent / 2));
+            let outlook = outlook_of(tokens, false, |_, _| 1);
+            capacity.learn(now, Duration::from_millis(40), arrived, &[sender], &outlook);
+        }
+        assert_eq!(capacity.value().0 < 12_500_000, is_cut, "{sender:?}");
+    }
+}
+
+#[test]
+fn one_blocked_round_with_few_tokens_is_a_hiccup() {
+    let mut capacity = believed(12_500_000);
+    for (round, held_back) in (0..).zip([HeldBack::Source, HeldBack::Tokens, HeldBack::Link]) {
+        let sent = BytesPerSec(200_000);
+        let (now, sender) =
+            (Instant(round * 700_000_000), SenderReport { sent, held_back, tokens: 40 });
+        capacity.learn(
+            now,
+            Duration::from_millis(40),
+            sent,
+            &[sender],
+            &outlook_of(40, false, |_, _| 1),
+        );
+    }
+    assert_eq!((capacity.full_rounds, capacity.value().0), (1, 12_500_000));
+}

@@ -23,6 +23,7 @@ pub(crate) mod restart;
 mod seen;
 pub(crate) mod stall;
 pub(crate) mod step;
+mod usage;
 mod waits;
 
 use alloc::string::String;
@@ -145,6 +146,7 @@ pub struct Departure {
     pub(crate) renewed_at: Instant,
     /// When hypervisor or carrier last said anything of it.
     pub(crate) heard_at: Instant,
+    pub(crate) usage: usage::Usage,
     /// What compression has kept off the wire.
     pub(crate) bytes_saved: u64,
     pub(crate) meter: Meter,

@@ -59,6 +59,7 @@ impl Departure {
         granted: BytesPerSec,
         spares_since: Option<Instant>,
     ) {
+        self.usage.note(now, self.bytes_sent());
         // What its hypervisor did not tell before it paused the guest says nothing of the switchover.
         // Where no carrier counts, nobody knows whether it flows.
         let counted = self.progress.wire > 0;
@@ -78,11 +79,14 @@ impl Departure {
         }
         // What its host had to spare before it flowed says nothing of it.
         let since = self.flows_since.zip(spares_since).map(|(flows, spares)| flows.max(spares));
-        let twice = BytesPerSec(self.wire_rate().0.saturating_mul(2));
+        let twice = self.usage.peak().max(self.wire_rate()).permille(2000);
         let slow = since.is_some_and(|since| now.since(since) >= SLOW_FOR)
             && (self.limit.is_some() || twice < granted);
         self.limit = match () {
-            () if self.stands_still(now) => Some(SHOWS_LIFE),
+            // The hypervisor may be waiting behind data that the carrier still sends.
+            () if self.stands_still(now) => {
+                Some(self.usage.latest().permille(2000).max(SHOWS_LIFE))
+            }
             () if slow => Some(twice.max(SHOWS_LIFE)),
             () => None,
         };
@@ -284,6 +288,29 @@ mod tests {
         departure.progressed(at(102), Default::default(), progress(2 * MIB));
         departure.watch_flow(at(102), BytesPerSec(10 * MIB), Some(at(1)));
         assert_eq!(departure.limit, None);
+    }
+
+    #[test]
+    fn a_gap_between_bursts_does_not_throttle_a_slow_migration() {
+        let mut departure = moving();
+        for second in 3..30 {
+            departure.progressed(at(second), Tuning::default(), progress(second / 3 * MIB));
+            departure.watch_flow(at(second), BytesPerSec(10 * MIB), Some(at(1)));
+            assert!(second < 12 || departure.limit == Some(BytesPerSec(2 * MIB)), "{second}");
+        }
+    }
+
+    #[test]
+    fn the_limit_grows_while_the_carrier_uses_it_up() {
+        let (mut departure, mut wire) = (moving(), MIB);
+        for second in 1..=10 {
+            let granted = departure.limit.unwrap_or(BytesPerSec(10 * MIB));
+            wire += departure.limit.map_or(0, |limit| limit.0);
+            departure.progressed(at(second), Tuning::default(), Progress { wire, ..progress(MIB) });
+            departure.watch_flow(at(second), granted, None);
+        }
+        assert_eq!(departure.limit, Some(BytesPerSec(MIB)));
+        assert!(departure.stands_still(at(10)), "the hypervisor has made no progress");
     }
 
     #[test]

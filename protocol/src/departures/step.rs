@@ -434,6 +434,7 @@ impl Departure {
             error: None,
             renewed_at: now,
             heard_at: now,
+            usage: Default::default(),
             bytes_saved: 0,
             meter: Default::default(),
             weight: 0,
