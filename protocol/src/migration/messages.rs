@@ -354,7 +354,8 @@ impl Migrations<'_, &mut State> {
                     // An earlier incarnation started it and lost its record, so nothing requests a share for it.
                     fx.out(Output::AbortMove { id });
                 }
-                let elsewhere = self.has_settled_elsewhere(vm, from);
+                let elsewhere = self.has_settled_elsewhere(vm, from)
+                    || copy == Copy::MovedAway && self.ownership.has_passed_by(vm, id.source, from);
                 let is_recovered =
                     copy == Copy::ShutOff && !outgoing && self.ownership.awaits_first_boot(vm);
                 match elsewhere && !copy.is_live() || is_recovered {

@@ -54,6 +54,13 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         self.record(vm).owners().any(|(host, claim)| host == self.local.me && claim.awaits_boot)
     }
 
+    /// Whether the VM has left `source` without Lifeboat, for another host than a migration's `destination`.
+    pub(crate) fn has_passed_by(&self, vm: VmId, source: NodeId, destination: NodeId) -> bool {
+        let current = || self.record(vm).current();
+        current().any(|(_, claim)| claim.cause == Cause::Observed)
+            && current().all(|(host, _)| host != source && host != destination)
+    }
+
     fn ordered(&self, vm: VmId) -> Option<&RecoveryOrder> {
         match self.state.attempts.get(&vm)? {
             Attempt::Ordered(order, _) => Some(order),
@@ -196,8 +203,8 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
     /// What a recovery means for this host's migration of the VM.
     pub(super) fn order(&self, now: Instant, vm: VmId) -> Option<Order> {
         let (me, record) = (self.local.me, self.record(vm));
-        let from = match self.handover(vm)? {
-            Handover::Receiving { from, .. } => from,
+        let (from, has_no_guest) = match self.handover(vm)? {
+            Handover::Receiving { from, is_lost, .. } => (from, is_lost),
             Handover::Arrived => return None,
             // A removed host never confirms, and the VM has been recovered from it since.
             Handover::Committed { to, .. }
@@ -216,7 +223,9 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
         if self.listed(vm).is_none() {
             let is_lost =
                 record.intents().any(|(_, it)| it.lost.contains(&from)) && !self.is_up(now, from);
-            let is_over = is_lost || self.is_overtaken(vm, from);
+            let is_over = is_lost
+                || self.is_overtaken(vm, from)
+                || has_no_guest && self.has_passed_by(vm, from, me);
             return is_over.then_some(Order::DiscardArrival);
         }
         if record.is_displaced(me) {

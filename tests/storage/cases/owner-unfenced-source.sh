@@ -13,7 +13,10 @@ lose a1 b1
 lab wan set --rtt 10ms
 lifeboat cancel
 expect_start_refused a1 db
-eventually lifeboat unfence db --yes
+# For all that a1 knows, b1 has run the VM and would start it again at boot.
+eventually expect_refusal 'add --not-held' lifeboat unfence db --yes
+expect_start_refused a1 db
+lifeboat unfence db --yes --not-held
 virsh_at a1 start db
 write_live a1 db 5
 

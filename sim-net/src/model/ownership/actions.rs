@@ -122,7 +122,8 @@ impl World {
             }
             Action::Undefine(host) => {
                 let one = &self[host];
-                require(one.is_shut_off() && one.replica.is_some() && !one.is_migrating())?;
+                let is_defined = one.is_shut_off() || one.has_leftover();
+                require(is_defined && one.replica.is_some() && !one.is_migrating())?;
                 require(!one.owners().contains(&host))?;
                 self.set_domain(host, None);
                 self[host].set_disk_aside();

@@ -81,6 +81,8 @@ impl World {
             commands.extend(members.iter().copied().map(Action::DestroyPaused));
             // `recover` prefers a host with a migration's complete copy.
             let mut targets = members.clone();
+            // It refuses a host with a leftover definition, and advises `virsh undefine`.
+            targets.retain(|host| !self[*host].has_leftover());
             targets.sort_by_key(|host| (!self[*host].is_active(), self[*host].domain.is_none()));
             commands.extend(targets.into_iter().map(Action::Recover));
             // An unguarded VM is not started beside a paused copy.

@@ -129,6 +129,11 @@ impl Host {
         self.has_power && self.domain == Some(Copy::ShutOff)
     }
 
+    /// Whether a migration has left its definition here.
+    pub(super) fn has_leftover(&self) -> bool {
+        self.has_power && self.domain == Some(Copy::MovedAway)
+    }
+
     pub(super) fn has_write(&self, write: &u32) -> bool {
         let replica = self.replica.iter().map(|(_, writes)| writes);
         replica.chain([&self.disk, &self.kept]).any(|writes| writes.contains(write))
