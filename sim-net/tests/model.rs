@@ -311,10 +311,10 @@ fn ownership_walks_with_claims_that_had_not_spread_hold() {
 }
 
 /// In the first, a source was unfenced although its silent destination would start the VM without asking.
-/// In the others, what `virsh migrate` had left behind was in the way of a recovery.
+/// In the others, what `virsh migrate` had left behind was in the way of a recovery, or passed for an arrival.
 #[test]
 fn ownership_walks_with_the_remains_of_a_migration_hold() {
-    for seed in [149_781, 146_679, 147_615, 148_136] {
+    for seed in [149_781, 146_679, 147_615, 148_136, 152_887] {
         let walk = ownership::walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }

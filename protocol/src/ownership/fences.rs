@@ -224,7 +224,17 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
     /// Whether the VM here, if there is one, cannot have come by a migration from `source`.
     pub(crate) fn was_taken_from(&self, vm: VmId, source: NodeId) -> bool {
         let (me, record) = (self.local.me, self.record(vm));
+        // A third host's instance has moved on since, so it may be the one here.
+        let sent = record.claims().find(|(host, _)| *host == source).map(|(_, it)| it.epoch);
+        let has_other_origin = record.claims().any(|(host, it)| {
+            host != me
+                && it.cause.is_forced()
+                && !record.is_owner(host)
+                && !record.is_displaced(host)
+                && sent.is_some_and(|epoch| epoch < it.epoch)
+        });
         self.is_overtaken(vm, source)
+            || has_other_origin
             || record.copy(me).is_some_and(|claim| claim.cause == Cause::Recovered)
             || record.intents().any(|(host, _)| host == me)
     }
