@@ -3,6 +3,7 @@
 //! A host's queue report counts the VMs of all its evacuations together, so these are counted from the inventories.
 
 use alloc::vec::Vec;
+use core::time::Duration;
 
 use super::{Report, progress::EvacuationView, views::NodeView};
 use crate::{
@@ -10,9 +11,13 @@ use crate::{
     ids::EvacuationId,
     membership::Liveness,
     message::VmState,
+    selection::Selection,
     time::Instant,
     vm::RunState,
 };
+
+/// How long a destination may not know where a VM has come from. Its source reports that, or else is found to be silent.
+const OUTCOMES_SPREAD_WITHIN: Duration = Duration::from_secs(15);
 
 impl Report<'_> {
     /// The active partial evacuations of which this host is the initiator or a source, and that have nothing left.
@@ -20,10 +25,12 @@ impl Report<'_> {
         let evacuations = self.requests.evacuations();
         let is_complete = |known: &&Known| {
             let record = &known.record;
+            let knows_its_vms = !self.requests.selection(record.id).returns()
+                || known.age(now) >= OUTCOMES_SPREAD_WITHIN;
             record.state == State::Active
                 && evacuations.is_partial(record.id)
                 && (record.initiator == self.local.me
-                    || record.covers(self.local.me, self.local.site))
+                    || knows_its_vms && record.covers(self.local.me, self.local.site))
                 && self.evacuation_view(now, known).done
         };
         evacuations.all().filter(is_complete).map(|known| known.record.id).collect()
@@ -40,12 +47,19 @@ impl Report<'_> {
         let answers = is_up && node.host.is_some_and(|host| host.hypervisor_up);
         let knows = node.id == self.local.me || self.requests.is_known_by(node.id, view.id);
         let mut listed = self.inventory_of(now, node.id);
+        // An inventory can lag behind the outcome that a restore goes by.
+        let has_arrived = |vm| match self.requests.selection(view.id) {
+            Selection::MovedBy(movers) => movers.iter().any(|mover| {
+                self.requests.outcomes().get(&(*mover, vm)).is_some_and(|it| it.to == node.name)
+            }),
+            _ => false,
+        };
         listed.retain(|one| {
             // A host that moves a VM lists it as queued, so a definition that rests on it is stale.
             let is_stale = (one.state, one.vm.state) == (VmState::Resting, RunState::ShutOff)
                 && self.manifest.not_moved(view.id).is_some_and(|due| !due.contains(&one.vm.id))
                 && knows;
-            one.state != VmState::Arriving
+            (one.state != VmState::Arriving || has_arrived(one.vm.id))
                 && !is_stale
                 && self.requests.selects(view.id, node.id, &one.vm)
         });

@@ -129,6 +129,24 @@ fn a_restore_prefers_the_original_host_and_falls_back_to_its_site() {
 }
 
 #[test]
+fn a_restore_is_not_ended_by_a_host_that_has_yet_to_learn_where_its_vm_came_from() {
+    let mut world = warm(&Setup::new(2, 1), 1);
+    let out = world.evacuate(0);
+    world.run_until(LIMIT, "it has arrived", Cluster::all_safe);
+    world.cut(&[0], &[1, 2]);
+    world.command(1, Command::Cancel { id: out, abort: false });
+    let back = EvacuationId(out.0 + 1);
+    start(&mut world, 1, back, ["there", "here"], Selection::MovedBy(vec![out]));
+    world.run_until(LIMIT, "the request has spread", |world| world.node(2).knows_of(back));
+    world.crash(1);
+    world.run(Duration::from_secs(2));
+    assert!(world.node(2).outcomes_view(out).is_empty() && world.node(2).goes_on(back));
+    world.heal();
+    world.run_until(LIMIT, "it is finished", |world| !world.node(2).goes_on(back));
+    assert_eq!(homes(&world), [Some(0)]);
+}
+
+#[test]
 fn a_pinned_vm_stays_and_the_evacuation_is_done_without_it() {
     let mut world = warm(&Setup::new(2, 2), 4);
     let pinned = world.vms[1];
