@@ -22,7 +22,7 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
     }
 
     /// A host that may own the VM without knowing of the copy here, and so would not ask this host after a boot.
-    fn would_not_ask(&self, now: Instant, vm: VmId) -> Option<NodeId> {
+    fn would_not_ask(&self, vm: VmId) -> Option<NodeId> {
         let (me, record) = (self.local.me, self.record(vm));
         let is_spare = record.fate(me) == Some(Fate::Spare);
         let mut owners = record.rivals(me).map(|(host, _)| host).filter(|_| is_spare);
@@ -37,11 +37,10 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
                 && record.fate(host).is_none_or(|it| it == Fate::Rejected)
                 && !record.standbys().any(|(standby, _)| record.asks(host, standby))
         };
-        // The same holds for a destination whose claim has not reached this host.
+        // The same holds for a destination whose claim has not reached this host. It may be off and still count as up.
         let begun = self.handover(vm).filter(|it| !matches!(it, Handover::Reserving { .. }));
         let unseen = begun.and_then(Handover::destination).filter(|to| {
             !record.is_owner(*to)
-                && !self.is_up(now, *to)
                 && !record.standbys().any(|(other, _)| other != *to && record.asks(me, other))
         });
         owners
@@ -102,7 +101,7 @@ impl Ownership<'_, &mut State> {
         {
             return Err(Refusal::Migrating(name(me)));
         }
-        if let Some(host) = self.would_not_ask(now, vm).filter(|_| !is_not_held) {
+        if let Some(host) = self.would_not_ask(vm).filter(|_| !is_not_held) {
             return Err(Refusal::NotHeld(name(host)));
         }
         let older: Vec<u64> = self.older_claims(vm).map(|claim| claim.id).collect();

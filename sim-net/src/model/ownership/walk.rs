@@ -148,6 +148,28 @@ mod tests {
     }
 
     #[test]
+    fn a_source_is_not_unfenced_just_after_its_destination_has_lost_power() {
+        use lifeboat_protocol::ownership::Refusal;
+
+        use crate::model::ownership::host::VM;
+
+        let mut world = World::new(Setup { hosts: 3, standbys: 1, shares_disks: true }, None);
+        assert!(world.apply(Evacuate(B1)));
+        assert!((0..500).any(|_| world.apply(Step) && world[B1].runs()));
+        assert!(world.apply(PowerCut(B1)));
+        // libvirt lists the source's definition once it has forgotten the migration.
+        world.set_domain(A1, Some(lifeboat_protocol::vm::Copy::ShutOff));
+        let mut answer = None;
+        for _ in 0..200 {
+            world.apply(Step);
+            let now = world.now;
+            answer = world.call(A1, |node| node.unfence(now, VM));
+            assert_ne!(answer, Some(Ok(())));
+        }
+        assert_eq!(answer, Some(Err(Refusal::NotHeld("b1".into()))));
+    }
+
+    #[test]
     fn a_held_destination_runs_the_vm_once_it_is_unfenced() {
         let mut world = World::new(Setup { hosts: 3, standbys: 2, shares_disks: false }, None);
         assert!(world.apply(Restart(B1)));
