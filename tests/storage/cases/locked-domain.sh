@@ -20,7 +20,9 @@ eventually is_replicating
 virsh_at a1 start slow
 eventually replica_says db '.[0].last_round != null'
 expect_equal "reported outages" "$(lifeboat events | grep -c hypervisor-down || true)" 0
-expect_equal "rounds" "$(grep -c 'migration closed' "$(host_path a1 /run/lifeboat/carrier.log)")" 1
+closed_rounds() { grep -c 'migration closed' "$(host_path a1 /run/lifeboat/carrier.log)"; }
+eventually closed_rounds
+expect_equal "rounds" "$(closed_rounds)" 1
 
 on a1 kill -STOP "$(on a1 cat /run/libvirtd.pid)"
 eventually says a1 status '.hypervisor_down | test("within 5 s")'
