@@ -327,3 +327,21 @@ fn an_old_arrival_gives_way_when_the_vm_was_recovered_onto_its_source() {
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }
+
+/// In the first, `resolve` kept a host that no longer had the VM. In the second, a later migration to the same
+/// destination passed for an abandoned one. In the third, the autostart of a leftover definition must stay off.
+#[test]
+fn ownership_walks_with_a_vm_that_has_moved_again_hold() {
+    for seed in [157_016, 158_934, 157_059] {
+        let walk = ownership::walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}
+
+#[test]
+fn a_lost_host_that_returns_during_the_recovered_vms_migration_is_displaced() {
+    let walk = ownership::walk(156_743, true);
+    assert!(walk.broken.is_none() && !walk.has_panicked, "{:?}", walk.broken);
+    let first = walk.trace.iter().find(|line| line.ends_with("Some(Displaced)"));
+    assert!(first.is_some_and(|line| line.contains("C1")), "{first:?}");
+}

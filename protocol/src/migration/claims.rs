@@ -53,6 +53,10 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let Some(departure) = self.state.departures.get(vm).filter(|one| one.is_gone()) else {
             return false;
         };
+        // The times alone can mislead: a restarted host underestimates the ages of its evacuations.
+        if !self.ownership.may_have_arrived(vm, departure.to) {
+            return false;
+        }
         let to = self.local.directory.name(departure.to);
         let ago = |evacuation: EvacuationId, ms: u64| {
             let age = self.requests.evacuations().get(evacuation).map(|known| known.age(now))?;

@@ -247,7 +247,9 @@ impl Ownership<'_, &mut State> {
                 || self.active_on(now, vm).any(|active| active == host)
         });
         let is_idle = !self.is_active(vm) && self.handover(vm).is_none();
-        if was_recovered && !own.cause.is_forced() && record.rivals(me).next().is_some() {
+        // The recovered instance has no owner while it migrates.
+        let has_other_copy = record.current().any(|(host, it)| host != me && it.has_copy());
+        if was_recovered && !own.cause.is_forced() && has_other_copy {
             // This claim had not spread when its host lost power.
             self.give_way(now, vm, Fate::Displaced, fx);
         } else if is_outranked && is_idle && (own.cause == Cause::Found || !record.is_guarded()) {

@@ -233,10 +233,23 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
                 && !record.is_displaced(host)
                 && sent.is_some_and(|epoch| epoch < it.epoch)
         });
+        // An arrival supersedes its source's claim, unless that was too new to be known here.
+        let came_from_another = record.copy(me).is_some_and(|own| {
+            own.cause == Cause::Migrated
+                && record.current().any(|(host, it)| host == source && it.epoch < own.epoch)
+        });
         self.is_overtaken(vm, source)
             || has_other_origin
+            || came_from_another
             || record.copy(me).is_some_and(|claim| claim.cause == Cause::Recovered)
             || record.intents().any(|(host, _)| host == me)
+    }
+
+    /// False while the record shows that `to` has not taken the VM from this host.
+    pub(crate) fn may_have_arrived(&self, vm: VmId, to: NodeId) -> bool {
+        !self.is_guarded(vm)
+            || self.is_older(to)
+            || self.record(vm).current().all(|(host, _)| host != self.local.me)
     }
 
     /// Whether `source` may replace the replica here, and would ask this host after a boot.

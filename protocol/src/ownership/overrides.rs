@@ -125,6 +125,8 @@ impl Ownership<'_, &mut State> {
         if !record.is_owner(self.local.me) || record.owners().count() < 2 {
             return Err(Refusal::NoConflict);
         }
+        // A claim can outlast its VM by seconds, and the other instance would be stopped for nothing.
+        self.listed(vm).ok_or(Refusal::NotHere)?;
         self.claim(now, vm, Cause::Chosen, Some(Fate::Rejected), fx);
         // If it is shut off, it starts only when the others have stopped.
         self.dismiss_former_members(now, vm, fx);

@@ -97,6 +97,8 @@ pub(super) struct Host {
     pub(super) probing: Option<Probe>,
     pub(super) domain: Option<Copy>,
     pub(super) autostarts: bool,
+    /// The driver's mark that a migration has turned autostart off. It turns on no other.
+    pub(super) has_autostart_mark: bool,
     pub(super) prepared: Option<MoveId>,
     /// Whether this daemon has sent all files of the shut-off VM, which has not run since.
     pub(super) has_delivered: bool,

@@ -54,7 +54,7 @@ impl World {
     /// Boots or resumes the guest, which writes at once.
     pub(super) fn run_guest(&mut self, host: Name) {
         self.check_start(host);
-        self[host].has_delivered = false;
+        (self[host].has_delivered, self[host].has_autostart_mark) = (false, false);
         self.set_domain(host, Some(Copy::Running));
         (self[host].autostarts, self[host].gate.is_wanted) = (true, false);
         self.write(host);
@@ -135,7 +135,9 @@ impl World {
                 self.set_domain(host, None);
                 self[host].set_disk_aside();
             }
-            (Output::Restore { .. }, Some(Copy::ShutOff)) => self[host].autostarts = true,
+            (Output::Restore { .. }, Some(Copy::ShutOff)) => {
+                self[host].autostarts |= mem::take(&mut self[host].has_autostart_mark);
+            }
             (Output::PrepareArrival { id, .. }, Some(_)) if boots => {
                 self.tell_destination(host, id, ArrivalEvent::Prepared(Err("it exists".into())));
             }
@@ -194,7 +196,9 @@ impl World {
             return self.tell_source(id, DepartureEvent::Begun(Err("it cannot start".into())));
         }
         self.migration = Some(Migration { id, from, to, is_transfer });
-        (self[from].autostarts, self[to].autostarts) = (false, false);
+        for host in [from, to] {
+            (self[host].autostarts, self[host].has_autostart_mark) = (false, true);
+        }
         self[to].set_disk_aside();
         self.set_domain(to, (!is_transfer).then_some(Copy::Incoming));
         self.tell_source(id, DepartureEvent::Begun(Ok(())));
