@@ -345,3 +345,13 @@ fn a_lost_host_that_returns_during_the_recovered_vms_migration_is_displaced() {
     let first = walk.trace.iter().find(|line| line.ends_with("Some(Displaced)"));
     assert!(first.is_some_and(|line| line.contains("C1")), "{first:?}");
 }
+
+/// In the first, a recovery waited for ever behind an old departure. In the second, a host that failed during the
+/// recovery kept its definition, and started it later.
+#[test]
+fn a_recovery_ends_what_it_replaces() {
+    for seed in [161_743, 162_585] {
+        let walk = ownership::walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+    }
+}

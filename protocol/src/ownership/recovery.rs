@@ -216,8 +216,9 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
                 return Some(Order::AbandonDeparture);
             }
             _ => {
-                return (record.is_displaced(me) && !self.is_active(vm))
-                    .then_some(Order::AbandonDeparture);
+                // A VM can return, and be recovered here, before its earlier departure is confirmed.
+                let is_over = record.is_displaced(me) || self.agreed(vm).is_some();
+                return (is_over && !self.is_active(vm)).then_some(Order::AbandonDeparture);
             }
         };
         if self.listed(vm).is_none() {
@@ -342,7 +343,10 @@ impl Ownership<'_, &mut State> {
             return if waited < AGREED_WITHIN { Ok(()) } else { Err(why) };
         }
         let replaces = Some(self.record(vm).replaced_by(me));
-        self.write(now, vm, fx, |entry| entry.intent = Some(Intent { replaces, ..intent.clone() }));
+        let mut agreed = Intent { replaces, ..intent.clone() };
+        // A host may have counted as up when the recovery was ordered.
+        agreed.lost.extend(order.lost.iter().filter(|it| !self.is_up(now, **it)));
+        self.write(now, vm, fx, |entry| entry.intent = Some(agreed));
         // Every host that could have taken it has just answered, or is off.
         self.set_confirmed(now, vm, true, fx);
         Ok(())
