@@ -1,5 +1,7 @@
 //! `lifeboat restore`: reopens an evacuation's sources and returns its VMs.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use lifeboat_protocol::problem;
 use serde_json::json;
@@ -12,7 +14,10 @@ use super::{
     output::{confirm, print, print_json_line},
 };
 use crate::{
-    api::steering::{Restore, SteeringRequest, WayBack},
+    api::{
+        Report, Request,
+        steering::{Restore, SteeringRequest, WayBack},
+    },
     compat::messages::is_unknown_op,
     control::ClientError,
     render::{
@@ -109,8 +114,11 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
         (false, []) => print("\nThe sources accept VMs again.")?,
         (false, ids) => print(&format!("\nRestore {} started.", ids.join(" and ")))?,
     }
+    if args.detach {
+        return Ok(());
+    }
     let mut results = Vec::new();
-    for id in ids.into_iter().filter(|_| !args.detach) {
+    for id in &ids {
         results.push(
             follow::to_the_end(
                 daemon,
@@ -121,7 +129,46 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
             .await,
         );
     }
-    results.into_iter().collect()
+    results.into_iter().collect::<Result<(), Failure>>()?;
+    check_returned(daemon, args, &started, &ids).await
+}
+
+/// Fails if a planned VM was passed over. During a partition, a host that has not learnt where a VM came from can end
+/// the restore without it.
+async fn check_returned(
+    daemon: &Daemon,
+    args: &RestoreArgs,
+    started: &Restore,
+    ids: &[&str],
+) -> Result<(), Failure> {
+    let mut unmoved = BTreeSet::from_iter(started.vms.iter().map(|vm| &vm.id));
+    for id in ids {
+        let report: Report = daemon.ask(&Request::Report { id: Some((*id).to_owned()) }).await?;
+        if report.evacuation.state != "done" {
+            // Ctrl-C has stopped following it.
+            return Ok(());
+        }
+        let removed = report.evacuation.gone.iter().filter(|vm| vm.how != "elsewhere");
+        for vm in report.arrived.iter().map(|vm| &vm.id).chain(removed.map(|vm| &vm.id)) {
+            unmoved.remove(vm);
+        }
+    }
+    if unmoved.is_empty() {
+        return Ok(());
+    }
+    // They may have been pinned or moved back by other means.
+    let due = request(daemon, args, started.of.clone(), true).await?.vms;
+    let left = due.iter().filter(|vm| unmoved.contains(&vm.id));
+    let left = Vec::from_iter(left.map(|vm| format!("{} (on {})", short(&vm.name), vm.from)));
+    if left.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::NotDone(problem!(
+        EvacuationIncomplete,
+        "the restore ended without {}: hosts could not reach each other, or something else moved \
+         a VM meanwhile; run this command again",
+        left.join(", ")
+    )))
 }
 
 fn render(plan: &Restore, checked: &WayBack) -> String {

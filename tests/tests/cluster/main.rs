@@ -21,6 +21,7 @@ mod issuer_killed;
 mod late_joiner;
 mod measured_link;
 mod membership;
+mod mock;
 mod never_converges;
 mod no_room;
 mod other_version;

@@ -1,85 +1,12 @@
 //! The commands for replicas, recovery and the start gate. Most run against a mock daemon.
 
-use std::{
-    fs,
-    io::{BufRead, BufReader, Write},
-    os::unix::net::{UnixListener, UnixStream},
-    path::Path,
-    sync::{Arc, Mutex},
-    thread,
-    time::Duration,
-};
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::ensure;
-use lifeboat_tests::{Ended, Sketch, run, run_at_terminal, run_program, until};
+use lifeboat_tests::{Ended, Sketch, run, run_program, until};
 use serde_json::{Value, json};
 
-/// A control socket that answers by a function of the request. It never answers with `null`.
-struct Mock {
-    directory: tempfile::TempDir,
-    requests: Arc<Mutex<Vec<Value>>>,
-}
-
-impl Mock {
-    fn new(mut answer: impl FnMut(&Value) -> Value + Send + 'static) -> Self {
-        let mock = Self { directory: tempfile::tempdir().unwrap(), requests: Arc::default() };
-        let (listener, requests) =
-            (UnixListener::bind(mock.socket()).unwrap(), Arc::clone(&mock.requests));
-        thread::spawn(move || {
-            let mut clients = Vec::new();
-            for mut client in listener.incoming().flatten() {
-                let Some(Ok(line)) = BufReader::new(&client).lines().next() else { return };
-                let request: Value = serde_json::from_str(&line).unwrap();
-                requests.lock().unwrap().push(request.clone());
-                let reply = match answer(&request) {
-                    Value::Null => String::new(),
-                    Value::String(why) => format!("{}\n", json!({ "error": why })),
-                    done => format!("{}\n", json!({ "done": done })),
-                };
-                let _ = client.write_all(reply.as_bytes());
-                clients.push(client);
-            }
-        });
-        mock
-    }
-
-    fn socket(&self) -> String {
-        format!("{}/lifeboat.sock", self.directory.path().display())
-    }
-
-    fn words(&self, line: &str) -> Vec<String> {
-        line.split(' ').map(str::to_owned).chain(["--socket".into(), self.socket()]).collect()
-    }
-
-    fn run(&self, line: &str) -> Ended {
-        run_program(&self.words(line)).unwrap()
-    }
-
-    fn typing(&self, line: &str, typed: &str) -> Ended {
-        run_at_terminal(&self.words(line), typed).unwrap()
-    }
-
-    fn asked(&self, key: &str, value: impl Into<Value>) -> Vec<Value> {
-        let value = value.into();
-        self.requests.lock().unwrap().iter().filter(|it| it[key] == value).cloned().collect()
-    }
-}
-
-impl Drop for Mock {
-    fn drop(&mut self) {
-        // A connection without a request ends the thread.
-        let _ = UnixStream::connect(self.socket());
-    }
-}
-
-#[track_caller]
-fn check(ended: &Ended, code: i32, says: &[&str]) {
-    let text = ended.text.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert_eq!(ended.code, Some(code), "{}", ended.text);
-    for words in says {
-        assert!(text.contains(words), "no {words:?} in:\n{}", ended.text);
-    }
-}
+use crate::mock::{Mock, check};
 
 fn json_of(ended: &Ended) -> Value {
     serde_json::Deserializer::from_str(&ended.text).into_iter().next().unwrap().unwrap()

@@ -4,6 +4,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::ensure;
 use lifeboat_tests::{Sketch, World, run, until};
+use serde_json::json;
+
+use crate::mock::{Mock, check};
 
 fn lifeboat(world: &World, host: &str, line: &str, code: i32) -> anyhow::Result<String> {
     let ended = world.lifeboat(host, &line.split(' ').collect::<Vec<_>>())?;
@@ -50,6 +53,36 @@ fn a_restore_returns_only_what_its_evacuation_moved() {
         let again = lifeboat(world, "a2", "restore --yes", 0)?;
         ensure!(again.contains("No VM of evacuation"), "{again}");
         world.all_intact().await
+    });
+}
+
+#[test]
+fn a_restore_that_ends_without_a_planned_vm_fails() {
+    run(Sketch { vms: vec![8], sources: 1, destinations: 1, ..Sketch::default() }, async |world| {
+        // The mock answers with a real report, in which only vm-1 has arrived.
+        let id = world.evacuate("a1").await?;
+        let report = world.done("a1", &id, Duration::from_secs(60)).await?;
+        let vm = |id: &str, name| json!({ "id": id, "name": name, "from": "a1", "to": "b1" });
+        let vms = [vm(&report.arrived[0].id, "vm-1"), vm("2", "vm-2")];
+        for (is_still_due, code, says) in
+            [(true, 1, "ended without vm-2 (on a1):"), (false, 0, "started")]
+        {
+            let mut plan = json!({ "of": "1", "id": id, "vms": vms, "cancels": [], "missing": [] });
+            let (report, status) = (json!(report), json!(world.status("a1").await?));
+            let mock = Mock::new(move |request| match request["op"].as_str() {
+                Some("restore_all") => plan.clone(),
+                Some("report") => {
+                    if !is_still_due {
+                        plan["vms"] = json!([]);
+                    }
+                    report.clone()
+                }
+                Some("status") => status.clone(),
+                _ => json!("not mocked"),
+            });
+            check(&mock.run("restore --yes"), code, &[says]);
+        }
+        Ok(())
     });
 }
 

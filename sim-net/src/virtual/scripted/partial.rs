@@ -147,6 +147,22 @@ fn a_restore_is_not_ended_by_a_host_that_has_yet_to_learn_where_its_vm_came_from
 }
 
 #[test]
+fn a_restore_that_starts_as_its_vm_arrives_returns_it() {
+    for (seed, initiator) in (0..12).flat_map(|seed| [(seed, 0), (seed, 1), (seed, 2)]) {
+        let mut world = warm(&Setup::new(2, 2).lossy(seed), 1);
+        let out = world.evacuate(0);
+        world.run_until(LIMIT, "reported", |world| {
+            !world.node(initiator).outcomes_view(out).is_empty()
+        });
+        world.command(initiator, Command::Cancel { id: out, abort: false });
+        let back = EvacuationId(out.0 + 1);
+        start(&mut world, initiator, back, ["there", "here"], Selection::MovedBy(vec![out]));
+        finish(&mut world, back);
+        assert!(homes(&world)[0].is_some_and(|home| home < 2), "seed {seed}, host {initiator}");
+    }
+}
+
+#[test]
 fn a_pinned_vm_stays_and_the_evacuation_is_done_without_it() {
     let mut world = warm(&Setup::new(2, 2), 4);
     let pinned = world.vms[1];
