@@ -13,12 +13,23 @@ let_virsh_migrate() {
     on h2 'install -m 600 /dev/stdin .ssh/id_ed25519' <"$work/key"
 }
 
+# The CPU microseconds of a host, its guests and each of its services.
+cpu_used() { on "$1" 'cd /sys/fs/cgroup && grep usage_usec {.,machine.slice,user.slice,system.slice/*.service}/cpu.stat'; }
+
+print_cpu_since() { # HOST FILE
+    cpu_used "$1" | awk 'NR == FNR { before[$1] = $2; next }
+        { used = ($2 - before[$1]) / 1e6; depth = split($1, path, "/"); name = path[depth - 1] }
+        used >= 1 { printf "  %s: %.0f s\n", name == "." ? "CPU at the source" : name, used }' "$2" -
+}
+
 measure() { # LABEL SOURCE COMMAND
     local count='cat /sys/class/net/e*/statistics/tx_bytes' before began
     before=$(on "$2" "$count" | jq -s add)
+    cpu_used "$2" >"$work/cpu"
     began=$SECONDS
     on "$2" "$3" >"$work/output" 2>&1 || fail "$1: $(<"$work/output")"
     echo "$1: $((SECONDS - began)) s, $((($(on "$2" "$count" | jq -s add) - before) >> 20)) MiB"
+    print_cpu_since "$2" "$work/cpu"
 }
 
 return_with_virsh() {
