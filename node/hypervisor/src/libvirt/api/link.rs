@@ -13,7 +13,7 @@ use std::{
 };
 
 use tokio::sync::watch;
-use virt::{connect::Connect, error::Error};
+use virt::{connect::Connect, error::Error, sys};
 
 use super::raw::{self, EventRegistration, EventSink};
 
@@ -112,6 +112,9 @@ impl Link {
 
     fn open(&self, events: &EventSink) -> Result<(Connect, EventRegistration), Error> {
         let connection = open(&self.uri)?;
+        if let Err(error) = initialise_validation(&connection) {
+            tracing::debug!(%error, "libvirt has refused a sample CPU description");
+        }
         let registration = EventRegistration::new(&connection, events)?;
         Ok((connection, registration))
     }
@@ -121,6 +124,13 @@ impl Link {
             thread::sleep(CHECK);
         }
     }
+}
+
+/// Has libvirtd validate one document while nothing else is asked of it. libxml2 builds its table of schema types on
+/// first use and without a lock, so one of two simultaneous first backups can fail. This call changes nothing.
+fn initialise_validation(connection: &Connect) -> Result<(), Error> {
+    let cpu = "<cpu><model>qemu64</model></cpu>";
+    connection.compare_cpu(cpu, sys::VIR_CONNECT_COMPARE_CPU_VALIDATE_XML).map(drop)
 }
 
 /// A connection of its own, which notices when libvirtd falls silent.
