@@ -45,13 +45,14 @@ last_write() { # HOST NAME found|written
     on "$1" "cat $(console "$2")" | sed -n "s/^DISK.* $3=\([0-9]*\).*/\1/p" | sort -n | tail -n 1
 }
 
-# The guest rewrites its memory faster than these hosts send it, and may not be paused for longer instead.
+# The guest rewrites its memory faster than the ceiling lets it be sent, and may not be paused for longer instead.
 throttle_linux() {
     boot_linux h1 busy 'lifeboat.fill_kib=16384 lifeboat.dirty_kib_s=32768 lifeboat.pass_ms=1000'
     on h1 'lifeboat policy busy --max-downtime 500ms --max-downtime-escalated 500ms'
     on h1 "virsh -q qemu-monitor-command busy --hmp 'trace-event cpu_throttle_set on'"
-    on h1 'lifeboat evacuate --from a --to b --yes --detach'
+    on h1 'lifeboat evacuate --from a --to b --yes --detach && lifeboat adjust --ceiling 32Mbit/s'
     wait_until 900 "the guest leaves h1" on h1 'virsh list --all --name >left && ! grep busy left'
+    on h1 'lifeboat report'
     on h1 'grep cpu_throttle_set /var/log/libvirt/qemu/busy.log' || fail "the guest was not throttled"
     check_linux h2 busy 0
     on h2 'virsh -q destroy busy'
