@@ -278,64 +278,43 @@ fn ownership_walks_with_unknown_or_stuck_claims_hold() {
 /// In these a conflict was forgotten, a removed host resolved one, or a recovery overlooked a migration's destination.
 #[test]
 fn ownership_walks_with_unguarded_vms_and_removed_hosts_hold() {
-    for seed in [106_343, 106_399, 106_588, 107_099, 107_484, 107_800] {
-        let walk = ownership::walk(seed, false);
-        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
-    }
+    assert_walks_hold(&[106_343, 106_399, 106_588, 107_099, 107_484, 107_800]);
 }
 
 #[test]
 fn ownership_walks_with_a_vm_on_a_removed_host_hold() {
-    for seed in [121_751, 121_814, 125_499] {
-        let walk = ownership::walk(seed, false);
-        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
-    }
+    assert_walks_hold(&[121_751, 121_814, 125_499]);
 }
 
 #[test]
 fn a_definition_that_was_left_behind_does_not_start_beside_a_vm_that_has_just_moved() {
-    for seed in [125_200, 125_721, 126_721] {
-        let walk = ownership::walk(seed, false);
-        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
-    }
+    assert_walks_hold(&[125_200, 125_721, 126_721]);
 }
 
 /// In these a former witness did not ask after its boot, an old arrival kept a recovered VM off, an outdated copy took
 /// over, or `resolve` stopped an instance that the operator did not know of.
 #[test]
 fn ownership_walks_with_claims_that_had_not_spread_hold() {
-    for seed in [133_593, 137_181, 138_223, 138_821] {
-        let walk = ownership::walk(seed, false);
-        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
-    }
+    assert_walks_hold(&[133_593, 137_181, 138_223, 138_821]);
 }
 
 /// In the first, a source was unfenced although its silent destination would start the VM without asking.
 /// In the others, what `virsh migrate` had left behind was in the way of a recovery, or passed for an arrival.
 #[test]
 fn ownership_walks_with_the_remains_of_a_migration_hold() {
-    for seed in [149_781, 146_679, 147_615, 148_136, 152_887] {
-        let walk = ownership::walk(seed, false);
-        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
-    }
+    assert_walks_hold(&[149_781, 146_679, 147_615, 148_136, 152_887]);
 }
 
 #[test]
 fn an_old_arrival_gives_way_when_the_vm_was_recovered_onto_its_source() {
-    for seed in [140_915, 142_516] {
-        let walk = ownership::walk(seed, false);
-        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
-    }
+    assert_walks_hold(&[140_915, 142_516]);
 }
 
 /// In the first, `resolve` kept a host that no longer had the VM. In the second, a later migration to the same
 /// destination passed for an abandoned one. In the third, the autostart of a leftover definition must stay off.
 #[test]
 fn ownership_walks_with_a_vm_that_has_moved_again_hold() {
-    for seed in [157_016, 158_934, 157_059] {
-        let walk = ownership::walk(seed, false);
-        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
-    }
+    assert_walks_hold(&[157_016, 158_934, 157_059]);
 }
 
 #[test]
@@ -350,7 +329,11 @@ fn a_lost_host_that_returns_during_the_recovered_vms_migration_is_displaced() {
 /// recovery kept its definition, and started it later.
 #[test]
 fn a_recovery_ends_what_it_replaces() {
-    for seed in [161_743, 162_585] {
+    assert_walks_hold(&[161_743, 162_585]);
+}
+
+fn assert_walks_hold(seeds: &[u64]) {
+    for &seed in seeds {
         let walk = ownership::walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }

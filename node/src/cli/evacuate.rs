@@ -57,7 +57,7 @@ pub(super) async fn run(
     };
     told.map_err(|failure| follow::unread(id, failure))?;
     if !args.detach {
-        return follow::to_the_end(daemon, id, args.client.json, interrupt).await;
+        return follow::to_the_end(daemon, id, args.client.json, interrupt).await.map(drop);
     }
     if !args.client.json {
         print(&format!(

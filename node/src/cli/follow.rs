@@ -57,12 +57,13 @@ enum End {
 }
 
 /// Follows until all is done, nothing can go on, it is ended, or Ctrl-C is pressed.
+/// Returns the final report, or `None` after Ctrl-C.
 pub(super) async fn to_the_end(
     daemon: &Daemon,
     id: &str,
     json: bool,
     mut interrupt: Interrupt,
-) -> Result<(), Failure> {
+) -> Result<Option<FullReport>, Failure> {
     let mut display = Display::new(json);
     let end = tokio::select! {
         end = watch(daemon, id, &mut display) => end,
@@ -72,7 +73,7 @@ pub(super) async fn to_the_end(
     match end.map_err(|failure| unread(id, failure))? {
         End::Interrupted => {
             remark(&format!("No longer following: {}", goes_on(id)));
-            Ok(())
+            Ok(None)
         }
         End::Over { full, verdict, differences } => {
             let report = &full.report;
@@ -94,7 +95,8 @@ pub(super) async fn to_the_end(
             with_recoveries(result, id, &full.recovered).inspect_err(|_| {
                 differences::problems(&differences).for_each(|text| remark(&format!("! {text}")));
             })?;
-            differences::refuse(&differences, "VMs may have been left behind")
+            differences::refuse(&differences, "VMs may have been left behind")?;
+            Ok(Some(*full))
         }
     }
 }

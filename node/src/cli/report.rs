@@ -30,7 +30,8 @@ pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failur
     if args.follow {
         let interrupt = follow::Interrupt::catch()?;
         return follow::to_the_end(daemon, &full.report.evacuation.id, args.client.json, interrupt)
-            .await;
+            .await
+            .map(drop);
     }
     if args.client.json { print_json(&json(&full)) } else { print(&render(&full)) }
 }

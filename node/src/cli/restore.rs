@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     api::{
-        Report, Request,
+        Report,
         steering::{Restore, SteeringRequest, WayBack},
     },
     compat::messages::is_unknown_op,
@@ -118,7 +118,7 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
         return Ok(());
     }
     let mut results = Vec::new();
-    for id in &ids {
+    for id in ids {
         results.push(
             follow::to_the_end(
                 daemon,
@@ -129,8 +129,11 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
             .await,
         );
     }
-    results.into_iter().collect::<Result<(), Failure>>()?;
-    check_returned(daemon, args, &started, &ids).await
+    let ends: Vec<_> = results.into_iter().collect::<Result<_, _>>()?;
+    match ends.into_iter().map(|end| Some(end?.report)).collect() {
+        Some(reports) => check_returned(daemon, args, &started, reports).await,
+        None => Ok(()),
+    }
 }
 
 /// Fails if a planned VM was passed over. During a partition, a host that has not learnt where a VM came from can end
@@ -139,15 +142,10 @@ async fn check_returned(
     daemon: &Daemon,
     args: &RestoreArgs,
     started: &Restore,
-    ids: &[&str],
+    reports: Vec<Report>,
 ) -> Result<(), Failure> {
     let mut unmoved = BTreeSet::from_iter(started.vms.iter().map(|vm| &vm.id));
-    for id in ids {
-        let report: Report = daemon.ask(&Request::Report { id: Some((*id).to_owned()) }).await?;
-        if report.evacuation.state != "done" {
-            // Ctrl-C has stopped following it.
-            return Ok(());
-        }
+    for report in reports {
         let removed = report.evacuation.gone.iter().filter(|vm| vm.how != "elsewhere");
         for vm in report.arrived.iter().map(|vm| &vm.id).chain(removed.map(|vm| &vm.id)) {
             unmoved.remove(vm);
