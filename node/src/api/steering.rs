@@ -38,6 +38,8 @@ pub(crate) enum SteeringRequest {
     RestoreAll { id: Option<String>, dry_run: bool },
     /// Answer: [`WayBack`].
     WayBack { vms: Vec<Returning> },
+    /// Answer: a [`super::MovedInfo`] for each VM of the evacuation that a reachable source has yet to undefine.
+    StaleDefinitions { id: String },
     /// Answer: [`Adjusted`]. Without `id`, all active evacuations.
     Adjust {
         id: Option<String>,
@@ -122,7 +124,8 @@ impl Choices {
 }
 
 impl SteeringRequest {
-    pub(crate) const OPS: [&str; 4] = ["restore", "restore_all", "way_back", "adjust"];
+    pub(crate) const OPS: [&str; 5] =
+        ["restore", "restore_all", "way_back", "stale_definitions", "adjust"];
 }
 
 impl Setting {

@@ -15,6 +15,7 @@ use super::display::Display;
 use super::failure::Failure;
 use super::output::{print, print_json_line, remark};
 use super::report::summary;
+use super::stale_definitions::{self, REMOVED_WITHIN};
 use super::status::differences;
 use super::tracker::{Tracker, Verdict};
 use crate::api::peer_data::{DifferenceInfo, FullStatus};
@@ -52,7 +53,12 @@ impl Interrupt {
 
 /// How the following ended.
 enum End {
-    Over { full: Box<FullReport>, verdict: Verdict, differences: Vec<DifferenceInfo> },
+    Over {
+        full: Box<FullReport>,
+        verdict: Verdict,
+        differences: Vec<DifferenceInfo>,
+        cleanup: Result<(), Failure>,
+    },
     Interrupted,
 }
 
@@ -75,7 +81,7 @@ pub(super) async fn to_the_end(
             remark(&format!("No longer following: {}", goes_on(id)));
             Ok(None)
         }
-        End::Over { full, verdict, differences } => {
+        End::Over { full, verdict, differences, cleanup } => {
             let report = &full.report;
             if json {
                 print_json_line(&json!({ "report": super::report::json(&full) }))?;
@@ -96,7 +102,7 @@ pub(super) async fn to_the_end(
                 differences::problems(&differences).for_each(|text| remark(&format!("! {text}")));
             })?;
             differences::refuse(&differences, "VMs may have been left behind")?;
-            Ok(Some(*full))
+            cleanup.map(|()| Some(*full))
         }
     }
 }
@@ -187,6 +193,7 @@ fn conclude(one: &EvacuationInfo, verdict: Verdict) -> Result<(), Failure> {
 async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, Failure> {
     let mut tracker = Tracker::default();
     let mut lost_at: Option<Instant> = None;
+    let mut done_at: Option<Instant> = None;
     loop {
         let mut pause = EVERY;
         match daemon.ask::<FullReport>(&Request::Report { id: Some(id.to_owned()) }).await {
@@ -203,9 +210,15 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                 if full.report.evacuation.remaining_ms.is_some_and(|left| left < 3_000) {
                     pause = NEAR_THE_END;
                 }
-                if verdict != Verdict::GoesOn {
+                let is_done = matches!(verdict, Verdict::Done | Verdict::DoneWithout(_));
+                done_at = is_done.then(|| done_at.unwrap_or_else(Instant::now));
+                let cleanup =
+                    if is_done { stale_definitions::check(daemon, id).await } else { Ok(()) };
+                if cleanup.is_err() && done_at.is_some_and(|at| at.elapsed() < REMOVED_WITHIN) {
+                    pause = NEAR_THE_END;
+                } else if verdict != Verdict::GoesOn {
                     let differences = differences::settled(daemon).await?;
-                    return Ok(End::Over { full: Box::new(full), verdict, differences });
+                    return Ok(End::Over { full: Box::new(full), verdict, differences, cleanup });
                 }
             }
             // A daemon that was restarted hears of the evacuation again, too.

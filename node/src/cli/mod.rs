@@ -27,6 +27,7 @@ mod processes;
 mod replicas;
 mod report;
 mod restore;
+mod stale_definitions;
 mod status;
 mod tracker;
 mod validate;

@@ -39,7 +39,8 @@ ID of its own, for `status`, `report` and `cancel`.
 
 Exit status:
   0  every VM is back; or --dry-run, --detach or Ctrl-C was used
-  1  the evacuation is still migrating, VMs are blocked or missing, or the prompt was declined
+  1  the evacuation is still migrating, VMs are blocked, missing or still defined where they left,
+     or the prompt was declined
   2  invalid arguments or configuration, or no terminal and no --yes; nothing was changed";
 
 /// Reopen an evacuation's sources and move its VMs back.

@@ -25,4 +25,5 @@ pub(crate) fn arrival(event: &EventInfo) -> Option<&str> {
 /// Whether a daemon of an earlier release has refused a request because it does not know the operation.
 pub(crate) fn is_unknown_op(refusal: &str) -> bool {
     refusal.starts_with("invalid request: unknown variant")
+        || refusal.starts_with("this request is not understood: unknown variant")
 }

@@ -36,7 +36,7 @@ use crate::{
         measure,
         policies::{Attempt, Inquiry, Policies},
         preflight::{Answers, Checker, Schedule, check_vm, verdicts},
-        replicas::Service,
+        replicas::{Decider, Service},
         requests::Client,
         transport::Transport,
     },
@@ -78,7 +78,7 @@ impl Checks {
         hypervisor: Arc<dyn Hypervisor>,
         transport: Transport,
         carrier: CarrierLink,
-        standby: Option<Arc<Service>>,
+        (standby, decider): (Option<Arc<Service>>, Decider),
         (findings, oversight): (Vec<watch::Receiver<Vec<Finding>>>, Oversight),
         node: &mut Node,
     ) -> Self {
@@ -92,6 +92,7 @@ impl Checks {
             measurer: links.measurer(),
             standby,
             oversight,
+            decider,
         };
         let client = Client::new(config, dispatcher, move |to, bytes| transport.send(to, bytes));
         Self {

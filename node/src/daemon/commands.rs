@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// An unknown request counts as a change.
-const QUERIES: [&str; 16] = [
+const QUERIES: [&str; 17] = [
     "status",
     "vms",
     "plan",
@@ -38,6 +38,7 @@ const QUERIES: [&str; 16] = [
     "services",
     "evacuation_times",
     "way_back",
+    "stale_definitions",
     "plan-removal",
     "unconfirmed",
     "settings",

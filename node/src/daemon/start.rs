@@ -92,14 +92,15 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound);
     let (notify, notices) = mpsc::unbounded_channel();
     let (decider, calls) = Decider::new();
-    let service = Service::open(&config, &hypervisor, carrier.link(), notify, decider, &node)?;
+    let service =
+        Service::open(&config, &hypervisor, carrier.link(), notify, decider.clone(), &node)?;
     let services = Services::start(&config, Some(Arc::clone(&hypervisor)))?;
     let mut checks = Checks::new(
         Arc::clone(&config),
         Arc::clone(&hypervisor),
         transport.clone(),
         carrier.link(),
-        service.clone(),
+        (service.clone(), decider),
         (vec![unreadable.clone(), services.findings()], oversight),
         &mut node,
     );

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
@@ -23,10 +23,13 @@ pub(crate) struct Dispatcher {
     /// `None` if the hypervisor keeps no replicas.
     pub(crate) standby: Option<Arc<replicas::Service>>,
     pub(crate) oversight: Oversight,
+    pub(crate) decider: replicas::Decider,
 }
 
 /// The name of the request that reports a command.
 pub(crate) const COMMAND: &str = "command";
+/// The name of the request for the migrated VMs that a host has yet to undefine.
+pub(crate) const STALE_DEFINITIONS: &str = "stale_definitions";
 
 pub(crate) struct Oversight {
     pub(crate) trust: tokio::sync::watch::Receiver<crate::config::access::Trust>,
@@ -70,6 +73,9 @@ impl Handler for Dispatcher {
                     .try_send((from.to_owned(), request[name].clone()))
                     .map(|()| Value::Null)
                     .map_err(RequestError::failed),
+                Some(STALE_DEFINITIONS) => {
+                    Ok(self.decider.with(|node, _| json!(node.stale_definitions())).await)
+                }
                 Some(name @ measure::SERVICE) => {
                     self.measurer.serve(&config, from, body::decode(me, &request[name])?).await
                 }

@@ -93,6 +93,10 @@ impl State {
         &self.departures
     }
 
+    pub(crate) fn stale_definitions(&self) -> impl Iterator<Item = VmId> {
+        self.stale_definitions.keys().copied()
+    }
+
     pub(crate) fn arrivals(&self) -> &Arrivals {
         &self.arrivals
     }

@@ -220,6 +220,11 @@ impl Node {
         self.migration.departures()
     }
 
+    /// The VMs that have left, and that the hypervisor is not yet known to have undefined.
+    pub fn stale_definitions(&self) -> Vec<VmId> {
+        self.migration.stale_definitions().collect()
+    }
+
     /// Incoming migrations.
     pub fn arrivals(&self) -> &crate::arrivals::Arrivals {
         self.migration.arrivals()

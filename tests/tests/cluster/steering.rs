@@ -78,6 +78,8 @@ fn a_restore_that_ends_without_a_planned_vm_fails() {
                     report.clone()
                 }
                 Some("status") => status.clone(),
+                // As a daemon of an earlier release answers.
+                Some("stale_definitions") => json!("invalid request: unknown variant"),
                 _ => json!("not mocked"),
             });
             check(&mock.run("restore --yes"), code, &[says]);

@@ -149,7 +149,7 @@ The evacuation continues if this command exits or the local daemon dies. Follow 
 Exit status:
   0  every VM arrived or is reported as stopped or removed; or --detach or Ctrl-C was used
   1  VMs are blocked, no source host is reachable, the evacuation was cancelled or declined,
-     a VM had to be recovered, or an arrived VM is not confirmed running
+     a VM had to be recovered, or an arrived VM is not confirmed running or is still defined at its source
   2  invalid arguments (such as an unknown site) or configuration, or no terminal and no --yes;
      nothing was started";
 
@@ -200,7 +200,7 @@ Examples:
 
 Exit status:
   0  success; with --follow: every VM has arrived, or Ctrl-C was pressed
-  1  none was started yet, no daemon answers, or FILE cannot be written; with --follow: not all have arrived
+  1  none was started yet, no daemon answers, or FILE cannot be written; with --follow: as for evacuate
   2  invalid arguments, an evacuation that does not exist, or an invalid configuration";
 
 pub(super) const WEB_EXAMPLES: &str = "\

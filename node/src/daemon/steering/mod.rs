@@ -3,6 +3,7 @@
 mod adjust;
 mod restore;
 pub(super) mod select;
+mod stale_definitions;
 pub(super) mod way_back;
 
 use serde_json::Value;
@@ -42,6 +43,9 @@ impl Handler<'_> {
                     finish(responder, &way_back::check(&client, &vms, has_preflight).await)
                 });
                 return;
+            }
+            Ok(SteeringRequest::StaleDefinitions { id }) => {
+                return self.stale_definitions(&id, responder);
             }
             Ok(SteeringRequest::Adjust { id, deadline_ms, ceiling_bytes_per_sec, link }) => self
                 .adjust(id.as_deref(), deadline_ms, ceiling_bytes_per_sec, link.as_deref())
