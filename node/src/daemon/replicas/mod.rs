@@ -116,7 +116,9 @@ impl Standby {
 
     /// The next event, for [`Self::apply`]. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Event> {
-        self.service.as_ref()?;
+        if self.service.is_none() {
+            return self.calls.recv().await.map(Event::Call);
+        }
         loop {
             tokio::select! {
                 _ = self.ticks.tick() => return Some(Event::Tick),
