@@ -1,5 +1,6 @@
 #!/bin/bash
 # On any host, following an evacuation succeeds only once the source has undefined its VMs.
+# A definition that is left there does not stand for the VM.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 local_vm a1 web
@@ -22,3 +23,10 @@ expect_equal "copies of web" "$(copies web | xargs)" 'a1 shut off b1 running'
 on a1 umount $definition
 lifeboat_at b1 report --follow
 expect_only_at b1 web running
+
+lifeboat cancel "$(lifeboat report --json | jq -r .evacuation.id)"
+virsh_at b1 dumpxml web --inactive | virsh_at a1 define /dev/stdin
+for host in a1 b1; do
+    eventually says $host vms 'map(.host) | sort == ["a1", "b1"]'
+    expect_refusal 'at site B itself' lifeboat_at $host protect web --to B
+done

@@ -18,6 +18,7 @@ use lifeboat_protocol::{
     placement::{Candidate, rank},
     problem,
     view::{NodeView, VmView},
+    vm::RunState,
 };
 use tokio::time::Instant;
 
@@ -234,6 +235,7 @@ struct Known {
     host: String,
     group: Option<String>,
     memory_bytes: u64,
+    is_active: bool,
     is_pinned: bool,
     is_named: bool,
 }
@@ -245,6 +247,7 @@ impl Known {
         host: String::new(),
         group: None,
         memory_bytes: 0,
+        is_active: false,
         is_pinned: false,
         is_named: false,
     };
@@ -257,6 +260,7 @@ impl Known {
             host: view.host.clone(),
             group: vm.policy.group.clone(),
             memory_bytes: vm.memory,
+            is_active: vm.state != RunState::ShutOff && view.vm.state != VmState::Arriving,
             is_pinned: vm.is_pinned(),
             is_named: false,
         }
@@ -270,6 +274,13 @@ fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec
         return wrong("name VMs, a group with --group, or a site or host with --from".into());
     }
     let hosts = seen.named(&chosen.from)?;
+    // Of two hosts that list a VM, one may have only a stale definition or an unfinished migration.
+    known.sort_by_key(|vm| {
+        let is_reachable = seen.host(&vm.host).is_some_and(snapshot::is_reachable);
+        let mut owners = seen.owners.get(&vm.id).into_iter().flat_map(|it| &it.owners);
+        (vm.id, !is_reachable, !owners.any(|(host, _)| *host == vm.host), !vm.is_active)
+    });
+    known.dedup_by_key(|vm| vm.id);
     for word in &chosen.vms {
         let mut found = BTreeSet::new();
         for vm in known.iter_mut().filter(|vm| snapshot::is_named(word, vm.id, &vm.name)) {
@@ -303,9 +314,6 @@ fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec
     }
     let in_group = |vm: &Known| vm.group.as_ref().is_some_and(|it| chosen.groups.contains(it));
     known.retain(|vm| vm.is_named || in_group(vm) || hosts.contains(&*vm.host));
-    // A reachable host's entry stands for a VM that two hosts list.
-    known.sort_by_key(|vm| (vm.id, !seen.host(&vm.host).is_some_and(snapshot::is_reachable)));
-    known.dedup_by_key(|vm| vm.id);
     known.sort_by(|one, other| (&one.host, &one.name).cmp(&(&other.host, &other.name)));
     Ok(known)
 }
