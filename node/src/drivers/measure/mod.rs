@@ -119,7 +119,7 @@ impl Measurer {
             false => Ok(()),
             true => Err(RequestError::refused(
                 Code::RequestRefused,
-                "an evacuation is moving VMs, and measures its links itself; try again afterwards",
+                "an evacuation is moving VMs, or a replication round is using a link; try again afterwards",
             )),
         }
     }
