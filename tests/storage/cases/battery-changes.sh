@@ -27,6 +27,9 @@ finish() { # VM
     ups OL
     lifeboat cancel "$(lifeboat report --json | jq -r .evacuation.id)"
     virsh_at b1 destroy "$1"
+    # The cancellation holds until the daemon has seen steady mains for evacuate_after.
+    eventually says a1 status '.power.a1.on_battery == false'
+    sleep 5
 }
 
 begin ample 600

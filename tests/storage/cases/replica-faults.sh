@@ -51,11 +51,17 @@ disturb() { # KIND...
         link) lab wan cut && wait_up_to 8 && lab wan heal ;;
         power) lab power-cut "$host" && wait_up_to 3 && power_on "$host" ;;
         full)
-            fallocate -l "$(($(df -B1 --output=avail "$disks/$host" | tail -n 1) - 65536))" "$disks/$host/filler"
+            eventually fill "$disks/$host"
             wait_up_to 4
             rm "$disks/$host/filler"
             ;;
     esac
+}
+
+# Leaves 64 KiB free. Fails if a round takes space at the same moment.
+fill() { # DIRECTORY
+    rm -f "$1/filler"
+    fallocate -l "$(($(df -B1 --output=avail "$1" | tail -n 1) - 65536))" "$1/filler"
 }
 
 all_ready() { is_reached a1 && is_reached b1; }

@@ -29,9 +29,15 @@ within() { # SECONDS COMMAND...
     done
 }
 
+# A confined host refuses a site that has no part in the VM. The operator then goes to the site that it names.
 operate() { # HOST ARGUMENTS...
+    local output status=0
     echo "$1# lifeboat ${*:2}"
-    lifeboat_at "$@"
+    output=$(lifeboat_at "$@" 2>&1) || status=$?
+    echo "$output"
+    [[ $status != 0 && $output =~ 'run the command at site '([ABC]) ]] || return "$status"
+    echo "${BASH_REMATCH[1],}1# lifeboat ${*:2}"
+    lifeboat_at "${BASH_REMATCH[1],}1" "${@:2}"
 }
 
 random_step() { # LABEL
