@@ -74,3 +74,6 @@ expect_refusal 'no part of a migration' "${through[@]}" define "$WORK/label.xml"
 expect_only_at a1 label 'shut off'
 lab wan set --rate 400mbit
 eventually expect_only_at b1 slow running
+
+# A carrier without root can still measure the link.
+thin_link 40mbit

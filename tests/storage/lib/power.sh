@@ -97,5 +97,11 @@ expect_booted() { # FROM TO VM [MOST_COMMITS_LOST]
 # Slows the link down, and has Lifeboat measure it.
 thin_link() { # RATE
     lab wan set --rate "$1"
-    lifeboat doctor --measure || true
+    eventually measures_link
+}
+
+# A replication round refuses the measurement, and `doctor` may fail for other findings.
+measures_link() {
+    lifeboat doctor --measure --json >"$WORK/doctor.json" || true
+    jq -se '.[0].links[0].measurement.bytes_per_sec > 0' "$WORK/doctor.json" || fail "$(<"$WORK/doctor.json")"
 }

@@ -148,9 +148,9 @@ impl Measurer {
     }
 }
 
-/// The socket at one end. Its name is no longer than the control socket's, whose length the configuration checks.
+/// The socket at one end. The carrier may open sockets only in the migrations' directory.
 fn channel(config: &Config, file: &str) -> Channel {
-    Channel { name: SHARE.to_owned(), path: config.run_dir.join(file) }
+    Channel { name: SHARE.to_owned(), path: config.moves_dir().join(file) }
 }
 
 fn busy(host: &str) -> RequestError {
