@@ -116,7 +116,15 @@ wan_shape() {
     limit=$((bits / 8 / 20))
     ((burst >= 6000)) || burst=6000
     ((limit >= 100000)) || limit=100000
-    wan_enter tc qdisc replace dev "$device" root handle 1: tbf rate "${bits}bit" burst "$burst" limit "$limit"
+    {
+        # A queued packet that exceeds the new bucket would block the link for good, so the queue is dropped.
+        if [[ -e $lab/burst-$device ]] && ((burst < $(<"$lab/burst-$device"))); then
+            echo "qdisc replace dev $device parent 1:1 handle 2: bfifo"
+            echo "qdisc delete dev $device parent 1:1 handle 2:"
+        fi
+        echo "qdisc replace dev $device root handle 1: tbf rate ${bits}bit burst $burst limit $limit"
+    } | wan_enter tc -batch -
+    echo "$burst" >"$lab/burst-$device"
 }
 
 # Cutting comes after the delay, so that what is in flight is lost as well.
