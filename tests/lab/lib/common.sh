@@ -18,7 +18,8 @@ require_root() {
 # What the lab calls and this machine lacks, one a line.
 missing_programs() {
     local program
-    for program in libvirtd virsh qemu-system-x86_64 qemu-img ip tc iptables-legacy nsenter unshare; do
+    for program in libvirtd virsh qemu-system-x86_64 qemu-img ip tc iptables-legacy nsenter unshare \
+        mkfs.xfs xfs_io mkfs.ext4 losetup fsfreeze; do
         command -v "$program" >/dev/null || echo "$program"
     done
     id libvirt-qemu >/dev/null 2>&1 || echo "the user libvirt-qemu, as whom QEMU runs"
@@ -75,7 +76,9 @@ uuid_of() {
 
 # Whether the process in the pid file is still one of this lab: process ids are used again.
 namespace_lives() {
-    [[ -e $1 ]] && tr '\0' ' ' 2>/dev/null <"/proc/$(<"$1")/cmdline" | grep -qF -- "$1"
+    local pid
+    local -a words=()
+    { read -r pid <"$1" && mapfile -d '' words <"/proc/$pid/cmdline"; } 2>/dev/null && [[ ${words[*]} == *"$1"* ]]
 }
 
 # Starts an init in new namespaces: namespace_start PID_FILE LOG UNSHARE_FLAG... -- INIT ARG...
@@ -98,10 +101,18 @@ namespace_start() {
 # Kills an init, and with it everything in its process namespace, and waits for its end.
 end_namespace() {
     local pid
-    if namespace_lives "$1"; then
-        pid=$(<"$1")
-        kill -KILL "$pid"
-        wait_until 20 "end of process $pid" test ! -e "/proc/$pid"
-    fi
+    [[ -s $1 ]] || { rm -f "$1" && return; }
+    pid=$(<"$1")
+    if namespace_lives "$1"; then kill -KILL "$pid" 2>/dev/null || true; fi
+    wait_until 60 "end of process $pid" has_ended "$1" "$pid"
     rm -f "$1"
+}
+
+# A killed init loses its command line at once, but becomes a zombie only after all of its namespace has ended.
+has_ended() { # PID_FILE PID
+    local stat
+    local -a words=()
+    ! namespace_lives "$1" || return 1
+    { read -r stat <"/proc/$2/stat" && mapfile -d '' words <"/proc/$2/cmdline"; } || return 0
+    [[ ${stat##*) } == Z* || ${#words[@]} != 0 || $stat != *'(bash)'* && $stat != *'(lab)'* ]]
 }

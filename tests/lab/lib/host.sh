@@ -8,14 +8,16 @@ host_names() {
 }
 
 # Runs a function for every host at once; fails if one fails.
-on_each_host() {
-    local host pid
-    local -a running=()
-    for host in $(host_names); do
+on_each_host() { # FUNCTION [HOST...]
+    local host pid status=0
+    local -a running=() hosts=("${@:2}")
+    (($# > 1)) || mapfile -t hosts < <(host_names)
+    for host in "${hosts[@]}"; do
         "$1" "$host" &
         running+=($!)
     done
-    for pid in "${running[@]}"; do wait "$pid"; done
+    for pid in "${running[@]}"; do wait "$pid" || status=$?; done
+    return "$status"
 }
 
 host_lives() {
@@ -31,15 +33,38 @@ host_table() {
     done
 }
 
+host_first_start() {
+    capabilities_restore "$1"
+    host_start "$1"
+    volumes_settle "$1"
+    touch "$lab/hosts/$1/setting-up"
+}
+
+# What a test does to a new host before it spawns its first program is the host's installation, and is durable.
+host_end_set_up() {
+    require_host "$1"
+    if rm "$lab/hosts/$1/setting-up" 2>/dev/null; then volumes_settle "$1"; fi
+}
+
+host_settle() {
+    local host
+    for host; do require_host "$host"; done
+    on_each_host volumes_settle "$@"
+}
+
 host_start() {
     require_host "${1:-}"
     local name=$1 host=$lab/hosts/$1
     ! host_lives "$name" || fail "host $name is up already"
-    # What a power cut takes: everything below /run. What it leaves: the rest.
+    # A test may have killed the host's PID 1 itself.
+    host_finish_power_cut "$name"
     rm -rf --one-file-system "$host/run"
     mkdir -p "$host"/{cgroup,run,etc/libvirt,etc/lifeboat,var/lib/lifeboat} \
         "$host"/var/{lib,cache}/libvirt "$host/var/log/libvirt/console"
     host_configure_libvirt "$name"
+    # What a test has changed while the host was off is on its disks.
+    volumes_settle "$name"
+    touch "$host/booted"
     namespace_start "$host/pid" "$host/init.log" --net --mount --uts -- \
         "$here/lib/host-init" "$name" "$host" "$lab"
     wan_plug "$name"
@@ -126,8 +151,26 @@ host_kill() {
 
 host_power_cut() {
     require_host "${1:-}"
-    end_namespace "$lab/hosts/$1/pid"
+    local host
+    local -a pids=()
+    for host; do
+        require_host "$host"
+        if host_lives "$host"; then pids+=("$(<"$lab/hosts/$host/pid")"); fi
+    done
+    # One signal for all, so that no host sees another's end. A host that has just ended is no error.
+    ((${#pids[@]} == 0)) || kill -KILL "${pids[@]}" 2>/dev/null || true
+    on_each_host host_finish_power_cut "$@"
 }
+
+host_finish_power_cut() (
+    local host=$lab/hosts/$1
+    exec 8>"$host/power.lock"
+    flock 8
+    end_namespace "$host/pid"
+    [[ -e $host/booted ]] || return 0
+    volumes_lose_unsynced "$1"
+    rm -f "$host/booted" "$host/setting-up"
+)
 
 host_libvirtd_answers() {
     host_enter "$1" virsh -q -c qemu:///system list

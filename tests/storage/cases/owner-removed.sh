@@ -22,7 +22,7 @@ recover_at b1 --from a2
 expect_runs_with b1 db2 2
 
 echo "== a reinstalled host"
-for directory in /{etc,var/lib}/{lifeboat,libvirt}; do rm -r "$(host_path a3 "$directory")"; done
+for directory in /{etc,var/lib}/{lifeboat,libvirt}; do find "$(host_path a3 "$directory")" -mindepth 1 -delete; done
 lab power-on a3
 join_host a3 b1
 eventually is_ready a3

@@ -12,12 +12,14 @@ PATIENCE=${PATIENCE:-180}
 HOSTS=()
 
 . "$lib/vms.sh"
+. "$lib/guest-io.sh"
 . "$lib/lifeboat.sh"
 . "$lib/expect.sh"
 . "$lib/standby.sh"
 . "$lib/owners.sh"
 . "$lib/power.sh"
 . "$lib/networks.sh"
+. "$lib/disks.sh"
 
 lab() { "$lib/../../lab/lab" "$@"; }
 on() { lab exec "$1" -- "${@:2}"; }
@@ -46,16 +48,18 @@ eventually() { # COMMAND...
 }
 
 # Starts the hosts, each with a pool "default" for its images. With NFS=yes, libvirt knows that SHARED is shared.
+# FS and LAYOUT choose the hosts' file systems, as `lab help` describes.
 lab_up() { # SITE=HOST,HOST...
     local host site
-    local -a sites=()
-    for site; do sites+=(--site "$site"); done
+    local -a options=(${FS:+--fs "$FS"} ${LAYOUT:+--layout "$LAYOUT"})
+    for site; do options+=(--site "$site"); done
     trap lab_down EXIT
     trap 'fail "$BASH_COMMAND"' ERR
-    lab up --rate 400mbit --rtt 10ms --nfs "${NFS:-no}" "${sites[@]}"
+    lab up --rate 400mbit --rtt 10ms --nfs "${NFS:-no}" "${options[@]}"
     mkdir "$WORK"
     mapfile -t HOSTS < <(lab hosts | cut -d' ' -f1)
     for host in "${HOSTS[@]}"; do pool "$host" default "$IMAGES"; done
+    settle
 }
 
 lab_down() {

@@ -7,7 +7,9 @@ lifeboat_at() { on "$1" timeout "$PATIENCE" "$LB" "${@:2}"; }
 lifeboat() { lifeboat_at "${FROM,}1" "$@"; }
 config() { host_path "$1" /etc/lifeboat/lifeboat.toml; }
 # In its own session, as under systemd. The kernel divides CPU time by session, and each QEMU has one.
-start_daemon() { lab spawn "$1" lifeboat -- setsid "$LB" node; }
+start_daemon() { # HOST [VARIABLE=VALUE...]
+    lab spawn "$1" lifeboat -- setsid env ${TRIPWIRE_LIBRARY:+"LD_PRELOAD=$TRIPWIRE_LIBRARY" "TRIPWIRE=$SHARED/$1.wire"} "${@:2}" "$LB" node
+}
 
 # Enforces the allow-list, unless CONFINE is no. It gains the lab's own files, PATHS and EMULATORS, and the keys in ALLOW.
 confine() { # HOST

@@ -19,12 +19,6 @@ load_hooks() {
     done
 }
 
-# Runs a command of qemu-io on a running VM's virtio disk, as the guest would.
-guest_io() { # HOST VM DISK_NUMBER COMMAND
-    expect_equal "output of $4" "$(virsh_at "$1" qemu-monitor-command "$2" --hmp \
-        "qemu-io -d /machine/peripheral/virtio-disk$3/virtio-backend \"$4\"")" ''
-}
-
 # The checksum of what a guest sees of an image.
 contents() { # HOST FILE
     on "$1" qemu-img convert -U -O raw "$2" "$SHARED/contents"
@@ -101,11 +95,6 @@ expect_recovery_point() { # VM OLDEST_WRITE
 }
 
 is_lost() { lifeboat_at "$1" status --json | jq -e --arg host "$2" '.hosts[] | select(.name == $host) | .state != "alive" and .state != "suspected"'; } # AT HOST
-
-boot_host() { # HOST
-    lab power-on "$1"
-    start_daemon "$1"
-}
 
 points_of() { lifeboat_at "$1" points "$2" --json | jq -r '.points[].time'; } # AT VM
 latest_point() { points_of "$@" | tail -n 1; } # AT VM
