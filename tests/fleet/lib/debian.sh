@@ -63,7 +63,8 @@ check_debian() { # HOST NAME DISK
     local expected=$CACHE/$2/expected wrong
     # The first answer may have been computed before the migration.
     PATIENCE=120 eventually has_served "$1" "$2" 2
-    wrong=$(sed -n 's/^SERVED \(.*\)\r$/\1/p' "$(console "$1" "$2")" | grep -vxFf "$expected" || true)
+    wrong=$(sed -n 's/^SERVED \(.*\)\r$/\1/p' "$(console "$1" "$2")" | { grep -vxFf "$expected" || (($? == 1)); }) ||
+        fail "the answers of $2 on $1 cannot be compared"
     [[ -z $wrong ]] || fail "$2 gave wrong answers on $1: $wrong"
     mkdir "$WORK/$2"
     on "$1" debugfs -c -R "rdump /srv/www $WORK/$2" "$3" 2>/dev/null

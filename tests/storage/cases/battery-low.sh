@@ -2,7 +2,7 @@
 # An outage starts a round at once. A flicker starts no evacuation, a low battery does, and the host's shutdown waits
 # for the last changes.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 load_hooks
 local_vm a1 db
 local_vm a1 stays

@@ -23,14 +23,13 @@ use_ups 2m 'restart = "if-late"'
 
 { sql a1 <<<"insert into orders (note) values (md5(random()::text)) returning id, note \watch 0.05" || true; } >"$WORK/acknowledged" &
 LOW_AT=$((SECONDS + 90)) discharge_until has_left 2
-lab power-cut a1
-lab power-cut a2
+blackout a1 a2
 
 host_of() { if [[ $(state b1 "$1") == running ]]; then echo b1; else echo b2; fi; }
 eventually sql "$(host_of db)" -c 'select id, note from orders' -o "$WORK/found"
 grep '|' "$WORK/acknowledged" >"$WORK/rows"
 expect_below "transactions that make a test" 100 "$(wc -l <"$WORK/rows")"
-expect_equal "lost transactions" "$(grep -vxFf "$WORK/found" "$WORK/rows" || true)" ''
+expect_equal "lost transactions" "$(grep -vxFf "$WORK/found" "$WORK/rows" || (($? == 1)))" ''
 echo "all $(wc -l <"$WORK/rows") acknowledged transactions are at $(host_of db)"
 expect_output CLEAN console a1 db
 for vm in app1 app2; do expect_booted a2 "$(host_of $vm)" $vm; done

@@ -2,7 +2,7 @@
 # Cloud images as tools leave them: an overlay given as a volume, a seed ISO that was deleted after the start, and a
 # compressed image used directly. Changes made for the migration do not reach the persistent definitions.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 image a1 "$IMAGES/base.qcow2"
 overlay a1 "$IMAGES/volume.qcow2" "$IMAGES/base.qcow2"
 # Zeros that hide data of the base image must not arrive as holes.

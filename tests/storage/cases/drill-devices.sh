@@ -20,8 +20,12 @@ lifeboat policy db --ready agent
 lifeboat policy uefi --ready-timeout 5s
 protect_once a1 B db uefi
 
-stored() { on b1 find /var/lib/lifeboat/replicas /var/lib/libvirt/{images,qemu/nvram,swtpm} -type f -exec md5sum {} + 2>/dev/null | sort || true; }
+stored() {
+    on b1 find /var/lib/{lifeboat,libvirt} -ignore_readdir_race -regextype egrep -regex '.*/(replicas|images|nvram|swtpm)/.*' \
+        -type f -exec md5sum {} + | sort
+}
 before=$(stored)
+expect_output lifeboat-replica echo "$before"
 expect_exit 1 test_recovery --keep
 expect_json test 'any(.vms[]; .name == "db" and .outcome == "passed" and .check == "agent")'
 expect_json test 'any(.vms[].warnings[]; test("vdb"))'

@@ -11,6 +11,7 @@ application
 counter_vm a1 early 0
 image a1 "$IMAGES/big.qcow2" 256M 200
 boot a1 big --disk "$IMAGES/big.qcow2"
+settle
 protect_once a1 B db web big early
 lifeboat evacuate --from A --to B --vm early --restart always --yes
 write_live a1 big 5

@@ -19,7 +19,7 @@ is_replicating() { (($(sent_mib) >= 1)); }
 eventually is_replicating
 virsh_at a1 start slow
 eventually replica_says db '.[0].last_round != null'
-expect_equal "reported outages" "$(lifeboat events | grep -c hypervisor-down || true)" 0
+expect_no_output hypervisor-down lifeboat events
 closed_rounds() { grep -c 'migration closed' "$(host_path a1 /run/lifeboat/carrier.log)"; }
 eventually closed_rounds
 expect_equal "rounds" "$(closed_rounds)" 1

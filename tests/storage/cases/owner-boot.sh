@@ -14,6 +14,13 @@ libvirt_guests() { # start|stop
     on a1 /usr/lib/libvirt/libvirt-guests.sh "$1"
 }
 
+# An orderly shutdown saves the guests and unmounts the file systems.
+shut_down() {
+    libvirt_guests stop
+    lab settle a1
+    lab power-cut a1
+}
+
 truncate -s 16M "$WORK/volume"
 loop=$(losetup --find --show "$WORK/volume")
 # Detaching an open device takes effect at its last close, however this case ends.
@@ -35,8 +42,7 @@ says a1 doctor '[.ownership.held_after_boot[].name] == ["netdisk", "saved"]'
 
 stop_daemon a1
 virsh_at a1 'destroy netdisk; destroy lvm'
-libvirt_guests stop
-lab power-cut a1
+shut_down
 
 echo "== with the link up, the hook needs no daemon"
 lab power-on a1
@@ -44,8 +50,7 @@ eventually expect_state a1 lvm running
 libvirt_guests start
 expect_output 'running (restored)' virsh_at a1 domstate saved --reason
 virsh_at a1 destroy lvm
-libvirt_guests stop
-lab power-cut a1
+shut_down
 
 echo "== with the link down, recoverable VMs are held"
 lab wan cut

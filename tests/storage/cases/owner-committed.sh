@@ -2,7 +2,7 @@
 # The destination loses power after the commit, before its daemon has seen the guest run. Its disks are the newest, so
 # it owns the VM, and the source refuses to start it.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 local_vm a1 db
 policy a1 db '<policy max-downtime-ms="5000"/>'
 join_cluster

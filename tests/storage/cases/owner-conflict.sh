@@ -2,7 +2,7 @@
 # A cut link is taken for a lost host, so three VMs run twice. Both sides raise the alarm and stop nothing.
 # The operator keeps one original and one recovered instance with `resolve`, and ends the third conflict with virsh.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 vms=(alpha beta gamma)
 for vm in "${vms[@]}"; do local_vm a1 "$vm"; done
 join_cluster

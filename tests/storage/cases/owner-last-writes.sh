@@ -2,7 +2,7 @@
 # The source loses power while it mirrors a protected VM's disk. One `recover` settles the migration. When the source
 # returns, it keeps the writes that never left it, also after it has become the standby host.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 local_vm a1 db
 write_live a1 db 1
 join_cluster

@@ -15,8 +15,9 @@ point() { # VM [options]
 }
 
 expect_points() { # HOST VM
-    local time
-    for time in $(points_of "$1" "$2"); do
+    local time times
+    times=$(points_of "$1" "$2" | grep .)
+    for time in $times; do
         expect_equal "point $time" "$(point_contents "$1" "$2" "$time")" "${was[$2$time]}"
     done
 }

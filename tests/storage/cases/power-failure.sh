@@ -41,7 +41,8 @@ eventually metric b2 evacuation_arrived_vms 2
 eventually page_says '.outlooks[0] | .level == "good" and .headline == "2 of 2 VMs arrived"'
 lifeboat report --follow
 expect_equal "evacuations" "$(lifeboat status --json | jq '.evacuations | length')" 1
-expect_equal "VMs left at the site" "$(vms_at a1)$(vms_at a2)" ups-monitor
+expect_nothing vms_at a1
+expect_equal "VMs left at a2" "$(vms_at a2)" ups-monitor
 
 ups OL
 eventually metric a2 ups_on_battery 0

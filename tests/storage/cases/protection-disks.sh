@@ -31,7 +31,7 @@ load_hooks
 eventually protect db
 protect db
 expect_round '.compared == false'
-(($(planned_ms) < 6000)) || fail "the plan counts a read of a tracked disk"
+expect_below "milliseconds planned for a tracked disk" "$(planned_ms)" 6000
 stop_daemon a1
 revert_at_once
 start_daemon a1
@@ -53,7 +53,7 @@ virsh_at a1 blockresize db vda 2T
 write_live a1 db 5
 protect db
 trim() {
-    virsh_at a1 "$(printf "qemu-monitor-command db --hmp 'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"discard -q %dG 1G\"';" {1..500})" >/dev/null
+    guest_io a1 db 0 'discard -q '{1..500}'G 1G'
 }
 trim
 guest_io a1 db 0 'discard -q 1M 1M'

@@ -2,7 +2,7 @@
 # Rounds follow a revert to an external snapshot, with or without memory, before and after an evacuation.
 # They also follow a commit that leaves a snapshot's overlay behind.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 load_hooks
 image a1 "$IMAGES/db.qcow2" 8M 7
 boot a1 db --disk "$IMAGES/db.qcow2"

@@ -20,7 +20,10 @@ describe() { # VM
 }
 
 # Removing a bitmap takes a checkpoint for an instant. One that stays is a failure.
-describe_at_rest() { describe "$1" >"$WORK/$1.state" && ! grep ^lifeboat- "$WORK/$1.state"; } # VM
+describe_at_rest() { # VM
+    describe "$1" >"$WORK/$1.state"
+    expect_exit 1 grep ^lifeboat- "$WORK/$1.state"
+}
 
 expect_twins() {
     local vm
@@ -63,7 +66,7 @@ check_a_point() {
     echo test_copy >>"$EFFECTS"
 }
 
-is_idle() { [[ -z $(find "$LIFEBOAT_LAB_DIR"/hosts/*/var/lib/lifeboat/{incoming,outgoing} -name '*.json' 2>/dev/null) ]]; }
+is_idle() { expect_nothing find "$LIFEBOAT_LAB_DIR"/hosts/*/var/lib/lifeboat -regex '.*/\(incoming\|outgoing\)/.*\.json'; }
 
 move() {
     local site=${there:0:1} vm

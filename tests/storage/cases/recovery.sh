@@ -2,7 +2,7 @@
 # A lost host's VMs are recovered from shared storage, or from a replica with its firmware and TPM state. When the
 # host boots again, it holds its VMs until the other site says which of them were recovered.
 . "$(dirname "$0")/../lib/case.sh"
-NFS=yes lab_up A=a1 B=b1
+FS=ext4 NFS=yes lab_up A=a1 B=b1
 for vm in shared idle; do
     image a1 "$SHARED/$vm.qcow2"
     define a1 $vm --disk "$SHARED/$vm.qcow2,cache=none"
@@ -68,7 +68,7 @@ boot_host a1
 eventually expect_only_at a1 local running
 holds() { [[ $(lifeboat status 2>&1 || true) == *spared*vm-held* ]]; }
 eventually holds
-if virsh_at a1 start shared; then fail "a recovered VM started at its lost host"; fi
+expect_start_refused a1 shared
 expect_equal "states" "$(state a1 shared), $(state a1 spared)" 'shut off, shut off'
 
 lab wan heal
@@ -81,6 +81,6 @@ echo "== an operator overrides the hold"
 lab power-cut a1
 lab wan cut
 lab power-on a1
-if virsh_at a1 start spared; then fail "a held VM started"; fi
+expect_start_refused a1 spared
 lifeboat unfence spared --yes
 virsh_at a1 start spared

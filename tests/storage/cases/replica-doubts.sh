@@ -38,7 +38,7 @@ expect_equal_after_round true
 echo "== a reverted snapshot"
 virsh_at a1 snapshot-create-as db before
 # QEMU would refuse to revert while the image has a bitmap.
-has_no_bitmap() { [[ $(virsh_at a1 qemu-monitor-command db query-named-block-nodes) != *lifeboat-* ]]; }
+has_no_bitmap() { expect_no_output lifeboat- virsh_at a1 qemu-monitor-command db query-named-block-nodes; }
 eventually has_no_bitmap
 write_live a1 db 3
 expect_equal_after_round true

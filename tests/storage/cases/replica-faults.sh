@@ -8,23 +8,9 @@ SEED=${SEED:-$((EPOCHSECONDS % 1000000))}
 RANDOM=$SEED
 echo "seed $SEED"
 
-# Small file systems that can be filled, and that outlast a host's power.
-disks=$(mktemp -d /var/tmp/lb-disks-XXXXXX)
-for host in a1 b1; do mount --mkdir -t tmpfs -o size=1g,mode=755 none "$disks/$host"; done
-chmod 755 "$disks"
 lab_up A=a1 B=b1
+needs_real_power_cuts
 load_hooks
-trap 'lab_down; umount "$disks"/*; rm -r "$disks"' EXIT
-mount_disks() { on "$1" mount --bind "$disks/$1" "$IMAGES"; }
-power_on() {
-    lab power-on "$1"
-    mount_disks "$1"
-    start_daemon "$1"
-}
-for host in a1 b1; do
-    mount_disks $host
-    install_gate $host
-done
 image a1 "$IMAGES/db.qcow2" 32M 8
 image a1 "$IMAGES/log.raw" 32M 8
 KNOBS=lifeboat.write_kib_s=64 boot_guest a1 db 2 --disk "$IMAGES/db.qcow2" --disk "$IMAGES/log.raw"
@@ -45,27 +31,18 @@ disturb() { # KIND...
     case $kind in power | full) host=$there ;; esac
     echo "fault $((++faults)): $kind at $host, $(date +%T.%N)"
     case $kind in
-        daemon) lab kill "$host" lifeboat KILL && wait_up_to 3 && start_daemon "$host" ;;
+        daemon) lab kill "$host" lifeboat KILL; wait_up_to 3; start_daemon "$host" ;;
         carrier) pid=$(on "$host" pgrep -of "^$LB .*carrier") && on "$host" kill -KILL "$pid" ;;
-        libvirtd) lab libvirtd "$host" kill && wait_up_to 3 && lab libvirtd "$host" start ;;
-        link) lab wan cut && wait_up_to 8 && lab wan heal ;;
-        power) lab power-cut "$host" && wait_up_to 3 && power_on "$host" ;;
+        libvirtd) lab libvirtd "$host" kill; wait_up_to 3; lab libvirtd "$host" start ;;
+        link) lab wan cut; wait_up_to 8; lab wan heal ;;
+        power) lab power-cut "$host"; wait_up_to 3; boot_host "$host" ;;
         full)
-            eventually fill "$disks/$host"
+            fill "$host" "$IMAGES"
             wait_up_to 4
-            rm "$disks/$host/filler"
+            unfill "$host" "$IMAGES"
             ;;
     esac
 }
-
-# Leaves 64 KiB free. Fails if a round takes space at the same moment.
-fill() { # DIRECTORY
-    rm -f "$1/filler"
-    fallocate -l "$(($(df -B1 --output=avail "$1" | tail -n 1) - 65536))" "$1/filler"
-}
-
-all_ready() { is_reached a1 && is_reached b1; }
-is_reached() { lifeboat_at "$1" status --json | jq -e '.carrier_up and all(.hosts[]; .state == "alive" and .hypervisor_up)'; }
 
 # The VM runs only here, with its own chain and all its writes, and its replica is what the rounds think it is.
 expect_sound() {
@@ -73,7 +50,7 @@ expect_sound() {
     eventually has_chains "$here" db "$original"
     expect_guest_well db 1
     expect_same_disks "$here" db 1M
-    eventually all_ready
+    all_ready
     eventually protect db
     protect db --verify
 }
@@ -124,7 +101,7 @@ for ((cycle = 1; cycle <= ${CYCLES:-6}; cycle++)); do
     eventually rescue
     [[ ! -e $WORK/recovered ]] || expect_recovery_point db "$oldest"
     cancel_all "$there"
-    power_on "$here"
+    boot_host "$here"
     read -r here there <<<"$there $here"
     expect_sound
 done

@@ -40,7 +40,7 @@ crash_in_switch() {
 }
 
 # A migration switches off autostart first.
-is_migrating() { [[ -z $(virsh_at a1 list --autostart --name) ]]; }
+is_migrating() { expect_nothing virsh_at a1 list --autostart --name; }
 
 expect_merged() { # BOOTS [STATE]
     eventually has_chains a1 db "$original"

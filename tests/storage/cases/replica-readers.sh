@@ -1,7 +1,7 @@
 #!/bin/bash
 # Two first rounds share a base image that is still on its way. Whatever then reads the replicas, no write is lost.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 load_hooks
 image a1 "$IMAGES/base.qcow2" 32M 12
 for vm in db web; do

@@ -47,9 +47,8 @@ expect_guest_well db 1
 eventually has_chains a1 db "$original"
 expect_same_disks a1 db 1M
 eventually replica_says db 'length == 1 and .[0].host == "a1" and .[0].replica_host == "b2" and .[0].age_s != null'
-if grep -h 'in full' "$(host_path a1 /spawn/lifeboat.log)" "$(host_path b2 /spawn/lifeboat.log)"; then
-    fail "a bitmap or a replica was not trusted"
-fi
+# Every bitmap and replica was trusted.
+for host in a1 b2; do expect_no_output 'in full' cat "$(host_path $host /spawn/lifeboat.log)"; done
 
 oldest=$(last_write db vdb)
 protect db --verify
@@ -60,7 +59,7 @@ forget_consoles db
 eventually is_lost b1 a1
 lifeboat_at b1 recover --from A --dry-run
 if lifeboat_at b1 recover --from A; then fail "it recovered without a confirmation"; fi
-expect_equal "VMs before the confirmation" "$(vms_at b1)$(vms_at b2)" ''
+for host in b1 b2; do expect_nothing vms_at $host; done
 eventually lifeboat_at b1 recover --from A --source-is-off
 expect_recovery_point db "$oldest"
 expect_same_disks b2 db 1M
@@ -71,7 +70,7 @@ boot_host a1
 eventually expect_only_at b2 db running
 expect_guest_well db 1
 expect_equal "the diverged disk" "$(sha256sum <"$(host_path a1 "$IMAGES/log.raw")")" "$diverged"
-expect_equal "output of the guest at its lost host" "$(lab console db | grep -c '^a1:' || true)" 0
+expect_no_output 'a1: ' lab console db
 expect_output enable virsh_at b2 dominfo db
 eventually is_ready a1
 eventually protect db

@@ -1,7 +1,7 @@
 #!/bin/bash
 # The destination's daemon is killed in the middle of a file copy. What had arrived is not sent again.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 image a1 "$IMAGES/archive.raw" 128M 96
 define a1 archive --disk "$IMAGES/archive.raw,format=raw"
 configure 80

@@ -1,7 +1,7 @@
 #!/bin/bash
 # VMs that return replace their own earlier copies with current data, and reuse their base image.
 . "$(dirname "$0")/../lib/case.sh"
-lab_up A=a1 B=b1
+FS=ext4 lab_up A=a1 B=b1
 image a1 "$IMAGES/base.qcow2" 64M 32
 for vm in on off; do
     overlay a1 "$IMAGES/$vm.qcow2" "$IMAGES/base.qcow2"

@@ -26,8 +26,20 @@ on() { lab exec "$1" -- "${@:2}"; }
 host_path() { echo "$LIFEBOAT_LAB_DIR/hosts/$1$2"; }
 address() { cat "$(host_path "$1" /ip)"; }
 libvirt_uri() { echo "qemu+unix:///system?socket=$(host_path "$1" /run/libvirt/libvirt-sock)"; }
-virsh_at() { virsh -q -c "$(libvirt_uri "$1")" "${@:2}"; }
+has_power() { [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/pid ]]; }
 sent_mib() { lab wan stats | jq '(.A.out_bytes + .B.out_bytes) / 1048576 | floor'; }
+
+# Of commands that are separated by semicolons, virsh returns only the last one's status. This fails if any fails.
+virsh_at() { # HOST ARGUMENTS...
+    local errors status=0
+    if [[ $# != 2 || $2 != *';'* ]]; then
+        virsh -q -c "$(libvirt_uri "$1")" "${@:2}"
+    else
+        { errors=$(virsh -q -c "$(libvirt_uri "$1")" "$2" 2>&1 >&3) || status=$?; } 3>&1
+        [[ -z $errors ]] || echo "$errors" >&2
+        [[ $status == 0 && $errors != *error:* ]]
+    fi
+}
 
 fail() {
     echo "FAILED at line ${BASH_LINENO[-2]} of ${0##*/}: $*" >&2
@@ -39,9 +51,26 @@ skip() {
     exit 77
 }
 
+# Runs a command in a subshell, with its output in $WORK/polled, and sets ATTEMPT to its status.
+# In a condition, as after `until`, bash would ignore every failure of a function but that of its last command.
+attempt() { # COMMAND...
+    ATTEMPT=$(
+        trap - ERR
+        set +e
+        (
+            set -e
+            trap 'fail "$BASH_COMMAND"' ERR
+            "$@"
+        ) >"$WORK/polled" 2>&1
+        echo $?
+    )
+}
+
 eventually() { # COMMAND...
     local deadline=$((SECONDS + PATIENCE))
-    until ("$@") >"$WORK/polled" 2>&1; do
+    while :; do
+        attempt "$@"
+        ((ATTEMPT != 0)) || return 0
         ((SECONDS < deadline)) || fail "not within $PATIENCE s: $*: $(<"$WORK/polled")"
         sleep 0.3
     done

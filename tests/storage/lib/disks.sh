@@ -91,8 +91,8 @@ XML
 }
 
 # The guest writes a byte over the ninth MiB of its first disk, and flushes.
-mark() { guest_io "$1" "$2" 0 "write -q -P $3 8M 1M" && guest_io "$1" "$2" 0 flush; } # HOST VM BYTE
-has_mark() { on "$1" qemu-io -r -U -c "read -q -P $3 8M 1M" "$2"; }                    # HOST FILE BYTE
+mark() { guest_io "$1" "$2" 0 "write -q -P $3 8M 1M" flush; } # HOST VM BYTE
+has_mark() { on "$1" qemu-io -r -U -c "read -q -P $3 8M 1M" "$2"; }    # HOST FILE BYTE
 
 # The file that a VM's first disk writes to.
 disk_of() { active_disk "$@" | grep .; } # HOST VM

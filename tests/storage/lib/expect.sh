@@ -1,10 +1,18 @@
 # Assertions. Each ends the case if it does not hold.
 
+# A command that fails in "$(...)" does not end the case, and leaves nothing, or a count of 0, to compare.
+# Its status is in $? when the assertion begins.
+expect_measured() { # STATUS WHAT ACTUAL
+    [[ $1 == 0 || -n $3 && $3 != 0 ]] || fail "$2: the command that gives the value has failed"
+}
+
 expect_equal() { # WHAT ACTUAL EXPECTED
+    expect_measured $? "$1" "$2"
     [[ $2 == "$3" ]] || fail "$1: expected '$3', got '$2'"
 }
 
 expect_below() { # WHAT NUMBER LIMIT
+    expect_measured $? "$1" "$2"
     [[ -n $2 && $2 -lt $3 ]] || fail "$1: expected less than $3, got '$2'"
 }
 
@@ -18,6 +26,20 @@ expect_output() { # TEXT COMMAND...
     local output
     output=$("${@:2}")
     [[ $output == *"$1"* ]] || fail "${*:2}: '$1' is missing from: $output"
+}
+
+# The command succeeds, and its output lacks the text.
+expect_no_output() { # TEXT COMMAND...
+    local output
+    output=$("${@:2}") || fail "${*:2} has failed"
+    [[ $output != *"$1"* ]] || fail "${*:2}: '$1' is in: $output"
+}
+
+# The command succeeds, and prints nothing but white space.
+expect_nothing() { # COMMAND...
+    local output
+    output=$("$@") || fail "$* has failed"
+    [[ $output != *[![:space:]]* ]] || fail "$* prints: $output"
 }
 
 expect_refusal() { # TEXT COMMAND...
@@ -38,10 +60,12 @@ expect_blocked() { # VM FINDING_CODE
     expect_json plan "any(.vms[]; .name == \"$1\" and .to == null and (.reasons | tostring | contains(\"[$2]\")))"
 }
 
-# Prints "HOST STATE" for every host that has a VM of this name.
+# Prints "HOST STATE" for every host with power that has a VM of this name, or that may have one.
 copies() { # VM
     local host
-    for host in "${HOSTS[@]}"; do state "$host" "$1" | sed "s/^/$host /"; done
+    for host in "${HOSTS[@]}"; do
+        if has_power "$host"; then state "$host" "$1" | sed "s/^/$host /" || echo "$host unknown"; fi
+    done
 }
 
 expect_only_at() { # HOST VM STATE
@@ -52,8 +76,9 @@ checksum() { on "$1" sha256sum "$2" | cut -d' ' -f1; }
 
 # Records the state of each of a host's VMs, and its disks as the guest sees them.
 remember() { # HOST
-    local vm target path
-    for vm in $(vms_at "$1"); do
+    local vm vms target path
+    vms=$(vms_at "$1")
+    for vm in $vms; do
         mkdir -p "$WORK/before/$vm"
         state "$1" "$vm" >"$WORK/before/$vm/state"
         disks_of "$1" "$vm" >"$WORK/before/$vm/disks"
@@ -81,9 +106,10 @@ expect_same_disks() { # HOST VM [SKIP]
 
 # Each VM exists only at this host, in the remembered state and with the remembered disks.
 expect_intact() { # HOST VM...
-    local vm
+    local vm was
     for vm in "${@:2}"; do
-        eventually expect_only_at "$1" "$vm" "$(<"$WORK/before/$vm/state")"
+        was=$(<"$WORK/before/$vm/state")
+        eventually expect_only_at "$1" "$vm" "$was"
         expect_same_disks "$1" "$vm"
     done
 }

@@ -6,6 +6,8 @@ FROM=A TO=B
 lifeboat_at() { on "$1" timeout "$PATIENCE" "$LB" "${@:2}"; }
 lifeboat() { lifeboat_at "${FROM,}1" "$@"; }
 config() { host_path "$1" /etc/lifeboat/lifeboat.toml; }
+# An editor syncs what it saves, and sed does not.
+sync_config() { sync "$(config "$1")" "$(host_path "$1" /etc/lifeboat)"; }
 # In its own session, as under systemd. The kernel divides CPU time by session, and each QEMU has one.
 start_daemon() { # HOST [VARIABLE=VALUE...]
     lab spawn "$1" lifeboat -- setsid env ${TRIPWIRE_LIBRARY:+"LD_PRELOAD=$TRIPWIRE_LIBRARY" "TRIPWIRE=$SHARED/$1.wire"} "${@:2}" "$LB" node
@@ -17,15 +19,17 @@ confine() { # HOST
     sed -i '/^\[confine\]/d; /^enforce = /d' "$(config "$1")"
     printf '\n[confine]\nenforce = true\npaths = ["%s", "%s", %s]\nemulators = ["%s/emulator", %s]\n%s\n' \
         "$GUEST" "$SHARED" "${PATHS:-}" "$GUEST" "${EMULATORS:-}" "${ALLOW:-}" >>"$(config "$1")"
+    sync_config "$1"
 }
 
-reloads() { lifeboat_at "$1" events | grep -c reloaded || true; }
+reloads() { lifeboat_at "$1" events | awk '/reloaded/ { n++ } END { print n + 0 }'; }
 has_reloaded() { (($(reloads "$1") > $2)); }
 
 edit_config() { # HOST SED_SCRIPT
     local before
     before=$(reloads "$1")
     sed -i "$2" "$(config "$1")"
+    sync_config "$1"
     lab kill "$1" lifeboat HUP
     eventually has_reloaded "$1" "$before"
 }
@@ -47,6 +51,7 @@ configure() { # [MBIT_PER_SECOND]
                 [[ $other == "$host" ]] || cat "$WORK/$other.entry"
             done
         } >>"$(config "$host")"
+        sync_config "$host"
     done
 }
 
@@ -64,8 +69,10 @@ is_ready() { # HOST
 
 # Whether the daemon that plans lists a host's VMs in the states that libvirt reports there.
 is_current() { # HOST
-    diff <(virsh_at "$1" list --all | awk 'NF { print $2, $3 ($4 ? "_" $4 : "") }' | sort) \
-        <(lifeboat vms --json | jq -r --arg host "$1" '.[] | select(.host == $host) | "\(.name) \(.run_state)"' | sort)
+    local actual listed
+    actual=$(virsh_at "$1" list --all | awk 'NF { print $2, $3 ($4 ? "_" $4 : "") }' | sort) &&
+        listed=$(lifeboat vms --json | jq -r --arg host "$1" '.[] | select(.host == $host) | "\(.name) \(.run_state)"' | sort) &&
+        diff <(echo "$actual") <(echo "$listed")
 }
 
 # Leaves the plan in $WORK/plan.json.

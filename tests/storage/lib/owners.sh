@@ -36,7 +36,7 @@ stop_daemon() { # HOST
 # Cuts the power of hosts, and waits until the observer has noticed.
 lose() { # OBSERVER HOST...
     local host
-    for host in "${@:2}"; do lab power-cut "$host"; done
+    blackout "${@:2}"
     for host in "${@:2}"; do eventually misses "$1" "$host"; done
 }
 
@@ -74,13 +74,6 @@ recover_at() { # HOST [arguments]
     lifeboat_at "$1" recover --source-is-off --json "${@:2}" | tee "$WORK/recover.json"
 }
 
-# Writes 8 MiB of random data through a running VM's first disk. They take a minute at 1 Mbit/s.
-write_noise() { # HOST VM
-    head -c 8M /dev/urandom >"$SHARED/noise"
-    virsh_at "$1" qemu-monitor-command "$2" --hmp \
-        "qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"write -q -s $SHARED/noise 16M 8M\""
-}
-
 # Whether an image has the data of `write_live`.
 has_write() { on "$1" qemu-io -r -U -c "read -q -P $3 4M 1M" "$2"; } # HOST FILE BYTE
 active_disk() { virsh_at "$1" domblklist "$2" | awk '$1 == "vda" { print $2 }'; } # HOST VM
@@ -112,8 +105,8 @@ expect_protected() { # HOST VM STANDBY BYTE
 # Counts the QEMU processes that libvirt has ever launched for a VM, so it also finds a short second instance.
 expect_starts() { # HOST VM COUNT
     local starts
-    starts=$(grep -sc ': starting up libvirt' "$(host_path "$1" "/var/log/libvirt/qemu/$2.log")" || true)
-    expect_equal "starts of $2 at $1" "${starts:-0}" "$3"
+    starts=$(find "$(host_path "$1" /var/log/libvirt)" -path "*/qemu/$2.log" -exec cat {} + | awk '/: starting up libvirt/ { n++ } END { print n + 0 }')
+    expect_equal "starts of $2 at $1" "$starts" "$3"
 }
 
 expect_start_refused() { # HOST VM

@@ -27,6 +27,7 @@ use_ups() { # EVACUATE_AFTER [FURTHER_KEYS]
     for host in "${HOSTS[@]}"; do
         [[ $host == a* ]] || continue
         printf '\n[power]\nups = "rack@%s"\nevacuate_after = "%s"\nevacuate_to = ["B"]\n%s\n' "$(address a1)" "$1" "${2:-}" >>"$(config "$host")"
+        sync_config "$host"
         lab kill "$host" lifeboat HUP
         eventually says b1 status ".power.$host.battery_ms > 0"
     done
@@ -34,7 +35,9 @@ use_ups() { # EVACUATE_AFTER [FURTHER_KEYS]
 
 # Runs the battery down until a command succeeds. Fails if it is low first. LOW_AT is that time, as a value of SECONDS.
 discharge_until() { # COMMAND...
-    until ("$@") >"$WORK/polled" 2>&1; do
+    while :; do
+        attempt "$@"
+        ((ATTEMPT != 0)) || return 0
         ((SECONDS < ${LOW_AT:?})) || fail "the battery is low before: $*: $(<"$WORK/polled")"
         ups OB $((LOW_AT - SECONDS))
         sleep 1

@@ -5,7 +5,6 @@
 
 VMS=(db web shared)
 
-has_power() { [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/pid ]]; }
 is_active() { has_power "$1" && [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/run/libvirt/qemu/$2.pid ]]; } # HOST VM
 is_defined() { [[ -e $LIFEBOAT_LAB_DIR/hosts/$1/etc/libvirt/qemu/$2.xml ]]; } # HOST VM
 has_copy() { is_defined "$@" || is_active "$@"; } # HOST VM
@@ -22,19 +21,17 @@ runs() { [[ -n $(runners "$1") ]]; }
 
 # Writes and flushes a block through each running VM. A write that fails, as during a switchover, does not count.
 write_everywhere() {
-    local vm host line output guest_io
+    local vm host line
     writes=$((${writes:-0} + 1))
     ((writes <= 4096)) || fail "the disks have no room for more writes; lower STEPS"
     for vm in "${VMS[@]}"; do
-        guest_io="qemu-monitor-command $vm --hmp qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend"
         for host in $(runners "$vm"); do
             # Unlike a guest, the monitor could write after QEMU has paused for a switchover.
             ! is_active_elsewhere "$host" "$vm" || continue
             line="write-$writes-of-$vm-at-$host"
             printf '%-511s\n' "$line" >"$SHARED/block"
-            output=$(virsh_at "$host" "$guest_io '\"write -q -s $SHARED/block $((2097152 + (writes - 1) * 512)) 512\"'; $guest_io flush") ||
-                continue
-            [[ $output != *[![:space:]]* ]] || fail "$line: $output"
+            attempt guest_io "$host" "$vm" 0 "write -q -s $SHARED/block $((2097152 + (writes - 1) * 512)) 512" flush
+            ((ATTEMPT == 0)) || continue
             echo "$line" | tee -a "$WORK/$vm.current" >>"$WORK/$vm.flushed"
         done
     done

@@ -7,6 +7,7 @@ install_gate() { # HOST
     mkdir -p "${hook%/*}"
     sed "s|^for lifeboat in .*;|for lifeboat in '$LB';|" "${lib:?}/../../../node/packaging/libvirt-hook" >"$hook"
     chmod +x "$hook"
+    sync "$hook" "${hook%/*}"
 }
 
 # Has libvirt load the hook on all hosts now. Without it, images get no dirty bitmaps.
@@ -21,8 +22,7 @@ load_hooks() {
 
 # The checksum of what a guest sees of an image.
 contents() { # HOST FILE
-    on "$1" qemu-img convert -U -O raw "$2" "$SHARED/contents"
-    md5sum <"$SHARED/contents"
+    on "$1" qemu-img convert -U -O raw "$2" "$SHARED/contents" && md5sum <"$SHARED/contents"
 }
 
 expect_replica_equals() { # HOST FILE REPLICA_HOST
@@ -35,7 +35,7 @@ expect_replica_equals() { # HOST FILE REPLICA_HOST
     expect_equal "replica of $2" "$replica" "$disk"
 }
 
-has_no_overlay() { [[ $(virsh_at "$1" domblklist "$2") != *lifeboat-overlay* ]]; } # HOST VM
+has_no_overlay() { expect_no_output lifeboat-overlay virsh_at "$1" domblklist "$2"; } # HOST VM
 
 # Waits for a new recovery point. Leaves the result in $WORK/protect.json.
 protect() { # VM [options]
@@ -65,7 +65,7 @@ chains() { # HOST VM
 }
 
 has_chains() { # HOST VM CHAINS
-    diff <(echo "$3") <(chains "$1" "$2") && [[ -z $(on "$1" find "$IMAGES" -name '*.lifeboat-overlay.qcow2') ]]
+    diff <(echo "$3") <(chains "$1" "$2") && expect_nothing on "$1" find "$IMAGES" -name '*.lifeboat-overlay.qcow2'
 }
 
 # The number of the last write that the lab's guest has reported for a disk.
@@ -97,6 +97,8 @@ expect_recovery_point() { # VM OLDEST_WRITE
 is_lost() { lifeboat_at "$1" status --json | jq -e --arg host "$2" '.hosts[] | select(.name == $host) | .state != "alive" and .state != "suspected"'; } # AT HOST
 
 points_of() { lifeboat_at "$1" points "$2" --json | jq -r '.points[].time'; } # AT VM
+points_at() { lifeboat_at "$1" points "$2" --json | jq -er --arg host "$1" '.points[] | select(.host == $host) | .time'; } # HOST VM: those that it keeps
+exported() { lifeboat_at "$1" export "${@:2}" --json | jq -er '.files[0]'; } # HOST VM [options]: the first disk's file
 latest_point() { points_of "$@" | tail -n 1; } # AT VM
 
 # The checksum of a point of a VM's first disk.
@@ -111,6 +113,8 @@ test_recovery() { lifeboat recover --test --json "$@" | tee "$WORK/test.json"; }
 
 # After a power cut, libvirt leaves its own directory of every domain behind.
 has_no_test_copies() { # HOST
-    expect_equal "remains of test copies" \
-        "$(vms_at "$1" | sed -n /lifeboat-test/p)$(on "$1" sh -c "ip netns; pgrep dnsmasq; find /var/lib/libvirt ! -name 'domain-*' -name '*lifeboat-test*' -o -name '*.test.qcow2'")" ''
+    expect_no_output lifeboat-test vms_at "$1"
+    expect_nothing on "$1" ip netns
+    expect_exit 1 on "$1" pgrep dnsmasq
+    expect_nothing on "$1" find /var/lib/libvirt -ignore_readdir_race ! -name 'domain-*' -name '*lifeboat-test*' -o -name '*.test.qcow2'
 }

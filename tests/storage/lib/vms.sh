@@ -70,15 +70,6 @@ policy() { # HOST VM XML
     virsh_at "$1" metadata "$2" urn:lifeboat:domain:1 --key lifeboat --set "$3" "${scope[@]}"
 }
 
-# Writes 1 MiB through a running VM's first disk, as its guest would.
-write_live() { # HOST VM BYTE
-    local command
-    for command in "write -q -P $3 4M 1M" flush; do
-        virsh_at "$1" qemu-monitor-command "$2" --hmp \
-            "qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"$command\"" >/dev/null
-    done
-}
-
 vms_at() { virsh_at "$1" list --all --name | sed '/^$/d'; }
 
 # Prints nothing if the host does not have the VM.
