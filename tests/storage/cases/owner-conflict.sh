@@ -34,7 +34,7 @@ expect_kept() { # VM WINNER ITS_WRITE LOSER ITS_WRITE
 
 echo "== the original is kept"
 expect_conflict alpha
-if lifeboat_at a1 resolve --keep b1 alpha; then fail "it resolved without a confirmation"; fi
+expect_refusal --yes lifeboat_at a1 resolve --keep b1 alpha
 lifeboat_at a1 resolve --keep a1 alpha --yes
 expect_kept alpha a1 1 b1 2
 

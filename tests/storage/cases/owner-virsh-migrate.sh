@@ -13,6 +13,8 @@ protect_once a1 B db web
 move() { # VM
     on a1 virsh -q -c qemu:///system migrate "$1" qemu+tcp://a2/system --live --persistent --undefinesource --copy-storage-all
     virsh_at a2 autostart "$1"
+    # libvirt syncs neither the removal nor the new definition.
+    settle
     eventually owned_by b1 "$1" a2
 }
 move db

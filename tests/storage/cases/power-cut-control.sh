@@ -38,6 +38,7 @@ for host in a1 a2; do
     expect_refusal 'Pattern verification failed' has_mark $host "$disk" 8
 
     # A sync on one file system saves nothing on another.
+    lab settle $host
     on $host sh -c 'rm /etc/libvirt/synced && sync -f /var/lib/libvirt /var/lib/lifeboat'
     blackout $host
     lab power-on $host
