@@ -19,6 +19,7 @@ HOSTS=()
 . "$lib/owners.sh"
 . "$lib/power.sh"
 . "$lib/networks.sh"
+# shellcheck source=/dev/null # It would find the case of this name, which sources this file again.
 . "$lib/disks.sh"
 
 lab() { "$lib/../../lab/lab" "$@"; }
