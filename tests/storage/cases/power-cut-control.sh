@@ -22,6 +22,7 @@ for host in a1 a2; do
     on $host sh -c 'echo data >/var/log/libvirt/console/db.log'
 done
 for host in a1 a2; do
+    # shellcheck disable=SC2016 # The host expands it.
     on $host sh -c 'for directory; do echo data >$directory/unsynced; done' sh "${directories[@]}"
 done
 blackout a1 a2
