@@ -215,10 +215,23 @@ impl Cluster {
 
     /// Waits until a host reports the evacuation as done, with every guest arrived.
     pub(crate) fn done(&self, host: &str, id: &str, within: Duration) -> anyhow::Result<Value> {
+        self.done_forgetting(host, id, within, &[])
+    }
+
+    /// The same, but the report may lack the `forgotten` guests.
+    pub(crate) fn done_forgetting(
+        &self,
+        host: &str,
+        id: &str,
+        within: Duration,
+        forgotten: &[String],
+    ) -> anyhow::Result<Value> {
         let report = until("the evacuation is done", within, || {
             let report = self.report(host, id)?;
-            let arrived = report["arrived"].as_array().map_or(0, Vec::len);
-            let done = report["evacuation"]["state"] == "done" && arrived == self.guests;
+            let arrived = report["arrived"].as_array().into_iter().flatten();
+            let others = arrived.filter(|one| forgotten.iter().all(|name| one["name"] != *name));
+            let done = report["evacuation"]["state"] == "done"
+                && others.count() + forgotten.len() == self.guests;
             Ok(done.then_some(report))
         });
         report.with_context(|| {
@@ -251,11 +264,15 @@ impl Cluster {
 
     /// Waits until a guest is about half way, and gives its name, and the hosts at both ends.
     pub(crate) fn mid_move(&self) -> anyhow::Result<(String, String, String)> {
-        self.on_its_way(7)
+        self.on_its_way(None, 7)
     }
 
-    /// Waits until less than so many tenths of a guest are left to be sent, and gives the same.
-    pub(crate) fn on_its_way(&self, tenths: u64) -> anyhow::Result<(String, String, String)> {
+    /// Waits until less than so many tenths of this guest, or of any, are left to be sent, and gives the same.
+    pub(crate) fn on_its_way(
+        &self,
+        guest: Option<&str>,
+        tenths: u64,
+    ) -> anyhow::Result<(String, String, String)> {
         let sources = self.lab.hosts_of(&self.home);
         let destinations = self.lab.hosts_of(&self.away());
         until("a guest is on its way", PATIENCE, || {
@@ -264,6 +281,7 @@ impl Cluster {
                 let far_enough = |vm: &&Value| {
                     let (left, whole) = (&vm["remaining_bytes"], &vm["memory_bytes"]);
                     vm["state"] == "moving"
+                        && guest.is_none_or(|name| vm["name"] == name)
                         && vm["host"] == source.as_str()
                         && left.as_u64() < whole.as_u64().map(|whole| whole * tenths / 10)
                 };
@@ -281,6 +299,11 @@ impl Cluster {
             }
             Ok(None)
         })
+    }
+
+    /// The guests that a host's libvirt runs.
+    pub(crate) fn active_at(&self, host: &str) -> anyhow::Result<Vec<String>> {
+        Ok(self.virsh(host, &["list", "--name"])?.split_whitespace().map(str::to_owned).collect())
     }
 
     /// Asks a host's libvirt.

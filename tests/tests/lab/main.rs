@@ -8,7 +8,8 @@
 //!
 //! Every scenario prints what it saw, and ends with the same questions (see [`verdict`]): what does
 //! each hypervisor run, what did each guest see, what did the WAN carry. One lab serves all of
-//! them: the guests go from site A to site B, back, and so on. Their disks are shared, locked images.
+//! them: the guests go from site A to site B, back, and so on. After a failure, the next scenario gets a new lab.
+//! The guests' disks are shared, locked images.
 //! `--full` repeats some scenarios in a second lab, in which the disks are copied.
 
 mod bench;
@@ -66,39 +67,52 @@ fn run(wanted: &[String], full: bool) -> anyhow::Result<()> {
     };
     let (shared, copied) = (choose(scenarios::ALL, true), choose(scenarios::COPIED, full));
     anyhow::ensure!(shared.len() + copied.len() > 0, "no scenario's name starts with {wanted:?}");
-    run_in_one_lab(&shared, guests::SHARED_DISK)?;
-    run_in_one_lab(&copied, guests::LOCAL_DISK)
+    let mut failed = run_in_turn(&shared, guests::SHARED_DISK)?;
+    failed.extend(run_in_turn(&copied, guests::LOCAL_DISK)?);
+    let passed = shared.len() + copied.len() - failed.len();
+    println!("\nlab: {passed} passed, {} failed", failed.len());
+    anyhow::ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+    Ok(())
 }
 
-fn run_in_one_lab(scenarios: &[(&str, Scenario)], disk: &[&str]) -> anyhow::Result<()> {
-    if scenarios.is_empty() {
-        return Ok(());
-    }
-    let began = Instant::now();
-    let lab = Lab::up(&[("A", &["a1", "a2"]), ("B", &["b1", "b2"])], "200mbit", "20ms")?;
-    println!("lab: up after {:.0} s", began.elapsed().as_secs_f64());
-    let mut cluster = Cluster::start(lab, CAPACITY)?;
-    let guest = |name| Guest { name, memory_mib: 96, dirty_mb_per_sec: 1 };
-    guests::boot(&cluster, &GUESTS.map(guest), disk)?;
+/// Returns the names of the scenarios that failed.
+fn run_in_turn<'a>(
+    scenarios: &[(&'a str, Scenario)],
+    disk: &[&str],
+) -> anyhow::Result<Vec<&'a str>> {
     let mut failed = Vec::new();
+    let mut reusable = None;
     for (name, scenario) in scenarios {
+        let mut cluster = reusable.take().map_or_else(|| set_up(disk), Ok)?;
         println!("\n== {name}");
         let started = Instant::now();
         let seen = panic::catch_unwind(panic::AssertUnwindSafe(|| scenario(&mut cluster)))
             .unwrap_or_else(|_| Err(anyhow::anyhow!("it panicked")));
         match seen {
-            Ok(()) => println!("   passed in {:.0} s", started.elapsed().as_secs_f64()),
+            Ok(()) => {
+                println!("   passed in {:.0} s", started.elapsed().as_secs_f64());
+                reusable = Some(cluster);
+            }
+            // Its lab ends here, because what it left behind would be blamed on the next scenario.
             Err(error) => {
-                println!("   FAILED: {error:#}");
+                println!("FAILED in {name}: {error:#}");
                 cluster.print_evidence();
                 failed.push(*name);
-                // What this one left behind would be blamed on the next.
-                break;
             }
         }
     }
-    cluster.lab.end()?;
-    if failed.is_empty() { Ok(()) } else { anyhow::bail!("failed: {}", failed.join(", ")) }
+    reusable.map_or(Ok(()), |cluster| cluster.lab.end())?;
+    Ok(failed)
+}
+
+fn set_up(disk: &[&str]) -> anyhow::Result<Cluster> {
+    let began = Instant::now();
+    let lab = Lab::up(&[("A", &["a1", "a2"]), ("B", &["b1", "b2"])], "200mbit", "20ms")?;
+    let cluster = Cluster::start(lab, CAPACITY)?;
+    let guest = |name| Guest { name, memory_mib: 96, dirty_mb_per_sec: 1 };
+    guests::boot(&cluster, &GUESTS.map(guest), disk)?;
+    println!("lab: up after {:.0} s", began.elapsed().as_secs_f64());
+    Ok(cluster)
 }
 
 /// How long anything may take that has no figure of its own.

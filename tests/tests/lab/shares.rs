@@ -21,10 +21,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -89,7 +86,8 @@ impl Counted {
 
 /// A measurement that is under way.
 pub(crate) struct Meter {
-    stop: Arc<AtomicBool>,
+    /// The sampler ends when this is dropped.
+    running: Arc<()>,
     sampler: JoinHandle<anyhow::Result<Totals>>,
     site: String,
     wan_before: f64,
@@ -157,8 +155,8 @@ impl Meter {
             .iter()
             .map(|host| cluster.lab.path(host, "run/lifeboat/carrier.sock"))
             .collect();
-        let stop = Arc::new(AtomicBool::new(false));
-        let stopping = stop.clone();
+        let running = Arc::new(());
+        let wanted = Arc::downgrade(&running);
         let mut last: BTreeMap<_, Last> = BTreeMap::new();
         for socket in &sockets {
             last.insert(socket.clone(), figures(&crate::cluster::carrier_status(socket)?));
@@ -166,7 +164,7 @@ impl Meter {
         let sampler = thread::spawn(move || {
             let mut totals = Totals::default();
             let mut flowed = Instant::now();
-            while !stopping.load(Ordering::Relaxed) {
+            while wanted.strong_count() > 0 {
                 thread::sleep(SAMPLE_EVERY);
                 let mut sent = 0.0;
                 for socket in &sockets {
@@ -184,13 +182,13 @@ impl Meter {
             }
             Ok(totals)
         });
-        Ok(Self { stop, sampler, site, wan_before, gossip_rate, started: Instant::now() })
+        Ok(Self { running, sampler, site, wan_before, gossip_rate, started: Instant::now() })
     }
 
     pub(crate) fn stop(self, cluster: &Cluster) -> anyhow::Result<Counted> {
         let wan = leaving(cluster, &self.site)? - self.wan_before;
         let gossip = self.gossip_rate * self.started.elapsed().as_secs_f64();
-        self.stop.store(true, Ordering::Relaxed);
+        drop(self.running);
         let totals =
             self.sampler.join().map_err(|_| anyhow::anyhow!("the sampling panicked"))??;
         let Totals { granted, sent, excess, idle } = totals;

@@ -10,10 +10,10 @@ const WITHIN: Duration = Duration::from_secs(150);
 
 /// The guest that is on its way runs on where it is, and leaves with the others later.
 pub(super) fn aborted_and_started_again(cluster: &mut Cluster) -> anyhow::Result<()> {
-    cluster.all_heard()?;
+    super::all_current(cluster)?;
     let first = cluster.evacuate()?;
     // Early: one that switches over already would arrive.
-    let (guest, source, _) = cluster.on_its_way(10)?;
+    let (guest, source, _) = cluster.on_its_way(None, 10)?;
     cluster.lifeboat(&source, &["cancel", &first, "--abort"])?;
     let runs_there = vec![(source.clone(), "running".to_owned())];
     until(&format!("{guest} is at {source} alone"), PATIENCE, || {

@@ -25,7 +25,7 @@ pub(super) fn paused_and_shut_off(cluster: &mut Cluster) -> anyhow::Result<()> {
     }
     cluster.virsh(&home, &["suspend", PAUSED])?;
     cluster.guests += 2;
-    listed(cluster, &home)?;
+    super::all_current(cluster)?;
     let id = cluster.evacuate()?;
     let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
     verdict::measures(&cluster.done(&witness, &id, WITHIN)?);
@@ -52,16 +52,4 @@ pub(super) fn paused_and_shut_off(cluster: &mut Cluster) -> anyhow::Result<()> {
     }
     verdict::all_arrived(cluster)?;
     cluster.close(&id)
-}
-
-/// Waits until the daemon of their host knows both.
-fn listed(cluster: &Cluster, host: &str) -> anyhow::Result<()> {
-    until("both guests are known as they are", PATIENCE, || {
-        let vms = cluster.ask(host, &json!({"op": "vms"}))?;
-        let is = |name: &str, state: &str| {
-            let mut all = vms.as_array().into_iter().flatten();
-            all.any(|vm| vm["name"] == name && vm["run_state"] == state)
-        };
-        Ok((is(PAUSED, "paused") && is(SHUT_OFF, "shut_off")).then_some(()))
-    })
 }

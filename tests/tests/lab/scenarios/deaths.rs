@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
 
 use crate::{PATIENCE, cluster::Cluster, verdict, wait::until};
 
@@ -16,13 +16,17 @@ const RESTART: Duration = Duration::from_secs(1);
 /// The daemon at which the evacuation was started is killed after the first arrival. It stays so until all
 /// guests of the other host have left.
 pub(super) fn initiator_killed(cluster: &mut Cluster) -> anyhow::Result<()> {
+    // A site's first host initiates. The other must have guests left after the first arrival, whichever that is.
+    let sources = cluster.lab.hosts_of(&cluster.home);
+    if cluster.active_at(&sources[0])?.len() > cluster.active_at(&sources[1])?.len() {
+        let home = cluster.lab.sites.iter_mut().find(|(site, _)| *site == cluster.home);
+        home.context("the guests' site")?.1.reverse();
+    }
+    let others = cluster.active_at(&cluster.lab.hosts_of(&cluster.home)[1])?.len();
     super::evacuate(cluster, WITHIN, true, |cluster, id| {
         let sources = cluster.lab.hosts_of(&cluster.home);
         let (initiator, other) = (&sources[0], &sources[1]);
         let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
-        let listed = cluster.virsh(other, &["list", "--name"])?;
-        let others = listed.lines().filter(|line| !line.is_empty()).count();
-        ensure!(others > 0, "{other} has no guests");
         let arrived = |from: &str| -> anyhow::Result<usize> {
             let report = cluster.report(&witness, id)?;
             let all = report["arrived"].as_array().into_iter().flatten();
@@ -74,12 +78,11 @@ pub(super) fn source_libvirtd_killed(cluster: &mut Cluster) -> anyhow::Result<()
 pub(super) fn source_daemon_restarted(cluster: &mut Cluster) -> anyhow::Result<()> {
     const GUEST: &str = "large";
     let source = cluster.lab.hosts_of(&cluster.home)[0].clone();
-    // It takes longer than a daemon that is started again, and leaves first.
+    // It takes longer than a daemon that is started again. Its priority leaves other guests for that daemon.
     let options = ["--memory", "448", "--fill", "320", "--priority", "90"];
     super::boot_one_more(cluster, &source, GUEST, &options)?;
     let report = super::evacuate(cluster, WITHIN, true, |cluster, _| {
-        let (guest, _, _) = cluster.on_its_way(8)?;
-        ensure!(guest == GUEST, "{guest} leaves first");
+        let (guest, _, _) = cluster.on_its_way(Some(GUEST), 8)?;
         cluster.kill_daemon(&source)?;
         thread::sleep(RESTART);
         cluster.start_daemon(&source)?;

@@ -22,21 +22,19 @@ pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
         "--stop-and-copy",
         "no",
     ];
-    // It must go first: only the two journals record what else has migrated between these hosts.
     let more = ["--max-downtime-escalated-ms", "300", "--priority", "100"];
     let options = [&options[..], &more].concat();
     super::boot_one_more(cluster, &source, GUEST, &options)?;
-    super::evacuate(cluster, WITHIN, true, |cluster, _| {
+    let neighbours = cluster.active_at(&source)?;
+    super::evacuate_forgetting(cluster, WITHIN, true, |cluster, _| {
         until("the guest is in post-copy", WITHIN, || {
             let events = cluster.lifeboat(&source, &["events", "--json"])?;
             let entered = |line: &str| line.contains(GUEST) && line.contains("entered post-copy");
             Ok(events.lines().any(entered).then_some(()))
         })?;
         cluster.kill_daemon(&source)?;
-        let has_guest = |host: &str| {
-            let listed = cluster.virsh(host, &["list", "--name"]);
-            listed.is_ok_and(|all| all.lines().any(|line| line == GUEST))
-        };
+        let has_guest =
+            |host: &str| cluster.active_at(host).is_ok_and(|all| all.iter().any(|it| it == GUEST));
         let mut destinations = cluster.lab.hosts_of(&cluster.away()).into_iter();
         let destination = destinations.find(|host| has_guest(host)).context("its destination")?;
         cluster.kill_daemon(&destination)?;
@@ -44,7 +42,11 @@ pub(super) fn lost_in_post_copy(cluster: &mut Cluster) -> anyhow::Result<()> {
             fs::remove_file(cluster.lab.path(host, "/var/lib/lifeboat/journal.redb"))?;
         }
         ensure!(has_guest(&source), "the migration ended before the journals were lost");
-        [&source, &destination].into_iter().try_for_each(|host| cluster.start_daemon(host))
+        // Only the two journals recorded what has migrated between these hosts before it.
+        let mut forgotten = cluster.active_at(&destination)?;
+        forgotten.retain(|name| name != GUEST && neighbours.contains(name));
+        [&source, &destination].into_iter().try_for_each(|host| cluster.start_daemon(host))?;
+        Ok(forgotten)
     })?;
     super::end_one(cluster, GUEST)
 }

@@ -1,4 +1,7 @@
 //! What happens while the guests leave.
+//!
+//! No scenario may depend on which guest leaves first. A link's coordinator orders the guests of the hosts that have
+//! reported, so a guest of any priority can start before the report of another host arrives.
 
 mod aborted;
 mod at_rest;
@@ -13,7 +16,7 @@ mod windows;
 
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
 use crate::{PATIENCE, cluster::Cluster, guests, shares::Meter, verdict, wait::until};
@@ -61,13 +64,6 @@ fn boot_one_more(
     let boot = ["vm", "boot", host, name, "--beat", "50", "--pass", "3000"];
     cluster.lab.run(&[&boot[..], guests::SHARED_DISK, options].concat())?;
     cluster.guests += 1;
-    for other in cluster.lab.hosts() {
-        until(&format!("{other} lists {name}"), PATIENCE, || {
-            let vms = cluster.ask(other, &json!({"op": "vms"}))?;
-            let listed = vms.as_array().into_iter().flatten().any(|vm| vm["name"] == name);
-            Ok(listed.then_some(()))
-        })?;
-    }
     Ok(())
 }
 
@@ -81,6 +77,27 @@ fn end_one(cluster: &mut Cluster, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Waits until every daemon hears all others, and lists the guests as the hypervisors have them now.
+fn all_current(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.all_heard()?;
+    until("every daemon lists the guests as libvirt does", PATIENCE, || {
+        let mut actual = Vec::new();
+        for (guest, copies) in verdict::everywhere(cluster)? {
+            for (host, state) in copies {
+                actual.push(json!([guest, host, state.replace(' ', "_")]));
+            }
+        }
+        for host in cluster.lab.hosts() {
+            let vms = cluster.ask(host, &json!({"op": "vms"}))?;
+            let row = |vm: &Value| json!([vm["name"], vm["host"], vm["run_state"]]);
+            let listed: Vec<Value> = vms.as_array().context("VMs")?.iter().map(row).collect();
+            let same = listed.len() == actual.len() && actual.iter().all(|it| listed.contains(it));
+            ensure!(same, "{host} lists {}, not {}", json!(listed), json!(actual));
+        }
+        Ok(Some(()))
+    })
+}
+
 /// Evacuates the guests' site while `disturb` does its worst, asks everything, and leaves the lab
 /// as it was but for the guests, which are at the other site.
 fn evacuate(
@@ -89,12 +106,24 @@ fn evacuate(
     lossless: bool,
     disturb: impl FnOnce(&Cluster, &str) -> anyhow::Result<()>,
 ) -> anyhow::Result<Value> {
-    cluster.all_heard()?;
+    evacuate_forgetting(cluster, within, lossless, |cluster, id| {
+        disturb(cluster, id).map(|()| Vec::new())
+    })
+}
+
+/// The same, where `disturb` returns the guests whose arrivals it has erased from the journals.
+fn evacuate_forgetting(
+    cluster: &mut Cluster,
+    within: Duration,
+    lossless: bool,
+    disturb: impl FnOnce(&Cluster, &str) -> anyhow::Result<Vec<String>>,
+) -> anyhow::Result<Value> {
+    all_current(cluster)?;
     let meter = Meter::start(cluster)?;
     let id = cluster.evacuate()?;
-    disturb(cluster, &id).context("while it was disturbed")?;
+    let forgotten = disturb(cluster, &id).context("while it was disturbed")?;
     let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
-    let report = cluster.done(&witness, &id, within)?;
+    let report = cluster.done_forgetting(&witness, &id, within, &forgotten)?;
     let counted = meter.stop(cluster)?;
     verdict::measures(&report);
     verdict::all_arrived(cluster)?;

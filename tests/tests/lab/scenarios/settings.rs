@@ -19,6 +19,7 @@ const MEMORY_MIB: u64 = 128;
 pub(super) fn without_a_carrier(cluster: &mut Cluster) -> anyhow::Result<()> {
     let (carrier, direct) = ("\ndirect = false\n", "\ndirect = true\n");
     cluster.set(carrier, direct)?;
+    super::all_current(cluster)?;
     let id = cluster.evacuate()?;
     let witness = cluster.lab.hosts_of(&cluster.away())[1].clone();
     verdict::measures(&cluster.done(&witness, &id, WITHIN)?);

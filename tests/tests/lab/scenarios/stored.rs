@@ -25,7 +25,7 @@ pub(super) struct Stored {
 }
 
 impl Stored {
-    /// Defines it at a host; it leaves first.
+    /// Defines it at a host; it leaves early.
     pub(super) fn define(cluster: &mut Cluster, home: &str) -> anyhow::Result<Self> {
         let blocked = cluster.lab.hosts_of(&cluster.away())[1].clone();
         fs::create_dir_all(cluster.lab.path(&blocked, "var/lib/libvirt/images"))?;
