@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 const CHANGED: &str = "the journal format changed: raise journal::VERSION and add a migration step";
 
-fn fixture(name: &str) -> PathBuf {
+pub(crate) fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/compat").join(name)
 }
 

@@ -1,4 +1,4 @@
-//! The journals among the stores of release `deba3da`. Each JSON store is tested in its own module.
+//! The journals among the stores of each release. Each JSON store is tested in its own module.
 
 use std::fs;
 
@@ -27,5 +27,31 @@ fn stored_journals_keep_their_amendments_and_savings() {
             assert_eq!(expected["deduplicated_bytes"], saved.deduplicated_bytes);
             assert_eq!(expected["compressed_bytes"], saved.compressed_bytes);
         }
+    }
+}
+
+#[test]
+fn stored_journals_keep_their_ownership_records() {
+    let hosts = [("a1", "A"), ("b1", "B")].map(|(name, site)| (name.to_owned(), site.to_owned()));
+    for (host, answer) in [("a1", "owners-a1"), ("b1", "owners")] {
+        let answer = crate::journal::fixture(&format!("stores-11e0f5e7/answers/{answer}.json"));
+        let answer: Value = serde_json::from_slice(&fs::read(answer).unwrap()).unwrap();
+        let (_dir, _, records) = crate::journal::open(&format!("stores-11e0f5e7/{host}"));
+        let (now, directory) = (Instant(10_000_000_000), Directory::new(&hosts, &[]).unwrap());
+        let (me, life) = (NodeId::of(host), Incarnation(1 << 60));
+        let node = Node::new(now, me, life, Config::default(), directory, &records).unwrap();
+
+        let (views, expected) = (node.owners_view(), answer["vms"].as_array().unwrap());
+        assert_eq!((views.len(), expected.len()), (3, 3), "{host}");
+        for vm in expected {
+            let view = views.iter().find(|view| vm["name"] == view.name).unwrap();
+            let [(owner, _)] = &view.owners[..] else { panic!("{view:?}") };
+            assert_eq!(
+                json!([owner, view.epoch, view.standbys]),
+                json!([vm["owners"][0]["host"], vm["epoch"], vm["standbys"]]),
+                "{host}"
+            );
+        }
+        assert_eq!(node.recoveries().count(), 1, "{host}");
     }
 }

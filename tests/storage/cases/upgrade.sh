@@ -1,8 +1,8 @@
 #!/bin/bash
-# A cluster of the release OLD, with replicas and a recovered VM, is upgraded one host at a time. Migrations and
+# A cluster of the release OLD, with recovery points, shared settings and a recovered VM, is upgraded one host at a time. Migrations and
 # recoveries work between the releases in both directions, old recoveries still fence, and rounds stay incremental.
 . "$(dirname "$0")/../lib/case.sh"
-[[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release deba3da"
+[[ -n ${OLD:-} ]] || skip "set OLD to the binary from: tests/compat/build-release 11e0f5e7"
 new=$LB
 export CONFINE=no
 # A link, of which each host has its own.
@@ -30,12 +30,21 @@ local_vm a2 lost
 join_cluster
 protect_once a1 B db mail
 protect_once a2 B lost
+# A point of the old release, which a round of that release has replaced.
+oldest=$(contents b1 "$(replica_file b1 db.qcow2)") oldest_time=$(latest_point b1 db)
+write_live a1 db 6
+protect db --keep-recent 9
+lifeboat config set replication.ceiling=300Mbit/s
 lose b1 a2
 eventually recover_at b1 --from a2
 
 echo "== migrations between the releases"
 upgrade b1
-eventually says b1 doctor '.ownership | any(.older_hosts[]; . == "a1") and .pending_guarantees != []'
+eventually says b1 doctor '.ownership | .older_hosts + .pending_guarantees == []'
+expect_equal "the oldest point" "$(point_contents b1 db "$oldest_time")" "$oldest"
+expect_output 300Mbit/s lifeboat_at b1 config show
+lifeboat_at b1 config set replication.ceiling=350Mbit/s
+eventually expect_output 350Mbit/s lifeboat_at a1 config show
 write_live a1 web 1
 lifeboat_at a1 evacuate --from a1 --to B --vm web --yes
 expect_runs_with b1 web 1
@@ -80,13 +89,13 @@ echo "== the last host continues its old replica"
 protect db
 upgrade a1
 await_cluster
-eventually says b1 doctor '.ownership | .older_hosts + .pending_guarantees == []'
 write_live a1 db 7
 before=$(sent_mib)
-old=$(contents b1 "$(replica_file b1 db.qcow2)") first=$(latest_point b1 db)
-protect db --keep-recent 1
+old=$(contents b1 "$(replica_file b1 db.qcow2)") last=$(latest_point b1 db)
+protect db
 expect_below "MiB sent by the round" $(($(sent_mib) - before)) 8
-expect_equal "the first recovery point" "$(point_contents b1 db "$first")" "$old"
+expect_equal "the last point of the old release" "$(point_contents b1 db "$last")" "$old"
+expect_equal "the oldest point" "$(point_contents b1 db "$oldest_time")" "$oldest"
 for host in "${HOSTS[@]}"; do has_no_alarm "$host"; done
 lose b1 a1
 eventually misses a2 a1
