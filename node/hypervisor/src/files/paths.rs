@@ -15,6 +15,9 @@ use rustix::{
 use super::{at, if_present};
 
 /// The path with all links followed. Its last components need not exist, but must be plain names.
+///
+/// A link still leads to its file when that is gone, as a departed VM's disk is. The file's directory must exist then,
+/// since its file system may only be unmounted.
 pub(crate) fn resolve(path: &Path) -> io::Result<PathBuf> {
     let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidInput, why);
     if !path.is_absolute() {
@@ -24,7 +27,13 @@ pub(crate) fn resolve(path: &Path) -> io::Result<PathBuf> {
         return Ok(resolved);
     }
     match (path.parent(), path.components().next_back()) {
-        _ if path.is_symlink() => Err(invalid("a symbolic link points to nothing")),
+        (Some(parent), _) if path.is_symlink() => match parent.join(path.read_link()?) {
+            target if directory(&target).is_dir() => resolve(&target),
+            _ => Err(invalid("a symbolic link points into a missing directory")),
+        },
+        (Some(parent), _) if parent.is_symlink() && !parent.exists() => {
+            Err(invalid("a symbolic link points to a missing directory"))
+        }
         (Some(parent), Some(Component::Normal(name))) => Ok(resolve(parent)?.join(name)),
         _ => Err(invalid("the path has `..` after a missing directory")),
     }
@@ -103,11 +112,16 @@ mod tests {
         let pool = top.join("pool");
         fs::create_dir(&pool).unwrap();
         symlink(&top, pool.join("out")).unwrap();
-        symlink(top.join("missing"), pool.join("dangling")).unwrap();
+        symlink("../missing", pool.join("departed")).unwrap();
+        symlink("departed", pool.join("twice")).unwrap();
+        symlink(top.join("missing/disk"), pool.join("dangling")).unwrap();
+        symlink("loop", pool.join("loop")).unwrap();
+        assert_eq!(resolve(&pool.join("twice")).unwrap(), top.join("missing"));
         assert_eq!(resolve(&pool.join("new/disk")).unwrap(), pool.join("new/disk"));
         assert_eq!(resolve(&pool.join("out/disk")).unwrap(), top.join("disk"));
         assert_eq!(resolve(&pool.join("../disk")).unwrap(), top.join("disk"));
-        for refused in [pool.join("new/../../disk"), pool.join("dangling"), "disk".into()] {
+        let refused = ["new/../../disk", "dangling", "departed/disk", "departed/new/disk", "loop"];
+        for refused in refused.map(|it| pool.join(it)).into_iter().chain(["disk".into()]) {
             assert!(resolve(&refused).is_err(), "{refused:?}");
         }
     }
