@@ -123,7 +123,8 @@ impl NodeIdentity {
             .mode(0o600)
             .open(path)
             .map_err(failed)?;
-        file.write_all(&self.to_protobuf()).and_then(|()| file.sync_all()).map_err(|cause| {
+        let written = file.write_all(&self.to_protobuf()).and_then(|()| file.sync_all());
+        written.and_then(|()| lifeboat_store::sync_parent(path)).map_err(|cause| {
             let _ = std::fs::remove_file(path);
             failed(cause)
         })

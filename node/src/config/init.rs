@@ -138,7 +138,7 @@ pub(crate) fn init_at(
     let absolute = std::path::absolute(&key_file).map_err(|cause| failed(&key_file, cause))?;
     Source::check(&config_file, &text(&absolute), |_, _| Vec::new()).map_err(InitError::Unsound)?;
 
-    fs::create_dir_all(dir).map_err(|cause| failed(dir, cause))?;
+    lifeboat_store::create_directory(dir, 0o777).map_err(|cause| failed(dir, cause))?;
     let dir = dir.canonicalize().map_err(|cause| failed(dir, cause))?;
     let (config_file, key_file) = (dir.join(FILE_NAME), dir.join(KEY_FILE_NAME));
     let text = text(&key_file);
@@ -175,7 +175,8 @@ fn list(problems: &[Problem]) -> String {
 pub(super) fn write_new(path: &Path, text: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?;
     file.write_all(text.as_bytes())?;
-    file.sync_all()
+    file.sync_all()?;
+    lifeboat_store::sync_parent(path)
 }
 
 #[cfg(test)]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -105,9 +104,9 @@ impl Applicant {
         let alone = render(name, &key_file, options, &Shared::new(&own, options));
         Source::check(&config_file, &alone, |_, _| Vec::new()).map_err(InitError::Unsound)?;
 
-        fs::create_dir_all(&dir).map_err(|cause| failed(&dir, cause))?;
+        lifeboat_store::create_directory(&dir, 0o777).map_err(|cause| failed(&dir, cause))?;
         let state_dir = &options.state_dir;
-        let made = fs::DirBuilder::new().recursive(true).mode(0o751).create(state_dir);
+        let made = lifeboat_store::create_directory(state_dir, 0o751);
         made.and_then(|()| Ok(rustix::fs::access(state_dir, rustix::fs::Access::WRITE_OK)?))
             .map_err(|cause| failed(state_dir, cause))?;
         if made_key {

@@ -1,4 +1,4 @@
-//! Looks for unreadable files in `state_dir` and `run_dir`, for `status`, `doctor` and the log.
+//! Looks for unreadable files in `state_dir` and `run_dir`, and for a disk that takes no writes, for `status`, `doctor` and the log.
 //!
 //! The same scan lets the hypervisor driver take up a repaired record, so that no restart is needed.
 
@@ -20,7 +20,7 @@ use crate::{
         address::Resolved,
         members::{Stored, store},
     },
-    drivers::replicas::kept,
+    drivers::{replicas::kept, writable},
     gate::Gate,
     legible,
 };
@@ -57,6 +57,7 @@ fn scan(config: &Config, hypervisor: &dyn Hypervisor) -> Vec<Finding> {
     let state_dir = &config.state_dir;
     let mut findings = hypervisor.preflight().map(|it| it.check_records()).unwrap_or_default();
     findings.extend(kept::unreadable(&state_dir.join("kept")));
+    findings.extend(writable::check(config));
     // These block no migration.
     let others = [
         (

@@ -1,9 +1,7 @@
 //! Bringing the daemon up.
 
 use std::{
-    fs,
     net::{Ipv4Addr, SocketAddr},
-    os::unix::fs::DirBuilderExt,
     path::Path,
     sync::Arc,
 };
@@ -42,6 +40,7 @@ use crate::{
         journal::{JournalState, JournalWriter, open_in_time},
         replicas::{Decider, Service},
         transport::{self, Limits},
+        writable,
     },
     identity::NodeIdentity,
 };
@@ -68,6 +67,13 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (_read_only, queries) = access.read_group.map(bind).transpose()?.unzip();
     let (commands, oversight) = Commands::new(access.trust);
     let (journal, incarnation, records) = open_in_time(config.journal_file()).await?;
+    // The reserve must be known before the stores are first written. The scan below reports any problem.
+    let (own, journal_file) = (Arc::clone(&config), config.journal_file());
+    tokio::task::spawn_blocking(move || {
+        writable::check(&own);
+        lifeboat_store::reserve::allow_growth(&journal_file);
+    })
+    .await?;
     let peers = Peers::new(&config);
     let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let network = lifeboat_carrier::PriorityThread::start("transport")
@@ -156,10 +162,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
 fn make_private(directory: &Path) -> anyhow::Result<()> {
     // The moves' sockets may have to be reached by the hypervisor's own user: searchable by all,
     // listable by the owner and the group.
-    fs::DirBuilder::new()
-        .recursive(true)
-        .mode(0o751)
-        .create(directory)
+    lifeboat_store::create_directory(directory, 0o751)
         .with_context(|| format!("cannot make the directory {}", directory.display()))
 }
 

@@ -16,3 +16,4 @@ pub(crate) mod replicas;
 pub(crate) mod requests;
 pub(crate) mod segments;
 pub mod transport;
+pub(crate) mod writable;

@@ -7,13 +7,30 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::Error;
+use crate::{
+    Error,
+    reserve::{Reserve, is_full},
+};
 
 /// Replaces a file atomically and durably, by way of `PATH.new`. Creates missing directories with mode 0700.
 pub fn replace(path: &Path, contents: &[u8], mode: u32) -> Result<(), Error> {
+    replace_plainly(path, contents, mode).map_err(|error| Error::writing(path, error))
+}
+
+/// As [`replace`], but uses the [reserve](crate::reserve) if the file system is full. For what a migration needs.
+pub fn replace_from_reserve(path: &Path, contents: &[u8], mode: u32) -> Result<(), Error> {
+    let plainly = || replace_plainly(path, contents, mode);
+    let replaced = plainly().or_else(|error| match is_full(&error).then(|| Reserve::of(path)) {
+        Some(Some(reserve)) => reserve.replace(path, contents, mode, plainly),
+        _ => Err(error),
+    });
+    replaced.map_err(|error| Error::writing(path, error))
+}
+
+fn replace_plainly(path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
     let new = path.with_added_extension("new");
     let replace = || {
-        create_directory(parent(path))?;
+        create_directory(parent(path), 0o700)?;
         // A leftover may be a link, or open in another process. If it stays, the next step fails.
         let _ = fs::remove_file(&new);
         let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
@@ -26,7 +43,10 @@ pub fn replace(path: &Path, contents: &[u8], mode: u32) -> Result<(), Error> {
         fs::rename(&new, path)?;
         sync_parent(path)
     };
-    replace().map_err(|error| Error::writing(path, error))
+    replace().inspect_err(|_| {
+        // It may hold space that the next attempt needs.
+        let _ = fs::remove_file(&new);
+    })
 }
 
 /// The entries of a directory, sorted. A missing directory has none.
@@ -38,7 +58,11 @@ pub fn list(directory: &Path) -> Result<Vec<PathBuf>, Error> {
 }
 
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
-    let removed = fs::remove_file(path).and_then(|()| sync_parent(path));
+    let recycled = Reserve::of(path).map_or(Ok(false), |reserve| reserve.recycle(path));
+    let removed = recycled.and_then(|is_done| match is_done {
+        true => Ok(()),
+        false => fs::remove_file(path).and_then(|()| sync_parent(path)),
+    });
     removed.map_err(|error| Error::writing(path, error))
 }
 
@@ -55,20 +79,22 @@ pub(crate) fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option
     .map_err(|error| Error::reading(path, error))
 }
 
-fn create_directory(directory: &Path) -> io::Result<()> {
-    if directory.try_exists()? {
+/// Creates a directory and its missing parents durably.
+pub fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
+    if directory.is_dir() || directory == Path::new("") {
         return Ok(());
     }
-    create_directory(parent(directory))?;
+    create_directory(parent(directory), mode)?;
     // Recursive, so that it succeeds if another thread was faster.
-    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    DirBuilder::new().recursive(true).mode(mode).create(directory)?;
     sync_parent(directory)
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
+/// Makes a new, renamed or removed name durable.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent(path))?.sync_all()
 }
 
-fn parent(path: &Path) -> &Path {
+pub(crate) fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."))
 }

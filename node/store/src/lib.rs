@@ -12,6 +12,7 @@
 
 mod disk;
 mod error;
+pub mod reserve;
 #[cfg(feature = "testing")]
 pub mod testing;
 #[cfg(test)]
@@ -21,7 +22,7 @@ use std::{fs, io, path::Path};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-pub use disk::{list, replace};
+pub use disk::{create_directory, list, replace, replace_from_reserve, sync_parent};
 pub use error::{Cause, Error};
 
 /// The mode of a file that only its owner may read.
@@ -63,10 +64,10 @@ pub fn read<T: Format>(path: &Path) -> Result<Option<T>, Error> {
     file.map(|file| decode(&file).map_err(|cause| Error::new(path, cause))).transpose()
 }
 
-/// Stores a record as [`replace`] does, unless an unreadable file is in its place.
+/// Stores a record as [`replace_from_reserve`] does, unless an unreadable file is in its place.
 pub fn write<T: Format>(path: &Path, record: &T, mode: u32) -> Result<(), Error> {
     read::<T>(path)?;
-    replace(path, &encode(record).map_err(|error| Error::writing(path, error))?, mode)
+    replace_from_reserve(path, &encode(record).map_err(|error| Error::writing(path, error))?, mode)
 }
 
 /// Deletes a record, if there is one, unless it is unreadable.

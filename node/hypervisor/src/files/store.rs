@@ -12,8 +12,14 @@ use lifeboat_store::{Cause, Error, Format, PRIVATE};
 use crate::VmId;
 
 /// Replaces a file that only its owner may read, since definitions hold passwords.
+///
+/// A definition may use the reserve of a full disk, since its VM cannot leave without it. Device state may not: every
+/// round writes that anew, and would leave nothing for an evacuation.
 pub(crate) fn write_private(path: &Path, contents: &[u8]) -> io::Result<()> {
-    Ok(lifeboat_store::replace(path, contents, PRIVATE)?)
+    Ok(match path.extension().is_some_and(|it| it == "xml") {
+        true => lifeboat_store::replace_from_reserve(path, contents, PRIVATE),
+        false => lifeboat_store::replace(path, contents, PRIVATE),
+    }?)
 }
 
 /// An unreadable record and its VM; `None` for a directory, which concerns every VM.

@@ -22,6 +22,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::thread;
 
+use lifeboat_store::reserve;
 use redb::backends::InMemoryBackend;
 use redb::{
     Database, DatabaseError, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition,
@@ -144,7 +145,8 @@ impl Journal {
             }
         };
         if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory).map_err(failed("make the directory of"))?;
+            lifeboat_store::create_directory(directory, 0o777)
+                .map_err(failed("make the directory of"))?;
         }
         let lock = OpenOptions::new()
             .write(true)
@@ -231,7 +233,19 @@ impl Journal {
 
     /// Makes all changes durable together, in order, or none of them.
     pub fn commit(&mut self, changes: &[Change]) -> Result<(), JournalError> {
-        self.with_store("write", |store| write(store.begin_write()?, changes))
+        loop {
+            let mut is_full = false;
+            let written = self.with_store("write", |store| {
+                write(store.begin_write()?, changes).inspect_err(|error| {
+                    is_full = matches!(error, redb::Error::Io(it) if reserve::is_full(it));
+                })
+            });
+            let repeats = is_full && reserve::release(&self.path);
+            reserve::allow_growth(&self.path);
+            if !repeats {
+                return written;
+            }
+        }
     }
 
     /// Sets one record.

@@ -50,12 +50,14 @@ impl Snapshot {
     }
 
     /// What a migration needs on this host, and whether it works.
-    pub(super) fn components(&self) -> [(&'static str, bool); 3] {
+    pub(super) fn components(&self) -> [(&'static str, bool); 4] {
         let status = &self.view.status;
+        let mut problems = self.view.daemon_problems.iter().filter_map(|text| codes::split(text));
         [
             ("hypervisor", status.hypervisor_down.is_none()),
             ("journal", status.journal_failed.is_none()),
             ("carrier", status.carrier_up),
+            ("state", problems.all(|(_, code)| code != crate::drivers::writable::CODE)),
         ]
     }
 }
