@@ -32,6 +32,7 @@ const RULES: &[(&str, &str)] = &[
     ("cli/demo.rs", "demo"),
     ("cli/args/", "demo::DemoOptions"),
     // Findings are plain data, sent as the hypervisor reports them.
+    ("api/at_risk.rs", "lifeboat_hypervisor::preflight"),
     ("api/checks.rs", "lifeboat_hypervisor::preflight"),
     ("api/diagnosis.rs", "lifeboat_hypervisor::preflight"),
     // Formulas, wording and constants that must match the protocol's.
@@ -41,6 +42,8 @@ const RULES: &[(&str, &str)] = &[
     ("cli/status/differences.rs", "lifeboat_hypervisor::preflight::Finding"),
     // `doctor` also works without a daemon.
     ("cli/doctor.rs", "drivers::preflight::ports lifeboat_hypervisor::preflight"),
+    // `cleanup` runs after the daemon has stopped.
+    ("cli/cleanup.rs", "drivers::hypervisor::withdraw lifeboat_hypervisor::withdrawal"),
     // `join` runs before this host has a daemon.
     ("cli/membership/join.rs", "drivers::membership"),
     // libvirt's hook runs before the daemon.

@@ -32,7 +32,63 @@ pub struct Settings {
     pub mappings: BTreeMap<String, Mapping>,
     /// What this host accepts.
     pub confinement: crate::confinement::Confinement,
+    /// The shared storage that outlasts this host's site.
+    pub survives: Vec<Surviving>,
 }
+
+/// Storage that the operator has declared to survive the loss of a site.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Surviving {
+    /// All that another site reaches too.
+    All,
+    /// A directory with everything below it, or one file or device.
+    Directory(PathBuf),
+    /// A storage pool of libvirt, or else a Ceph pool.
+    Pool(String),
+    /// The server of a network disk or of an NFS or SMB mount, spelled as it is there.
+    Server(String),
+}
+
+/// A disk, or an image in its chain, that is not copied to another site and may fail with its own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DiskAtRisk {
+    /// The guest's name for the disk. `None` for other data, such as firmware variables.
+    pub target: Option<String>,
+    /// Its path or address at the source.
+    pub source: String,
+    /// The source's site.
+    pub site: String,
+}
+
+impl DiskAtRisk {
+    /// What to tell the operator.
+    pub fn warning(&self) -> Finding {
+        let site = &self.site;
+        Finding::warning(
+            "storage-at-risk",
+            format!(
+                "{self} is on shared storage, so it is not copied and may fail with site {site}"
+            ),
+            format!(
+                "move it to a local disk, or, if its storage survives that site, declare so with `lifeboat config set --site {site} storage.survives=...`"
+            ),
+        )
+    }
+}
+
+impl std::fmt::Display for DiskAtRisk {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.target {
+            Some(target) => write!(f, "{target} ({})", self.source),
+            None => f.write_str(&self.source),
+        }
+    }
+}
+
+/// By VM, and then by the source host of its migration.
+pub type DisksAtRisk = BTreeMap<VmId, BTreeMap<String, Vec<DiskAtRisk>>>;
 
 impl Default for Settings {
     fn default() -> Self {
@@ -43,6 +99,7 @@ impl Default for Settings {
             directories: vec!["/var/lib/libvirt/images".into(), "/var/lib/libvirt/boot".into()],
             mappings: BTreeMap::new(),
             confinement: Default::default(),
+            survives: Vec::new(),
         }
     }
 }
@@ -199,6 +256,9 @@ pub struct Assessment {
     /// The bytes that the replicas of each site with a quota may still take.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub quota_left: BTreeMap<String, u64>,
+    /// The disks that may fail with the source's site. Each has a warning among the findings.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disks_at_risk: Vec<DiskAtRisk>,
 }
 
 impl Assessment {
@@ -264,6 +324,11 @@ pub trait Preflight: Send + Sync {
     /// Destination: whether an incoming VM may write to storage that its source can write to as well.
     fn shares_disks(&self, _vm: VmId) -> bool {
         true
+    }
+
+    /// What the last migrations to and from this host have left at risk. Survives restarts. Does not touch the disk.
+    fn disks_at_risk(&self) -> DisksAtRisk {
+        DisksAtRisk::new()
     }
 
     /// Cleans up after a VM's migration, whatever its outcome: releases reserved space, and keeps or rolls back files.

@@ -3,6 +3,7 @@
 //! One request, one answer, except [`Request::Events`] with `follow`, which goes on. Every field
 //! that is a quantity names its unit.
 
+pub(crate) mod at_risk;
 pub(crate) mod checks;
 pub(crate) mod demo;
 pub(crate) mod diagnosis;

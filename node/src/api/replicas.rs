@@ -87,6 +87,9 @@ pub(crate) struct Changed {
     /// What the operator should know about them.
     #[serde(default)]
     pub(crate) warnings: Vec<String>,
+    /// Their disks that no recovery point holds, and that may fail with their site. Each has a warning.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) disks_at_risk: Vec<super::at_risk::AtRiskInfo>,
     /// Why others were not changed.
     pub(crate) failures: Vec<String>,
 }

@@ -26,6 +26,9 @@ pub(crate) struct FullReport {
     /// The command fills it in, for the restarted and recovered VMs that have a readiness check.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) services: Vec<super::points::ServiceInfo>,
+    /// The command fills it in.
+    #[serde(flatten)]
+    pub(crate) at_risk: Option<super::at_risk::AtRisk>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -40,6 +40,10 @@ pub(crate) enum SteeringRequest {
     WayBack { vms: Vec<Returning> },
     /// Answer: a [`super::MovedInfo`] for each VM of the evacuation that a reachable source has yet to undefine.
     StaleDefinitions { id: String },
+    /// Answer: [`super::at_risk::AtRisk`].
+    DisksAtRisk { id: String },
+    /// Answer: the names of the reachable hosts whose release does not know `storage.survives`.
+    HostsWithoutSurvives {},
     /// Answer: [`Adjusted`]. Without `id`, all active evacuations.
     Adjust {
         id: Option<String>,
@@ -124,8 +128,15 @@ impl Choices {
 }
 
 impl SteeringRequest {
-    pub(crate) const OPS: [&str; 5] =
-        ["restore", "restore_all", "way_back", "stale_definitions", "adjust"];
+    pub(crate) const OPS: [&str; 7] = [
+        "restore",
+        "restore_all",
+        "way_back",
+        "stale_definitions",
+        "disks_at_risk",
+        "hosts_without_survives",
+        "adjust",
+    ];
 }
 
 impl Setting {

@@ -197,7 +197,7 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
     loop {
         let mut pause = EVERY;
         match daemon.ask::<FullReport>(&Request::Report { id: Some(id.to_owned()) }).await {
-            Ok(full) => {
+            Ok(mut full) => {
                 if lost_at.take().is_some() {
                     display.remark("Reconnected to the daemon.")?;
                 }
@@ -218,6 +218,7 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                     pause = NEAR_THE_END;
                 } else if verdict != Verdict::GoesOn {
                     let differences = differences::settled(daemon).await?;
+                    super::report::at_risk::add_to(&mut full, daemon).await;
                     return Ok(End::Over { full: Box::new(full), verdict, differences, cleanup });
                 }
             }

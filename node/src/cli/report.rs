@@ -1,5 +1,6 @@
 //! `lifeboat report`: how an evacuation went so far, measured against physics.
 
+pub(super) mod at_risk;
 mod measures;
 mod summary;
 
@@ -26,13 +27,14 @@ use summary::{has_ended, not_heard};
 
 /// Asks and prints, or follows.
 pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failure> {
-    let full = fetch(daemon, args.id.clone()).await?;
+    let mut full = fetch(daemon, args.id.clone()).await?;
     if args.follow {
         let interrupt = follow::Interrupt::catch()?;
         return follow::to_the_end(daemon, &full.report.evacuation.id, args.client.json, interrupt)
             .await
             .map(drop);
     }
+    at_risk::add_to(&mut full, daemon).await;
     if args.client.json { print_json(&json(&full)) } else { print(&render(&full)) }
 }
 

@@ -1,10 +1,10 @@
-//! `[storage]` and `[[mapping]]`: where arriving files may be written, and which names change between sites.
+//! `[storage]` and `[[mapping]]`: where arriving files may be written, which storage survives the site, and which names change between sites.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Component, PathBuf};
 
-use lifeboat_hypervisor::preflight::{Mapping, Settings};
+use lifeboat_hypervisor::preflight::{Mapping, Settings, Surviving};
 
 use super::check::entries::{required, scalar, texts};
 use super::check::values::{parse_path, parse_site};
@@ -36,6 +36,10 @@ impl RawStorage {
             }
             entry => settings.directories = texts(entry, problems, parse_directory),
         }
+        settings.survives = match self.storage.take("survives") {
+            Some(Entry { value: Value::List(list), .. }) if list.is_empty() => Vec::new(),
+            entry => texts(entry, problems, parse_surviving).into_iter().flatten().collect(),
+        };
         self.storage.finish(problems);
 
         let mut lines = BTreeMap::new();
@@ -106,6 +110,20 @@ pub(super) fn parse_directory(text: &str) -> Result<PathBuf, String> {
     Ok(path.components().collect())
 }
 
+/// `None` for `none`, with which a site overrides the cluster's value.
+fn parse_surviving(text: &str) -> Result<Option<Surviving>, String> {
+    let is_name =
+        |name: &str| !name.is_empty() && !name.contains(['/', ',']) && name.trim() == name;
+    Ok(Some(match text.split_once(':') {
+        _ if text == "none" => return Ok(None),
+        _ if text == "all" => Surviving::All,
+        _ if text.starts_with('/') => Surviving::Directory(parse_directory(text)?),
+        Some(("pool", name)) if is_name(name) => Surviving::Pool(name.into()),
+        Some(("server", name)) if is_name(name) => Surviving::Server(name.into()),
+        _ => return Err("write pool:NAME, server:HOST, an absolute path, all or none".into()),
+    }))
+}
+
 fn parse_interface(text: &str) -> Result<String, String> {
     let forbidden = |c: char| c == '/' || c.is_whitespace() || c.is_control();
     if text.is_empty() || text.len() > MAX_INTERFACE_BYTES || text.contains(forbidden) {
@@ -157,6 +175,21 @@ mod tests {
     }
 
     #[test]
+    fn reads_the_storage_that_survives() {
+        let read = |list: &str| load(&format!("[storage]\nsurvives = [{list}]")).unwrap().survives;
+        assert_eq!(
+            read("'pool:ceph', 'server:fd00::1', '/mnt/metro/', 'all'"),
+            [
+                Surviving::Pool("ceph".into()),
+                Surviving::Server("fd00::1".into()),
+                Surviving::Directory("/mnt/metro".into()),
+                Surviving::All
+            ]
+        );
+        assert_eq!([read(""), read("'none'")], [[], []]);
+    }
+
+    #[test]
     fn a_configuration_without_a_file_has_defaults() {
         let text = text("[hypervisor]\ncopy_storage = 'auto'");
         let config = Config::parse(Path::new("/nonexistent"), &text).unwrap();
@@ -173,6 +206,7 @@ mod tests {
             ("[hypervisor]\ncopy_storage = 'yes'".into(), 3, "\"auto\", true or false"),
             ("[storage]\ndirectories = ['/']".into(), 3, "below /"),
             ("[storage]\ndirectories = ['/a/../etc']".into(), 3, "must not contain"),
+            ("[storage]\nsurvives = ['ceph']".into(), 3, "pool:NAME"),
             ("[[mapping]]\nsite = 'z'".into(), 3, "there are a"),
             ("[[mapping]]".into(), 2, "has no site"),
             (mapping(&mapping("")), 4, "in line 2"),

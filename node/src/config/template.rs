@@ -101,6 +101,8 @@ direct = {direct}
 # Where arriving files may be written, besides libvirt's storage pools.
 # [storage]
 # directories = ["/var/lib/libvirt/images", "/var/lib/libvirt/boot"]
+# The shared storage that outlasts this site. Disks on other shared storage get a warning.
+# survives = ["pool:metro", "server:nas.example.com", "/mnt/metro"]
 
 # Names that differ at a destination site: source name first, then its replacement.
 # [[mapping]]

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// An unknown request counts as a change.
-const QUERIES: [&str; 17] = [
+const QUERIES: [&str; 19] = [
     "status",
     "vms",
     "plan",
@@ -39,6 +39,8 @@ const QUERIES: [&str; 17] = [
     "evacuation_times",
     "way_back",
     "stale_definitions",
+    "disks_at_risk",
+    "hosts_without_survives",
     "plan-removal",
     "unconfirmed",
     "settings",

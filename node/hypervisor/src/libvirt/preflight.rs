@@ -14,10 +14,10 @@ use crate::{
         },
         host::{describe, host_checks},
         migration::conclude::conclude,
-        needs::Manifest,
+        needs::{Manifest, exposure::Exposure},
         records::arrival::Absence,
     },
-    preflight::{Assessment, Finding, PROBE_SECONDS, Preflight, Requirements},
+    preflight::{Assessment, DisksAtRisk, Finding, PROBE_SECONDS, Preflight, Requirements},
 };
 
 /// What a source tells a destination that is to assess its VM.
@@ -27,6 +27,8 @@ struct Offer {
     manifest: Manifest,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     way_back: Vec<Finding>,
+    #[serde(default)]
+    exposure: Option<Exposure>,
 }
 
 #[async_trait::async_trait]
@@ -58,9 +60,8 @@ impl Preflight for LibvirtHypervisor {
     }
 
     fn check_records(&self) -> Vec<Finding> {
-        self.host
-            .records
-            .refresh(|vm| self.host.listed.vm(vm).map_or(vm.to_string(), |known| known.name))
+        let name = |vm| self.host.listed.vm(vm).map_or(vm.to_string(), |known| known.name);
+        self.host.records.refresh(name).into_iter().chain(self.host.at_risk.refresh()).collect()
     }
 
     async fn requirements(&self, vm: VmId) -> Result<Requirements, HypervisorError> {
@@ -85,7 +86,8 @@ impl Preflight for LibvirtHypervisor {
                 // These are only warnings, which must not keep the VM from leaving.
                 let way_back = admission::confinement::review_return(host, connection, &manifest)
                     .unwrap_or_default();
-                serde_json::to_value(Offer { manifest, way_back })
+                let exposure = Some(describe::exposure(host, &manifest)?);
+                serde_json::to_value(Offer { manifest, way_back, exposure })
                     .map(Some)
                     .map_err(|error| Failure::Refused(error.to_string()))
             },
@@ -103,8 +105,8 @@ impl Preflight for LibvirtHypervisor {
 
     async fn assess(&self, requirements: Requirements) -> Result<Assessment, HypervisorError> {
         let what = "check whether a VM can run here";
-        let Offer { manifest, way_back } =
-            serde_json::from_value(requirements.manifest).map_err(|error| {
+        let Offer { manifest, way_back, exposure } = serde_json::from_value(requirements.manifest)
+            .map_err(|error| {
                 refused(what, format!("{error}; run the same lifeboat version on both hosts"))
             })?;
         let assessed = self.host.client.on_storage_once(
@@ -114,6 +116,9 @@ impl Preflight for LibvirtHypervisor {
             move |host, connection| {
                 let mut assessment = admission::decide(host, connection, &manifest)?.assessment;
                 assessment.way_back.extend(way_back);
+                if let Some(exposure) = exposure {
+                    exposure.add_to(&mut assessment, &manifest, &host.settings().site);
+                }
                 assessment.quota_left = super::replicas::quota::left(host);
                 Ok(assessment)
             },
@@ -137,6 +142,10 @@ impl Preflight for LibvirtHypervisor {
 
     fn shares_disks(&self, vm: VmId) -> bool {
         !self.host.records.is_independent(vm)
+    }
+
+    fn disks_at_risk(&self) -> DisksAtRisk {
+        self.host.at_risk.all()
     }
 
     fn unconcluded(&self) -> Vec<VmId> {

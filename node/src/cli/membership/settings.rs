@@ -3,11 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use lifeboat_protocol::problem;
 use serde_json::json;
 
 use crate::api::{
     membership::MembershipRequest,
     settings::{Origin, SettingInfo, Settings, State},
+    steering::SteeringRequest,
 };
 use crate::cli::{
     args::ClientArgs,
@@ -23,10 +25,11 @@ Examples:
   lifeboat config show
   lifeboat config set link.a.b.ceiling=400Mbit/s mapping.b.bridges.br0=br1
   lifeboat config set --site a power.ups=rack1@10.0.0.5 power.evacuate_after=2m power.evacuate_to=b
+  lifeboat config set --site a storage.survives=pool:metro,server:nas.example.com
   lifeboat config unset site.a.protect.to
   lifeboat config apply shared.toml
 
-The tables link, mapping, replication, monitoring, power and protect can be shared. A host's file goes \
+The tables link, mapping, replication, monitoring, power and protect, and storage.survives, can be shared. A host's file goes \
 before its site's values, and those before the cluster's. Write a list with commas.
 
 Exit status:
@@ -122,6 +125,7 @@ impl ConfigCommand {
             _ => format!("{prefix}{key}"),
         };
         let values = values.into_iter().map(|(key, value)| (scoped(key), value)).collect();
+        refuse_if_unknown(&daemon, &values).await?;
         submit(
             &daemon,
             MembershipRequest::ChangeSettings { values, dry_run: args.dry_run },
@@ -129,6 +133,23 @@ impl ConfigCommand {
         )
         .await
     }
+}
+
+/// A host that does not know a shared setting fails `doctor` until it is upgraded.
+async fn refuse_if_unknown(daemon: &Daemon, values: &Values) -> Result<(), Failure> {
+    if !values.iter().any(|(key, value)| value.is_some() && key.ends_with("storage.survives")) {
+        return Ok(());
+    }
+    let older: Vec<String> = daemon.ask(&SteeringRequest::HostsWithoutSurvives {}).await?;
+    if older.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::NotDone(problem!(
+        VersionIncompatible,
+        "the release on {} does not know storage.survives, so nothing was changed; upgrade first, or \
+         set it in the files of the upgraded hosts",
+        older.join(", ")
+    )))
 }
 
 async fn submit(daemon: &Daemon, request: MembershipRequest, as_json: bool) -> Result<(), Failure> {

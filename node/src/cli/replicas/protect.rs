@@ -5,7 +5,10 @@ use lifeboat_protocol::codes::Code;
 
 use super::{ChosenArgs, fail_with, request, wait};
 use crate::{
-    api::replicas::{Changed, Keep, Protect, ReplicaInfo, ReplicaRequest},
+    api::{
+        at_risk::AtRiskInfo,
+        replicas::{Changed, Keep, Protect, ReplicaInfo, ReplicaRequest},
+    },
     cli::{
         args::{ClientArgs, values::name},
         connect::Daemon,
@@ -31,7 +34,8 @@ Examples:
 
 The first round copies the VM's disks to a host that could run it; later rounds send what has changed. \
 An evacuation then sends only the last changes, and `lifeboat recover` can start the VM if its host is lost. \
-A VM has no recovery point until its first round completes.
+A VM has no recovery point until its first round completes. Disks on shared storage are not replicated; a warning \
+names them, unless the setting storage.survives declares that they outlast their site.
 
 For a VM that is protected already, this changes the given settings and starts a round. \
 Replication continues if this command is interrupted.
@@ -158,7 +162,12 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
     if args.wait || args.verify {
         let (all, mut of_contents) = (std::mem::take(&mut changed.replicas), Vec::new());
         for (one, round) in wait::for_rounds(daemon, all).await {
-            match round.map(|()| if args.verify { verdict(&one) } else { Ok(completed(&one)) }) {
+            let lacks = lacking(&one, &changed.disks_at_risk);
+            let outcome = |()| match args.verify {
+                true => verdict(&one, &lacks),
+                false => Ok(completed(&one, &lacks)),
+            };
+            match round.map(outcome) {
                 Ok(Ok(text)) => say(&text)?,
                 Ok(Err(problem)) => of_contents.push(problem),
                 Err(problem) => changed.failures.push(problem),
@@ -179,16 +188,28 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
     fail_with(&changed.failures, Code::ProtectFailed)
 }
 
-fn completed(one: &ReplicaInfo) -> String {
+/// Empty, or a clause that names the disks that the replica does not hold.
+fn lacking(one: &ReplicaInfo, at_risk: &[AtRiskInfo]) -> String {
+    let own = at_risk.iter().filter(|it| it.id == one.id).map(|it| it.disk.to_string());
+    own.reduce(|all, one| all + ", " + &one)
+        .map(|all| format!("it does not hold {all}"))
+        .unwrap_or_default()
+}
+
+fn completed(one: &ReplicaInfo, lacks: &str) -> String {
+    if !lacks.is_empty() {
+        return format!("{} has only a partial recovery point: {lacks}.", one.name);
+    }
     let figures = one
         .last_round
         .map(|round| format!(": {} sent in {}", size(round.sent_bytes), time(round.duration_ms)));
     format!("{} has a new recovery point{}.", one.name, figures.unwrap_or_default())
 }
 
-fn verdict(one: &ReplicaInfo) -> Result<String, Problem> {
+fn verdict(one: &ReplicaInfo, lacks: &str) -> Result<String, Problem> {
     let replica = title(one);
     match one.last_round.and_then(|round| round.repaired_bytes) {
+        Some(0) if !lacks.is_empty() => Ok(format!("The {replica} is undamaged, but {lacks}.")),
         Some(0) => Ok(format!("The {replica} matched its disks.")),
         Some(bytes) => Err(Problem::new(
             Code::ReplicaDamaged,

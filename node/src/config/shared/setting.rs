@@ -4,14 +4,15 @@ use std::{collections::BTreeMap, fmt, path::Path, str::FromStr};
 
 use toml::{Table, Value};
 
-const SECTIONS: [(&str, &str); 4] = [
+const SECTIONS: [(&str, &str); 5] = [
     ("replication", "ceiling boot_without_peers"),
     ("monitoring", "listen readiness_interval"),
     ("power", "ups min_supplies evacuate_after evacuate_from evacuate_to restart shutdown_wait"),
     ("protect", "to every keep_recent keep_hourly keep_daily"),
+    ("storage", "survives"),
 ];
 /// Their values are lists, written with commas.
-const LISTS: [&str; 5] = ["ups", "evacuate_from", "evacuate_to", "routed", "separate"];
+const LISTS: [&str; 6] = ["survives", "ups", "evacuate_from", "evacuate_to", "routed", "separate"];
 
 /// A key such as `link.a.b.ceiling`, `mapping.b.bridges.br0` or `site.a.power.ups`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,14 +70,14 @@ impl FromStr for Setting {
             }
             (_, Some(keys)) => {
                 return refused(&format!(
-                    "the keys of {} are {}",
+                    "the shared keys of {} are {}",
                     rest[0],
                     keys.replace(' ', ", ")
                 ));
             }
             _ => {
                 return refused(
-                    "only link, mapping, replication, monitoring, power and protect can; all else stays in each host's file",
+                    "only link, mapping, replication, monitoring, power, protect and storage.survives can; all else stays in each host's file",
                 );
             }
         };

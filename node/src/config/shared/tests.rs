@@ -84,6 +84,9 @@ fn a_change_is_checked_for_other_sites_and_behind_this_hosts_file() {
         ("monitoring.listen=0.0.0.0:7422", None),
         ("protect.to=b", Some("--site")),
         ("site.b.protect.to=b", Some("another site")),
+        ("site.b.storage.survives=pool:ceph,/mnt/metro", None),
+        ("site.b.storage.survives=ceph", Some("pool:NAME")),
+        ("storage.directories=/etc", Some("cannot be shared")),
         ("routes.command=/bin/true", Some("cannot be shared")),
     ] {
         let mut log = Log::default();

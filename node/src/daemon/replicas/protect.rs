@@ -29,7 +29,10 @@ use super::{
     snapshot::{self, Snapshot},
 };
 use crate::{
-    api::replicas::{Changed, Chosen, DEFAULT_EVERY_S, Protect},
+    api::{
+        at_risk::{AtRiskInfo, DiskAtRisk},
+        replicas::{Changed, Chosen, DEFAULT_EVERY_S, Protect},
+    },
     drivers::{
         hypervisor::convert,
         preflight::check_vm,
@@ -81,7 +84,8 @@ pub(super) async fn protect(
     }
     for vm in chosen.iter().filter(|vm| vm.is_named || !vm.is_pinned) {
         let stored = async {
-            let terms = with_points(placing.terms(vm, request.every_s).await?, &request, &group)?;
+            let (terms, at_risk) = placing.terms(vm, request.every_s).await?;
+            let terms = with_points(terms, &request, &group)?;
             let is_older =
                 |host: &&String| reports.get(*host).is_some_and(|it| it.holdings.is_none());
             if let Some(host) = [&vm.host, &terms.host]
@@ -97,10 +101,12 @@ pub(super) async fn protect(
             let request = Request::SetTerms { vm: vm.id, terms, verify: request.verify };
             ask::<Option<Status>>(client, &vm.host, request, WORK_WITHIN)
                 .await
+                .map(|status| (status, at_risk))
                 .map_err(|error| error.to_string())
         };
         match stored.await {
-            Ok(status) => {
+            Ok((status, at_risk)) => {
+                note_at_risk(&mut changed, vm, at_risk);
                 changed
                     .replicas
                     .extend(status.and_then(|it| list::of_source(&vm.host, &it, &reports)));
@@ -123,6 +129,26 @@ pub(super) async fn protect(
         }
     }
     Ok(changed)
+}
+
+/// The disks that a replica leaves at risk, or why they are unknown.
+type AtRisk = Result<Vec<DiskAtRisk>, String>;
+
+fn note_at_risk(changed: &mut Changed, vm: &Known, at_risk: AtRisk) {
+    let (id, name) = (vm.id.to_string(), legible::name(&vm.name));
+    match at_risk {
+        Ok(disks) => {
+            for disk in disks {
+                let info = AtRiskInfo { id: id.clone(), name: name.clone(), disk };
+                changed.warnings.push(info.warning());
+                changed.disks_at_risk.push(info);
+            }
+        }
+        Err(why) => changed.warnings.push(problem!(
+            VmUnchecked,
+            "{name}: its disks were not checked for shared storage ({why}); run `lifeboat doctor`"
+        )),
+    }
 }
 
 fn with_points(
@@ -403,8 +429,16 @@ impl Placing<'_> {
         ranking.iter().filter_map(|it| view(it.node)).collect()
     }
 
+    async fn at_risk(&self, vm: &Known, host: &String) -> AtRisk {
+        let silent = || format!("{host} does not answer");
+        self.reports.get(host).ok_or_else(silent)?;
+        let (to, deadline) = (std::slice::from_ref(host), Instant::now() + CHECKED_WITHIN);
+        let mut answers = check_vm(self.client, &vm.host, vm.id, to, deadline).await;
+        Ok(answers.remove(host).ok_or_else(silent)??.disks_at_risk)
+    }
+
     /// A VM keeps its replica's host, unless the request excludes that or it is unreachable.
-    async fn terms(&mut self, vm: &Known, every_s: Option<u64>) -> Result<Terms, String> {
+    async fn terms(&mut self, vm: &Known, every_s: Option<u64>) -> Result<(Terms, AtRisk), String> {
         let source = self.reports.get(&vm.host).zip(self.seen.host(&vm.host));
         let (report, source) =
             source.ok_or_else(|| format!("{} does not answer; try again", vm.host))?;
@@ -420,7 +454,8 @@ impl Placing<'_> {
                 .is_none_or(|it| it.contains(host) && self.reports.contains_key(host))
         };
         if before.is_some_and(|it| stays(&it.host)) {
-            return Ok(terms);
+            let at_risk = self.at_risk(vm, &terms.host).await;
+            return Ok((terms, at_risk));
         }
         let allowed = self.allowed.as_ref().ok_or("it has no replica yet; say where with --to")?;
         let named = self
@@ -445,9 +480,14 @@ impl Placing<'_> {
                     answers.get(&host.name).ok_or("it was not checked").map_err(String::from);
                 match answer
                     .and_then(Clone::clone)
-                    .and_then(|it| self.booked.book(&host.name, vm, &source.site, &it))
+                    .and_then(|it| self.booked.book(&host.name, vm, &source.site, &it).map(|()| it))
                 {
-                    Ok(()) => return Ok(terms.towards(&host.site, &host.name)),
+                    Ok(found) => {
+                        return Ok((
+                            terms.towards(&host.site, &host.name),
+                            Ok(found.disks_at_risk),
+                        ));
+                    }
                     Err(why) => {
                         first_refusal.get_or_insert(format!("at {}: {why}", host.name));
                     }

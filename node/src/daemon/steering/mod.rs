@@ -1,6 +1,7 @@
 //! Answers the requests that select VMs, restore an evacuation, or change one.
 
 mod adjust;
+mod at_risk;
 mod restore;
 pub(super) mod select;
 mod stale_definitions;
@@ -46,6 +47,10 @@ impl Handler<'_> {
             }
             Ok(SteeringRequest::StaleDefinitions { id }) => {
                 return self.stale_definitions(&id, responder);
+            }
+            Ok(SteeringRequest::DisksAtRisk { id }) => return self.disks_at_risk(&id, responder),
+            Ok(SteeringRequest::HostsWithoutSurvives {}) => {
+                return self.hosts_without_survives(responder);
             }
             Ok(SteeringRequest::Adjust { id, deadline_ms, ceiling_bytes_per_sec, link }) => self
                 .adjust(id.as_deref(), deadline_ms, ceiling_bytes_per_sec, link.as_deref())

@@ -5,7 +5,9 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use lifeboat_hypervisor::{
     Hypervisor, HypervisorError, VmId,
-    preflight::{Assessment, Finding, PROBE_SECONDS, Preflight, Requirements},
+    preflight::{
+        Assessment, DiskAtRisk, DisksAtRisk, Finding, PROBE_SECONDS, Preflight, Requirements,
+    },
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,7 +18,10 @@ use tokio::{
 
 use super::{Answers, ports};
 use crate::{
-    drivers::requests::{Client, RequestError, body::response},
+    drivers::{
+        requests::{Client, RequestError, body::response},
+        writable,
+    },
     gate::{Gate, HOOK},
     legible,
     problem::Problem,
@@ -52,6 +57,8 @@ pub(crate) enum Request {
     Assess(Requirements),
     /// To any host, with the peers that it must reach. Response: a list of [`Finding`].
     Host { peers: Vec<String> },
+    /// To any host. Response: [`DisksAtRisk`], as a list of pairs.
+    DisksAtRisk {},
 }
 
 /// Checks a VM of `source` against the hosts `to`.
@@ -78,6 +85,18 @@ pub(crate) async fn check_host(
     let mut findings: Vec<Finding> = client.call(host, Request::Host { peers }, deadline).await?;
     make_legible(&mut findings);
     Ok(findings)
+}
+
+/// What a host's last migrations have left on storage that may fail with their source site.
+pub(crate) async fn disks_at_risk(
+    client: &Client,
+    host: &str,
+    deadline: Instant,
+) -> Result<DisksAtRisk, RequestError> {
+    let pairs: Vec<_> = client.call(host, Request::DisksAtRisk {}, deadline).await?;
+    let mut all = DisksAtRisk::from_iter(pairs);
+    all.values_mut().flat_map(|it| it.values_mut()).flatten().for_each(make_disk_legible);
+    Ok(all)
 }
 
 /// Runs the checks that this host is asked for.
@@ -127,6 +146,9 @@ impl Checker {
                 response(self.in_driver(self.preflight()?.assess(requirements), deadline).await?)
             }
             Request::Host { peers } => response(self.own_host(client, &peers, deadline).await?),
+            Request::DisksAtRisk {} => response(Vec::from_iter(
+                self.driver.checks().map(Preflight::disks_at_risk).unwrap_or_default(),
+            )),
         }
     }
 
@@ -139,7 +161,13 @@ impl Checker {
         let config = client.config();
         let mut findings =
             ports::check(config.other_nodes().filter(|node| peers.contains(&node.name))).await;
-        findings.extend(self.reported.iter().flat_map(|it| it.borrow().clone()));
+        // That is checked anew, since it may have been repaired just now.
+        let reported = self.reported.iter().flat_map(|it| it.borrow().clone());
+        findings.extend(reported.filter(|it| it.code != writable::CODE));
+        let own = Arc::clone(&config);
+        let written = tokio::task::spawn_blocking(move || writable::check(&own));
+        let written = timeout_at(deadline, written).await.map_err(|_| self.late())?;
+        findings.extend(written.map_err(RequestError::failed)?);
         let gate = Gate::new(&config.state_dir, &config.run_dir);
         findings.extend(
             tokio::task::spawn_blocking(move || gate.check_hook(HOOK.as_ref()))
@@ -235,6 +263,7 @@ fn legible_answers(answers: Answers) -> Answers {
         make_legible(&mut assessment.findings);
         make_legible(&mut assessment.way_back);
         make_legible(&mut assessment.unconfined);
+        assessment.disks_at_risk.iter_mut().for_each(make_disk_legible);
         for file in &mut assessment.files {
             file.source = legible::name(&file.source);
             file.destination = legible::name(&file.destination);
@@ -247,6 +276,12 @@ fn legible_answers(answers: Answers) -> Answers {
             (legible::name(&host), answer.map(assessment).map_err(|why| legible::name(&why)))
         })
         .collect()
+}
+
+fn make_disk_legible(disk: &mut DiskAtRisk) {
+    for text in disk.target.iter_mut().chain([&mut disk.source, &mut disk.site]) {
+        *text = legible::name(text);
+    }
 }
 
 fn make_legible(findings: &mut [Finding]) {

@@ -19,7 +19,7 @@ use lifeboat_protocol::{
 };
 
 pub(crate) use {
-    checker::{Checker, check_host, check_vm},
+    checker::{Checker, check_host, check_vm, disks_at_risk},
     schedule::Schedule,
 };
 

@@ -20,14 +20,15 @@ use crate::{
             domain::may_throttle,
             domain_xml,
             failure::Failure,
-            snapshots,
+            link, snapshots,
             xml::{self, Query},
         },
         config::Storage,
         disks::{bitmaps, overlay},
         needs::{
-            Backend, Declared, Item, Manifest, Purpose, Role, Travelling, hidden, machine,
-            managed_save,
+            Backend, Declared, Item, Manifest, Purpose, Role, Travelling,
+            exposure::Exposure,
+            hidden, machine, managed_save,
             policy::StoragePolicy,
             pools::Pool,
             references::{self, Reference},
@@ -36,7 +37,7 @@ use crate::{
         },
         records::protection::{self, Protection},
     },
-    preflight::Finding,
+    preflight::{Finding, Surviving},
     replicas::Terms,
 };
 
@@ -243,6 +244,16 @@ pub(crate) fn add_evidence(
         }
     }
     Ok(held)
+}
+
+/// What the operator has declared about the VM's storage.
+pub(crate) fn exposure(host: &Host, manifest: &Manifest) -> Result<Exposure, Failure> {
+    let settings = host.settings();
+    let pools = match settings.survives.iter().any(|it| matches!(it, Surviving::Pool(_))) {
+        true => Pool::all(&link::open(&host.config.uri)?)?,
+        false => Vec::new(),
+    };
+    Ok(Exposure::of(&settings, manifest, &pools))
 }
 
 /// Starts computing the checksums of the named items, and fills in those that are ready.

@@ -1,5 +1,6 @@
 //! This host's configuration, records and caches, and how it describes its own VMs.
 
+mod at_risk;
 pub(super) mod autostart;
 pub(super) mod describe;
 mod emulators;
@@ -34,6 +35,7 @@ pub(crate) struct Host {
     pub(crate) emulators: emulators::Emulators,
     pub(crate) client: Arc<Client>,
     pub(crate) records: Arc<Records>,
+    pub(crate) at_risk: at_risk::AtRisk,
     pub(crate) activity: Activity,
     pub(crate) digests: Digests,
     pub(crate) estimates: Estimates,
@@ -51,6 +53,7 @@ impl Host {
         Arc::new(Self {
             client: Client::new(config.uri.clone()),
             activity: Activity::new(Arc::clone(&records), &config.run_directory),
+            at_risk: at_risk::AtRisk::open(config.definitions.with_file_name("at-risk")),
             digests: Digests::default(),
             estimates: Estimates::default(),
             listed: Listed::default(),

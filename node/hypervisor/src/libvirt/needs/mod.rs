@@ -6,6 +6,7 @@
 //! Invariant: whatever cannot be examined becomes a blocking finding, never a missing item.
 
 pub(super) mod estimates;
+pub(super) mod exposure;
 pub(super) mod hidden;
 pub(super) mod machine;
 pub(super) mod networks;

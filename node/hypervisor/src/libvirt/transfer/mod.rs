@@ -27,7 +27,7 @@ use crate::{
     files::digests::Digest,
     libvirt::{
         api::snapshots::Snapshot,
-        needs::{Manifest, rewrite::Rewrite},
+        needs::{Manifest, exposure::Exposure, rewrite::Rewrite},
     },
     preflight::Assessment,
 };
@@ -35,7 +35,12 @@ use crate::{
 /// The variant is the version of the exchange.
 #[derive(Serialize, Deserialize)]
 enum Offer {
-    V1(Manifest),
+    V1 {
+        #[serde(flatten)]
+        manifest: Manifest,
+        #[serde(default)]
+        exposure: Option<Exposure>,
+    },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -25,7 +25,7 @@ pub(super) fn accept(
     is_round: bool,
 ) -> Result<(Manifest, Decision), Failure> {
     loop {
-        let Offer::V1(manifest) = channel.receive()?;
+        let Offer::V1 { manifest, exposure } = channel.receive()?;
         if manifest.vm != vm || manifest.is_round() != is_round {
             return Err(Failure::Refused(
                 "the offer is for another VM than the reservation".into(),
@@ -33,7 +33,7 @@ pub(super) fn accept(
         }
         let alone = host.records.admit_alone();
         let decision = admission::decide(host, connection, &manifest)?;
-        let assessment = decision.assessment.clone();
+        let mut assessment = decision.assessment.clone();
         Failure::unless_clear(assessment.findings.clone())?;
         if assessment.is_provisional() {
             drop(alone);
@@ -48,6 +48,10 @@ pub(super) fn accept(
             host.records.arrivals.put(vm, &Arrival::new(&manifest, &decision.actions))?;
         }
         drop(alone);
+        if let Some(exposure) = exposure.filter(|_| !is_round) {
+            exposure.add_to(&mut assessment, &manifest, &host.settings().site);
+            host.at_risk.note(vm, &exposure.host, &assessment.disks_at_risk);
+        }
         channel.send(&Answer::Accept(Box::new(Acceptance {
             assessment,
             rewrite: decision.rewrite.clone(),

@@ -26,11 +26,17 @@ pub(crate) fn offer(
     manifest: &mut Manifest,
 ) -> Result<Acceptance, Failure> {
     let mut pause = Duration::ZERO;
+    let exposure =
+        (!manifest.is_round()).then(|| describe::exposure(host, manifest)).transpose()?;
     loop {
-        channel.send(&Offer::V1(manifest.clone()))?;
+        channel.send(&Offer::V1 { manifest: manifest.clone(), exposure: exposure.clone() })?;
         match channel.receive()? {
             Answer::Accept(accepted) if accepted.assessment.files.len() == manifest.items.len() => {
                 channel.set_pipelines(accepted.pipelines);
+                if let Some(exposure) = exposure {
+                    let disks = &accepted.assessment.disks_at_risk;
+                    host.at_risk.note(manifest.vm, &exposure.host, disks);
+                }
                 return Ok(*accepted);
             }
             Answer::Accept(_) => {
