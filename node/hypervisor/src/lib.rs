@@ -33,6 +33,7 @@ pub mod policy;
 pub mod preflight;
 pub mod replicas;
 pub mod restart;
+pub mod withdrawal;
 
 use std::{
     collections::BTreeMap,

@@ -34,6 +34,11 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
     systemctl disable --now lifeboat.service || :
     if [ -e /etc/lifeboat/lifeboat.toml ]; then /usr/bin/lifeboat carrier --stop >/dev/null || :; fi
 fi
+# A problem with one VM must not leave the package half removed.
+if [ "$1" = 0 ] && [ -e /etc/lifeboat/lifeboat.toml ]; then
+    /usr/bin/lifeboat cleanup ||
+        echo "lifeboat: to finish, install the package again, correct the above, and run: lifeboat cleanup" >&2
+fi
 
 %postun
 if [ -d /run/systemd/system ]; then systemctl daemon-reload || :; fi

@@ -7,6 +7,7 @@
 mod adjust;
 pub mod args;
 mod cancel;
+mod cleanup;
 mod completions;
 mod connect;
 mod demo;
@@ -61,6 +62,7 @@ pub async fn main() -> ExitCode {
         Tool::Adjust(args) => args.client.json,
         Tool::Policy(args) => args.client.json,
         Tool::Validate
+        | Tool::Cleanup
         | Tool::Keygen { .. }
         | Tool::SocketBroker { .. }
         | Tool::Completions { .. } => false,
@@ -87,6 +89,7 @@ async fn run_tool(tool: Tool, config: Option<&Path>) -> Result<(), Failure> {
         }
         Tool::Policy(args) => policy::run(args, config).await,
         Tool::Validate => validate::run(config.unwrap_or(Path::new(DEFAULT_PATH))),
+        Tool::Cleanup => cleanup::run(config.unwrap_or(Path::new(DEFAULT_PATH))).await,
         Tool::Completions { shell } => completions::run(shell),
     }
 }

@@ -52,6 +52,12 @@ impl Gate {
         fence
     }
 
+    /// Whether the VM's start would be refused. Changes nothing.
+    #[cfg(feature = "libvirt")]
+    pub(crate) fn holds(&self, vm: VmId, name: &str) -> bool {
+        !matches!(self.fence(&Domain { name: name.to_owned(), id: Some(vm) }), Ok(None))
+    }
+
     fn fence(&self, domain: &Domain) -> io::Result<Option<Fence>> {
         if self.marks.has(Mark::Released, &domain.name) {
             return Ok(None);

@@ -118,6 +118,14 @@ impl LibvirtHypervisor {
         migrations.follow_libvirt();
         Arc::new(Self { host, replication, migrations, inventory, probes: Arc::default() })
     }
+
+    /// Leaves this host's VMs as they would be without Lifeboat. No daemon may run meanwhile.
+    ///
+    /// `is_held` says of a VM's id and name whether another host may have taken it. Call this outside the runtime's
+    /// threads, since it waits for libvirt and the disks.
+    pub fn withdraw(&self, is_held: &dyn Fn(VmId, &str) -> bool) -> crate::withdrawal::Withdrawal {
+        migration::withdrawal::run(&self.migrations, is_held)
+    }
 }
 
 impl Drop for LibvirtHypervisor {

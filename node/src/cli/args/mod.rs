@@ -116,6 +116,9 @@ pub(super) enum Tool {
     /// Check the configuration file. Needs no daemon.
     #[command(after_long_help = help::VALIDATE_EXAMPLES)]
     Validate,
+    /// Leave this host's VMs as they would be without Lifeboat, before removing it.
+    #[command(after_long_help = super::cleanup::HELP)]
+    Cleanup,
     /// Make an operator's key, and print its public key.
     #[command(after_long_help = super::operator::HELP)]
     Keygen {

@@ -23,7 +23,7 @@ use crate::config::Config;
 pub(crate) use act::{Endpoint, Task};
 use act::{Means, actor};
 use cleanup::Cleanups;
-pub(crate) use connect::connect;
+pub(crate) use connect::{connect, withdraw};
 pub(crate) use progress::{Asked, GRAIN, Pause};
 use queues::Queues;
 

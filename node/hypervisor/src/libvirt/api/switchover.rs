@@ -68,6 +68,11 @@ pub(crate) fn reset_limit(domain: &Domain) -> Result<(), Error> {
     set_limit(domain, USUAL_LIMIT_MS)
 }
 
+/// Removes the note, and the limit that went with it.
+pub(crate) fn forget(domain: &Domain) -> Result<(), Error> {
+    Terms { bandwidth: None, limit_ms: USUAL_LIMIT_MS }.prepare(domain)
+}
+
 /// The bandwidth that the domain's migration was given, bytes per second.
 pub(crate) fn bandwidth(domain: &Domain) -> Result<Option<u64>, Error> {
     match domain.metadata(ELEMENT, Some(NAMESPACE), sys::VIR_DOMAIN_AFFECT_CURRENT) {

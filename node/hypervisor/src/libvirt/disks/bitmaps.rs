@@ -24,6 +24,11 @@ pub(crate) fn name(lineage: u64) -> String {
     format!("{PREFIX}{lineage:016x}")
 }
 
+/// Whether a bitmap or checkpoint of this name is Lifeboat's.
+pub(crate) fn is_ours(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
 /// Whether to give an image a bitmap. QEMU refuses to revert to an internal snapshot of an image that has one.
 pub(crate) fn can_track(item: &Item) -> bool {
     let has_no_snapshots = item.header().is_some_and(|header| header.snapshots == 0);

@@ -72,6 +72,15 @@ async fn give_back_if(
     given.await.map(drop)
 }
 
+/// Switches it on again if it was on. The caller knows that the VM lives here.
+pub(crate) fn restore(domain: &Domain) -> Result<(), Error> {
+    if domain.is_persistent()? && is_marked(&domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?) {
+        domain.set_autostart(true)?;
+        mark(domain, None)?;
+    }
+    Ok(())
+}
+
 fn mark(domain: &Domain, element: Option<&str>) -> Result<(), Error> {
     let flags = sys::VIR_DOMAIN_AFFECT_CONFIG
         | if domain.is_active()? { sys::VIR_DOMAIN_AFFECT_LIVE } else { 0 };

@@ -10,6 +10,7 @@ mod power;
 mod receive;
 mod send;
 mod source;
+pub(super) mod withdrawal;
 
 use std::{
     sync::{Arc, atomic::AtomicBool},

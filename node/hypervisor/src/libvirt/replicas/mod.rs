@@ -26,6 +26,7 @@ mod storage;
 pub(super) mod tracking;
 pub(super) mod update;
 pub(super) mod upkeep;
+pub(super) mod withdrawal;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
