@@ -58,7 +58,7 @@ lab power-cut a1
 forget_consoles db
 eventually is_lost b1 a1
 lifeboat_at b1 recover --from A --dry-run
-if lifeboat_at b1 recover --from A; then fail "it recovered without a confirmation"; fi
+expect_refusal 'add --source-is-off' lifeboat_at b1 recover --from A
 for host in b1 b2; do expect_nothing vms_at $host; done
 eventually lifeboat_at b1 recover --from A --source-is-off
 expect_recovery_point db "$oldest"
