@@ -20,6 +20,7 @@ boot_with_clock b1 "$(printf %+d $((ended - EPOCHSECONDS)))"
 
 # Every recorded key is there, with a value of the same type, and with the same value where FILTER selects it.
 answers_as_before() { # NAME FILTER COMMAND...
+    # shellcheck disable=SC2016 # These are jq's variables.
     local shape='[paths as $path | select(getpath($path) != null) | [($path[] | strings), (getpath($path) | type)]] | unique'
     lifeboat_at b1 "${@:3}" --json >"$WORK/$1.json"
     expect_equal "$1" "$(jq -cS "$2" "$WORK/$1.json")" "$(jq -cS "$2" "$recorded/answers/$1.json")"
