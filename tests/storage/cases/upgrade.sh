@@ -47,9 +47,10 @@ lifeboat_at b1 config set replication.ceiling=350Mbit/s
 eventually expect_output 350Mbit/s lifeboat_at a1 config show
 write_live a1 web 1
 lifeboat_at a1 evacuate --from a1 --to B --vm web --yes
+evacuation=$(lifeboat_at a1 report --json | jq -er .evacuation.id)
 expect_runs_with b1 web 1
 write_live b1 web 2
-lifeboat_at b1 restore --yes
+lifeboat_at b1 restore "$evacuation" --yes
 expect_runs_with a1 web 2
 
 echo "== the old recovery fences a host that returns with the new release"
