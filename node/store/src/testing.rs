@@ -19,20 +19,44 @@ pub fn released(name: &str) -> PathBuf {
 /// # Panics
 ///
 /// Unless each opens whole, and equals its fixture of the present version when written and when read back.
-/// With `RECORD_STORES` set, a missing fixture of that version is recorded.
+/// With `RECORD_STORES` set, a missing fixture of that version is recorded. Also calls [`check_kind`].
 pub fn check<T: Format>(name: &str) -> Vec<T> {
+    check_kind::<T>();
     let path = released(name);
     let paths = if path.is_dir() { list(&path).unwrap() } else { vec![path] };
     assert!(!paths.is_empty(), "{name} is empty");
     paths.iter().map(|path| check_file(path)).collect()
 }
 
-/// Checks a fixture with fields that no released record has.
+/// Returns every record of this kind that release `11e0f5e7` wrote.
+///
+/// # Panics
+///
+/// Unless there is one, and each still has all its values when it is written again.
+pub fn check_kind<T: Format>() -> Vec<T> {
+    let header = format!(r#"{{"format":"{}","#, T::KIND);
+    let mut records = Vec::new();
+    for path in files_below(&fixtures().join("stores-11e0f5e7")) {
+        let old = fs::read(&path).unwrap();
+        if old.starts_with(header.as_bytes()) {
+            let record = decode::<T>(&old).unwrap();
+            let (before, after) = (fields(&old), fields(&encode(&record).unwrap()));
+            assert!(contains(&after, &before), "{path:?}: {before} became {after}");
+            records.push(record);
+        }
+    }
+    // That release writes `recoveries` only in a cluster with an earlier one.
+    assert!(!records.is_empty() || T::KIND == "recoveries", "no {} was recorded", T::KIND);
+    records
+}
+
+/// Checks a fixture with fields that `deba3da` never wrote. Also calls [`check_kind`].
 ///
 /// # Panics
 ///
 /// Unless it opens whole.
 pub fn check_optional<T: Format>() {
+    check_kind::<T>();
     let name = format!("stores-v{}/optional/{}.json", T::VERSION, T::KIND);
     let stored = fs::read(fixtures().join(name)).unwrap();
     assert_eq!(json(&encode(&decode::<T>(&stored).unwrap()).unwrap()), json(&stored));
@@ -61,6 +85,26 @@ fn check_file<T: Format>(path: &Path) -> T {
         assert_eq!(json(&written), json(&expected), "{name:?} changed: raise its VERSION");
     }
     record
+}
+
+fn files_below(path: &Path) -> Vec<PathBuf> {
+    if !path.is_dir() {
+        return vec![path.to_owned()];
+    }
+    fs::read_dir(path).unwrap().flat_map(|entry| files_below(&entry.unwrap().path())).collect()
+}
+
+/// Equality, except that the objects in `whole` may have further keys.
+fn contains(whole: &Value, part: &Value) -> bool {
+    match (whole, part) {
+        (Value::Object(whole), Value::Object(part)) => {
+            part.iter().all(|(key, part)| whole.get(key).is_some_and(|it| contains(it, part)))
+        }
+        (Value::Array(whole), Value::Array(part)) => {
+            whole.len() == part.len() && whole.iter().zip(part).all(|(it, part)| contains(it, part))
+        }
+        _ => whole == part,
+    }
 }
 
 fn fields(file: &[u8]) -> Value {

@@ -135,6 +135,11 @@ pub(crate) mod tests {
         read(&testing::released("a1"), owner).unwrap()
     }
 
+    /// What the fixtures of release `11e0f5e7` hold.
+    pub(crate) fn released<T: Content>() -> Vec<T> {
+        testing::check_kind::<Owned<T>>().into_iter().map(|it| it.data).collect()
+    }
+
     #[test]
     fn stored_members_and_addresses_open_whole_and_unreadable_ones_are_kept() {
         let changes = checked::<Stored>().changes;

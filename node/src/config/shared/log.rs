@@ -177,3 +177,16 @@ impl From<Log> for Vec<Entry> {
         log.0.into_values().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_settings_of_the_previous_release_open_whole() {
+        for log in store::tests::released::<Log>() {
+            assert_eq!(log.latest()["replication.ceiling"][0].value, Some("90Mbit/s"));
+            assert!(log.0.values().all(Entry::is_authentic));
+        }
+    }
+}

@@ -163,6 +163,7 @@ mod tests {
 
     #[test]
     fn the_first_format_opens_whole() {
+        lifeboat_store::testing::check_kind::<Seen>();
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, r#"{"format":"auto-protected","version":1,"schedule":[300,[0,24,0]],"vms":["01010101-0101-0101-0101-010101010101"]}"#).unwrap();
         assert_eq!(

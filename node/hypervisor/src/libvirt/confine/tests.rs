@@ -194,3 +194,8 @@ fn the_filter_passes_only_the_accepted_migration() {
     assert_refused(finish("mail", &good), "destination_name");
     assert_refused(finish("web", &bad), "/etc/hosts");
 }
+
+#[test]
+fn a_stored_permit_opens_whole() {
+    lifeboat_store::testing::check_kind::<Permit>();
+}
