@@ -1,6 +1,7 @@
 //! Earlier recovery points of [replicas](crate::replicas), and throw-away copies that boot from them.
 //!
-//! A point is known by its Unix time in milliseconds. An `at_ms` selects the newest one that is no later.
+//! A point is known by its Unix time in milliseconds. An `at_ms` selects the one with the highest time that is no
+//! later, and `u64::MAX` the latest. A clock can be wrong, so times do not give the order of points.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,8 +17,8 @@ use crate::{
     replicas::{Definition, Prospect, Round},
 };
 
-const HOUR_MS: u64 = 3_600_000;
-const DAY_MS: u64 = 24 * HOUR_MS;
+pub(crate) const HOUR_MS: u64 = 3_600_000;
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Which recovery points a replica keeps beside its latest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +43,7 @@ impl Retention {
         [self.recent, self.hourly, self.daily].map(usize::from).iter().sum()
     }
 
-    /// Those of the points that stay, if there is space.
+    /// Those of the points that stay, if there is space and their times are right.
     pub fn select(self, times_ms: &BTreeSet<u64>) -> BTreeSet<u64> {
         let firsts = |(period, count): (u64, u8)| {
             let mut by_period = BTreeMap::new();
@@ -92,6 +93,9 @@ pub struct PointInfo {
     pub together: bool,
     /// The space that it takes.
     pub bytes: u64,
+    /// Higher for each later point of the VM, also on another host. `None` if release 0.2.0 stored or lists it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
 }
 
 /// What a test recovery would boot.
@@ -138,10 +142,10 @@ pub trait Points: Send + Sync {
     /// Every VM that has a point here.
     fn holdings(&self) -> Vec<Holding>;
 
-    /// A VM's usable points, oldest first.
+    /// A VM's usable points, in the order in which they were taken.
     async fn list(&self, vm: VmId) -> Result<Vec<PointInfo>, HypervisorError>;
 
-    /// Deletes all but the replica's own.
+    /// Deletes all but the replica's own, and forgets a deleted replica whose files could not be found.
     async fn delete(&self, vm: VmId) -> Result<(), HypervisorError>;
 
     /// Writes each disk of a point as a qcow2 image without a backing file, beside its replica.

@@ -24,7 +24,7 @@ impl PointRequest {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Points {
-    /// By VM, and oldest first.
+    /// By VM, and in the order in which they were taken.
     pub(crate) points: Vec<Point>,
     /// Hosts that may have more.
     pub(crate) unreachable: Vec<String>,

@@ -174,14 +174,17 @@ fn instructions(channel: &FileChannel, content: &[u8], has_hashes: bool) -> io::
     Ok(blocks.map(instruction).collect())
 }
 
+/// Is called with a number of bytes that have arrived, before they are written.
+pub(crate) type Admit<'a> = &'a mut dyn FnMut(u64) -> io::Result<()>;
+
 /// `disk` must be opened for writing.
-pub(crate) fn receive(channel: &FileChannel, disk: &mut Nbd) -> io::Result<()> {
+pub(crate) fn receive(channel: &FileChannel, disk: &mut Nbd, admit: Admit<'_>) -> io::Result<()> {
     let (mut changed, mut open) = (0, VecDeque::new());
     loop {
         match channel.receive()? {
             Order::Compare(ranges) => {
                 let outdated = compare(channel, disk, &ranges)?;
-                changed += patch_all(channel, disk, outdated)?;
+                changed += patch_all(channel, disk, outdated, admit)?;
             }
             Order::CompareAhead(_) if open.len() == OPEN_BATCHES => {
                 return Err(invalid("too many batches"));
@@ -192,6 +195,7 @@ pub(crate) fn receive(channel: &FileChannel, disk: &mut Nbd) -> io::Result<()> {
                     channel,
                     disk,
                     open.pop_front().ok_or_else(|| invalid("blocks of no batch"))?,
+                    admit,
                 )?
             }
             Order::End if !open.is_empty() => return Err(invalid("an incomplete batch")),
@@ -247,10 +251,15 @@ fn compare(
     Ok(outdated)
 }
 
-fn patch_all(channel: &FileChannel, disk: &mut Nbd, outdated: Vec<Outdated>) -> io::Result<u64> {
+fn patch_all(
+    channel: &FileChannel,
+    disk: &mut Nbd,
+    outdated: Vec<Outdated>,
+    admit: Admit<'_>,
+) -> io::Result<u64> {
     outdated
         .into_iter()
-        .map(|(offset, content, wanted)| patch(channel, disk, offset, content, &wanted))
+        .map(|(offset, content, wanted)| patch(channel, disk, offset, content, &wanted, admit))
         .sum()
 }
 
@@ -261,6 +270,7 @@ fn patch(
     offset: u64,
     mut content: Vec<u8>,
     wanted: &[u8],
+    admit: Admit<'_>,
 ) -> io::Result<u64> {
     let mut instructions = vec![0; content.len().div_ceil(BLOCK_BYTES)];
     channel.receive_bytes(&mut instructions)?;
@@ -278,6 +288,7 @@ fn patch(
     if blake3::hash(&content) != *wanted {
         return Err(invalid("data that does not match its checksum"));
     }
+    admit(runs.iter().filter(|it| it.0 == WRITE).map(|(_, range)| range.len() as u64).sum())?;
     for (what, range) in &runs {
         let at = offset + range.start as u64;
         match *what {
@@ -311,7 +322,7 @@ pub(super) fn between(ranges: &[Range<u64>], all: Range<u64>) -> Vec<Range<u64>>
 }
 
 /// The parts that are in both of two ordered lists.
-fn overlap(mut one: &[Range<u64>], mut other: &[Range<u64>]) -> Vec<Range<u64>> {
+pub(crate) fn overlap(mut one: &[Range<u64>], mut other: &[Range<u64>]) -> Vec<Range<u64>> {
     let mut both = Vec::new();
     while let ([a, after_a @ ..], [b, after_b @ ..]) = (one, other) {
         both.extend(Some(a.start.max(b.start)..a.end.min(b.end)).filter(|it| !it.is_empty()));
@@ -381,7 +392,9 @@ mod tests {
             }
         };
         let changed = thread::scope(|scope| {
-            scope.spawn(move || receive(&far, &mut open(to, Mode::Write).unwrap().nbd).unwrap());
+            scope.spawn(move || {
+                receive(&far, &mut open(to, Mode::Write).unwrap().nbd, &mut |_| Ok(())).unwrap()
+            });
             send(&near, &mut from.nbd, &extents.unwrap(), |step| {
                 if let Step::Sent(bytes) = step {
                     sent += bytes;
@@ -422,7 +435,9 @@ mod tests {
         near.set_pipelines(true);
         let extents = Extents::whole(&mut source.nbd).unwrap();
         thread::scope(|scope| {
-            scope.spawn(|| receive(&far, &mut open(&to, Mode::Write).unwrap().nbd).unwrap());
+            scope.spawn(|| {
+                receive(&far, &mut open(&to, Mode::Write).unwrap().nbd, &mut |_| Ok(())).unwrap()
+            });
             assert_eq!(send(&near, &mut source.nbd, &extents, |_| {}).unwrap(), 170 * MIB);
         });
         assert!(fs::read(&from).unwrap() == fs::read(&to).unwrap());
@@ -457,7 +472,8 @@ mod tests {
             let (near, far) = channels();
             near.send(&Order::Compare(vec![range])).unwrap();
             near.send_bytes(&[WRITE; 32 + 1 + 512]).unwrap();
-            let error = receive(&far, &mut open(&to, Mode::Write).unwrap().nbd).unwrap_err();
+            let error = receive(&far, &mut open(&to, Mode::Write).unwrap().nbd, &mut |_| Ok(()))
+                .unwrap_err();
             assert!(error.to_string().contains(reason), "{error}");
         }
         assert!(is_zero(&fs::read(&to).unwrap()));

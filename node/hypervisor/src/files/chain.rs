@@ -49,16 +49,43 @@ impl Layer {
 
     /// The ranges in which a qcow2 image hides those below it.
     pub(crate) fn present(&self) -> io::Result<Vec<Range<u64>>> {
-        #[derive(serde::Deserialize)]
-        struct Extent {
-            start: u64,
-            length: u64,
-            present: bool,
-        }
-        let map: Vec<Extent> =
-            serde_json::from_slice(&image::run(&["map", "--output=json"], &self.alone(), &[])?)?;
-        Ok(map.iter().filter(|it| it.present).map(|it| it.start..it.start + it.length).collect())
+        map(&self.alone(), |it| it.present)
     }
+
+    /// The most that [`flatten`] writes for it and its backing images as qcow2.
+    pub(crate) fn flattened_bytes(&self) -> io::Result<u64> {
+        #[derive(serde::Deserialize)]
+        struct Measure {
+            required: u64,
+        }
+        let arguments = ["measure", "-U", "--output=json", "-O", "qcow2"];
+        let output = image::run(&arguments, &name(std::slice::from_ref(self)), &[])?;
+        Ok(serde_json::from_slice::<Measure>(&output)?.required)
+    }
+}
+
+#[derive(serde::Deserialize)]
+struct Extent {
+    start: u64,
+    length: u64,
+    present: bool,
+    data: bool,
+    zero: bool,
+    #[serde(default)]
+    compressed: bool,
+}
+
+fn map(name: &Path, filter: impl Fn(&Extent) -> bool) -> io::Result<Vec<Range<u64>>> {
+    let all: Vec<Extent> =
+        serde_json::from_slice(&image::run(&["map", "-U", "--output=json"], name, &[])?)?;
+    Ok(all.into_iter().filter(filter).map(|it| it.start..it.start + it.length).collect())
+}
+
+/// The ranges in which an image or its backing images have data. With `in_place`, those that a write to the image
+/// needs no new space for.
+pub(crate) fn data(image: &Layer, in_place: bool) -> io::Result<Vec<Range<u64>>> {
+    let name = if in_place { image.alone() } else { name(std::slice::from_ref(image)) };
+    map(&name, |it| it.data && !it.zero && !(in_place && it.compressed))
 }
 
 /// The name by which QEMU opens a chain.

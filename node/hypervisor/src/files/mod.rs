@@ -16,6 +16,7 @@ pub(crate) mod instant;
 pub(crate) mod nbd;
 pub(crate) mod paths;
 pub(crate) mod provenance;
+pub(crate) mod removal;
 pub(crate) mod save;
 pub(crate) mod sharing;
 pub(crate) mod status;

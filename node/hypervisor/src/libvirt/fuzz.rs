@@ -102,6 +102,7 @@ pub(crate) fn file_transfer(bytes: &[u8]) -> io::Result<()> {
                     Mode::Write,
                 )?
                 .nbd,
+                &mut |_| Ok(()),
             )
         }
         _ => Ok(()),

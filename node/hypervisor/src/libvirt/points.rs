@@ -12,10 +12,11 @@ use crate::{
         api::failure::Failure,
         drill,
         host::Host,
+        records::history::Reason,
         replicas::{
-            history::{prune, reading},
+            history::{media, prune, reading},
             operations::on_thread,
-            recovery,
+            recovery, storage,
         },
     },
     points::{Barrier, Holding, PointInfo, Points, TestPlan, TestState},
@@ -49,9 +50,11 @@ impl Points for LibvirtHypervisor {
     }
 
     async fn delete(&self, vm: VmId) -> Result<(), HypervisorError> {
-        let work = move |host: &Host, _: &Connect| {
+        let work = move |host: &Host, connection: &Connect| {
             let _turn = host.activity.begin(vm, Work::Change)?;
-            Ok(prune::all(host, vm)?)
+            prune::all(host, vm, Reason::Unprotected)?;
+            storage::forget_discarded(host, vm)?;
+            media::release(host, connection, vm)
         };
         self.work("delete recovery points", work).await
     }
@@ -99,11 +102,13 @@ impl Points for LibvirtHypervisor {
         at_ms: u64,
     ) -> Result<Option<TestPlan>, HypervisorError> {
         let work = move |host: &Host, connection: &Connect| {
-            let selected = reading::select(host, vm, at_ms)?;
+            let mut selected = reading::select(host, vm, at_ms)?;
             if selected.chains.is_empty() {
                 return Ok(None);
             }
+            let ejected = media::eject_missing(host, connection, &mut selected.point.described)?;
             let mut plan = drill::plan(host, connection, &selected, kept.clone())?;
+            plan.warnings.extend(ejected.into_iter().map(|it| it.problem));
             // A copy may boot where the VM itself could not, since it needs none of its networks.
             match recovery::check_at(host, connection, vm, kept, at_ms, true) {
                 Ok(real) => plan.blockers.extend(
@@ -132,7 +137,8 @@ impl Points for LibvirtHypervisor {
             if drill::exists(host, vm, run)? {
                 return Ok(());
             }
-            let (_turn, selected) = reading::open(host, vm, at_ms)?;
+            let (_turn, mut selected) = reading::open(host, vm, at_ms)?;
+            media::eject_missing(host, connection, &mut selected.point.described)?;
             drill::start(host, connection, &selected, kept, (run, keep), qemu)
         };
         self.work("boot a test copy", work).await

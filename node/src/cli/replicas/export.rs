@@ -4,6 +4,7 @@
 
 use std::{
     fs::{self, File},
+    io,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     process::Command,
@@ -95,11 +96,27 @@ async fn of_point(daemon: &Daemon, args: &ExportArgs) -> Result<Exported, Failur
             .zip(file.file_name())
             .map(|(directory, name)| directory.join(name));
         if let Some(moved) = moved.filter(|it| it.canonicalize().ok().as_ref() != Some(file)) {
-            write_new(Command::new("mv").arg("-fT"), file, &moved)?;
+            move_new(file, &moved)?;
             *file = moved;
         }
     }
     Ok(exported)
+}
+
+/// Deletes `from` only once `to` is durable.
+fn move_new(from: &Path, to: &Path) -> Result<(), Failure> {
+    match fs::hard_link(from, to) {
+        Ok(()) => sync_directory(to).map_err(Failure::Output)?,
+        Err(_) => write_new(Command::new("cp").arg("-T"), from, to)?,
+    }
+    fs::remove_file(from).and_then(|()| sync_directory(from)).map_err(|error| {
+        let (from, to) = (from.display(), to.display());
+        Failure::NotDone(format!("{to} is written, but {from} stays ({error}); delete it"))
+    })
+}
+
+fn sync_directory(file: &Path) -> io::Result<()> {
+    File::open(file.parent().unwrap_or(file))?.sync_all()
 }
 
 fn of_kept(file: &Path, args: &ExportArgs) -> Result<PathBuf, Failure> {
@@ -147,7 +164,10 @@ fn write_new(command: &mut Command, from: &Path, to: &Path) -> Result<(), Failur
         .map_err(|error| failed(error.to_string()))?;
     let why = match command.arg("--").arg(from).arg(to).output() {
         Ok(done) if done.status.success() => {
-            return File::open(to).and_then(|it| it.sync_all()).map_err(Failure::Output);
+            match File::open(to).and_then(|it| it.sync_all()).and_then(|()| sync_directory(to)) {
+                Ok(()) => return Ok(()),
+                Err(error) => error.to_string(),
+            }
         }
         Ok(done) => String::from_utf8_lossy(&done.stderr).trim().to_owned(),
         Err(error) => error.to_string(),

@@ -33,12 +33,15 @@ Examples:
   lifeboat recover --test db --at 2026-03-01T09:14:07.120Z
 
 `lifeboat protect --keep-recent`, `--keep-hourly` and `--keep-daily` say which points are kept. \
-TIME is in UTC, and is what --at takes.
+TIME is in UTC, and is what --at takes. A VM's points are in the order in which they were taken, \
+even if a clock was wrong.
 
 Exit status:
   0  the list was printed
   1  no daemon answers, or a host cannot list its points
   2  invalid arguments or configuration, or a VM without recovery points";
+
+const CLOCKS_AGREE_WITHIN_MS: u64 = 60_000;
 
 /// List the recovery points.
 #[derive(Debug, Args)]
@@ -70,7 +73,8 @@ pub(super) fn parse_at(text: &str) -> Result<u64, String> {
     let exact = humantime::parse_rfc3339(&text.replacen(' ', "T", 1)).ok();
     match exact.or_else(|| now.checked_sub(parse_duration(age?).ok()?)) {
         None => Err("give a time in UTC as `lifeboat points` shows it, such as 2026-03-01T09:14:07Z, or an age such as 90m".into()),
-        Some(time) if time > now + Duration::from_secs(300) => Err("that is in the future; times are in UTC".into()),
+        // `lifeboat points` shows fractions, and its points may be dated in the future.
+        Some(time) if time > now + Duration::from_secs(300) && !text.contains('.') => Err("that is in the future; times are in UTC".into()),
         // A whole second includes its fractions.
         Some(time) => Ok(unix_ms(time) + if exact.is_some() && !text.contains('.') { 999 } else { 0 }),
     }
@@ -107,26 +111,33 @@ pub(in crate::cli) async fn services(daemon: &Daemon, full: &FullReport) -> Vec<
 
 pub(super) async fn run(daemon: &Daemon, args: &PointsArgs) -> Result<(), Failure> {
     let all: Points = request(daemon, &PointRequest::Points { vms: args.vms.clone() }).await?;
+    let now_ms = unix_ms(SystemTime::now());
+    let is_future = |time_ms: u64| time_ms > now_ms + CLOCKS_AGREE_WITHIN_MS;
     if args.client.json {
         let mut value = serde_json::json!(all);
-        all.points
-            .iter()
-            .enumerate()
-            .for_each(|(index, it)| value["points"][index]["time"] = instant(it.time_ms).into());
+        for (index, one) in all.points.iter().enumerate() {
+            value["points"][index]["time"] = instant(one.time_ms).into();
+            value["points"][index]["in_future"] = is_future(one.time_ms).into();
+        }
         return print_json(&value);
     }
+    if all.points.iter().any(|it| is_future(it.time_ms)) {
+        remark(
+            "warning: some points are dated in the future, so a clock is or was wrong; choose points by their order [point-in-future]",
+        );
+    }
     incomplete(&all.unreachable).inspect(|text| remark(&format!("warning: {text}")));
-    let (mut made, now_ms) = (
-        table(&["vm", "host", "time", ">age", ">space", "consistency"]),
-        unix_ms(SystemTime::now()),
-    );
+    let mut made = table(&["vm", "host", "time", ">age", ">space", "consistency"]);
     for one in &all.points {
         let consistency = match (one.together, one.quiesced) {
             (true, _) => "group",
             (_, true) => "file systems",
             _ => "crash",
         };
-        let age = span(now_ms.saturating_sub(one.time_ms) / 1000);
+        let age = match is_future(one.time_ms) {
+            true => "future".into(),
+            false => span(now_ms.saturating_sub(one.time_ms) / 1000),
+        };
         made.add_row(row([
             short(&one.name),
             one.host.clone(),
@@ -151,6 +162,7 @@ mod tests {
     fn a_time_needs_its_zone_and_an_age_its_unit() {
         assert_eq!(parse_at(&instant(1_700_000_000_123)), Ok(1_700_000_000_123));
         assert_eq!(parse_at("2023-11-14 22:13:20Z"), Ok(1_700_000_000_999));
+        assert_eq!(parse_at("2100-01-01T00:00:00.001Z"), Ok(4_102_444_800_001));
         assert!(parse_at("2h ago").unwrap() < parse_at("90m").unwrap());
         for text in ["2023-11-14T22:13:20", "3", "", "yesterday", "9999-01-01T00:00:00Z"] {
             assert!(parse_at(text).is_err(), "{text}");

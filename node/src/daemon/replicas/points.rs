@@ -1,6 +1,9 @@
 //! Finds recovery points on all hosts. Those of a VM that has moved are on several.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use lifeboat_hypervisor::{VmId, points::PointInfo};
 use serde::de::DeserializeOwned;
@@ -84,7 +87,7 @@ pub(super) fn named(
     Ok(all)
 }
 
-/// Oldest first.
+/// In the order in which they were taken.
 async fn of_vm<'a>(
     client: &Client,
     reports: &'a Reports,
@@ -93,19 +96,32 @@ async fn of_vm<'a>(
     let mut all = Vec::new();
     for (host, report) in reports {
         if report.holding(vm).is_some() || report.replicas.iter().any(|it| it.vm == vm) {
-            all.extend(
-                ask::<Vec<PointInfo>>(client, host, Request::List { vm })
-                    .await?
-                    .into_iter()
-                    .map(|it| (&**host, it)),
-            );
+            let points: VecDeque<PointInfo> = ask(client, host, Request::List { vm }).await?;
+            all.push((&**host, points));
         }
     }
-    all.sort_by_key(|(_, it)| it.time_ms);
-    Ok(all)
+    Ok(merge(all, |it| (it.sequence, it.time_ms)))
 }
 
-/// The host and the time of the newest point that is no later than `at_ms`. Without that, of the replica's own.
+/// Keeps each host's order. Between hosts, the times decide only if a point has no sequence number.
+fn merge<T>(
+    mut lists: Vec<(&str, VecDeque<T>)>,
+    key: impl Fn(&T) -> (Option<u64>, u64),
+) -> Vec<(&str, T)> {
+    let order = |one: &T, other: &T| match (key(one), key(other)) {
+        (one @ (Some(_), _), other @ (Some(_), _)) => one.cmp(&other),
+        ((_, one), (_, other)) => one.cmp(&other),
+    };
+    let next = || {
+        lists.retain(|(_, points)| !points.is_empty());
+        let (host, points) = lists.iter_mut().min_by(|one, other| order(&one.1[0], &other.1[0]))?;
+        Some((*host, points.pop_front()?))
+    };
+    std::iter::from_fn(next).collect()
+}
+
+/// The host and the time of the point with the highest time that is no later than `at_ms`. Without that, of the
+/// replica's own.
 pub(super) async fn locate<'a>(
     client: &Client,
     reports: &'a Reports,
@@ -119,10 +135,11 @@ pub(super) async fn locate<'a>(
             .iter()
             .any(|it| it.vm == vm && it.age_ms.is_some() && it.damage.is_none())
     };
-    match (
-        all.iter().rfind(|(host, it)| at_ms.map_or_else(|| is_sound(host), |at| it.time_ms <= at)),
-        at_ms,
-    ) {
+    let found = match at_ms {
+        Some(at) => all.iter().filter(|(_, it)| it.time_ms <= at).max_by_key(|(_, it)| it.time_ms),
+        None => all.iter().rfind(|(host, _)| is_sound(host)),
+    };
+    match (found, at_ms) {
         (Some((host, point)), _) => Ok((host, point.time_ms)),
         (None, _) if all.is_empty() => Err("no reachable host has a recovery point of it; see `lifeboat replicas`".into()),
         (None, Some(_)) => Err(
@@ -186,4 +203,22 @@ pub(super) async fn export(
         ));
     }
     Ok(Exported { host: Some(host.into()), time_ms: Some(time_ms), files })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn points_are_in_sequence_whatever_their_times() {
+        let times = |a: &[(Option<u64>, u64)], b: &[(Option<u64>, u64)]| {
+            let lists = vec![("a", a.to_vec().into()), ("b", b.to_vec().into())];
+            Vec::from_iter(merge(lists, |it| *it).into_iter().map(|(_, it)| it.1))
+        };
+        assert_eq!(times(&[(Some(1), 90), (Some(3), 30)], &[(Some(2), 20)]), [90, 20, 30]);
+        assert_eq!(
+            times(&[(None, 10), (None, 90), (Some(1), 30)], &[(None, 20)]),
+            [10, 20, 90, 30]
+        );
+    }
 }

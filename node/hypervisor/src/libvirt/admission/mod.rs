@@ -7,6 +7,7 @@ pub(super) mod confinement;
 mod devices;
 mod files;
 mod occupant;
+pub(super) mod presence;
 pub(super) mod replicas;
 mod space;
 mod way_back;

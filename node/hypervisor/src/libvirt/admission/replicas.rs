@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
+use super::{presence, space};
 use crate::{
     VmId,
     files::{paths, status::allocated_at},
@@ -25,8 +26,14 @@ pub(crate) fn use_replica(
     actions: &mut [Action],
     findings: &mut Vec<Finding>,
 ) {
-    let Some(Travelling { purpose, pending, terms, .. }) = &manifest.protection else { return };
     let replica = host.records.replicas.get(manifest.vm);
+    let unavailable = replica.as_ref().and_then(|it| presence::check(host, manifest.vm, it));
+    let mut placements = actions.iter().filter_map(Action::placement);
+    let in_round = unavailable.clone().filter(|_| manifest.is_round());
+    findings.extend(
+        in_round.or_else(|| placements.find_map(|to| presence::check_target(host, &to.path))),
+    );
+    let Some(Travelling { purpose, pending, terms, .. }) = &manifest.protection else { return };
     let decided = || manifest.items.iter().zip(actions.iter());
     let obstacle =
         decided().find_map(|(item, action)| Some((item, obstacle(manifest, item, action)?)));
@@ -44,6 +51,7 @@ pub(crate) fn use_replica(
         }
         (Purpose::Migration, None)
             if (replica.is_some() || returns)
+                && unavailable.is_none()
                 && decided().all(|(item, action)| suits_migration(item, mapping, action)) => {}
         _ => return,
     }
@@ -60,6 +68,9 @@ pub(crate) fn use_replica(
                 _ => to.bytes.saturating_sub(allocated_at(&file).max(own)),
             }
             .max(1);
+            if is_held && file.exists() {
+                findings.extend(space::check_delta(to, |id| host.records.reclaimable(id)));
+            }
             to.replica = Some(file);
         }
     }

@@ -1,6 +1,6 @@
 //! Checks that a VM's copies fit beside those that other arrivals have reserved.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use crate::{
     files::{
@@ -54,29 +54,39 @@ pub(super) fn check(
             occupant.delete_first = with_headroom(needed) > reclaimable;
             reclaimable = reclaimable.saturating_add(occupant.bytes);
         }
-        let directory = paths::directory(&placements[0].path).display();
-        if filesystem.read_only
-            || filesystem.networked && !sharing::can_own_file_at(&placements[0].path)
-        {
-            findings.push(Finding::blocker(
-                "storage-read-only",
-                format!("root cannot write to {directory} at the destination"),
-                "mount it read-write, and export NFS with no_root_squash",
-            ));
-        } else if with_headroom(needed) > reclaimable {
-            findings.push(Finding::blocker(
-                "no-space",
-                format!(
-                    "not enough disk space in {directory}: {} MiB needed, {} MiB free and unreserved",
-                    with_headroom(needed).div_ceil(1 << 20),
-                    reclaimable >> 20
-                ),
-                "free space at the destination, or map the directory with [[mapping]]",
-            ));
-        }
+        findings.extend(blocker(&placements[0].path, filesystem, needed, reclaimable));
         available.insert(id, reclaimable);
     }
     available
+}
+
+/// Checks only that a replica can be written to, and exempts its changes from [`check`] and from all reservations.
+/// Their size is an estimate, which is good for a plan's times alone. They are counted as they arrive.
+pub(super) fn check_delta(to: &mut Placement, reclaimable: impl Fn(u64) -> u64) -> Option<Finding> {
+    let filesystem = to.filesystem.take()?;
+    blocker(&to.path, filesystem, 0, filesystem.free_bytes + reclaimable(filesystem.id))
+}
+
+fn blocker(path: &Path, filesystem: Filesystem, needed: u64, free: u64) -> Option<Finding> {
+    let directory = paths::directory(path).display();
+    if filesystem.read_only || filesystem.networked && !sharing::can_own_file_at(path) {
+        return Some(Finding::blocker(
+            "storage-read-only",
+            format!("root cannot write to {directory} at the destination"),
+            "mount it read-write, and export NFS with no_root_squash",
+        ));
+    }
+    (with_headroom(needed) > free).then(|| {
+        Finding::blocker(
+            "no-space",
+            format!(
+                "not enough disk space in {directory}: {} MiB needed, {} MiB free and unreserved",
+                with_headroom(needed).div_ceil(1 << 20),
+                free >> 20
+            ),
+            "free space at the destination, or map the directory with [[mapping]]",
+        )
+    })
 }
 
 /// Adds the space that can be made on each file system.

@@ -33,7 +33,7 @@ pub(crate) struct Placement {
     /// With all links followed.
     pub(crate) path: PathBuf,
     pub(crate) bytes: u64,
-    /// `None` for a block device, which is written in place.
+    /// Where space is reserved. `None` for a block device, which is written in place, and for the changes to a replica.
     pub(crate) filesystem: Option<Filesystem>,
     pub(crate) occupant: Option<Occupant>,
     /// The replica that the copy starts from.

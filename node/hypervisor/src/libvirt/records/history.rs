@@ -4,25 +4,30 @@
 //! all later ones and the replica. Before a replica is used up or replaced, the history gets a whole image of it.
 //!
 //! Invariants:
-//! - a file is recorded before it is created, and until it is deleted;
+//! - a file is recorded before it is created, and until its deletion is durable;
+//! - points are ordered by their place in the record, never by their times;
 //! - undo images that lead to the replica count only while that has the point which `leads_to` names.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    fmt, io,
     path::PathBuf,
     sync::Mutex,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use serde::{Deserialize, Serialize};
 
-use super::replica::{Point, Replica};
+use super::{
+    replica::{Point, Replica},
+    running_time::RunningTime,
+};
 use crate::{
     VmId,
     files::{
         at,
         chain::Layer,
-        if_present,
+        removal,
         status::{Stamp, allocated_at},
         store::Store,
     },
@@ -46,6 +51,15 @@ pub(crate) struct History {
     pub(crate) tested_at_ms: Option<u64>,
     /// Unix time since which this host has had no replica of the VM.
     pub(crate) detached_at_ms: Option<u64>,
+    /// The same in [running time](super::running_time).
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) detached_running_ms: Option<u64>,
+    /// The running time by which all existed that release 0.2.0 stored without one.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) first_seen_ms: Option<u64>,
+    /// The read-only files that only earlier points need, each with the times of those points.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) media: BTreeMap<PathBuf, BTreeSet<u64>>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -59,6 +73,52 @@ pub(crate) struct Earlier {
     /// Holds its [`Point`].
     pub(crate) description: PathBuf,
     pub(crate) state: Vec<PathBuf>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) sequence: Option<u64>,
+    /// The [running time](super::running_time) at its capture.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) running_ms: Option<u64>,
+    /// The running time at which it stopped being the latest.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) replaced_ms: Option<u64>,
+    /// The present names of its read-only files that newer ones have replaced, by their paths.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) renamed: BTreeMap<PathBuf, PathBuf>,
+}
+
+/// Why a point is deleted.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Reason<'a> {
+    Retention,
+    KeepSpace,
+    NoSpace,
+    Expired,
+    Unprotected,
+    Unneeded,
+    /// With what has happened to a file that it needs.
+    Lost(&'a str),
+}
+
+impl fmt::Display for Reason<'_> {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        out.write_str(match self {
+            Self::Retention => "the retention no longer keeps it",
+            Self::KeepSpace => "the points exceed --keep-space",
+            Self::NoSpace => "its file system is almost full [no-space]",
+            Self::Expired => "its replica has been gone for as long as the retention reaches back",
+            Self::Unprotected => "the protection has ended",
+            Self::Unneeded => "its replica is no longer wanted on this host",
+            Self::Lost(what) => return write!(out, "{what} [replica-damaged]"),
+        })
+    }
+}
+
+/// A point's time as `lifeboat points` shows it.
+pub(crate) fn shown(time_ms: u64) -> impl fmt::Display {
+    const END_OF_9999_MS: u64 = 253_402_300_799_000;
+    humantime::format_rfc3339_millis(
+        UNIX_EPOCH + Duration::from_millis(time_ms.min(END_OF_9999_MS)),
+    )
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +148,10 @@ impl Earlier {
 
     pub(crate) fn bytes(&self) -> u64 {
         self.images.values().map(|file| allocated_at(file)).sum()
+    }
+
+    pub(crate) fn has_images(&self) -> bool {
+        self.images.values().all(|file| file.exists())
     }
 
     pub(crate) fn read(&self) -> io::Result<Point> {
@@ -125,17 +189,21 @@ pub(crate) struct Selected {
     pub(crate) point: Point,
     pub(crate) chains: Vec<Vec<Layer>>,
     pub(crate) is_latest: bool,
+    /// As in [`Earlier`].
+    pub(crate) renamed: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Selected {
-    /// The newest point that is no later than `at_ms`.
+    /// The point with the highest time that is no later than `at_ms`. `u64::MAX` stands for the last in sequence.
     pub(crate) fn of(replica: &Replica, mut history: History, at_ms: u64) -> io::Result<Self> {
         let latest = replica.sound_point();
         history.fit(latest);
         let fitting = history.points.iter().enumerate().filter(|(_, it)| it.time_ms <= at_ms);
-        let earlier = fitting.max_by_key(|(_, it)| it.time_ms);
+        let rank = |time_ms: u64| if at_ms == u64::MAX { 0 } else { time_ms };
+        let earlier = fitting.max_by_key(|(_, it)| rank(it.time_ms));
         let wins = |it: &&Point| {
-            it.time_ms() <= at_ms && Some(it.time_ms()) >= earlier.map(|(_, it)| it.time_ms)
+            it.time_ms() <= at_ms
+                && Some(rank(it.time_ms())) >= earlier.map(|(_, it)| rank(it.time_ms))
         };
         let (point, later) = match (latest.filter(wins), earlier) {
             (Some(point), _) => (point.clone(), &[][..]),
@@ -170,7 +238,8 @@ impl Selected {
             }
             chains.push(chain);
         }
-        let selected = Self { point, chains, is_latest: later.is_empty() };
+        let renamed = later.first().map(|it| it.renamed.clone()).unwrap_or_default();
+        let selected = Self { point, chains, is_latest: later.is_empty(), renamed };
         selected.stamps().map(|_| selected)
     }
 
@@ -181,12 +250,29 @@ impl Selected {
 
 pub(crate) struct Histories {
     pub(super) records: Store<History>,
+    pub(crate) running_time: RunningTime,
     writing: Mutex<()>,
 }
 
 impl Histories {
-    pub(super) fn open(directory: PathBuf) -> Self {
-        Self { records: Store::open(directory), writing: Mutex::default() }
+    /// `replicas` have running times too.
+    pub(super) fn open(directory: PathBuf, replicas: &Store<Replica>) -> Self {
+        let file = directory.with_file_name("running-time.json");
+        let records = Store::<History>::open(directory);
+        let histories = records.vms().into_iter().filter_map(|vm| records.get(vm));
+        let stored = histories.flat_map(|history| {
+            let points = history.points.into_iter().map(|it| it.replaced_ms);
+            points.chain([history.detached_running_ms, history.first_seen_ms])
+        });
+        let latest = replicas.vms().into_iter().map(|vm| replicas.get(vm)?.point?.running_ms);
+        let running_time =
+            RunningTime::open(file, stored.chain(latest).flatten().max().unwrap_or(0));
+        Self { records, running_time, writing: Mutex::default() }
+    }
+
+    /// The running time.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.running_time.now_ms()
     }
 
     pub(crate) fn get(&self, vm: VmId) -> History {
@@ -201,16 +287,40 @@ impl Histories {
         self.records.check(vm).is_ok()
     }
 
-    /// Also deletes the files of the points that `change` removes.
+    /// `change` must remove no point, but may give one other files. The earlier ones are then deleted.
     pub(crate) fn change(&self, vm: VmId, change: impl FnOnce(&mut History)) -> io::Result<()> {
+        self.store(vm, None, change)
+    }
+
+    /// Logs each point that `change` removes, and deletes its files once the record is without it.
+    pub(crate) fn remove(
+        &self,
+        vm: VmId,
+        reason: Reason<'_>,
+        change: impl FnOnce(&mut History),
+    ) -> io::Result<()> {
+        self.store(vm, Some(reason), change)
+    }
+
+    fn store(
+        &self,
+        vm: VmId,
+        reason: Option<Reason<'_>>,
+        change: impl FnOnce(&mut History),
+    ) -> io::Result<()> {
         let _alone = lock(&self.writing);
-        let mut history = self.get(vm);
-        let before = needed(&history);
+        let before = self.get(vm);
+        let mut history = before.clone();
+        history.first_seen_ms.get_or_insert_with(|| self.now_ms());
         change(&mut history);
         self.records.put(vm, &history)?;
-        before
-            .difference(&needed(&history))
-            .try_for_each(|file| if_present(fs::remove_file(file)).map(drop).map_err(at(file)))
+        let is_removed = |old: &&Earlier| history.points.iter().all(|it| it.time_ms != old.time_ms);
+        for (point, reason) in
+            before.points.iter().filter(is_removed).filter_map(|it| Some((it, reason?)))
+        {
+            log_deletion(vm, &history.name, point.time_ms, reason);
+        }
+        removal::remove_all(needed(&before).difference(&needed(&history)))
     }
 
     /// Deletes the files that no point has, and a record that says nothing. Nothing may be creating a file meanwhile.
@@ -218,14 +328,20 @@ impl Histories {
         let _alone = lock(&self.writing);
         let Some(history) = self.records.get(vm) else { return Ok(()) };
         let owned = needed(&history);
-        for file in history.owned.difference(&owned) {
-            if_present(fs::remove_file(file)).map_err(at(file))?;
-        }
-        match (owned.is_empty(), history.tested_at_ms) {
+        removal::remove_all(history.owned.difference(&owned))?;
+        match (owned.is_empty() && history.media.is_empty(), history.tested_at_ms) {
             (true, None) => self.records.remove(vm),
             _ if owned == history.owned => Ok(()),
             _ => self.records.put(vm, &History { owned, ..history }),
         }
+    }
+}
+
+pub(crate) fn log_deletion(vm: VmId, name: &str, time_ms: u64, reason: Reason<'_>) {
+    let text = format!("deleted the recovery point {} of {name}: {reason}", shown(time_ms));
+    match reason {
+        Reason::NoSpace | Reason::Lost(_) => tracing::warn!(%vm, "{text}"),
+        _ => tracing::info!(%vm, "{text}"),
     }
 }
 
@@ -235,6 +351,25 @@ fn needed(history: &History) -> BTreeSet<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use lifeboat_store::{Format, testing};
+
+    use super::{super::protection::Protection, *};
+
+    #[test]
+    fn the_fields_of_release_0_3_open_whole() {
+        fn check<T: Format>() {
+            let file = testing::released(&format!("../stores-v1/optional-0.3.0/{}.json", T::KIND));
+            let mut stored: serde_json::Value =
+                serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+            stored.as_object_mut().unwrap().retain(|key, _| key != "format" && key != "version");
+            let record: T = lifeboat_store::read(&file).unwrap().unwrap();
+            assert_eq!(serde_json::to_value(record).unwrap(), stored);
+        }
+        check::<History>();
+        check::<Replica>();
+        check::<Protection>();
+    }
+
     #[test]
     fn stored_records_open_whole() {
         lifeboat_store::testing::check_optional::<super::History>();

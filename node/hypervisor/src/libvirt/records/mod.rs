@@ -10,9 +10,11 @@ pub(super) mod departure;
 pub(super) mod history;
 pub(super) mod protection;
 pub(super) mod replica;
+pub(super) mod running_time;
 pub(super) mod test_copy;
 
 use std::{
+    collections::BTreeSet,
     os::unix::fs::MetadataExt,
     path::Path,
     sync::{Mutex, MutexGuard},
@@ -27,9 +29,16 @@ use self::{
 use crate::{
     VmId,
     files::{provenance::Provenance, status::allocated, store::Store},
-    libvirt::{api::failure::Failure, needs::residents::Use, support::lock},
+    libvirt::{
+        api::failure::Failure,
+        needs::residents::Use,
+        support::{lock, now_ms},
+    },
     preflight::Finding,
 };
+
+/// A group's points have the time of another host.
+const CLOCKS_AGREE_WITHIN_MS: u64 = 60_000;
 
 // What an operator loses by moving a record away.
 const INCOMING: &str = "files of the VM's last migration to this host are then not cleaned up";
@@ -68,12 +77,13 @@ impl Records {
     /// The stores lie beside the directory of the saved `definitions`.
     pub(crate) fn open(definitions: &Path, host: String) -> Self {
         let beside = |name: &str| definitions.with_file_name(name);
+        let replicas = Store::open(beside("replicas"));
         Self {
             arrivals: Store::open(beside("incoming")),
             departures: Store::open(beside("outgoing")),
             protections: Protections::open(beside("protected")),
-            replicas: Store::open(beside("replicas")),
-            histories: Histories::open(beside("points")),
+            histories: Histories::open(beside("points"), &replicas),
+            replicas,
             copies: Store::open(beside("test-copies")),
             provenance: Provenance::new(beside("origins")),
             host,
@@ -140,7 +150,33 @@ impl Records {
             findings.extend(faults.into_iter().map(warn));
         }
         findings.extend(self.provenance.faults().iter().map(origin_blocker));
+        findings.extend(self.histories.running_time.check().err().map(|error| {
+            let problem =
+                format!("recovery points expire late on {} because of {error}", self.host);
+            Finding::warning(Error::CODE, problem, error.remedy("it is then written again"))
+        }));
+        let vms = BTreeSet::from_iter([self.replicas.vms(), self.histories.vms()].concat());
+        findings.extend(vms.into_iter().filter_map(|vm| self.point_in_future(vm)));
         findings
+    }
+
+    fn point_in_future(&self, vm: VmId) -> Option<Finding> {
+        let (replica, history) =
+            (self.replicas.get(vm).unwrap_or_default(), self.histories.get(vm));
+        let times = history.points.iter().map(|it| it.time_ms);
+        let newest = times.chain(replica.point.map(|it| it.time_ms())).max()?;
+        let name = if replica.name.is_empty() { history.name } else { replica.name };
+        (newest > now_ms() + CLOCKS_AGREE_WITHIN_MS).then(|| {
+            Finding::warning(
+                "point-in-future",
+                format!(
+                    "the recovery point {} of {name} on {} is dated in the future, so a clock is or was wrong",
+                    history::shown(newest),
+                    self.host
+                ),
+                "check the clocks, and choose points by their order in `lifeboat points`, not by their age",
+            )
+        })
     }
 
     fn blocker(&self, subject: &str, error: &Error, loss: &str) -> Finding {

@@ -52,6 +52,9 @@ pub(crate) struct Protection {
     pub(crate) lost_checkpoints: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) shutdown: Option<Shutdown>,
+    /// That of the last recovery point, which a replica on another host continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sequence: Option<u64>,
 }
 
 /// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.

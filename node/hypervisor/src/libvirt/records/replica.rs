@@ -15,6 +15,7 @@ use std::{
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,28 @@ pub(crate) struct Replica {
     /// The read-only files that the present round replaces, by their paths.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) replaced: BTreeMap<PathBuf, Replacement>,
+    /// The directories that its files were written to.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) directories: BTreeMap<PathBuf, Directory>,
+    /// It is to be deleted once its files can be read again.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) is_discarded: bool,
+}
+
+/// Tells a directory from the mount point below it. Device numbers may change with each boot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Directory {
+    inode: u64,
+    /// Unix time, if the file system has it.
+    created_s: Option<u64>,
+}
+
+impl Directory {
+    pub(crate) fn at(path: &Path) -> Option<Self> {
+        let metadata = path.metadata().ok()?;
+        let created = metadata.created().ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+        Some(Self { inode: metadata.ino(), created_s: created.map(|it| it.as_secs()) })
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -94,6 +117,15 @@ pub(crate) struct Point {
     /// When its whole group was paused, by the clock of one of their hosts.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) instant_ms: Option<u64>,
+    /// Higher for each later point of the VM, on any host.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) sequence: Option<u64>,
+    /// This host's [running time](super::running_time) at its capture.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) running_ms: Option<u64>,
+    /// Where this host has the read-only items, by their names.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) loaded: BTreeMap<String, PathBuf>,
 }
 
 /// One item of a recovery point.
@@ -248,6 +280,8 @@ pub(crate) struct Commit {
     pub(crate) described: Described,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) instant_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) sequence: Option<u64>,
 }
 
 /// A VM as it would boot.

@@ -265,8 +265,12 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
         shared: shared.clone(),
         merging: false,
         instant_ms: None,
+        sequence: commit.sequence,
+        running_ms: Some(host.records.histories.now_ms()),
+        loaded: BTreeMap::new(),
     };
     replica.point = Some(point.clone());
+    replica.note_directories();
     host.records.replicas.put(vm, &replica).map(|()| point)
 }
 
@@ -290,6 +294,7 @@ pub(crate) fn arrived(
             obsolete: protection.obsolete.clone(),
             bitmaps: protection.bitmaps.iter().chain(lineage).copied().collect(),
             frozen: protection.frozen,
+            sequence: super::history::last_sequence(host, vm),
             ..Protection::default()
         };
         if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings().site) {

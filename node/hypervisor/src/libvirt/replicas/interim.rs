@@ -135,6 +135,7 @@ pub(crate) fn commit(
     }
     (point.captured_at_ms, point.quiesced, point.merging) = (interim.at_ms, false, true);
     point.instant_ms = None;
+    super::history::number(host, vm, &replica, &mut point, 0);
     point.disks.iter_mut().for_each(|held| held.stamp = None);
     if let Err(error) = super::history::save(host, vm, &replica, &point) {
         if super::history::minimum::applies(host) {

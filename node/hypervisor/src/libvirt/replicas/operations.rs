@@ -13,7 +13,7 @@ use virt::connect::Connect;
 
 use super::{
     Replication, definitions,
-    history::{prune, seal},
+    history::{media, prune, seal},
     promotion, recovery, retirement, round, storage, tracking, update, upkeep,
 };
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
     files::channel::FileChannel,
     libvirt::{
         activity::{interrupt::Interrupt, phase::Work},
+        admission::presence,
         api::{
             calls::{self, refused},
             domain::refuse_if_it_hangs,
@@ -243,25 +244,7 @@ impl Replication {
                     return Ok(());
                 }
                 let _turn = replication.host.activity.begin(vm, Work::Change)?;
-                promotion::settle(&replication.host, connection, vm)?;
-                replication
-                    .host
-                    .records
-                    .replicas
-                    .get(vm)
-                    .unwrap_or_default()
-                    .refuse_if_used(&replication.host, connection)?;
-                if super::history::minimum::applies(&replication.host) {
-                    storage::try_keep_points(&replication.host, vm, None)?;
-                } else if !replication.host.records.histories.get(vm).points.is_empty() {
-                    storage::keep_points(&replication.host, vm, None);
-                }
-                // A VM that lives here needs the read-only files.
-                storage::delete(
-                    &replication.host,
-                    vm,
-                    calls::find(connection, vm)?.is_none().then_some(connection),
-                )
+                delete_replica(&replication.host, connection, vm)
             };
         on_thread(self, "delete a replica", work).await
     }
@@ -373,8 +356,45 @@ impl Replication {
     }
 }
 
+/// The caller has the VM's turn.
+fn delete_replica(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
+    promotion::settle(host, connection, vm)?;
+    host.records.replicas.get(vm).unwrap_or_default().refuse_if_used(host, connection)?;
+    if super::history::minimum::applies(host) {
+        storage::try_keep_points(host, vm, None)?;
+    } else if !host.records.histories.get(vm).points.is_empty() {
+        storage::keep_points(host, vm, None);
+    }
+    // A VM that lives here needs the read-only files.
+    storage::delete(host, vm, calls::find(connection, vm)?.is_none().then_some(connection))
+}
+
+/// Deletes what had to wait: a replica that could not be read, and files that recovery points needed.
+fn finish_deletions(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
+    let is_back = || {
+        let replica = host.records.replicas.get(vm).filter(|it| it.is_discarded);
+        replica.is_some_and(|it| presence::check(host, vm, &it).is_none())
+    };
+    if host.activity.is_migrating(vm) || !is_back() && media::due(host, vm).is_empty() {
+        return Ok(());
+    }
+    host.records.check(vm)?;
+    let Ok(_turn) = host.activity.begin(vm, Work::CleanUp) else { return Ok(()) };
+    if is_back() {
+        delete_replica(host, connection, vm)?;
+    }
+    media::release(host, connection, vm)
+}
+
 fn maintain_points(host: &Arc<Host>, connection: &Connect) -> Result<(), Failure> {
     let histories = host.records.histories.vms();
+    // Points only stay longer without it.
+    let _ = host.records.histories.running_time.save_if_due();
+    for vm in BTreeSet::from_iter([host.records.replicas.vms(), histories.clone()].concat()) {
+        if let Err(failure) = finish_deletions(host, connection, vm) {
+            tracing::debug!(%vm, %failure, "cannot delete what a replica no longer needs");
+        }
+    }
     histories.iter().for_each(|vm| seal::soon(host, *vm));
     drill::end_abandoned(host, connection)?;
     host.records.replicas.vms().into_iter().for_each(|vm| storage::merge_backlogs_soon(host, vm));

@@ -64,6 +64,10 @@ fn used_bytes(host: &Host, site: &str) -> u64 {
         files.extend(one.owned.into_iter().chain(one.brought));
     }
     let histories = records.histories.vms().into_iter().map(|vm| records.histories.get(vm));
-    files.extend(histories.filter(|it| is_of_site(&it.source)).flat_map(|it| it.owned));
+    files.extend(
+        histories
+            .filter(|it| is_of_site(&it.source))
+            .flat_map(|it| it.owned.into_iter().chain(it.media.into_keys())),
+    );
     files.iter().map(|file| allocated_at(file)).sum()
 }

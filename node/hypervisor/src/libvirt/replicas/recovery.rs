@@ -7,7 +7,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     definitions,
     evidence::{self, CODE, Files},
-    history::reading,
+    history::{media, reading},
     promotion, update,
 };
 use crate::{
@@ -182,6 +182,11 @@ fn plan(
     if described.manifest.vm != vm {
         return Err(Failure::Refused("the definition is of another VM".into()));
     }
+    // An unfinished migration may have set an image aside.
+    let ejected = match with_disks.filter(|_| migration.is_none()) {
+        Some(_) => media::eject_missing(host, connection, &mut described)?,
+        None => Vec::new(),
+    };
 
     let persistent_xml = Some(described.manifest.with_devices_on_files(described.text())?);
     let machine = Manifest {
@@ -224,6 +229,7 @@ fn plan(
         );
     }
     findings.extend(files.lacking(kept.as_ref())?);
+    findings.extend(ejected);
     let is_shared =
         |item: &Item| item.writable && item.role == Role::Disk && files.held(item).is_none();
     if with_disks.is_some() && described.manifest.items.iter().any(is_shared) {

@@ -5,7 +5,7 @@
 
 use std::{fs, io, mem, path::Path};
 
-use super::storage::remove_durably;
+use super::{history::media, storage::remove_durably};
 use crate::{
     VmId,
     files::{
@@ -15,6 +15,7 @@ use crate::{
         status::Stamp,
     },
     libvirt::{
+        admission::presence,
         host::Host,
         records::replica::{Replacement, Replica},
         transfer::receiver::{Ready, check_unchanged},
@@ -60,6 +61,9 @@ impl Replica {
     pub(super) fn keep_replacements(&mut self, host: &Host) -> io::Result<()> {
         for (path, Replacement { aside, is_own, new_origin, .. }) in mem::take(&mut self.replaced) {
             set_origin(host, &path, &path, new_origin)?;
+            if aside.try_exists()? {
+                media::keep_version(host, &path, &aside)?;
+            }
             if is_own {
                 remove_durably(&aside)?;
             } else if aside.try_exists()? {
@@ -74,6 +78,7 @@ impl Replica {
         if self.replaced.is_empty() {
             return Ok(());
         }
+        presence::require(host, vm, self)?;
         for (path, Replacement { aside, old_origin, .. }) in mem::take(&mut self.replaced) {
             if aside.try_exists()? {
                 if_present(fs::rename(&path, paths::partial(&path))).map_err(at(&path))?;
@@ -113,7 +118,7 @@ impl Replica {
             }
         }
         for held in &mut point.disks {
-            held.stamp = Some(Stamp::read(&held.file)?);
+            held.stamp = Some(super::storage::durable_stamp(&held.file)?);
         }
         for (path, stamp) in &mut point.backings {
             *stamp = Stamp::read(path)?;

@@ -21,7 +21,7 @@ use super::{
     Replication,
     capture::{self, Capture, Hold, Reader, Subject},
     definitions,
-    history::seal,
+    history::{self, seal},
     upkeep,
 };
 use crate::{
@@ -54,6 +54,9 @@ pub(super) struct Holding {
     pub(super) intact: BTreeSet<usize>,
     /// Whether something other than Lifeboat has changed the replica.
     pub(super) is_damaged: bool,
+    /// The highest of its points.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) sequence: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,6 +65,9 @@ pub(super) enum Part {
     Disk {
         index: usize,
         whole: bool,
+        /// The data that its dirty bitmap marks.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        dirty_bytes: Option<u64>,
     },
     /// So many bytes follow.
     State {
@@ -164,6 +170,9 @@ impl Sender<'_> {
         let mut described = definitions::describe(host, domain, manifest.clone())?;
         let subject = Subject { host, domain, manifest, disks, state, lineage: holding.lineage };
 
+        let sent_last = host.records.protections.get(manifest.vm).and_then(|it| it.sequence);
+        let last = holding.sequence.max(sent_last).max(history::last_sequence(host, manifest.vm));
+
         let sent = Capture::take(&subject, hold).and_then(|capture| {
             let mut round = self.send_disks(&subject, &capture, &indices, verify)?;
             if holding.is_damaged {
@@ -189,6 +198,7 @@ impl Sender<'_> {
                 quiesced,
                 described,
                 instant_ms: capture.instant_ms,
+                sequence: Some(last.unwrap_or(0).saturating_add(1)),
             };
             channel.send(&Part::Commit(Box::new(commit.clone())))?;
             Ok((Round { captured_at_ms, quiesced, ..round }, commit))
@@ -201,7 +211,7 @@ impl Sender<'_> {
         host.records.protections.change(manifest.vm, |record| {
             record.name.clone_from(&manifest.name);
             record.baselines.retain(|baseline| baseline.lineage == commit.lineage);
-            record.last = Some(round);
+            (record.last, record.sequence) = (Some(round), commit.sequence);
         })?;
         Ok((round, commit))
     }
@@ -253,7 +263,8 @@ impl Sender<'_> {
         }
         let (transfer, vm) = (self.transfer, self.manifest.vm);
         transfer.expect_files(extents.bytes());
-        self.channel.send(&Part::Disk { index, whole })?;
+        let dirty_bytes = (!whole).then(|| extents.bytes());
+        self.channel.send(&Part::Disk { index, whole, dirty_bytes })?;
         let is_round = self.manifest.is_round();
         let report = |step: Step| {
             transfer.advance(step);

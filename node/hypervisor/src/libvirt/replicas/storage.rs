@@ -10,7 +10,7 @@ use std::{
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::history::seal;
+use super::history::{media, seal};
 use crate::{
     VmId,
     files::{
@@ -20,19 +20,20 @@ use crate::{
         image::{self, Qcow2},
         paths,
         provenance::Origin,
-        sharing,
+        removal, sharing,
         status::{Filesystem, Stamp},
     },
     libvirt::{
         activity::phase::Work,
-        admission,
-        api::failure::Failure,
+        admission::{self, presence},
+        api::{calls, failure::Failure},
         disks::{bitmaps, overlay::is_open},
         drill,
         host::Host,
         needs::{Item, pools::Pool, residents::Use},
         records::{
             arrival::Arrival,
+            history::{Reason, log_deletion},
             replica::{Held, Replica, backlog_of, delta_of},
         },
     },
@@ -93,8 +94,7 @@ impl Replica {
             if next == Next::TrackedDisks && item.header().is_some() {
                 image::reset_bitmaps(&held.file, Some(&bitmaps::name(point.lineage)))?;
             }
-            fs::File::open(&held.file).and_then(|file| file.sync_all()).map_err(at(&held.file))?;
-            stamps.push(Stamp::read(&held.file)?);
+            stamps.push(durable_stamp(&held.file)?);
         }
         point.disks.iter_mut().zip(stamps).for_each(|(held, stamp)| held.stamp = Some(stamp));
         point.merging = false;
@@ -123,7 +123,7 @@ impl Replica {
         host.records.replicas.put(vm, self)?;
         point.disks.iter().try_for_each(|held| merge_backlog(held, point.item(held)?))?;
         for held in &mut point.disks {
-            held.stamp = Some(Stamp::read(&held.file)?);
+            held.stamp = Some(durable_stamp(&held.file)?);
         }
         self.point = Some(point);
         host.records.replicas.put(vm, self)
@@ -139,11 +139,9 @@ impl Replica {
     }
 
     fn remove_files(&mut self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
-        for file in self.owned.difference(kept) {
-            for one in [delta_of(file), backlog_of(file), paths::partial(file), file.clone()] {
-                if_present(fs::remove_file(&one)).map_err(at(&one))?;
-            }
-        }
+        let with_companions =
+            |file: &PathBuf| [delta_of(file), backlog_of(file), paths::partial(file), file.clone()];
+        removal::remove_all(self.owned.difference(kept).flat_map(with_companions))?;
         self.owned.retain(|file| kept.contains(file));
         self.doubted.retain(|file| kept.contains(file));
         Ok(())
@@ -156,33 +154,51 @@ impl Replica {
         connection: &Connect,
         vm: VmId,
     ) -> Result<(), Failure> {
-        let mut spare: Vec<PathBuf> = self.brought.difference(&self.needs).cloned().collect();
+        let spare: Vec<PathBuf> = self.brought.difference(&self.needs).cloned().collect();
         if spare.is_empty() || host.records.hide_uses() {
             return Ok(());
         }
-        let _alone = host.records.admit_alone();
-        let mut uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
-        uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
-        while !spare.is_empty() {
-            // A chain goes from its top.
-            let top =
-                spare.iter().position(|path| admission::overlays_beside(path).next().is_none());
-            let path = spare.swap_remove(top.unwrap_or(0));
-            // Other hosts may use a file on a network file system.
-            let is_spare =
-                matches!(host.records.provenance.get(&path), Ok(Some(Origin::CopyOf { .. })))
-                    && !Filesystem::of(&path)?.networked
-                    && uses.iter().all(|other| other.path != path && !other.unreadable)
-                    && admission::overlays_beside(&path).next().is_none();
-            if is_spare {
-                fs::remove_file(&path).map_err(at(&path))?;
-                host.records.provenance.clear(&path)?;
-            }
-            if_present(fs::remove_file(paths::partial(&path)))?;
-            self.brought.remove(&path);
-        }
+        release(host, connection, vm, spare)?;
+        self.brought.retain(|path| self.needs.contains(path));
         Ok(host.records.replicas.put(vm, self)?)
     }
+}
+
+/// Deletes those of a VM's `spare` read-only files that nothing else may use. Earlier points keep what they need.
+pub(super) fn release(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    mut spare: Vec<PathBuf>,
+) -> Result<(), Failure> {
+    let _alone = host.records.admit_alone();
+    let mut uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
+    uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
+    while !spare.is_empty() {
+        // A chain goes from its top.
+        let top = spare.iter().position(|path| admission::overlays_beside(path).next().is_none());
+        let path = spare.swap_remove(top.unwrap_or(0));
+        let is_copy = matches!(host.records.provenance.get(&path), Ok(Some(Origin::CopyOf { .. })));
+        // Other hosts may use a file on a network file system.
+        let is_spare = (is_copy || media::is_earlier_version(&path))
+            && !Filesystem::of(&path)?.networked
+            && uses.iter().all(|other| other.path != path && !other.unreadable)
+            && !media::adopt(host, &path)?
+            && admission::overlays_beside(&path).next().is_none();
+        removal::remove_all([paths::partial(&path)].iter().chain(is_spare.then_some(&path)))?;
+        if is_spare {
+            host.records.provenance.clear(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// QEMU's own flush leaves out the modification time, so a power cut could make the file count as changed.
+pub(super) fn durable_stamp(file: &Path) -> io::Result<Stamp> {
+    fs::File::open(file)
+        .and_then(|it| it.sync_all())
+        .and_then(|()| Stamp::read(file))
+        .map_err(at(file))
 }
 
 /// Merges a replica's backlogs once nothing reads it, on a thread of its own.
@@ -250,6 +266,10 @@ pub(super) fn try_keep_points(
     domain: Option<&Domain>,
 ) -> Result<(), Failure> {
     let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    // [`delete`] then leaves it as it is.
+    if presence::check(host, vm, &replica).is_some() {
+        return Ok(());
+    }
     replica.resume_merge(host, vm)?;
     replica.take_back(host, vm)?;
     seal::detach(host, vm, &replica, domain)
@@ -275,23 +295,64 @@ pub(super) fn report_unreadable(
 }
 
 /// Deletes a replica. A disk that the VM has taken over keeps its other name. With a connection, the read-only
-/// files that it brought go too.
+/// files that it brought go too. One whose files may come back is only marked, and deleted when they do.
 pub(super) fn delete(host: &Host, vm: VmId, connection: Option<&Connect>) -> Result<(), Failure> {
-    let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    let Some(replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    let Some(Finding { problem, .. }) = presence::check(host, vm, &replica) else {
+        return delete_files(host, vm, replica, connection);
+    };
+    tracing::warn!("{problem}; it is deleted when it can be read again [replica-missing]");
+    Ok(host.records.replicas.put(vm, &Replica { is_discarded: true, ..replica })?)
+}
+
+/// The operator gives up a replica that [`delete`] has only marked. The caller has the VM's turn.
+pub(crate) fn forget_discarded(host: &Host, vm: VmId) -> Result<(), Failure> {
+    let Some(mut replica) = host.records.replicas.get(vm).filter(|it| it.is_discarded) else {
+        return Ok(());
+    };
+    for file in replica.disk_files().filter(|it| !it.exists()) {
+        tracing::warn!(%vm, "if {} comes back, delete it and the files whose names begin like it", file.display());
+    }
+    replica.replaced.clear();
+    delete_files(host, vm, replica, None)
+}
+
+fn delete_files(
+    host: &Host,
+    vm: VmId,
+    mut replica: Replica,
+    connection: Option<&Connect>,
+) -> Result<(), Failure> {
     drill::end(host, vm)?;
     replica.undo_replacements(host, vm)?;
     for Held { path, stamp, .. } in replica.point.iter().flat_map(|point| &point.disks) {
         // An aborted migration may have left the replica this further name.
         if stamp.is_some() && Stamp::read(&paths::partial(path)).ok() == *stamp {
-            fs::remove_file(paths::partial(path))?;
+            remove_durably(&paths::partial(path))?;
         }
     }
-    (replica.point, replica.needs) = (None, BTreeSet::new());
+    let earlier = host.records.histories.get(vm).points;
+    let is_kept = replica.is_promoted();
+    let deleted = replica.point.take().map(|it| it.time_ms());
+    replica.needs.clear();
     host.records.replicas.put(vm, &replica)?;
+    if let Some(time_ms) =
+        deleted.filter(|at| !is_kept && earlier.iter().all(|it| it.time_ms != *at))
+    {
+        log_deletion(vm, &replica.name, time_ms, Reason::Unneeded);
+    }
     replica.remove_files(&BTreeSet::new())?;
-    // Earlier recovery points need those files until they have been copied.
-    let connection = connection.filter(|_| !seal::is_pending(host, vm));
-    connection.map(|connection| replica.release_brought(host, connection, vm)).transpose()?;
+    match connection {
+        Some(connection) if !seal::is_pending(host, vm) => {
+            replica.release_brought(host, connection, vm)?
+        }
+        // Earlier recovery points need those files until they have been copied. A VM that lives here keeps them.
+        Some(connection) if calls::find(connection, vm)?.is_none() => {
+            let brought = replica.brought.into_iter().map(|file| (file, BTreeSet::new()));
+            host.records.histories.change(vm, |history| history.media.extend(brought))?;
+        }
+        _ => {}
+    }
     Ok(host.records.replicas.remove(vm)?)
 }
 

@@ -14,6 +14,7 @@ use virt::connect::Connect;
 
 use super::{
     history::{self, prune, seal},
+    room::{self, Intake},
     round::{Holding, Part},
     storage,
 };
@@ -27,11 +28,11 @@ use crate::{
         if_present,
         image::{self, Qcow2},
         paths,
-        status::{Filesystem, Stamp, allocated_at},
+        status::Stamp,
         store,
     },
     libvirt::{
-        admission::{Decision, replicas::LARGEST_STATE},
+        admission::{Decision, presence, replicas::LARGEST_STATE},
         api::{failure::Failure, owner::Owner},
         disks::{
             retired,
@@ -44,7 +45,10 @@ use crate::{
             placement::{Action, Placement},
             survey,
         },
-        records::replica::{self, Commit, Held, Point, Replica},
+        records::{
+            history::{Reason, log_deletion},
+            replica::{self, Commit, Held, Point, Replica},
+        },
         support::now_ms,
         transfer::{
             Request,
@@ -106,7 +110,8 @@ impl Update<'_> {
             })
     }
 
-    /// Test copies and earlier recovery points give way to what this and the other arrivals have reserved.
+    /// Test copies and earlier recovery points give way to the whole files that this and the other arrivals bring.
+    /// A replica makes room as its blocks arrive.
     fn make_room(&self) -> Result<(), Failure> {
         if !self.manifest.is_round() {
             drill::end_all(self.host)?;
@@ -121,22 +126,12 @@ impl Update<'_> {
                 drill::end(self.host, vm)?;
             }
         }
-        let (arrivals, mut needed) =
-            (self.host.records.other_arrivals(self.manifest.vm), BTreeMap::<u64, u64>::new());
-        for (to, filesystem) in self
-            .decision
-            .actions
-            .iter()
-            .filter_map(|it| it.placement().zip(it.placement()?.filesystem))
-        {
-            let reserved = || {
-                arrivals
-                    .iter()
-                    .flat_map(|it| it.outstanding(filesystem.id))
-                    .map(|(_, bytes)| bytes)
-                    .sum()
-            };
-            let bytes = needed.entry(filesystem.id).or_insert_with(reserved);
+        let mut needed = BTreeMap::<u64, u64>::new();
+        let placements = self.decision.actions.iter().filter_map(Action::placement);
+        for to in placements.filter(|to| to.replica.is_none()) {
+            let Some(id) = to.filesystem.map(|it| it.id) else { continue };
+            let bytes =
+                needed.entry(id).or_insert_with(|| room::reserved(self.host, self.manifest.vm, id));
             *bytes += to.bytes;
             prune::make_room(self.host, &to.path, *bytes)?;
         }
@@ -156,6 +151,8 @@ impl Update<'_> {
         replica.needs.extend(self.needs());
         let copied = self.decided().filter(|(_, item, _)| !item.writable);
         replica.brought.extend(copied.filter_map(|(_, _, it)| Some(it.placement()?.path.clone())));
+        replica.is_discarded = false;
+        replica.note_directories();
         Ok(self.host.records.replicas.put(vm, &replica)?)
     }
 
@@ -176,12 +173,14 @@ impl Update<'_> {
     fn exchange(&self) -> Result<u64, Failure> {
         let (vm, disks, replicas) = (self.manifest.vm, self.disks(), &self.host.records.replicas);
         let mut replica = replicas.get(vm).unwrap_or_default();
+        presence::require(self.host, vm, &replica)?;
         let damage = replica.damage(None);
         if let Some(damage) = &damage {
             tracing::warn!(
                 "the replica of {} is compared in full: {damage} [replica-damaged]",
                 replica.name
             );
+            history::drop_dependants(self.host, vm, Reason::Lost(damage))?;
         }
         // The disks that are part of the recovery point, and so are written through a delta.
         let (mut held, mut intact) = (BTreeSet::new(), BTreeSet::new());
@@ -211,20 +210,23 @@ impl Update<'_> {
             lineage,
             intact: intact.clone(),
             is_damaged: damage.is_some(),
+            sequence: history::last_sequence(self.host, vm),
         })?;
 
         let (mut current, mut state) = (intact.clone(), Vec::new());
         let state_key = RandomState::new().hash_one(vm);
         let commit = loop {
             match self.channel.receive()? {
-                Part::Disk { index, whole } => {
+                Part::Disk { index, whole, dirty_bytes } => {
                     let disk = disks.get(&index).filter(|_| whole || intact.contains(&index));
                     let disk = disk.ok_or_else(|| unexpected("a disk"))?;
                     // Its delta may then hold blocks that no bitmap covers.
                     if whole && replica.doubted.insert(disk.file.to_owned()) {
                         replicas.put(vm, &replica)?;
                     }
-                    self.receive_disk(disk, held.contains(&index)).map_err(at(&disk.to.path))?;
+                    let intake = Intake::new(self.host, vm, disk.file, dirty_bytes)?;
+                    self.receive_disk(disk, held.contains(&index), intake)
+                        .map_err(at(&disk.to.path))?;
                     current.insert(index);
                 }
                 Part::State { index, length } => {
@@ -304,7 +306,12 @@ impl Update<'_> {
         Ok(exists)
     }
 
-    fn receive_disk(&self, Disk { item, file, .. }: &Disk<'_>, is_held: bool) -> io::Result<()> {
+    fn receive_disk(
+        &self,
+        Disk { item, file, .. }: &Disk<'_>,
+        is_held: bool,
+        mut intake: Intake<'_>,
+    ) -> io::Result<()> {
         let (size, delta) = (item.virtual_size().unwrap_or(0), replica::delta_of(file));
         let (target, format) =
             if is_held { (delta.as_path(), "qcow2") } else { (*file, &*item.format) };
@@ -322,7 +329,7 @@ impl Update<'_> {
             image::resize(file, format, size)?;
         }
         let mut export = Export::open(&self.host.nbd_sockets(), target, format, Mode::Write)?;
-        blocks::receive(self.channel, &mut export.nbd)
+        blocks::receive(self.channel, &mut export.nbd, &mut |bytes| intake.admit(bytes))
     }
 
     fn receive_state(&self, index: usize, length: u64, file: PathBuf) -> io::Result<Held> {
@@ -351,8 +358,12 @@ impl Update<'_> {
         if described.vm != vm || described.items.iter().any(differs) {
             return Err(unexpected("another VM's description"));
         }
-        let has_room_for_history = self.check_room(&disks, 2).is_ok();
-        self.check_room(&disks, 1 + u64::from(history::minimum::applies(self.host)))?;
+        let files = Vec::from_iter(disks.values().map(|disk| (disk.file, &*disk.item.format)));
+        let has_room_for_history =
+            room::for_merge(self.host, &files, history::is_wanted(self.host, vm, replica))?;
+        if !has_room_for_history && history::minimum::applies(self.host) {
+            return Err(room::no_space(files[0].0, "to keep the previous recovery point"));
+        }
         let mapping = &self.decision.rewrite.mapping;
         let chains = disks.values().flat_map(|disk| self.manifest.backing_chain(disk.item));
         let backings = chains.filter(|item| item.local().is_some()).map(|item| {
@@ -366,7 +377,10 @@ impl Update<'_> {
             stamp: None,
         };
         let shared = self.decided().filter(|(_, _, action)| matches!(action, Action::Shared));
-        let point = Point {
+        let loaded = self.decided().filter(|(_, item, _)| !item.writable);
+        let loaded =
+            loaded.filter_map(|(_, item, it)| Some((item.name.clone(), it.path()?.into())));
+        let mut point = Point {
             lineage: commit.lineage,
             captured_at_ms: now_ms().saturating_sub(commit.age_ms),
             quiesced: commit.quiesced,
@@ -377,14 +391,24 @@ impl Update<'_> {
             shared: shared.map(|(_, item, _)| item.name.clone()).collect(),
             merging: true,
             instant_ms: commit.instant_ms,
+            sequence: commit.sequence,
+            running_ms: None,
+            loaded: loaded.collect(),
         };
+        history::number(self.host, vm, replica, &mut point, commit.age_ms);
         point.disks.iter().chain(&point.state).try_for_each(|held| point.item(held).map(drop))?;
-        if has_room_for_history || history::minimum::applies(self.host) {
+        if has_room_for_history {
             history::save(self.host, vm, replica, &point)?;
+        } else {
+            history::drop_dependants(self.host, vm, Reason::NoSpace)?;
+            if let Some(old) = &replica.point {
+                log_deletion(vm, &replica.name, old.time_ms(), Reason::NoSpace);
+            }
         }
         (replica.point, replica.doubted) = (Some(point), BTreeSet::new());
         replica.needed.extend(std::mem::replace(&mut replica.needs, self.needs().collect()));
         replica.needed.retain(|path| !replica.needs.contains(path) && path.exists());
+        replica.note_directories();
         self.host.records.replicas.put(vm, replica)?;
         let next = match (self.manifest.purpose(), &self.manifest.run) {
             (Some(Purpose::Migration), Some(_)) => storage::Next::TrackedDisks,
@@ -392,24 +416,6 @@ impl Update<'_> {
             _ => storage::Next::Disks,
         };
         replica.merge(self.host, vm, next)
-    }
-
-    /// For so many `copies` of the deltas. A merge that ran out of space could not be undone.
-    fn check_room(&self, disks: &BTreeMap<usize, Disk<'_>>, copies: u64) -> io::Result<()> {
-        let mut needed = BTreeMap::<u64, u64>::new();
-        for Disk { file, .. } in disks.values() {
-            let bytes = needed.entry(Filesystem::of(file)?.id).or_default();
-            *bytes += copies * allocated_at(&replica::delta_of(file));
-            prune::make_room(self.host, file, *bytes)?;
-            if *bytes > Filesystem::of(file)?.free_bytes {
-                return Err(io::Error::other(format!(
-                    "not enough disk space in {} to merge {} MiB; free space there [no-space]",
-                    paths::directory(file).display(),
-                    bytes.div_ceil(1 << 20)
-                )));
-            }
-        }
-        Ok(())
     }
 
     fn decided(&self) -> impl Iterator<Item = (usize, &Item, &Action)> {

@@ -1,19 +1,13 @@
 //! The recovery points that this host keeps whatever their source asks for.
 //!
-//! A source chooses its points' times, so this goes by when each point was replaced, on this host's clock.
+//! A source chooses its points' times, and a clock can be wrong. So this goes by when each point was replaced, in this
+//! host's [running time](crate::libvirt::records::running_time).
 
-use std::{
-    collections::BTreeSet,
-    io,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::{collections::BTreeSet, time::UNIX_EPOCH};
 
 use crate::{
     VmId,
-    libvirt::{
-        host::Host,
-        records::replica::{Point, Replica},
-    },
+    libvirt::{host::Host, support::milliseconds},
 };
 
 /// The minimum retention is divided into so many periods. Each keeps the point that was the latest when it began.
@@ -26,43 +20,35 @@ pub(crate) fn applies(host: &Host) -> bool {
 /// The times of the points that must stay.
 pub(crate) fn held(host: &Host, vm: VmId) -> BTreeSet<u64> {
     let Some(span) = host.settings().confinement.min_retention else { return BTreeSet::new() };
-    let (points, now) = (host.records.histories.get(vm).points, SystemTime::now());
-    let replaced = points.iter().map(|it| {
-        (it.time_ms, it.description.metadata().and_then(|it| it.modified()).unwrap_or(now))
-    });
-    select(replaced, span, now)
+    let (history, now_ms) = (host.records.histories.get(vm), host.records.histories.now_ms());
+    let (mut replaced, mut modified, mut held) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for point in &history.points {
+        let written = || point.description.metadata().ok()?.modified().ok();
+        if let Some(at) = point.replaced_ms {
+            replaced.push((point.time_ms, at));
+        } else if let Some(at) = written().and_then(|it| it.duration_since(UNIX_EPOCH).ok()) {
+            modified.push((point.time_ms, milliseconds(at)));
+        } else {
+            held.insert(point.time_ms);
+        }
+    }
+    // Release 0.2.0 left only modification times. The last of them counts as the time of the upgrade.
+    let since_upgrade = now_ms.saturating_sub(history.first_seen_ms.unwrap_or(now_ms));
+    let then = modified.last().map_or(0, |it| it.1).saturating_add(since_upgrade);
+    held.extend(select(modified, milliseconds(span), then));
+    held.extend(select(replaced, milliseconds(span), now_ms));
+    held
 }
 
-fn select(
-    replaced: impl Iterator<Item = (u64, SystemTime)>,
-    span: Duration,
-    now: SystemTime,
-) -> BTreeSet<u64> {
-    let period = |at: SystemTime| {
-        at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() * PERIODS
-            / span.as_millis().max(1)
-    };
+/// `replaced` has each point's time, and when it was replaced on the clock of `now_ms`.
+fn select(replaced: Vec<(u64, u64)>, span_ms: u64, now_ms: u64) -> BTreeSet<u64> {
+    let period = |at: u64| u128::from(at) * PERIODS / u128::from(span_ms.max(1));
     let mut seen = BTreeSet::new();
     replaced
-        .filter(|(_, at)| period(*at) + PERIODS >= period(now) && seen.insert(period(*at)))
+        .into_iter()
+        .filter(|(_, at)| period(*at) + PERIODS >= period(now_ms) && seen.insert(period(*at)))
         .map(|(time_ms, _)| time_ms)
         .collect()
-}
-
-/// A point with the time of another would take over its files.
-pub(super) fn check_time(host: &Host, vm: VmId, replica: &Replica, new: &Point) -> io::Result<()> {
-    let mut times = host
-        .records
-        .histories
-        .get(vm)
-        .points
-        .into_iter()
-        .map(|it| it.time_ms)
-        .chain(replica.point.as_ref().map(Point::time_ms));
-    match applies(host) && times.any(|it| it == new.time_ms()) {
-        true => Err(io::Error::other("the replica has a recovery point of that time already")),
-        false => Ok(()),
-    }
 }
 
 #[cfg(test)]
@@ -71,12 +57,12 @@ mod tests {
 
     #[test]
     fn a_flood_of_rounds_displaces_nothing_and_points_end_with_the_span() {
-        let at = |minutes: u64| UNIX_EPOCH + Duration::from_secs(minutes * 60);
+        let at = |minutes: u64| minutes * 60_000;
         let points =
             || [(1, at(10)), (2, at(70))].into_iter().chain((3..1000).map(|time| (time, at(80))));
         for (hour, expected) in [(2, &[1, 2][..]), (24, &[1, 2]), (25, &[2]), (26, &[])] {
             assert_eq!(
-                Vec::from_iter(select(points(), Duration::from_secs(86_400), at(hour * 60))),
+                Vec::from_iter(select(points().collect(), 86_400_000, at(hour * 60))),
                 expected
             );
         }

@@ -1,13 +1,17 @@
 //! Adds points to a VM's [history](crate::libvirt::records::history).
 //!
+//! `retention` and `minimum` say which stay, and `media` keeps their read-only files.
 //! `prune` removes them, `seal` makes them independent of the replica, and `reading` gives access to one.
 
+pub(crate) mod media;
 pub(crate) mod minimum;
 pub(crate) mod prune;
 pub(crate) mod reading;
+mod retention;
 pub(crate) mod seal;
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
 };
@@ -20,17 +24,53 @@ use crate::{
         if_present, paths,
     },
     libvirt::{
+        admission::presence,
         host::Host,
         records::{
-            history::{Earlier, Form},
+            history::{Earlier, Form, Reason},
             replica::{Point, Replica, delta_of},
         },
     },
 };
 
+/// The highest sequence number of the VM's points on this host.
+pub(super) fn last_sequence(host: &Host, vm: VmId) -> Option<u64> {
+    let latest = host.records.replicas.get(vm).and_then(|it| it.point?.sequence);
+    host.records.histories.get(vm).points.iter().filter_map(|it| it.sequence).chain(latest).max()
+}
+
+/// Makes a `new` point of this age the last in sequence. It gets a time of its own, even if the clock was set back.
+pub(super) fn number(host: &Host, vm: VmId, replica: &Replica, new: &mut Point, age_ms: u64) {
+    new.sequence = new.sequence.max(Some(last_sequence(host, vm).unwrap_or(0).saturating_add(1)));
+    // A source must not make its points older than those that they follow.
+    let previous = replica.point.as_ref().and_then(|it| it.running_ms);
+    new.running_ms = previous.max(Some(host.records.histories.now_ms().saturating_sub(age_ms)));
+    let earlier = host.records.histories.get(vm).points.into_iter().map(|it| it.time_ms);
+    let taken = BTreeSet::from_iter(earlier.chain(replica.point.as_ref().map(Point::time_ms)));
+    // A point with the time of another would take over its files.
+    while taken.contains(&new.time_ms()) {
+        (new.instant_ms, new.captured_at_ms) = (None, new.captured_at_ms + 1);
+    }
+}
+
+/// Whether [`save`] writes undo images.
+pub(super) fn is_wanted(host: &Host, vm: VmId, replica: &Replica) -> bool {
+    replica.source.as_ref().is_some_and(|it| it.retention.count() > 0)
+        || !host.records.histories.get(vm).points.is_empty()
+        || minimum::applies(host)
+}
+
+/// Deletes the points that need the replica.
+pub(super) fn drop_dependants(host: &Host, vm: VmId, reason: Reason<'_>) -> io::Result<()> {
+    let history = host.records.histories.get(vm);
+    if history.independent() == history.points.len() {
+        return Ok(());
+    }
+    host.records.histories.remove(vm, reason, |history| history.fit(None))
+}
+
 /// Call it before `new` replaces the replica's point, whose deltas are complete. Can be repeated with larger deltas.
 pub(super) fn save(host: &Host, vm: VmId, replica: &Replica, new: &Point) -> io::Result<()> {
-    minimum::check_time(host, vm, replica, new)?;
     let Some(old) = to_keep(host, vm, replica)? else { return Ok(()) };
     let repeated =
         host.records.histories.get(vm).points.pop().filter(|it| it.time_ms == old.time_ms());
@@ -60,27 +100,26 @@ pub(super) fn save(host: &Host, vm: VmId, replica: &Replica, new: &Point) -> io:
     })
 }
 
-/// The replica's point, if the history wants it and has no whole copy. Drops the points that have lost their replica.
+/// The replica's point, if the history wants it and has no whole copy. Drops the points whose replica was changed,
+/// and fails while that cannot be read.
 fn to_keep<'a>(host: &Host, vm: VmId, replica: &'a Replica) -> io::Result<Option<&'a Point>> {
     let histories = &host.records.histories;
-    let wanted = replica.source.as_ref().map_or(0, |it| it.retention.count());
-    let before = histories.get(vm).points.len();
-    if wanted + before == 0 && !minimum::applies(host) || !histories.is_readable(vm) {
+    if !is_wanted(host, vm, replica) || !histories.is_readable(vm) {
         return Ok(None);
     }
-    let latest = replica.sound_point();
-    histories.change(vm, |history| {
+    let history = histories.get(vm);
+    let damage = replica.damage(None);
+    if history.independent() < history.points.len() {
+        presence::require(host, vm, replica)?;
+    }
+    let latest = replica.point.as_ref().filter(|_| damage.is_none());
+    let reason = Reason::Lost(damage.as_deref().unwrap_or("its replica has been replaced"));
+    histories.remove(vm, reason, |history| {
         (history.name, history.source) =
             (replica.name.clone(), replica.source.clone().or(history.source.take()));
         history.fit(latest);
     })?;
     let history = histories.get(vm);
-    if history.points.len() < before {
-        tracing::warn!(
-            "earlier recovery points of {} are lost, because something has changed its replica [replica-damaged]",
-            replica.name
-        );
-    }
     let is_kept = |point: &Point| {
         history.points[..history.independent()].iter().any(|it| it.time_ms == point.time_ms())
     };
@@ -114,6 +153,10 @@ fn describe(host: &Host, vm: VmId, point: &Point, form: Form) -> io::Result<Earl
         form,
         description: file("point"),
         state: (0..point.state.len()).map(|index| file(&index.to_string())).collect(),
+        sequence: point.sequence,
+        running_ms: point.running_ms,
+        replaced_ms: Some(host.records.histories.now_ms()),
+        renamed: BTreeMap::new(),
     };
     host.records.histories.change(vm, |history| history.owned.extend(earlier.files().cloned()))?;
     let mut point = point.clone();

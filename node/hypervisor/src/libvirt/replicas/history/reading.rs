@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{super::storage, link, seal};
+use super::{super::storage, drop_dependants, link, media, seal};
 use crate::{
     VmId,
     files::{
@@ -24,7 +24,7 @@ use crate::{
         host::Host,
         needs::{Backend, Role, rewrite},
         records::{
-            history::Selected,
+            history::{Form, Reason, Selected},
             replica::{Held, MARK, Point, Replica, backlog_of},
         },
         support::now_ms,
@@ -66,13 +66,21 @@ pub(crate) fn list(host: &Host, vm: VmId) -> Vec<PointInfo> {
         (host.records.replicas.get(vm).unwrap_or_default(), host.records.histories.get(vm));
     let latest = replica.sound_point();
     history.fit(latest);
-    let earlier = history.points.iter().map(|it| PointInfo {
+    // An undo image is of no use without the next point.
+    let mut is_next_usable = true;
+    let usable = history.points.iter().rev().filter(|it| {
+        is_next_usable = it.has_images() && (it.form != Form::Undo || is_next_usable);
+        is_next_usable && Some(it.time_ms) != latest.map(Point::time_ms)
+    });
+    let earlier = Vec::from_iter(usable).into_iter().rev().map(|it| PointInfo {
+        sequence: it.sequence,
         time_ms: it.time_ms,
         quiesced: it.quiesced,
         together: it.together,
         bytes: it.bytes(),
     });
     let latest = latest.map(|it| PointInfo {
+        sequence: it.sequence,
         time_ms: it.time_ms(),
         quiesced: it.quiesced,
         together: it.instant_ms.is_some(),
@@ -82,17 +90,19 @@ pub(crate) fn list(host: &Host, vm: VmId) -> Vec<PointInfo> {
             .map(|held| allocated_at(&held.file) + allocated_at(&backlog_of(&held.file)))
             .sum(),
     });
-    BTreeMap::from_iter(earlier.chain(latest).map(|it| (it.time_ms, it))).into_values().collect()
+    earlier.chain(latest).collect()
 }
 
 /// Only with the VM's turn do its images stay as they are.
 pub(crate) fn select(host: &Host, vm: VmId, at_ms: u64) -> Result<Selected, Failure> {
     host.records.check(vm)?;
-    Ok(Selected::of(
+    let mut selected = Selected::of(
         &host.records.replicas.get(vm).unwrap_or_default(),
         host.records.histories.get(vm),
         at_ms,
-    )?)
+    )?;
+    media::follow_renames(host, &mut selected.point, &selected.renamed)?;
+    Ok(selected)
 }
 
 /// Whatever has the images open when the turn ends keeps rounds from changing them.
@@ -199,7 +209,9 @@ pub(crate) fn as_replica(host: &Host, vm: VmId, point: &Point) -> Result<Replica
     (point.described.manifest.persistent_xml, point.lineage, point.backings) =
         (Some(text), lineage, Vec::new());
     let new = || Replica { name: history.name, source: history.source, ..Replica::default() };
-    Ok(Replica { point: Some(point), ..host.records.replicas.get(vm).unwrap_or_else(new) })
+    let mut replica = host.records.replicas.get(vm).unwrap_or_else(new);
+    replica.needs.extend(point.loaded.values().cloned());
+    Ok(Replica { point: Some(point), is_discarded: false, ..replica })
 }
 
 /// Makes a copy of an earlier point the replica's own. The point that this had joins the history. The caller has the turn.
@@ -215,6 +227,10 @@ pub(crate) fn rewind(host: &Arc<Host>, vm: VmId, selected: &Selected) -> Result<
     for (Held { file, stamp, .. }, stored) in point.state.iter_mut().zip(&selected.point.state) {
         link(&stored.file, file)?;
         *stamp = Some(Stamp::read(file)?);
+    }
+    // The chosen point needs no replica, and its files are here.
+    if let Some(damage) = replica.damage(None) {
+        drop_dependants(host, vm, Reason::Lost(&damage))?;
     }
     seal::begin(host, vm, &replica)?;
     replica.point = Some(Point { merging: true, ..point });

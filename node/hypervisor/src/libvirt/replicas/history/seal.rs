@@ -3,7 +3,7 @@
 //! The history first gives the replica's files a further name, which takes no time, and then copies them in the
 //! background. A guest that has taken those files over writes to an overlay until then.
 
-use std::{io, sync::Arc, thread, time::Duration};
+use std::{io, path::Path, sync::Arc, thread, time::Duration};
 
 use virt::domain::Domain;
 
@@ -11,7 +11,9 @@ use super::{describe, image_of, link, prune, to_keep};
 use crate::{
     VmId,
     files::{
+        at,
         chain::{self, Layer},
+        paths,
         status::{Filesystem, Stamp, allocated_at},
     },
     libvirt::{
@@ -20,7 +22,7 @@ use crate::{
         host::{self, Host},
         needs,
         records::{
-            history::{Earlier, Form},
+            history::{Earlier, Form, Reason},
             replica::Replica,
         },
         support::now_ms,
@@ -28,6 +30,8 @@ use crate::{
 };
 
 const POLL: Duration = Duration::from_millis(50);
+/// A copy may fail by chance, as when its process is ended with the daemon.
+const TRIES: u32 = 3;
 const SEAL: &str = "copy a VM's recovery points";
 
 /// Call it before the replica's files change or go. They must have no backlog. Can be repeated.
@@ -54,9 +58,10 @@ pub(crate) fn detach(
     if !host.records.histories.vms().contains(&vm) {
         return Ok(());
     }
-    host.records
-        .histories
-        .change(vm, |it| (it.tested_at_ms, it.detached_at_ms) = (None, Some(now_ms())))?;
+    host.records.histories.change(vm, |it| {
+        (it.tested_at_ms, it.detached_at_ms) = (None, Some(now_ms()));
+        it.detached_running_ms = Some(host.records.histories.now_ms());
+    })?;
     let gets_no_overlay = |it: &Domain| {
         it.is_active().is_ok_and(|is_active| !is_active)
             && (host.records.protections.get(vm).is_none()
@@ -122,11 +127,31 @@ pub(crate) fn wait(
     goes_on: impl Fn() -> io::Result<()>,
 ) -> io::Result<()> {
     while is_pending(host, vm) {
+        host.records.histories.get(vm).linked().map_or(Ok(()), check_readable)?;
         soon(host, vm);
         goes_on()?;
         thread::sleep(POLL);
     }
     Ok(())
+}
+
+/// Fails while a file of the point may come back. A file is gone only if its directory is known to be mounted.
+fn check_readable(linked: &Earlier) -> io::Result<()> {
+    // The copy reports a lost description.
+    let Ok(point) = linked.read() else { return Ok(()) };
+    let check = |file: &Path, is_mounted: &dyn Fn() -> bool| match Stamp::read(file) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound || !is_mounted() => {
+            let advice = "mount or repair that storage, or delete the VM's recovery points with `lifeboat unprotect`";
+            Err(io::Error::other(format!("{}; {advice} [replica-missing]", at(file)(error))))
+        }
+        _ => Ok(()),
+    };
+    for held in &point.disks {
+        check(&linked.images[&held.file], &|| held.path.exists() || held.file.exists())?;
+    }
+    point.backings.iter().try_for_each(|(file, _)| {
+        check(file, &|| paths::directory(file).read_dir().is_ok_and(|mut it| it.next().is_some()))
+    })
 }
 
 fn finish(host: &Host, vm: VmId) -> io::Result<()> {
@@ -137,29 +162,38 @@ fn finish(host: &Host, vm: VmId) -> io::Result<()> {
         .iter_mut()
         .for_each(|(disk, file)| *file = image_of(disk, linked.time_ms, &Form::Whole));
     host.records.histories.change(vm, |history| history.owned.extend(whole.files().cloned()))?;
-    let copied = copy(host, &linked, &whole);
+    let mut tries = 0;
+    let copied = loop {
+        check_readable(&linked)?;
+        tries += 1;
+        match copy(host, &linked, &whole) {
+            Err(error) if tries < TRIES && error.kind() != io::ErrorKind::InvalidData => {
+                thread::sleep(20 * POLL)
+            }
+            copied => break copied,
+        }
+    };
+    check_readable(&linked)?;
     if super::minimum::applies(host)
         && copied.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::StorageFull)
     {
         return copied;
     }
     let mut is_kept = false;
-    host.records.histories.change(vm, |history| {
+    let why = copied.as_ref().err().map(|error| format!("its replica cannot be copied ({error})"));
+    host.records.histories.remove(vm, Reason::Lost(&why.unwrap_or_default()), |history| {
         let Some(index) = history.points.iter().position(|it| it.time_ms == whole.time_ms) else {
             return;
         };
-        if let Err(error) = &copied {
-            tracing::warn!(
-                "the earlier recovery points of {} cannot be kept ({error}) [replica-damaged]",
-                history.name
-            );
+        if copied.is_err() {
             let first = history.points[..index]
                 .iter()
                 .rposition(|it| it.form != Form::Undo)
                 .map_or(0, |at| at + 1);
             history.points.drain(first..=index);
         } else {
-            (history.points[index], is_kept) = (whole.clone(), true);
+            let point = &mut history.points[index];
+            (point.form, point.images, is_kept) = (Form::Whole, whole.images.clone(), true);
         }
     })?;
     whole
@@ -173,29 +207,24 @@ fn copy(host: &Host, linked: &Earlier, whole: &Earlier) -> io::Result<()> {
     let point = linked.read()?;
     for held in &point.disks {
         let (file, copy) = (&linked.images[&held.file], &whole.images[&held.file]);
-        let bytes = point
-            .backings
-            .iter()
-            .map(|(path, _)| path)
-            .chain([file])
-            .map(|it| allocated_at(it))
-            .sum();
+        let layer = Layer { file: file.clone(), format: point.item(held)?.format.clone() };
+        let chain = point.backings.iter().map(|(path, _)| path).chain([file]);
+        let bytes = layer.flattened_bytes()?.min(chain.map(|it| allocated_at(it)).sum());
+        // An earlier attempt may have left it.
+        super::super::storage::remove_durably(copy)?;
         prune::make_room(host, copy, bytes)?;
         // Filling the disk would stop the guests on it.
         if Filesystem::of(copy)?.free_bytes < bytes {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        chain::flatten(
-            &[Layer { file: file.clone(), format: point.item(held)?.format.clone() }],
-            copy,
-            "qcow2",
-        )?;
+        chain::flatten(&[layer], copy, "qcow2")?;
         let backings = point.backings.iter().map(|(path, stamp)| (path, Some(*stamp)));
         if let Some((changed, _)) = backings
             .chain([(file, held.stamp)])
             .find(|(path, stamp)| Stamp::read(path).ok() != *stamp)
         {
-            return Err(io::Error::other(format!("{} was changed", changed.display())));
+            let text = format!("{} was changed", changed.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
     }
     Ok(())
