@@ -10,6 +10,9 @@ LB=/etc/lifeboat/release
 install_release() { ln -sfn "$(readlink -e "$2")" "$(host_path "$1" $LB)"; } # HOST BINARY
 reaches() { says "$1" status ".carrier_up and any(.hosts[]; .name == \"$2\" and .state == \"alive\" and .hypervisor_up)"; }
 
+# The old release does not sync all that it writes or removes. The cases power-cut-* test that for the new one.
+lose_old() { settle && lose b1 "$1"; } # HOST
+
 upgrade() { # HOST
     stop_daemon "$1"
     lifeboat_at "$1" carrier --stop
@@ -35,7 +38,7 @@ oldest=$(contents b1 "$(replica_file b1 db.qcow2)") oldest_time=$(latest_point b
 write_live a1 db 6
 protect db --keep-recent 9
 lifeboat config set replication.ceiling=300Mbit/s
-lose b1 a2
+lose_old a2
 eventually recover_at b1 --from a2
 
 echo "== migrations between the releases"
@@ -62,7 +65,7 @@ await_cluster
 
 echo "== a new host recovers a VM of an old host"
 expect_protected a1 mail b1 3
-lose b1 a1
+lose_old a1
 eventually misses a2 a1
 recover_at b1 --from a1 mail
 expect_runs_with b1 mail 3
