@@ -74,6 +74,7 @@ impl Arrival {
             doubt: None,
             boots: false,
             booted_at: None,
+            resumed_at: None,
         }
     }
 
@@ -297,7 +298,7 @@ impl Arrival {
         if self.boots {
             self.vm.state = RunState::Running;
         }
-        self.downtime_ms = self.stood_still_ms(now);
+        self.downtime_ms = self.stood_still_ms(self.resumed_at.unwrap_or(now));
         self.phase = Phase::Settled;
         self.persist(fx);
         fx.out(Output::CloseMove { id });

@@ -97,6 +97,12 @@ impl State {
         self.stale_definitions.keys().copied()
     }
 
+    pub(crate) fn note_resumed(&mut self, now: Instant, id: MoveId) {
+        if let Some(arrival) = self.arrivals.by_id(id) {
+            arrival.resumed_at.get_or_insert(now);
+        }
+    }
+
     pub(crate) fn arrivals(&self) -> &Arrivals {
         &self.arrivals
     }

@@ -220,6 +220,11 @@ impl Node {
         self.migration.departures()
     }
 
+    /// Ends the downtime of an arrival. Call it when the guest runs, if its resume is reported only later.
+    pub fn note_resumed(&mut self, now: Instant, id: crate::ids::MoveId) {
+        self.migration.note_resumed(now, id);
+    }
+
     /// The VMs that have left, and that the hypervisor is not yet known to have undefined.
     pub fn stale_definitions(&self) -> Vec<VmId> {
         self.migration.stale_definitions().collect()

@@ -16,6 +16,8 @@ const RECHECK_STUCK: Duration = Duration::from_secs(5);
 const RECHECK_BLOCKED: Duration = Duration::from_secs(30);
 /// Age at which a verdict is dropped. Only passing ones outlast it, and only during an evacuation.
 const EXPIRY: Duration = Duration::from_secs(60);
+/// Age up to which a verdict lets a guest be shut down. Files and ports change without any event.
+const RECENT: Duration = Duration::from_secs(5);
 /// Most destinations asked about a VM at once. When this many pass, no further one is asked.
 const FAN_OUT: usize = 8;
 /// Longest reason, in characters. Reasons are gossiped in messages of bounded size.
@@ -124,6 +126,11 @@ impl Eligibility {
     /// Unlike a live migration, a restart waits for the check.
     pub(crate) fn allows_restart(&self, vm: VmId, to: NodeId) -> bool {
         !self.in_use || self.checks.get(&(vm, to)).is_some_and(|it| it.verdict.allows_restart)
+    }
+
+    /// Whether the destination's verdict is recent enough to stop a guest on it.
+    pub(crate) fn is_recent(&self, now: Instant, vm: VmId, to: NodeId) -> bool {
+        !self.in_use || self.checks.get(&(vm, to)).is_some_and(|it| now.since(it.at) <= RECENT)
     }
 
     pub(crate) fn rules_out_restart(&self, vm: VmId) -> bool {

@@ -3,7 +3,7 @@
 //! It is the handover of a shut-off VM, with a shutdown before it and a boot in place of the resume.
 //!
 //! Invariants:
-//! - no guest is shut down without consent, a reservation, and a durable record that it has to run again;
+//! - no guest is shut down without consent, a recent check that it can boot, a reservation, and a durable record that it has to run again;
 //! - the source boots it again unless it has committed, and the commit is durable before it is sent.
 
 pub(crate) mod rule;

@@ -163,7 +163,11 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
                 && self.migration.eligibility().allows_restart(vm.id, to)
                 && let Some(evacuation) = self.requests.evacuation_for(now, &vm, to)
             {
-                self.migration.open_restart(now, vm, (to, link), evacuation, fx);
+                if self.migration.eligibility().is_recent(now, vm.id, to) {
+                    self.migration.open_restart(now, vm, (to, link), evacuation, fx);
+                } else {
+                    self.migration.check_again(vm.id);
+                }
             }
         }
     }

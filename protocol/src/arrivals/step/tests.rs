@@ -47,6 +47,16 @@ fn a_restarted_destination_goes_by_what_its_source_measured() {
 }
 
 #[test]
+fn the_wait_for_a_sync_after_the_resume_is_no_downtime() {
+    let mut arrival = restored(RunState::Running);
+    sees(&mut arrival, 3, Copy::Paused);
+    arrival.source_gone(at(5), Some(200), &mut Effects::default());
+    arrival.resumed_at = Some(at(25));
+    arrival.happened(at(900), ArrivalEvent::Resumed(Ok(())), &mut Effects::default());
+    assert_eq!((arrival.phase, arrival.downtime_ms), (Phase::Settled, Some(220)));
+}
+
+#[test]
 fn what_does_not_run_does_not_stand_still() {
     let mut arrival = restored(RunState::Paused);
     arrival.source_gone(at(5), Some(7000), &mut Effects::default());

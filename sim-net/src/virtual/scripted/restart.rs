@@ -5,6 +5,7 @@ use std::time::Duration;
 use lifeboat_protocol::{
     EvacuationId, VmId,
     command::Command,
+    preflight::Verdict,
     restart::{Consent, Stopped},
     vm::RunState,
 };
@@ -186,6 +187,31 @@ fn before_the_handover_a_failure_or_a_cancel_leaves_the_guest_running_at_its_sou
         world.run_until(seconds(10), "it stops", |world| is(world, vm, 0, Place::ShutOff));
         world.run_until(seconds(90), "it boots", |world| is(world, vm, 0, Place::Running));
     }
+}
+
+#[test]
+fn a_guest_is_shut_down_only_after_a_recent_check() {
+    let mut world = fleet(&[1024], Consent::Always, 1);
+    let vm = world.vms[0];
+    let pass = |world: &mut Cluster| {
+        let mut verdict = Verdict::default();
+        verdict.allows_restart = true;
+        let (now, to) = (world.local(0), [2, 3].map(|host| world.hosts[host].id));
+        world.hosts[0].daemon.as_mut().unwrap().checked(
+            now,
+            vm,
+            to.map(|to| (to, verdict.clone())),
+        );
+    };
+    pass(&mut world);
+    world.run(seconds(20));
+    world.evacuate(0);
+    world.run(seconds(10));
+    assert!(is(&world, vm, 0, Place::Running) && world.node(0).departures().get(vm).is_none());
+    assert_eq!(world.node(0).checks_due(world.local(0)).len(), 1);
+    pass(&mut world);
+    finish(&mut world);
+    assert!(world.home(vm) > Some(1));
 }
 
 #[test]
