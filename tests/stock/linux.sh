@@ -3,6 +3,7 @@
 
 console() { echo "/var/log/libvirt/qemu/$1.console"; }
 
+# MEMORY (in MiB), FIRMWARE (an attribute of <os>) and DEVICES add to its hardware.
 boot_linux() { # HOST NAME KNOBS
     local file
     for file in vmlinuz initrd; do
@@ -11,10 +12,10 @@ boot_linux() { # HOST NAME KNOBS
     on "$1" "qemu-img create -q -f qcow2 $images/$2.qcow2 64M && virsh -q 'define /dev/stdin; start $2'" <<XML
 <domain type='kvm'>
   <name>$2</name>
-  <memory unit='MiB'>128</memory>
+  <memory unit='MiB'>${MEMORY:-128}</memory>
   <cpu mode='host-passthrough'/>
   <features><acpi/><apic/></features>
-  <os>
+  <os ${FIRMWARE:-}>
     <type arch='x86_64' machine='pc'>hvm</type>
     <kernel>$images/vmlinuz</kernel>
     <initrd>$images/initrd</initrd>
@@ -27,6 +28,7 @@ boot_linux() { # HOST NAME KNOBS
     <serial type='file'><source path='$(console "$2")' append='on'/></serial>
     <controller type='usb' model='none'/>
     <memballoon model='none'/>
+    ${DEVICES:-}
   </devices>
 </domain>
 XML

@@ -7,7 +7,8 @@ protected=a-protected-guest-whose-name-is-too-long-for-a-socket-path
 write_disk() { # HOST BYTE
     local write="write -q -P $2 $(($2 * 64))k 64k" command
     qemu-io -f raw -c "$write" "$work/expected"
-    for command in "$write" flush; do
+    # Only the asynchronous form shows in the disk's write counters.
+    for command in "aio_$write" aio_flush flush; do
         on "$1" "virsh -q qemu-monitor-command $protected --hmp \
             'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend \"$command\"'"
     done
@@ -38,7 +39,7 @@ test_earlier_point() {
     local first
     first=$(on h1 "lifeboat points $protected --json" | jq -r '.points[0].time')
     on h1 "lifeboat policy $protected --ready-timeout 1s && lifeboat protect $protected --wait"
-    on h1 "! lifeboat recover --test $protected --at $first --keep"
+    on h1 "lifeboat recover --test $protected --at $first --keep; test \$? = 1"
     check_confined h2 "lifeboat-test-$protected"
     check_increment h1 4
     write_disk h1 5
@@ -52,7 +53,7 @@ evacuate_guest() {
 }
 
 check_protection_reversed() {
-    wait_until 120 "the overlay is merged" on h2 "! ls $images/*overlay* && ! virsh dumpxml $protected | grep overlay"
+    wait_until 120 "the overlay is merged" on h2 "ls $images >seen && virsh dumpxml $protected >>seen && ! grep overlay seen"
     check_disk h2
     wait_until 120 "the replica is on h1" on h2 "lifeboat protect $protected --wait"
     check_increment h2 3
