@@ -106,7 +106,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         Arc::clone(&hypervisor),
         transport.clone(),
         carrier.link(),
-        (service.clone(), decider),
+        (service.clone(), decider.clone()),
         (vec![unreadable.clone(), services.findings()], oversight),
         &mut node,
     );
@@ -121,6 +121,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         incarnation,
         carrier.link(),
         boots,
+        decider,
         inputs_sender,
     );
     let journal = JournalWriter::start(journal).context("cannot start the journal's thread")?;

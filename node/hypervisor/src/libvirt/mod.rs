@@ -10,6 +10,7 @@
 //!   pool apart, and of a domain whose QEMU libvirt waits for nothing is asked that waits with it.
 //! - *What may still take effect is not over*: libvirtd goes on with an order whose deadline has passed. Until it
 //!   has, [`look`](crate::Hypervisor::look) does not say what came of it.
+//! - *Durable before acknowledged*: what a VM needs for its next boot is synced before a call reports it: see `durable`.
 //! - *A VM leaves with everything it needs, or not at all*: `needs` describes it, the destination decides in
 //!   `admission`, and `transfer` copies what libvirt does not.
 //!
@@ -38,6 +39,7 @@ mod config;
 mod confine;
 mod disks;
 mod drill;
+mod durable;
 #[cfg(feature = "fuzz")]
 pub(crate) mod fuzz;
 mod guests;
@@ -209,7 +211,8 @@ impl Hypervisor for LibvirtHypervisor {
         if self.host.client.has_open_order(vm) {
             return Err(refused("report a VM's state", "an earlier request may still change it"));
         }
-        self.migrations.look(vm).await
+        let copy = self.migrations.look(vm).await?;
+        self.migrations.secure(vm, copy).await.map(|()| copy)
     }
 
     async fn is_leaving(&self, vm: VmId) -> Result<bool, HypervisorError> {

@@ -29,6 +29,9 @@ struct Offer {
     way_back: Vec<Finding>,
     #[serde(default)]
     exposure: Option<Exposure>,
+    /// What the source has found that would keep the VM from booting again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    boot: Vec<Finding>,
 }
 
 #[async_trait::async_trait]
@@ -87,7 +90,8 @@ impl Preflight for LibvirtHypervisor {
                 let way_back = admission::confinement::review_return(host, connection, &manifest)
                     .unwrap_or_default();
                 let exposure = Some(describe::exposure(host, &manifest)?);
-                serde_json::to_value(Offer { manifest, way_back, exposure })
+                let boot = admission::boot::deleted_files(&manifest)?;
+                serde_json::to_value(Offer { manifest, way_back, exposure, boot })
                     .map(Some)
                     .map_err(|error| Failure::Refused(error.to_string()))
             },
@@ -105,8 +109,8 @@ impl Preflight for LibvirtHypervisor {
 
     async fn assess(&self, requirements: Requirements) -> Result<Assessment, HypervisorError> {
         let what = "check whether a VM can run here";
-        let Offer { manifest, way_back, exposure } = serde_json::from_value(requirements.manifest)
-            .map_err(|error| {
+        let Offer { manifest, way_back, exposure, boot } =
+            serde_json::from_value(requirements.manifest).map_err(|error| {
                 refused(what, format!("{error}; run the same lifeboat version on both hosts"))
             })?;
         let assessed = self.host.client.on_storage_once(
@@ -119,6 +123,7 @@ impl Preflight for LibvirtHypervisor {
                 if let Some(exposure) = exposure {
                     exposure.add_to(&mut assessment, &manifest, &host.settings().site);
                 }
+                admission::boot::rule_out_restart(&mut assessment, &boot);
                 assessment.quota_left = super::replicas::quota::left(host);
                 Ok(assessment)
             },

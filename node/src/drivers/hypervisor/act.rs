@@ -33,7 +33,10 @@ use tracing::{debug, info, warn};
 
 use super::{cleanup::Ticket, convert, disk_pages::DiskPages, queues::Queues};
 use crate::drivers::{
-    carrier::CarrierLink, host::page_cache::CacheLink, replicas::boots::Boots, requests::Client,
+    carrier::CarrierLink,
+    host::page_cache::CacheLink,
+    replicas::{Decider, boots::Boots},
+    requests::Client,
 };
 
 /// How long a destination may take until the memory of a guest flows that is to go ahead of it.
@@ -90,6 +93,7 @@ pub(super) struct Means {
     pub(super) copy_storage: bool,
     pub(super) direct: bool,
     pub(super) boots: Option<(Arc<Boots>, Arc<Client>)>,
+    pub(super) decider: Decider,
     pub(super) inputs: UnboundedSender<Input>,
 }
 
@@ -171,6 +175,14 @@ impl Means {
             }
             Task::Resume(id) => {
                 let resumed = self.hypervisor.resume(there).await.map_err(|e| e.to_string());
+                if resumed.is_ok() {
+                    self.decider.tell(move |node, now| node.note_resumed(now, id));
+                    // The source gives up its copy on this report, and a driver shows an arrival only once it is durable.
+                    // Without an answer, the protocol asks again.
+                    if let Err(error) = self.hypervisor.look(there).await {
+                        return warn!(%vm, %error, "it runs, but its arrival is not confirmed yet");
+                    }
+                }
                 self.tell(Input::Arrival(id, ArrivalEvent::Resumed(resumed)));
             }
             Task::Boot(id) => {

@@ -17,7 +17,10 @@ use lifeboat_protocol::{Incarnation, Input, Node, VmId, restart::Consent};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{
-    carrier::CarrierLink, host::page_cache::PageCache, replicas::boots::Boots, requests::Client,
+    carrier::CarrierLink,
+    host::page_cache::PageCache,
+    replicas::{Decider, boots::Boots},
+    requests::Client,
 };
 use crate::config::Config;
 pub(crate) use act::{Endpoint, Task};
@@ -45,6 +48,7 @@ impl HypervisorDriver {
         incarnation: Incarnation,
         carrier: CarrierLink,
         boots: Option<(Arc<Boots>, Arc<Client>)>,
+        decider: Decider,
         inputs: UnboundedSender<Input>,
     ) -> (Self, UnboundedReceiver<HypervisorEvent>) {
         let (progress_wanted, asked) = unbounded_channel();
@@ -71,6 +75,7 @@ impl HypervisorDriver {
             copy_storage: config.hypervisor.copy_storage,
             direct: config.hypervisor.direct,
             boots,
+            decider,
             inputs,
         });
         let cleanups = Cleanups::default();

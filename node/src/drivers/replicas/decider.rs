@@ -32,11 +32,17 @@ impl Decider {
     ) -> T {
         let (sender, result) = oneshot::channel();
         // A call that is not delivered drops its sender.
-        let _ = self.0.send(Box::new(move |node, now| drop(sender.send(call(node, now)))));
+        self.tell(move |node, now| drop(sender.send(call(node, now))));
         match result.await {
             Ok(result) => result,
             Err(_) => std::future::pending().await,
         }
+    }
+
+    /// The same without waiting for the call.
+    pub(crate) fn tell(&self, call: impl FnOnce(&mut Node, Instant) + Send + 'static) {
+        // Nobody listens once the daemon is stopping.
+        let _ = self.0.send(Box::new(call));
     }
 
     /// Whether a condition comes true in time.

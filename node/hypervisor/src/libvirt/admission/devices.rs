@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use roxmltree::Node;
-use virt::{connect::Connect, sys};
+use virt::{connect::Connect, error::ErrorNumber, sys};
 
 use crate::{libvirt::api::xml::Query, preflight::Finding};
 
@@ -68,9 +68,15 @@ fn secret<'a>(connection: &Connect, node: Node<'a, 'a>) -> Option<Finding> {
         }
     };
     let fix = "define it there with the same value (virsh secret-define, virsh secret-set-value)";
-    found.is_err().then(|| {
-        Finding::blocker("secret-missing", format!("the destination has no secret {name}"), fix)
-    })
+    // libvirt refuses to show a private secret, whether it has a value or not.
+    let problem = match found.map(|secret| secret.value(0)) {
+        Err(_) => format!("the destination has no secret {name}"),
+        Ok(Err(error)) if error.code() == ErrorNumber::NoSecret.into() => {
+            format!("the secret {name} has no value at the destination")
+        }
+        Ok(_) => return None,
+    };
+    Some(Finding::blocker("secret-missing", problem, fix))
 }
 
 /// The directories of console logs and sockets that neither exist nor are created by libvirt.

@@ -3,6 +3,7 @@
 //! The same decision answers `plan` and opens every migration. It changes nothing on the host.
 
 mod allowed;
+pub(super) mod boot;
 pub(super) mod confinement;
 mod devices;
 mod files;
@@ -60,6 +61,8 @@ pub(super) struct Decision {
     /// Directories to create for console logs and sockets.
     pub(super) directories: Vec<PathBuf>,
     pub(super) inspector: Inspector,
+    /// What would keep the VM from booting here, although it can arrive.
+    boot: Vec<Finding>,
 }
 
 pub(super) fn decide(
@@ -98,6 +101,7 @@ pub(super) fn decide(
             mirrors_holes: false,
             directories: Vec::new(),
             inspector,
+            boot: Vec::new(),
         });
     }
     let allowed = Allowed::new(manifest, &pools, &settings.directories);
@@ -174,7 +178,6 @@ pub(super) fn decide(
             domain,
             &manifest.addresses,
             &host.settings().addresses,
-            running,
         ));
         for directory in devices::missing_directories(domain) {
             match allowed.file(&directory) {
@@ -183,6 +186,10 @@ pub(super) fn decide(
             }
         }
     }
+
+    let persistent =
+        manifest.persistent_xml.as_deref().map(|text| rewrite.apply(text)).transpose()?;
+    let boot = persistent.as_deref().map(boot::check).transpose()?.unwrap_or_default();
 
     // A shut-off VM's images are copied with their snapshots.
     let blocks_boot =
@@ -226,8 +233,10 @@ pub(super) fn decide(
     };
     assessment.unconfined = distinct(refusals).into_iter().map(as_warning).collect();
     assessment.findings = distinct(findings);
+    boot::rule_out_restart(&mut assessment, &boot);
+    boot::rule_out_restart(&mut assessment, host.failed_boots.of(manifest.vm).as_slice());
     host.assessed.note(manifest, &assessment);
-    Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories, inspector })
+    Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories, inspector, boot })
 }
 
 fn distinct(mut findings: Vec<Finding>) -> Vec<Finding> {

@@ -1,6 +1,6 @@
 //! What libvirt has of one domain, and what ends it.
 
-use std::{fs::File, io, path::Path, time::Duration};
+use std::time::Duration;
 
 use virt::{
     domain::Domain,
@@ -16,15 +16,10 @@ use super::{
     state::{self, Side},
     xml,
 };
-use crate::{
-    Copy, Progress, VmId,
-    files::{at, if_present},
-};
+use crate::{Copy, Progress, VmId};
 
 /// Where libvirt keeps persistent definitions.
 pub(crate) const DEFINITIONS: &str = "/etc/libvirt/qemu";
-/// The libvirt version that introduced `VIR_DOMAIN_UNDEFINE_KEEP_TPM`.
-const KEEPS_TPM_SINCE: u32 = 8_009_000;
 
 /// What this host has of a domain.
 ///
@@ -117,28 +112,6 @@ pub(crate) fn definition_of(domain: &Domain) -> Result<String, virt::error::Erro
     domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)
 }
 
-/// Makes changed definitions survive a power cut. libvirt syncs the file, but not its directory.
-pub(crate) fn sync_definitions() -> io::Result<()> {
-    let directory = Path::new(DEFINITIONS);
-    if_present(File::open(directory).and_then(|it| it.sync_all())).map(drop).map_err(at(directory))
-}
-
-/// Removes a definition and keeps its NVRAM and TPM state. Without further `flags` libvirt refuses it for a domain
-/// with a managed save, snapshots or checkpoints.
-pub(crate) fn undefine(domain: &Domain, flags: u32) -> Result<(), Failure> {
-    let (connection, flags) = (domain.connect()?, flags | sys::VIR_DOMAIN_UNDEFINE_KEEP_NVRAM);
-    if connection.lib_version()? >= KEEPS_TPM_SINCE {
-        return Ok(domain.undefine_flags(flags | sys::VIR_DOMAIN_UNDEFINE_KEEP_TPM)?);
-    }
-    let (definition, backend) = (definition_of(domain)?, "<backend type='emulator'");
-    if definition.contains(backend) && !definition.contains("persistent_state=") {
-        connection.define_domain_xml(
-            &definition.replace(backend, &format!("{backend} persistent_state='yes'")),
-        )?;
-    }
-    Ok(domain.undefine_flags(flags)?)
-}
-
 /// Whether libvirt tried to resume the guest after a failed migration and could not. The usual cause is that the
 /// destination's complete copy holds the locks of shared images.
 pub(crate) fn failed_to_resume(domain: &Domain) -> Result<bool, Failure> {
@@ -172,7 +145,16 @@ pub(crate) fn id_of(domain: &Domain) -> Option<VmId> {
 const TEST_COPY: &[u8] = b"lifeboat";
 
 pub(crate) fn id_of_copy(vm: VmId) -> VmId {
-    let mut id = *blake3::hash(&vm.0).as_bytes().first_chunk().expect("a hash is longer");
+    unlisted_id(&vm.0)
+}
+
+/// The UUID under which a destination tries a VM's start.
+pub(crate) fn id_of_trial(vm: VmId) -> VmId {
+    unlisted_id(&[&vm.0, b"trial".as_slice()].concat())
+}
+
+fn unlisted_id(seed: &[u8]) -> VmId {
+    let mut id = *blake3::hash(seed).as_bytes().first_chunk().expect("a hash is longer");
     id[..TEST_COPY.len()].copy_from_slice(TEST_COPY);
     VmId(id)
 }

@@ -1,4 +1,4 @@
-//! Moves libvirt's snapshot metadata. Never changes the snapshots' data.
+//! Reads libvirt's snapshot metadata.
 
 use std::collections::BTreeSet;
 
@@ -54,24 +54,4 @@ pub(crate) fn hardware(snapshots: &[Snapshot]) -> Result<Option<String>, Failure
         }
     }
     Ok((!parts.is_empty()).then(|| format!("<domain>{}</domain>", String::from_iter(parts))))
-}
-
-/// Makes libvirt forget them, since it refuses to migrate a guest that has any.
-pub(crate) fn detach(domain: &Domain) -> Result<(), Error> {
-    let flags =
-        sys::VIR_DOMAIN_SNAPSHOT_DELETE_METADATA_ONLY | sys::VIR_DOMAIN_SNAPSHOT_DELETE_CHILDREN;
-    let roots = domain.list_all_snapshots(sys::VIR_DOMAIN_SNAPSHOT_LIST_ROOTS)?;
-    roots.iter().try_for_each(|snapshot| snapshot.delete(flags))
-}
-
-/// Makes libvirt know them. Can be repeated.
-pub(crate) fn attach(domain: &Domain, snapshots: &[Snapshot]) -> Result<(), Error> {
-    for snapshot in snapshots {
-        let current = if snapshot.current { sys::VIR_DOMAIN_SNAPSHOT_CREATE_CURRENT } else { 0 };
-        domain.create_snapshot_xml(
-            &snapshot.xml,
-            sys::VIR_DOMAIN_SNAPSHOT_CREATE_REDEFINE | current,
-        )?;
-    }
-    Ok(())
 }

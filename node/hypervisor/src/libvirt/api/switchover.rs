@@ -50,6 +50,7 @@ impl Terms {
     }
 
     /// Sets the limit and notes the bandwidth, which the migration call has to be given next.
+    #[expect(clippy::disallowed_methods, reason = "the live definition is not stored")]
     pub(crate) fn prepare(self, domain: &Domain) -> Result<(), Error> {
         set_limit(domain, self.limit_ms)?;
         let note = self.bandwidth.map(note);

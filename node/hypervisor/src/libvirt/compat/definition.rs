@@ -17,6 +17,7 @@ use crate::{
             raw, xml,
         },
         config::Storage,
+        durable,
         host::{
             Host, autostart, describe,
             obstacles::{self, Versions},
@@ -93,7 +94,7 @@ pub(crate) async fn import(host: &Arc<Host>, definition: String) -> Result<(), H
             }
             refuse_over_saved_state(&domain)?;
         }
-        Ok(connection.define_domain_xml(&definition).map(drop)?)
+        durable::define(connection, &definition).map(drop)
     };
     host.client.on_storage(host, DEFINE, define).await
 }

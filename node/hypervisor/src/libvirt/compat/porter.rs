@@ -12,9 +12,10 @@ use crate::{
     libvirt::{
         api::{
             calls,
-            domain::{definition_of, is_porter, job_side, undefine},
+            domain::{definition_of, is_porter, job_side},
             failure::Failure,
         },
+        durable,
         host::Host,
     },
 };
@@ -25,11 +26,10 @@ fn clear_unstarted(domain: &Domain) -> Result<(), Failure> {
         return Ok(());
     }
     let (connection, definition) = (domain.connect()?, definition_of(domain)?);
-    connection.define_domain_xml(&definition)?;
+    durable::define(&connection, &definition)?;
     // libvirt takes it, then. What it has set aside would hide every later change, and goes only with the domain.
-    undefine(domain, 0)?;
-    connection.define_domain_xml(&definition)?;
-    Ok(())
+    durable::undefine(domain, 0)?;
+    durable::define(&connection, &definition).map(drop)
 }
 
 /// Ends a VM's porter, if it has one that carries nothing.

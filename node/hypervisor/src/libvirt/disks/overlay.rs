@@ -23,10 +23,11 @@ use crate::{
     },
     libvirt::{
         api::{
-            domain::{definition_of, sync_definitions},
+            domain::definition_of,
             failure::Failure,
             xml::{self, Query},
         },
+        durable,
         needs::{Item, rewrite},
     },
 };
@@ -115,8 +116,7 @@ fn add_to_definition<'a>(domain: &Domain, live: Node<'a, 'a>, file: &Path) -> Re
     let before = definition_of(domain)?;
     let after = rewrite::add_top_image(&before, live, file)?;
     if after != before && domain.is_persistent()? {
-        domain.connect()?.define_domain_xml(&after)?;
-        sync_definitions()?;
+        durable::define(&domain.connect()?, &after)?;
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 mod definition;
 mod network;
 
-use std::{fs, io, path::Path};
+use std::{fs, io};
 
 use virt::{connect::Connect, domain::Domain, sys};
 
@@ -16,7 +16,7 @@ use crate::{
     files::{at, if_present, image, paths},
     guests::Interface,
     libvirt::{
-        admission,
+        admission::boot::{self, Circumstances},
         api::{
             calls,
             domain::{id_of_copy, written},
@@ -24,12 +24,9 @@ use crate::{
             link,
         },
         disks::staging,
+        durable,
         host::{Host, guests},
-        needs::{
-            self, networks, policy,
-            pools::Pool,
-            rewrite::{self, Rewrite},
-        },
+        needs::{self, Manifest, networks, policy, rewrite},
         records::{history::Selected, test_copy::TestCopy},
         support::now_ms,
     },
@@ -37,7 +34,7 @@ use crate::{
     replicas::Definition,
 };
 
-/// The point's definition with the latest policy, and with this host's paths and networks.
+/// The definition that a real recovery would boot, with the latest policy.
 fn adapted(
     host: &Host,
     connection: &Connect,
@@ -45,16 +42,11 @@ fn adapted(
     kept: Option<Definition>,
 ) -> Result<String, Failure> {
     let described = &selected.point.described;
-    let text = rewrite::copy_policy(
-        described.text(),
-        kept.as_ref().map_or(described.text(), |it| &it.text),
-    )?;
-    let mapping =
-        admission::mapping(host, &described.manifest, &Pool::all(connection)?, &mut Vec::new());
-    let rewrite = Rewrite { mapping, ..Rewrite::default() };
-    let inspector = admission::confinement::inspector(host, connection, &described.manifest)?;
-    inspector.admit(&rewrite.apply(&described.manifest.with_devices_on_files(&text)?)?)?;
-    rewrite.apply(&text)
+    let latest = kept.as_ref().map_or(described.text(), |it| &it.text);
+    let persistent_xml = Some(rewrite::copy_policy(described.text(), latest)?);
+    let manifest = Manifest { persistent_xml, ..described.manifest.clone() };
+    let circumstances = Circumstances { boots: true, goes_back: true };
+    Ok(boot::recovered(host, connection, &manifest, circumstances)?.admitted()?.to_owned())
 }
 
 pub(super) fn plan(
@@ -252,15 +244,15 @@ fn remove(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
     running(connection, vm)?.map(|domain| domain.destroy()).transpose()?;
     // An administrator may have made it persistent.
     if let Some(domain) = calls::find(connection, id_of_copy(vm))? {
-        domain.undefine_flags(
-            sys::VIR_DOMAIN_UNDEFINE_NVRAM
-                | sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE
-                | sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA,
+        durable::undefine(
+            &domain,
+            sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE | sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA,
         )?;
     }
-    let remove = |file: &Path| if_present(fs::remove_file(file)).map(drop).map_err(at(file));
-    copy.files.iter().try_for_each(|file| remove(file))?;
-    if_present(fs::remove_dir_all(needs::tpm_directory(id_of_copy(vm))))?;
+    copy.files.iter().try_for_each(|file| durable::remove(file))?;
+    let tpm = needs::tpm_directory(id_of_copy(vm));
+    if_present(fs::remove_dir_all(&tpm))?;
+    durable::sync(paths::directory(&tpm))?;
     for (namespace, _) in &copy.interfaces {
         if neighbours(host, namespace).len()
             == copy.interfaces.iter().filter(|(of, _)| of == namespace).count()

@@ -11,16 +11,19 @@
 
 use std::sync::Arc;
 
-use virt::{domain::Domain, error::Error, sys};
+use virt::{domain::Domain, sys};
 
 use super::Host;
 use crate::{
     Copy, HypervisorError, VmId,
-    libvirt::api::{
-        calls::SLOW,
-        domain::{copy_here, job_side, refuse_if_it_hangs},
-        failure::Failure,
-        raw,
+    libvirt::{
+        api::{
+            calls::SLOW,
+            domain::{copy_here, job_side, refuse_if_it_hangs},
+            failure::Failure,
+            raw,
+        },
+        durable,
     },
 };
 
@@ -29,23 +32,29 @@ const PREFIX: &str = "lifeboat-autostart";
 const ELEMENT: &str = "<on/>";
 
 /// Switches it off before the VM leaves.
-pub(crate) fn take(domain: &Domain) -> Result<(), Error> {
-    if domain.autostart()? {
-        mark(domain, Some(ELEMENT))?;
-        domain.set_autostart(false)?;
+pub(crate) fn take(domain: &Domain) -> Result<(), Failure> {
+    if !domain.autostart()? {
+        // It may have been switched off a moment ago, by an administrator or before a crash of the daemon.
+        return Ok(durable::sync_autostart()?);
     }
-    Ok(())
+    mark(domain, Some(ELEMENT))?;
+    durable::set_autostart(domain, false)
 }
 
 /// Switches it on again if it was on, unless the VM is leaving or does not run.
 pub(crate) async fn give_back(host: Arc<Host>, vm: VmId) {
+    if let Err(error) = give_back_running(&host, vm).await {
+        tracing::warn!(%vm, %error, "cannot restore autostart; retrying");
+    }
+}
+
+/// The same, for a caller that depends on the result.
+pub(crate) async fn give_back_running(host: &Host, vm: VmId) -> Result<(), HypervisorError> {
     let runs_on = |domain: &Domain| {
         let (state, _) = raw::state(domain)?;
         Ok(state == sys::VIR_DOMAIN_RUNNING && job_side(domain)?.is_none())
     };
-    if let Err(error) = give_back_if(&host, vm, runs_on).await {
-        tracing::warn!(%vm, %error, "cannot restore autostart; retrying");
-    }
+    give_back_if(host, vm, runs_on).await
 }
 
 /// The same of a VM that is shut off, once it is decided that its move has left it here.
@@ -63,7 +72,7 @@ async fn give_back_if(
         refuse_if_it_hangs(domain)?;
         let marked = is_marked(&domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?);
         if marked && stays(domain)? {
-            domain.set_autostart(true)?;
+            durable::set_autostart(domain, true)?;
             mark(domain, None)?;
         }
         Ok(())
@@ -73,19 +82,18 @@ async fn give_back_if(
 }
 
 /// Switches it on again if it was on. The caller knows that the VM lives here.
-pub(crate) fn restore(domain: &Domain) -> Result<(), Error> {
+pub(crate) fn restore(domain: &Domain) -> Result<(), Failure> {
     if domain.is_persistent()? && is_marked(&domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?) {
-        domain.set_autostart(true)?;
+        durable::set_autostart(domain, true)?;
         mark(domain, None)?;
     }
     Ok(())
 }
 
-fn mark(domain: &Domain, element: Option<&str>) -> Result<(), Error> {
+fn mark(domain: &Domain, element: Option<&str>) -> Result<(), Failure> {
     let flags = sys::VIR_DOMAIN_AFFECT_CONFIG
         | if domain.is_active()? { sys::VIR_DOMAIN_AFFECT_LIVE } else { 0 };
-    let kind = i32::try_from(sys::VIR_DOMAIN_METADATA_ELEMENT).expect("a small number");
-    domain.set_metadata(kind, element, Some(PREFIX), Some(NAMESPACE), flags)
+    durable::set_metadata(domain, (PREFIX, NAMESPACE), element, flags)
 }
 
 /// Whether a domain's XML bears the mark.

@@ -19,7 +19,7 @@ use crate::{
         failure::Failure,
         xml,
     },
-    libvirt::needs::networks,
+    libvirt::{durable, needs::networks},
     policy::{DEDUPLICATE, PolicyChange, StoredPolicy},
     preflight::Finding,
 };
@@ -159,7 +159,7 @@ fn read(domain: &Domain, definition: u32) -> Result<Option<String>, Failure> {
 }
 
 fn write(domain: &Domain, definition: u32, element: Option<&str>) -> Result<(), Failure> {
-    Ok(domain.set_metadata(ELEMENT, element, Some(PREFIX), Some(NAMESPACE), definition)?)
+    durable::set_metadata(domain, (PREFIX, NAMESPACE), element, definition)
 }
 
 /// The element with the changed attributes replaced. All other text stays as it is.

@@ -4,12 +4,14 @@ mod at_risk;
 pub(super) mod autostart;
 pub(super) mod describe;
 mod emulators;
+mod failed_boots;
 pub(super) mod guests;
 pub(super) mod host_checks;
 pub(super) mod listed;
 pub(super) mod metadata;
 pub(crate) mod obstacles;
 pub(crate) mod page_sources;
+pub(super) mod started;
 
 use std::{
     path::PathBuf,
@@ -23,6 +25,7 @@ use crate::{
         activity::Activity,
         api::{client::Client, events::Subscribers, owner},
         config::LibvirtConfig,
+        durable::TpmWrites,
         needs::estimates::Estimates,
         records::Records,
     },
@@ -41,6 +44,8 @@ pub(crate) struct Host {
     pub(crate) estimates: Estimates,
     pub(crate) listed: Listed,
     pub(crate) assessed: page_sources::Assessed,
+    pub(crate) failed_boots: failed_boots::FailedBoots,
+    pub(crate) tpm_writes: TpmWrites,
     answers: Arc<guests::Answers>,
     pub(crate) subscribers: Subscribers,
     /// The user that QEMU runs as.
@@ -58,6 +63,8 @@ impl Host {
             estimates: Estimates::default(),
             listed: Listed::default(),
             assessed: page_sources::Assessed::default(),
+            failed_boots: failed_boots::FailedBoots::default(),
+            tpm_writes: TpmWrites::default(),
             answers: Arc::default(),
             subscribers: Subscribers::default(),
             owner: Arc::default(),

@@ -4,18 +4,19 @@ use std::{fs, sync::Arc};
 
 use virt::{connect::Connect, domain::Domain, sys};
 
-use super::Migrations;
+use super::{Migrations, trial};
 use crate::{
     Copy, HypervisorError, VmId,
     files::{if_present, paths, provenance::Origin, status::Stamp},
     libvirt::{
         api::{
             calls::{self, refused},
-            domain::{self, copy_here},
+            domain::copy_here,
             failure::Failure,
-            raw, snapshots,
+            raw,
         },
         disks::retired,
+        durable,
         host::Host,
         needs,
         records::arrival::Absence,
@@ -42,6 +43,11 @@ pub(crate) async fn conclude(
     let work = move |migrations: &Arc<Migrations>, connection: &Connect| {
         migrations.host.activity.incoming.stop(vm);
         migrations.host.records.check(vm)?;
+        if let Some(record) =
+            migrations.host.records.arrivals.get(vm).filter(|it| it.was_active() == Some(false))
+        {
+            trial::clean_up(connection, vm, record.uses().map(|it| it.path))?;
+        }
         let domain = calls::find(connection, vm)?;
         let domain = match domain
             .as_ref()
@@ -55,8 +61,11 @@ pub(crate) async fn conclude(
             Some(Copy::MovedAway) => return arrival(&migrations.host, vm, None, absence),
             _ => domain.as_ref(),
         };
+        // What follows relies on what libvirt shows, which a crash of the daemon may have left unsynced.
+        durable::sync_autostart()?;
         departure(&migrations.host, connection, vm, domain)?;
         arrival(&migrations.host, vm, domain, absence)?;
+        migrations.secured.forget(vm);
         upkeep::settle_soon(&migrations.replication, vm);
         Ok(())
     };
@@ -73,7 +82,7 @@ fn arrival(
     let Some(record) = host.records.arrivals.get(vm) else { return Ok(()) };
     match domain {
         Some(domain) => {
-            snapshots::attach(domain, &record.snapshots)?;
+            durable::attach_snapshots(domain, &record.snapshots)?;
             record.commit(&host.records.provenance)?;
             retired::follow_renames(&host.config.definitions, vm, record.kept_files().collect());
             handover::arrived(host, vm, domain, record.inherited.as_ref())?;
@@ -110,7 +119,7 @@ fn departure(
         host.records.departures.put(vm, &record)?;
     }
     match domain {
-        Some(domain) => snapshots::attach(domain, &record.detached_snapshots)?,
+        Some(domain) => durable::attach_snapshots(domain, &record.detached_snapshots)?,
         None if !record.is_complete => handover::departed(host, connection, vm, None)?,
         None => {
             handover::departed(host, connection, vm, record.handover.as_ref())?;
@@ -146,7 +155,7 @@ pub(crate) fn undefine(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Fai
         }
         // The rollback removes it, if it is a copy.
         None if host.records.arrivals.contains(vm) => true,
-        None => return domain::undefine(domain, 0),
+        None => return durable::undefine(domain, 0),
     };
     let save = needs::managed_save(&domain.name()?);
     let (kept, has_save) = (paths::sibling(&save, "", ".lifeboat-moved"), save.try_exists()?);
@@ -157,9 +166,10 @@ pub(crate) fn undefine(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Fai
         fs::hard_link(&save, &kept)?;
         flags |= sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE;
     }
-    let undefined = domain::undefine(domain, flags);
+    let undefined = durable::undefine(domain, flags);
     if has_save && (keep_save || undefined.is_err()) {
         fs::rename(&kept, &save)?;
+        durable::sync(paths::directory(&save))?;
     }
     undefined
 }

@@ -8,18 +8,21 @@ mod operations;
 mod owner_pause;
 mod power;
 mod receive;
+mod securing;
 mod send;
 mod source;
+mod trial;
 pub(super) mod withdrawal;
 
 use std::{
-    sync::{Arc, atomic::AtomicBool},
+    collections::BTreeSet,
+    sync::{Arc, Mutex, atomic::AtomicBool},
     time::Instant,
 };
 
 use virt::sys;
 
-use self::arrivals::Arrivals;
+use self::{arrivals::Arrivals, securing::Secured};
 use crate::{
     Copy, HypervisorError, HypervisorEvent, VmId,
     libvirt::{
@@ -41,6 +44,9 @@ pub(crate) struct Migrations {
     host: Arc<Host>,
     replication: Arc<Replication>,
     arrivals: Arrivals,
+    secured: Secured,
+    /// The guests that were told to stop for a restart, and whose transfer has not begun.
+    restarting: Mutex<BTreeSet<VmId>>,
     /// A bandwidth for the switchover was refused once: no later move loses time by trying it.
     bandwidth_refused: AtomicBool,
 }
@@ -51,6 +57,8 @@ impl Migrations {
             host,
             replication,
             arrivals: Arrivals::default(),
+            secured: Secured::default(),
+            restarting: Mutex::default(),
             bandwidth_refused: AtomicBool::default(),
         })
     }
@@ -138,7 +146,9 @@ impl Migrations {
                     self.host.activity.unresumed.clear(vm);
                     self.host.activity.outgoing.state_changed(vm);
                 }
-                if let Some(meaning) = &meaning {
+                if meaning == Some(HypervisorEvent::Arrived(vm)) {
+                    self.announce_arrival(vm);
+                } else if let Some(meaning) = &meaning {
                     self.host.subscribers.publish(meaning);
                     if matches!(meaning, HypervisorEvent::GuestPaused(_))
                         && let Some(attempt) = self.host.activity.moves.not_halted(vm)
@@ -156,6 +166,7 @@ impl Migrations {
                 }
                 if events::begins_to_arrive(event, detail) {
                     self.arrivals.begins(vm);
+                    self.secured.forget(vm);
                 }
                 if event == sys::VIR_DOMAIN_EVENT_STOPPED
                     && let Some(attempt) = self.host.activity.moves.attempt(vm)

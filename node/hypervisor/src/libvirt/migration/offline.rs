@@ -30,7 +30,7 @@ pub(super) async fn begin(
         .ok_or_else(|| refused(BEGIN, "the order has no channel for files"))?;
     let prepare = |domain: &Domain| match domain.is_active()? {
         true => Err(Failure::Refused("it is not shut off".into())),
-        false => Ok(autostart::take(domain)?),
+        false => autostart::take(domain),
     };
     migrations.host.client.ask(vm, BEGIN, SLOW, prepare).await?;
     let transfer = migrations

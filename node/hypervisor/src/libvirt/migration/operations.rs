@@ -25,6 +25,7 @@ use crate::{
             raw, sockets, switchover,
         },
         disks::teardown,
+        durable,
         host::autostart,
         records::arrival::Absence,
     },
@@ -72,6 +73,7 @@ impl Migrations {
         };
         self.host.client.on_storage_once(self, vm, what, prepare).await?;
         self.arrivals.expect(vm, sockets);
+        self.secured.forget(vm);
         Ok(())
     }
 
@@ -149,7 +151,13 @@ impl Migrations {
         let waited = self.host.activity.unresumed.waited(vm);
         self.host.client.ask(vm, "resume a VM", SLOW, resume).await?;
         if self.host.records.arrivals.contains(vm) {
-            self.host.client.runtime.spawn(conclude(Arc::clone(self), vm, Absence::Unexplained));
+            let migrations = Arc::clone(self);
+            self.host.client.runtime.spawn(async move {
+                migrations.secure(vm, Copy::Running).await?;
+                conclude(migrations, vm, Absence::Unexplained).await
+            });
+        } else {
+            self.host.client.runtime.spawn(autostart::give_back(Arc::clone(&self.host), vm));
         }
         if waited > Some(LONG_PAUSE) {
             let migrations = Arc::clone(self);
@@ -163,7 +171,6 @@ impl Migrations {
             });
         }
         self.arrivals.over(vm);
-        self.host.client.runtime.spawn(autostart::give_back(Arc::clone(&self.host), vm));
         Ok(())
     }
 
@@ -210,7 +217,7 @@ impl Migrations {
             undefine(&migrations.host, vm, domain)?;
             // Started in this moment, it would run on as a transient one, and vanish when it is shut off.
             if domain.is_active().unwrap_or(false) {
-                domain.connect()?.define_domain_xml(&definition)?;
+                durable::define(&domain.connect()?, &definition)?;
                 return Err(Failure::Refused("it has just been started on this host".into()));
             }
             Ok(())

@@ -13,9 +13,10 @@ use crate::{
             failure::Failure,
             link,
         },
-        host::{Host, autostart},
+        host::Host,
         records::arrival::Absence,
         replicas::{handover, tracking},
+        support::lock,
     },
     restart::PowerOrder,
 };
@@ -32,15 +33,18 @@ impl Migrations {
         if order == PowerOrder::Start {
             concluded?;
             self.arrivals.over(vm);
-            self.replication.start(vm).await?;
-            self.host.client.runtime.spawn(autostart::give_back(Arc::clone(&self.host), vm));
-            return Ok(());
+            lock(&self.restarting).remove(&vm);
+            return self.replication.start(vm).await;
         }
+        lock(&self.restarting).insert(vm);
         let _turn = handover::give_way(&self.host, vm).await;
         let prepare = move |host: &Arc<Host>, connection: &Connect| {
             let domain = calls::find(connection, vm)?.ok_or(Failure::Gone)?;
             if !domain.is_persistent()? {
                 return Err(Failure::Refused("it is transient, and would vanish".into()));
+            }
+            if let Err(error) = host.tpm_writes.make_synchronous(&domain.xml_desc(0)?) {
+                tracing::warn!(%vm, %error, "cannot sync its TPM state");
             }
             if let Err(error) = tracking::keep_through_shutdown(host, vm) {
                 tracing::warn!(%vm, %error, "its disks will be compared in full");

@@ -4,20 +4,34 @@ use std::{io, sync::Arc};
 
 use virt::sys;
 
+use super::{securing, trial};
 use crate::{
     Channel, VmId,
     files::{at, channel::FileChannel, image, paths, status::Stamp},
     libvirt::{
         activity::phase::Work,
         admission::{self, confinement},
-        api::{calls, client::DEFINE, domain_xml, failure::Failure, owner::Owner, snapshots},
+        api::{
+            calls,
+            client::DEFINE,
+            domain_xml,
+            failure::Failure,
+            owner::Owner,
+            xml::{self, Query},
+        },
         confine::{Inspector, permit::Permit},
         disks::{
             overlay,
             staging::{self, Staged},
         },
+        durable,
         host::Host,
-        needs::{self, Item, placement::Placement, pools::Pool, rewrite::Rewrite},
+        needs::{
+            self, Item,
+            placement::{Action, Placement},
+            pools::Pool,
+            rewrite::Rewrite,
+        },
         records::arrival::{Arrival, Placed},
         replicas::{interim, update},
         transfer::{
@@ -65,14 +79,39 @@ impl Receiver<'_> {
         for directory in &self.decision.directories {
             staging::create_directory(directory, None, None).map_err(at(directory))?;
         }
+        // An administrator may have copied them here a moment ago.
+        durable::sync_files(self.decision.actions.iter().filter_map(|action| match action {
+            Action::Identical(path) => Some(path),
+            _ => None,
+        }))?;
         self.refresh_pools()?;
         let inspector = confinement::inspector(self.host, &self.connection, &self.manifest)?;
         finish.snapshots.iter().try_for_each(|it| inspector.admit(&it.xml))?;
         match &finish.definition {
             Some(definition) => self.define(&inspector, definition, &finish)?,
-            None => self.permit(inspector, channels)?,
+            None => self.prepare_for_guest().and_then(|()| self.permit(inspector, channels))?,
         }
         Ok(self.channel.send(&())?)
+    }
+
+    /// Has what QEMU and swtpm write during the migration reach the disk early, so that the guest need not wait for it.
+    fn prepare_for_guest(&self) -> Result<(), Failure> {
+        let Some(live) = &self.manifest.live_xml else { return Ok(()) };
+        self.host.tpm_writes.make_synchronous(&self.decision.rewrite.apply(live)?)?;
+        let document = xml::parse(live)?;
+        let disks = document.root_element().all("devices/disk");
+        let is_unflushed = |item: &Item| {
+            disks.iter().any(|disk| {
+                disk.attribute_at("target", "dev") == item.target.as_deref()
+                    && disk.attribute_at("driver", "cache") == Some("unsafe")
+            })
+        };
+        let decided = self.manifest.items.iter().zip(&self.decision.actions);
+        let mirrored = decided.filter(|(item, _)| item.needs_mirror() && is_unflushed(item));
+        let targets = mirrored
+            .filter_map(|(_, action)| action.placement())
+            .map(|to| if to.replica.is_some() { overlay::path(&to.path) } else { to.path.clone() });
+        Ok(securing::write_back(Arc::downgrade(self.host), self.manifest.vm, targets.collect())?)
     }
 
     /// Lets the source's libvirt migrate the guest.
@@ -197,9 +236,13 @@ impl Receiver<'_> {
             let adapted = self.decision.rewrite.apply(&saved)?;
             if adapted != saved {
                 connection.save_image_define_xml(&save.to_string_lossy(), &adapted, 0)?;
+                durable::sync(&save)?;
             }
         }
         confinement::admit_save(inspector, &self.manifest.name, &Rewrite::default())?;
+        if finish.boots {
+            trial::run(self, definition)?;
+        }
         // The VM is reported neither as absent nor as complete until this is done.
         let _order = self
             .host
@@ -207,6 +250,6 @@ impl Receiver<'_> {
             .open_question(vm, DEFINE)
             .map_err(|error| Failure::Refused(error.to_string()))?;
         self.channel.check_open()?;
-        Ok(snapshots::attach(&connection.define_domain_xml(definition)?, &finish.snapshots)?)
+        durable::attach_snapshots(&durable::define(connection, definition)?, &finish.snapshots)
     }
 }

@@ -23,10 +23,12 @@ use crate::{
             snapshots::{self, Snapshot},
         },
         disks::overlay,
+        durable,
         host::{Host, describe},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
         replicas::{handover, interim, round::Sender, tracking},
+        support::lock,
         transfer::{
             Acceptance, Finish,
             sender::{offer, serve},
@@ -82,6 +84,11 @@ fn exchange(
 ) -> Result<(Sent, StoragePlan, FileChannel), Failure> {
     let (vm, connection) = (order.vm, link::open(&migrations.host.config.uri)?);
     let domain = find(&connection, vm)?;
+    let boots = lock(&migrations.restarting).remove(&vm) && order.shut_off;
+    // This copy is the VM until the handover. Storage that fails is one more reason to leave.
+    if let Some(Err(failure)) = order.shut_off.then(|| durable::sync_vm(&domain)) {
+        tracing::warn!(%vm, %failure, "cannot sync its files");
+    }
     let _turn = handover::make_ready(&migrations.replication, vm, &domain, transfer)?;
     let mut manifest = Manifest {
         copy_storage: order.copy_storage,
@@ -118,6 +125,10 @@ fn exchange(
     serve(&migrations.host, manifest, &channel, transfer, || {
         sender.hand_over(&migrations.replication, assessment).map(|done| *handover = Some(done))
     })?;
+    // Under `cache='unsafe'`, old data of a shared disk may still be only in this host's memory.
+    let shared = sent.with(Disposition::Shared);
+    let written = shared.filter(|(item, local)| item.writable && local.kind != Kind::Directory);
+    durable::sync_files(written.map(|(_, local)| &local.resolved))?;
     sent.check_current(&migrations.host, &connection)?;
 
     let definition = domain
@@ -129,12 +140,13 @@ fn exchange(
     channel.send(&Finish {
         definition: adapted.filter(|_| order.shut_off),
         snapshots: sent.travelling_snapshots()?,
+        boots,
     })?;
     channel.receive::<()>()?;
     if order.shut_off {
         return Ok((sent, StoragePlan::default(), channel));
     }
-    snapshots::detach(&domain)?;
+    durable::detach_snapshots(&domain)?;
     let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
     if !plan.mirrored.is_empty()
         && let Err(failure) = tracking::before_mirror(&migrations.host, &domain, &sent.manifest)

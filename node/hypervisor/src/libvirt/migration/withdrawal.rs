@@ -23,7 +23,7 @@ use crate::{
             failure::Failure,
             link, switchover, xml,
         },
-        drill,
+        drill, durable,
         host::{Host, autostart},
         needs::{self, pools::Pool, references},
         records::{arrival::Absence, replica},
@@ -64,7 +64,7 @@ pub(crate) fn run(
             // They only add to the list of kept files.
             directories.extend(disk_directories(&domain, &pools).unwrap_or_default());
         }
-        Ok(domain::sync_definitions()?)
+        Ok(durable::sync_definitions()?)
     };
     if let Err(failure) = each_vm() {
         outcome.failures.push(format!("the VMs were not cleaned up: {failure}"));
@@ -116,7 +116,7 @@ fn leave(
     if domain.is_active()? && switchover::bandwidth(domain)?.is_some() {
         failures.extend(switchover::forget(domain).err().map(Failure::from));
     }
-    failures.extend(autostart::restore(domain).err().map(Failure::from));
+    failures.extend(autostart::restore(domain).err());
     Ok(failures)
 }
 

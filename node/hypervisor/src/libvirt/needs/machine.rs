@@ -37,7 +37,7 @@ pub(crate) fn check<'a>(
         }
     }
     if has_memory && manifest.run.is_some() {
-        findings.extend(huge_pages(domain, Path::new("/sys/kernel/mm/hugepages")));
+        findings.extend(lacking_huge_pages(domain));
     }
     let text = match capabilities(connection, domain) {
         Ok(text) => text,
@@ -171,6 +171,10 @@ fn missing_cpu<'a>(domain: Node<'a, 'a>) -> Option<Finding> {
             "change the pinning (virsh vcpupin, virsh emulatorpin)",
         )
     })
+}
+
+pub(crate) fn lacking_huge_pages<'a>(domain: Node<'a, 'a>) -> Option<Finding> {
+    huge_pages(domain, Path::new("/sys/kernel/mm/hugepages"))
 }
 
 fn huge_pages<'a>(domain: Node<'a, 'a>, sysfs: &Path) -> Option<Finding> {

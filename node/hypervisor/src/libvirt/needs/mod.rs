@@ -15,6 +15,7 @@ pub(super) mod policy;
 pub(super) mod pools;
 pub(super) mod references;
 pub(super) mod residents;
+pub(super) mod resources;
 pub(super) mod rewrite;
 pub(super) mod survey;
 

@@ -50,6 +50,14 @@ impl Reference {
         }
     }
 
+    /// The path of its top image, if the VM cannot start without it.
+    pub(crate) fn required_path(&self) -> Option<&Path> {
+        match &self.layers.first()?.address {
+            Address::Path(path) if !self.optional => Some(path),
+            _ => None,
+        }
+    }
+
     pub(crate) fn file(role: Role, path: impl Into<PathBuf>, writable: bool) -> Self {
         let layers =
             vec![Layer { address: Address::Path(path.into()), format: Some("raw".into()) }];

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::ErrorKind,
-    net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket},
     ops::Range,
     path::Path,
 };
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Kind;
 use crate::{
+    VmId,
     libvirt::api::{
         domain_xml::NAMESPACE,
         failure::Failure,
@@ -42,7 +43,6 @@ impl Rewrite {
         domain: Node<'a, 'a>,
         theirs: &[IpAddr],
         own: &[IpAddr],
-        running: bool,
     ) -> Vec<Finding> {
         let mut changes = Vec::new();
         for node in domain.elements() {
@@ -58,19 +58,8 @@ impl Rewrite {
                 changes.push(format!("its console will listen on {new} instead of {old}"));
                 self.listen.insert(old.into(), new.to_string());
             }
-            let address = self.listen.get(old).map_or(old, String::as_str);
-            if running
-                && node.attribute("autoport") == Some("no")
-                && let Some(port) = node.attribute("port").and_then(|port| port.parse::<u16>().ok())
-                && TcpListener::bind((address, port))
-                    .is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
-            {
-                changes.push(format!(
-                    "its console will get an automatic port, since {port} is in use"
-                ));
-                self.busy_ports.insert(port.to_string());
-            }
         }
+        changes.extend(self.move_busy_ports(domain, &[]));
         let warn = |change| {
             Finding::warning(
                 "console-moved",
@@ -79,6 +68,31 @@ impl Rewrite {
             )
         };
         changes.into_iter().map(warn).collect()
+    }
+
+    /// Gives up the fixed ports of graphical consoles that are in use on this host, or `reserved`. Describes each change.
+    pub(crate) fn move_busy_ports<'a>(
+        &mut self,
+        domain: Node<'a, 'a>,
+        reserved: &[u16],
+    ) -> Vec<String> {
+        // libvirt gives a port to one guest only, whatever its address.
+        let is_busy = |port: &u16| {
+            let any = [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()];
+            let is_taken = |address| {
+                TcpListener::bind((address, *port))
+                    .is_err_and(|it| it.kind() == ErrorKind::AddrInUse)
+            };
+            reserved.contains(port) || any.into_iter().any(is_taken)
+        };
+        let is_fixed = |console: Node<'_, '_>, name: &str| {
+            name == "websocket" || console.attribute("autoport") == Some("no")
+        };
+        let busy = Vec::from_iter(ports(domain, is_fixed).filter(is_busy));
+        self.busy_ports.extend(busy.iter().map(u16::to_string));
+        let describe =
+            |port| format!("its console will get an automatic port, since {port} is in use");
+        busy.into_iter().map(describe).collect()
     }
 
     /// Rewrites the XML of a domain or snapshot.
@@ -107,8 +121,10 @@ impl Rewrite {
         match (node.tag_name().name(), name) {
             _ if listen_attribute(node) == Some(name) => self.listen.get(value).cloned(),
             ("graphics", "autoport") => {
-                self.busy_ports.contains(node.attribute("port")?).then(|| "yes".into())
+                let mut ports = ["port", "tlsPort"].into_iter().filter_map(|it| node.attribute(it));
+                ports.any(|port| self.busy_ports.contains(port)).then(|| "yes".into())
             }
+            ("graphics", "websocket") => self.busy_ports.contains(value).then(|| "-1".into()),
             ("source", "bridge" | "dev") if in_interface => {
                 self.mapping.bridges.get(value).cloned()
             }
@@ -125,6 +141,22 @@ impl Rewrite {
         let new = self.mapping.path(&plain);
         (new != plain).then(|| new.to_string_lossy().into_owned())
     }
+}
+
+/// The ports of a running guest's graphical consoles.
+pub(crate) fn console_ports<'a>(domain: Node<'a, 'a>) -> Vec<u16> {
+    ports(domain, |_, _| true).collect()
+}
+
+fn ports<'a>(
+    domain: Node<'a, 'a>,
+    is_wanted: impl Fn(Node<'a, 'a>, &str) -> bool,
+) -> impl Iterator<Item = u16> {
+    let consoles = domain.all("devices/graphics").into_iter();
+    let named = consoles.flat_map(|it| ["port", "tlsPort", "websocket"].map(|name| (it, name)));
+    named
+        .filter(move |(console, name)| is_wanted(*console, name))
+        .filter_map(|(console, name)| console.attribute(name)?.parse().ok())
 }
 
 /// The attribute of this element that holds an address to listen on.
@@ -245,6 +277,44 @@ pub(crate) fn put_on_file(text: &str, target: &str, file: &Path) -> Result<Strin
     })
 }
 
+/// Has libvirt choose a new generation ID, which tells the guest that it was set back.
+pub(crate) fn renew_generation_id(text: &str) -> Result<String, Failure> {
+    let document = xml::parse(text)?;
+    let id = document.root_element().first("genid");
+    Ok(splice(text, id.map(|it| (it.range(), "<genid/>".into())).into_iter().collect()))
+}
+
+/// Removes elements of the document that was parsed from `text`.
+pub(crate) fn without<'a>(text: &str, elements: impl Iterator<Item = Node<'a, 'a>>) -> String {
+    splice(text, elements.map(|it| (it.range(), String::new())).collect())
+}
+
+/// Gives a definition another UUID, the TPM state that belongs to that, and optionally another NVRAM file.
+pub(crate) fn with_identity(text: &str, id: VmId, nvram: Option<&Path>) -> Result<String, Failure> {
+    let document = xml::parse(text)?;
+    let domain = document.root_element();
+    let content = |node: Node<'_, '_>| Some(node.first_child()?.range());
+    // libvirt demands that both are equal.
+    let in_smbios = domain.all("sysinfo/system/entry").into_iter();
+    let in_smbios = in_smbios
+        .filter(|it| it.attribute("name") == Some("uuid") && domain.first("hwuuid").is_none());
+    let ids = domain.first("uuid").into_iter().chain(in_smbios).filter_map(content);
+    let mut edits = Edits::from_iter(ids.map(|range| (range, id.to_string())));
+    edits.extend(
+        domain
+            .all("devices/tpm/backend")
+            .into_iter()
+            .filter(|it| it.attribute("type") == Some("emulator"))
+            .filter_map(|it| Some((it.first("source")?.range(), String::new()))),
+    );
+    if let Some((file, node)) = nvram.zip(domain.first("os/nvram")) {
+        let in_source = node.first("source").and_then(|it| it.attribute_node("file"));
+        let range = in_source.map(|it| it.range_value()).or(content(node));
+        edits.extend(range.map(|range| (range, escape(file.to_string_lossy()).into_owned())));
+    }
+    Ok(splice(text, edits))
+}
+
 /// Gives a definition the policy of another.
 pub(crate) fn copy_policy(text: &str, from: &str) -> Result<String, Failure> {
     fn policy<'a>(domain: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
@@ -352,6 +422,46 @@ mod tests {
     }
 
     #[test]
+    fn only_fixed_console_ports_that_are_taken_become_automatic() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let taken = listener.local_addr().unwrap().port();
+        let xml =
+            |console: &str| format!("<domain><devices><graphics {console}/></devices></domain>");
+        for (before, after) in [
+            (format!("port='{taken}' autoport='no'"), format!("port='{taken}' autoport='yes'")),
+            (
+                format!("tlsPort='{taken}' autoport='no'"),
+                format!("tlsPort='{taken}' autoport='yes'"),
+            ),
+            (format!("autoport='yes' websocket='{taken}'"), "autoport='yes' websocket='-1'".into()),
+            ("port='1' autoport='no'".into(), "port='1' autoport='yes'".into()),
+            ("port='2' autoport='no'".into(), "port='2' autoport='no'".into()),
+        ] {
+            let (mut rewrite, text) = (Rewrite::default(), xml(&before));
+            let changes = rewrite.move_busy_ports(xml::parse(&text).unwrap().root_element(), &[1]);
+            assert_eq!(rewrite.apply(&text).unwrap(), xml(&after));
+            assert_eq!(changes.len(), usize::from(before != after));
+        }
+    }
+
+    #[test]
+    fn another_identity_leaves_paths_with_the_uuid_alone() {
+        let (old, new) = (VmId([1; 16]), VmId([2; 16]));
+        let xml = |id: VmId, nvram: &str, tpm: &str| {
+            format!(
+                "<domain><uuid>{id}</uuid><sysinfo><system><entry name='uuid'>{id}</entry></system></sysinfo>\
+                 <os><nvram>{nvram}</nvram></os><devices><disk><source file='/{old}'/></disk>\
+                 <tpm><backend type='emulator'>{tpm}</backend></tpm></devices></domain>"
+            )
+        };
+        let text = xml(old, "/vars", "<source path='/tpm'/>");
+        assert_eq!(
+            with_identity(&text, new, Some(Path::new("/a&b"))).unwrap(),
+            xml(new, "/a&amp;b", "")
+        );
+    }
+
+    #[test]
     fn a_console_follows_the_cluster_address_or_becomes_local() {
         let xml = |address: &str| {
             format!(
@@ -363,7 +473,7 @@ mod tests {
             [("192.0.2.1", "127.0.0.2"), ("192.0.2.9", "127.0.0.1"), ("0.0.0.0", "0.0.0.0")]
         {
             let (mut rewrite, text) = (Rewrite::default(), xml(old));
-            rewrite.adapt_consoles(xml::parse(&text).unwrap().root_element(), &theirs, &own, true);
+            rewrite.adapt_consoles(xml::parse(&text).unwrap().root_element(), &theirs, &own);
             assert_eq!(rewrite.apply(&text).unwrap(), xml(new));
         }
     }

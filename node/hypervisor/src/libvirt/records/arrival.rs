@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     VmId,
     files::{
-        at, if_present,
+        at,
         paths::{self, dated},
         provenance::{Origin, Provenance},
         status::{Stamp, allocated_at},
@@ -25,6 +25,7 @@ use crate::{
     libvirt::{
         api::snapshots::Snapshot,
         disks::overlay,
+        durable,
         needs::{Manifest, Travelling, placement::Action, residents::Use},
     },
 };
@@ -205,7 +206,7 @@ impl Arrival {
             }
             match &placed.aside {
                 Some(aside) if placed.earlier_copy.is_some() => {
-                    if_present(fs::remove_file(aside)).map_err(at(aside))?;
+                    durable::remove(aside)?;
                 }
                 Some(aside) => tracing::warn!(
                     "{} now belongs to VM {}; the previous file is kept as {}",
@@ -257,6 +258,7 @@ impl Arrival {
                         );
                     }
                 }
+                durable::sync(paths::directory(path))?;
                 provenance.clear(path)?;
             }
             if let Some(aside) =

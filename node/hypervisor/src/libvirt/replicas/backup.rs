@@ -17,9 +17,9 @@ use virt::domain::Domain;
 
 use crate::{
     files::{
-        at, if_present,
+        at,
         nbd::{Context, Nbd},
-        paths,
+        paths, removal,
         status::Filesystem,
     },
     libvirt::{
@@ -69,7 +69,7 @@ impl Backup {
     ) -> Result<Self, Failure> {
         let socket = socket(domain)?;
         let files: Vec<PathBuf> = disks.iter().map(|(item, _)| scratch(item)).collect();
-        remove_all(files.iter().chain([&socket]))?;
+        removal::remove_all(files.iter().chain([&socket]))?;
         // QEMU 7.2 crashes if a monitoring tool asks for statistics while libvirt has it format an image.
         for ((item, _), file) in disks.iter().zip(&files) {
             overlay::create_image(item, file).map_err(at(file))?;
@@ -118,11 +118,7 @@ pub(super) fn end(domain: Option<&Domain>, scratch: &[PathBuf]) -> Result<(), Fa
         }
         bitmaps::forget_checkpoints(domain)?;
     }
-    Ok(remove_all(scratch)?)
-}
-
-fn remove_all<'a>(files: impl IntoIterator<Item = &'a PathBuf>) -> io::Result<()> {
-    files.into_iter().try_for_each(|it| if_present(fs::remove_file(it)).map(drop).map_err(at(it)))
+    Ok(removal::remove_all(scratch)?)
 }
 
 fn socket(domain: &Domain) -> Result<PathBuf, Failure> {

@@ -27,6 +27,7 @@ use crate::{
         admission,
         api::{calls, failure::Failure},
         disks::overlay,
+        durable,
         host::{Host, describe},
         needs::{self, Item, Local, Manifest, Purpose, pools::Pool},
         records::{
@@ -194,7 +195,7 @@ fn keep_as_replica(host: &Host, vm: VmId, handover: &Handover) -> Result<(), Fai
     };
     for Held { path, stamp, .. } in &point.disks {
         if Stamp::read(path).ok() == *stamp {
-            storage::remove_durably(path)?;
+            durable::remove(path)?;
         }
     }
     Ok(())

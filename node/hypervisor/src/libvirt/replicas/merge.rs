@@ -15,12 +15,13 @@ use crate::{
     files::{access, at, if_present, image, paths},
     libvirt::{
         api::{
-            domain::{definition_of, sync_definitions},
+            domain::definition_of,
             failure::Failure,
             jobs, monitor,
             xml::{self, Query},
         },
         disks::overlay::{self, Overlay},
+        durable,
         host::describe,
         needs::{self, rewrite},
     },
@@ -49,7 +50,7 @@ pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Resul
         if is_named(domain, file)? {
             return Err(Failure::Refused(format!("its definition still names {}", file.display())));
         }
-        if_present(fs::remove_file(file)).map_err(at(file))?;
+        durable::remove(file)?;
     }
     Ok(())
 }
@@ -59,7 +60,7 @@ pub(super) fn file_of(image: &Path) -> io::Result<()> {
     let file = overlay::path(image);
     if file.try_exists()? {
         image::commit(&file)?;
-        fs::remove_file(&file).map_err(at(&file))?;
+        durable::remove(&file)?;
     }
     Ok(())
 }
@@ -72,6 +73,8 @@ fn switch(
     overlay: &Overlay,
     complete: impl FnOnce() -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    // Under `cache='unsafe'`, QEMU flushes nothing. This keeps the sync in the pause short.
+    durable::sync(&overlay.image())?;
     let switched =
         pause::begin(&replication.host, vm, domain, Some(overlay)).and_then(|()| complete());
     finish_switch(replication, vm, Some(domain))?;
@@ -109,15 +112,15 @@ pub(super) fn finish_switch(
     }
     // While it is open, its blocks are not freed. That can take long, and waits until the guest runs.
     let _open = if_present(access::open(file)).map_err(at(file))?;
+    // QEMU has left the overlay, so that has to go even if this fails.
+    let synced = durable::sync(&overlay.image());
     // Either step keeps a boot off the overlay. The second also covers a managed save.
     let dropped = drop_from_definition(domain, &overlay);
-    let removed = if_present(fs::remove_file(file))
-        .and_then(|_| fs::File::open(paths::directory(file))?.sync_all())
-        .map_err(at(file));
+    let removed = durable::remove(file);
     if dropped.is_ok() || removed.is_ok() {
         pause::end(replication, vm, Some(domain))?;
     }
-    dropped.and(removed.map_err(Failure::from))
+    dropped.and(removed.and(synced).map_err(Failure::from))
 }
 
 /// If libvirt has missed that QEMU left an overlay, gives QEMU a new one, so that libvirt is right again.
@@ -162,9 +165,10 @@ fn drop_from_definition(domain: &Domain, overlay: &Overlay) -> Result<(), Failur
     let definition = definition_of(domain)?;
     if overlay::named_in(&definition)?.contains(overlay) && domain.is_persistent()? {
         let definition = rewrite::drop_top_image(&definition, &overlay.target)?;
-        domain.connect()?.define_domain_xml(&definition)?;
+        return durable::define(&domain.connect()?, &definition).map(drop);
     }
-    Ok(sync_definitions()?)
+    // libvirt has changed it.
+    Ok(durable::sync_definitions()?)
 }
 
 fn merge_unconfirmed(
@@ -188,7 +192,7 @@ fn merge_unconfirmed(
         return Ok(());
     }
     drop_from_definition(domain, overlay)?;
-    Ok(if was_open { fs::remove_file(file).map_err(at(file)) } else { overlay::set_aside(file) }?)
+    Ok(if was_open { durable::remove(file) } else { overlay::set_aside(file) }?)
 }
 
 fn commit_until_ready(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
@@ -224,11 +228,11 @@ fn merge_shut_off(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
     let after = rewrite::drop_top_image(&before, &overlay.target)?;
     image::commit(&overlay.file)?;
     let connection = domain.connect()?;
-    connection.define_domain_xml(&after)?;
+    durable::define(&connection, &after)?;
     // Started in between, it writes to the overlay.
     if overlay::named_in(&domain.xml_desc(0)?)?.contains(overlay) {
-        connection.define_domain_xml(&before)?;
+        durable::define(&connection, &before)?;
         return Err(Failure::Refused("it was started meanwhile".into()));
     }
-    Ok(sync_definitions()?)
+    Ok(())
 }

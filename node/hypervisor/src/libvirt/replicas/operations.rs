@@ -14,7 +14,7 @@ use virt::connect::Connect;
 use super::{
     Replication, definitions,
     history::{media, prune, seal},
-    promotion, recovery, retirement, round, storage, tracking, update, upkeep,
+    promotion, recovery, retirement, round, start, storage, tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -30,7 +30,7 @@ use crate::{
         },
         disks::overlay,
         drill,
-        host::{Host, describe},
+        host::{Host, describe, started},
         records::protection,
         support::lock,
     },
@@ -306,11 +306,10 @@ impl Replication {
                 if turn.is_ok() {
                     promotion::try_settle(&replication.host, connection, vm);
                 }
-                calls::about(connection, vm, |domain| {
-                    if domain.is_active()? { Ok(()) } else { Ok(domain.create()?) }
-                })
+                calls::about(connection, vm, |domain| start::boot(&replication.host, domain))
             };
-        on_thread(self, "start a VM", work).await?.ok_or(HypervisorError::NoSuchVm(vm))
+        on_thread(self, "start a VM", work).await?.ok_or(HypervisorError::NoSuchVm(vm))?;
+        started::secure(&self.host, vm).await
     }
 
     pub(crate) async fn retire(self: &Arc<Self>, vm: VmId) -> Result<bool, HypervisorError> {

@@ -20,8 +20,9 @@ use crate::{
     libvirt::{
         activity::phase::Work,
         admission,
-        api::{calls, domain::sync_definitions, failure::Failure},
+        api::{calls, failure::Failure},
         disks::{overlay, retired, staging},
+        durable,
         host::Host,
         records::replica::{Point, Promotion, Replica},
     },
@@ -72,13 +73,13 @@ impl Promotion {
     fn undo(&self, point: &Point) -> io::Result<()> {
         for held in &point.disks {
             if held.is_in_place() && Stamp::read(&held.path).ok() == held.stamp {
-                storage::remove_durably(&held.path)?;
+                durable::remove(&held.path)?;
             }
         }
         for held in &point.state {
             let was_free = self.asides.get(&held.path).is_none_or(|aside| aside.exists());
             if was_free && if_present(fs::read(&held.path))? == if_present(fs::read(&held.file))? {
-                storage::remove_durably(&held.path)?;
+                durable::remove(&held.path)?;
             }
         }
         for (path, aside) in &self.asides {
@@ -153,7 +154,7 @@ pub(super) fn maintain(host: &Host, connection: &Connect) {
 }
 
 fn finish(host: &Host, vm: VmId, domain: &Domain, replica: Replica) -> Result<(), Failure> {
-    sync_definitions()?;
+    durable::sync_definitions()?;
     keep_unplaced(&replica)?;
     let renamed = replica.promotion.clone().unwrap_or_default().asides;
     retired::follow_renames(&host.config.definitions, vm, renamed);

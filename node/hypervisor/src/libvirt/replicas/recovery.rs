@@ -15,16 +15,19 @@ use crate::{
     files::at,
     libvirt::{
         activity::phase::Work,
-        admission::{self, Decision},
+        admission::{
+            self,
+            boot::{self, Circumstances, Recovered},
+        },
         api::{
             calls,
-            domain::{copy_here, definition_of, sync_definitions},
+            domain::{copy_here, definition_of},
             failure::Failure,
         },
         disks::staging,
-        drill,
+        drill, durable,
         host::{Host, describe},
-        needs::{Item, Manifest, Role, policy, pools::Pool, rewrite},
+        needs::{Item, Role, policy, pools::Pool, rewrite},
         records::{
             arrival::Arrival,
             replica::{Described, Point, Replica},
@@ -37,7 +40,7 @@ use crate::{
 struct Plan {
     described: Described,
     replica: Replica,
-    decision: Decision,
+    machine: Recovered,
     prospect: Prospect,
 }
 
@@ -188,15 +191,10 @@ fn plan(
         None => Vec::new(),
     };
 
-    let persistent_xml = Some(described.manifest.with_devices_on_files(described.text())?);
-    let machine = Manifest {
-        items: Vec::new(),
-        snapshots: None,
-        persistent_xml,
-        ..described.manifest.clone()
-    };
-    let decision = admission::decide(host, connection, &machine)?;
-    let mut findings = decision.assessment.findings.clone();
+    let circumstances =
+        Circumstances { boots: described.summary.is_active, goes_back: with_disks.is_some() };
+    let machine = boot::recovered(host, connection, &described.manifest, circumstances)?;
+    let (decision, mut findings) = (&machine.decision, machine.findings.clone());
     let has_domain = calls::find(connection, vm)?.is_some();
     findings.retain(|it| !(replaces && it.code == "uuid-taken"));
     if migration.is_some() {
@@ -247,7 +245,7 @@ fn plan(
         point_ms: with_disks.filter(|_| interim_age_ms.is_none()).map(Point::time_ms),
         together: replica.source.iter().flat_map(|it| it.together.clone()).collect(),
     };
-    Ok(Plan { described, replica, decision, prospect })
+    Ok(Plan { described, replica, machine, prospect })
 }
 
 pub(super) fn recover(
@@ -311,16 +309,17 @@ pub(super) fn recover(
 }
 
 fn define(
-    Plan { described, replica, decision, .. }: &Plan,
+    Plan { described, replica, machine, .. }: &Plan,
     connection: &Connect,
 ) -> Result<(), Failure> {
+    let decision = &machine.decision;
     for directory in &decision.directories {
         staging::create_directory(directory, None, None).map_err(at(directory))?;
     }
     for pool in &described.manifest.pools {
         connection.lookup_storage_pool_by_name(&pool.name)?.refresh(0)?;
     }
-    let mut text = decision.rewrite.apply(described.text())?;
+    let mut text = machine.admitted()?.to_owned();
     let files = Files { described, replica, arrival: None };
     for item in described.manifest.items.iter().filter(|item| item.is_device()) {
         if let Some((target, held)) = item.target.as_ref().zip(files.held(item)) {
@@ -333,8 +332,7 @@ fn define(
         &described.manifest.name,
         &Default::default(),
     )?;
-    connection.define_domain_xml(&text)?;
-    Ok(sync_definitions()?)
+    durable::define(connection, &text).map(drop)
 }
 
 #[cfg(test)]

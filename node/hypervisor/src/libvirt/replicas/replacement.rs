@@ -5,7 +5,7 @@
 
 use std::{fs, io, mem, path::Path};
 
-use super::{history::media, storage::remove_durably};
+use super::history::media;
 use crate::{
     VmId,
     files::{
@@ -16,6 +16,7 @@ use crate::{
     },
     libvirt::{
         admission::presence,
+        durable,
         host::Host,
         records::replica::{Replacement, Replica},
         transfer::receiver::{Ready, check_unchanged},
@@ -65,7 +66,7 @@ impl Replica {
                 media::keep_version(host, &path, &aside)?;
             }
             if is_own {
-                remove_durably(&aside)?;
+                durable::remove(&aside)?;
             } else if aside.try_exists()? {
                 paths::rename_new(&aside, &dated(&path, "kept"))?;
             }

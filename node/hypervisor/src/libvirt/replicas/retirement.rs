@@ -10,13 +10,9 @@ use crate::{
     files::{paths::dated, provenance::Origin},
     libvirt::{
         activity::{Turn, phase::Work},
-        api::{
-            calls,
-            domain::{self, definition_of},
-            failure::Failure,
-            xml,
-        },
+        api::{calls, domain::definition_of, failure::Failure, xml},
         disks::{retired, teardown},
+        durable,
         host::Host,
         needs::{pools::Pool, references},
         records::protection::Protection,
@@ -74,13 +70,12 @@ pub(super) fn retire(
         if managed.try_exists()? {
             fs::hard_link(&managed, dated(&managed, "kept"))?;
         }
-        domain::undefine(
+        durable::undefine(
             domain,
             virt::sys::VIR_DOMAIN_UNDEFINE_SNAPSHOTS_METADATA
                 | virt::sys::VIR_DOMAIN_UNDEFINE_CHECKPOINTS_METADATA
                 | virt::sys::VIR_DOMAIN_UNDEFINE_MANAGED_SAVE,
         )?;
-        domain::sync_definitions()?;
     }
     forget_protection(&replication.host, vm)?;
     Ok(domain.is_some())

@@ -28,7 +28,7 @@ use crate::{
         admission::{self, presence},
         api::{calls, failure::Failure},
         disks::{bitmaps, overlay::is_open},
-        drill,
+        drill, durable,
         host::Host,
         needs::{Item, pools::Pool, residents::Use},
         records::{
@@ -235,7 +235,7 @@ fn merge_down(overlay: &Path, below: &Layer, item: &Item) -> io::Result<()> {
     if overlay.try_exists()? {
         attach(overlay, below).and_then(|()| image::commit(overlay)).map_err(at(&below.file))?;
         image::resize(&below.file, &below.format, item.virtual_size().unwrap_or(0))?;
-        remove_durably(overlay)?;
+        durable::remove(overlay)?;
     }
     Ok(())
 }
@@ -328,7 +328,7 @@ fn delete_files(
     for Held { path, stamp, .. } in replica.point.iter().flat_map(|point| &point.disks) {
         // An aborted migration may have left the replica this further name.
         if stamp.is_some() && Stamp::read(&paths::partial(path)).ok() == *stamp {
-            remove_durably(&paths::partial(path))?;
+            durable::remove(&paths::partial(path))?;
         }
     }
     let earlier = host.records.histories.get(vm).points;
@@ -354,12 +354,4 @@ fn delete_files(
         _ => {}
     }
     Ok(host.records.replicas.remove(vm)?)
-}
-
-/// A delta that came back after a power cut would pass for part of the next round.
-pub(super) fn remove_durably(file: &Path) -> io::Result<()> {
-    if if_present(fs::remove_file(file)).map_err(at(file))?.is_some() {
-        fs::File::open(paths::directory(file))?.sync_all()?;
-    }
-    Ok(())
 }

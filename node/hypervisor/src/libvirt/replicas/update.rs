@@ -38,7 +38,7 @@ use crate::{
             retired,
             staging::{self, Staged},
         },
-        drill,
+        drill, durable,
         host::Host,
         needs::{
             self, Item, Manifest, Purpose, Role,
@@ -164,7 +164,7 @@ impl Update<'_> {
         if is_local && !replica.point.is_some_and(|point| point.merging) {
             // They may be unreadable, or fill a disk that guests use.
             for disk in self.disks().into_values() {
-                storage::remove_durably(&replica::delta_of(disk.file))?;
+                durable::remove(&replica::delta_of(disk.file))?;
             }
         }
         result
@@ -267,8 +267,8 @@ impl Update<'_> {
             (same_format && image::is_sound(path, &item.format)).then_some(())
         };
         // Its delta was made for other contents.
-        storage::remove_durably(&replica::delta_of(file))?;
-        storage::remove_durably(&replica::backlog_of(file))?;
+        durable::remove(&replica::delta_of(file))?;
+        durable::remove(&replica::backlog_of(file))?;
         let exists = is_usable(file).is_some();
         if !exists {
             if_present(fs::remove_file(file))?;

@@ -8,7 +8,8 @@
 //!   the file               ->
 //!                          <-     Replicate, if it has a replica: a round follows
 //!                          <-     Done
-//!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM
+//!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM,
+//!                                 and before that tries the start of one that is to boot
 //!                          <-     ()
 //!   Patch, repeatedly      ->     keeps an interim recovery point, if a replica is used
 //!                          <-     ()
@@ -76,4 +77,7 @@ pub(crate) struct Finish {
     /// The definition of a shut-off VM.
     pub(crate) definition: Option<String>,
     pub(crate) snapshots: Vec<Snapshot>,
+    /// Whether its guest was stopped for a restart, and is to boot at the destination.
+    #[serde(default)]
+    pub(crate) boots: bool,
 }

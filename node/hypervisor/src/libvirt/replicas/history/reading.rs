@@ -21,6 +21,7 @@ use crate::{
         activity::{Turn, phase::Work},
         api::failure::Failure,
         disks::overlay::is_open,
+        durable,
         host::Host,
         needs::{Backend, Role, rewrite},
         records::{
@@ -150,7 +151,7 @@ pub(crate) fn export(host: &Host, vm: VmId, at_ms: u64) -> Result<Vec<PathBuf>, 
         let partial = paths::partial(&file);
         chain::flatten(layers, &partial, "qcow2")?;
         if selected.stamps().ok().as_ref() != Some(&before) {
-            storage::remove_durably(&partial)?;
+            durable::remove(&partial)?;
             return Err(Failure::Changed("its replica".into()));
         }
         paths::rename_new(&partial, &file)?;

@@ -19,6 +19,7 @@ use crate::{
     libvirt::{
         api::failure::Failure,
         disks::overlay,
+        durable,
         host::{self, Host},
         needs,
         records::{
@@ -196,11 +197,7 @@ fn finish(host: &Host, vm: VmId) -> io::Result<()> {
             (point.form, point.images, is_kept) = (Form::Whole, whole.images.clone(), true);
         }
     })?;
-    whole
-        .images
-        .values()
-        .filter(|_| !is_kept)
-        .try_for_each(|file| super::super::storage::remove_durably(file))
+    whole.images.values().filter(|_| !is_kept).try_for_each(|file| durable::remove(file))
 }
 
 fn copy(host: &Host, linked: &Earlier, whole: &Earlier) -> io::Result<()> {
@@ -211,7 +208,7 @@ fn copy(host: &Host, linked: &Earlier, whole: &Earlier) -> io::Result<()> {
         let chain = point.backings.iter().map(|(path, _)| path).chain([file]);
         let bytes = layer.flattened_bytes()?.min(chain.map(|it| allocated_at(it)).sum());
         // An earlier attempt may have left it.
-        super::super::storage::remove_durably(copy)?;
+        durable::remove(copy)?;
         prune::make_room(host, copy, bytes)?;
         // Filling the disk would stop the guests on it.
         if Filesystem::of(copy)?.free_bytes < bytes {
