@@ -7,6 +7,7 @@ LAYOUT='split' lab_up A=a1 B=b1
 state_dir=/var/lib/lifeboat
 for vm in db guarded off; do tiny_vm a1 "$vm"; done
 virsh_at a1 destroy off
+for host in a1 b1; do install_gate "$host"; done
 start_lifeboat
 lifeboat config set monitoring.listen=127.0.0.1:7422
 eventually is_current a1

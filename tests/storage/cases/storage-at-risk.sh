@@ -8,6 +8,7 @@ image a1 "$WORK/volume.raw"
 image a1 "$SHARED/base.qcow2"
 image a1 "$SHARED/metro/data.qcow2"
 overlay a1 "$IMAGES/web.qcow2" "$SHARED/base.qcow2"
+pool a1 metro "$SHARED/metro"
 boot a1 db --disk "$(nbd_disk a1 "$WORK/volume.raw")"
 define a1 web --disk "$IMAGES/web.qcow2" --disk "$SHARED/metro/data.qcow2"
 policy a1 db "<policy><disk target='vda' storage='copy'/></policy>"
@@ -43,7 +44,6 @@ expect_json protect '[.disks_at_risk[].source] == ["nbd://a1:10809/data"] and an
 
 echo "== declarations"
 expect_exit 2 lifeboat config set --site A storage.survives=a1
-pool a1 metro "$SHARED/metro"
 lifeboat_at b1 config set --site A storage.survives=server:a1,pool:metro
 eventually plan_warns_of "$base"
 expect_output 'db has a new recovery point' lifeboat protect db --wait

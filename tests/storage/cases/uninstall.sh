@@ -12,7 +12,7 @@ virsh_at a1 autostart lost
 start_lifeboat
 for host in a1 b1; do eventually is_current "$host"; done
 protect db busy off lost --to B --every 1h
-protect far --to A --every 1h --keep-recent 1
+FROM=B protect far --to A --every 1h --keep-recent 1
 
 prerm() { # ARGUMENT
     sed "s|/usr/bin/lifeboat|$LB|g; /apparmor-include/d" "$packaging/debian/prerm" >"$SHARED/prerm"
@@ -25,8 +25,8 @@ expect_refusal 'the daemon is running' lifeboat cleanup
 
 echo "== a test copy, a round that has stalled, and what a migration leaves"
 mark b1 far 1
-lifeboat policy far --ready-timeout 1s
-test_recovery far --keep || expect_json test '.vms[0].outcome == "failed"'
+lifeboat_at b1 policy far --ready-timeout 1s
+FROM=B test_recovery far --keep || expect_json test '.vms[0].outcome == "failed"'
 expect_output lifeboat-test vms_at a1
 guest_io a1 busy 0 'write -q -s /dev/urandom 0 16M'
 lab wan set --rate 1mbit
