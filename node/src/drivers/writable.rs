@@ -16,8 +16,8 @@ use crate::config::{Config, HypervisorKind};
 
 /// The code of all findings.
 pub(crate) const CODE: &str = "state-unwritable";
-/// Where libvirt's system daemon stores definitions.
-const DEFINITIONS: &str = "/etc/libvirt/qemu";
+/// Where libvirt's system daemon stores definitions, and where it creates that directory for the first.
+const DEFINITIONS: [&str; 2] = ["/etc/libvirt/qemu", "/etc/libvirt"];
 const PROBE_BYTES: usize = 64 << 10;
 
 /// Blocks.
@@ -40,12 +40,13 @@ pub(crate) fn check(config: &Config) -> Vec<Finding> {
         Finding::blocker(CODE, problem, remedy(&error))
     }));
     if uri.is_some_and(|it| it.starts_with("qemu:///system") || it.starts_with("qemu+unix:///system"))
-        && let Err(error) = probe(DEFINITIONS.as_ref())
-        // libvirt creates the directory, and may have rights that this process lacks.
-        && !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied)
+        && let Some(directory) = DEFINITIONS.into_iter().find(|it| Path::new(it).is_dir())
+        && let Err(error) = probe(directory.as_ref())
+        // libvirt may have rights that this process lacks.
+        && error.kind() != ErrorKind::PermissionDenied
     {
         let problem = format!(
-            "libvirt on {host} cannot write to {DEFINITIONS} ({error}), so it can neither define nor undefine a VM"
+            "libvirt on {host} cannot write to {directory} ({error}), so it can neither define nor undefine a VM"
         );
         findings.push(Finding::blocker(CODE, problem, remedy(&error)));
     }

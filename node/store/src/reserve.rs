@@ -120,7 +120,7 @@ impl Reserve {
         loop {
             let replaced = self.provide_directory(parent(path)).and_then(|()| {
                 match self.smallest_spare(contents.len() as u64) {
-                    Some(spare) => replace_with(&spare, path, contents, mode),
+                    Some(spare) => self.replace_with(&spare, path, contents, mode),
                     None => plainly(),
                 }
             });
@@ -139,6 +139,33 @@ impl Reserve {
             }
             _ => Ok(false),
         }
+    }
+
+    fn replace_with(
+        &self,
+        spare: &Path,
+        path: &Path,
+        contents: &[u8],
+        mode: u32,
+    ) -> io::Result<()> {
+        // An earlier exchange may have failed before its syncs.
+        sync_parent(spare)?;
+        let file = File::options().write(true).open(spare)?;
+        file.write_all_at(contents, 0)?;
+        file.set_len(contents.len() as u64)?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        file.sync_all()?;
+        let is_exchanged = capacity(path).is_some()
+            && renameat_with(CWD, spare, CWD, path, RenameFlags::EXCHANGE).is_ok();
+        if !is_exchanged {
+            // The directory may have to grow. No sync comes between, in which the space would be taken.
+            while let Err(error) = fs::rename(spare, path) {
+                if !is_full(&error) || !self.release() {
+                    return Err(error);
+                }
+            }
+        }
+        sync_parent(path)
     }
 
     fn spares(&self) -> impl Iterator<Item = (PathBuf, u64)> {
@@ -212,22 +239,6 @@ fn allocate(path: &Path, bytes: u64) -> io::Result<()> {
         Err(Errno::OPNOTSUPP) => file.write_all(&vec![0; bytes as usize]),
         allocated => Ok(allocated?),
     }
-}
-
-fn replace_with(spare: &Path, path: &Path, contents: &[u8], mode: u32) -> io::Result<()> {
-    // An earlier exchange may have failed before its syncs.
-    sync_parent(spare)?;
-    let file = File::options().write(true).open(spare)?;
-    file.write_all_at(contents, 0)?;
-    file.set_len(contents.len() as u64)?;
-    file.set_permissions(Permissions::from_mode(mode))?;
-    file.sync_all()?;
-    let is_exchanged = capacity(path).is_some()
-        && renameat_with(CWD, spare, CWD, path, RenameFlags::EXCHANGE).is_ok();
-    if !is_exchanged {
-        fs::rename(spare, path)?;
-    }
-    sync_parent(path)
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ evacuate_all
 expect_intact b1 db guarded off
 
 echo "== what went into the reserve is durable, and the reserve is refilled"
-for host in a1 b1; do expect_equal "the filler of $host" "$(on "$host" pgrep -cf '^python3 .*/ballast/large$')" 1; done
+for host in a1 b1; do test ! -e "$(host_path "$host" /spawn/filler.exit)"; done
 blackout a1 b1
 for host in a1 b1; do boot_host "$host"; done
 all_ready
