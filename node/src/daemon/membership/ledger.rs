@@ -273,6 +273,7 @@ fn merged(local: &Source, stored: &Stored, log: &Log) -> Source {
     let (mut source, shared) = (local.clone(), local.with_shared(stored, log).source);
     (source.config.links, source.storage.mappings, source.text) =
         (shared.config.links, shared.storage.mappings, shared.text);
+    source.storage.survives = shared.storage.survives;
     source
 }
 
