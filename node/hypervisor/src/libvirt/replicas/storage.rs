@@ -16,7 +16,6 @@ use crate::{
     files::{
         access, at,
         chain::Layer,
-        if_present,
         image::{self, Qcow2},
         paths,
         provenance::Origin,
