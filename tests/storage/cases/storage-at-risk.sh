@@ -58,7 +58,7 @@ lab kill b1 lifeboat KILL
 eventually is_lost a2 b1
 report_is_complete a2
 start_daemon b1
-eventually is_ready b1
+eventually says b1 report '.arrived | length == 3'
 blackout a1 a2
 eventually is_lost b1 a1
 report_is_complete b1
