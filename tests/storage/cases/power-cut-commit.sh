@@ -1,7 +1,7 @@
 #!/bin/bash
 # The destination of a shut-off VM loses power just as the source undefines it. Each host has one file system.
 . "$(dirname "$0")/../lib/case.sh"
-. "$lib/durability.sh"
+. "$(dirname "$0")/../lib/durability.sh"
 FS=ext4 LAYOUT=one lab_up A=a1 B=b1
 needs_real_power_cuts
 use_tripwire

@@ -1,7 +1,7 @@
 #!/bin/bash
 # Both hosts lose power the moment a command has reported success. All that it promised is there afterwards.
 . "$(dirname "$0")/../lib/case.sh"
-. "$lib/durability.sh"
+. "$(dirname "$0")/../lib/durability.sh"
 lab_up A=a1 B=b1
 needs_real_power_cuts
 join_cluster

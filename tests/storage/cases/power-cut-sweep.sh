@@ -8,7 +8,7 @@
 #   STEPS  only these syncs, such as "a1:3 b1:2:autostart" for the third of a1 and the second of b1 on such a path
 #   SHARD  only every Nth sync, as K/N
 . "$(dirname "$0")/../lib/case.sh"
-. "$lib/durability.sh"
+. "$(dirname "$0")/../lib/durability.sh"
 lab_up A=a1 B=b1
 needs_real_power_cuts
 use_tripwire
@@ -20,13 +20,13 @@ count=0
 
 prepare() { # KIND
     vm=vm$((++count))
-    precious_vm a1 $vm
+    precious_vm a1 "$vm"
     case $1 in
-        offline) virsh_at a1 destroy $vm && eventually is_current a1 ;;
-        restart | recovery) lifeboat protect $vm --to B --every 1h --keep-recent 2 --wait ;;
+        offline) virsh_at a1 destroy "$vm" && eventually is_current a1 ;;
+        restart | recovery) lifeboat protect "$vm" --to B --every 1h --keep-recent 2 --wait ;;
     esac
     case $1 in
-        restart) mark a1 $vm 8 ;;
+        restart) mark a1 "$vm" 8 ;;
         recovery) lose b1 a1 ;;
     esac
     promised=7
@@ -36,9 +36,9 @@ prepare() { # KIND
 
 operate() { # KIND
     case $1 in
-        live | offline) lifeboat evacuate --from A --to B --vm $vm --yes ;;
-        restart) lifeboat evacuate --from A --to B --vm $vm --yes --restart always --deadline 10s ;;
-        recovery) lifeboat_at b1 recover $vm --from A --source-is-off ;;
+        live | offline) lifeboat evacuate --from A --to B --vm "$vm" --yes ;;
+        restart) lifeboat evacuate --from A --to B --vm "$vm" --yes --restart always --deadline 10s ;;
+        recovery) lifeboat_at b1 recover "$vm" --from A --source-is-off ;;
     esac
 }
 
@@ -53,19 +53,19 @@ boot_again() { # KIND
     all_ready
 }
 
-is_recovered() { [[ -n $(state b1 $vm) ]] || operate recovery; }
+is_recovered() { [[ -n $(state b1 "$vm") ]] || operate recovery; }
 
-advises() { lifeboat_at "$1" status --json >"$WORK/status.json" || true; grep -q "$vm[^\"]*\[$2\]" "$WORK/status.json"; } # HOST CODE
+advises() { lifeboat_at "$1" status --json >"$WORK/status.json" || true; grep -q "${vm}[^\"]*\[$2\]" "$WORK/status.json"; } # HOST CODE
 
 # Succeeds once one host has the VM and no migration of it is open.
 converges() {
     local host
     if advises a1 orphaned-copy; then
-        virsh_at b1 resume $vm
+        virsh_at b1 resume "$vm"
     elif advises a1 copy-lost || advises b1 copy-lost; then
-        if [[ -n $(state b1 $vm) ]]; then start_unless_running b1 $vm; else start_unless_running a1 $vm; fi
+        if [[ -n $(state b1 "$vm") ]]; then start_unless_running b1 "$vm"; else start_unless_running a1 "$vm"; fi
     fi
-    copies $vm | tee "$WORK/copies"
+    copies "$vm" | tee "$WORK/copies"
     expect_below "running instances" "$(awk '$2 == "running" { n++ } END { print n + 1 }' "$WORK/copies")" 3 || touch "$WORK/twice"
     expect_equal "copies" "$(wc -l <"$WORK/copies")" 1
     for host in a1 b1; do
@@ -87,13 +87,13 @@ check_and_remove() {
     eventually converges
     [[ ! -e $WORK/twice ]] || fail "$vm has run twice"
     read -r home _ <"$WORK/copies"
-    expect_bootable "$home" $vm "$promised"
-    expect_only_at "$home" $vm running
+    expect_bootable "$home" "$vm" "$promised"
+    expect_only_at "$home" "$vm" running
     echo "$vm runs on $home"
     eventually cancel_evacuations
-    [[ $kind != re* ]] || eventually lifeboat_at "$home" unprotect $vm --yes
-    virsh_at "$home" destroy $vm
-    virsh_at "$home" undefine $vm
+    [[ $kind != re* ]] || eventually lifeboat_at "$home" unprotect "$vm" --yes
+    virsh_at "$home" destroy "$vm"
+    virsh_at "$home" undefine "$vm"
 }
 
 has_stopped() { tripped "$1" || test -e "$WORK/done"; } # HOST

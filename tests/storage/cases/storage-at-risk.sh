@@ -52,7 +52,7 @@ eventually plan_warns_of "$volume" "$base"
 
 echo "== the report"
 lifeboat evacuate --from A --to B --yes | tee "$WORK/output"
-expect_output "web: $base is on shared storage" sed -n '/^DISKS NOT COPIED/,$p' "$WORK/output"
+expect_output "web: $base is on shared storage" grep -A 99 '^DISKS NOT COPIED' "$WORK/output"
 report_is_complete a2
 lab kill b1 lifeboat KILL
 eventually is_lost a2 b1
