@@ -46,9 +46,20 @@ host_end_set_up() {
     if rm "$lab/hosts/$1/setting-up" 2>/dev/null; then volumes_settle "$1"; fi
 }
 
+# A new host is rebooted so that libvirt loads its hooks. Those and its pools are then durable, and no other data is.
+host_keep_installation() {
+    local host=$lab/hosts/$1
+    [[ -e $host/setting-up ]] || return 0
+    find "$host"/etc/libvirt/{hooks,storage} ! -type l -exec sync {} + 2>/dev/null || true
+    [[ ! -d $host/var/lib/libvirt/images ]] || sync "$host/var/lib/libvirt"{/images,}
+}
+
 host_settle() {
     local host
-    for host; do require_host "$host"; done
+    for host; do
+        require_host "$host"
+        rm -f "$lab/hosts/$host/setting-up"
+    done
     on_each_host volumes_settle "$@"
 }
 
@@ -155,6 +166,7 @@ host_power_cut() {
     local -a pids=()
     for host; do
         require_host "$host"
+        host_keep_installation "$host"
         if host_lives "$host"; then pids+=("$(<"$lab/hosts/$host/pid")"); fi
     done
     # One signal for all, so that no host sees another's end. A host that has just ended is no error.
