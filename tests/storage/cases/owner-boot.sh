@@ -63,7 +63,7 @@ eventually is_fenced a1 netdisk held
 expect_start_refused a1 netdisk
 expect_state a1 saved 'shut off'
 virsh_at a2 "define $WORK/netdisk.xml; start netdisk"
-eventually lists a1 netdisk a2
+eventually says a1 vms 'any(.[]; .name == "netdisk" and .host == "a2" and .run_state == "running")'
 
 lab wan heal
 eventually expect_output 'running (restored)' virsh_at a1 domstate saved --reason
