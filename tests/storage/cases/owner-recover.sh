@@ -29,6 +29,7 @@ expect_exit 1 recover_at b1 --from A
 expect_exit 1 recover_at b1 --from A
 expect_state b1 db 'shut off'
 on b1 chmod 711 "$IMAGES"
+on b1 sync "$IMAGES"
 recover_at b1 --from A
 expect_runs_with b1 db 1
 says b1 owners '[.vms[].owners[] | [.host, .cause]] == [["b1", "recovered"], ["b1", "recovered"]]'
