@@ -57,6 +57,15 @@ pub fn check_kind<T: Format>() -> Vec<T> {
 /// Unless it opens whole.
 pub fn check_optional<T: Format>() {
     check_kind::<T>();
+    check_unreleased::<T>();
+}
+
+/// Checks the fixture of a format that no release has written.
+///
+/// # Panics
+///
+/// Unless it opens whole.
+pub fn check_unreleased<T: Format>() {
     let name = format!("stores-v{}/optional/{}.json", T::VERSION, T::KIND);
     let stored = fs::read(fixtures().join(name)).unwrap();
     assert_eq!(json(&encode(&decode::<T>(&stored).unwrap()).unwrap()), json(&stored));

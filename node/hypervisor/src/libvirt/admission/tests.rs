@@ -238,7 +238,7 @@ fn a_link_does_not_lead_out_of_the_allowed_directories() {
     hosts.qemu_img("create -q -f qcow2 outside 4096");
     symlink("../outside", hosts.path("b/top")).unwrap();
     symlink("../missing", hosts.path("b/base")).unwrap();
-    assert_eq!(hosts.decide(), ["path-not-allowed", "file-unreadable"]);
+    assert_eq!(hosts.decide(), ["path-not-allowed", "path-not-allowed"]);
 }
 
 #[test]

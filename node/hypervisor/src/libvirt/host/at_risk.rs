@@ -68,6 +68,6 @@ impl AtRisk {
 mod tests {
     #[test]
     fn a_stored_record_opens_whole() {
-        lifeboat_store::testing::check_optional::<super::Record>();
+        lifeboat_store::testing::check_unreleased::<super::Record>();
     }
 }

@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn it_continues_after_a_restart_and_never_falls_behind_the_records() {
-        lifeboat_store::testing::check_optional::<Stored>();
+        lifeboat_store::testing::check_unreleased::<Stored>();
         let top = tempfile::tempdir().unwrap();
         let file = top.path().join("running-time.json");
         let day = 86_400_000;
