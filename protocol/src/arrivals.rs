@@ -113,6 +113,8 @@ pub struct Arrival {
     pub(crate) boots: bool,
     /// When its boot was last ordered.
     booted_at: Option<Instant>,
+    /// Why its last boot failed.
+    pub(crate) boot_failure: Option<String>,
     /// When its guest resumed, if the hypervisor said so before the arrival was durable.
     pub(crate) resumed_at: Option<Instant>,
 }

@@ -279,6 +279,11 @@ pub trait Standby: Send + Sync {
         Ok(())
     }
 
+    /// Gives a shut-off VM a new generation ID, if it has one. That tells its guest that its disks went back in time.
+    async fn renew_generation_id(&self, _vm: VmId) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
     /// Whether a migration of the VM, in or out, has begun and has not been concluded.
     fn is_migrating(&self, _vm: VmId) -> bool {
         false

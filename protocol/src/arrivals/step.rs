@@ -74,6 +74,7 @@ impl Arrival {
             doubt: None,
             boots: false,
             booted_at: None,
+            boot_failure: None,
             resumed_at: None,
         }
     }
@@ -166,6 +167,7 @@ impl Arrival {
                     NoticeKind::Failed,
                     Handover::CannotResume { vm: &self.vm.name, reason: &reason }.text(),
                 );
+                self.boot_failure = Some(reason).filter(|_| self.boots);
             }
             _ => {}
         }

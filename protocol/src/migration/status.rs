@@ -13,7 +13,7 @@ use crate::{
     effects::Effects,
     ids::VmId,
     membership::Liveness,
-    message::VmState,
+    message::{InventoryVm, VmState},
     output::NoticeKind,
     texts::{Cause, Handover, HeldCopy, StallPhase, Transfer, Virsh, list},
     time::Instant,
@@ -61,7 +61,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 None if silent && was_running =>
                     Handover::MayRunOnUnreachable { to: &to, me: &me }.text(),
                 None if silent => Handover::UnconfirmedByUnreachable { to: &to, me: &me }.text(),
-                None => Handover::Unconfirmed { to: &to }.text(),
+                None => match self.listed_there(departure).and_then(|it| it.reasons.first()) {
+                    Some(why) if departure.is_restart() =>
+                        Handover::NotBooted { to: &to, why }.text(),
+                    _ => Handover::Unconfirmed { to: &to }.text(),
+                },
             }];
         }
         match &departure.phase {
@@ -110,11 +114,23 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             true => OWED_THOUGH_HEARD_FOR,
             false => OWED_FOR,
         };
-        now.since(since) >= patience
+        now.since(since) >= patience && !self.waits_for_boot(now, departure)
+    }
+
+    /// Whether a restarted VM waits at its destination and nothing is wrong there. A boot order can take minutes.
+    fn waits_for_boot(&self, now: Instant, departure: &Departure) -> bool {
+        let destination = self.cluster.membership().up_peer(now, departure.to);
+        departure.is_restart()
+            && destination.is_some_and(|it| it.heartbeat.host.hypervisor_up)
+            && self.listed_there(departure).is_some_and(|it| it.state == VmState::Arriving)
+    }
+
+    fn listed_there(&self, departure: &Departure) -> Option<&InventoryVm> {
+        self.inventory.hosts().get(&departure.to)?.vms().find(|it| it.vm.id == departure.id.vm)
     }
 
     pub(crate) fn incoming_state(&self, now: Instant, arrival: &Arrival) -> VmState {
-        match arrival.waits_for_word(now) || arrival.lost {
+        match arrival.waits_for_word(now) || arrival.lost || arrival.boot_failure.is_some() {
             true => VmState::Unknown,
             false => VmState::Arriving,
         }
@@ -135,6 +151,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             return alloc::vec![Handover::CopyLostHere { source: &source }.text()];
         }
         if !arrival.waits_for_word(now) {
+            if let Some(reason) = &arrival.boot_failure {
+                return alloc::vec![Handover::BootFailed { reason: reason.trim_end() }.text()];
+            }
             let stops = arrival.phase == crate::arrivals::Phase::Expected
                 && !self.cluster.membership().is_up(now, arrival.id.source);
             let why = || {

@@ -83,6 +83,9 @@ texts! {
          --declare-dead {to}` on {me}, then boot it from its disks on another host",
     Unconfirmed { to: &'a str } [HandoverUnconfirmed] =>
         "handed over to {to}, which has not confirmed it; run `lifeboat events` on {to}",
+    NotBooted { to: &'a str, why: &'a str } => "handed over to {to}, which reports: {why}",
+    BootFailed { reason: &'a str } [ResumeFailed] =>
+        "it has not booted: {reason}; correct that, and it boots by itself",
     OrphanedCopy { to: &'a str } [OrphanedCopy] =>
         "it is not running here, and {to} has a complete paused copy from before this daemon \
          restarted; `virsh destroy` that copy and boot the VM here, or, only if this host lost \

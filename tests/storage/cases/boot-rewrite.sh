@@ -2,8 +2,7 @@
 # A VM that boots at the safe site gets a free console port, and a new generation ID if its disks went back in time.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
-genid() { virsh_at "$1" qemu-monitor-command "$2" '{"execute":"query-vm-generation-id"}' | jq -er .return.guid; } # HOST VM
-console_port() { virsh_at "$1" dumpxml "$2" | sed -n "s/.*<graphics type='vnc' port='\([0-9]*\)'.*/\1/p"; }       # HOST VM
+console_port() { virsh_at "$1" dumpxml "$2" | sed -n "s/.*<graphics type='vnc' port='\([0-9]*\)'.*/\1/p"; } # HOST VM
 
 declare -A before
 port=5900

@@ -3,7 +3,8 @@
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 load_hooks
-local_vm a1 db
+local_vm a1 db --metadata genid_enable=yes
+before=$(genid a1 db)
 join_cluster
 protect_once a1 B db
 evacuate_until_handover a1
@@ -18,6 +19,7 @@ eventually expect_refusal 'add --not-held' lifeboat unfence db --yes
 expect_start_refused a1 db
 lifeboat unfence db --yes --not-held
 virsh_at a1 start db
+[[ $(genid a1 db) != "$before" ]] || fail "db has kept its generation ID"
 write_live a1 db 5
 
 boot_host b1

@@ -19,8 +19,8 @@ lifeboat points
 
 lifeboat recover --test db --at "$good"
 grep -a 'BOOT [1-9]' "$(host_path b1 /var/log/libvirt/qemu/lifeboat-test-db-console.log)"
-if lifeboat recover db --at "$good" --source-is-off; then fail "it was recovered beside the running VM"; fi
-if lifeboat recover db --at 30d --replace --yes; then fail "it was recovered from no point"; fi
+expect_refusal 'a1 is reachable' lifeboat recover db --at "$good" --source-is-off
+expect_refusal 'recovery point' lifeboat recover db --at 30d --replace --yes
 expect_only_at a1 db running
 
 lifeboat recover db --at "$good" --replace --yes
@@ -46,5 +46,5 @@ expect_output 'the name of its recovery point, web' lifeboat recover shop --repl
 virsh_at a1 undefine shop
 boot a1 web
 eventually is_current a1
-if lifeboat recover web --replace --yes; then fail "it was recovered beside its successor"; fi
+expect_refusal 'is another one, and would run on' lifeboat recover web --replace --yes
 expect_only_at a1 web running

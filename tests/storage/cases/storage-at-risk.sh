@@ -54,6 +54,8 @@ echo "== the report"
 lifeboat evacuate --from A --to B --yes | tee "$WORK/output"
 expect_output "web: $base is on shared storage" grep -A 99 '^DISKS NOT COPIED' "$WORK/output"
 report_is_complete a2
+lifeboat report --html "$SHARED/report.html"
+expect_output 'Disks that have stayed on shared storage: 2' cat "$SHARED/report.html"
 lab kill b1 lifeboat KILL
 eventually is_lost a2 b1
 report_is_complete a2

@@ -103,3 +103,5 @@ device() { # NAME HOST...
     read -r major minor < <(stat -Lc '%Hr %Lr' "/dev/fd/$held")
     for host in "${@:2}"; do on "$host" mknod "$IMAGES/$1" b "$major" "$minor"; done
 }
+
+genid() { virsh_at "$1" qemu-monitor-command "$2" '{"execute":"query-vm-generation-id"}' | jq -er .return.guid; } # HOST VM

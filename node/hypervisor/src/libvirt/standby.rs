@@ -109,6 +109,10 @@ impl Standby for LibvirtHypervisor {
         self.replication.release(vm).await
     }
 
+    async fn renew_generation_id(&self, vm: VmId) -> Result<(), HypervisorError> {
+        self.replication.renew_generation_id(vm).await
+    }
+
     fn is_migrating(&self, vm: VmId) -> bool {
         self.replication.is_migrating(vm)
     }

@@ -3,11 +3,15 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 use lifeboat_protocol::problem;
 use serde_json::json;
-use tokio::{task::spawn_blocking, time::timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::cli::args::{HypervisorName, InitArgs};
 use crate::cli::failure::Failure;
@@ -20,6 +24,10 @@ use crate::config::{DEFAULT_PATH, DEFAULT_PORT, InitError};
 use crate::control::ClientError;
 use crate::drivers::membership::{Endpoint, LIFETIME, Reply, Request, connect, names};
 use crate::legible;
+
+/// A daemon that has just started issues tokens before its carrier has opened the port.
+const PORT_OPENS_WITHIN: Duration = Duration::from_secs(5);
+const RETRY: Duration = Duration::from_millis(250);
 
 pub(super) const HELP: &str = "\
 Examples:
@@ -126,7 +134,13 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
 
     let endpoint = Endpoint::new(applicant.identity.keypair().clone())?;
     let addresses = resolve(&token.addresses).await.map_err(not_joined)?;
-    let connected = connect(&endpoint, token.inviter, &addresses).await;
+    let deadline = Instant::now() + PORT_OPENS_WITHIN;
+    let connected = loop {
+        match connect(&endpoint, token.inviter, &addresses).await {
+            Err(_) if Instant::now() < deadline => sleep(RETRY).await,
+            connected => break connected,
+        }
+    };
     let (mut connection, route) = connected.map_err(|why| {
         not_joined(problem!(
             PortUnreachable,

@@ -93,6 +93,8 @@ impl Outlook {
                 one.id
             ));
         }
+        let left_behind = full.at_risk.iter().flat_map(|it| &it.disks_at_risk);
+        own.extend(left_behind.clone().map(|it| it.warning()));
         let mut outlook = Self {
             evacuation: one.id.clone(),
             level: Level::Neutral,
@@ -114,6 +116,10 @@ impl Outlook {
             if active { outlook.forecast(report, doubt) } else { outlook.result(report, doubt) };
         if !full.restarted.is_empty() {
             outlook.detail += &format!(" Restarted: {}.", full.restarted.len());
+        }
+        if let count @ 1.. = left_behind.count() {
+            outlook.level = outlook.level.min(Level::Warning);
+            outlook.detail += &format!(" Disks that have stayed on shared storage: {count}.");
         }
         if !recovered.is_empty() {
             let recovered = words::recovered(recovered);

@@ -26,6 +26,11 @@ const ALARM_AFTER: Duration = Duration::from_secs(30);
 /// How long a change of owner may take to reach the journal and the gate.
 const STORED_WITHIN: Duration = Duration::from_secs(8);
 
+/// Whether another host has had the VM since it last ran here.
+fn may_have_run_elsewhere(fence: &Fence) -> bool {
+    matches!(fence, Fence::Displaced | Fence::Elsewhere(_) | Fence::HandedOver(_))
+}
+
 impl Service {
     /// Keeps the gate up to date, and reports lasting fences.
     pub(super) async fn keep_gate(&self) {
@@ -72,6 +77,12 @@ impl Service {
         let vm = vms.iter().find(|vm| vm.name == name).map(|vm| convert::vm_id(vm.id));
         let unknown = "it is neither held nor fenced on this host; check its name in `virsh list --all`, or see `lifeboat status` if it has migrated";
         let vm = vm.ok_or_else(|| RequestError::failed(unknown))?;
+        // This comes first, because the VM may start as soon as it is unfenced.
+        if self.gatekeeper.fences().await.get(&vm).is_some_and(|(_, it)| may_have_run_elsewhere(it))
+        {
+            let renewed = self.driver().renew_generation_id(convert::hypervisor_id(vm)).await;
+            renewed.map_err(|error| RequestError::failed(reason(error)))?;
+        }
         self.decider
             .with(
                 move |node, now| {
@@ -95,11 +106,8 @@ impl Service {
                 }
             }
             let (wanted, fences) = (gate.wanted(), self.gatekeeper.fences().await);
-            let waits = |vm: &VmId| {
-                fences.get(vm).is_some_and(|(_, it)| {
-                    !matches!(it, Fence::Displaced | Fence::Elsewhere(_) | Fence::HandedOver(_))
-                })
-            };
+            let waits =
+                |vm: &VmId| fences.get(vm).is_some_and(|(_, it)| !may_have_run_elsewhere(it));
             let mut due: BTreeSet<VmId> = wanted.into_iter().filter(|vm| !waits(vm)).collect();
             if due.is_empty() {
                 continue;

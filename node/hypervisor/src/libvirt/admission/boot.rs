@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use roxmltree::{Document, Node};
 use virt::connect::Connect;
 
 use super::{Decision, decide};
@@ -18,10 +19,22 @@ use crate::{
 };
 
 /// What this host lacks for a start of the rewritten definition, beyond what blocks every migration.
-pub(super) fn check(definition: &str) -> Result<Vec<Finding>, Failure> {
-    let document = xml::parse(definition)?;
-    let domain = document.root_element();
-    Ok(machine::lacking_huge_pages(domain).into_iter().chain(resources::lacking(domain)).collect())
+/// `waiting` has the definitions of the VMs that are about to boot here.
+pub(crate) fn check(definition: &str, waiting: &[String]) -> Result<Vec<Finding>, Failure> {
+    let (document, waiting) = (xml::parse(definition)?, parse_all(waiting)?);
+    let (domain, waiting) = (document.root_element(), roots(&waiting));
+    let mut findings = Vec::from_iter(machine::lacking_huge_pages(domain, &waiting));
+    findings.extend(resources::lacking(domain));
+    findings.extend(resources::promised(domain, &waiting));
+    Ok(findings)
+}
+
+pub(super) fn parse_all(definitions: &[String]) -> Result<Vec<Document<'_>>, Failure> {
+    definitions.iter().map(|text| Ok(xml::parse(text)?)).collect()
+}
+
+pub(super) fn roots<'a>(documents: &'a [Document<'a>]) -> Vec<Node<'a, 'a>> {
+    documents.iter().map(Document::root_element).collect()
 }
 
 /// Source: the files that a boot needs and that only the running guest still has open.

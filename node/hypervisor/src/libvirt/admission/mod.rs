@@ -156,6 +156,8 @@ pub(super) fn decide(
     let free_bytes = space::check(&mut actions, &arrivals, &mut findings);
 
     let mut directories = Vec::new();
+    let waiting = host.waiting_boots.others(connection, manifest.vm)?;
+    let parsed = boot::parse_all(&waiting)?;
     // A recovered VM boots from its persistent definition.
     let skipped =
         if manifest.is_round() { manifest.definitions().count().saturating_sub(1) } else { 0 };
@@ -167,7 +169,8 @@ pub(super) fn decide(
             index == 0 && manifest.live_xml.is_some() && !manifest.is_round(),
         );
         let running = has_memory && manifest.run.is_some();
-        let of_machine = machine::check(connection, domain, manifest, has_memory)?;
+        let of_machine =
+            machine::check(connection, domain, manifest, has_memory, &boot::roots(&parsed))?;
         migration_only.retain(|it| !of_machine.contains(it));
         migration_only.extend(of_machine.iter().filter(|_| has_memory).cloned());
         live_only.retain(|it| !of_machine.contains(it));
@@ -189,7 +192,7 @@ pub(super) fn decide(
 
     let persistent =
         manifest.persistent_xml.as_deref().map(|text| rewrite.apply(text)).transpose()?;
-    let boot = persistent.as_deref().map(boot::check).transpose()?.unwrap_or_default();
+    let boot = persistent.map(|text| boot::check(&text, &waiting)).transpose()?.unwrap_or_default();
 
     // A shut-off VM's images are copied with their snapshots.
     let blocks_boot =

@@ -12,6 +12,7 @@ pub(super) mod metadata;
 pub(crate) mod obstacles;
 pub(crate) mod page_sources;
 pub(super) mod started;
+mod waiting_boots;
 
 use std::{
     path::PathBuf,
@@ -45,6 +46,7 @@ pub(crate) struct Host {
     pub(crate) listed: Listed,
     pub(crate) assessed: page_sources::Assessed,
     pub(crate) failed_boots: failed_boots::FailedBoots,
+    pub(crate) waiting_boots: waiting_boots::WaitingBoots,
     pub(crate) tpm_writes: TpmWrites,
     answers: Arc<guests::Answers>,
     pub(crate) subscribers: Subscribers,
@@ -64,6 +66,7 @@ impl Host {
             listed: Listed::default(),
             assessed: page_sources::Assessed::default(),
             failed_boots: failed_boots::FailedBoots::default(),
+            waiting_boots: waiting_boots::WaitingBoots::default(),
             tpm_writes: TpmWrites::default(),
             answers: Arc::default(),
             subscribers: Subscribers::default(),

@@ -12,10 +12,10 @@ use crate::{Hypervisor, VmId};
 #[tokio::test]
 #[ignore = "needs the lab"]
 async fn how_fast_a_guest_rewrites_its_memory_is_known_before_it_moves() {
-    let lab = Lab::open().await;
+    let (lab, quiet, busy) = (Lab::open().await, guest(1), guest(23));
     let began = Instant::now();
     loop {
-        let (quiet, busy) = (measured(&lab, guest(1)).await, measured(&lab, guest(22)).await);
+        let (quiet, busy) = (measured(&lab, quiet).await, measured(&lab, busy).await);
         println!("rewriting 1 MB/s: {quiet} bytes a second; 20 MB/s: {busy}");
         if busy > 4 << 20 && quiet < busy / 2 {
             return;
@@ -28,9 +28,8 @@ async fn how_fast_a_guest_rewrites_its_memory_is_known_before_it_moves() {
 async fn measured(lab: &Lab, vm: VmId) -> u64 {
     let began = Instant::now();
     loop {
-        // Another test may have moved it.
-        let vms = [lab.source.vms().await.unwrap(), lab.destination.vms().await.unwrap()].concat();
-        let listed = vms.iter().find(|one| one.id == vm).expect("it rests at one of them");
+        let vms = lab.source.vms().await.unwrap();
+        let listed = vms.iter().find(|one| one.id == vm).unwrap();
         if let Some(rate) = listed.dirty_rate {
             return rate;
         }

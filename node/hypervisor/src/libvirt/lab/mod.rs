@@ -8,6 +8,7 @@
 mod autostart;
 mod dirty_rates;
 mod events;
+mod guests;
 mod hangs;
 mod images;
 mod owner_pause;
@@ -31,6 +32,7 @@ use tokio::{
 
 use self::{
     events::{Events, ended, expect, next},
+    guests::guest,
     relay::Relay,
 };
 use super::{LibvirtConfig, LibvirtHypervisor, Storage};
@@ -62,6 +64,7 @@ impl Lab {
         let socket = run.join("libvirt-sock");
         let source = LibvirtHypervisor::connect(LibvirtConfig::default());
         let destination_uri = format!("qemu+unix:///system?socket={}", socket.display());
+        guests::end_earlier_ones(&destination_uri);
         let entered = destination_runtime().enter();
         let destination = LibvirtHypervisor::connect(LibvirtConfig {
             definitions: root.join("var/lib/lifeboat/definitions"),
@@ -179,12 +182,6 @@ fn destination_runtime() -> &'static Runtime {
     RUNTIME.get_or_init(|| {
         Builder::new_multi_thread().enable_all().on_thread_start(enter).build().unwrap()
     })
-}
-
-/// The VM at a place in `LIFEBOAT_LAB_VMS`: every test has its own.
-fn guest(place: usize) -> VmId {
-    let vms = env::var("LIFEBOAT_LAB_VMS").expect("run in the lab");
-    vms.split(',').nth(place).expect("enough guests").parse().unwrap()
 }
 
 /// Does to the source by hand what an owner of a VM would do.
@@ -406,7 +403,7 @@ async fn a_destination_that_stays_silent_costs_nothing() {
 #[tokio::test]
 #[ignore = "needs the lab"]
 async fn zz_a_libvirtd_that_hangs_or_dies_is_survived() {
-    let mut lab = Lab::open().await;
+    let (mut lab, vm) = (Lab::open().await, guest(1));
     let pid = std::fs::read_to_string("/run/libvirtd.pid").unwrap();
     let signal = |name: &str| {
         let status = Command::new("kill").args(["-s", name, pid.trim()]).status().unwrap();
@@ -414,11 +411,11 @@ async fn zz_a_libvirtd_that_hangs_or_dies_is_survived() {
     };
     signal("STOP");
     let asked = Instant::now();
-    let hung = lab.source.look(guest(1)).await;
+    let hung = lab.source.look(vm).await;
     assert!(matches!(hung, Err(HypervisorError::Timeout { .. })), "{hung:?}");
     assert!(asked.elapsed() < Duration::from_secs(7));
     signal("CONT");
-    assert_eq!(lab.source.look(guest(1)).await.unwrap(), Copy::Running);
+    assert_eq!(lab.source.look(vm).await.unwrap(), Copy::Running);
 
     signal("KILL");
     loop {
@@ -426,9 +423,9 @@ async fn zz_a_libvirtd_that_hangs_or_dies_is_survived() {
             break;
         }
     }
-    let away = lab.source.look(guest(1)).await;
+    let away = lab.source.look(vm).await;
     assert!(matches!(away, Err(HypervisorError::Unreachable { .. })), "{away:?}");
     assert!(Command::new("libvirtd").args(["--listen", "-d"]).status().unwrap().success());
     expect(&mut lab.source_events, &HypervisorEvent::Connected).await;
-    assert_eq!(lab.source.look(guest(1)).await.unwrap(), Copy::Running);
+    assert_eq!(lab.source.look(vm).await.unwrap(), Copy::Running);
 }

@@ -190,6 +190,7 @@ impl Migrations {
             })
         };
         self.host.client.on_storage_once(self, vm, DISCARD, discard).await?;
+        self.host.waiting_boots.remove(vm);
         self.arrivals.over(vm);
         conclude(Arc::clone(self), vm, self.host.activity.incoming.kept_by_source(vm)).await
     }

@@ -34,7 +34,11 @@ impl Migrations {
             concluded?;
             self.arrivals.over(vm);
             lock(&self.restarting).remove(&vm);
-            return self.replication.start(vm).await;
+            return self
+                .replication
+                .start(vm)
+                .await
+                .inspect(|()| self.host.waiting_boots.remove(vm));
         }
         lock(&self.restarting).insert(vm);
         let _turn = handover::give_way(&self.host, vm).await;

@@ -240,9 +240,7 @@ impl Receiver<'_> {
             }
         }
         confinement::admit_save(inspector, &self.manifest.name, &Rewrite::default())?;
-        if finish.boots {
-            trial::run(self, definition)?;
-        }
+        let _turn = finish.boots.then(|| trial::prove(self, definition)).transpose()?;
         // The VM is reported neither as absent nor as complete until this is done.
         let _order = self
             .host
@@ -250,6 +248,9 @@ impl Receiver<'_> {
             .open_question(vm, DEFINE)
             .map_err(|error| Failure::Refused(error.to_string()))?;
         self.channel.check_open()?;
+        if finish.boots {
+            self.host.waiting_boots.add(vm);
+        }
         durable::attach_snapshots(&durable::define(connection, definition)?, &finish.snapshots)
     }
 }

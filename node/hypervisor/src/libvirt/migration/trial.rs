@@ -10,6 +10,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::MutexGuard,
 };
 
 use roxmltree::Node;
@@ -19,6 +20,7 @@ use crate::{
     VmId,
     files::{access::Access, at, if_present, image, paths},
     libvirt::{
+        admission::boot,
         api::{
             calls,
             domain::id_of_trial,
@@ -27,7 +29,7 @@ use crate::{
         },
         disks::staging,
         durable,
-        needs::{self, rewrite},
+        needs::{self, resources, rewrite},
         transfer::receiver::Receiver,
     },
 };
@@ -58,8 +60,23 @@ fn scratch_file(original: &Path) -> PathBuf {
     paths::sibling(original, ".", ".lifeboat-trial")
 }
 
-/// Fails with the finding `boot-failed` if libvirt cannot start the VM. Its files are in place, and it is not defined yet.
-pub(super) fn run(receiver: &Receiver<'_>, definition: &str) -> Result<(), Failure> {
+/// Fails if the VM cannot boot beside those that wait for their boot. Its files are in place, and it is not defined
+/// yet. The result must be held until it is.
+pub(super) fn prove<'a>(
+    receiver: &Receiver<'a>,
+    definition: &str,
+) -> Result<Option<MutexGuard<'a, ()>>, Failure> {
+    let (host, vm) = (receiver.host, receiver.manifest.vm);
+    let competes = resources::takes_any(xml::parse(definition)?.root_element());
+    let turn = competes.then(|| host.waiting_boots.turn());
+    let lacking = boot::check(definition, &host.waiting_boots.others(&receiver.connection, vm)?)?;
+    if let Some(finding) = lacking.first() {
+        return Err(Failure::Blocked(vec![host.failed_boots.note(vm, &finding.problem)]));
+    }
+    start_paused(receiver, definition).map(|()| turn)
+}
+
+fn start_paused(receiver: &Receiver<'_>, definition: &str) -> Result<(), Failure> {
     let vm = receiver.manifest.vm;
     let mut scratch = Scratch { files: Vec::new(), tpm: needs::tpm_directory(id_of_trial(vm)) };
     let text = match prepare(receiver, definition, &mut scratch) {

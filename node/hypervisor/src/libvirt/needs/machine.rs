@@ -1,11 +1,11 @@
 //! Whether this host offers a VM's emulator, machine type, CPU, firmware and huge pages.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use roxmltree::Node;
 use virt::{connect::Connect, error::Error};
 
-use super::{Manifest, Role};
+use super::{Manifest, Role, resources};
 use crate::{
     libvirt::api::{
         failure::Failure,
@@ -16,11 +16,13 @@ use crate::{
 };
 
 /// `has_memory`: whether the guest continues from its memory, and so needs exactly the CPU that it has now.
+/// `waiting`: the VMs that are about to boot here.
 pub(crate) fn check<'a>(
     connection: &Connect,
     domain: Node<'a, 'a>,
     manifest: &Manifest,
     has_memory: bool,
+    waiting: &[Node<'a, 'a>],
 ) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     let has_variables = manifest.items.iter().any(|item| item.role == Role::DeviceState);
@@ -37,7 +39,8 @@ pub(crate) fn check<'a>(
         }
     }
     if has_memory && manifest.run.is_some() {
-        findings.extend(lacking_huge_pages(domain));
+        findings.extend(lacking_huge_pages(domain, waiting));
+        findings.extend(resources::promised(domain, waiting));
     }
     let text = match capabilities(connection, domain) {
         Ok(text) => text,
@@ -173,28 +176,36 @@ fn missing_cpu<'a>(domain: Node<'a, 'a>) -> Option<Finding> {
     })
 }
 
-pub(crate) fn lacking_huge_pages<'a>(domain: Node<'a, 'a>) -> Option<Finding> {
-    huge_pages(domain, Path::new("/sys/kernel/mm/hugepages"))
+pub(crate) fn lacking_huge_pages<'a>(
+    domain: Node<'a, 'a>,
+    waiting: &[Node<'a, 'a>],
+) -> Option<Finding> {
+    huge_pages(domain, waiting, Path::new("/sys/kernel/mm/hugepages"))
 }
 
-fn huge_pages<'a>(domain: Node<'a, 'a>, sysfs: &Path) -> Option<Finding> {
+/// The sizes of a VM's huge pages, and its memory, in KiB.
+fn huge_memory<'a>(domain: Node<'a, 'a>) -> Option<(BTreeSet<u64>, u64)> {
     let pages = domain.first("memoryBacking/hugepages")?.all("page");
-    let mut sizes_kib: Vec<u64> =
+    let mut sizes_kib: BTreeSet<u64> =
         pages.iter().filter_map(|page| page.attribute("size")?.parse().ok()).collect();
     if sizes_kib.is_empty() {
         let meminfo = fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let mut words = meminfo.split_whitespace().skip_while(|word| *word != "Hugepagesize:");
         sizes_kib.extend(words.nth(1).and_then(|size| size.parse::<u64>().ok()));
     }
-    sizes_kib.sort_unstable();
-    sizes_kib.dedup();
+    Some((sizes_kib, domain.text_at("memory")?.parse().ok()?))
+}
+
+fn huge_pages<'a>(domain: Node<'a, 'a>, waiting: &[Node<'a, 'a>], sysfs: &Path) -> Option<Finding> {
+    let (sizes_kib, needed_kib) = huge_memory(domain)?;
     let free = |size: &u64| {
         let count =
             fs::read_to_string(sysfs.join(format!("hugepages-{size}kB/free_hugepages"))).ok()?;
         count.trim().parse::<u64>().ok()?.checked_mul(*size)
     };
-    let free_kib: u64 = sizes_kib.iter().filter_map(free).sum();
-    let needed_kib: u64 = domain.text_at("memory")?.parse().ok()?;
+    let others = waiting.iter().filter_map(|it| huge_memory(*it));
+    let promised = others.filter(|(sizes, _)| !sizes.is_disjoint(&sizes_kib)).map(|(_, kib)| kib);
+    let free_kib = promised.fold(sizes_kib.iter().filter_map(free).sum(), u64::saturating_sub);
     (needed_kib > free_kib).then(|| {
         let problem = format!(
             "it needs {} MiB of huge pages, and the destination has {} MiB free",
@@ -245,16 +256,22 @@ mod tests {
         let sysfs = tempfile::tempdir().unwrap();
         fs::create_dir(sysfs.path().join("hugepages-2048kB")).unwrap();
         fs::write(sysfs.path().join("hugepages-2048kB/free_hugepages"), "2\n").unwrap();
-        for (memory, size, fits) in
-            [(4096, 2048, true), (6144, 2048, false), (4096, 1048576, false)]
-        {
-            let xml = format!(
+        let xml = |(memory, size): (u64, u64)| {
+            format!(
                 "<domain><memory>{memory}</memory><memoryBacking><hugepages><page size='{size}'/></hugepages></memoryBacking></domain>"
-            );
-            assert_eq!(
-                huge_pages(Document::parse(&xml).unwrap().root_element(), sysfs.path()).is_none(),
-                fits
-            );
+            )
+        };
+        for (own, waiting, fits) in [
+            ((4096, 2048), (0, 2048), true),
+            ((6144, 2048), (0, 2048), false),
+            ((4096, 1048576), (0, 2048), false),
+            ((4096, 2048), (2048, 2048), false),
+            ((4096, 2048), (1048576, 1048576), true),
+        ] {
+            let texts = [own, waiting].map(xml);
+            let [own, waiting] = [0, 1].map(|at| Document::parse(&texts[at]).unwrap());
+            let found = huge_pages(own.root_element(), &[waiting.root_element()], sysfs.path());
+            assert_eq!(found.is_none(), fits, "{texts:?}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Whether this host has the devices and ports that QEMU opens when it starts a VM.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::ErrorKind,
     net::{TcpListener, UdpSocket},
@@ -33,18 +34,50 @@ pub(crate) fn lacking<'a>(domain: Node<'a, 'a>) -> Vec<Finding> {
     ports.chain(missing).collect()
 }
 
+/// Whether a start takes anything from the host that another VM could need.
+pub(crate) fn takes_any<'a>(domain: Node<'a, 'a>) -> bool {
+    domain.first("memoryBacking/hugepages").is_some() || !exclusive(domain).is_empty()
+}
+
+/// The ports and devices of a VM that one of the `waiting` VMs needs for its boot.
+pub(crate) fn promised<'a>(domain: Node<'a, 'a>, waiting: &[Node<'a, 'a>]) -> Vec<Finding> {
+    let (own, mut findings) = (exclusive(domain), Vec::new());
+    for other in waiting {
+        let name = other.text_at("name").unwrap_or_default();
+        findings.extend(own.intersection(&exclusive(*other)).map(|(code, what)| {
+            let problem = format!("it needs {what}, with which {name} is about to boot there");
+            Finding::blocker(code, problem, "give one of the two VMs another one")
+        }));
+    }
+    findings
+}
+
+/// What only one VM can have at a time, each with the code of its finding.
+fn exclusive<'a>(domain: Node<'a, 'a>) -> BTreeSet<(&'static str, String)> {
+    let devices = domain.first("devices").into_iter().flat_map(|it| it.children());
+    let ports = devices.filter_map(listens_on);
+    let ports = ports.map(|(kind, _, port)| ("port-taken", format!("{kind} port {port}")));
+    let passed = host_devices(domain).filter_map(|it| host_device(it, Path::new("/sys")));
+    ports.chain(passed.map(|(name, _)| ("device-missing", name))).collect()
+}
+
 /// The passed-through devices that a start needs and that are not in `sysfs`, each with its description.
 pub(crate) fn missing_host_devices<'a>(
     domain: Node<'a, 'a>,
     sysfs: &Path,
 ) -> Vec<(Node<'a, 'a>, String)> {
-    let nics = domain.all("devices/interface").into_iter();
-    let nics = nics.filter(|nic| nic.attribute("type") == Some("hostdev"));
-    let devices = domain.all("devices/hostdev").into_iter().chain(nics);
-    devices.filter_map(|device| Some((device, missing_host_device(device, sysfs)?))).collect()
+    let missing = |device| host_device(device, sysfs).filter(|(_, is_here)| !is_here);
+    host_devices(domain).filter_map(|device| Some((device, missing(device)?.0))).collect()
 }
 
-fn missing_host_device<'a>(device: Node<'a, 'a>, sysfs: &Path) -> Option<String> {
+fn host_devices<'a>(domain: Node<'a, 'a>) -> impl Iterator<Item = Node<'a, 'a>> {
+    let nics = domain.all("devices/interface").into_iter();
+    let nics = nics.filter(|nic| nic.attribute("type") == Some("hostdev"));
+    domain.all("devices/hostdev").into_iter().chain(nics)
+}
+
+/// The description of a device that a start needs, and whether it is in `sysfs`.
+fn host_device<'a>(device: Node<'a, 'a>, sysfs: &Path) -> Option<(String, bool)> {
     let source = device.first("source")?;
     if source.attribute("startupPolicy") == Some("optional") {
         return None;
@@ -53,18 +86,18 @@ fn missing_host_device<'a>(device: Node<'a, 'a>, sysfs: &Path) -> Option<String>
         let text = source.attribute_at(path, name)?;
         text.strip_prefix("0x").map_or(text.parse().ok(), |hex| u32::from_str_radix(hex, 16).ok())
     };
-    let absent = |directory: &str, name: &str| !sysfs.join(directory).join(name).exists();
+    let exists = |directory: &str, name: &str| sysfs.join(directory).join(name).exists();
     match source.attribute_at("address", "type").or(device.attribute("type"))? {
         "pci" => {
             let [domain, bus, slot, function] =
                 ["domain", "bus", "slot", "function"].map(|it| number("address", it));
             let name =
                 format!("{:04x}:{:02x}:{:02x}.{}", domain.unwrap_or(0), bus?, slot?, function?);
-            absent("bus/pci/devices", &name).then(|| format!("the PCI device {name}"))
+            Some((format!("the PCI device {name}"), exists("bus/pci/devices", &name)))
         }
         "mdev" => {
             let name = source.attribute_at("address", "uuid")?;
-            absent("bus/mdev/devices", name).then(|| format!("the mediated device {name}"))
+            Some((format!("the mediated device {name}"), exists("bus/mdev/devices", name)))
         }
         "usb" => {
             let (files, wanted) = match number("vendor", "id").zip(number("product", "id")) {
@@ -82,7 +115,7 @@ fn missing_host_device<'a>(device: Node<'a, 'a>, sysfs: &Path) -> Option<String>
             };
             let mut all =
                 fs::read_dir(sysfs.join("bus/usb/devices")).into_iter().flatten().flatten();
-            (!all.any(is_wanted)).then(|| format!("the USB device {}", wanted.join(":")))
+            Some((format!("the USB device {}", wanted.join(":")), all.any(is_wanted)))
         }
         _ => None,
     }
@@ -112,14 +145,18 @@ fn host_file<'a>(device: Node<'a, 'a>) -> Option<&'a str> {
     }
 }
 
-/// The address on which a character device listens, if another program has it. Its clients depend on the port, so it is
-/// not moved as a console's is.
-fn taken_port<'a>(device: Node<'a, 'a>) -> Option<String> {
+/// The protocol, address and port on which a character device listens.
+fn listens_on<'a>(device: Node<'a, 'a>) -> Option<(&'a str, &'a str, u16)> {
     let source =
         device.all("source").into_iter().find(|it| it.attribute("mode") == Some("bind"))?;
     let host = source.attribute("host").filter(|it| !it.is_empty()).unwrap_or("0.0.0.0");
-    let port: u16 = source.attribute("service")?.parse().ok()?;
-    let bound = match device.attribute("type")? {
+    Some((device.attribute("type")?, host, source.attribute("service")?.parse().ok()?))
+}
+
+/// That address, if another program has it. Its clients depend on the port, so it is not moved as a console's is.
+fn taken_port<'a>(device: Node<'a, 'a>) -> Option<String> {
+    let (kind, host, port) = listens_on(device)?;
+    let bound = match kind {
         "tcp" => TcpListener::bind((host, port)).map(drop),
         "udp" => UdpSocket::bind((host, port)).map(drop),
         _ => return None,

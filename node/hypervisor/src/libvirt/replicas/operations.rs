@@ -312,6 +312,11 @@ impl Replication {
         started::secure(&self.host, vm).await
     }
 
+    pub(crate) async fn renew_generation_id(&self, vm: VmId) -> Result<(), HypervisorError> {
+        let what = "give a VM a new generation ID";
+        self.host.client.ask(vm, what, calls::SLOW, start::renew_generation_id).await
+    }
+
     pub(crate) async fn retire(self: &Arc<Self>, vm: VmId) -> Result<bool, HypervisorError> {
         let work =
             move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {

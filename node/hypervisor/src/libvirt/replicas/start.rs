@@ -21,6 +21,16 @@ pub(super) fn boot(host: &Host, domain: &Domain) -> Result<(), Failure> {
     }
 }
 
+/// Does nothing to a VM that is active, or that would continue from its saved memory.
+pub(super) fn renew_generation_id(domain: &Domain) -> Result<(), Failure> {
+    let text = definition_of(domain)?;
+    let renewed = rewrite::renew_generation_id(&text)?;
+    if renewed != text && !domain.is_active()? && !domain.has_managed_save(0)? {
+        durable::define(&domain.connect()?, &renewed)?;
+    }
+    Ok(())
+}
+
 /// Gives up the console ports that were taken since the VM was checked, as by another VM of the same recovery.
 /// Returns whether there were any.
 fn move_consoles(domain: &Domain) -> Result<bool, Failure> {

@@ -59,7 +59,7 @@ pub(super) fn loaded(host: &Host, point: &Point) -> BTreeMap<String, PathBuf> {
         .collect()
 }
 
-/// Has a point name the earlier versions of its files.
+/// Rewrites a point so that it boots with the kept versions of the files that later rounds have replaced.
 pub(super) fn follow_renames(
     host: &Host,
     point: &mut Point,
