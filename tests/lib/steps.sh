@@ -16,7 +16,7 @@ esac
 workspace=(--locked --release --workspace)
 $quick || workspace+=(--features 'lifeboat/libvirt,lifeboat-hypervisor/libvirt')
 target=$(readlink -m "${CARGO_TARGET_DIR:-target}")
-export BEGAN=${BEGAN:-$EPOCHSECONDS}
+export BEGAN=${BEGAN:-$EPOCHSECONDS} RUSTC_WRAPPER=${RUSTC_WRAPPER:-$PWD/tests/lib/rustc-wrapper}
 
 tests() { cargo test "${workspace[@]}" --no-fail-fast "$@"; }
 

@@ -43,3 +43,18 @@ settle
 lifeboat_at b1 policy live --migrate never
 blackout b1
 expect_output never cat "$(host_path b1 /etc/libvirt/qemu/live.xml)"
+
+echo '== the destination alone, between the end of a live migration and its own sync'
+use_tripwire
+boot_hosts b1
+precious_vm a1 late
+settle
+arm b1 1 images/late.qcow2
+lifeboat evacuate --from A --to B --vm late --yes --detach
+eventually tripped b1
+# Any other sync on that file system makes the definition durable.
+sync "$(host_path b1 /etc/libvirt/qemu)"
+blackout b1
+disarm b1
+expect_output "cache='unsafe'" cat "$(host_path b1 /etc/libvirt/qemu/late.xml)"
+qemu-io -r -c 'read -q -P 7 8M 1M' "$(host_path b1 "$IMAGES/late.qcow2")"

@@ -4,21 +4,14 @@ use std::{io, sync::Arc};
 
 use virt::sys;
 
-use super::{securing, trial};
+use super::trial;
 use crate::{
     Channel, VmId,
     files::{at, channel::FileChannel, image, paths, status::Stamp},
     libvirt::{
         activity::phase::Work,
         admission::{self, confinement},
-        api::{
-            calls,
-            client::DEFINE,
-            domain_xml,
-            failure::Failure,
-            owner::Owner,
-            xml::{self, Query},
-        },
+        api::{calls, client::DEFINE, domain_xml, failure::Failure, owner::Owner},
         confine::{Inspector, permit::Permit},
         disks::{
             overlay,
@@ -94,24 +87,10 @@ impl Receiver<'_> {
         Ok(self.channel.send(&())?)
     }
 
-    /// Has what QEMU and swtpm write during the migration reach the disk early, so that the guest need not wait for it.
+    /// Has what swtpm writes during the migration reach the disk at once.
     fn prepare_for_guest(&self) -> Result<(), Failure> {
         let Some(live) = &self.manifest.live_xml else { return Ok(()) };
-        self.host.tpm_writes.make_synchronous(&self.decision.rewrite.apply(live)?)?;
-        let document = xml::parse(live)?;
-        let disks = document.root_element().all("devices/disk");
-        let is_unflushed = |item: &Item| {
-            disks.iter().any(|disk| {
-                disk.attribute_at("target", "dev") == item.target.as_deref()
-                    && disk.attribute_at("driver", "cache") == Some("unsafe")
-            })
-        };
-        let decided = self.manifest.items.iter().zip(&self.decision.actions);
-        let mirrored = decided.filter(|(item, _)| item.needs_mirror() && is_unflushed(item));
-        let targets = mirrored
-            .filter_map(|(_, action)| action.placement())
-            .map(|to| if to.replica.is_some() { overlay::path(&to.path) } else { to.path.clone() });
-        Ok(securing::write_back(Arc::downgrade(self.host), self.manifest.vm, targets.collect())?)
+        self.host.tpm_writes.make_synchronous(&self.decision.rewrite.apply(live)?)
     }
 
     /// Lets the source's libvirt migrate the guest.

@@ -5,17 +5,14 @@
 //!
 //! Invariants:
 //! - A copy is reported as complete only after its files and its definition are synced. That is the only sync in the
-//!   guest's pause, and [`write_back`] keeps it short.
+//!   guest's pause. It is short, because QEMU has flushed the disks.
 //! - An arrival is reported as running only after its NVRAM, which QEMU writes when it resumes, and its autostart are.
 //! - A VM that has left is reported as absent only after its removal is.
 
 use std::{
     collections::BTreeMap,
     io,
-    path::PathBuf,
-    sync::{Arc, Mutex, Weak},
-    thread,
-    time::Duration,
+    sync::{Arc, Mutex},
 };
 
 use tokio::sync::OnceCell;
@@ -26,13 +23,12 @@ use crate::{
     libvirt::{
         api::calls::{SLOW, refused},
         durable,
-        host::{Host, started},
+        host::started,
         support::lock,
     },
 };
 
 const SYNC: &str = "sync a VM's files";
-const WRITE_BACK_EVERY: Duration = Duration::from_millis(500);
 
 /// What has been synced of each VM's current arrival. A restarted daemon syncs again.
 #[derive(Default)]
@@ -116,21 +112,4 @@ impl Migrations {
         let done = self.host.client.storage.run(SLOW, work).await;
         done.map_err(|_| refused(SYNC, "their storage does not answer"))
     }
-}
-
-/// Keeps syncing the disks that QEMU mirrors without ever flushing them, until the VM's arrival is over.
-pub(super) fn write_back(host: Weak<Host>, vm: VmId, disks: Vec<PathBuf>) -> io::Result<()> {
-    let attempt = move || Some(host.upgrade()?.records.arrivals.get(vm)?.pending());
-    let Some(first) = attempt().filter(|_| !disks.is_empty()) else { return Ok(()) };
-    let files = disks.iter().map(std::fs::File::open).collect::<io::Result<Vec<_>>>()?;
-    let work = move || {
-        while attempt().as_ref() == Some(&first) {
-            // Unlike a sync, this leaves a write error for the final sync to report.
-            for file in &files {
-                let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
-            }
-            thread::sleep(WRITE_BACK_EVERY);
-        }
-    };
-    thread::Builder::new().name("write-back".into()).spawn(work).map(drop)
 }

@@ -258,6 +258,10 @@ impl Sent {
         let whole = || mirrored().filter(|(item, _)| !self.has_replica(item));
         let live = domain.xml_desc(EXPORTED)?;
         let mut adapted = self.rewrite.apply(&live)?;
+        // The guest ends here as soon as its mirrors are flushed, so that flush must reach the destination's disks.
+        for target in mirrored().filter_map(|(item, _)| item.target.as_ref()) {
+            adapted = rewrite::obey_flushes(&adapted, target)?;
+        }
         for (item, local) in whole() {
             let Some(target) = &item.target else { continue };
             if mirrors_holes && local.is_sparse_raw() {

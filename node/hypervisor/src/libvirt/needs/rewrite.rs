@@ -339,6 +339,14 @@ pub(crate) fn copy_policy(text: &str, from: &str) -> Result<String, Failure> {
     Ok(if xml::parse(&edited).is_ok() { edited } else { text.to_owned() })
 }
 
+/// Has QEMU obey a disk's flushes, if its cache mode ignores them.
+pub(crate) fn obey_flushes(text: &str, target: &str) -> Result<String, Failure> {
+    edit_disk(text, target, |disk| {
+        let cache = disk.first("driver")?.attribute_node("cache")?;
+        (cache.value() == "unsafe").then(|| vec![(cache.range_value(), "writeback".into())])
+    })
+}
+
 fn edit_disk(
     text: &str,
     target: &str,
