@@ -70,7 +70,7 @@ boot() { # HOST listen|connect
     LD_PRELOAD=$(dpkg -L libfaketime | grep 'MT\.so') FAKETIME_DISABLE_SHM=1 FAKETIME="+0 x$(jq -n "1 / $slowdown")" \
         qemu-system-x86_64 -accel tcg -cpu max,erms=off,fsrm=off,la57=off,smap=off,pku=off \
         -m 3072 -uuid "00000000-1111-4000-8000-00000000000$number" \
-        -display none -daemonize -pidfile "$work/$1.pid" -serial "file:$work/$1.log" \
+        -display none -daemonize -D "$work/$1.qemu.log" -pidfile "$work/$1.pid" -serial "file:$work/$1.log" \
         -kernel "$root"/boot/vmlinuz* -initrd "$root"/boot/initrd* -drive "file=$work/$1.qcow2,if=virtio,cache=unsafe" \
         -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off tsc=reliable systemd.hostname=$1 systemd.firstboot=off sysctl.kernel.printk_ratelimit=0 ${kernel_options:-}" \
         -nic "user,restrict=on,model=virtio,mac=52:54:00:00:00:aa,hostfwd=tcp:127.0.0.1:$((port + number))-:22" \
@@ -87,7 +87,7 @@ print_logs() { # HOST
     echo "==== logs of $1"
     limit=120 on "$1" 'journalctl --no-pager -n 120 -u lifeboat; tail -v -n 40 /run/lifeboat/carrier.log
         journalctl --no-pager -n 30 -u libvirtd -u virtqemud; tail -v -n 6 /var/log/libvirt/qemu/*.log; dmesg | grep -i denied
-        ls -la /run/libvirt/qemu/lifeboat /var/lib/libvirt/images; virsh list --all' || tail -n 40 "$work/$1.log"
+        ls -la /run/libvirt/qemu/lifeboat /var/lib/libvirt/images; virsh list --all' || tail -n 40 "$work/$1"{,.qemu}.log
 }
 
 power_off() {

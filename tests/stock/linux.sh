@@ -3,17 +3,18 @@
 
 console() { echo "/var/log/libvirt/qemu/$1.console"; }
 
-# MEMORY (in MiB), FIRMWARE (an attribute of <os>) and DEVICES add to its hardware.
+# MEMORY (in MiB), FIRMWARE (an attribute of <os>) and DEVICES add to its hardware. TYPE=qemu emulates its processor.
 boot_linux() { # HOST NAME KNOBS
-    local file
+    local file cpu=''
+    [[ ${TYPE:-kvm} != kvm ]] || cpu="<cpu mode='host-passthrough'/>"
     for file in vmlinuz initrd; do
         on "$1" "test -e $images/$file" || on "$1" "cat >$images/$file" <"${LIFEBOAT_LAB_CACHE:-/var/cache/lifeboat-lab}/$file"
     done
     on "$1" "qemu-img create -q -f qcow2 $images/$2.qcow2 64M && virsh -q 'define /dev/stdin; start $2'" <<XML
-<domain type='kvm'>
+<domain type='${TYPE:-kvm}'>
   <name>$2</name>
   <memory unit='MiB'>${MEMORY:-128}</memory>
-  <cpu mode='host-passthrough'/>
+  $cpu
   <features><acpi/><apic/></features>
   <os ${FIRMWARE:-}>
     <type arch='x86_64' machine='pc'>hvm</type>

@@ -5,6 +5,8 @@ tpm_identity() { on "$1" "cat $(console db)" | sed -n 's/^TPM \([0-9a-f]*\).*/\1
 
 evacuate_and_cut_power() {
     local identity written host
+    # Under KVM, the UEFI firmware crashes the QEMU 10.0 that emulates the host, with a failed assertion of bql_locked().
+    export TYPE=qemu
     step "boot a guest with UEFI, a TPM and autostart"
     MEMORY=256 FIRMWARE="firmware='efi'" DEVICES="<tpm model='tpm-tis'><backend type='emulator' version='2.0'/></tpm>" \
         boot_linux h1 db lifeboat.fill_kib=1024

@@ -27,6 +27,9 @@ pub(crate) struct FullReport {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) services: Vec<super::points::ServiceInfo>,
     /// The command fills it in.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) failed_restarts: Vec<super::steering::FailedRestart>,
+    /// The command fills it in.
     #[serde(flatten)]
     pub(crate) at_risk: Option<super::at_risk::AtRisk>,
 }

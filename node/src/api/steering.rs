@@ -42,6 +42,8 @@ pub(crate) enum SteeringRequest {
     StaleDefinitions { id: String },
     /// Answer: [`super::at_risk::AtRisk`].
     DisksAtRisk { id: String },
+    /// Answer: a list of [`FailedRestart`].
+    FailedRestarts { id: String },
     /// Answer: the names of the reachable hosts whose release does not know `storage.survives`.
     HostsWithoutSurvives {},
     /// Answer: [`Adjusted`]. Without `id`, all active evacuations.
@@ -127,13 +129,28 @@ impl Choices {
     }
 }
 
+/// A VM that was shut down for a restart, and booted at its source again.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct FailedRestart {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) reason: String,
+}
+
+impl FailedRestart {
+    pub(crate) fn warning(&self) -> String {
+        format!("{} was shut down, and booted at its source again: {}", self.name, self.reason)
+    }
+}
+
 impl SteeringRequest {
-    pub(crate) const OPS: [&str; 7] = [
+    pub(crate) const OPS: [&str; 8] = [
         "restore",
         "restore_all",
         "way_back",
         "stale_definitions",
         "disks_at_risk",
+        "failed_restarts",
         "hosts_without_survives",
         "adjust",
     ];

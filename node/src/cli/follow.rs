@@ -218,7 +218,7 @@ async fn watch(daemon: &Daemon, id: &str, display: &mut Display) -> Result<End, 
                     pause = NEAR_THE_END;
                 } else if verdict != Verdict::GoesOn {
                     let differences = differences::settled(daemon).await?;
-                    super::report::at_risk::add_to(&mut full, daemon).await;
+                    super::report::side_effects::add_to(&mut full, daemon).await;
                     return Ok(End::Over { full: Box::new(full), verdict, differences, cleanup });
                 }
             }

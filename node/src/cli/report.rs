@@ -1,7 +1,7 @@
 //! `lifeboat report`: how an evacuation went so far, measured against physics.
 
-pub(super) mod at_risk;
 mod measures;
+pub(super) mod side_effects;
 mod summary;
 
 use std::fmt::Write as _;
@@ -34,7 +34,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failur
             .await
             .map(drop);
     }
-    at_risk::add_to(&mut full, daemon).await;
+    side_effects::add_to(&mut full, daemon).await;
     if args.client.json { print_json(&json(&full)) } else { print(&render(&full)) }
 }
 

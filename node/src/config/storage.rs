@@ -38,7 +38,16 @@ impl RawStorage {
         }
         settings.survives = match self.storage.take("survives") {
             Some(Entry { value: Value::List(list), .. }) if list.is_empty() => Vec::new(),
-            entry => texts(entry, problems, parse_surviving).into_iter().flatten().collect(),
+            entry => {
+                let line = entry.as_ref().map(|it| it.line);
+                let all = texts(entry, problems, parse_surviving);
+                if let Some(line) =
+                    line.filter(|_| all.len() > 1 && all.iter().any(Option::is_none))
+                {
+                    problems.at(line, "storage.survives has \"none\" beside other entries; remove one or the other".to_owned());
+                }
+                all.into_iter().flatten().collect()
+            }
         };
         self.storage.finish(problems);
 

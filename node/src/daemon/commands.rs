@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// An unknown request counts as a change.
-const QUERIES: [&str; 19] = [
+const QUERIES: [&str; 20] = [
     "status",
     "vms",
     "plan",
@@ -40,6 +40,7 @@ const QUERIES: [&str; 19] = [
     "way_back",
     "stale_definitions",
     "disks_at_risk",
+    "failed_restarts",
     "hosts_without_survives",
     "plan-removal",
     "unconfirmed",

@@ -187,6 +187,7 @@ impl<'a> Reporter<'a> {
             restarted,
             replica_age_s: BTreeMap::new(),
             services: Vec::new(),
+            failed_restarts: Vec::new(),
             at_risk: None,
         })
     }

@@ -61,6 +61,7 @@ impl From<&Request> for Need {
             | R::CheckRecovery { .. }
             | R::Describe { .. }
             | R::Boots
+            | R::FailedRestarts { .. }
             | R::Readiness { .. }
             | R::Join { .. }
             | R::Meet { .. }

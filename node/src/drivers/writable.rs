@@ -23,12 +23,8 @@ const PROBE_BYTES: usize = 64 << 10;
 /// Blocks.
 pub(crate) fn check(config: &Config) -> Vec<Finding> {
     let (host, state_dir) = (&config.name, &config.state_dir);
-    let uri = match &config.hypervisor.kind {
-        HypervisorKind::Libvirt { uri } => Some(uri),
-        HypervisorKind::Embedded { .. } => None,
-    };
     // Simulated VMs need no reserve.
-    let reserved = uri.map_or(Ok(()), |_| reserve::keep(state_dir));
+    let reserved = uri(config).map_or(Ok(()), |_| reserve::keep(state_dir));
     let mut findings = Vec::from_iter(probe(state_dir).and(reserved).err().map(|error| {
         let directory = state_dir.display();
         let problem = match reserve::is_full(&error) {
@@ -39,18 +35,30 @@ pub(crate) fn check(config: &Config) -> Vec<Finding> {
         };
         Finding::blocker(CODE, problem, remedy(&error))
     }));
-    if uri.is_some_and(|it| it.starts_with("qemu:///system") || it.starts_with("qemu+unix:///system"))
-        && let Some(directory) = DEFINITIONS.into_iter().find(|it| Path::new(it).is_dir())
-        && let Err(error) = probe(directory.as_ref())
-        // libvirt may have rights that this process lacks.
-        && error.kind() != ErrorKind::PermissionDenied
-    {
-        let problem = format!(
-            "libvirt on {host} cannot write to {directory} ({error}), so it can neither define nor undefine a VM"
-        );
-        findings.push(Finding::blocker(CODE, problem, remedy(&error)));
-    }
+    findings.extend(check_definitions(config));
     findings
+}
+
+/// Whether libvirt can define a VM here. Blocks.
+pub(crate) fn check_definitions(config: &Config) -> Option<Finding> {
+    uri(config)
+        .filter(|it| it.starts_with("qemu:///system") || it.starts_with("qemu+unix:///system"))?;
+    let directory = DEFINITIONS.into_iter().find(|it| Path::new(it).is_dir())?;
+    // libvirt may have rights that this process lacks.
+    let error =
+        probe(directory.as_ref()).err().filter(|it| it.kind() != ErrorKind::PermissionDenied)?;
+    let problem = format!(
+        "libvirt on {} cannot write to {directory} ({error}), so it can neither define nor undefine a VM",
+        config.name
+    );
+    Some(Finding::blocker(CODE, problem, remedy(&error)))
+}
+
+fn uri(config: &Config) -> Option<&str> {
+    match &config.hypervisor.kind {
+        HypervisorKind::Libvirt { uri } => Some(uri),
+        HypervisorKind::Embedded { .. } => None,
+    }
 }
 
 fn remedy(error: &io::Error) -> &'static str {

@@ -1,13 +1,13 @@
 //! Stops the guests of [restarts](crate::restart), and boots those that stay here after all.
 
-use alloc::{collections::VecDeque, format, vec::Vec};
+use alloc::{collections::VecDeque, format, string::String, vec::Vec};
 use core::{cmp::Reverse, ops::Deref, time::Duration};
 
 use super::{Migrations, State};
 use crate::{
     departures::{Departure, GivingUp, Phase, restart::Step},
     effects::Effects,
-    ids::{MoveId, VmId},
+    ids::{EvacuationId, MoveId, VmId},
     journal::restart::{Record, Shutdown},
     output::{NoticeKind, Output},
     problem,
@@ -38,6 +38,8 @@ pub(super) struct Restarts {
     /// The arrivals that have a [`Record::Boot`].
     boots: Set<MoveId>,
     orders: VecDeque<(VmId, PowerOrder)>,
+    /// Why each VM's last restart failed after its guest had stopped.
+    pub(super) failed: Map<VmId, (EvacuationId, String)>,
 }
 
 /// A guest that may have been told to shut down.
@@ -101,6 +103,11 @@ impl Restarts {
 impl State {
     pub(crate) fn poll_power_order(&mut self) -> Option<(VmId, PowerOrder)> {
         self.restarts.orders.pop_front()
+    }
+
+    pub(crate) fn failed_restarts(&self, of: EvacuationId) -> impl Iterator<Item = (VmId, &str)> {
+        let all = self.restarts.failed.iter().filter(move |(_, (evacuation, _))| *evacuation == of);
+        all.map(|(vm, (_, reason))| (*vm, reason.as_str()))
     }
 
     /// The VMs that are to run, although they may be shut off here.

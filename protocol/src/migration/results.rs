@@ -217,6 +217,7 @@ impl Migrations<'_, &mut State> {
             (departure.begun(), departure.giving_up, departure.bytes_sent());
         let by_post_copy = departure.is_post_copy() && departure.has_begun();
         let elsewhere = self.another_takes(now, departure, false);
+        let was_stopped = departure.is_restart() && self.awaits_boot(vm);
         let telling = matches!(departure.phase, crate::departures::Phase::Kept { .. });
         let not_begun = departure.phase == crate::departures::Phase::Reading;
         if telling && reason.is_empty() && departure.decided == Decided::Kept {
@@ -256,6 +257,9 @@ impl Migrations<'_, &mut State> {
             Some(GivingUp::ReservationLost) => alloc::format!("its reservation on {there} expired"),
             Some(GivingUp::Asked | GivingUp::Late) | None => reason,
         };
+        if was_stopped {
+            self.state.restarts.failed.insert(vm, (evacuation, reason.clone()));
+        }
         let stood_still = giving_up == Some(GivingUp::StandsStill);
         let next_remedy = match giving_up {
             Some(GivingUp::Outruns(remedy)) => Some(remedy),

@@ -152,7 +152,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         }
         if !arrival.waits_for_word(now) {
             if let Some(reason) = &arrival.boot_failure {
-                return alloc::vec![Handover::BootFailed { reason: reason.trim_end() }.text()];
+                return alloc::vec![Handover::BootFailed { reason }.text()];
             }
             let stops = arrival.phase == crate::arrivals::Phase::Expected
                 && !self.cluster.membership().is_up(now, arrival.id.source);

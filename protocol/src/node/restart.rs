@@ -53,6 +53,14 @@ impl Node {
         self.migration.interrupted()
     }
 
+    /// The VMs that this daemon has shut down for a restart which then failed, each with the reason.
+    pub fn failed_restarts(
+        &self,
+        of: crate::ids::EvacuationId,
+    ) -> impl Iterator<Item = (VmId, &str)> {
+        self.migration.failed_restarts(of)
+    }
+
     /// Whether a VM of this host is kept from migrating live, because it is to restart or would be late.
     pub fn is_withheld(&self, now: Instant, vm: VmId) -> bool {
         self.host.vms().get(&vm).is_some_and(|vm| self.report().scheduler.is_withheld(now, vm))

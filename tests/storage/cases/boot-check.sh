@@ -9,6 +9,7 @@ mkdir -p "${hook%/*}"
 cat >"$hook" <<'HOOK'
 #!/bin/sh
 [ "$1 $2" != "refused prepare" ] || { echo "no licence for $1" >&2 && exit 1; }
+[ "$1 $2" != "once prepare" ] || ! mkdir /run/refused-once || { echo "not this time" >&2 && exit 1; }
 HOOK
 chmod +x "$hook"
 load_hooks
@@ -50,3 +51,18 @@ eventually expect_only_at a1 refused running
 expect_no_output lifeboat-trial on b1 ls -A "$IMAGES"
 eventually lifeboat protect refused --wait
 has_mark b1 "$(replica_file b1 refused.qcow2)" 7
+
+echo '== the report remembers a failed restart of a VM that has arrived'
+tiny_vm a1 once
+eventually is_current a1
+lifeboat evacuate --from A --to B --vm once --restart always --deadline 10s --yes --detach
+eventually expect_only_at b1 once running
+eventually expect_output 'once was shut down, and booted at its source again' lifeboat report
+says b1 report '.failed_restarts | map(.name) == ["once"] and (tostring | contains("not this time"))'
+
+echo '== a port that the running guest needs blocks a live migration'
+serial="<serial type='tcp'><source mode='bind' host='127.0.0.1' service='4555'/></serial>"
+tiny_vm a1 listener "$serial"
+tiny_vm b1 resident "$serial"
+plan
+expect_blocked listener port-taken

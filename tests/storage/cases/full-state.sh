@@ -18,6 +18,7 @@ expect_unready() { # HOSTS_AS_JSON DIRECTORY
     expect_exit 1 lifeboat doctor --from A --to B --json >"$WORK/doctor.json"
     expect_json doctor "[.hosts[] | select(any(.findings[]; .code == \"state-unwritable\" and .blocks and (.problem | contains(\"$2\")))) | .name] == $1"
 }
+is_blocked_by_destination() { plan_is_complete || true; expect_blocked db state-unwritable; }
 is_unhealthy() { expect_refusal 503 get "$1" 7422/health && metric "$1" 'component_up\{component="state"\}' 0; }
 
 eventually lifeboat doctor --from A --to B
@@ -26,6 +27,7 @@ for place in "a1 $state_dir" 'b1 /etc/libvirt'; do
     read_only "$host" "$directory"
     expect_unready "[\"$host\"]" "$directory"
     eventually is_unhealthy "$host"
+    [[ $host != b1 ]] || eventually is_blocked_by_destination
     writable "$host" "$directory"
     eventually get "$host" 7422/health
 done

@@ -88,7 +88,8 @@ check_and_remove() {
     [[ ! -e $WORK/twice ]] || fail "$vm has run twice"
     read -r home _ <"$WORK/copies"
     expect_bootable "$home" "$vm" "$promised"
-    expect_only_at "$home" "$vm" running
+    # The merge of an overlay pauses it for an instant.
+    eventually expect_only_at "$home" "$vm" running
     echo "$vm runs on $home"
     eventually cancel_evacuations
     [[ $kind != re* ]] || eventually lifeboat_at "$home" unprotect "$vm" --yes

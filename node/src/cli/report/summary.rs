@@ -81,7 +81,7 @@ pub(in crate::cli) fn summary(full: &FullReport) -> String {
         None if !recovered.is_empty() => {}
         None => out.push_str("; there is nothing to measure yet"),
     }
-    out + &full.at_risk.as_ref().map(super::at_risk::section).unwrap_or_default()
+    out + &super::side_effects::section(full)
 }
 
 /// How many of how many have arrived: of those that had still to leave while it was active.

@@ -93,6 +93,7 @@ impl Outlook {
                 one.id
             ));
         }
+        own.extend(full.failed_restarts.iter().map(|it| it.warning()));
         let left_behind = full.at_risk.iter().flat_map(|it| &it.disks_at_risk);
         own.extend(left_behind.clone().map(|it| it.warning()));
         let mut outlook = Self {

@@ -58,7 +58,7 @@ impl Snapshot {
         }
         let mut vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
         if only.is_some() {
-            report::at_risk::add_to(&mut reports[0], daemon).await;
+            report::side_effects::add_to(&mut reports[0], daemon).await;
             let ids = vm_ids(&reports[0]);
             vms.retain(|vm| ids.contains(&vm.id));
         }

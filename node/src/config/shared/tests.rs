@@ -86,6 +86,7 @@ fn a_change_is_checked_for_other_sites_and_behind_this_hosts_file() {
         ("site.b.protect.to=b", Some("another site")),
         ("site.b.storage.survives=pool:ceph,/mnt/metro", None),
         ("site.b.storage.survives=ceph", Some("pool:NAME")),
+        ("site.b.storage.survives=all,none", Some("beside other entries")),
         ("storage.directories=/etc", Some("cannot be shared")),
         ("routes.command=/bin/true", Some("cannot be shared")),
     ] {

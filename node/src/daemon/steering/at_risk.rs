@@ -71,7 +71,7 @@ impl Handler<'_> {
         });
     }
 
-    fn reachable(&self) -> BTreeSet<String> {
+    pub(super) fn reachable(&self) -> BTreeSet<String> {
         let hosts = self.node.nodes_view(clock::now()).into_iter();
         let heard = hosts.filter(|it| matches!(it.liveness, Liveness::Alive | Liveness::Suspected));
         heard.map(|it| it.name).collect()

@@ -2,6 +2,7 @@
 
 mod adjust;
 mod at_risk;
+mod failed_restarts;
 mod restore;
 pub(super) mod select;
 mod stale_definitions;
@@ -49,6 +50,9 @@ impl Handler<'_> {
                 return self.stale_definitions(&id, responder);
             }
             Ok(SteeringRequest::DisksAtRisk { id }) => return self.disks_at_risk(&id, responder),
+            Ok(SteeringRequest::FailedRestarts { id }) => {
+                return self.failed_restarts(&id, responder);
+            }
             Ok(SteeringRequest::HostsWithoutSurvives {}) => {
                 return self.hosts_without_survives(responder);
             }

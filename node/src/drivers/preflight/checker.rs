@@ -143,7 +143,7 @@ impl Checker {
                 response(self.own_vm(client, vm, &to, deadline).await)
             }
             Request::Assess(requirements) => {
-                response(self.in_driver(self.preflight()?.assess(requirements), deadline).await?)
+                response(self.assess(client, requirements, deadline).await?)
             }
             Request::Host { peers } => response(self.own_host(client, &peers, deadline).await?),
             Request::DisksAtRisk {} => response(Vec::from_iter(
@@ -181,6 +181,25 @@ impl Checker {
             );
         }
         Ok(findings)
+    }
+
+    async fn assess(
+        &self,
+        client: &Client,
+        requirements: Requirements,
+        deadline: Instant,
+    ) -> Result<Assessment, RequestError> {
+        let (preflight, config) = (self.preflight()?, client.config());
+        let assess = async {
+            let mut assessment = preflight.assess(requirements).await?;
+            let probe = tokio::task::spawn_blocking(move || writable::check_definitions(&config));
+            if let Ok(Some(finding)) = probe.await {
+                assessment.findings.push(finding);
+                assessment.allows_restart = false;
+            }
+            Ok(assessment)
+        };
+        self.in_driver(assess, deadline).await
     }
 
     async fn own_vm(&self, client: &Client, vm: VmId, to: &[String], deadline: Instant) -> Answers {

@@ -139,6 +139,10 @@ pub(crate) enum Request {
     Points(Box<points::Request>),
     /// Response: a [`boots::Boot`] by VM.
     Boots,
+    /// Response: the VMs that the host has shut down in vain, each with the reason.
+    FailedRestarts {
+        evacuation: lifeboat_protocol::EvacuationId,
+    },
     /// Response: [`boots::Readiness`].
     Readiness {
         vm: VmId,
@@ -396,6 +400,12 @@ impl Service {
                     .and_then(|it| it.1)
             ),
             Request::Boots => json!(self.boots.all()),
+            Request::FailedRestarts { evacuation } => {
+                let list = move |node: &mut lifeboat_protocol::Node, _| {
+                    json!(Vec::from_iter(node.failed_restarts(evacuation)))
+                };
+                self.decider.with(list).await
+            }
             Request::Readiness { vm } => json!(self.boots.readiness(vm).await),
             Request::Join { vm, group, invites } => json!(self.join(vm, &group, invites)),
             Request::Meet { vm, members, step } => {

@@ -30,7 +30,7 @@ pub(crate) fn check(definition: &str, waiting: &[String]) -> Result<Vec<Finding>
 }
 
 pub(super) fn parse_all(definitions: &[String]) -> Result<Vec<Document<'_>>, Failure> {
-    definitions.iter().map(|text| Ok(xml::parse(text)?)).collect()
+    definitions.iter().map(|text| xml::parse(text)).collect()
 }
 
 pub(super) fn roots<'a>(documents: &'a [Document<'a>]) -> Vec<Node<'a, 'a>> {

@@ -4,7 +4,7 @@ use crate::preflight::Finding;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    #[error("{}", .0.message())]
+    #[error("{}", .0.message().trim_end())]
     Libvirt(#[from] virt::error::Error),
     #[error(transparent)]
     Io(#[from] std::io::Error),

@@ -1,6 +1,11 @@
 //! Checks this host's libvirt set-up for `lifeboat doctor`.
 
-use std::{fs, os::unix::net::UnixStream, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::net::UnixStream,
+    path::{Path, PathBuf},
+};
 
 use virt::connect::Connect;
 
@@ -61,15 +66,24 @@ pub(crate) fn run(config: &LibvirtConfig, connection: &Connect) -> Result<Vec<Fi
         }
     }
     let changes_owners = setting(&read("qemu.conf"), "dynamic_ownership") != Some(0);
-    for directory in Pool::all(connection)?
-        .into_iter()
-        .filter(|pool| pool.active && pool.holds_files())
-        .filter_map(|pool| pool.directory)
-    {
-        findings.extend(pool_findings(&directory, changes_owners));
+    let pools = Pool::all(connection)?.into_iter().filter(|pool| pool.active && pool.holds_files());
+    let directories = BTreeSet::from_iter(pools.filter_map(|pool| pool.directory));
+    let linked = BTreeSet::from_iter(directories.iter().flat_map(|it| linked_directories(it)));
+    for directory in directories.union(&linked) {
+        findings.extend(pool_findings(directory, changes_owners));
     }
     findings.extend(security_driver(connection)?);
     Ok(findings)
+}
+
+/// The other directories into which a directory's symbolic links lead. A linked disk is kept beside its target.
+fn linked_directories(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let (own, entries) = (directory.canonicalize().ok(), fs::read_dir(directory));
+    let targets = entries.into_iter().flatten().flatten().filter_map(|entry| {
+        let target = entry.path().with_file_name(fs::read_link(entry.path()).ok()?);
+        target.parent()?.canonicalize().ok()
+    });
+    targets.filter(move |it| Some(it) != own.as_ref())
 }
 
 fn pool_findings(directory: &Path, changes_owners: bool) -> Vec<Finding> {
@@ -162,6 +176,16 @@ fn setting(file: &str, key: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn links_lead_to_other_directories_even_if_their_targets_are_gone() {
+        let top = tempfile::tempdir().unwrap();
+        let pool = top.path().canonicalize().unwrap();
+        fs::create_dir(pool.join("real")).unwrap();
+        std::os::unix::fs::symlink("real/gone.qcow2", pool.join("linked")).unwrap();
+        std::os::unix::fs::symlink("beside.qcow2", pool.join("other")).unwrap();
+        assert_eq!(Vec::from_iter(linked_directories(&pool)), [pool.join("real")]);
+    }
 
     #[test]
     fn keepalive_is_read_with_libvirts_defaults() {

@@ -91,9 +91,9 @@ fn start_paused(receiver: &Receiver<'_>, definition: &str) -> Result<(), Failure
     match receiver.connection.create_domain_xml(&text, flags) {
         Ok(domain) => Ok(domain.destroy()?),
         Err(error) if !receiver.connection.is_alive()? => Err(error.into()),
-        Err(error) => {
-            Err(Failure::Blocked(vec![receiver.host.failed_boots.note(vm, error.message())]))
-        }
+        Err(error) => Err(Failure::Blocked(vec![
+            receiver.host.failed_boots.note(vm, error.message().trim_end()),
+        ])),
     }
 }
 

@@ -27,7 +27,7 @@ use crate::{
         host::{Host, autostart},
         needs::{self, pools::Pool, references},
         records::{arrival::Absence, replica},
-        replicas::withdrawal,
+        replicas::{history::media, withdrawal},
     },
     withdrawal::Withdrawal,
 };
@@ -141,6 +141,8 @@ fn list_files(host: &Host, mut directories: BTreeSet<PathBuf>, outcome: &mut Wit
         let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
         if KEPT_MARKS.iter().any(|mark| name.contains(mark)) {
             add(&mut outcome.kept_disks, path.clone(), &path);
+        } else if media::is_earlier_version(&path) {
+            add(&mut outcome.replicas, path.clone(), &path);
         } else if let Some((disk, _)) = name.split_once(replica::MARK) {
             let pattern = path.with_file_name(format!("{disk}{}*", replica::MARK));
             add(&mut outcome.replicas, pattern, &path);

@@ -40,6 +40,7 @@ pub(crate) fn check<'a>(
     }
     if has_memory && manifest.run.is_some() {
         findings.extend(lacking_huge_pages(domain, waiting));
+        findings.extend(resources::taken_ports(domain));
         findings.extend(resources::promised(domain, waiting));
     }
     let text = match capabilities(connection, domain) {

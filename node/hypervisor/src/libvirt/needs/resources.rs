@@ -12,16 +12,24 @@ use roxmltree::Node;
 
 use crate::{libvirt::api::xml::Query, preflight::Finding};
 
-/// The ports and the device files that a start would not get.
-pub(crate) fn lacking<'a>(domain: Node<'a, 'a>) -> Vec<Finding> {
-    let devices = || domain.first("devices").into_iter().flat_map(|it| it.children());
-    let ports = devices().filter_map(taken_port).map(|port| {
+/// The ports on which a QEMU could not listen, whether it boots the VM or receives it live.
+pub(crate) fn taken_ports<'a>(domain: Node<'a, 'a>) -> Vec<Finding> {
+    let devices = domain.first("devices").into_iter().flat_map(|it| it.children());
+    // libvirt lists the first serial device as a console too.
+    let ports = BTreeSet::from_iter(devices.filter_map(taken_port));
+    let findings = ports.into_iter().map(|port| {
         Finding::blocker(
             "port-taken",
             format!("its device listens on {port}, which is in use at the destination"),
             "free that port there, or give the device another one",
         )
     });
+    findings.collect()
+}
+
+/// The ports and the device files that a start would not get.
+pub(crate) fn lacking<'a>(domain: Node<'a, 'a>) -> Vec<Finding> {
+    let devices = || domain.first("devices").into_iter().flat_map(|it| it.children());
     let files = devices().filter_map(host_file).filter(|file| !Path::new(file).exists());
     let passed = missing_host_devices(domain, Path::new("/sys")).into_iter().map(|(_, name)| name);
     let missing = files.map(String::from).chain(passed).map(|name| {
@@ -31,7 +39,7 @@ pub(crate) fn lacking<'a>(domain: Node<'a, 'a>) -> Vec<Finding> {
             "provide it there, or remove the device from the VM (virsh detach-device --config)",
         )
     });
-    ports.chain(missing).collect()
+    taken_ports(domain).into_iter().chain(missing).collect()
 }
 
 /// Whether a start takes anything from the host that another VM could need.

@@ -1,4 +1,5 @@
-//! The report's part about disks that have stayed on storage that may fail with the source site.
+//! The report's part about what has happened to arrived VMs besides: failed restarts, and disks that have stayed on
+//! storage that may fail with the source site.
 
 use std::fmt::Write as _;
 
@@ -14,11 +15,20 @@ pub(in crate::cli) async fn add_to(full: &mut FullReport, daemon: &Daemon) {
         disks_unknown_for: full.report.arrived.iter().map(|it| it.name.clone()).collect(),
         ..AtRisk::default()
     }));
+    let request = SteeringRequest::FailedRestarts { id: full.report.evacuation.id.clone() };
+    full.failed_restarts = daemon.ask(&request).await.unwrap_or_default();
 }
 
 /// Empty, or paragraphs that each begin with an empty line.
-pub(super) fn section(AtRisk { disks_at_risk, disks_unknown_for }: &AtRisk) -> String {
+pub(super) fn section(full: &FullReport) -> String {
     let mut out = String::new();
+    if !full.failed_restarts.is_empty() {
+        out.push_str("\n\nFAILED RESTARTS");
+        for one in &full.failed_restarts {
+            let _ = write!(out, "\n{}", one.warning());
+        }
+    }
+    let Some(AtRisk { disks_at_risk, disks_unknown_for }) = &full.at_risk else { return out };
     if !disks_at_risk.is_empty() {
         out.push_str("\n\nDISKS NOT COPIED");
         for one in disks_at_risk {
