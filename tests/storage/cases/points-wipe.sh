@@ -19,7 +19,7 @@ lifeboat points
 
 lifeboat recover --test db --at "$good"
 grep -a 'BOOT [1-9]' "$(host_path b1 /var/log/libvirt/qemu/lifeboat-test-db-console.log)"
-expect_refusal 'a1 is reachable' lifeboat recover db --at "$good" --source-is-off
+expect_refusal 'a1 is reachable' lifeboat recover db --at "$good" --from A --source-is-off
 expect_refusal 'recovery point' lifeboat recover db --at 30d --replace --yes
 expect_only_at a1 db running
 
