@@ -7,9 +7,11 @@ lab vm boot a1 db --memory 96 --fill 1 --pass 1000 --disk 2 --verify shared --ma
 exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
 start_lifeboat
 plan
-# The window is half a round trip wide.
-lab wan set --rtt 600ms
+lab wan set --rate 10mbit
 start_evacuation
+grep -q Started <&"$events"
+# The window is half a round trip wide. An earlier delay would slow all the preparation.
+lab wan set --rate 400mbit --rtt 1200ms
 grep -q Defined <&"$events"
 lab wan cut --to A
 eventually expect_output 'paused (api error)' virsh_at a1 domstate --reason db
