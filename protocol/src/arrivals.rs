@@ -115,6 +115,10 @@ pub struct Arrival {
     booted_at: Option<Instant>,
     /// Why its last boot failed.
     pub(crate) boot_failure: Option<String>,
+    /// How often its boot was refused. `None` once its guest may have run here.
+    refusals: Option<u8>,
+    /// Whether it has given the VM back, so that only an operator can commit it.
+    pub(crate) is_declined: bool,
     /// When its guest resumed, if the hypervisor said so before the arrival was durable.
     pub(crate) resumed_at: Option<Instant>,
 }

@@ -6,6 +6,7 @@ mod packed;
 #[cfg(test)]
 mod tests;
 pub mod wire_13;
+pub mod wire_14;
 
 /// Part of [`crate::node`].
 pub(crate) mod node {

@@ -7,9 +7,9 @@ use alloc::{string::String, string::ToString, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// First byte of every message. Journal records have their own: [`crate::journal::VERSION`].
-pub const VERSION: u8 = 14;
-/// The version before it. The public types have the same layout in both.
-pub(crate) const PREVIOUS: u8 = 13;
+pub const VERSION: u8 = 15;
+/// The public types have had the same layout since this version.
+pub(crate) const OLDEST: u8 = 13;
 /// Most bytes of one encoded thing.
 pub const LIMIT: usize = 64 * 1024;
 /// First byte of the messages and journal records about ownership.
@@ -72,12 +72,15 @@ impl bincode::enc::write::Writer for Appends<'_> {
     }
 }
 
-/// Decodes a value that stands alone in `bytes`, of this version or the previous one.
+/// Decodes a value that stands alone in `bytes`, of this version or an earlier one with the same layout.
 ///
 /// # Errors
 /// [`DecodeError`], without side effects.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
-    decode_as(if bytes.first() == Some(&PREVIOUS) { PREVIOUS } else { VERSION }, bytes)
+    decode_as(
+        bytes.first().copied().filter(|it| (OLDEST..VERSION).contains(it)).unwrap_or(VERSION),
+        bytes,
+    )
 }
 
 /// Decodes the value with which `bytes` begin, and ignores the rest.

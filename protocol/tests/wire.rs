@@ -14,7 +14,7 @@ use lifeboat_protocol::{
     units::BytesPerSec,
     vm::{Copy, Outcome, Policy, RunState, Vm},
     wire::{self, DecodeError},
-    wire_13,
+    wire_13, wire_14,
 };
 use proptest::prelude::*;
 
@@ -115,7 +115,7 @@ fn heartbeat() -> Heartbeat {
 }
 
 /// One version byte, then each field in order. If this changes, [`wire::VERSION`] must, too.
-const GOLDEN: &str = "0e0003fb2c010001fb020101fc70110100fbdc05fd0000000010000000fd000000000800000010fb200301fcc0270900010203010000010808080808080808080808080808080801090a0b01fa0201fc00000080000105090000fb4001010707070707070707070707070707070732fc00000040fbe80300000101fc00000080010400fb88130001090c05010103fb2b0132010902010b0103190109fc40597307040101fc00e1f505010105010106000108fbd2040000";
+const GOLDEN: &str = "0f0003fb2c010001fb020101fc70110100fbdc05fd0000000010000000fd000000000800000010fb200301fcc0270900010203010000010808080808080808080808080808080801090a0b01fa0201fc00000080000105090000fb4001010707070707070707070707070707070732fc00000040fbe80300000101fc00000080010400fb88130001090c05010103fb2b0132010902010b0103190109fc40597307040101fc00e1f505010105010106000108fbd2040000";
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -135,6 +135,15 @@ fn golden_heartbeat_of_version_13() {
     assert_eq!(hex(&old), format!("0d{}", &GOLDEN[2..]));
     assert_eq!(wire::decode(&old), Ok(Message::Heartbeat(heartbeat())));
     assert_eq!(wire_13::up(old), bytes);
+}
+
+#[test]
+fn golden_heartbeat_of_version_14() {
+    let bytes = wire::encode(&Message::Heartbeat(heartbeat()));
+    let old = wire_14::down(bytes.clone()).unwrap();
+    assert_eq!(hex(&old), format!("0e{}", &GOLDEN[2..]));
+    assert_eq!(wire::decode(&old), Ok(Message::Heartbeat(heartbeat())));
+    assert_eq!(wire_14::up(old), bytes);
 }
 
 /// Hosts tell each other of these, and keep them in their journals.
@@ -158,7 +167,7 @@ fn golden_outcome() {
     };
     assert_eq!(
         hex(&wire::encode(&outcome)),
-        "0e07070707070707070707070707070707037765620261310262310102010001fb2c010506070108"
+        "0f07070707070707070707070707070707037765620261310262310102010001fb2c010506070108"
     );
 }
 

@@ -14,4 +14,10 @@ pub trait Restarts: Send + Sync {
 
     /// Does not wait for a guest to shut down. Does nothing to one that is in the wanted state.
     async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError>;
+
+    /// Whether the last boot of an arriving VM failed before its guest ran, and the arrival can still be rolled back.
+    /// A driver that ever says so must obey [`PowerOrder::Define`].
+    fn can_return(&self, _vm: VmId) -> bool {
+        false
+    }
 }

@@ -87,7 +87,7 @@ impl Settled {
     fn tell(&self, now: Instant, fx: &mut Effects) {
         let (id, downtime_ms) = (self.id, self.downtime_ms);
         let ago_ms = milliseconds(now.since(self.since));
-        fx.send(id.source, Direct::Settled { id, downtime_ms, ago_ms });
+        fx.send_after_durable(id.source, Direct::Settled { id, downtime_ms, ago_ms });
     }
 }
 

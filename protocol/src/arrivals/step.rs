@@ -10,7 +10,7 @@ use crate::{
     effects::Effects,
     ids::{EvacuationId, MoveId},
     input::ArrivalEvent,
-    journal::{ArrivalRecord, Key, Stood, Value},
+    journal::{ArrivalRecord, Key, Stood, Value, restart::Record},
     message::Direct,
     output::{NoticeKind, Output},
     planted::Bug,
@@ -30,6 +30,8 @@ const CONFIRMED_WITHIN: Duration = Duration::from_secs(30);
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
 /// Time between two attempts to boot a restarted VM.
 const BOOT_EVERY: Duration = Duration::from_secs(5);
+/// Refused boots after which a VM goes back. One may be due to a passing shortage.
+const MOST_REFUSALS: u8 = 2;
 
 impl Arrival {
     /// Whether a complete copy of a guest is here and does not run yet.
@@ -75,6 +77,8 @@ impl Arrival {
             boots: false,
             booted_at: None,
             boot_failure: None,
+            refusals: Some(0),
+            is_declined: false,
             resumed_at: None,
         }
     }
@@ -162,16 +166,39 @@ impl Arrival {
                 self.settle(now, fx);
             }
             ArrivalEvent::Resumed(Err(reason)) => {
-                self.tell(
-                    fx,
-                    NoticeKind::Failed,
-                    Handover::CannotResume { vm: &self.vm.name, reason: &reason }.text(),
-                );
-                self.boot_failure = Some(reason).filter(|_| self.boots);
+                self.refusals = None;
+                self.cannot_resume(reason, fx);
             }
             _ => {}
         }
         false
+    }
+
+    fn cannot_resume(&mut self, reason: String, fx: &mut Effects) {
+        let text = Handover::CannotResume { vm: &self.vm.name, reason: &reason }.text();
+        self.tell(fx, NoticeKind::Failed, text);
+        self.boot_failure = Some(reason).filter(|_| self.boots);
+    }
+
+    /// A boot has failed before the guest ran. Returns whether the VM should go back to its source.
+    pub(crate) fn boot_refused(&mut self, reason: String, fx: &mut Effects) -> bool {
+        self.refusals = self.refusals.map(|it| it.saturating_add(1));
+        self.cannot_resume(reason, fx);
+        self.may_boot() && !self.is_forced && self.refusals >= Some(MOST_REFUSALS)
+    }
+
+    /// Whether an order to boot it still holds.
+    pub(crate) fn may_boot(&self) -> bool {
+        let waits = matches!(self.phase, Phase::Complete { .. } | Phase::Resuming { .. });
+        self.boots && self.committed && waits
+    }
+
+    /// Gives up the commit. The copy waits as it did before, until the source keeps the VM.
+    pub(crate) fn decline(&mut self, now: Instant, fx: &mut Effects) {
+        (self.committed, self.is_declined) = (false, true);
+        self.phase = Phase::Complete { since: now };
+        self.persist(fx);
+        fx.urgent();
     }
 
     /// All is ready for it; a definition is here already.
@@ -209,6 +236,9 @@ impl Arrival {
                 NoticeKind::Alarm,
                 Handover::RolledBackAndCommitted { vm: &self.vm.name }.text(),
             );
+            return;
+        }
+        if self.is_declined {
             return;
         }
         self.confirmed = true;
@@ -304,7 +334,9 @@ impl Arrival {
         self.phase = Phase::Settled;
         self.persist(fx);
         fx.out(Output::CloseMove { id });
-        fx.send(id.source, Direct::Settled { id, downtime_ms: self.downtime_ms, ago_ms: 0 });
+        // The source forgets the migration on this message, and cannot repeat its commit afterwards.
+        let settled = Direct::Settled { id, downtime_ms: self.downtime_ms, ago_ms: 0 };
+        fx.send_after_durable(id.source, settled);
         self.tell(fx, NoticeKind::Vm, Transfer::ArrivedHere { vm: &self.vm.name }.text());
         fx.urgent();
     }
@@ -516,6 +548,9 @@ impl Arrival {
     pub(crate) fn source_declared_dead(&mut self, now: Instant, fx: &mut Effects) {
         if matches!(self.phase, Phase::Complete { .. }) {
             (self.withheld, self.is_forced) = (false, self.is_forced || !self.committed);
+            if core::mem::take(&mut self.is_declined) {
+                fx.changes.push(Record::Declined(self.id).erased());
+            }
             self.source_gone(now, None, fx);
         } else if self.vm.policy.post_copy {
             let text = Handover::SourceDeclaredDead { vm: &self.vm.name }.text();
@@ -543,6 +578,7 @@ impl Arrival {
             doubt,
             committed: record.committed,
             restored: true,
+            refusals: None,
             ..Self::asked_for(now, id, record.evacuation, record.vm, record.definition)
         }
     }

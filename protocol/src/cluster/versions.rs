@@ -5,8 +5,10 @@
 use crate::{
     ids::{Incarnation, NodeId},
     sorted::{ByNode, Set},
-    wire,
 };
+
+/// The first version with restart migration.
+const RESTARTS: u8 = 14;
 
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Versions {
@@ -18,14 +20,14 @@ impl Versions {
     pub(super) fn note(&mut self, node: NodeId, incarnation: Incarnation, version: u8) {
         let known = self.all.get_or_insert_with(node, || (incarnation, version));
         *known = (incarnation, version).max(*known);
-        if known.1 < wire::VERSION {
+        if known.1 < RESTARTS {
             self.previous.insert(node);
         } else {
             self.previous.remove(&node);
         }
     }
 
-    /// The hosts with an earlier version than this one.
+    /// The hosts with a version before [`RESTARTS`].
     pub(super) fn previous(&self) -> impl Iterator<Item = NodeId> {
         self.previous.iter().copied()
     }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 pub(super) fn pack(reserved: NodeId, value: &impl Serialize) -> Vec<Echo> {
-    let mut bytes = wire::encode_as(wire::PREVIOUS, value);
+    let mut bytes = wire::encode_as(wire::OLDEST, value);
     bytes.resize(bytes.len().next_multiple_of(24), 0);
     let words: Vec<u64> = bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
     let echo = |&[first, number, held_us]: &[u64; 3]| Echo {
@@ -30,5 +30,5 @@ pub(super) fn pack(reserved: NodeId, value: &impl Serialize) -> Vec<Echo> {
 pub(super) fn unpack<T: DeserializeOwned>(reserved: NodeId, echoes: &[Echo]) -> Option<T> {
     let parts = echoes.iter().filter(|echo| echo.node == reserved);
     let words = parts.flat_map(|echo| [echo.incarnation.0, echo.number, echo.held_us]);
-    wire::decode_start(wire::PREVIOUS, &words.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
+    wire::decode_start(wire::OLDEST, &words.flat_map(u64::to_le_bytes).collect::<Vec<u8>>())
 }

@@ -1,8 +1,8 @@
-//! Golden bytes of both wire versions and both journal versions.
+//! Golden bytes of the released wire and journal versions.
 
 use alloc::{collections::BTreeMap, format, string::String, vec, vec::Vec};
 
-use super::wire_13::{down, up};
+use super::{wire_13, wire_14};
 use crate::{
     Config, Directory, Incarnation, Input, Instant, Node, NodeId, Output, journal,
     message::Message, wire,
@@ -69,6 +69,15 @@ fn inventory() -> [Vec<u8>; 2] {
     .map(|body| batch("0100 0102", &body))
 }
 
+/// From version 13 to 14, as the transport converts it.
+fn up(bytes: Vec<u8>) -> Vec<u8> {
+    wire_14::down(wire_13::up(bytes)).unwrap()
+}
+
+fn down(bytes: Vec<u8>) -> Option<Vec<u8>> {
+    wire_13::down(wire_14::up(bytes))
+}
+
 fn start(name: &str, journal: &[(Vec<u8>, Vec<u8>)]) -> Node {
     let hosts = ["a1", "b1", "b2"].map(|name| (name.into(), name[..1].into()));
     let directory = Directory::new(&hosts, &[]).unwrap();
@@ -78,7 +87,7 @@ fn start(name: &str, journal: &[(Vec<u8>, Vec<u8>)]) -> Node {
 #[test]
 fn replicated_records_convert_without_loss() {
     for [old, new] in [status(1, 13), status(1, 14), inventory()] {
-        assert_eq!(Node::validate_message(&new), Ok(()));
+        assert_eq!(Node::validate_message(&wire_14::up(new.clone())), Ok(()));
         assert_eq!(up(old.clone()), new);
         assert_eq!(down(new), Some(old));
     }
@@ -89,7 +98,7 @@ fn a_heartbeat_has_the_same_effect_in_both_versions() {
     let [old, new] = heartbeat(1, 14);
     assert_eq!(down(new.clone()).as_ref(), Some(&old));
     assert_eq!(wire::decode(&new), Ok(wire::decode::<Message>(&old).unwrap()));
-    let [converted, direct] = [up(old), new].map(|bytes| {
+    let [converted, direct] = [wire_13::up(old), wire_14::up(new)].map(|bytes| {
         let mut node = start("a1", &[]);
         node.handle(NOW, Input::Received { from: NodeId::of("b1"), bytes });
         format!("{node:?}")
@@ -100,17 +109,24 @@ fn a_heartbeat_has_the_same_effect_in_both_versions() {
 #[test]
 fn only_ownership_frames_are_dropped() {
     assert_eq!(down(vec![0xf5, 1]), None);
-    let others = ["", "f101", "f201", "f301", "f401", "0d09", "0e09"].map(bytes);
-    for other in others.into_iter().chain([batch("00 0102", "0d09"), batch("00 0102", "0e09")]) {
+    let others = ["", "f101", "f201", "f301", "f401", "0d09"].map(bytes);
+    for other in others.into_iter().chain([batch("00 0102", "0d09")]) {
         assert_eq!(up(other.clone()), other);
         assert_eq!(down(other.clone()), Some(other));
     }
 }
 
 #[test]
+fn a_declined_restart_has_no_earlier_form() {
+    let declined = bytes(&format!("0f06 {VM} 010203 0178 04050607"));
+    assert_eq!(Node::validate_message(&declined), Ok(()));
+    assert_eq!((wire_14::down(declined.clone()), wire_13::down(declined)), (None, None));
+}
+
+#[test]
 fn the_wire_version_is_that_of_the_newest_daemon() {
     let (mut node, b1) = (start("a1", &[]), NodeId::of("b1"));
-    assert_eq!((node.wire_version(NodeId::of("a1")), node.wire_version(b1)), (Some(14), None));
+    assert_eq!((node.wire_version(NodeId::of("a1")), node.wire_version(b1)), (Some(15), None));
     for (what, from, [old, _], expect) in [
         ("an old host", "b1", heartbeat(1, 13), 13),
         ("upgraded, through an old relay", "b2", status(3, 14), 14),
@@ -119,7 +135,7 @@ fn the_wire_version_is_that_of_the_newest_daemon() {
         ("upgraded, before negotiation", "b1", heartbeat(6, 14), 14),
         ("a delayed status", "b2", status(5, 13), 14),
     ] {
-        node.handle(NOW, Input::Received { from: NodeId::of(from), bytes: up(old) });
+        node.handle(NOW, Input::Received { from: NodeId::of(from), bytes: wire_13::up(old) });
         assert_eq!(node.wire_version(b1), Some(expect), "{what}");
     }
     assert_eq!(node.wire_version(NodeId::of("b2")), None, "it has only relayed");
@@ -136,7 +152,7 @@ fn a_node_states_its_version_through_the_released_types() {
             node.handle(NOW, Input::Heard { from, heartbeat: message.heartbeat.into() });
         }
     }
-    assert_eq!(node.wire_version(from), Some(14));
+    assert_eq!(node.wire_version(from), Some(15));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Converts between wire versions 13 and 14. The public message types have the layout of version 13.
+//! Converts between wire version 13 and the current one. The public message types have the layout of version 13.
 //!
 //! Invariants:
 //! - a record that goes down and up again is unchanged, so hosts of version 13 can relay between newer ones. The facts
@@ -21,7 +21,7 @@ use crate::{
         frame::{Extension, Frame, InventoryPart},
     },
     savings::Transfer,
-    wire::{self, PREVIOUS, VERSION},
+    wire::{self, OLDEST, VERSION},
 };
 
 /// The reserved nodes whose echoes hold the fields of version 14.
@@ -38,29 +38,29 @@ enum Record {
     Inventory(Inventory),
 }
 
-/// Converts a message from version 13 to 14.
+/// Converts a message from version 13 to the current one.
 pub fn up(bytes: Vec<u8>) -> Vec<u8> {
-    if let Ok(frame) = wire::decode_as::<Frame>(PREVIOUS, &bytes) {
+    if let Ok(frame) = wire::decode_as::<Frame>(OLDEST, &bytes) {
         return wire::encode(&frame);
     }
     let record = |body: &[u8]| {
-        let old: Record = wire::decode_as(PREVIOUS, body).ok()?;
+        let old: Record = wire::decode_as(OLDEST, body).ok()?;
         Some(wire::encode(&Replicated::from(old)))
     };
     convert_batch(&bytes, record).unwrap_or(bytes)
 }
 
-/// Converts a message from version 14 to 13. `None` if it has no equivalent.
+/// Converts a message from the current version to 13. `None` if it has no equivalent.
 pub fn down(bytes: Vec<u8>) -> Option<Vec<u8>> {
     if bytes.first() == Some(&wire::OWNERSHIP) {
         return None;
     }
     if let Ok(frame) = wire::decode_as::<Frame>(VERSION, &bytes) {
-        return Some(wire::encode_as(PREVIOUS, &Message::try_from(frame).ok()?));
+        return Some(wire::encode_as(OLDEST, &Message::try_from(frame).ok()?));
     }
     let record = |body: &[u8]| {
         let new: Replicated = wire::decode_as(VERSION, body).ok()?;
-        Some(wire::encode_as(PREVIOUS, &Record::from(new)))
+        Some(wire::encode_as(OLDEST, &Record::from(new)))
     };
     Some(convert_batch(&bytes, record).unwrap_or(bytes))
 }
@@ -69,7 +69,7 @@ pub fn down(bytes: Vec<u8>) -> Option<Vec<u8>> {
 pub(crate) fn take_extension(heartbeat: &mut Heartbeat) -> Extension {
     let echoes = &mut heartbeat.echoes;
     let extension = Extension {
-        wire_version: packed::unpack(WIRE_VERSION, echoes).unwrap_or(PREVIOUS),
+        wire_version: packed::unpack(WIRE_VERSION, echoes).unwrap_or(OLDEST),
         configuration: packed::unpack(CONFIGURATION, echoes),
         demand: packed::unpack(DEMAND, echoes),
     };
@@ -83,7 +83,7 @@ fn pack_into(heartbeat: &mut Heartbeat, extension: Extension, transfers: &[Trans
         configuration.map(|it| packed::pack(CONFIGURATION, &it)),
         (!transfers.is_empty()).then(|| packed::pack(TRANSFERS, &transfers)),
         demand.map(|it| packed::pack(DEMAND, &it)),
-        (wire_version != PREVIOUS).then(|| packed::pack(WIRE_VERSION, &wire_version)),
+        (wire_version != OLDEST).then(|| packed::pack(WIRE_VERSION, &wire_version)),
     ];
     heartbeat.echoes.extend(all.into_iter().flatten().flatten());
 }
@@ -101,7 +101,9 @@ impl TryFrom<Frame> for Message {
                 pack_into(&mut addressed.heartbeat, extension, &[]);
                 Message::Addressed(addressed)
             }
-            Frame::ReserveRestart(..) => return Err("wire version 13 has no restart migration"),
+            Frame::ReserveRestart(..) | Frame::Declined(_) => {
+                return Err("wire version 13 has no restart migration");
+            }
         })
     }
 }

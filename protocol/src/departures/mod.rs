@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! - *gone is gone*: [`SourceGone`] is said for an attempt only after this host's hypervisor showed that
-//!   nothing of the VM can run here any more, and then for ever, unless a person's word takes it back;
+//!   nothing of the VM can run here any more, and then for ever, unless a person's word takes it back or the
+//!   destination declines it;
 //! - *kept is kept*: an attempt of which [`SourceKept`] was said is never said to be gone;
 //! - *a lost answer is unknown*: no outcome is concluded from a return code or from silence, only
 //!   from what a hypervisor shows.

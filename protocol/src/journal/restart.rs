@@ -23,6 +23,8 @@ pub(crate) enum Record {
     Boot(MoveId),
     /// On every host: this VM's outcome is that of a restart.
     Completed(EvacuationId, VmId, Stopped),
+    /// At the destination: this arrival's boot was refused, and its source's commit no longer counts.
+    Declined(MoveId),
 }
 
 /// A guest that may have been told to shut down.
@@ -58,6 +60,7 @@ impl Record {
             Self::Shutdown(it) => wire::encode_as(KIND, &(0_u8, it.id.vm)),
             Self::Boot(id) => wire::encode_as(KIND, &(1_u8, id)),
             Self::Completed(evacuation, vm, _) => wire::encode_as(KIND, &(2_u8, evacuation, vm)),
+            Self::Declined(id) => wire::encode_as(KIND, &(3_u8, id)),
         }
     }
 }
@@ -79,6 +82,7 @@ mod tests {
                 [&[1, 0], uuid, &[3, 4, 5, 6, 1, 7, 1]],
             ),
             (Record::Boot(id), [&[0xf6, 1], uuid, &[3, 4, 5]], [&[1, 1], uuid, &[3, 4, 5]]),
+            (Record::Declined(id), [&[0xf6, 3], uuid, &[3, 4, 5]], [&[1, 3], uuid, &[3, 4, 5]]),
             (
                 Record::Completed(EvacuationId(8), vm, Stopped::ByForce),
                 [&[0xf6, 2, 8], uuid, &[]],

@@ -1,10 +1,10 @@
 //! The private message types. They can gain fields with a new wire version, which the public ones cannot.
 
-use alloc::vec::Vec;
+use alloc::{string::String, vec::Vec};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Addressed, Direct, Heartbeat, Inventory, InventoryVm};
+use super::{Addressed, Direct, Echo, Heartbeat, Inventory, InventoryVm};
 use crate::{
     ids::{EvacuationId, Incarnation, LinkId, MoveId, NodeId, SiteId, VmId},
     restart::{Consent, Power, Stopped},
@@ -24,6 +24,17 @@ pub(crate) enum Frame {
     Extended(Addressed, Extension),
     /// [`Direct::Reserve`] for a shut-off VM that is to boot.
     ReserveRestart(MoveId, EvacuationId, Vm),
+    /// Since version 15.
+    Declined(Declined),
+}
+
+/// The destination of a restart could not boot the VM, and has durably given up the commit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Declined {
+    pub(crate) id: MoveId,
+    pub(crate) reason: String,
+    /// The source's newest heartbeat. It limits the message's life, as it does a commit's.
+    pub(crate) heard: Echo,
 }
 
 /// The fields of a heartbeat or status that [`Heartbeat`] lacks.

@@ -396,6 +396,7 @@ impl Migrations<'_, &mut State> {
             self.forget_stale_definition(vm, fx);
         }
         if !outgoing {
+            self.return_inspected(now, vm, copy, fx);
             self.guest_inspected(now, vm, copy, fx);
         }
         if let Some(departure) = self.state.departures.get_mut(vm) {

@@ -12,6 +12,7 @@ pub(crate) mod messages;
 mod owners;
 mod restarts;
 pub(crate) mod results;
+mod returns;
 pub(crate) mod stalls;
 pub(crate) mod starts;
 pub(crate) mod status;
@@ -74,6 +75,7 @@ pub(crate) struct State {
     retries: Map<VmId, Retry>,
     eligibility: Eligibility,
     restarts: restarts::Restarts,
+    returns: returns::Returns,
     /// Commits of attempts that the journal does not know, and whether the VM is to run.
     unknown_commits: Map<VmId, (MoveId, bool)>,
     /// VMs that have arrived elsewhere and may still be defined here.
@@ -327,6 +329,7 @@ impl Migrations<'_, &mut State> {
         }
         self.state.arrivals.settled.tick(now, fx);
         self.tick_restarts(now, fx);
+        self.tick_returns(now, fx);
     }
 
     pub(crate) fn settle_arrivals(&mut self, now: Instant, fx: &mut Effects) {

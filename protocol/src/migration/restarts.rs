@@ -77,7 +77,7 @@ impl Guest {
 
 impl Restarts {
     /// Returns false if the same order was given a moment ago.
-    fn order(&mut self, now: Instant, vm: VmId, order: PowerOrder) -> bool {
+    pub(super) fn order(&mut self, now: Instant, vm: VmId, order: PowerOrder) -> bool {
         let Some(guest) = self.guests.get_mut(&vm) else { return false };
         let is_due =
             guest.ordered.is_none_or(|(last, at)| last != order || now.since(at) >= REPEAT_EVERY);
@@ -91,6 +91,14 @@ impl Restarts {
 
     fn forget(&mut self, vm: VmId, fx: &mut Effects) {
         fx.changes.extend(self.guests.remove(&vm).map(|it| Record::Shutdown(it.record).erased()));
+    }
+
+    /// The guest is to boot here again, once the journal has `write`.
+    pub(super) fn uncommit(&mut self, vm: VmId, write: u64, fx: &mut Effects) {
+        if let Some(guest) = self.guests.get_mut(&vm) {
+            (guest.record.is_committed, guest.write) = (false, write);
+            fx.changes.push(Record::Shutdown(guest.record).stored());
+        }
     }
 
     pub(super) fn expect_boot(&mut self, id: MoveId, fx: &mut Effects) {

@@ -57,6 +57,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 Some(third) if silent =>
                     Handover::WithheldFromUnreachable { third: &third, to: &to, me: &me }.text(),
                 Some(third) => Handover::Withheld { third: &third, to: &to }.text(),
+                None if let Some(reason) = self.state.returns.reason(departure.id) =>
+                    Handover::NotDefinedAgain { to: &to, reason }.text(),
                 None if departure.lost_there => Handover::CopyLostThere { to: &to }.text(),
                 None if silent && was_running =>
                     Handover::MayRunOnUnreachable { to: &to, me: &me }.text(),

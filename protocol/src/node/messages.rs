@@ -107,6 +107,9 @@ impl Node {
                 asked.boots = true;
                 self.migration_mut().reserve(now, from, asked, fx);
             }
+            Ok(Frame::Declined(declined)) => {
+                self.migration_mut().receive_declined(now, from, declined, fx)
+            }
             Ok(Frame::Addressed(mut message)) => {
                 let extension = take_extension(&mut message.heartbeat);
                 return self.addressed(now, from, message, extension, fx);

@@ -150,6 +150,7 @@ impl Node {
             match Record::read(value).map_err(unreadable)? {
                 Record::Shutdown(record) => self.migration_mut().restore_shutdown(now, record),
                 Record::Boot(id) => self.migration_mut().restore_boot(id),
+                Record::Declined(id) => self.migration_mut().restore_declined(id),
                 Record::Completed(id, vm, stopped) => {
                     self.requests.restore_restart(id, vm, stopped)
                 }

@@ -1,10 +1,12 @@
 //! The driver's side of [`crate::restart`].
 
+use alloc::string::String;
+
 use super::Node;
 use crate::{
     amendment::Content,
     effects::Effects,
-    ids::{EvacuationId, NodeId, VmId},
+    ids::{EvacuationId, MoveId, NodeId, VmId},
     plan::{Outlook, Terms},
     preflight::Verdicts,
     restart::{Consent, Power, PowerOrder, Stopped},
@@ -46,6 +48,21 @@ impl Node {
     /// The next order for a guest. Poll after [`Self::poll_output`], and keep the order of both for each VM.
     pub fn poll_power_order(&mut self) -> Option<(VmId, PowerOrder)> {
         self.migration.poll_power_order()
+    }
+
+    /// Whether an [`Output::Resume`](crate::Output::Resume) that boots a VM still holds. A driver that calls
+    /// [`Self::boot_refused`] must ask this just before each boot.
+    pub fn may_boot(&self, id: MoveId) -> bool {
+        self.arrivals().get(id.vm).is_some_and(|it| it.id == id && it.may_boot())
+    }
+
+    /// Reports a boot that has certainly failed before the guest ran, in place of a failed
+    /// [`ArrivalEvent::Resumed`](crate::input::ArrivalEvent::Resumed). The VM may then go back to its source, whose
+    /// driver must obey [`PowerOrder::Define`]. Poll for outputs afterwards.
+    pub fn boot_refused(&mut self, now: Instant, id: MoveId, reason: String) {
+        let mut fx = Effects::default();
+        self.migration_mut().boot_refused(now, id, reason, &mut fx);
+        self.flush(now, fx);
     }
 
     /// The VMs of this host that are to run, although a restart may have shut them down.

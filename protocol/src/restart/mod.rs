@@ -4,7 +4,8 @@
 //!
 //! Invariants:
 //! - no guest is shut down without consent, a recent check that it can boot, a reservation, and a durable record that it has to run again;
-//! - the source boots it again unless it has committed, and the commit is durable before it is sent.
+//! - the source boots it again unless it has committed, and the commit is durable before it is sent;
+//! - a commit ends only when the destination has durably declined it, which it does only if the guest has not run there.
 
 pub(crate) mod rule;
 
@@ -64,6 +65,8 @@ pub enum PowerOrder {
     PowerOff,
     /// Boot it.
     Start,
+    /// Define it again as it was when it left, because its destination could not boot it.
+    Define,
 }
 
 /// How the guest of a completed restart had stopped. A later variant replaces an earlier one.

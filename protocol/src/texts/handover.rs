@@ -86,6 +86,10 @@ texts! {
     NotBooted { to: &'a str, why: &'a str } => "handed over to {to}, which reports: {why}",
     BootFailed { reason: &'a str } [ResumeFailed] =>
         "it has not booted: {reason}; correct that, and it boots by itself",
+    Declined { reason: &'a str } => "the destination could not start it: {reason}",
+    NotDefinedAgain { to: &'a str, reason: &'a str } [ResumeFailed] =>
+        "{to} could not start it ({reason}), and it is not defined on its source again yet; the \
+         log of that host's daemon says why",
     OrphanedCopy { to: &'a str } [OrphanedCopy] =>
         "it is not running here, and {to} has a complete paused copy from before this daemon \
          restarted; `virsh destroy` that copy and boot the VM here, or, only if this host lost \

@@ -146,7 +146,16 @@ impl World {
                     self.hosts[host].daemon.as_ref().and_then(|it| it.arrivals().get(id.vm));
                 let boots = arrival.is_some_and(|it| it.boots())
                     && hypervisor.place(id.vm) == Some(Place::ShutOff);
-                let done = if hypervisor.down {
+                let (is_down, local) = (hypervisor.down, self.hosts[host].local(self.now));
+                if let Some(node) = self.hosts[host].daemon.as_mut().filter(|_| boots) {
+                    if !node.may_boot(id) {
+                        return;
+                    }
+                    if !is_down && self.restarts.refuses_boot(id.vm) {
+                        return node.boot_refused(local, id, "the hypervisor refuses".into());
+                    }
+                }
+                let done = if is_down {
                     Err("the hypervisor does not answer".to_string())
                 } else if boots {
                     self.mark("a guest restarted at its destination");
@@ -200,6 +209,7 @@ impl World {
         if (is_partial || matches!(place, Some(Place::MovedAway | Place::ShutOff)))
             && !self.is_outgoing(host, vm)
         {
+            self.restarts.note_undefined(host, &self.hosts[host].hypervisor.guests[&vm]);
             self.remove(host, vm);
         }
     }

@@ -15,6 +15,8 @@ pub(crate) struct Restarts {
     all: BTreeMap<VmId, Restart>,
     /// When each guest that is shutting down will be off.
     off_at: BTreeMap<VmId, u64>,
+    /// What each host had of a VM when it last undefined it.
+    undefined: BTreeMap<(usize, VmId), Guest>,
 }
 
 impl Restarts {
@@ -27,6 +29,18 @@ impl Restarts {
         guest.place == Place::ShutOff
             && guest.vm.state == RunState::Running
             && self.all.contains_key(&guest.vm.id)
+    }
+
+    pub(super) fn note_undefined(&mut self, host: usize, guest: &Guest) {
+        if self.all.contains_key(&guest.vm.id) {
+            self.undefined.insert((host, guest.vm.id), guest.clone());
+        }
+    }
+
+    /// Whether the next boot of a VM at its destination fails.
+    pub(super) fn refuses_boot(&mut self, vm: VmId) -> bool {
+        let left = self.all.get_mut(&vm).map(|it| &mut it.failed_boots);
+        left.filter(|it| **it > 0).map(|it| *it -= 1).is_some()
     }
 
     pub(crate) fn is_any_stopping_within(&self, now: u64, time: u64) -> bool {
@@ -57,6 +71,12 @@ impl World {
             (PowerOrder::Start, Some(Place::ShutOff)) if !self.is_outgoing(host, vm) => {
                 self.mark("a guest booted at its source again");
                 self.boot_guest(host, vm);
+            }
+            (PowerOrder::Define, None) => {
+                if let Some(guest) = self.restarts.undefined.remove(&(host, vm)) {
+                    self.mark("a restarted VM went back to its source");
+                    self.put(host, Guest { place: Place::ShutOff, ..guest });
+                }
             }
             _ => {}
         }

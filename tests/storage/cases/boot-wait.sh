@@ -1,17 +1,8 @@
 #!/bin/bash
 # A restarted VM that waits for its boot order is not in doubt, and no other VM takes what it needs for its boot.
-# If that boot fails all the same, the evacuation says why.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 export CONFINE=no
-hook=$(host_path b1 /etc/libvirt/hooks/qemu.d/refuse)
-mkdir -p "${hook%/*}"
-cat >"$hook" <<HOOK
-#!/bin/sh
-[ "\$1 \$2" != "late prepare" ] || [ ! -e "$SHARED/refuse" ] || { echo "no licence for \$1" >&2 && exit 1; }
-HOOK
-chmod +x "$hook"
-load_hooks
 
 serial() { echo "<serial type='tcp'><source mode='bind' host='$1' service='4555'/></serial>"; } # ADDRESS
 tiny_vm a1 silent
@@ -19,12 +10,10 @@ tiny_vm a1 first "$(serial 127.0.0.1)"
 tiny_vm a1 second "$(serial 127.0.0.2)"
 virsh_at a1 dumpxml --inactive second | sed s/127.0.0.2/127.0.0.1/ >"$WORK/second.xml"
 virsh_at a1 define "$WORK/second.xml"
-tiny_vm a1 late
 join_cluster
 eventually is_current a1
 lifeboat policy silent --ready tcp:7
 lifeboat policy first --after silent --ready-timeout 25s
-lifeboat policy late --after silent --ready-timeout 40s
 
 evacuate_in_background() { # VM
     lab spawn a1 "$1" -- "$LB" evacuate --from A --to B --vm "$1" --restart always --deadline 10s --yes
@@ -35,9 +24,8 @@ expect_end() { # VM EXIT_CODE
     expect_equal "exit code of the evacuation of $1" "$(<"$(host_path a1 "/spawn/$1.exit")")" "$2"
 }
 
-for vm in first late; do evacuate_in_background $vm; done
-for vm in first late; do eventually expect_only_at b1 $vm 'shut off'; done
-touch "$SHARED/refuse"
+evacuate_in_background first
+eventually expect_only_at b1 first 'shut off'
 
 echo '== the port of a VM that waits'
 is_ruled_out() {
@@ -50,9 +38,3 @@ echo '== the wait ends'
 expect_end first 0
 expect_only_at b1 first running
 expect_no_output handover-unconfirmed cat "$(host_path a1 /spawn/first.log)"
-
-echo '== a boot that fails after the handover'
-expect_end late 1
-expect_output 'no licence for late' cat "$(host_path a1 /spawn/late.log)"
-rm "$SHARED/refuse"
-eventually expect_only_at b1 late running

@@ -145,6 +145,10 @@ impl Restarts for LibvirtHypervisor {
     async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError> {
         self.migrations.power(vm, order).await
     }
+
+    fn can_return(&self, vm: VmId) -> bool {
+        self.migrations.can_return(vm)
+    }
 }
 
 #[async_trait::async_trait]

@@ -1,8 +1,12 @@
 //! Asks an evacuation's sources which guests they have shut down in vain.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures::future::join_all;
+use lifeboat_protocol::message::VmState;
 
 use crate::{
     api::steering::FailedRestart,
@@ -21,16 +25,19 @@ use crate::{
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 impl Handler<'_> {
-    /// Covers the VMs that have arrived. The others are listed with the reason of their last failure.
     pub(super) fn failed_restarts(&self, id: &str, responder: Responder) {
         let views = self.node.evacuations_view(clock::now());
         let evacuation = match ids::resolve(id, views.iter().map(|view| view.id)) {
             Ok(id) => id,
             Err(why) => return wrong(responder, why),
         };
-        let mut retried = self.node.outcomes_view(evacuation);
-        retried.retain(|it| it.attempts > 1);
-        let sources = BTreeSet::from_iter(retried.iter().map(|it| it.from.clone()));
+        // A VM that has arrived has an outcome, and any other is still listed by its source.
+        let arrived = self.node.outcomes_view(evacuation).into_iter().filter(|it| it.attempts > 1);
+        let listed = self.node.vms_view(clock::now());
+        let waiting = listed.into_iter().filter(|it| it.vm.state != VmState::Resting);
+        let waiting = waiting.map(|it| (it.vm.vm.id, (it.vm.vm.name, it.host)));
+        let vms = BTreeMap::from_iter(waiting.chain(arrived.map(|it| (it.vm, (it.name, it.from)))));
+        let sources = BTreeSet::from_iter(vms.values().map(|(_, host)| host.clone()));
         let (client, sources) = (self.checks.client(), &sources & &self.reachable());
         tokio::spawn(async move {
             let asked = sources.iter().map(|host| {
@@ -40,7 +47,7 @@ impl Handler<'_> {
             // An earlier release does not know the request.
             let answers = join_all(asked).await.into_iter().flatten().flatten();
             let named = answers.filter_map(|(vm, reason)| {
-                let name = legible::name(&retried.iter().find(|it| it.vm == vm)?.name);
+                let name = legible::name(&vms.get(&vm)?.0);
                 Some(FailedRestart { id: vm.to_string(), name, reason: legible::name(&reason) })
             });
             finish(responder, &Vec::from_iter(named));

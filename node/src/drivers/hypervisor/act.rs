@@ -185,18 +185,9 @@ impl Means {
                 }
                 self.tell(Input::Arrival(id, ArrivalEvent::Resumed(resumed)));
             }
-            Task::Boot(id) => {
-                // The protocol repeats its order.
-                if let Some((boots, client)) = &self.boots
-                    && !boots.may_boot(client, id).await
-                {
-                    return;
-                }
-                let booted = self.power(vm, PowerOrder::Start).await.map_err(|e| e.to_string());
-                if let Some((boots, _)) = self.boots.as_ref().filter(|_| booted.is_ok()) {
-                    boots.watch(there).await;
-                }
-                self.tell(Input::Arrival(id, ArrivalEvent::Resumed(booted)));
+            Task::Boot(id) => self.boot(id).await,
+            Task::Power(PowerOrder::Define) => {
+                logged("define", vm, self.power(vm, PowerOrder::Define)).await
             }
             Task::Power(order) => logged("start or stop", vm, self.power(vm, order)).await,
             Task::Discard(id) => {
@@ -206,6 +197,29 @@ impl Means {
             Task::Close(id) => self.close(id).await,
             Task::Conclude(ticket) => self.conclude(vm, ticket).await,
         }
+    }
+
+    async fn boot(&self, id: MoveId) {
+        let there = convert::hypervisor_id(id.vm);
+        // The protocol repeats its order.
+        if let Some((boots, client)) = &self.boots
+            && !boots.may_boot(client, id).await
+        {
+            return;
+        }
+        if !self.decider.with(move |node, _| node.may_boot(id)).await {
+            return;
+        }
+        let booted = self.power(id.vm, PowerOrder::Start).await.map_err(|e| e.to_string());
+        if let Some((boots, _)) = self.boots.as_ref().filter(|_| booted.is_ok()) {
+            boots.watch(there).await;
+        }
+        let can_return = self.hypervisor.restarts().is_some_and(|it| it.can_return(there));
+        // Through the decider, so that the next boot's question comes after it.
+        self.decider.tell(move |node, now| match booted {
+            Err(reason) if can_return => node.boot_refused(now, id, reason),
+            booted => node.handle(now, Input::Arrival(id, ArrivalEvent::Resumed(booted))),
+        });
     }
 
     async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError> {

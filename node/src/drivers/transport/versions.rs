@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::{wire, wire_13};
+use lifeboat_protocol::{wire, wire_13, wire_14};
 
 pub(super) const HEADER_BYTES: usize = 4;
 /// The header's layout never changes. Its tag differs from the first byte of every message without a header.
@@ -53,7 +53,13 @@ pub(super) struct Supported {
 impl Supported {
     pub(super) const CURRENT: Self = Self {
         newest: wire::VERSION,
-        steps: &[Step { up: |message| Some(wire_13::up(message)), down: wire_13::down }],
+        steps: &[
+            Step {
+                up: |message| wire_14::down(wire_13::up(message)),
+                down: |message| wire_13::down(wire_14::up(message)),
+            },
+            Step { up: |message| Some(wire_14::up(message)), down: wire_14::down },
+        ],
     };
 
     fn oldest(self) -> u8 {

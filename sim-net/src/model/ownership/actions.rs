@@ -42,6 +42,8 @@ pub(super) enum Action {
     Evacuate(Name),
     /// The same with `--restart always`.
     Restart(Name),
+    /// The same, to a site whose hosts then cannot boot it.
+    RestartInVain(Name),
     /// `lifeboat recover` onto this host. `--from` names the owner, whether it is off or not, and all hosts that are.
     Recover(Name),
     /// The same, but `--without` names all unreachable hosts except the owner.
@@ -106,6 +108,10 @@ impl World {
             Action::Round => self.names().for_each(|host| self[host].is_round_due = true),
             Action::Evacuate(to) => self.evacuate(to, Consent::Never)?,
             Action::Restart(to) => self.evacuate(to, Consent::Always)?,
+            Action::RestartInVain(to) => {
+                self.evacuate(to, Consent::Always)?;
+                self.names().for_each(|it| self[it].refuses_boots = it.site() == to.site());
+            }
             Action::Recover(host) | Action::RecoverWithout(host) | Action::RecoverNotHeld(host) => {
                 self.recover(host, action)?
             }

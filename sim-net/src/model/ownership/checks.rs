@@ -49,6 +49,7 @@ impl Rule {
 pub(super) enum Mark {
     Migrated,
     Restarted,
+    Returned,
     MovedByVirsh,
     Recovered,
     Retired,
@@ -67,6 +68,7 @@ impl Mark {
         match self {
             Self::Migrated => "ownership: migrated",
             Self::Restarted => "ownership: restarted at the destination",
+            Self::Returned => "ownership: returned after a failed boot",
             Self::MovedByVirsh => "ownership: moved by virsh",
             Self::Recovered => "ownership: recovered",
             Self::Retired => "ownership: displaced copy retired",

@@ -208,7 +208,9 @@ impl World {
     }
 
     fn clean_up(&mut self, host: Name) -> bool {
-        let is_due = self[host].has_departed && self[host].asks(|node| !node.may_have_diverged(VM));
+        let is_due = self[host].has_departed
+            && !self[host].is_migrating()
+            && self[host].asks(|node| !node.may_have_diverged(VM));
         if is_due {
             self.delete_disk(host);
         }

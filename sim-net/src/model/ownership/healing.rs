@@ -15,6 +15,7 @@ impl World {
         self.apply(Action::Reconnect);
         for host in self.names() {
             (self[host].is_damaged, self[host].failing) = (false, None);
+            self[host].refuses_boots = false;
             if !self[host].has_power {
                 self.apply(Action::Boot(host));
             }

@@ -112,6 +112,8 @@ pub(super) struct Host {
     pub(super) is_round_due: bool,
     pub(super) recovering: Option<Recovering>,
     pub(super) failing: Option<Failing>,
+    /// Whether libvirt refuses the boots of restarted VMs.
+    pub(super) refuses_boots: bool,
     /// Whether this daemon has raised `vm-conflict`.
     pub(super) has_alarmed: bool,
     /// Set by an injected bug: the node is told this instead of `domain`.

@@ -96,6 +96,11 @@ impl World {
                 self.write(host);
                 self.set_domain(host, Some(Copy::ShutOff));
             }
+            (PowerOrder::Define, None) if self[host].has_departed => {
+                self[host].has_departed = false;
+                self.set_domain(host, Some(Copy::ShutOff));
+                self.audit.mark(Mark::Returned);
+            }
             _ => {}
         }
     }
@@ -149,6 +154,12 @@ impl World {
                 self.note_resume(Name::of(id.source), host);
                 self.run_guest(host);
                 self.tell_destination(host, id, ArrivalEvent::Resumed(Ok(())));
+            }
+            (Output::Resume { id }, _) if boots && !one.asks(|node| node.may_boot(id)) => {}
+            (Output::Resume { id }, Some(Copy::ShutOff)) if boots && one.refuses_boots => {
+                let now = self.now;
+                self.call(host, |node| node.boot_refused(now, id, "it lacks a port".into()));
+                self.note_change();
             }
             (Output::Resume { id }, Some(Copy::ShutOff)) if boots => {
                 self.note_resume(Name::of(id.source), host);

@@ -40,8 +40,12 @@ pub fn walk(seed: u64, is_traced: bool) -> Walk {
 /// The same, with so many of a thousand evacuations by restart.
 pub fn walk_with(seed: u64, is_traced: bool, restarts: u64) -> Walk {
     let mut choices = SplitMix::named(seed, "how");
+    let mut boots = SplitMix::named(seed, "boots");
     let vary = move |action| match action {
-        Action::Evacuate(to) if choices.permille(restarts) => Action::Restart(to),
+        Action::Evacuate(to) if choices.permille(restarts) => match boots.permille(300) {
+            true => Action::RestartInVain(to),
+            false => Action::Restart(to),
+        },
         other => other,
     };
     let mut random = SplitMix::named(seed, "ownership");

@@ -19,6 +19,9 @@ pub struct Restart {
     /// How long the guest takes to shut down. Default 10s.
     #[serde(default = "ten_seconds")]
     pub shutdown: Span,
+    /// How many of its boots at a destination fail. Default 0.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub failed_boots: u8,
 }
 
 fn if_late() -> Consent {
@@ -27,4 +30,8 @@ fn if_late() -> Consent {
 
 fn ten_seconds() -> Span {
     Span(Duration::from_secs(10))
+}
+
+fn is_zero(count: &u8) -> bool {
+    *count == 0
 }

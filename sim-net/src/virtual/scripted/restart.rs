@@ -41,7 +41,12 @@ fn fleet(sizes: &[u64], when: Consent, shutdown_s: u64) -> Cluster {
         let (vm, to) = (format!("vm{}", number + 1), format!("b{}", number % 2 + 1));
         let (every, changes) = (Span(seconds(15)), Rate::from_bytes_per_sec(20_000));
         world.protect(&Protection { vm: vm.clone(), to, every, changes, seeded: true });
-        world.allow_restart(&Restart { vm, when, shutdown: Span(seconds(shutdown_s)) });
+        world.allow_restart(&Restart {
+            vm,
+            when,
+            shutdown: Span(seconds(shutdown_s)),
+            failed_boots: 0,
+        });
     }
     world.run(seconds(3));
     world
@@ -187,6 +192,96 @@ fn before_the_handover_a_failure_or_a_cancel_leaves_the_guest_running_at_its_sou
         world.run_until(seconds(10), "it stops", |world| is(world, vm, 0, Place::ShutOff));
         world.run_until(seconds(90), "it boots", |world| is(world, vm, 0, Place::Running));
     }
+}
+
+/// One VM whose first boots at its destination fail.
+fn unbootable(failed_boots: u8) -> (Cluster, VmId) {
+    let mut world = fleet(&[1024], Consent::Always, 1);
+    let (vm, when, shutdown) = ("vm1".into(), Consent::Always, Span(seconds(1)));
+    world.allow_restart(&Restart { vm, when, shutdown, failed_boots });
+    let vm = world.vms[0];
+    // The next attempt may go to a host without its replica.
+    world.edit(vm, |vm| vm.disk = 256 * MIB);
+    (world, vm)
+}
+
+fn destination_of(world: &Cluster, vm: VmId) -> Option<usize> {
+    (2..4).find(|host| is(world, vm, *host, Place::ShutOff))
+}
+
+#[test]
+fn a_vm_that_cannot_boot_after_the_handover_runs_at_its_source_again() {
+    let faults: [fn(&mut Cluster, usize); 4] = [
+        |_, _| (),
+        |world, _| world.crash(0),
+        |world, to| world.crash(to),
+        |world, to| [0, to].into_iter().for_each(|host| world.crash(host)),
+    ];
+    for (fault, wait_ms) in faults.into_iter().flat_map(|it| [2, 20, 300, 900].map(|ms| (it, ms))) {
+        let (mut world, vm) = unbootable(2);
+        let id = world.evacuate(0);
+        world
+            .run_until(LIMIT, "it is handed over", |it| it.hosts[0].hypervisor.place(vm).is_none());
+        let to = destination_of(&world, vm).unwrap();
+        let is_committed = |it: &Cluster| it.node(to).arrivals().get(vm).unwrap().committed;
+        world.run_until(LIMIT, "it is committed", is_committed);
+        world.run_until(seconds(20), "it is declined", |it| !is_committed(it));
+        world.run(Duration::from_millis(wait_ms));
+        fault(&mut world, to);
+        let crashed = Vec::from_iter((0..4).filter(|host| world.hosts[*host].daemon.is_none()));
+        crashed.iter().for_each(|host| world.start(*host));
+        world.run_until(seconds(30), "it boots", |world| is(world, vm, 0, Place::Running));
+        if crashed.is_empty() {
+            let failed = Vec::from_iter(world.node(0).failed_restarts(id));
+            assert_eq!(
+                failed,
+                [(vm, "the destination could not start it: the hypervisor refuses")]
+            );
+        }
+        finish(&mut world);
+        assert!(world.home(vm) > Some(1));
+    }
+}
+
+#[test]
+fn a_vm_stays_at_its_destination_if_it_may_have_run_there_or_its_source_is_lost() {
+    let faults: [fn(&mut Cluster, usize); 2] = [
+        |world, _| world.kill_host(0),
+        |world, to| {
+            world.crash(to);
+            world.start(to);
+        },
+    ];
+    for fault in faults {
+        let (mut world, vm) = unbootable(4);
+        world.evacuate(0);
+        world
+            .run_until(LIMIT, "it is handed over", |it| it.hosts[0].hypervisor.place(vm).is_none());
+        let to = destination_of(&world, vm).unwrap();
+        world.run_until(LIMIT, "it is committed", |it| {
+            it.node(to).arrivals().get(vm).unwrap().committed
+        });
+        world.run(Duration::from_millis(100));
+        fault(&mut world, to);
+        world.run_until(seconds(60), "it boots", |world| {
+            assert_eq!(world.hosts[0].hypervisor.place(vm), None);
+            is(world, vm, to, Place::Running)
+        });
+    }
+}
+
+#[test]
+fn an_arrival_is_confirmed_only_once_it_is_in_the_journal() {
+    let (mut world, vm) = unbootable(0);
+    world.evacuate(0);
+    world.run_until(LIMIT, "it runs there", |it| (2..4).any(|to| is(it, vm, to, Place::Running)));
+    let (to, until) = (world.home(vm).unwrap(), world.now + 3 * SECOND);
+    world.hosts[to].journal.full_until = until;
+    world.run(seconds(2));
+    assert!(
+        world.node(to).arrivals().get(vm).is_none() && world.node(0).departures().get(vm).is_some()
+    );
+    finish(&mut world);
 }
 
 #[test]

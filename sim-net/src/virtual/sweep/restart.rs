@@ -3,7 +3,10 @@
 use lifeboat_protocol::restart::Consent;
 
 use super::{draw::ms, rare::met};
-use crate::r#virtual::scenario::{Restart, Spec};
+use crate::{
+    random::SplitMix,
+    r#virtual::scenario::{Restart, Spec},
+};
 
 /// A guest that takes this long ignores the request.
 const DAY_MS: u64 = 86_400_000;
@@ -12,12 +15,14 @@ const DAY_MS: u64 = 86_400_000;
 pub(super) fn draw_restarts(seed: u64, spec: &mut Spec) {
     let Some(mut random) = met(seed, "sweep restarts", 200) else { return };
     let share = random.between(200, 1000);
+    let mut boots = SplitMix::named(seed, "sweep failed boots");
     for vm in &spec.scenario.vms {
         if random.permille(share) {
             spec.restart.push(Restart {
                 vm: vm.name.clone(),
                 when: *random.pick(&[Consent::IfLate, Consent::IfLate, Consent::Always]),
                 shutdown: ms(*random.pick(&[300, 1000, 3000, 10_000, 30_000, DAY_MS])),
+                failed_boots: *boots.pick(&[0, 0, 0, 0, 0, 1, 2, 2]),
             });
         }
     }

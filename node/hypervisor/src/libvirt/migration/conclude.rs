@@ -85,7 +85,7 @@ fn arrival(
             durable::attach_snapshots(domain, &record.snapshots)?;
             record.commit(&host.records.provenance)?;
             retired::follow_renames(&host.config.definitions, vm, record.kept_files().collect());
-            handover::arrived(host, vm, domain, record.inherited.as_ref())?;
+            handover::arrived(host, vm, domain, &record)?;
             if !record.lost_checkpoints.is_empty() {
                 let (name, lost) = (domain.name()?, record.lost_checkpoints);
                 host.records

@@ -1,6 +1,7 @@
 //! Moves VMs in and out, and follows libvirt's events about them.
 
 mod arrivals;
+mod boot;
 pub(super) mod call;
 pub(super) mod conclude;
 mod offline;
@@ -47,6 +48,8 @@ pub(crate) struct Migrations {
     secured: Secured,
     /// The guests that were told to stop for a restart, and whose transfer has not begun.
     restarting: Mutex<BTreeSet<VmId>>,
+    /// The arriving VMs whose last boot libvirt has refused.
+    unbooted: Mutex<BTreeSet<VmId>>,
     /// A bandwidth for the switchover was refused once: no later move loses time by trying it.
     bandwidth_refused: AtomicBool,
 }
@@ -59,6 +62,7 @@ impl Migrations {
             arrivals: Arrivals::default(),
             secured: Secured::default(),
             restarting: Mutex::default(),
+            unbooted: Mutex::default(),
             bandwidth_refused: AtomicBool::default(),
         })
     }

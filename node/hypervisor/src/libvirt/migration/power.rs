@@ -29,6 +29,14 @@ impl Migrations {
         vm: VmId,
         order: PowerOrder,
     ) -> Result<(), HypervisorError> {
+        if order == PowerOrder::Define {
+            return self.define_again(vm).await;
+        }
+        lock(&self.unbooted).remove(&vm);
+        let arrival = self.host.records.arrivals.get(vm);
+        if order == PowerOrder::Start && arrival.is_some_and(|it| it.was_active() == Some(false)) {
+            return self.boot_arrival(vm).await;
+        }
         let concluded = conclude(Arc::clone(self), vm, Absence::Unexplained).await;
         if order == PowerOrder::Start {
             concluded?;

@@ -136,7 +136,7 @@ fn exchange(
         .then(|| domain.xml_desc(EXPORTED | sys::VIR_DOMAIN_XML_INACTIVE))
         .transpose()?;
     let adapted = definition.as_deref().map(|text| sent.rewrite.apply(text)).transpose()?;
-    sent.record(&migrations.host, &domain)?;
+    sent.record(&migrations.host, &domain, boots)?;
     channel.send(&Finish {
         definition: adapted.filter(|_| order.shut_off),
         snapshots: sent.travelling_snapshots()?,
@@ -208,7 +208,7 @@ impl Sent {
     }
 
     /// Writes what this host needs if it crashes now, and what an operator needs if the destination does.
-    fn record(&self, host: &Host, domain: &Domain) -> Result<(), Failure> {
+    fn record(&self, host: &Host, domain: &Domain, boots: bool) -> Result<(), Failure> {
         let Manifest { vm, name, run, .. } = &self.manifest;
         let save = |name: String, text: &str| {
             store::write_private(&host.config.definitions.join(name), text.as_bytes())
@@ -224,6 +224,7 @@ impl Sent {
         let departure = Departure {
             files: own.map(|(_, local)| local.resolved.clone()).collect(),
             detached_snapshots: if run.is_some() { self.snapshots.clone() } else { Vec::new() },
+            undefined_snapshots: if boots { self.snapshots.clone() } else { Vec::new() },
             shares_save: self
                 .with(Disposition::Shared)
                 .any(|(item, _)| item.path() == needs::managed_save(name)),

@@ -170,6 +170,20 @@ impl Arrival {
         }
     }
 
+    /// Makes an empty overlay one of this attempt's files.
+    pub(crate) fn add_overlay(&mut self, path: &Path, provenance: &Provenance) -> io::Result<()> {
+        let stamp = Stamp::read(path)?;
+        let placed =
+            Placed { stamp, origin: None, aside: None, earlier_copy: None, is_link: false };
+        self.claims.push(Claim {
+            path: path.into(),
+            writable: true,
+            space: None,
+            placed: Some(placed),
+        });
+        provenance.set(path, stamp, self.pending())
+    }
+
     /// The mark of this attempt's files.
     pub(crate) fn pending(&self) -> Origin {
         Origin::Pending { vm: self.vm, attempt: self.attempt }

@@ -17,6 +17,9 @@ pub(crate) struct Departure {
     pub(crate) files: Vec<PathBuf>,
     /// Metadata that was taken from libvirt for the migration.
     pub(crate) detached_snapshots: Vec<Snapshot>,
+    /// Those of a VM that is to boot at its destination. They go with its definition, and come back if it does.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) undefined_snapshots: Vec<Snapshot>,
     /// Whether the destination uses the very same managed save file.
     pub(crate) shares_save: bool,
     /// Set if the disks went to the VM's replica.

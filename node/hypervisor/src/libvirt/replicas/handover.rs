@@ -14,7 +14,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     Replication,
     capture::{self, Hold},
-    history::seal,
+    history::{self, seal},
     merge, pause,
     round::Sender,
     storage, tracking, upkeep,
@@ -275,27 +275,55 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
     host.records.replicas.put(vm, &replica).map(|()| point)
 }
 
+/// Destination: keeps a guest that is about to boot from writing to a replica that earlier recovery points need. The
+/// overlays become part of the arrival. Can be repeated.
+pub(crate) fn shield_replica(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Failure> {
+    let replica = host.records.replicas.get(vm).filter(|it| history::is_wanted(host, vm, it));
+    let (Some(point), Some(mut arrival)) =
+        (replica.and_then(|it| it.point), host.records.arrivals.get(vm))
+    else {
+        return Ok(());
+    };
+    if domain.is_active()? || arrival.inherited.is_none() {
+        return Ok(());
+    }
+    for item in describe::manifest(host, domain, vm)?.items.iter().filter(|it| it.writable) {
+        let is_replica = |held: &Held| {
+            held.is_in_place() && item.local().is_some_and(|it| it.resolved == held.path)
+        };
+        if point.disks.iter().any(is_replica) {
+            overlay::create_offline(domain, item)?;
+            arrival.add_overlay(&overlay::path(item.path()), &host.records.provenance)?;
+            host.records.arrivals.put(vm, &arrival)?;
+        }
+    }
+    Ok(())
+}
+
 /// Destination: the VM lives here. Its protection goes on, towards its former host if it has reached the site of its
 /// replica. Can be repeated.
 pub(crate) fn arrived(
     host: &Host,
     vm: VmId,
     domain: &Domain,
-    inherited: Option<&Inherited>,
+    arrival: &Arrival,
 ) -> Result<(), Failure> {
     let point = host.records.replicas.get(vm).and_then(|replica| replica.point);
-    if let Some(Inherited { protection, lineage }) = inherited
+    if let Some(Inherited { protection, lineage }) = &arrival.inherited
         && (point.is_some() || host.records.protections.get(vm).is_none())
     {
         let point = point.filter(|point| Some(point.lineage) == *lineage);
-        let baseline = point.map(|point| baseline(host, vm, domain, &point)).transpose()?;
+        // Only the replica of a running guest has got a bitmap.
+        let has_bitmaps = arrival.was_active() != Some(false);
+        let baseline =
+            point.map(|point| baseline(host, vm, domain, &point, has_bitmaps)).transpose()?;
         let mut record = Protection {
             name: domain.name()?,
             terms: protection.terms.clone(),
             obsolete: protection.obsolete.clone(),
             bitmaps: protection.bitmaps.iter().chain(lineage).copied().collect(),
             frozen: protection.frozen,
-            sequence: super::history::last_sequence(host, vm),
+            sequence: history::last_sequence(host, vm),
             ..Protection::default()
         };
         if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings().site) {
@@ -317,10 +345,16 @@ pub(crate) fn arrived(
 }
 
 /// The marks of the disks that are still exactly the recovery point, with all later writes in their overlays.
-fn baseline(host: &Host, vm: VmId, domain: &Domain, point: &Point) -> Result<Baseline, Failure> {
+fn baseline(
+    host: &Host,
+    vm: VmId,
+    domain: &Domain,
+    point: &Point,
+    has_bitmaps: bool,
+) -> Result<Baseline, Failure> {
     let manifest = describe::manifest(host, domain, vm)?;
     let run = protection::run_of(&host.config.run_directory, &manifest.name);
-    let (mut disks, tracks) = (BTreeMap::new(), tracking::is_on(host, &manifest));
+    let (mut disks, tracks) = (BTreeMap::new(), has_bitmaps && tracking::is_on(host, &manifest));
     for item in &manifest.items {
         let Some(local) = item.local() else { continue };
         if !point

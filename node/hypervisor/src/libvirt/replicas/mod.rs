@@ -23,7 +23,7 @@ mod replacement;
 mod retirement;
 mod room;
 pub(super) mod round;
-mod start;
+pub(super) mod start;
 pub(super) mod storage;
 pub(super) mod tracking;
 pub(super) mod update;

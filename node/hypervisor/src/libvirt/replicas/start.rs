@@ -10,7 +10,7 @@ use crate::libvirt::{
 };
 
 /// Does nothing to a VM that is active.
-pub(super) fn boot(host: &Host, domain: &Domain) -> Result<(), Failure> {
+pub(crate) fn boot(host: &Host, domain: &Domain) -> Result<(), Failure> {
     if domain.is_active()? {
         return Ok(());
     }
