@@ -2,6 +2,7 @@
 
 pub mod journal_12;
 mod outcomes;
+pub(crate) mod ownership;
 mod packed;
 #[cfg(test)]
 mod tests;

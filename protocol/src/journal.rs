@@ -224,7 +224,7 @@ pub(crate) fn is_departure(change: &Change, is_decided: bool) -> bool {
 /// # Errors
 /// [`wire::DecodeError`] if either is not what it should be.
 pub fn check(key: &[u8], value: &[u8]) -> Result<(), wire::DecodeError> {
-    if key.first() == Some(&wire::OWNERSHIP) {
+    if matches!(key.first(), Some(&wire::OWNERSHIP | &wire::PERMITS)) {
         return Ok(());
     }
     if restart::is_restart(key) {

@@ -54,6 +54,7 @@ pub mod order;
 mod outbox;
 pub mod output;
 pub mod ownership;
+mod permits;
 pub mod pause;
 pub mod planted;
 pub mod preflight;

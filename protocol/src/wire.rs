@@ -12,8 +12,10 @@ pub const VERSION: u8 = 15;
 pub(crate) const OLDEST: u8 = 13;
 /// Most bytes of one encoded thing.
 pub const LIMIT: usize = 64 * 1024;
-/// First byte of the messages and journal records about ownership.
+/// First byte of the messages and journal records about ownership, as release 0.2.0 had them.
 pub(crate) const OWNERSHIP: u8 = 0xf5;
+/// First byte of the messages and journal records about permits.
+pub(crate) const PERMITS: u8 = 0xf7;
 /// Bytes that are set aside for an encoded thing: most heartbeats are no longer.
 const USUAL: usize = 512;
 

@@ -201,6 +201,20 @@ impl Arrival {
         fx.urgent();
     }
 
+    /// Its guest may have run here after all, and its source cannot have it back.
+    pub(crate) fn accept_again(&mut self, fx: &mut Effects) {
+        if self.end_decline(fx) {
+            (self.committed, self.refusals) = (true, None);
+            self.persist(fx);
+        }
+    }
+
+    fn end_decline(&mut self, fx: &mut Effects) -> bool {
+        let was_declined = core::mem::take(&mut self.is_declined);
+        fx.changes.extend(was_declined.then(|| Record::Declined(self.id).erased()));
+        was_declined
+    }
+
     /// All is ready for it; a definition is here already.
     fn ready(&mut self, now: Instant, fx: &mut Effects) {
         let id = self.id;
@@ -373,6 +387,7 @@ impl Arrival {
         &mut self,
         now: Instant,
         copy: Copy,
+        has_permit: bool,
         config: &Config,
         fx: &mut Effects,
     ) -> bool {
@@ -391,7 +406,9 @@ impl Arrival {
         }
         if self.vm.policy.post_copy && self.phase == Phase::Expected {
             if copy.is_here() {
-                self.follows(now, copy, config, fx);
+                if has_permit || !matches!(copy, Copy::Running | Copy::Paused) {
+                    self.follows(now, copy, config, fx);
+                }
                 return false;
             } else if self.source_has_ended && !self.committed {
                 self.discard(now, fx);
@@ -407,6 +424,8 @@ impl Arrival {
             // Its definition comes after its disks.
             (Phase::Expected, Copy::ShutOff) if self.offline() => self.complete(now, fx),
             (Phase::Expected, Copy::Paused) => self.complete(now, fx),
+            // The guest's generation comes first.
+            (Phase::Expected | Phase::Complete { .. }, Copy::Running) if !has_permit => {}
             (Phase::Expected | Phase::Complete { .. } | Phase::Resuming { .. }, Copy::Running) => {
                 if !self.vm.policy.post_copy && !self.committed && (self.withheld || !self.restored)
                 {
@@ -433,7 +452,7 @@ impl Arrival {
                 return true;
             }
             (Phase::Complete { .. }, Copy::ShutOff)
-                if self.offline() && self.committed && !self.boots =>
+                if self.offline() && self.committed && !self.boots && has_permit =>
             {
                 self.settle(now, fx);
             }
@@ -548,9 +567,7 @@ impl Arrival {
     pub(crate) fn source_declared_dead(&mut self, now: Instant, fx: &mut Effects) {
         if matches!(self.phase, Phase::Complete { .. }) {
             (self.withheld, self.is_forced) = (false, self.is_forced || !self.committed);
-            if core::mem::take(&mut self.is_declined) {
-                fx.changes.push(Record::Declined(self.id).erased());
-            }
+            self.end_decline(fx);
             self.source_gone(now, None, fx);
         } else if self.vm.policy.post_copy {
             let text = Handover::SourceDeclaredDead { vm: &self.vm.name }.text();

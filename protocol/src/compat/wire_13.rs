@@ -52,7 +52,7 @@ pub fn up(bytes: Vec<u8>) -> Vec<u8> {
 
 /// Converts a message from the current version to 13. `None` if it has no equivalent.
 pub fn down(bytes: Vec<u8>) -> Option<Vec<u8>> {
-    if bytes.first() == Some(&wire::OWNERSHIP) {
+    if matches!(bytes.first(), Some(&wire::OWNERSHIP | &wire::PERMITS)) {
         return None;
     }
     if let Ok(frame) = wire::decode_as::<Frame>(VERSION, &bytes) {

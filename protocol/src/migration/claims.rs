@@ -97,20 +97,20 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn is_stale_definition(&self, vm: &Vm) -> bool {
         let elsewhere =
             self.inventory.duplicates().contains_key(&vm.id) || self.state.in_doubt.is_open(vm.id);
-        vm.state == RunState::ShutOff && (elsewhere || self.ownership.is_left_over(vm.id))
+        vm.state == RunState::ShutOff && (elsewhere || self.is_left_over(vm.id))
     }
 
     /// Whether no other host's inventory blocks a VM.
     pub(crate) fn may_leave(&self, vm: &Vm) -> bool {
         !self.inventory.duplicates().contains_key(&vm.id)
             && !self.is_stale_definition(vm)
-            && self.ownership.is_current(vm.id)
+            && self.is_current(vm.id)
     }
 
     /// Why another instance blocks a VM, if one does.
     pub(crate) fn duplicate_reason(&self, now: Instant, vm: VmId) -> Option<String> {
-        if !self.ownership.is_current(vm)
-            && let Some(fence) = self.ownership.fence(now, vm)
+        if !self.is_current(vm)
+            && let Some(fence) = self.ownership.fence(now, vm).or_else(|| self.permits.fence(vm))
         {
             return Some(fence.text(&self.host.vms().get(&vm)?.name));
         }

@@ -74,8 +74,12 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         if !self.ownership.may_commit(arrival.id.vm, source) {
             return Some(Fence::Displaced.text(&arrival.vm.name));
         }
+        if !self.permits.has_taken(arrival.id.vm) || arrival.boots && !self.permits.may_boot(arrival.id.vm) {
+            let source = self.local.directory.name(source);
+            return Some(Handover::AwaitsPermit { source: &source }.text());
+        }
         let up = self.cluster.membership().is_up(now, source);
-        arrival.wants_confirmation(now, up).then(|| {
+        (arrival.wants_confirmation(now, up) && !self.permits.is_enabled()).then(|| {
             Handover::AwaitsRepeatedCommit { source: &self.local.directory.name(source) }.text()
         })
     }

@@ -156,6 +156,7 @@ impl Migrations<'_, &mut State> {
                 continue;
             };
             match claimed {
+                None if self.permits.is_enabled() && !arrival.vm.policy.post_copy => {}
                 None => arrival.source_declared_dead(now, fx),
                 // A living source would revoke this commit.
                 Some(_) if arrival.lost => arrival.source_withholds(fx),
@@ -171,6 +172,8 @@ impl Migrations<'_, &mut State> {
                 continue;
             };
             match departure.phase {
+                // The takeover that has begun ends it.
+                Phase::Gone { .. } if self.permits.is_enabled() => {}
                 Phase::Gone { .. } => self.revoke(vm, RevokeReason::DeclaredDead, fx),
                 _ if departure.ahead => departure.ends_with_destination(now, fx),
                 // The dead host's copy will never run, so the migration is rolled back for good and the guest continues
@@ -233,6 +236,7 @@ impl Migrations<'_, &mut State> {
                 if self.state.departures.get(id.vm).is_some()
                     || self.runs_idle(id.vm)
                     || self.ownership.has_own_instance(id.vm)
+                    || self.permits.is_enabled() && !self.permits.is_sent(id.vm)
                 {
                     fx.send_after_durable(from, Direct::Closed { id });
                     return true;

@@ -10,12 +10,12 @@ use core::time::Duration;
 
 use super::{Migrations, State, in_doubt::RevokeReason, starts::attempt_policy};
 use crate::{
+    compat::ownership::Leftover,
     departures::Departure,
     effects::Effects,
     ids::{MoveId, VmId},
     journal::{Key, Value},
     output::Output,
-    ownership::Leftover,
     sorted::Map,
     texts::Transfer,
     time::Instant,

@@ -1,11 +1,12 @@
 //! Handles the messages between the two ends of a migration, and the hypervisor's answers about a VM.
 
-use alloc::vec::Vec;
+use alloc::{string::ToString, vec::Vec};
 use core::ops::Deref;
 
 use super::{Migrations, State};
 use crate::{
     arrivals::{Arrival, Room},
+    compat::ownership::Leftover,
     departures::{
         Answer, Asked, Departure, answer_without_record,
         step::{self, Ended},
@@ -15,7 +16,6 @@ use crate::{
     journal::{Decided, DepartureRecord, Key},
     message::Direct,
     output::Output,
-    ownership::Leftover,
     planted::Bug,
     texts::{Blocker, Refusal, Rejection},
     time::{Instant, milliseconds},
@@ -238,7 +238,8 @@ impl Migrations<'_, &mut State> {
             return;
         }
         let claimed = self.claimant(id.vm, from).is_some();
-        let is_handed_over = self.ownership.is_handed_over(id, from);
+        let may_begin = self.permits.may_begin(now, id, from);
+        let is_handed_over = self.ownership.is_handed_over(id, from) && may_begin == Ok(true);
         let Some(departure) =
             self.state.departures.by_id(id).filter(|departure| departure.to == from)
         else {
@@ -259,6 +260,10 @@ impl Migrations<'_, &mut State> {
             return;
         };
         let ended = match direct {
+            Direct::Reserved { answer: Ok(()), .. } if let (Err(why), false) = (&may_begin, departure.begun()) => {
+                fx.send(from, Direct::SourceKept { id });
+                departure.answered(now, Err(why.to_string()), fx)
+            }
             // The request is repeated until the destination has the VM's ownership record.
             Direct::Reserved { answer: Ok(()), .. } if !is_handed_over => {
                 departure.prepares();
@@ -273,6 +278,10 @@ impl Migrations<'_, &mut State> {
             Direct::Settled { .. } if self.ownership.may_have_diverged(id.vm) => Ended::No,
             // The driver can undefine a VM with snapshots only while its migration is open.
             Direct::Settled { .. } if self.ownership.leftover(now, id) == Leftover::Unknown => {
+                Ended::No
+            }
+            Direct::Settled { downtime_ms, ago_ms, .. } if !self.permits.has_handed_over(id.vm) => {
+                departure.confirmed = Some((downtime_ms, ago_ms, now));
                 Ended::No
             }
             Direct::Settled { downtime_ms, ago_ms, .. } => {
@@ -366,7 +375,7 @@ impl Migrations<'_, &mut State> {
             } else if let Some(arrival) = self.state.arrivals.by_id(id) {
                 let nothing = arrival.has_no_guest(copy);
                 Some(Answer::Has(if nothing { Copy::Absent } else { copy }))
-            } else if copy == Copy::Absent || self.ownership.was_taken_from(vm, id.source) {
+            } else if copy == Copy::Absent || self.ownership.was_taken_from(vm, id.source) || self.permits.has_taken_over(vm) {
                 Some(Answer::Has(Copy::Absent))
             } else if copy == Copy::Running {
                 Some(Answer::Settled)
@@ -404,7 +413,7 @@ impl Migrations<'_, &mut State> {
             self.departure_ended(now, vm, ended, fx);
         }
         if let Some(arrival) = self.state.arrivals.get_mut(vm)
-            && arrival.looked(now, copy, &self.local.config, fx)
+            && arrival.looked(now, copy, self.permits.has_taken(vm), &self.local.config, fx)
         {
             self.state.arrivals.remove(vm);
         }
@@ -454,7 +463,7 @@ impl Migrations<'_, &mut State> {
         let has_disks =
             !resumes && self.host.vms().get(&id.vm).is_some_and(|vm| vm.is_only_disks());
         let is_whole = copy == Copy::Paused || copy == Copy::ShutOff && has_disks;
-        if given != id || !is_whole || self.state.departures.get(id.vm).is_some() {
+        if given != id || !is_whole || self.permits.is_enabled() || self.state.departures.get(id.vm).is_some() {
             return None;
         }
         if resumes {

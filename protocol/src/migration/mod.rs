@@ -10,6 +10,7 @@ pub(crate) mod in_doubt;
 pub(crate) mod local_vms;
 pub(crate) mod messages;
 mod owners;
+mod permits;
 mod restarts;
 pub(crate) mod results;
 mod returns;
@@ -32,6 +33,7 @@ use crate::{
     arrivals::Arrivals,
     bandwidth::Bandwidth,
     cluster::Cluster,
+    compat::ownership::Ownership,
     departures::{
         Departures, GivingUp, Phase,
         step::{self, Ended},
@@ -48,7 +50,7 @@ use crate::{
     message::{Direct, HostReport},
     outbox::Outbox,
     output::Output,
-    ownership::Ownership,
+    permits::Permits,
     planted::Bug,
     preflight::Eligibility,
     requests::Requests,
@@ -120,6 +122,7 @@ pub(crate) struct Migrations<'a, S = &'a State> {
     pub(crate) requests: &'a Requests,
     pub(crate) inventory: Inventories<'a>,
     pub(crate) ownership: Ownership<'a>,
+    pub(crate) permits: Permits<'a>,
     pub(crate) bandwidth: Bandwidth<'a>,
 }
 
@@ -264,13 +267,16 @@ impl Migrations<'_, &mut State> {
                 .requests
                 .evacuation_for(now, self.host.vms().get(&vm).unwrap_or(&departure.vm), to)
                 .filter(|_| third.is_none() && !self.inventory.duplicates().contains_key(&vm))
-                .filter(|_| self.ownership.is_current(vm));
+                .filter(|_| self.is_current(vm));
             let id = departure.id;
             let over = state.is_some_and(|state| state != evacuation::State::Active);
             let unstarted = over && self.withdraw(id, fx);
+            if self.close_if_handed_over(now, vm, fx) {
+                continue;
+            }
             self.report_unconfirmed(now, vm, fx);
             self.watch_flow(now, vm, fx);
-            if third.is_some() && self.has_moved_on(now, vm) {
+            if third.is_some() && !self.permits.is_enabled() && self.has_moved_on(now, vm) {
                 let ended = self.state.departures.get_mut(vm).map(|one| one.settled(None, 0, fx));
                 self.departure_ended(now, vm, ended.unwrap_or(Ended::No), fx);
                 continue;

@@ -1,4 +1,4 @@
-//! Tells [`crate::ownership`] about the open migrations, and ends those that a recovery has overtaken.
+//! Tells [`crate::compat::ownership`] about the open migrations, and ends those that a recovery has overtaken.
 
 use alloc::collections::BTreeMap;
 use core::ops::Deref;
@@ -6,11 +6,12 @@ use core::ops::Deref;
 use super::{Migrations, State, in_doubt::RevokeReason};
 use crate::{
     arrivals::Phase,
+    compat::ownership::Handover,
     effects::Effects,
     ids::VmId,
     journal::Key,
     output::Output,
-    ownership::{Handover, Order},
+    ownership::Order,
     time::Instant,
 };
 
@@ -61,11 +62,18 @@ impl Migrations<'_, &mut State> {
         let arrival = self.state.arrivals.get_mut(vm);
         let abandons = match (order, arrival) {
             (Order::AbandonDeparture, _) => return self.abandon_departure(vm, fx),
+            (Order::RevokeDeparture, _) => return self.unfenced(vm, fx),
+            (Order::TakeBack, _) => return self.take_back(vm),
             (_, None) => false,
             (_, Some(one)) if matches!(one.phase, Phase::Discarding { .. } | Phase::Settled) => {
                 false
             }
             (Order::AbandonArrival, Some(_)) => true,
+            (Order::RollBackArrival, Some(one)) => {
+                one.committed = false;
+                one.source_kept(now, fx);
+                false
+            }
             (Order::CommitArrival, Some(one)) => {
                 if !one.committed {
                     one.source_declared_dead(now, fx);

@@ -77,7 +77,7 @@ impl Guest {
 
 impl Restarts {
     /// Returns false if the same order was given a moment ago.
-    pub(super) fn order(&mut self, now: Instant, vm: VmId, order: PowerOrder) -> bool {
+    fn order(&mut self, now: Instant, vm: VmId, order: PowerOrder) -> bool {
         let Some(guest) = self.guests.get_mut(&vm) else { return false };
         let is_due =
             guest.ordered.is_none_or(|(last, at)| last != order || now.since(at) >= REPEAT_EVERY);
@@ -91,6 +91,10 @@ impl Restarts {
 
     fn forget(&mut self, vm: VmId, fx: &mut Effects) {
         fx.changes.extend(self.guests.remove(&vm).map(|it| Record::Shutdown(it.record).erased()));
+    }
+
+    pub(super) fn order_definition(&mut self, vm: VmId) {
+        self.orders.push_back((vm, PowerOrder::Define));
     }
 
     /// The guest is to boot here again, once the journal has `write`.
@@ -154,10 +158,11 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     fn may_boot(&self, now: Instant, Shutdown { id, to, boot, .. }: Shutdown) -> bool {
         // While this host was off, an operator may have started the destination's copy.
         let is_informed =
-            boot == self.ownership.boot() || self.inventory.current_incarnation(now, to).is_some();
+            boot == self.boot() || self.permits.is_enabled() || self.inventory.current_incarnation(now, to).is_some();
         is_informed
             && self.inventory.others_running(now, id.vm).next().is_none()
             && (self.ownership.boot().is_none() || self.ownership.may_start(now, id.vm))
+            && self.permits.may_start(now, id.vm)
     }
 }
 
@@ -228,6 +233,7 @@ impl Migrations<'_, &mut State> {
             .all()
             .filter(|one| one.is_restart() && one.stage().is_some())
             .count();
+        let boot = self.boot();
         let Some(Departure {
             id, to, evacuation, restart: Some(restart), vm: Vm { name, .. }, ..
         }) = self.state.departures.get_mut(vm)
@@ -246,7 +252,7 @@ impl Migrations<'_, &mut State> {
                 );
                 fx.vm_notice(NoticeKind::Vm, vm, *evacuation, text);
                 let record =
-                    Shutdown { id: *id, to: *to, boot: self.ownership.boot(), is_committed: false };
+                    Shutdown { id: *id, to: *to, boot, is_committed: false };
                 fx.changes.push(Record::Shutdown(record).stored());
                 self.state
                     .restarts
@@ -336,7 +342,7 @@ impl Migrations<'_, &mut State> {
     fn run_guest_again(&mut self, now: Instant, guest: &Guest, copy: Copy, fx: &mut Effects) {
         let vm = guest.record.id.vm;
         let may_still_stop = !guest.was_off
-            && guest.record.boot == self.ownership.boot()
+            && guest.record.boot == self.boot()
             && now.since(guest.since) < LONGEST_SHUTDOWN;
         let name = self.host.vms().get(&vm).map_or("a VM", |it| &it.name);
         match copy {

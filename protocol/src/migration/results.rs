@@ -7,12 +7,12 @@ use super::{Migrations, State, local_vms::ended_on_its_way};
 use crate::{
     arrivals::settled::Settled,
     codes::Code,
+    compat::ownership::Leftover,
     departures::{GivingUp, Remedy, step::Ended},
     effects::{Effects, Event},
     ids::{EvacuationId, NodeId, VmId},
     journal::{Decided, Key, Value},
     output::{NoticeKind, Output},
-    ownership::Leftover,
     requests::Requests,
     restart::Stopped,
     savings::{self, Measured},
@@ -313,7 +313,7 @@ impl Migrations<'_, &mut State> {
         retry.reason =
             if is_named { reason } else { Blocker::Host { host: &there, why: &reason }.text() };
         // A VM that was recovered elsewhere does not stay here.
-        if tells && !self.ownership.is_left_over(vm) {
+        if tells && !self.is_left_over(vm) {
             fx.vm_notice(NoticeKind::Failed, vm, evacuation, text);
         }
         fx.urgent();

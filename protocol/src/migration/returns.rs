@@ -13,14 +13,13 @@ use core::time::Duration;
 
 use super::{Migrations, State};
 use crate::{
-    arrivals::Phase,
+    arrivals::{Arrival, Phase},
     departures::step::Ended,
     effects::{Effects, Event},
     ids::{MoveId, NodeId, VmId},
     journal::{Decided, restart::Record},
     message::frame::{Declined, Frame},
     output::Output,
-    restart::PowerOrder,
     sorted::{Map, Set},
     texts::Handover,
     time::Instant,
@@ -30,20 +29,22 @@ use crate::{
 
 /// The first wire version whose sources take a VM back.
 const FIRST_WIRE_VERSION: u8 = 15;
-const REPEAT_EVERY: Duration = Duration::from_millis(400);
+const REPEAT_EVERY: Duration = Duration::from_millis(900);
+/// How long a source waits for the destination's permit after the last message.
+const DECLINED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Returns {
     /// The arrivals that have a [`Record::Declined`].
     declined: Set<MoveId>,
-    /// The departures that were declined, each with the reason.
-    returning: Map<MoveId, String>,
+    /// The departures that were declined, each with the reason and when that was last said.
+    returning: Map<MoveId, (String, Instant)>,
     repeated_at: Instant,
 }
 
 impl Returns {
     pub(super) fn reason(&self, id: MoveId) -> Option<&str> {
-        self.returning.get(&id).map(String::as_str)
+        self.returning.get(&id).map(|(reason, _)| reason.as_str())
     }
 }
 
@@ -98,8 +99,14 @@ impl Migrations<'_, &mut State> {
         if departure.is_some_and(|it| it.is_restart() && it.is_gone())
             && self.is_commit_valid(now, &heard)
         {
-            self.state.returns.returning.insert(id, reason);
-            self.define_again(now, id, fx);
+            self.state.returns.returning.insert(id, (Handover::Declined { reason: &reason }.text(), now));
+            }
+    }
+
+    /// This host has the permit of a committed VM again.
+    pub(super) fn take_back(&mut self, vm: VmId) {
+        if let Some(id) = self.state.departures.get(vm).map(|it| it.id) {
+            self.state.returns.returning.insert(id, (Handover::TakenBack.text(), Instant::default()));
         }
     }
 
@@ -108,11 +115,12 @@ impl Migrations<'_, &mut State> {
         let departure = self.state.departures.get(id.vm).filter(|it| it.id == id && it.is_gone());
         departure.is_some_and(|it| self.claimant(id.vm, it.to).is_none())
             && self.ownership.may_commit(id.vm, self.local.me)
+            && self.permits.has_taken(id.vm)
     }
 
-    fn define_again(&mut self, now: Instant, id: MoveId, fx: &mut Effects) {
+    fn define_again(&mut self, id: MoveId, fx: &mut Effects) {
         if self.may_return(id) {
-            self.state.restarts.order(now, id.vm, PowerOrder::Define);
+            self.state.restarts.order_definition(id.vm);
             fx.out(Output::Look { vm: id.vm });
         }
     }
@@ -131,7 +139,7 @@ impl Migrations<'_, &mut State> {
             return;
         }
         let State { returns, departures, restarts, .. } = &mut *self.state;
-        let Some((reason, departure)) = returns.returning.remove(&id).zip(departures.by_id(id))
+        let Some(((reason, _), departure)) = returns.returning.remove(&id).zip(departures.by_id(id))
         else {
             return;
         };
@@ -139,12 +147,7 @@ impl Migrations<'_, &mut State> {
         departure.keep(now, fx);
         restarts.uncommit(vm, self.outbox.written() + 1, fx);
         fx.emit(Event::Returned(vm));
-        self.departure_ended(
-            now,
-            vm,
-            Ended::Failed(Handover::Declined { reason: &reason }.text()),
-            fx,
-        );
+        self.departure_ended(now, vm, Ended::Failed(reason), fx);
     }
 
     pub(super) fn tick_returns(&mut self, now: Instant, fx: &mut Effects) {
@@ -154,14 +157,20 @@ impl Migrations<'_, &mut State> {
             fx.changes.extend((!is_open).then(|| Record::Declined(*id).erased()));
             is_open
         });
-        returns.returning.retain(|id, _| departures.by_id(*id).is_some());
+        // While the destination has the permit, it may change its mind.
+        let is_open = |id: &MoveId, at: Instant| self.permits.has_permit(id.vm) || !self.permits.is_enabled() || now.since(at) < DECLINED_FOR;
+        returns.returning.retain(|id, (_, at)| departures.by_id(*id).is_some() && is_open(id, *at));
+        for id in returns.declined.iter().filter(|id| self.permits.has_permit(id.vm)) {
+            let may_have_run = |one: &&mut Arrival| one.restored || self.permits.runs(id.vm);
+            arrivals.by_id(*id).filter(may_have_run).into_iter().for_each(|one| one.accept_again(fx));
+        }
         let is_idle = returns.declined.is_empty() && returns.returning.is_empty();
         if is_idle || now.since(returns.repeated_at) < REPEAT_EVERY {
             return;
         }
         returns.repeated_at = now;
         for id in Vec::from_iter(returns.returning.keys().copied()) {
-            self.define_again(now, id, fx);
+            self.define_again(id, fx);
         }
         self.state.returns.declined.iter().for_each(|id| self.send_declined(now, *id, fx));
     }

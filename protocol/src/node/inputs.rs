@@ -72,6 +72,7 @@ impl Node {
                 self.inventory_mut().hypervisor_is_up(me, incarnation);
                 self.inventory_mut().mark_changed();
                 self.ownership.set_vms(&vms);
+                self.permits.set_vms(&vms);
                 let vms = self.migration_mut().reconcile(now, vms, fx);
                 fx.reschedule_if(self.host.set_vms(vms));
                 self.review_owners(now, fx);
@@ -84,6 +85,7 @@ impl Node {
             }
             Input::Link(sample) => self.bandwidth_mut().take_sample(now, sample),
             Input::Looked { vm, copy, outgoing } => {
+                self.permits_mut().inspected(now, vm, copy, outgoing);
                 self.migration_mut().inspected(now, vm, copy, outgoing, fx)
             }
             Input::Departure(id, event) => {
@@ -126,6 +128,7 @@ impl Node {
                     Some(reason) => fx.notice(NoticeKind::Rejected, reason),
                     None => {
                         self.inventory_mut().forget_dead(node);
+                        self.permits_mut().declared_dead(now, node, whole_site, fx);
                         self.migration_mut().declared_dead(now, node, fx);
                     }
                 }

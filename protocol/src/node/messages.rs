@@ -15,7 +15,10 @@ use crate::{
         agreement::details::{is_enquiry, validate_enquiry},
         replication::{HostStatus, Replicated, Update, is_batch, validate_batch},
     },
-    compat::wire_13::take_extension,
+    compat::{
+        ownership::frame::{check_message, is_ownership},
+        wire_13::take_extension,
+    },
     effects::Effects,
     ids::NodeId,
     membership::Stale,
@@ -23,7 +26,7 @@ use crate::{
         Addressed, Heartbeat,
         frame::{Extension, Frame, InventoryPart},
     },
-    ownership::frame::{check_message, is_ownership},
+    permits::frame::{self as permits, is_permits},
     texts::Rejection,
     time::{Instant, milliseconds},
     wire,
@@ -48,6 +51,9 @@ impl Node {
         if is_ownership(bytes) {
             return check_message(bytes).map_err(|error| error.to_string());
         }
+        if is_permits(bytes) {
+            return permits::check_message(bytes).map_err(|error| error.to_string());
+        }
         if is_enquiry(bytes) {
             return validate_enquiry(bytes);
         }
@@ -66,6 +72,7 @@ impl Node {
             self.batch(now, from, bytes, fx);
             self.requests.offer_amendments(now, from, fx);
             self.ownership_mut().offer(now, from, fx);
+            self.permits_mut().offer_summary(now, from, fx);
             return true;
         }
         if is_ownership(bytes) {
@@ -74,6 +81,12 @@ impl Node {
                 self.local.reject(from, Rejection::Malformed { error: &error.to_string() }, fx);
             }
             self.review_owners(now, fx);
+            return false;
+        }
+        if is_permits(bytes) {
+            if let Err(error) = self.receive_permits(now, from, bytes, fx) {
+                self.local.reject(from, Rejection::Malformed { error: &error.to_string() }, fx);
+            }
             return false;
         }
         if is_amendment(bytes) {

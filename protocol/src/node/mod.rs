@@ -12,6 +12,7 @@ mod links;
 mod messages;
 mod ownership;
 mod pace;
+mod permits;
 mod reconfigure;
 mod replication;
 mod restart;
@@ -30,7 +31,7 @@ use crate::{
     amendment::{Amendment, is_amendment},
     bandwidth,
     cluster::Cluster,
-    compat::journal_12,
+    compat::{journal_12, ownership::frame::is_ownership},
     config::Config,
     directory::Directory,
     effects::Effects,
@@ -44,7 +45,7 @@ use crate::{
     manifest, migration,
     outbox::Outbox,
     output::Output,
-    ownership::frame::is_ownership,
+    permits::frame::is_permits,
     report::{deadlines::DeadlineWarnings, publisher::Publisher},
     requests::Requests,
     scheduler,
@@ -64,7 +65,8 @@ pub struct Node {
     cluster: Cluster,
     requests: Requests,
     inventory: inventory::State,
-    ownership: crate::ownership::State,
+    ownership: crate::compat::ownership::State,
+    permits: crate::permits::State,
     bandwidth: bandwidth::State,
     migration: migration::State,
     manifest: manifest::State,
@@ -98,7 +100,8 @@ impl Node {
             cluster: Cluster::new(&local),
             requests: Requests::new(&local),
             inventory: inventory::State::default(),
-            ownership: crate::ownership::State::default(),
+            ownership: crate::compat::ownership::State::default(),
+            permits: crate::permits::State::default(),
             bandwidth: bandwidth::State::new(&local),
             migration: migration::State::default(),
             manifest: manifest::State::default(),
@@ -128,6 +131,10 @@ impl Node {
         {
             if is_ownership(key) {
                 self.ownership.restore(now, key, value).map_err(unreadable)?;
+                continue;
+            }
+            if is_permits(key) {
+                self.permits.restore(key, value).map_err(unreadable)?;
                 continue;
             }
             let entry = match Entry::read(key, value).map_err(unreadable)? {

@@ -4,20 +4,32 @@ use alloc::{collections::BTreeSet, vec::Vec};
 
 use super::Node;
 use crate::{
+    compat::ownership::{self, Ownership},
     effects::Effects,
     ids::{EvacuationId, NodeId, VmId},
     ownership::{
-        self, Duty, Facts, Fence, OlderClaim, OwnerView, Ownership, Probe, Progress, Recovery,
-        RecoveryOrder, Refusal,
+        Cause, Duty, Facts, Fence, OlderClaim, OwnerView, Probe, Progress, Recovery, RecoveryOrder,
+        Refusal,
     },
     time::Instant,
 };
+
+/// The same question to whichever rules apply.
+macro_rules! ask {
+    ($node:ident.$question:ident($($argument:expr),*)) => {
+        match $node.has_permits() {
+            true => $node.permits().$question($($argument),*),
+            false => $node.ownership().$question($($argument),*),
+        }
+    };
+}
 
 impl Node {
     /// Keeps ownership records from now on. Call it before the first input, and whenever the facts change. Either all
     /// hosts of a cluster do, or none.
     pub fn track_owners(&mut self, now: Instant, facts: Facts) {
-        if self.ownership.set_facts(facts) {
+        let has_changed = self.permits.set_facts(facts.clone());
+        if !self.has_permits() && self.ownership.set_facts(facts) || has_changed {
             self.change_owners(now, |_, _| ());
         }
     }
@@ -25,57 +37,66 @@ impl Node {
     /// The VMs, of any host, that must not start here after a boot until [`Self::fences`] or a [`Probe`] allows it.
     /// Store them durably, and then report them as [`Facts::gated`].
     pub fn guarded_vms(&self) -> BTreeSet<VmId> {
-        self.ownership.guarded()
+        if self.has_permits() { self.permits().guarded() } else { self.ownership.guarded() }
     }
 
     /// How a guarded VM can start after the next boot before the daemon runs, if it can.
     pub fn probe(&self, vm: VmId) -> Option<Probe> {
-        self.ownership().probe(vm)
+        ask!(self.probe(vm))
     }
 
     /// The VMs that must not start here; all others may. `None` means that the last answer stands.
     pub fn fences(&self, now: Instant) -> Option<Vec<(VmId, Fence)>> {
-        self.ownership().fences(now)
+        if self.has_permits() { self.permits().fences() } else { self.ownership().fences(now) }
     }
 
     /// Whether the driver may boot a VM: one that it has recovered, or whose start was refused while it was held.
     pub fn may_start(&self, now: Instant, vm: VmId) -> bool {
-        self.ownership().may_start(now, vm)
+        ask!(self.may_start(now, vm))
     }
 
     /// Whether the copy here is the VM's current one, so that it may be replicated and described to other hosts.
     pub fn has_current_copy(&self, vm: VmId) -> bool {
-        self.ownership().is_ready() && self.ownership().is_current(vm)
+        ask!(self.is_ready()) && ask!(self.is_current(vm))
     }
 
     /// Whether the VM's files here may have writes that its owner lacks, so that no clean-up may touch them.
     pub fn may_have_diverged(&self, vm: VmId) -> bool {
-        self.ownership().may_have_diverged(vm)
+        ask!(self.may_have_diverged(vm))
     }
 
     /// What the driver must do now.
     pub fn duties(&self, now: Instant) -> Vec<(VmId, Duty)> {
-        self.ownership().duties(now)
+        if self.has_permits() { self.permits().duties() } else { self.ownership().duties(now) }
     }
 
     /// Reports that [`Duty::Retire`] is done.
     pub fn retired(&mut self, now: Instant, vm: VmId) {
+        if self.has_permits() {
+            return self.change_permits(now, |permits, fx| permits.retired(vm, fx));
+        }
         self.change_owners(now, |owners, _| owners.retired(vm));
     }
 
     /// Declares whether this host could recover a VM: it has or will get a replica, or shares the VM's storage.
     pub fn stand_by(&mut self, now: Instant, vm: VmId, is_standby: bool) {
+        if self.has_permits() {
+            return self.change_permits(now, |permits, fx| permits.set_standby(vm, is_standby, fx));
+        }
         self.change_owners(now, |owners, fx| owners.set_standby(now, vm, is_standby, fx));
     }
 
     /// The VMs for which it has declared that.
     pub fn standing_by(&self) -> BTreeSet<VmId> {
-        self.ownership.standing_by(self.local.me)
+        match self.has_permits() {
+            true => self.permits().standing_by(),
+            false => self.ownership.standing_by(self.local.me),
+        }
     }
 
     /// Whether `source` may send a replication round of a VM, and would ask this host after a boot.
     pub fn stands_by_for(&self, vm: VmId, source: NodeId) -> bool {
-        self.ownership().stands_by_for(vm, source)
+        ask!(self.stands_by_for(vm, source))
     }
 
     /// Checks a recovery onto any host against what this one knows. Changes nothing.
@@ -83,7 +104,7 @@ impl Node {
     /// # Errors
     /// What forbids it.
     pub fn check_recovery(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
-        self.ownership().check_recovery(now, order)
+        ask!(self.check_recovery(now, order))
     }
 
     /// Checks whether the order's `from`, which is reachable, may stop and undefine its instance for that recovery.
@@ -91,7 +112,7 @@ impl Node {
     /// # Errors
     /// What forbids it.
     pub fn check_replacement(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
-        self.ownership().check_replacement(now, order, NodeId::of(&order.from))
+        ask!(self.check_replacement(now, order, NodeId::of(&order.from)))
     }
 
     /// The host that a VM was recovered from, unless it has moved in another way since. Of several recoveries in a
@@ -100,7 +121,7 @@ impl Node {
         let view = self.owner_view(vm)?;
         let mut all = Vec::from_iter(self.recoveries().filter(|it| it.vm == vm));
         let mut first =
-            all.pop().filter(|it| view.owners == [(it.to.clone(), ownership::Cause::Recovered)])?;
+            all.pop().filter(|it| view.owners == [(it.to.clone(), Cause::Recovered)])?;
         while let Some(earlier) =
             all.pop_if(|it| it.to == first.from && it.epoch + 1 == first.epoch)
         {
@@ -114,22 +135,30 @@ impl Node {
     /// # Errors
     /// What forbids it. Nothing has changed then.
     pub fn recover(&mut self, now: Instant, order: RecoveryOrder) -> Result<(), Refusal> {
+        self.convert_for_takeover(now);
         let evacuations = self.manifest().evacuations_awaiting(now, &order);
         let copied_at = self.migration().copied_at(order.vm);
+        if self.has_permits() {
+            return self.change_permits(now, |permits, _| permits.recover(now, &order, evacuations, copied_at));
+        }
         self.change_owners(now, |owners, fx| owners.recover(now, order, evacuations, copied_at, fx))
     }
 
     /// How far that recovery is.
     pub fn recovery_progress(&self, vm: VmId) -> Progress {
-        self.ownership().progress(vm)
+        ask!(self.progress(vm))
     }
 
     /// Reports that the driver will define nothing more. The hypervisor's list decides whether the VM was recovered.
     pub fn end_recovery(&mut self, now: Instant, vm: VmId) {
+        if self.has_permits() {
+            return self.change_permits(now, |permits, fx| permits.end_recovery(vm, fx));
+        }
         self.change_owners(now, |owners, _| owners.end_recovery(vm));
     }
 
     /// Takes a held or fenced VM, which an operator has confirmed to run nowhere else.
+    /// If [`Self::has_permits`], that only begins here; follow it with [`Self::recovery_progress`].
     ///
     /// # Errors
     /// Why not. Nothing has changed then.
@@ -146,6 +175,10 @@ impl Node {
     }
 
     fn take_fenced(&mut self, now: Instant, vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
+        self.convert_for_takeover(now);
+        if self.has_permits() {
+            return self.change_permits(now, |permits, _| permits.unfence(now, vm, is_not_held));
+        }
         self.between_reviews(now, |node, fx| {
             node.ownership_mut().unfence(now, vm, is_not_held, fx)?;
             node.migration_mut().unfenced(vm, fx);
@@ -158,12 +191,16 @@ impl Node {
     /// # Errors
     /// Why not. Nothing has changed then.
     pub fn keep_instance(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
+        self.convert_for_takeover(now);
+        if self.has_permits() {
+            return self.change_permits(now, |permits, fx| permits.keep(vm, fx));
+        }
         self.change_owners(now, |owners, fx| owners.keep(now, vm, fx))
     }
 
     /// Whether every change of ownership so far would survive a power cut.
     pub fn owners_are_durable(&self) -> bool {
-        self.ownership().is_durable()
+        ask!(self.is_durable())
     }
 
     /// Whether a host keeps ownership records; `None` until it has been heard of.
@@ -183,12 +220,12 @@ impl Node {
 
     /// Every VM that has a record.
     pub fn owners_view(&self) -> Vec<OwnerView> {
-        self.ownership().views()
+        ask!(self.views())
     }
 
     /// One of them.
     pub fn owner_view(&self, vm: VmId) -> Option<OwnerView> {
-        self.ownership().view(vm)
+        ask!(self.view(vm))
     }
 
     /// The last recoveries of each VM, on all hosts.
@@ -214,7 +251,7 @@ impl Node {
         self.between_reviews(now, |node, fx| change(&mut node.ownership_mut(), fx))
     }
 
-    fn between_reviews<T>(
+    pub(super) fn between_reviews<T>(
         &mut self,
         now: Instant,
         change: impl FnOnce(&mut Self, &mut Effects) -> T,
@@ -235,5 +272,6 @@ impl Node {
                 self.migration_mut().obey(now, vm, order, fx);
             }
         }
+        self.review_permits(now, fx);
     }
 }

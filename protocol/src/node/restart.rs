@@ -54,6 +54,7 @@ impl Node {
     /// [`Self::boot_refused`] must ask this just before each boot.
     pub fn may_boot(&self, id: MoveId) -> bool {
         self.arrivals().get(id.vm).is_some_and(|it| it.id == id && it.may_boot())
+            && self.permits().may_boot(id.vm)
     }
 
     /// Reports a boot that has certainly failed before the guest ran, in place of a failed

@@ -3,11 +3,12 @@
 use super::Node;
 use crate::{
     bandwidth::{self, Bandwidth},
+    compat::ownership::{self, Ownership},
     departures::Departure,
     inventory::{self, Inventories},
     manifest::{self, Manifests},
     migration::{self, Migrations},
-    ownership::{self, Ownership},
+    permits::{self, Permits},
     replication::{self, Replication},
     report::Report,
     scheduler::{self, Scheduler},
@@ -33,6 +34,16 @@ macro_rules! wire {
             cluster: &$node.cluster,
         }
     };
+    (permits, $node:ident, $state:expr) => {
+        Permits {
+            inventory: wire!(inventory, $node, &$node.inventory),
+            state: $state,
+            local: &$node.local,
+            host: &$node.host,
+            outbox: &$node.outbox,
+            cluster: &$node.cluster,
+        }
+    };
     (bandwidth, $node:ident, $state:expr) => {
         Bandwidth {
             // Nobody grants tokens to a host that has left, so it first completes its switchovers.
@@ -49,6 +60,7 @@ macro_rules! wire {
     (migration, $node:ident, $state:expr) => {
         Migrations {
             ownership: wire!(ownership, $node, &$node.ownership),
+            permits: wire!(permits, $node, &$node.permits),
             bandwidth: wire!(bandwidth, $node, &$node.bandwidth),
             inventory: wire!(inventory, $node, &$node.inventory),
             state: $state,
@@ -109,6 +121,14 @@ impl Node {
 
     pub(super) fn ownership_mut(&mut self) -> Ownership<'_, &mut ownership::State> {
         wire!(ownership, self, &mut self.ownership)
+    }
+
+    pub(super) fn permits(&self) -> Permits<'_> {
+        wire!(permits, self, &self.permits)
+    }
+
+    pub(super) fn permits_mut(&mut self) -> Permits<'_, &mut permits::State> {
+        wire!(permits, self, &mut self.permits)
     }
 
     pub(super) fn bandwidth(&self) -> Bandwidth<'_> {

@@ -29,7 +29,7 @@ pub enum Cause {
 
 impl Cause {
     /// Whether it rests on an operator's confirmation, or disputes one.
-    pub(super) fn is_forced(self) -> bool {
+    pub(crate) fn is_forced(self) -> bool {
         !matches!(self, Self::Found | Self::Migrated | Self::Observed)
     }
 }
@@ -48,6 +48,30 @@ pub struct Facts {
     pub is_removed: bool,
     /// The operator's standing confirmation that a held VM may start if nobody answers.
     pub starts_without_peers: bool,
+    /// Whether the driver reports the facts below, and follows a takeover with [`crate::Node::recovery_progress`].
+    /// The node then converts to the rules with permits, for good, once all hosts support them.
+    pub converts: bool,
+    /// The VMs whose start the gate refuses. Remove a VM before the gate may allow it, and add it afterwards.
+    pub closed: BTreeSet<VmId>,
+    /// The VMs that the gate durably holds after a boot, without a [`Probe`](super::Probe). Change it in the same order.
+    pub held: BTreeSet<VmId>,
+    /// The VMs whose start has passed the gate, and may not be in the hypervisor's list yet. Read it after `closed`.
+    pub starting: BTreeSet<VmId>,
+    /// Whether a manager fences this site's unreachable hosts before it starts their VMs on this one.
+    pub trusts_site_fencing: bool,
+    /// For models: whether to record the steps for [`crate::Node::take_ownership_steps`].
+    #[doc(hidden)]
+    pub is_traced: bool,
+}
+
+/// A start that something other than Lifeboat has begun on this host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum StartKind {
+    /// The VM boots from its disks.
+    Cold,
+    /// libvirt migrates the running guest here. The hook must tell that from a migration of Lifeboat, which needs no request.
+    Incoming,
 }
 
 /// VMs whose records may be incomplete, because of an older release or a lost journal.
@@ -85,6 +109,10 @@ pub enum Fence {
     Conflict(Vec<String>),
     /// A migration has handed it over to this host, whose disks may be newer.
     HandedOver(String),
+    /// It is being handed over to this host, or from it.
+    Migrating(String),
+    /// This host has its newest disks.
+    Away(String),
 }
 
 /// Something that the driver must do. It is listed until it has been done.
@@ -170,6 +198,8 @@ pub enum Progress {
     Owned,
     /// The recovery has ended without the VM.
     Refused(Refusal),
+    /// Check that the VM's disks here have all that this host has written, and call [`crate::Node::disks_compared`].
+    CompareDisks(String),
 }
 
 /// Why ownership was not changed. Hosts are given by name.
@@ -198,6 +228,12 @@ pub enum Refusal {
     NotFenced,
     /// The VM does not have several owners, or this host is none of them.
     NoConflict,
+    /// This unreachable host could recover the VM, and has never heard of the host that is to get it.
+    Unacknowledged(String),
+    /// The disks here are older than those of this host.
+    Outdated(String),
+    /// The VM's [`Fence`] says why.
+    Fenced,
 }
 
 /// A VM's ownership, as this host knows it. Hosts are given by name.

@@ -4,68 +4,57 @@
 //! owned a VM, the daemon would let it start too. Anything else is left to the daemon.
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
-use core::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Ownership, State,
-    frame::{self, Frame, Presence, Question},
-    record::{Record, Stamp},
+use crate::{
+    compat::ownership::probe as released,
+    ids::{NodeId, VmId},
+    permits::probe as permits,
 };
-use crate::ids::{Incarnation, VmId, fnv1a};
 
 /// Whom to ask about one VM, and what they must answer. A driver stores it for the next boot.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Probe {
     digest: u64,
     awaited: BTreeSet<String>,
-}
-
-fn digest(record: &Record) -> u64 {
-    fnv1a(&frame::encode(record))
-}
-
-/// No daemon has incarnation 0.
-fn id(nonce: u64) -> Stamp {
-    Stamp(Incarnation(0), nonce)
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    has_permits: bool,
 }
 
 impl Probe {
+    pub(crate) fn released(digest: u64, awaited: Vec<String>) -> Self {
+        Self { digest, awaited: awaited.into_iter().collect(), has_permits: false }
+    }
+
+    pub(crate) fn with_permits(digest: u64, awaited: Vec<String>) -> Self {
+        Self { has_permits: true, ..Self::released(digest, awaited) }
+    }
+
     /// The names of the hosts that have yet to agree. The VM may start once there is none.
     pub fn awaited(&self) -> &BTreeSet<String> {
         &self.awaited
     }
 
-    /// The message for each of them. `nonce` is random.
+    /// [`Self::message`] for a node without [`Facts::converts`](super::Facts::converts).
     pub fn question(vm: VmId, nonce: u64) -> Vec<u8> {
-        frame::encode(&Frame::Questions(
-            [Question { id: id(nonce), vm, record: Record::default() }].into(),
-        ))
+        released::question(vm, nonce)
+    }
+
+    /// The message for each awaited host. `nonce` is random.
+    pub fn message(&self, vm: VmId, nonce: u64) -> Vec<u8> {
+        if self.has_permits { permits::question(vm, nonce) } else { released::question(vm, nonce) }
     }
 
     /// Takes any message of a host. Returns false if the host disagrees, so that waiting is useless.
     pub fn receive(&mut self, from: &str, nonce: u64, bytes: &[u8]) -> bool {
-        let Ok(Frame::Answers(all)) = frame::decode(bytes) else { return true };
-        let Some(answer) = all.iter().find(|answer| answer.id == id(nonce)) else { return true };
-        let is_idle = matches!(answer.presence, Presence::Inactive | Presence::Reaches(_));
-        let agrees = is_idle && digest(&answer.record) == self.digest;
-        if agrees {
+        let agrees = match self.has_permits {
+            true => permits::agrees(self.digest, NodeId::of(from), nonce, bytes),
+            false => released::agrees(self.digest, nonce, bytes),
+        };
+        if agrees == Some(true) {
             self.awaited.remove(from);
         }
-        agrees
-    }
-}
-
-impl<S: Deref<Target = State>> Ownership<'_, S> {
-    /// `None` unless this host is the VM's undisputed owner.
-    pub(crate) fn probe(&self, vm: VmId) -> Option<Probe> {
-        let record = self.record(vm);
-        let is_plain = record.is_owner(self.local.me)
-            && self.is_current(vm)
-            && self.handover(vm).is_none()
-            && !self.is_exposed(vm);
-        let awaited = || self.host_names(vm, self.awaited(vm)).into_iter().collect();
-        is_plain.then(|| Probe { digest: digest(record), awaited: awaited() })
+        agrees != Some(false)
     }
 }

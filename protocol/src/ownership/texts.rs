@@ -12,7 +12,7 @@ use crate::{
     texts::list,
 };
 
-pub(super) fn alarm(vm: VmId, text: String, fx: &mut Effects) {
+pub(crate) fn alarm(vm: VmId, text: String, fx: &mut Effects) {
     fx.out(Output::Notice(Notice {
         kind: NoticeKind::Alarm,
         vm: Some(vm),
@@ -21,11 +21,15 @@ pub(super) fn alarm(vm: VmId, text: String, fx: &mut Effects) {
     }));
 }
 
-pub(super) fn taken_by_older(vm: &str) -> String {
+pub(crate) fn taken_by_older(vm: &str) -> String {
     Code::VmConflict.tag(format_args!(
         "{vm} was recovered on a host of an older release while this host had power; stop one of the two, and \
          undefine it"
     ))
+}
+
+pub(crate) fn not_taken_over(vm: &str, why: &Refusal) -> String {
+    Code::VmFenced.tag(format_args!("{vm} is not taken over: {why}"))
 }
 
 /// A VM's name as the last argument of a command that is safe to paste into a shell.
@@ -42,7 +46,7 @@ impl Fence {
     pub fn code(&self) -> Code {
         match self {
             Self::Held(_) | Self::Removed => Code::VmHeld,
-            Self::Recovering(_) | Self::Displaced | Self::Elsewhere(_) | Self::HandedOver(_) => {
+            Self::Recovering(_) | Self::Displaced | Self::Elsewhere(_) | Self::HandedOver(_) | Self::Migrating(_) | Self::Away(_) => {
                 Code::VmFenced
             }
             Self::Conflict(_) => Code::VmConflict,
@@ -88,6 +92,14 @@ impl Fence {
             Self::HandedOver(host) => (
                 format!("{vm} must not start here, because it was handed over to {host}"),
                 format!("start it there, or see `lifeboat status` if {host} is lost"),
+            ),
+            Self::Migrating(host) => (
+                format!("{vm} must not start here, because it is migrating between this host and {host}"),
+                "wait for that to end; `lifeboat status` shows it".into(),
+            ),
+            Self::Away(host) => (
+                format!("{vm} must not start here, because {host} has it, with newer disks"),
+                format!("use it there, or bring it back with `lifeboat restore`; if {host} is lost, run `lifeboat recover`"),
             ),
             Self::Conflict(hosts) => (
                 format!("{vm} has instances on {}, and their data may differ", list::all(hosts)),
@@ -144,6 +156,15 @@ impl fmt::Display for Refusal {
             ),
             Self::NotHere => f.write_str("it is not defined on that host; see `lifeboat owners`"),
             Self::NotFenced => f.write_str("it is neither held nor fenced on this host"),
+            Self::Unacknowledged(host) => write!(
+                f,
+                "{host} could recover it, is unreachable, and has never heard of the new host; choose another \
+                 destination, restore the link, or `lifeboat remove` {host}"
+            ),
+            Self::Outdated(host) => {
+                write!(f, "its disks here are older than those on {host}; start it there, or copy them first")
+            }
+            Self::Fenced => f.write_str("it is held or fenced on this host; see `lifeboat owners`"),
             Self::NoConflict => {
                 f.write_str("that host is not one of several owners; see `lifeboat owners`")
             }

@@ -43,6 +43,7 @@ texts! {
          `virsh destroy` one instance now, or if one host is lost, name it to \
          `lifeboat cancel --declare-dead` on the other",
     Claimed { node: &'a str } => "{node} also runs it, so `virsh destroy` one instance",
+    AwaitsPermit { source: &'a str } => "this host has not got its permit from {source}",
     AwaitsRepeatedCommit { source: &'a str } =>
         "this daemon restarted and is waiting for {source} to repeat its commit",
     NoCopyThere { to: &'a str } [CopyLost] =>
@@ -87,9 +88,10 @@ texts! {
     BootFailed { reason: &'a str } [ResumeFailed] =>
         "it has not booted: {reason}; correct that, and it boots by itself",
     Declined { reason: &'a str } => "the destination could not start it: {reason}",
+    TakenBack => "the destination is lost, or has lost its copy",
     NotDefinedAgain { to: &'a str, reason: &'a str } [ResumeFailed] =>
-        "{to} could not start it ({reason}), and it is not defined on its source again yet; the \
-         log of that host's daemon says why",
+        "it is coming back from {to} ({reason}); if it is not defined on its source soon, see the \
+         log of that host's daemon",
     OrphanedCopy { to: &'a str } [OrphanedCopy] =>
         "it is not running here, and {to} has a complete paused copy from before this daemon \
          restarted; `virsh destroy` that copy and boot the VM here, or, only if this host lost \

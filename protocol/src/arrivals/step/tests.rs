@@ -21,7 +21,7 @@ fn restored(state: RunState) -> Arrival {
 
 fn sees(arrival: &mut Arrival, milliseconds: u64, copy: Copy) {
     let mut fx = Effects::default();
-    arrival.looked(at(milliseconds), copy, &Config::default(), &mut fx);
+    arrival.looked(at(milliseconds), copy, true, &Config::default(), &mut fx);
     if arrival.is_ready() {
         arrival.run(at(milliseconds), &mut fx);
     }

@@ -12,6 +12,7 @@ mod sweep;
 mod terminal;
 mod verify;
 mod walk;
+mod walks;
 mod warm;
 
 use std::process::ExitCode;
@@ -45,6 +46,10 @@ enum Command {
     ///
     /// Exit: 0 no violation, 1 a safety violation, 2 a liveness violation, 101 a panic.
     Sweep(sweep::Options),
+    /// Run random faults and commands against the ownership rules, and check each step against their specification.
+    ///
+    /// Exit: 0 no failure, 1 a safety failure or a panic, 2 a VM did not run again after all faults had ended.
+    Walks(walks::Options),
     /// Run every seed of a list, and compare the results with its known failures.
     ///
     /// Exit: 0 every seed ran and ended as listed, 1 otherwise.
@@ -84,6 +89,7 @@ fn main() -> ExitCode {
         Command::Bench(options) => bench::bench(&options),
         Command::World(options) => bench::world(&options),
         Command::Sweep(options) => sweep::sweep(&options),
+        Command::Walks(options) => walks::walks(&options),
         Command::Verify(options) => verify::verify(&options),
         Command::Replay(options) => sweep::replay(&options),
         Command::Shrink(options) => sweep::shrink(&options),

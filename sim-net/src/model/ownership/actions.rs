@@ -153,9 +153,10 @@ impl World {
         // libvirt forgets why a domain is shut off.
         one.domain = one.domain.filter(|it| *it != Copy::Incoming).map(|_| Copy::ShutOff);
         self.break_migration_of(host);
+        self.note_power_cut(host);
     }
 
-    fn evacuate(&mut self, to: Name, consent: Consent) -> Option<()> {
+    pub(super) fn evacuate(&mut self, to: Name, consent: Consent) -> Option<()> {
         let from = self.members().find(|it| self[*it].runs() && it.site() != to.site())?;
         require(self[from].daemon.is_some() && !self[to].is_removed)?;
         self.cancel_evacuations();
@@ -253,7 +254,7 @@ impl World {
         Some(())
     }
 
-    fn accepted(&mut self, host: Name, result: Result<(), Refusal>) -> Option<()> {
+    pub(super) fn accepted(&mut self, host: Name, result: Result<(), Refusal>) -> Option<()> {
         self.post(host, Event::Drive);
         result.inspect_err(|why| self.log(|_| format!("  {host:?} refuses: {why:?}"))).ok()
     }
@@ -318,6 +319,6 @@ impl World {
     }
 }
 
-fn require(condition: bool) -> Option<()> {
+pub(super) fn require(condition: bool) -> Option<()> {
     condition.then_some(())
 }

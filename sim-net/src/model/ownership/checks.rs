@@ -27,6 +27,10 @@ pub enum Rule {
     NoNeedlessHold,
     /// After healing, a recoverable VM runs once and is protected.
     RunsAgain,
+    /// No guest starts from outdated disks while all confirmations are true, unless an operator has taken it over.
+    NoOutdatedStart,
+    /// Each step of a node is an action of the specification.
+    FollowsSpecification,
 }
 
 impl Rule {
@@ -39,6 +43,8 @@ impl Rule {
             Self::BothAlarm => "two instances raise the alarm on both hosts",
             Self::TruthfulReport => "a recovery is never reported as an arrival",
             Self::NoNeedlessHold => "an unrecoverable VM is never held",
+            Self::NoOutdatedStart => "no guest starts from outdated disks",
+            Self::FollowsSpecification => "each step is an action of the specification",
             Self::RunsAgain => "after healing, a recoverable VM runs once and is protected",
         }
     }
@@ -61,6 +67,14 @@ pub(super) enum Mark {
     RanTwice,
     Resolved,
     Healed,
+    Joined,
+    MovedCold,
+    FailedOver,
+    StartRefused,
+    DeclaredDead,
+    Converted,
+    Misled,
+    Unrecoverable,
 }
 
 impl Mark {
@@ -80,6 +94,14 @@ impl Mark {
             Self::RanTwice => "ownership: ran twice after a wrong confirmation",
             Self::Resolved => "ownership: conflict resolved",
             Self::Healed => "ownership: ran once after healing",
+            Self::Joined => "ownership: host joined",
+            Self::MovedCold => "ownership: moved cold by a manager",
+            Self::FailedOver => "ownership: failed over by a manager",
+            Self::StartRefused => "ownership: start of another copy refused",
+            Self::DeclaredDead => "ownership: host declared dead",
+            Self::Converted => "ownership: released records converted",
+            Self::Misled => "ownership: a confirmation was false",
+            Self::Unrecoverable => "ownership: no copy was left to heal",
         }
     }
 }
@@ -144,10 +166,14 @@ impl World {
             self.audit.writes += 1;
             let write = self.audit.writes;
             self[host].disk.insert(write);
+            self.note_write(host);
         }
     }
 
     pub(super) fn check_start(&mut self, host: Name) {
+        if self.strict.is_some() {
+            return self.check_strict_start(host);
+        }
         match self.others(host).find(|other| self[*other].runs()) {
             Some(_) if self.audit.is_misled => self.audit.mark(Mark::RanTwice),
             Some(other) => self.fail(Rule::OneInstance, format!("{host:?} beside {other:?}")),
@@ -177,7 +203,7 @@ impl World {
     }
 
     pub(super) fn check_hold(&mut self, host: Name) {
-        if self.setup.standbys == 0 {
+        if self.setup.standbys == 0 && self.strict.is_none() {
             self.fail(Rule::NoNeedlessHold, format!("{host:?} refuses the start"));
         }
     }

@@ -23,8 +23,9 @@ impl World {
         (self[host].has_power, self[host].boot) = (true, boot);
         if self[host].is_shut_off() && self[host].autostarts && !self.start_through_hook(host) {
             let Some(probe) = self[host].gate.probe.clone() else { return };
+            self.note_probe(host);
             for awaited in probe.awaited() {
-                self.send(host, Name::parse(awaited), Probe::question(VM, boot));
+                self.send(host, Name::parse(awaited), probe.message(VM, boot));
             }
             self.continue_probe(host, probe);
         }
@@ -56,6 +57,7 @@ impl World {
     fn continue_probe(&mut self, host: Name, probe: Probe) {
         if probe.awaited().is_empty() {
             self.audit.mark(Mark::Probed);
+            self.note_probed(host);
             self.run_guest(host);
         } else {
             self[host].probing = Some(probe);
@@ -64,13 +66,18 @@ impl World {
 
     /// A removed host lists only itself.
     pub(super) fn directory(&self, host: Name) -> Directory {
-        let listed = if self[host].is_removed { vec![host] } else { self.members().collect() };
+        let listed = match () {
+            () if self[host].is_removed => vec![host],
+            () if self.strict.is_some() => self[host].strict.members().collect(),
+            () => self.members().collect(),
+        };
         let nodes: Vec<_> = listed.iter().map(|it| (it.text().into(), it.site().into())).collect();
         Directory::new(&nodes, &[]).expect("the names differ")
     }
 
     pub(super) fn start_daemon(&mut self, host: Name) {
         self[host].probing = None;
+        self.note_daemon_stopped(host);
         let mut journal: Vec<_> = (*self[host].journal).clone().into_iter().collect();
         if self[host].is_damaged {
             journal.retain(|(key, _)| !(is_ownership(key) && self.has(Planted::DamageSkipped)));
@@ -88,22 +95,25 @@ impl World {
 
     pub(super) fn stop_daemon(&mut self, host: Name) {
         self.drop_events(host);
+        self.note_daemon_stopped(host);
         let one = &mut self[host];
         (one.daemon, one.recovering, one.has_alarmed) = (None, None, false);
         one.has_delivered = false;
         self.break_transfer_of(host);
     }
 
-    fn report_facts(&mut self, host: Name) {
+    pub(super) fn report_facts(&mut self, host: Name) {
         let (mut facts, now) = (Facts::default(), self.now);
         (facts.boot, facts.is_removed) = (self[host].boot, self[host].is_removed);
         facts.gated.extend(self[host].gate.is_guarded.then_some(VM));
+        self.add_strict_facts(host, &mut facts);
         self.call(host, |node| node.track_owners(now, facts));
     }
 
     /// Does one thing that is due, so that a fault can strike before the next.
     pub(super) fn drive(&mut self, host: Name) {
         let has_acted = self.store_gate(host)
+            || self.continue_start(host)
             || self.do_duty(host)
             || self.continue_recovery(host)
             || self.replay_start(host)
@@ -116,6 +126,9 @@ impl World {
     }
 
     pub(super) fn store_gate(&mut self, host: Name) -> bool {
+        if self.strict.is_some() {
+            return self.write_gate(host);
+        }
         let Some(node) = self[host].daemon.as_deref() else { return false };
         let Some(mut fences) = node.fences(self.now) else { return false };
         let (is_guarded, probe) = (node.guarded_vms().contains(&VM), node.probe(VM));
@@ -196,11 +209,17 @@ impl World {
     }
 
     fn replay_start(&mut self, host: Name) -> bool {
+        if self.strict.is_some() && self[host].domain.is_none() {
+            self[host].gate.is_wanted = false;
+        }
         let one = &self[host];
         let starts = one.gate.is_wanted
             && one.is_shut_off()
             && (one.asks(|node| node.may_start(self.now, VM)) || self.replays_wrongly(host));
-        if starts {
+        if starts && self.strict.is_some() {
+            self.audit.mark(Mark::Replayed);
+            return self.start_through_hook(host);
+        } else if starts {
             self.audit.mark(Mark::Replayed);
             self.run_guest(host);
         }
@@ -228,6 +247,7 @@ impl World {
         let (one, now) = (&self[source], self.now);
         let is_current = (one.runs() || one.is_shut_off())
             && !one.is_migrating()
+            && !self.is_moved_by_virsh(source)
             && !self.is_list_due(source)
             && one.misreported.is_none()
             && one.asks(|node| node.has_current_copy(VM));

@@ -47,7 +47,7 @@ impl World {
         }
     }
 
-    fn running(&self) -> Vec<Name> {
+    pub(super) fn running(&self) -> Vec<Name> {
         self.members().filter(|host| self[*host].runs()).collect()
     }
 
@@ -55,7 +55,7 @@ impl World {
         self.members().any(|it| self[it].replica.is_some() || self[it].owners().contains(&it))
     }
 
-    fn is_healthy(&self) -> bool {
+    pub(super) fn is_healthy(&self) -> bool {
         let [owner] = self.running()[..] else { return false };
         let is_protected = |standby: Name| {
             let source = self[standby].replica.as_ref().map(|(source, _)| *source);

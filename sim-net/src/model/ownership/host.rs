@@ -116,6 +116,7 @@ pub(super) struct Host {
     pub(super) refuses_boots: bool,
     /// Whether this daemon has raised `vm-conflict`.
     pub(super) has_alarmed: bool,
+    pub(super) strict: super::strict::Host,
     /// Set by an injected bug: the node is told this instead of `domain`.
     pub(super) misreported: Option<Option<Copy>>,
 }

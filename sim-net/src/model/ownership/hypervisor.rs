@@ -75,12 +75,13 @@ impl World {
             cpu_free_permille: 900,
             ..HostSample::default()
         };
+        self.note_listed(host);
         self.input(host, Input::Vms(state.map(describe).into_iter().collect()));
         self.input(host, Input::Host(sample));
     }
 
     pub(super) fn look(&mut self, host: Name) {
-        let outgoing = self.migration.is_some_and(|job| job.from == host);
+        let outgoing = self.migration.is_some_and(|job| job.from == host) || self.is_moved_by_virsh(host);
         let copy = match self[host].domain.unwrap_or(Copy::Absent) {
             Copy::ShutOff if outgoing => Copy::Switching,
             Copy::ShutOff if self[host].has_delivered => Copy::MovedAway,
@@ -203,7 +204,7 @@ impl World {
     fn begin(&mut self, id: MoveId, from: Name, to: Name, is_transfer: bool) {
         let is_ready = self[to].prepared == Some(id) && self[to].domain.is_none();
         let can_go = if is_transfer { self[from].is_shut_off() } else { self[from].runs() };
-        if !is_ready || !can_go || self.migration.is_some() {
+        if !is_ready || !can_go || self.migration.is_some() || self.is_moved_by_virsh(from) {
             return self.tell_source(id, DepartureEvent::Begun(Err("it cannot start".into())));
         }
         self.migration = Some(Migration { id, from, to, is_transfer });

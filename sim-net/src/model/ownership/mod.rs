@@ -2,7 +2,7 @@
 //! commands.
 //!
 //! [`run`] searches short sequences exhaustively, with a fault between any two steps. [`walk()`] follows a long random
-//! one. Both check every [`Rule`].
+//! one. Both check every [`Rule`] of release 0.2.0. [`strict_walk()`] checks the rules with permits.
 
 mod actions;
 mod checks;
@@ -14,10 +14,12 @@ mod hypervisor;
 mod network;
 mod planted;
 mod scripts;
+mod strict;
 mod walk;
 mod world;
 
 pub use checks::Rule;
 pub use exhaustive::{names, run};
 pub use planted::Planted;
+pub use strict::walk as strict_walk;
 pub use walk::{Walk, walk, walk_with};

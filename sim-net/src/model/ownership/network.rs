@@ -7,7 +7,7 @@ use crate::{model::handover::mark, random::mix};
 
 /// Whether a message or a journal key is about ownership.
 pub(super) fn is_ownership(bytes: &[u8]) -> bool {
-    bytes.first() == Some(&0xf5)
+    matches!(bytes.first(), Some(0xf5 | 0xf7))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

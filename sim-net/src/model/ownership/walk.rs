@@ -55,16 +55,21 @@ pub fn walk_with(seed: u64, is_traced: bool, restarts: u64) -> Walk {
         shares_disks: random.permille(250),
     };
     let mut world = World::new(setup, None);
-    let began = world.now;
     world.trace = is_traced.then(|| vec![format!("{setup:?}")]);
-    let has_panicked =
-        catch_unwind(AssertUnwindSafe(|| wander(&mut world, &mut random, vary))).is_err();
-    Walk {
-        broken: world.audit.broken().cloned(),
-        has_panicked,
-        elapsed: world.now.since(began),
-        marks: world.audit.marks().iter().map(|mark| mark.text()).collect(),
-        trace: world.trace.unwrap_or_default(),
+    Walk::of(world, |world| wander(world, &mut random, vary))
+}
+
+impl Walk {
+    pub(super) fn of(mut world: World, wander: impl FnOnce(&mut World)) -> Self {
+        let began = world.now;
+        let has_panicked = catch_unwind(AssertUnwindSafe(|| wander(&mut world))).is_err();
+        Self {
+            broken: world.audit.broken().cloned(),
+            has_panicked,
+            elapsed: world.now.since(began),
+            marks: world.audit.marks().iter().map(|mark| mark.text()).collect(),
+            trace: world.trace.unwrap_or_default(),
+        }
     }
 }
 

@@ -27,6 +27,7 @@ use super::{
     hypervisor::Migration,
     network::{Delivery, Network, is_ownership},
     planted::Planted,
+    strict::Strict,
 };
 
 const TICK: Duration = Duration::from_millis(500);
@@ -64,6 +65,8 @@ pub(super) struct World {
     pub(super) network: Network,
     pub(super) migration: Option<Migration>,
     pub(super) audit: Audit,
+    /// `None` in a world of the released rules.
+    pub(super) strict: Option<Box<Strict>>,
     /// The id of the last evacuation.
     pub(super) evacuations: u64,
     hosts: Vec<Host>,
@@ -95,6 +98,12 @@ impl IndexMut<Name> for World {
 impl World {
     /// The VM runs on a1, and its standby hosts have had a round.
     pub(super) fn new(setup: Setup, planted: Option<Planted>) -> Self {
+        let mut world = Self::without_power(setup, planted);
+        world.begin_running();
+        world
+    }
+
+    pub(super) fn without_power(setup: Setup, planted: Option<Planted>) -> Self {
         let now = Instant(1_000_000_000_000);
         let mut world = Self {
             setup,
@@ -103,6 +112,7 @@ impl World {
             network: Network::default(),
             migration: None,
             audit: Audit::default(),
+            strict: None,
             evacuations: 0,
             hosts: vec![Host::default(); setup.hosts],
             queue: VecDeque::new(),
@@ -115,9 +125,12 @@ impl World {
             trace: None,
         };
         (world[Name::A1].domain, world[Name::A1].autostarts) = (Some(Copy::ShutOff), true);
-        world.names().for_each(|host| world.boot(host));
-        world.settle();
         world
+    }
+
+    pub(super) fn begin_running(&mut self) {
+        Vec::from_iter(self.members()).into_iter().for_each(|host| self.boot(host));
+        self.settle();
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = Name> + use<> {
@@ -129,7 +142,7 @@ impl World {
     }
 
     pub(super) fn members(&self) -> impl Iterator<Item = Name> {
-        self.names().filter(|host| !self[*host].is_removed)
+        self.names().filter(|host| !self[*host].is_removed && !self[*host].strict.is_outside)
     }
 
     pub(super) fn reaches(&self, one: Name, other: Name) -> bool {
@@ -166,8 +179,9 @@ impl World {
 
     fn are_losses_noticed(&self) -> bool {
         let overlooks = |host: Name, peer: &NodeView| {
+            let other = Name::parse(&peer.name);
             matches!(peer.liveness, Liveness::Alive | Liveness::Suspected)
-                && !self.reaches(host, Name::parse(&peer.name))
+                && (!self.reaches(host, other) || self[other].strict.is_daemon_stopped)
         };
         !self.members().any(|host| {
             self[host].asks(|node| node.nodes_view(self.now).iter().any(|it| overlooks(host, it)))
@@ -197,8 +211,9 @@ impl World {
         (self.now, self.events_since_tick) = (self.now + TICK, 0);
         self.network.tick();
         let now = self.now;
+        self.tick_strict();
         for host in self.names() {
-            if self[host].has_power && self[host].daemon.is_none() {
+            if self[host].has_power && self[host].daemon.is_none() && !self[host].strict.is_daemon_stopped {
                 self.start_daemon(host);
             }
             self.call(host, |node| {
@@ -267,6 +282,8 @@ impl World {
                 None => journal.remove(&key),
             };
         }
+        self[host].strict.durable = sequence;
+        self.check_steps(host);
         self.input(host, Input::Durable(sequence));
     }
 
@@ -290,7 +307,10 @@ impl World {
         let node = Arc::make_mut(self[host].daemon.as_mut()?);
         let result = call(node);
         let orders = Vec::from_iter(std::iter::from_fn(|| node.poll_power_order()));
-        for output in std::iter::from_fn(|| node.poll_output()).collect::<Vec<_>>() {
+        let outputs = Vec::from_iter(std::iter::from_fn(|| node.poll_output()));
+        let steps = node.take_ownership_steps();
+        self.take_steps(host, steps);
+        for output in outputs {
             match output {
                 Output::Send { to, bytes } => self.send(host, Name::of(to), bytes),
                 Output::Broadcast(bytes) => {

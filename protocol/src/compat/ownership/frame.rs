@@ -92,7 +92,7 @@ pub(crate) fn is_ownership(bytes: &[u8]) -> bool {
 ///
 /// # Errors
 /// [`DecodeError`] if it is damaged, or of a newer release.
-pub fn check_record(key: &[u8], value: &[u8]) -> Result<(), DecodeError> {
+pub(crate) fn check_record(key: &[u8], value: &[u8]) -> Result<(), DecodeError> {
     match is_ownership(key) {
         true => decode::<VmId>(key).and_then(|_| Stored::decode(value)).map(drop),
         false => Ok(()),

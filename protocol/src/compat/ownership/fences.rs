@@ -18,7 +18,7 @@ use crate::{
 
 /// How long a new daemon waits for hosts that it has not heard of, before it starts a VM.
 const LISTENS_FOR: Duration = Duration::from_secs(5);
-/// How long a VM is held with [`super::Facts::starts_without_peers`].
+/// How long a VM is held with [`crate::ownership::Facts::starts_without_peers`].
 const GIVES_UP_AFTER: Duration = Duration::from_secs(30);
 
 impl<S: Deref<Target = State>> Ownership<'_, S> {

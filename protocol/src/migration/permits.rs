@@ -1,0 +1,85 @@
+//! Tells [`crate::permits`] about the open migrations, and waits for it where they need a permit.
+
+use alloc::collections::BTreeMap;
+use core::ops::Deref;
+
+use super::{Migrations, State};
+use crate::{
+    arrivals::{self, Arrival},
+    departures::{self, Departure, step::Ended},
+    effects::Effects,
+    ids::VmId,
+    permits::{Leg, Stage},
+    time::{Instant, milliseconds},
+    vm::RunState,
+};
+
+impl<S: Deref<Target = State>> Migrations<'_, S> {
+    pub(crate) fn legs(&self) -> BTreeMap<VmId, Leg> {
+        let outgoing = self.state.departures.all().filter_map(|one| self.outgoing_leg(one));
+        let incoming = self.state.arrivals.all().map(|one| self.incoming_leg(one));
+        outgoing.chain(incoming).map(|leg| (leg.id.vm, leg)).collect()
+    }
+
+    fn outgoing_leg(&self, one: &Departure) -> Option<Leg> {
+        let stage = match one.phase {
+            departures::Phase::Reading => return None,
+            // What went ahead may still execute.
+            departures::Phase::Kept { .. } if !one.ahead && !one.has_half => return None,
+            _ if self.state.returns.reason(one.id).is_some() => Stage::Returning,
+            departures::Phase::Gone { .. } if one.lost_there => Stage::Lost,
+            departures::Phase::Gone { .. } => Stage::Gone,
+            _ => Stage::Sending,
+        };
+        let is_live = one.vm.state != RunState::ShutOff;
+        Some(Leg { id: one.id, peer: one.to, stage, is_live, is_post_copy: one.is_post_copy() })
+    }
+
+    fn incoming_leg(&self, one: &Arrival) -> Leg {
+        let is_defined = self.host.vms().contains_key(&one.id.vm);
+        let stage = match one.phase {
+            arrivals::Phase::Discarding { .. } => Stage::Void,
+            // An administrator may have started it while no daemon watched.
+            _ if one.is_declined && one.restored => Stage::Void,
+            _ if one.is_declined => Stage::Declined,
+            _ if one.withheld || one.lost && !is_defined => Stage::Void,
+            arrivals::Phase::Preparing | arrivals::Phase::Expected if !one.lost => Stage::Receiving,
+            _ if one.committed => Stage::Ready,
+            _ => Stage::Complete { may_be_stale: one.may_be_stale() },
+        };
+        let is_live = one.vm.state != RunState::ShutOff;
+        Leg { id: one.id, peer: one.id.source, stage, is_live, is_post_copy: one.vm.policy.post_copy }
+    }
+
+    /// Whether the copy here is the VM's current one.
+    pub(super) fn is_current(&self, vm: VmId) -> bool {
+        self.ownership.is_current(vm) && self.permits.is_current(vm)
+    }
+
+    /// Whether the copy here is only what the VM has left behind.
+    pub(super) fn is_left_over(&self, vm: VmId) -> bool {
+        self.ownership.is_left_over(vm) || self.permits.is_left_over(vm)
+    }
+
+    /// Identifies this boot of the host, if it keeps ownership records.
+    pub(super) fn boot(&self) -> Option<u64> {
+        self.ownership.boot().or(self.permits.boot())
+    }
+}
+
+impl Migrations<'_, &mut State> {
+    /// Completes a departure that its destination has confirmed, once the permit has followed. Returns whether it has.
+    pub(super) fn close_if_handed_over(&mut self, now: Instant, vm: VmId, fx: &mut Effects) -> bool {
+        let confirmed = self.state.departures.get(vm).and_then(|one| one.confirmed);
+        let Some((downtime_ms, ago_ms, at)) = confirmed.filter(|_| self.permits.has_handed_over(vm)) else {
+            return false;
+        };
+        let ago_ms = ago_ms.saturating_add(milliseconds(now.since(at)));
+        let ended = self.state.departures.get_mut(vm).map(|one| {
+            one.confirmed = None;
+            one.settled(downtime_ms, ago_ms, fx)
+        });
+        self.departure_ended(now, vm, ended.unwrap_or(Ended::No), fx);
+        self.state.departures.get(vm).is_none()
+    }
+}

@@ -1,0 +1,119 @@
+//! Converts to the rules with permits, runs them, and has the calls that only they know.
+
+use alloc::vec::Vec;
+
+use super::Node;
+use crate::{
+    effects::Effects,
+    ids::{NodeId, VmId},
+    ownership::{Order, Progress, Refusal, StartKind, trace::Step},
+    permits::{self, FIRST_WIRE_VERSION, Permits, frame::check_message},
+    time::Instant,
+    wire::DecodeError,
+};
+
+impl Node {
+    /// Whether this host has converted to the rules with permits. See [`Facts::converts`](crate::ownership::Facts::converts).
+    pub fn has_permits(&self) -> bool {
+        self.permits.is_enabled()
+    }
+
+    /// Asks for the permit of a VM that something else starts here. Follow it with [`Self::start_progress`].
+    ///
+    /// # Errors
+    /// What forbids it. Nothing has changed then.
+    pub fn request_start(&mut self, now: Instant, vm: VmId, kind: StartKind) -> Result<(), Refusal> {
+        if !self.has_permits() {
+            return if kind == StartKind::Incoming { Ok(()) } else { Err(Refusal::Fenced) };
+        }
+        self.change_permits(now, |permits, _| permits.request_start(now, vm, kind))
+    }
+
+    /// How far that request is. After [`Progress::Owned`], let an incoming guest in, or ask the gate again.
+    pub fn start_progress(&self, vm: VmId, kind: StartKind) -> Progress {
+        if self.has_permits() { self.permits().start_progress(vm, kind) } else { Progress::Owned }
+    }
+
+    /// Answers [`Progress::CompareDisks`].
+    pub fn disks_compared(&mut self, now: Instant, vm: VmId, are_current: bool) {
+        self.change_permits(now, |permits, _| permits.disks_compared(now, vm, are_current));
+    }
+
+    /// For models: the steps since the last call, each with the journal write that makes it count.
+    #[doc(hidden)]
+    pub fn take_ownership_steps(&mut self) -> Vec<(u64, VmId, Step)> {
+        self.permits.take_trace()
+    }
+
+    pub(super) fn change_permits<T>(
+        &mut self,
+        now: Instant,
+        change: impl FnOnce(&mut Permits<'_, &mut permits::State>, &mut Effects) -> T,
+    ) -> T {
+        self.between_reviews(now, |node, fx| change(&mut node.permits_mut(), fx))
+    }
+
+    pub(super) fn receive_permits(&mut self, now: Instant, from: NodeId, bytes: &[u8], fx: &mut Effects) -> Result<(), DecodeError> {
+        if !self.has_permits() {
+            check_message(bytes)?;
+            // Its author answers by the released rules no more.
+            self.convert(fx);
+        }
+        self.review_owners(now, fx);
+        self.permits_mut().receive(now, from, bytes, fx)?;
+        self.review_owners(now, fx);
+        Ok(())
+    }
+
+    pub(super) fn review_permits(&mut self, now: Instant, fx: &mut Effects) {
+        if !self.has_permits() && self.may_be_first_to_convert(now) {
+            self.convert(fx);
+        }
+        if !self.has_permits() {
+            return;
+        }
+        let legs = self.migration().legs();
+        self.permits.set_legs(legs);
+        let orders = self.permits_mut().tick(now, fx);
+        for &(vm, order) in &orders {
+            self.migration_mut().obey(now, vm, order, fx);
+            if matches!(order, Order::AbandonArrival | Order::AbandonDeparture) {
+                self.permits_mut().abandoned(vm, fx);
+            }
+        }
+        if !orders.is_empty() {
+            let legs = self.migration().legs();
+            self.permits.set_legs(legs);
+        }
+    }
+
+    /// The others convert as soon as they hear of it, so it waits for a quiet moment.
+    fn may_be_first_to_convert(&self, now: Instant) -> bool {
+        let mut hosts = self.local.directory.nodes().map(|(host, _)| host);
+        self.can_convert()
+            && hosts.all(|host| host == self.local.me || self.cluster.is_up(now, host))
+            && self.requests.evacuations().all().all(|it| !self.goes_on(it.record.id))
+            && !self.ownership().is_changing()
+    }
+
+    fn can_convert(&self) -> bool {
+        let mut hosts = self.local.directory.nodes().map(|(host, _)| host);
+        self.permits.facts().converts
+            && self.ownership().is_ready()
+            && hosts.all(|host| self.cluster.wire_version(host) >= Some(FIRST_WIRE_VERSION))
+    }
+
+    /// A takeover by the released rules is not safe beside a host that may have converted unseen.
+    pub(super) fn convert_for_takeover(&mut self, now: Instant) {
+        if !self.has_permits() && self.can_convert() {
+            self.between_reviews(now, Self::convert);
+        }
+    }
+
+    fn convert(&mut self, fx: &mut Effects) {
+        if self.permits.facts().converts && !self.has_permits() {
+            let (journal, records) = self.ownership_mut().convert(fx);
+            self.permits_mut().begin(journal, records, fx);
+        }
+    }
+}

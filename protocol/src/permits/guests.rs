@@ -1,0 +1,256 @@
+//! Follows the hypervisor's list, and deals with a guest that runs without a permit.
+//!
+//! With the libvirt hook, that happens only after libvirt's own migration, or after the hook's own poll. Without the
+//! hook or after a false confirmation, a second instance becomes a conflict.
+
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use core::{ops::Deref, time::Duration};
+
+use super::{
+    Permits, State,
+    migrations::Stage,
+    record::{Fate, Member},
+    rules::{Part, Rules},
+};
+use crate::{
+    effects::Effects,
+    ids::{NodeId, VmId},
+    ownership::{Cause, Duty},
+    time::Instant,
+    vm::{RunState, Vm},
+};
+
+/// How long the source of a migration may still list a guest that has left.
+const LEAVES_WITHIN: Duration = Duration::from_secs(5);
+/// Lists of the hypervisor after which one is certainly newer than an event. The first may have been under way.
+pub(super) const FRESH_AFTER_LISTS: u64 = 2;
+
+/// A VM in the hypervisor's list.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Listed {
+    pub(super) name: String,
+    pub(super) state: RunState,
+    /// It was inactive or absent in the list before, and has not been reviewed since.
+    has_started: bool,
+    /// Since when, and since which list, it is active without a permit.
+    unpermitted: Option<(Instant, u64)>,
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Guests {
+    all: BTreeMap<VmId, Listed>,
+    /// How many lists have come.
+    lists: u64,
+}
+
+impl Guests {
+    pub(super) fn are_listed(&self) -> bool {
+        self.lists > 0
+    }
+
+    pub(super) fn lists(&self) -> u64 {
+        self.lists
+    }
+
+    pub(super) fn vms(&self) -> impl Iterator<Item = VmId> {
+        self.all.keys().copied()
+    }
+}
+
+impl State {
+    /// Takes the hypervisor's list as it is.
+    pub(crate) fn set_vms(&mut self, vms: &[Vm]) {
+        if !self.facts.converts {
+            return;
+        }
+        let Guests { all: mut before, lists } = core::mem::take(&mut self.guests);
+        let all = vms.iter().map(|vm| {
+            let old = before.remove(&vm.id);
+            let is_active = vm.state != RunState::ShutOff;
+            let was_inactive = old.as_ref().is_none_or(|it| it.state == RunState::ShutOff || it.has_started);
+            let unpermitted = old.and_then(|it| it.unpermitted).filter(|_| is_active);
+            let has_started = lists > 0 && was_inactive && is_active && self.is_enabled();
+            (vm.id, Listed { name: vm.name.clone(), state: vm.state, has_started, unpermitted })
+        });
+        self.guests = Guests { all: all.collect(), lists: lists + 1 };
+        self.reviewed_at = None;
+    }
+}
+
+impl<S: Deref<Target = State>> Permits<'_, S> {
+    pub(super) fn listed(&self, vm: VmId) -> Option<&Listed> {
+        self.state.guests.all.get(&vm)
+    }
+
+    pub(super) fn is_active(&self, vm: VmId) -> bool {
+        self.listed(vm).is_some_and(|it| it.state != RunState::ShutOff)
+    }
+
+    /// Whether the guest may execute here. A copy that waits for its commit does not, nor one that has left.
+    pub(crate) fn runs(&self, vm: VmId) -> bool {
+        let state = self.listed(vm).map_or(RunState::ShutOff, |it| it.state);
+        let is_live = match self.state.legs.get(&vm).map(|leg| leg.stage) {
+            Some(Stage::Gone) => false,
+            Some(stage) if stage.is_incoming() => state == RunState::Running,
+            _ => state != RunState::ShutOff,
+        };
+        // The mark of a guest that has migrated away may stay for a moment.
+        let has_left = self.state.legs.get(&vm).is_some_and(|leg| leg.is_live && leg.stage == Stage::Gone);
+        is_live || self.state.facts.starting.contains(&vm) && !has_left
+    }
+
+    /// Whether the VM is defined here, or comes back if its migration is rolled back.
+    pub(super) fn has_copy(&self, vm: VmId) -> bool {
+        self.listed(vm).is_some() || self.state.legs.get(&vm).is_some_and(|leg| !leg.stage.is_incoming())
+    }
+
+    /// The members that have a newest generation, and a copy.
+    pub(super) fn holders(&self, vm: VmId) -> impl Iterator<Item = Member> {
+        let newest = self.record(vm).newest().map(|(member, _)| member);
+        newest.filter(move |it| self.notes(vm).has_copy(*it))
+    }
+
+    /// The other reachable hosts whose inventories list the VM as running.
+    pub(super) fn running_on(&self, now: Instant, vm: VmId) -> impl Iterator<Item = NodeId> {
+        self.inventory.others_running(now, vm).filter(move |host| self.is_up(now, *host))
+    }
+
+    pub(crate) fn duties(&self) -> Vec<(VmId, Duty)> {
+        let vms = self.is_settled().then(|| self.own_vms()).into_iter().flatten();
+        vms.filter_map(|vm| Some((vm, self.duty(vm)?))).collect()
+    }
+
+    fn duty(&self, vm: VmId) -> Option<Duty> {
+        let stored = self.stored(vm)?;
+        if self.is_active(vm) {
+            let is_rejected = stored.rules.own().fate() == Some(Fate::Rejected);
+            return (is_rejected || self.has_stale_guest(vm)).then_some(Duty::Stop);
+        }
+        let is_last_copy = self.listed(vm).is_some() && self.holders(vm).next().is_none();
+        let is_idle = !self.state.legs.contains_key(&vm) && !self.is_taking_over(vm) && !stored.rules.is_busy(false);
+        (stored.is_displaced && is_idle && !is_last_copy).then_some(Duty::Retire)
+    }
+}
+
+impl Permits<'_, &mut State> {
+    /// The driver has undefined a displaced copy.
+    pub(crate) fn retired(&mut self, vm: VmId, fx: &mut Effects) {
+        if self.stored(vm).is_some_and(|it| it.is_displaced) {
+            self.change(vm, fx, |stored| stored.is_displaced = false);
+        }
+    }
+
+    pub(super) fn follow_guest(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        let (is_permitted, lists) = (self.is(vm, Rules::has_permit), self.state.guests.lists);
+        let is_unpermitted = !is_permitted && self.is_active(vm) && self.runs(vm) && self.record(vm).has_generation();
+        let (mut has_started, mut stays) = (false, false);
+        if let Some(listed) = self.state.guests.all.get_mut(&vm) {
+            listed.unpermitted = is_unpermitted.then(|| listed.unpermitted.unwrap_or((now, lists)));
+            has_started = core::mem::take(&mut listed.has_started) && listed.state == RunState::Running;
+            stays = listed.unpermitted.is_some_and(|(since, list)| {
+                now.since(since) >= LEAVES_WITHIN && lists >= list + FRESH_AFTER_LISTS
+            });
+        }
+        if is_permitted {
+            self.check_permit(vm, fx);
+        } else if is_unpermitted {
+            self.adopt_guest(now, vm, has_started, stays, fx);
+        }
+        if self.is(vm, Rules::has_permit) && self.stored(vm).is_some_and(|it| it.is_displaced) && self.record(vm).is_newest(self.me()) {
+            self.change(vm, fx, |stored| stored.is_displaced = false);
+        }
+    }
+
+    /// Deals with generations that should not exist beside this host's permit.
+    fn check_permit(&mut self, vm: VmId, fx: &mut Effects) {
+        let (me, runs) = (self.me(), self.runs(vm));
+        let is_void = |(it, generation): &(Member, super::record::Generation)| {
+            *it != me && matches!(generation.cause, None | Some(Cause::Found))
+        };
+        let void = Vec::from_iter(self.record(vm).newest().filter(is_void).map(|(it, _)| it));
+        match self.record(vm).entry(me).fate() {
+            None if void.is_empty() || !self.is_active(vm) || !runs || self.is(vm, |it| it.part() != Part::None) => {}
+            // A migration that was admitted has failed, or a second definition has begun a record too.
+            None => self.adopt(vm, Cause::Observed, |it| void.contains(&it).then_some(Fate::Moved), fx),
+            // This host had power, so its disks may have writes that the other's lack.
+            Some(Fate::Displaced) if self.listed(vm).is_some() => self.adopt(vm, Cause::Contested, |_| None, fx),
+            Some(_) => _ = self.act(vm, fx, |rules| rules.give_up() | rules.drop_permit(false)),
+        }
+    }
+
+    fn adopt_guest(&mut self, now: Instant, vm: VmId, has_started: bool, stays: bool, fx: &mut Effects) {
+        let Some(stored) = self.stored(vm) else { return };
+        let is_running = self.listed(vm).is_some_and(|it| it.state == RunState::Running);
+        let (fate, source) = (stored.rules.own().fate(), stored.handover.map(|it| it.peer));
+        match stored.rules.part() {
+            Part::Offered { .. } => {}
+            // libvirt can still fail a migration whose guest is paused.
+            Part::Reserved { .. } if !is_running && !stays => {}
+            Part::Reserved { .. } => {
+                let is_own = stored.handover.is_some_and(|it| it.purpose.migration().is_some());
+                let (cause, fate) = if is_own { (Cause::Migrated, Fate::Sent) } else { (Cause::Observed, Fate::Moved) };
+                self.adopt(vm, cause, |it| (Some(it.host) == source).then_some(fate), fx);
+            }
+            Part::None if fate == Some(Fate::Rejected) && !has_started => {}
+            Part::None if stored.rules.is_sole_newest() && (has_started || stays || !self.may_have_left(vm)) => {
+                self.act(vm, fx, |rules| rules.give_up() | rules.keep_running());
+            }
+            Part::None if !has_started && !stays => {}
+            Part::None => {
+                // Only a host without the libvirt hook gets here. It cannot tell a migration from an outdated start.
+                let is_move = |it: Member| {
+                    let had_guest = self.running_on(now, vm).any(|host| host == it.host);
+                    has_started && fate < Some(Fate::Displaced) && (had_guest || self.is_in_own_site(it.host))
+                };
+                let newest = self.record(vm).newest().filter(|(it, _)| *it != self.me());
+                let newest = Vec::from_iter(newest.map(|(it, generation)| {
+                    (it, generation.cause.is_none() || self.is_gone(vm, it) && self.is_member(it.host) || is_move(it))
+                }));
+                let cause = if newest.iter().all(|(_, is_over)| *is_over) { Cause::Observed } else { Cause::Contested };
+                self.adopt(vm, cause, |it| newest.contains(&(it, true)).then_some(Fate::Moved), fx);
+            }
+        }
+    }
+
+    pub(super) fn adopt(&mut self, vm: VmId, cause: Cause, fate: impl Fn(Member) -> Option<Fate>, fx: &mut Effects) {
+        let number = self.number(vm);
+        self.change(vm, fx, |stored| {
+            let rules = &mut stored.rules;
+            if !matches!(rules.part(), Part::Reserved { .. }) {
+                rules.give_up();
+            }
+            if !rules.own().is_seated() {
+                rules.assume_seat(number);
+            }
+            rules.adopt(number, cause, fate);
+            (stored.handover, stored.is_displaced) = (None, false);
+        });
+    }
+
+    /// Keeps this host's note true, if the record names this host.
+    pub(super) fn update_note(&mut self, vm: VmId, fx: &mut Effects) {
+        let (me, Some(stored)) = (self.me(), self.stored(vm)) else { return };
+        let record = stored.rules.record();
+        if !stored.notes.0.contains_key(&me.host) && record.0.keys().all(|it| it.host != me.host) {
+            return;
+        }
+        let is_admitted = record.newest().any(|(it, generation)| it == me && generation.cause.is_none());
+        let is_in_doubt = is_admitted && stored.rules.part() == Part::None;
+        let has_copy = self.has_copy(vm) && stored.recovering.is_none();
+        let has_run = self.is_active(vm) && stored.recovering.is_none() || !record.is_newest(me);
+        let name = self.listed(vm).map(|it| it.name.clone());
+        let is_known = self.own_note(vm).is_some_and(|it| {
+            (it.has_copy, it.is_in_doubt) == (has_copy, is_in_doubt)
+                && !(it.awaits_boot && has_run || it.is_abandoned && has_copy)
+                && name.as_ref().is_none_or(|name| it.name == *name)
+        });
+        if !is_known {
+            self.write_note(vm, fx, |note| {
+                (note.has_copy, note.is_in_doubt) = (has_copy, is_in_doubt);
+                note.awaits_boot &= !has_run;
+                note.is_abandoned &= !has_copy;
+                note.name = name.unwrap_or_else(|| core::mem::take(&mut note.name));
+            });
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! What [`crate::migration`] tells this component, and the questions that it asks.
+//!
+//! A migration moves the data. Only the permit decides when it may begin, when the guest may resume, and when the
+//! source may clean up. While this component is idle, every answer allows the migration.
+
+use alloc::collections::BTreeMap;
+use core::ops::Deref;
+
+use super::{
+    Permits, State,
+    frame::Purpose,
+    ledger::Stored,
+    record::Fate,
+    rules::Part,
+};
+use crate::{
+    effects::Effects,
+    ids::{MoveId, NodeId, VmId},
+    ownership::{Cause, Order, Refusal},
+    time::Instant,
+};
+
+/// This host's end of a migration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Leg {
+    pub(crate) id: MoveId,
+    pub(crate) peer: NodeId,
+    pub(crate) stage: Stage,
+    /// Whether a guest is paused for the handover.
+    pub(crate) is_live: bool,
+    pub(crate) is_post_copy: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Stage {
+    /// At the source, until it is decided.
+    Sending,
+    /// Nothing of the VM can run at the source, and the destination has all of it.
+    Gone,
+    /// The same, but the destination has lost its guest.
+    Lost,
+    /// The same, but the destination gives the VM back.
+    Returning,
+    /// At the destination.
+    Receiving,
+    /// The copy is complete. `may_be_stale`: the source may have resumed its guest since.
+    Complete { may_be_stale: bool },
+    /// The copy is complete, and the source is gone.
+    Ready,
+    /// The copy will not be started: it is lost, or its source has kept the VM or revoked its commit.
+    Void,
+    /// Its boot was refused.
+    Declined,
+}
+
+impl Stage {
+    pub(super) fn is_incoming(self) -> bool {
+        !matches!(self, Self::Sending | Self::Gone | Self::Lost | Self::Returning)
+    }
+}
+
+impl Leg {
+    pub(super) fn purpose(&self) -> Purpose {
+        match self.stage {
+            Stage::Returning | Stage::Declined => Purpose::Return(self.id),
+            _ if self.is_post_copy => Purpose::PostCopy(self.id),
+            _ => Purpose::Migration(self.id),
+        }
+    }
+
+    /// Whether this end is to give the permit to the other.
+    pub(super) fn gives(&self) -> bool {
+        matches!(self.stage, Stage::Sending | Stage::Gone | Stage::Declined)
+    }
+}
+
+impl State {
+    pub(crate) fn set_legs(&mut self, legs: BTreeMap<VmId, Leg>) {
+        self.reviewed_at.take_if(|_| legs != self.legs);
+        self.legs = legs;
+    }
+}
+
+impl<S: Deref<Target = State>> Permits<'_, S> {
+    /// Whether the destination has its seat, so that the migration may begin.
+    ///
+    /// # Errors
+    /// Why it will not get one.
+    pub(crate) fn may_begin(&self, now: Instant, id: MoveId, to: NodeId) -> Result<bool, Refusal> {
+        if !self.is_enabled() {
+            return Ok(true);
+        }
+        let handover = self.stored(id.vm).and_then(|it| Some((it.handover?, &it.rules)));
+        if let Some((handover, rules)) = handover
+            && let Part::Offered { is_acknowledged, .. } = rules.part()
+        {
+            let is_released = match handover.purpose {
+                Purpose::Migration(it) => it == id,
+                Purpose::PostCopy(it) => it == id && !rules.has_permit(),
+                _ => false,
+            };
+            return Ok(is_acknowledged && is_released && self.is_closed(id.vm) && self.is_durable());
+        }
+        match self.unaware_of(id.vm, to, false).filter(|host| !self.is_up(now, *host)) {
+            Some(host) => Err(Refusal::Unacknowledged(self.host_name(id.vm, host))),
+            None => Ok(false),
+        }
+    }
+
+    /// Whether this host durably has the permit, so that the copy of a migration may run or be defined again.
+    pub(crate) fn has_taken(&self, vm: VmId) -> bool {
+        let is_taken = self.stored(vm).is_some_and(|it| {
+            it.rules.has_permit() && it.rules.part() == Part::None && it.recovering.is_none()
+        });
+        !self.is_enabled() || is_taken && self.is_durable()
+    }
+
+    pub(crate) fn has_permit(&self, vm: VmId) -> bool {
+        self.stored(vm).is_some_and(|it| it.rules.has_permit())
+    }
+
+    /// Whether the destination has taken the VM from this host, and will not have to ask it after a boot.
+    pub(crate) fn has_handed_over(&self, vm: VmId) -> bool {
+        let is_known = self.state.offers.get(&vm).is_some_and(|it| it.is_departure_known);
+        !self.is_enabled() || self.is_sent(vm) && (is_known || self.keeps_seat(vm))
+    }
+
+    pub(crate) fn is_sent(&self, vm: VmId) -> bool {
+        self.record(vm).entry(self.me()).fate() == Some(Fate::Sent)
+    }
+
+    /// Whether the VM's newest generation here did not come by a migration.
+    pub(crate) fn has_taken_over(&self, vm: VmId) -> bool {
+        let mut newest = self.record(vm).newest();
+        newest.any(|(it, generation)| it == self.me() && generation.cause != Some(Cause::Migrated))
+    }
+
+    /// Whether the copy here is the VM's current one, so that it may be migrated, replicated and described to others.
+    pub(crate) fn is_current(&self, vm: VmId) -> bool {
+        let Some(stored) = self.stored(vm).filter(|it| it.rules.record().has_generation()) else {
+            return !self.is_enabled() || !self.is_exposed(vm);
+        };
+        let is_offered = matches!(stored.rules.part(), Part::Offered { .. });
+        is_offered || stored.rules.has_permit() && stored.rules.is_sole_newest() && stored.recovering.is_none()
+    }
+
+    /// Whether the copy here is only what the VM has left behind.
+    pub(crate) fn is_left_over(&self, vm: VmId) -> bool {
+        self.record(vm).has_generation() && !self.record(vm).is_newest(self.me())
+    }
+
+    /// Whether the VM's files here may have writes that its owner lacks.
+    pub(crate) fn may_have_diverged(&self, vm: VmId) -> bool {
+        self.stored(vm).is_some_and(|it| it.is_displaced) || self.is(vm, |rules| {
+            rules.record().is_newest(self.me()) && !rules.has_permit()
+        })
+    }
+
+    /// Whether the VM has gone on without this host's migration: no newest generation is the one that it moves, or one
+    /// that it has brought.
+    pub(super) fn is_overtaken(&self, vm: VmId) -> bool {
+        self.stored(vm).and_then(|it| it.migration).is_some_and(|(id, source, moved)| {
+            let mut newest = self.record(vm).newest();
+            !newest.any(|(it, generation)| (it, generation.number) == (source, moved) || generation.migration == Some(id))
+        })
+    }
+
+    /// What the record means for this host's migration of the VM.
+    pub(super) fn order(&self, vm: VmId) -> Option<Order> {
+        let (leg, stored) = (self.state.legs.get(&vm)?, self.stored(vm)?);
+        if leg.stage.is_incoming() { self.order_arrival(vm, leg, stored) } else { self.order_departure(vm, leg, stored) }
+    }
+
+    fn order_departure(&self, vm: VmId, leg: &Leg, stored: &Stored) -> Option<Order> {
+        let is_over = self.is_overtaken(vm);
+        let peer = stored.rules.record().0.iter().filter(|(it, _)| it.host == leg.peer);
+        let mut peer = peer.filter(|(_, it)| it.generation.is_some_and(|it| it.migration == Some(leg.id)));
+        let is_peer_lost = peer.any(|(it, entry)| self.is_gone(vm, *it) || entry.fate() >= Some(Fate::Displaced));
+        match (stored.rules.has_permit(), leg.stage) {
+            _ if stored.recovering.is_some() => Some(Order::AbandonDeparture),
+            (_, Stage::Sending) => (is_over && !self.runs(vm)).then_some(Order::AbandonDeparture),
+            (true, Stage::Returning) => None,
+            (true, stage) if is_over || stage == Stage::Lost => {
+                Some(if leg.is_live { Order::RevokeDeparture } else { Order::TakeBack })
+            }
+            // A destination that has had the VM still confirms that.
+            (_, Stage::Gone) if self.is_sent(vm) && !is_peer_lost && self.is_member(leg.peer) => None,
+            (_, stage) => (is_over || stage == Stage::Lost && self.is_sent(vm) && is_peer_lost).then_some(Order::AbandonDeparture),
+        }
+    }
+
+    fn order_arrival(&self, vm: VmId, leg: &Leg, stored: &Stored) -> Option<Order> {
+        let (record, is_listed) = (stored.rules.record(), self.listed(vm).is_some());
+        if stored.recovering.is_some() {
+            let order = if is_listed { Order::AbandonArrival } else { Order::DiscardArrival };
+            return (!self.is_active(vm)).then_some(order);
+        }
+        if !self.is_overtaken(vm) || stored.rules.record().is_newest(self.me()) && !stored.rules.has_permit() {
+            return None;
+        }
+        // Otherwise the source's disks have gone on, with all that the copy here has.
+        let may_have_writes = stored.rules.own().generation.is_some_and(|it| it.migration == Some(leg.id) && it.cause.is_some())
+            || record.newest().any(|(_, it)| it.cause.is_some_and(Cause::is_forced))
+            || record.0.iter().any(|(it, entry)| it.host == leg.peer && entry.fate() >= Some(Fate::Displaced));
+        Some(match () {
+            () if !is_listed => Order::DiscardArrival,
+            () if stored.rules.has_permit() && leg.stage == Stage::Ready => return None,
+            () if stored.rules.has_permit() && matches!(leg.stage, Stage::Receiving) => Order::AbandonArrival,
+            () if stored.rules.has_permit() => Order::CommitArrival,
+            () if may_have_writes => Order::AbandonArrival,
+            () => Order::RollBackArrival,
+        })
+    }
+}
+
+impl Permits<'_, &mut State> {
+    /// Remembers which generation a migration moves: the newest that `source` has.
+    pub(super) fn note_moved_generation(&mut self, vm: VmId, source: NodeId, purpose: Purpose, fx: &mut Effects) {
+        let newest = self.record(vm).newest().find(|(it, _)| it.host == source);
+        let known = self.stored(vm).and_then(|it| it.migration).map(|(id, ..)| id);
+        if let Some((id, (member, generation))) = purpose.migration().filter(|id| Some(*id) != known).zip(newest) {
+            self.change(vm, fx, |stored| stored.migration = Some((id, member, generation.number)));
+        }
+    }
+
+    /// This is journalled with the end of the migration, so that the gate opens only once that is durable.
+    pub(super) fn forget_closed_migration(&mut self, vm: VmId, fx: &mut Effects) {
+        let known = self.stored(vm).and_then(|it| it.migration).map(|(id, ..)| id);
+        if known.is_some() && known != self.state.legs.get(&vm).map(|leg| leg.id) {
+            self.change(vm, fx, |stored| stored.migration = None);
+        }
+    }
+
+    /// The copy of an abandoned migration may have the VM's last writes, so it is kept like a displaced one.
+    pub(crate) fn abandoned(&mut self, vm: VmId, fx: &mut Effects) {
+        if !self.record(vm).is_newest(self.me()) {
+            self.change(vm, fx, |stored| stored.is_displaced = true);
+        }
+    }
+}

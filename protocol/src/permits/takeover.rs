@@ -1,0 +1,472 @@
+//! The one way to get a VM's permit without its holder: poll all members that are not excused, and journal a generation.
+//!
+//! `recover`, `unfence`, `resolve`, `--declare-dead` and a manager's failover differ only in whom they excuse.
+//! A recovery defines the VM after its generation is durable:
+//!
+//! | Power fails | Afterwards |
+//! |---|---|
+//! | Before the generation | Nothing has changed |
+//! | Before the VM is defined | The recovery is marked as abandoned. It can be repeated, or the former owner takes the VM back |
+//! | After that | `recover` boots the VM when it is repeated |
+
+use alloc::{collections::BTreeSet, vec::Vec};
+use core::{ops::Deref, time::Duration};
+
+use super::{
+    Permits, State,
+    frame::{Objection, Purpose},
+    guests::FRESH_AFTER_LISTS,
+    migrations::Stage,
+    record::{Fate, Member},
+    rules::{Asks, Part, Rules},
+};
+use crate::{
+    effects::Effects,
+    ids::{EvacuationId, NodeId, VmId},
+    output::NoticeKind,
+    ownership::{Cause, Progress, Recovery, RecoveryOrder, Refusal, texts},
+    time::{Instant, milliseconds},
+};
+
+/// Time for all hosts to answer, and to notice the loss.
+const AGREED_WITHIN: Duration = Duration::from_secs(60);
+/// How long one host is asked for a seat, before the next is.
+const LENDS_WITHIN: Duration = Duration::from_secs(4);
+/// How long a VM is held with [`crate::ownership::Facts::starts_without_peers`].
+const GIVES_UP_AFTER: Duration = Duration::from_secs(30);
+/// Recoveries of one VM that a host remembers for reports.
+const RECOVERIES_KEPT: usize = 4;
+
+/// What the operator has confirmed.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Terms {
+    /// These hosts are off. They may have had the VM.
+    lost: BTreeSet<NodeId>,
+    /// These hosts neither run nor take the VM.
+    without: BTreeSet<NodeId>,
+    /// Nothing will start the VM on a host that does not know of this one.
+    is_not_held: bool,
+}
+
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Takeover {
+    cause: Cause,
+    terms: Terms,
+    /// The recovery, whether the VM is to boot, and whether it shares its disks with a migration's source.
+    recovery: Option<(Recovery, bool, bool)>,
+    /// Whether no operator waits for it.
+    is_automatic: bool,
+    since: Instant,
+    /// The host that has lent a seat.
+    lender: Option<NodeId>,
+}
+
+#[derive(Debug, Clone, Hash)]
+pub(super) enum Attempt {
+    Polling(Takeover),
+    /// A recovery has its generation.
+    Defining { shares_disks: bool },
+    /// Nothing more will be defined after this list of the hypervisor.
+    Ended(u64),
+    Refused(Refusal),
+}
+
+impl Terms {
+    fn of(order: &RecoveryOrder) -> Self {
+        Self { lost: order.lost.clone(), without: order.without.clone(), is_not_held: order.is_not_held }
+    }
+}
+
+impl<S: Deref<Target = State>> Permits<'_, S> {
+    pub(super) fn is_taking_over(&self, vm: VmId) -> bool {
+        matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(_)))
+            || self.stored(vm).is_some_and(|it| it.recovering.is_some())
+    }
+
+    /// Whether a paused copy may be older than its disks, and must boot from them instead.
+    pub(super) fn has_stale_guest(&self, vm: VmId) -> bool {
+        let is_stale = self.state.legs.get(&vm).is_some_and(|it| it.stage == Stage::Complete { may_be_stale: true });
+        is_stale && matches!(self.state.attempts.get(&vm), Some(Attempt::Defining { shares_disks: true }))
+    }
+
+    fn is_silent(&self, now: Instant, host: NodeId) -> bool {
+        !self.is_up(now, host) || self.inventory.is_unavailable(now, host)
+    }
+
+    fn silent(&self, now: Instant) -> BTreeSet<NodeId> {
+        self.others().filter(|host| self.is_silent(now, *host)).collect()
+    }
+
+    /// A host that is reachable is asked, whatever the operator has said of it.
+    fn excused(&self, now: Instant, terms: &Terms) -> BTreeSet<NodeId> {
+        let is_excused = |host: &NodeId| {
+            terms.lost.contains(host) && !self.is_up(now, *host) || terms.without.contains(host) && self.is_silent(now, *host)
+        };
+        self.others().filter(is_excused).collect()
+    }
+
+    /// The members with a seat that take part in a takeover.
+    fn witnesses(&self, vm: VmId, excused: &BTreeSet<NodeId>) -> impl Iterator<Item = Member> {
+        self.record(vm).seated().filter(move |it| !excused.contains(&it.host) && !self.is_gone(vm, *it))
+    }
+
+    /// A host that could start the VM after a boot, and would hear of a takeover from nobody.
+    fn uninformed(&self, vm: VmId, excused: &BTreeSet<NodeId>) -> Option<NodeId> {
+        let is_absent = |host: &NodeId| excused.contains(host) || !self.is_member(*host);
+        let seated = self.record(vm).seated().map(|it| it.host);
+        let has_witness = !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
+        seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness)
+    }
+
+    /// What forbids a takeover by any host, as far as this one knows. `taker`'s own copy does not.
+    fn check(&self, now: Instant, vm: VmId, terms: &Terms, taker: Option<Member>) -> Result<(), Refusal> {
+        let (excused, name) = (self.excused(now, terms), |host| self.host_name(vm, host));
+        for host in self.holders(vm).filter(|it| Some(*it) != taker).map(|it| it.host) {
+            match (terms.lost.contains(&host), excused.contains(&host) || !self.is_member(host)) {
+                (true, true) => {}
+                (true, false) => return Err(Refusal::Alive(name(host))),
+                (false, _) => return Err(Refusal::Elsewhere(name(host))),
+            }
+        }
+        let silent = self.others().filter(|host| !excused.contains(host) && !self.is_up(now, *host));
+        let silent = self.host_names(vm, silent);
+        if !silent.is_empty() {
+            return Err(Refusal::Silent(silent));
+        }
+        match self.uninformed(vm, &excused).filter(|_| !terms.is_not_held) {
+            Some(host) => Err(Refusal::NotHeld(name(host))),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_recovery(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
+        if self.state.facts.is_removed {
+            return Err(Refusal::Removed);
+        }
+        self.check(now, order.vm, &Terms::of(order), None)
+    }
+
+    /// What forbids stopping the instance on a reachable `host` for a recovery, or would forbid that recovery afterwards.
+    pub(crate) fn check_replacement(&self, now: Instant, order: &RecoveryOrder, host: NodeId) -> Result<(), Refusal> {
+        let (vm, excused) = (order.vm, self.excused(now, &Terms::of(order)));
+        let name = |host| self.host_name(vm, host);
+        let silent = self.others().filter(|it| !self.is_up(now, *it) && (*it == host || !excused.contains(it)));
+        let silent = self.host_names(vm, silent);
+        let mut holders = self.holders(vm).map(|it| it.host).chain(self.running_on(now, vm));
+        let refusals = [
+            self.state.facts.is_removed.then_some(Refusal::Removed),
+            (!self.is_ready()).then_some(Refusal::NotReady),
+            (!silent.is_empty()).then_some(Refusal::Silent(silent)),
+            holders.find(|it| *it != host).map(|it| Refusal::Elsewhere(name(it))),
+            self.is_taking_over(vm).then(|| Refusal::Recovering(name(self.local.me))),
+            self.state.legs.get(&vm).map(|_| Refusal::Migrating(name(self.local.me))),
+        ];
+        refusals.into_iter().flatten().next().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn refusal(&self, vm: VmId, from: NodeId, objection: Objection) -> Refusal {
+        let name = |host| self.host_name(vm, host);
+        match objection {
+            Objection::Holds => Refusal::Elsewhere(name(from)),
+            Objection::Migrating => Refusal::Migrating(name(from)),
+            Objection::TakingOver => Refusal::Recovering(name(from)),
+            Objection::Reaches(host) => Refusal::Alive(name(host)),
+            Objection::NotYet => Refusal::Silent([name(from)].into()),
+            Objection::Unacknowledged(host) => Refusal::Unacknowledged(name(host)),
+        }
+    }
+
+    pub(crate) fn progress(&self, vm: VmId) -> Progress {
+        let is_clear = !self.state.legs.contains_key(&vm) && self.listed(vm).is_none();
+        match self.state.attempts.get(&vm) {
+            Some(Attempt::Refused(why)) => Progress::Refused(why.clone()),
+            Some(Attempt::Defining { .. }) if is_clear && self.is_durable() => Progress::Define,
+            Some(_) => Progress::Waiting,
+            None if !self.is_durable() => Progress::Waiting,
+            None if self.record(vm).is_newest(self.me()) => Progress::Owned,
+            None => Progress::Refused(Refusal::NotHere),
+        }
+    }
+
+    /// A takeover that excuses nobody, or only as the configuration confirms.
+    fn automatic(&self, now: Instant, vm: VmId) -> Option<Terms> {
+        let (me, record, notes) = (self.me(), self.record(vm), self.notes(vm));
+        let rivals = || record.newest().map(|(it, _)| it).filter(|it| *it != me);
+        let is_replaced = |it: Member| self.is_gone(vm, it) && self.is_member(it.host);
+        let is_held = record.sole_newest() == Some(me) && !self.is(vm, Rules::has_permit);
+        if self.state.facts.is_removed || self.is(vm, |it| it.part() != Part::None) {
+            return None;
+        }
+        if is_held && self.state.facts.starts_without_peers && now.since(self.local.started_at) >= GIVES_UP_AFTER && !self.may_have_left(vm) {
+            return Some(Terms { without: self.silent(now), ..Terms::default() });
+        }
+        let is_due = if is_held {
+            // Such a seat never agrees after a boot.
+            record.seated().any(is_replaced)
+        } else if self.listed(vm).is_none() || self.state.legs.contains_key(&vm) {
+            false
+        } else if record.is_newest(me) {
+            // The other side of a conflict has been undefined.
+            let is_undefined = |it| !notes.has_copy(it) && record.entry(it).generation.is_some_and(|it| it.cause.is_some());
+            rivals().next().is_some() && rivals().all(is_undefined) && record.entry(me).generation.is_some_and(|it| it.cause.is_some())
+        } else if self.stored(vm).is_some_and(|it| it.is_displaced) && record.entry(me).generation.is_some() {
+            let is_latest = record.0.values().all(|it| {
+                let epoch = |it: &super::record::Entry| it.generation.map(|it| it.epoch);
+                it.fate().is_none() || epoch(it) <= epoch(&record.entry(me))
+            });
+            is_latest && rivals().all(|it| notes.of(it).is_some_and(|note| note.is_abandoned))
+        } else {
+            self.is_exposed(vm) && rivals().all(|it| it.host == me.host)
+        };
+        let can_ask = record.seated().all(|it| self.is_member(it.host)) && self.silent(now).is_empty();
+        (is_due && can_ask).then(Terms::default)
+    }
+}
+
+impl Permits<'_, &mut State> {
+    fn begin_takeover(&mut self, now: Instant, vm: VmId, cause: Cause, terms: Terms) -> Result<&mut Takeover, Refusal> {
+        if !self.is_ready() || self.host.journal_fault_text().is_some() {
+            return Err(Refusal::NotReady);
+        }
+        let is_automatic = matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(it)) if it.is_automatic);
+        if self.is_taking_over(vm) && !is_automatic {
+            return Err(Refusal::Recovering(self.host_name(vm, self.local.me)));
+        }
+        self.check(now, vm, &terms, Some(self.me()))?;
+        let takeover = Takeover { cause, terms, recovery: None, is_automatic: false, since: now, lender: None };
+        self.state.reviewed_at = None;
+        self.state.attempts.insert(vm, Attempt::Polling(takeover));
+        match self.state.attempts.get_mut(&vm) {
+            Some(Attempt::Polling(takeover)) => Ok(takeover),
+            _ => Err(Refusal::NotReady),
+        }
+    }
+
+    /// `evacuations` have yet to move the VM. `copied_at`: when a migration's copy here was last known to be current.
+    pub(crate) fn recover(
+        &mut self,
+        now: Instant,
+        order: &RecoveryOrder,
+        evacuations: Vec<(EvacuationId, u64)>,
+        copied_at: Option<Instant>,
+    ) -> Result<(), Refusal> {
+        let (vm, to) = (order.vm, self.local.directory.name(self.local.me));
+        self.check_recovery(now, order)?;
+        match self.state.legs.get(&vm) {
+            Some(leg) if leg.stage.is_incoming() && order.lost.contains(&leg.peer) => {}
+            // The VM has left for a host that is lost, and only its replica is here.
+            Some(leg) if self.listed(vm).is_none() && order.lost.contains(&leg.peer) => {}
+            Some(_) => return Err(Refusal::Migrating(to)),
+            None if self.listed(vm).is_some() => return Err(Refusal::Elsewhere(to)),
+            None => {}
+        }
+        let copy_age_ms = copied_at.filter(|_| !order.shares_disks).map(|at| milliseconds(now.since(at)));
+        let (name, from, data_age_ms) = (order.name.clone(), order.from.clone(), copy_age_ms.or(order.data_age_ms));
+        let recovery = Recovery { vm, name, from, to, epoch: 0, data_age_ms, evacuations };
+        self.begin_takeover(now, vm, Cause::Recovered, Terms::of(order))?.recovery =
+            Some((recovery, order.boots, order.shares_disks));
+        Ok(())
+    }
+
+    /// The driver will define nothing more.
+    pub(crate) fn end_recovery(&mut self, vm: VmId, fx: &mut Effects) {
+        match self.state.attempts.get(&vm) {
+            Some(Attempt::Defining { .. }) => _ = self.state.attempts.insert(vm, Attempt::Ended(self.state.guests.lists())),
+            Some(Attempt::Polling(_)) => self.refuse(vm, Refusal::NotHere, fx),
+            _ => {}
+        }
+        self.state.reviewed_at = None;
+    }
+
+    /// An operator has confirmed that the VM runs on no unreachable host.
+    pub(crate) fn unfence(&mut self, now: Instant, vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
+        if !self.is_ready() {
+            return Err(Refusal::NotReady);
+        }
+        self.listed(vm).ok_or(Refusal::NotHere)?;
+        self.fence(vm).ok_or(Refusal::NotFenced)?;
+        let name = |host| self.host_name(vm, host);
+        // Before the source is gone, the disks here may be incomplete.
+        if self.state.legs.get(&vm).is_some_and(|it| it.stage.is_incoming() && it.stage != Stage::Ready) {
+            return Err(Refusal::Migrating(name(self.local.me)));
+        }
+        let holders = || self.holders(vm).filter(|it| *it != self.me()).map(|it| it.host);
+        if let Some(host) = holders().find(|host| self.is_up(now, *host)).or(self.running_on(now, vm).next()) {
+            return Err(Refusal::Elsewhere(name(host)));
+        }
+        let terms = Terms { lost: holders().collect(), without: self.silent(now), is_not_held };
+        self.begin_takeover(now, vm, Cause::Unfenced, terms).map(drop)
+    }
+
+    /// An operator has confirmed that a host, or its whole site, is off. Takes the VMs whose handovers wait for it.
+    pub(crate) fn declared_dead(&mut self, now: Instant, dead: NodeId, whole_site: bool, fx: &mut Effects) {
+        let site = self.local.directory.site_of(dead).filter(|_| whole_site);
+        let lost = self.others().filter(|it| site.is_some() && self.local.directory.site_of(*it) == site);
+        let terms = Terms { lost: lost.chain([dead]).collect(), ..Terms::default() };
+        let waits = |stage| matches!(stage, Stage::Gone | Stage::Lost | Stage::Returning | Stage::Complete { .. } | Stage::Ready | Stage::Declined);
+        let legs = self.state.legs.iter().filter(|(_, leg)| leg.peer == dead && waits(leg.stage));
+        for vm in Vec::from_iter(legs.map(|(vm, _)| *vm)) {
+            // A destination that has the permit and the commit needs nothing more.
+            let is_done = self.has_permit(vm) && self.state.legs.get(&vm).is_some_and(|it| it.stage == Stage::Ready);
+            if !is_done && let Err(why) = self.begin_takeover(now, vm, Cause::Unfenced, terms.clone()) {
+                fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), &why));
+            }
+        }
+    }
+
+    /// The manager of this site starts the VM here, and so has fenced the site's unreachable hosts.
+    pub(super) fn fail_over(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
+        let lost = self.silent(now).into_iter().filter(|host| self.is_in_own_site(*host)).collect();
+        self.begin_takeover(now, vm, Cause::Observed, Terms { lost, ..Terms::default() }).map(drop)
+    }
+
+    /// An operator has chosen this host's instance of a VM with several. It excuses all others, which then stop.
+    pub(crate) fn keep(&mut self, vm: VmId, fx: &mut Effects) -> Result<(), Refusal> {
+        if !self.is_ready() {
+            return Err(Refusal::NotReady);
+        }
+        if self.state.facts.is_removed {
+            return Err(Refusal::Removed);
+        }
+        if !self.record(vm).is_newest(self.me()) || self.record(vm).newest().count() < 2 {
+            return Err(Refusal::NoConflict);
+        }
+        self.listed(vm).ok_or(Refusal::NotHere)?;
+        if self.is(vm, |rules| rules.part() != Part::None) {
+            return Err(Refusal::Migrating(self.host_name(vm, self.local.me)));
+        }
+        let (number, members, runs) = (self.number(vm), BTreeSet::from_iter(self.others()), self.runs(vm));
+        self.state.attempts.remove(&vm);
+        self.act(vm, fx, |rules| {
+            rules.give_up();
+            rules.ask_members(number, &members, members.clone());
+            rules.take_over(number, Cause::Chosen, Fate::Rejected);
+            // If it is shut off, it starts only when the others have stopped.
+            !runs && rules.drop_permit(false)
+        });
+        Ok(())
+    }
+
+    /// Of two takeovers at once, that of the lower host continues.
+    pub(super) fn yield_takeover(&mut self, vm: VmId, to: NodeId, fx: &mut Effects) {
+        if matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(_))) && to < self.local.me {
+            self.refuse(vm, Refusal::Recovering(self.host_name(vm, to)), fx);
+        }
+    }
+
+    fn refuse(&mut self, vm: VmId, why: Refusal, fx: &mut Effects) {
+        if self.is(vm, |rules| rules.poll().is_some()) {
+            self.act(vm, fx, Rules::give_up);
+        }
+        if matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(it)) if !it.is_automatic) {
+            fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), &why));
+        }
+        self.state.attempts.insert(vm, Attempt::Refused(why));
+        self.state.reviewed_at = None;
+    }
+
+    pub(super) fn advance_takeover(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        if !self.is_taking_over(vm)
+            && let Some(terms) = self.automatic(now, vm)
+        {
+            let own = self.record(vm).entry(self.me()).generation.and_then(|it| it.cause);
+            let cause = own.filter(|_| terms.without.is_empty()).unwrap_or(Cause::Unfenced);
+            let cause = if self.record(vm).has_generation() { cause } else { Cause::Found };
+            _ = self.begin_takeover(now, vm, cause, terms).map(|it| it.is_automatic = true);
+        }
+        if let Some(Attempt::Polling(takeover)) = self.state.attempts.get(&vm).cloned() {
+            let is_obsolete = takeover.is_automatic && self.automatic(now, vm).is_none();
+            match if is_obsolete { Err(Refusal::NotFenced) } else { self.poll_members(now, vm, takeover, fx) } {
+                Ok(()) => {}
+                Err(why) => self.refuse(vm, why, fx),
+            }
+        }
+        self.advance_recovery(vm, fx);
+    }
+
+    fn poll_members(&mut self, now: Instant, vm: VmId, mut takeover: Takeover, fx: &mut Effects) -> Result<(), Refusal> {
+        self.check(now, vm, &takeover.terms, Some(self.me()))?;
+        let (excused, waited) = (self.excused(now, &takeover.terms), now.since(takeover.since));
+        let is_other_poll = |rules: &Rules| rules.poll().is_some_and(|it| it.asks != Asks::Members || it.excused != excused);
+        if self.is(vm, |rules| rules.part() != Part::None || is_other_poll(rules)) || self.is_poll_outdated(vm) {
+            self.end_handover(vm, fx);
+            // The lender's next answer shows which hosts in the record were removed before the next poll.
+            takeover.lender = None;
+            self.state.wishes.remove(&vm);
+            self.state.attempts.insert(vm, Attempt::Polling(takeover.clone()));
+        }
+        let has_lender = takeover.lender.is_some_and(|host| !excused.contains(&host));
+        let is_seated = self.is(vm, |it| it.has_ordinary_seat() || it.own().is_seated() && has_lender);
+        if !is_seated && !self.is(vm, |it| it.poll().is_some()) {
+            let lenders = Vec::from_iter(self.witnesses(vm, &excused).filter(|it| *it != self.me()));
+            let turn = (waited.as_millis() / LENDS_WITHIN.as_millis()) as usize;
+            if let Some(lender) = lenders.get(turn) {
+                takeover.lender = self.ask_for_seat(now, vm, lender.host, Purpose::Borrow, fx).map(|_| lender.host);
+                if takeover.lender.is_none() {
+                    return Ok(());
+                }
+                self.state.attempts.insert(vm, Attempt::Polling(takeover.clone()));
+            } else {
+                let absent = self.record(vm).seated().map(|it| it.host).find(|it| !self.is_member(*it));
+                if let Some(host) = excused.first().copied().or(absent).filter(|_| !takeover.terms.is_not_held) {
+                    return Err(Refusal::NotHeld(self.host_name(vm, host)));
+                }
+                let seat = self.number(vm);
+                self.act(vm, fx, |rules| rules.assume_seat(seat));
+            }
+        }
+        if self.is(vm, |rules| rules.poll().is_none()) {
+            let (id, members) = (self.number(vm), self.others().collect());
+            self.act(vm, fx, |rules| rules.ask_members(id, &members, excused));
+        }
+        if self.is(vm, |rules| rules.is_answered(Asks::Members)) && self.state.facts.held.contains(&vm) {
+            self.take_over(vm, takeover, fx);
+        } else if waited >= AGREED_WITHIN {
+            let waits = self.stored(vm).and_then(|it| it.rules.poll()?.waits.first().copied());
+            let objection = |host| self.state.asking.get(&vm)?.objections.get(&host).copied();
+            return Err(waits.map_or(Refusal::NotReady, |host| {
+                self.refusal(vm, host, objection(host).unwrap_or(Objection::NotYet))
+            }));
+        }
+        Ok(())
+    }
+
+    fn take_over(&mut self, vm: VmId, takeover: Takeover, fx: &mut Effects) {
+        // A manager's definitions are its own business.
+        let fate = if takeover.cause == Cause::Observed { Fate::Moved } else { Fate::Displaced };
+        let number = self.number(vm);
+        match &takeover.recovery {
+            Some((_, _, shares_disks)) => self.state.attempts.insert(vm, Attempt::Defining { shares_disks: *shares_disks }),
+            None => self.state.attempts.remove(&vm),
+        };
+        self.change(vm, fx, |stored| {
+            stored.rules.take_over(number, takeover.cause, fate);
+            let epoch = stored.rules.record().epoch();
+            stored.recovering = takeover.recovery.map(|(it, boots, _)| (Recovery { epoch, ..it }, boots));
+            stored.is_displaced = false;
+        });
+        self.write_note(vm, fx, |note| note.is_abandoned = false);
+    }
+
+    fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {
+        let Some((recovery, boots)) = self.stored(vm).and_then(|it| it.recovering.clone()) else { return };
+        let lists = self.state.guests.lists();
+        let attempt = self.state.attempts.entry(vm).or_insert(Attempt::Ended(lists));
+        let has_ended = matches!(attempt, Attempt::Ended(at) if lists >= *at + FRESH_AFTER_LISTS);
+        let can_resume = self.is_active(vm) && !self.has_stale_guest(vm);
+        if self.listed(vm).is_some() && (can_resume || !self.state.legs.contains_key(&vm)) {
+            self.state.attempts.remove(&vm);
+            self.write_note(vm, fx, |note| {
+                note.awaits_boot = boots;
+                note.recoveries.push(recovery);
+                note.recoveries.drain(..note.recoveries.len().saturating_sub(RECOVERIES_KEPT));
+            });
+        } else if has_ended {
+            self.state.attempts.insert(vm, Attempt::Refused(Refusal::NotHere));
+            self.write_note(vm, fx, |note| note.is_abandoned = true);
+        } else {
+            return;
+        }
+        self.change(vm, fx, |stored| stored.recovering = None);
+    }
+}

@@ -1,0 +1,257 @@
+//! Faults, and the commands of operators and managers.
+
+use lifeboat_protocol::{
+    Input,
+    command::Command as NodeCommand,
+    ownership::{Progress, RecoveryOrder, Refusal},
+    vm::Copy,
+};
+
+use super::super::{
+    actions::{Action, require},
+    checks::Mark,
+    host::{Name, Recovering, VM, VM_NAME},
+    world::{Event, World},
+};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Command {
+    /// A fault or an evacuation, as under the released rules.
+    Shared(Action),
+    /// All hosts get the release with permits.
+    Upgrade,
+    StopDaemon(Name),
+    StartDaemon(Name),
+    Join(Name),
+    Remove(Name),
+    Reinstall(Name),
+    /// `virsh start`, of any copy.
+    Start(Name),
+    /// `virsh destroy`. A transient domain is then undefined.
+    Stop { host: Name, is_transient: bool },
+    /// A manager defines the VM from its own database, on whatever disk the host has, and starts it.
+    Redefine(Name),
+    /// A manager stops the VM, copies its disk to this host of the same site, and starts it there.
+    MoveCold(Name),
+    VirshMigrate { to: Name, undefines: bool, ticks: u8 },
+    /// `virsh undefine` of a copy that is shut off.
+    Undefine(Name),
+    /// `lifeboat recover`. The operator confirms all that it asks for.
+    Recover(Name),
+    /// `lifeboat unfence` likewise, and a start.
+    Unfence(Name),
+    /// `lifeboat cancel --declare-dead` for the other end of this host's migration.
+    DeclareDead(Name),
+    Resolve(Name),
+    Heal,
+}
+
+impl World {
+    /// Returns false if the command is impossible or refused.
+    pub(super) fn run_command(&mut self, command: Command) -> bool {
+        if let Command::Shared(action) = command {
+            let is_outside = matches!(action, Action::Boot(host) if self[host].strict.is_outside);
+            let stays_off = matches!(action, Action::Boot(_)) && self.is_takeover_open();
+            return !is_outside && !stays_off && self.apply(action);
+        }
+        self.log(|_| format!("{command:?}"));
+        let is_done = self.attempt_command(command).is_some();
+        if is_done {
+            self.note_action();
+        }
+        is_done
+    }
+
+    /// Whether the hosts that an honest operator has confirmed to be off must stay so.
+    fn is_takeover_open(&self) -> bool {
+        let is_open = |host: Name| {
+            self[host].strict.is_ordered && self[host].asks(|node| node.recovery_progress(VM) == Progress::Waiting)
+        };
+        !self.options().is_careless && self.names().any(is_open)
+    }
+
+    fn attempt_command(&mut self, command: Command) -> Option<()> {
+        let is_idle = |host: Name| {
+            let one = &self[host];
+            one.has_power && !one.strict.is_starting && one.strict.asking.is_none() && !self.is_virsh_at(host)
+        };
+        // The guarantees begin when a host has the VM's record.
+        let may_start = |host: Name| is_idle(host) && (self[host].gate.is_guarded && self.has_converted(host) || self.is_only_copy(host));
+        match command {
+            Command::Shared(_) => {}
+            Command::Upgrade => {
+                require(!std::mem::replace(&mut self.rules().converts, true))?;
+                self.names().for_each(|host| _ = self.apply(Action::RestartDaemon(host)));
+            }
+            Command::StopDaemon(host) => {
+                require(self[host].has_power && !self[host].strict.is_daemon_stopped)?;
+                self.stop_daemon(host);
+                self[host].strict.is_daemon_stopped = true;
+            }
+            Command::StartDaemon(host) => require(std::mem::take(&mut self[host].strict.is_daemon_stopped))?,
+            Command::Join(host) => self.join(host)?,
+            Command::Remove(host) => self.expel(host)?,
+            Command::Reinstall(host) => self.wipe(host)?,
+            Command::Start(host) => {
+                require(may_start(host) && (self[host].is_shut_off() || self[host].has_leftover()))?;
+                self.note_committed_start(host);
+                self.begin_start(host);
+            }
+            Command::Stop { host, is_transient } => {
+                require(self[host].is_active() && (!is_transient || self[host].gate.is_guarded && !self[host].is_migrating()))?;
+                self.stop_guest(host, is_transient);
+            }
+            Command::Redefine(host) => {
+                require(may_start(host) && self[host].domain.is_none() && !self[host].is_removed)?;
+                require(!self[host].is_migrating() && self[host].recovering.is_none() && self[host].prepared.is_none())?;
+                // It uses the disk at the VM's path, which Lifeboat has kept there or not yet cleaned up.
+                let one = &self[host];
+                require(self.setup.shares_disks || !one.disk.is_empty() || !one.kept.is_empty())?;
+                self.redefine(host);
+            }
+            Command::MoveCold(to) => {
+                let from = self.others(to).find(|it| it.site() == to.site() && self[*it].domain == Some(Copy::Running))?;
+                require(may_start(to) && is_idle(from) && self.reaches(from, to) && !self[to].is_active())?;
+                require(!self[from].is_migrating() && !self[to].is_migrating() && self[to].recovering.is_none())?;
+                self.stop_guest(from, false);
+                self[to].set_disk_aside();
+                self[to].disk = self[from].disk.clone();
+                self.set_domain(to, Some(Copy::ShutOff));
+                self.begin_start(to);
+            }
+            Command::VirshMigrate { to, undefines, ticks } => self.begin_virsh(to, undefines, ticks)?,
+            Command::Undefine(host) => {
+                require(is_idle(host) && (self[host].is_shut_off() || self[host].has_leftover()))?;
+                self.set_domain(host, None);
+            }
+            Command::Recover(host) => self.recover_strictly(host)?,
+            Command::Unfence(host) => self.unfence_strictly(host)?,
+            Command::DeclareDead(host) => self.declare_dead(host)?,
+            Command::Resolve(host) => {
+                let (now, owners) = (self.now, self[host].owners());
+                let result = self.call(host, |node| node.keep_instance(now, VM))?;
+                self.accepted(host, result)?;
+                self[host].strict.is_ordered = true;
+                self.audit.note_choice(host, owners);
+            }
+            Command::Heal => self.follow_runbook(),
+        }
+        Some(())
+    }
+
+    fn has_converted(&self, host: Name) -> bool {
+        self[host].strict.has_strict_gate
+    }
+
+    fn is_only_copy(&self, host: Name) -> bool {
+        let is_unrecorded = self.names().all(|it| !self[it].gate.is_guarded);
+        is_unrecorded && self[host].domain.is_some() && self.others(host).all(|it| self[it].domain.is_none())
+    }
+
+    pub(super) fn redefine(&mut self, host: Name) {
+        let one = &mut self[host];
+        if one.disk.is_empty() {
+            one.disk.clone_from(&one.kept);
+            one.disk.pop_last();
+        }
+        one.has_departed = false;
+        self.set_domain(host, Some(Copy::ShutOff));
+        self.begin_start(host);
+    }
+
+    fn note_committed_start(&mut self, host: Name) {
+        let arrival = self[host].daemon.as_ref().and_then(|node| node.arrivals().get(VM));
+        if let Some(source) = arrival.filter(|it| it.committed).map(|it| Name::of(it.id.source)) {
+            self.note_resume(source, host);
+        }
+    }
+
+    fn silent_for(&self, host: Name) -> impl Iterator<Item = Name> {
+        self.others(host).filter(move |it| !self[*it].strict.is_outside && (!self.reaches(host, *it) || self[*it].daemon.is_none()))
+    }
+
+    /// Whether the operator confirms that the unreachable hosts neither run nor take the VM.
+    fn confirms_silence(&self, host: Name) -> bool {
+        let is_true = self.silent_for(host).all(|it| !self.is_in_use(it) && (!self[it].has_power || self[it].recovering.is_none()));
+        self[host].asks(|node| node.has_permits()) && (is_true || self.options().is_careless)
+    }
+
+    /// Gives a command again with `--not-held` if it asks for that. An honest operator first makes that true.
+    fn insist(&mut self, host: Name, command: impl Fn(&mut Self, bool) -> Option<Result<(), Refusal>>) -> Option<()> {
+        let mut result = command(self, false)?;
+        let was_refused = self[host].asks(|node| matches!(node.recovery_progress(VM), Progress::Refused(Refusal::NotHeld(_))));
+        if matches!(result, Err(Refusal::NotHeld(_))) || was_refused {
+            let silent = Vec::from_iter(self.silent_for(host));
+            if !self.options().is_careless {
+                require(silent.iter().all(|it| self[*it].is_removed || !self.could_start_unasked(*it)))?;
+                for other in silent {
+                    let one = &mut self[other];
+                    one.domain.take_if(|_| one.is_removed);
+                }
+            }
+            result = command(self, true)?;
+        }
+        self.accepted(host, result)?;
+        self[host].strict.is_ordered = true;
+        Some(())
+    }
+
+    fn recover_strictly(&mut self, host: Name) -> Option<()> {
+        let one = &self[host];
+        require(one.recovering.is_none() && !one.is_removed && !self.is_virsh_at(host))?;
+        if one.view()?.awaits_boot_from.is_some() && one.owners() == [host] {
+            self[host].recovering = Some(Recovering::Ended);
+            self.post(host, Event::Drive);
+            return Some(());
+        }
+        let arrival = one.daemon.as_ref()?.arrivals().get(VM).map(|it| Name::of(it.id.source));
+        require(one.replica.is_some() || arrival.is_some() && one.domain.is_some_and(|it| it != Copy::Incoming))?;
+        require(self.confirms_silence(host) && !one.has_leftover())?;
+        let source = arrival.or(one.replica.as_ref().map(|(source, _)| *source));
+        let from = one.owners().into_iter().find(|it| *it != host).or(source)?;
+        let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
+        order.shares_disks = self.setup.shares_disks;
+        // It can name only the hosts that it knows.
+        for other in self.silent_for(host).filter(|it| one.strict.joined.contains(it)) {
+            if self[other].has_power && !self[other].is_removed { &mut order.without } else { &mut order.lost }.insert(other.id());
+        }
+        let now = self.now;
+        self.insist(host, |world, is_not_held| {
+            let mut order = order.clone();
+            order.is_not_held = is_not_held;
+            world.call(host, |node| node.recover(now, order))
+        })?;
+        self[host].recovering = Some(Recovering::Announced);
+        Some(())
+    }
+
+    fn unfence_strictly(&mut self, host: Name) -> Option<()> {
+        require(self[host].is_shut_off() && !self[host].is_removed && self.confirms_silence(host))?;
+        let now = self.now;
+        self.insist(host, |world, is_not_held| {
+            world.call(host, |node| if is_not_held { node.unfence_not_held(now, VM) } else { node.unfence(now, VM) })
+        })?;
+        self.note_committed_start(host);
+        self[host].gate.is_wanted = true;
+        self.audit.mark(Mark::Unfenced);
+        Some(())
+    }
+
+    fn declare_dead(&mut self, host: Name) -> Option<()> {
+        let (node, now) = (self[host].daemon.as_ref()?, self.now);
+        let source = node.arrivals().get(VM).map(|it| it.id.source);
+        let dead = source.or(node.departures().get(VM).map(|it| it.to))?;
+        let site = Name::of(dead).site();
+        let whole_site = self.names().filter(|it| it.site() == site).all(|it| !self.reaches(host, it));
+        require(node.declaration_refused(now, dead, whole_site).is_none())?;
+        require(node.resume_refused(dead, |_| self.setup.shares_disks).is_none())?;
+        require(self.confirms_silence(host) && (!self[Name::of(dead)].has_power || self.options().is_careless))?;
+        if let Some(source) = source {
+            self.note_resume(Name::of(source), host);
+        }
+        self.input(host, Input::Command(NodeCommand::DeclareDead { node: dead, whole_site }));
+        self[host].strict.is_ordered = true;
+        self.audit.mark(Mark::DeclaredDead);
+        Some(())
+    }
+}

@@ -1,0 +1,90 @@
+//! Hosts join and are removed, and each learns of that only from a host that it reaches.
+
+use std::mem;
+
+use super::super::{
+    actions::require,
+    checks::Mark,
+    host::{Host, Name},
+    world::World,
+};
+
+impl World {
+    pub(super) fn spread_members(&mut self) {
+        for host in self.names() {
+            for other in self.others(host) {
+                let (own, theirs) = (&self[host].strict, &self[other].strict);
+                let has_news = !theirs.joined.is_subset(&own.joined) || !theirs.removed.is_subset(&own.removed);
+                if has_news && self.talks_to(host, other) {
+                    let (joined, removed) = (theirs.joined.clone(), theirs.removed.clone());
+                    self[host].strict.joined.extend(joined);
+                    self[host].strict.removed.extend(removed);
+                    self.reconfigure(host);
+                }
+            }
+        }
+    }
+
+    fn talks_to(&self, host: Name, other: Name) -> bool {
+        self.reaches(host, other) && self[host].daemon.is_some() && self[other].daemon.is_some()
+    }
+
+    fn reconfigure(&mut self, host: Name) {
+        let (now, directory) = (self.now, self.directory(host));
+        self.call(host, |node| node.reconfigure(now, directory, Vec::new()).expect("it lists itself"));
+        self.note_change();
+    }
+
+    fn inviter(&self, host: Name) -> Option<Name> {
+        self.members().find(|it| *it != host && self[*it].daemon.is_some() && self.network.connects(host, *it))
+    }
+
+    /// Joining needs a member that answers.
+    pub(super) fn join(&mut self, host: Name) -> Option<()> {
+        require(self[host].strict.is_outside && self.strict.as_ref()?.converts)?;
+        let inviter = self.inviter(host)?;
+        self[inviter].strict.joined.insert(host);
+        self.reconfigure(inviter);
+        self.install(host, inviter);
+        self.audit.mark(Mark::Joined);
+        Some(())
+    }
+
+    fn install(&mut self, host: Name, inviter: Name) {
+        let (joined, removed) = (self[inviter].strict.joined.clone(), self[inviter].strict.removed.clone());
+        let one = &mut self[host].strict;
+        one.is_outside = false;
+        one.joined.extend(joined);
+        one.removed.extend(removed);
+        self.boot(host);
+    }
+
+    /// A host that is off boots with empty disks, and joins again.
+    pub(super) fn wipe(&mut self, host: Name) -> Option<()> {
+        require(!self[host].has_power && self.members().any(|it| it == host))?;
+        let inviter = self.inviter(host).filter(|it| self[*it].asks(|node| node.has_permits()))?;
+        require(self[inviter].strict.joined.contains(&host))?;
+        let wiped: Host = mem::take(&mut self[host]);
+        // What the host had acknowledged no longer matters, and its successor is asked anew.
+        self[host].strict.joined.clone_from(&wiped.strict.joined);
+        if self.rules().newest.is_subset(&wiped.disk) {
+            self.rules().newest.clear();
+        }
+        self.audit.note_wipe(wiped);
+        self.rules().spec.destroy(host);
+        self.install(host, inviter);
+        Some(())
+    }
+
+    /// `lifeboat remove` of a host that is off.
+    pub(super) fn expel(&mut self, host: Name) -> Option<()> {
+        require(!self[host].has_power && self.members().any(|it| it == host))?;
+        require(self.names().all(|it| !self[it].is_removed))?;
+        let at = self.members().find(|it| self[*it].daemon.is_some() && self[*it].strict.joined.contains(&host))?;
+        self[host].is_removed = true;
+        self[at].strict.removed.insert(host);
+        self.reconfigure(at);
+        self.audit.mark(Mark::Removed);
+        Some(())
+    }
+}

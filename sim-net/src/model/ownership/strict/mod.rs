@@ -1,0 +1,195 @@
+//! The same world for the rules with permits, without the leniencies that the released rules need.
+//!
+//! - Every step of a node is checked against the [specification](spec), and no guest may start from outdated disks.
+//! - The gate's files lag behind the daemon, and a start that has passed the hook takes time.
+//! - Hosts join, and learn of joins and removals only from hosts that they reach.
+//! - Daemons stay stopped, managers define the VM again, and `virsh migrate` has several steps and keeps autostart.
+//! - In most walks every confirmation is true. A false one suspends the guarantees only until the next healing.
+//! - To heal the world, the operator gives only the commands that a fence, a refusal or the runbook names.
+
+mod commands;
+mod hook;
+mod members;
+mod runbook;
+mod spec;
+#[cfg(test)]
+mod tests;
+mod virsh;
+mod walk;
+
+use std::collections::{BTreeSet, VecDeque};
+
+use lifeboat_protocol::{
+    VmId,
+    ownership::{Facts, StartKind, trace::Step},
+};
+
+pub use self::walk::walk;
+use self::{hook::Decisions, spec::Spec, virsh::Virsh};
+use super::{
+    checks::{Mark, Rule},
+    host::{Name, VM, Writes},
+    world::{Setup, World},
+};
+
+#[derive(Debug, Clone, Copy, Default, Hash)]
+struct Options {
+    /// Whether the hosts begin with the released rules.
+    is_upgraded: bool,
+    /// Whether the last host joins later.
+    has_newcomer: bool,
+    /// Whether a manager fences the hosts of site a.
+    has_manager: bool,
+    /// Whether the operator confirms what is not true.
+    is_careless: bool,
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Strict {
+    options: Options,
+    converts: bool,
+    spec: Spec,
+    virsh: Option<Virsh>,
+    /// The disk of the guest that ran last, unless an operator has taken the VM over since.
+    newest: Writes,
+}
+
+/// What each host has in addition.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Host {
+    /// It has yet to join.
+    pub(super) is_outside: bool,
+    pub(super) is_daemon_stopped: bool,
+    /// The last write of this daemon that is durable.
+    pub(super) durable: u64,
+    /// The steps that are not durable yet.
+    steps: VecDeque<(u64, Step)>,
+    joined: BTreeSet<Name>,
+    removed: BTreeSet<Name>,
+    /// What the daemon is writing to the gate.
+    writing: Option<Decisions>,
+    /// What it has reported of the gate: whether that is closed, and holds the VM without a probe.
+    reported: (bool, bool),
+    /// Whether the gate was written under the rules with permits.
+    has_strict_gate: bool,
+    /// The start for which the hook waits.
+    asking: Option<StartKind>,
+    /// A start has passed the hook, and QEMU does not run yet.
+    is_starting: bool,
+    /// The hook's mark of a start, until the daemon has listed the guest.
+    has_start_mark: bool,
+    /// Whether an operator or a manager has ordered a takeover here.
+    is_ordered: bool,
+}
+
+impl Host {
+    pub(super) fn members(&self) -> impl Iterator<Item = Name> {
+        self.joined.difference(&self.removed).copied()
+    }
+}
+
+impl World {
+    fn strict_world(setup: Setup, options: Options, is_traced: bool) -> Self {
+        let mut world = Self::without_power(setup, None);
+        world.trace = is_traced.then(|| vec![format!("{setup:?} {options:?}")]);
+        world.strict = Some(Box::new(Strict { options, converts: !options.is_upgraded, ..Strict::default() }));
+        let last = Name::ALL[setup.hosts - 1];
+        world[last].strict.is_outside = options.has_newcomer;
+        let members = BTreeSet::from_iter(world.members());
+        members.iter().for_each(|host| world[*host].strict.joined.clone_from(&members));
+        world.begin_running();
+        world
+    }
+
+    fn rules(&mut self) -> &mut Strict {
+        self.strict.as_mut().expect("the world is strict")
+    }
+
+    fn options(&self) -> Options {
+        self.strict.as_ref().map(|it| it.options).unwrap_or_default()
+    }
+
+    pub(super) fn add_strict_facts(&self, host: Name, facts: &mut Facts) {
+        let Some(strict) = &self.strict else { return };
+        let Host { reported: (is_closed, is_held), has_start_mark, .. } = self[host].strict;
+        (facts.converts, facts.is_traced) = (strict.converts, true);
+        facts.trusts_site_fencing = strict.options.has_manager && host.site() == "a";
+        facts.closed.extend(is_closed.then_some(VM));
+        facts.held.extend(is_held.then_some(VM));
+        facts.starting.extend(has_start_mark.then_some(VM));
+    }
+
+    pub(super) fn tick_strict(&mut self) {
+        if self.strict.is_some() {
+            self.spread_members();
+            self.names().for_each(|host| self.launch(host));
+            self.advance_virsh();
+        }
+    }
+
+    pub(super) fn take_steps(&mut self, host: Name, steps: Vec<(u64, VmId, Step)>) {
+        for (write, _, step) in steps {
+            match write {
+                // The commit of a live migration overtakes the journal.
+                0 if matches!(step.action, lifeboat_protocol::ownership::trace::Action::Commit(..)) => self.check_step(host, &step),
+                _ => self[host].strict.steps.push_back((write, step)),
+            }
+        }
+        self.check_steps(host);
+    }
+
+    /// A step happens when it is durable, since nobody can see it earlier.
+    pub(super) fn check_steps(&mut self, host: Name) {
+        let durable = self[host].strict.durable;
+        while let Some((_, step)) = self[host].strict.steps.pop_front_if(|(write, _)| *write <= durable) {
+            self.check_step(host, &step);
+        }
+    }
+
+    pub(super) fn note_daemon_stopped(&mut self, host: Name) {
+        let one = &mut self[host].strict;
+        one.steps.clear();
+        (one.durable, one.writing, one.reported, one.asking) = Default::default();
+        if let Some(strict) = &mut self.strict {
+            strict.spec.end_poll(host);
+        }
+    }
+
+    pub(super) fn note_power_cut(&mut self, host: Name) {
+        let one = &mut self[host].strict;
+        (one.is_daemon_stopped, one.is_starting, one.has_start_mark) = Default::default();
+        if let Some(strict) = &mut self.strict {
+            strict.spec.power_cut(host);
+            self.break_virsh_of(host);
+        }
+    }
+
+    pub(super) fn note_write(&mut self, host: Name) {
+        let disk = self.strict.is_some().then(|| self[host].disk.clone());
+        self.strict.iter_mut().zip(disk).for_each(|(strict, disk)| strict.newest = disk);
+    }
+
+    fn is_misled(&self) -> bool {
+        self.strict.as_ref().is_some_and(|it| it.spec.is_misled)
+    }
+
+    fn mislead(&mut self, why: &str) {
+        self.log(|_| format!("  a confirmation is false: {why}"));
+        self.rules().spec.is_misled = true;
+        self.audit.mark(Mark::Misled);
+    }
+
+    pub(super) fn check_strict_start(&mut self, host: Name) {
+        let other = self.others(host).find(|other| self[*other].runs());
+        let is_outdated = self.strict.as_ref().is_some_and(|it| !it.newest.is_subset(&self[host].disk));
+        match other {
+            Some(_) if self.is_misled() => self.audit.mark(Mark::RanTwice),
+            Some(other) => self.fail(Rule::OneInstance, format!("{host:?} beside {other:?}")),
+            None if is_outdated && !self.is_misled() => self.fail(Rule::NoOutdatedStart, format!("on {host:?}")),
+            None => {}
+        }
+        if !self[host].runs() {
+            self.check_permit_at_start(host);
+        }
+    }
+}

@@ -1,0 +1,445 @@
+//! `protocol/spec/` as a checker: the state of all hosts, with whole sets of events, and each action's precondition.
+//!
+//! It shares no code with the node. After each step, the node's compact record must mean the same as the events here.
+//! The one difference from the specification is that a member's later seat or generation stands for its earlier ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lifeboat_protocol::ownership::trace::{Action, Member, Number, Record, Step};
+
+use super::super::{
+    checks::{Mark, Rule},
+    host::Name,
+    world::World,
+};
+use crate::model::handover::mark;
+
+type Event = (Member, Number);
+type Events = BTreeSet<Event>;
+
+fn covers(events: &Events, (member, number): Event) -> bool {
+    events.range((member, number)..).next().is_some_and(|(it, _)| *it == member)
+}
+
+/// The latest event of each member.
+fn latest(events: &Events) -> impl Iterator<Item = Event> {
+    BTreeMap::from_iter(events.iter().copied()).into_iter()
+}
+
+/// What one host knows.
+#[derive(Debug, Clone, Default, Hash)]
+struct View {
+    seats: Events,
+    closed: Events,
+    generations: Events,
+    superseded: Events,
+}
+
+impl View {
+    fn of(record: &Record) -> Self {
+        let mut view = Self::default();
+        for (member, number, is_open) in record.seats() {
+            view.seats.insert((member, number));
+            view.closed.extend((!is_open).then_some((member, number)));
+        }
+        for (member, number, is_newest) in record.generations() {
+            view.generations.insert((member, number));
+            view.superseded.extend((!is_newest).then_some((member, number)));
+        }
+        view
+    }
+
+    fn merge(&mut self, other: &Self) {
+        self.seats.extend(&other.seats);
+        self.closed.extend(&other.closed);
+        self.generations.extend(&other.generations);
+        self.superseded.extend(&other.superseded);
+    }
+
+    fn open(&self) -> Events {
+        latest(&self.seats).filter(|it| !covers(&self.closed, *it)).collect()
+    }
+
+    fn newest(&self) -> Events {
+        latest(&self.generations).filter(|it| !covers(&self.superseded, *it)).collect()
+    }
+
+    fn has_news_for(&self, other: &Self) -> bool {
+        self.seats.iter().any(|it| !covers(&other.seats, *it))
+            || self.generations.iter().any(|it| !covers(&other.generations, *it))
+    }
+}
+
+#[derive(Debug, Clone, Hash)]
+struct Poll {
+    /// `None` for the hook's.
+    id: Option<Number>,
+    asks_seats: bool,
+    view: View,
+    waits: BTreeSet<Member>,
+    asked: BTreeSet<Name>,
+    is_full: bool,
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+struct Host {
+    /// `None` until its first step.
+    member: Option<Member>,
+    view: View,
+    accepted: BTreeSet<Number>,
+    permit: bool,
+    poll: Option<Poll>,
+    reserved: Option<Number>,
+    is_admitted: bool,
+    offer: Option<Event>,
+    /// The offer that it has committed, which a restarted daemon may not know.
+    last_commit: Option<Event>,
+    /// Its last seat that nobody has granted.
+    assumed: Option<Number>,
+}
+
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Spec {
+    hosts: BTreeMap<Name, Host>,
+    /// What each host knew whenever its record was this one.
+    views: BTreeMap<(Name, u64), View>,
+    reserved: Events,
+    /// The lender of each lent seat.
+    lent: BTreeMap<Event, Name>,
+    committed: Events,
+    /// The host that last received or took the VM.
+    last: Option<Name>,
+    pub(super) is_misled: bool,
+}
+
+impl Spec {
+    fn host(&mut self, host: Name) -> &mut Host {
+        self.hosts.entry(host).or_default()
+    }
+
+    pub(super) fn end_poll(&mut self, host: Name) {
+        self.host(host).poll = None;
+    }
+
+    pub(super) fn power_cut(&mut self, host: Name) {
+        let one = self.host(host);
+        (one.permit, one.poll, one.reserved, one.is_admitted, one.offer, one.last_commit) = Default::default();
+    }
+
+    /// The host has lost its journal.
+    pub(super) fn destroy(&mut self, host: Name) {
+        self.hosts.remove(&host);
+        self.last.take_if(|it| *it == host);
+    }
+
+    /// After a healing, the guarantees hold again.
+    pub(super) fn trust_again(&mut self, owner: Name) {
+        (self.is_misled, self.last) = (false, self.hosts.get(&owner).filter(|it| it.permit).map(|_| owner));
+    }
+
+    /// A reservation counts once its seat is accepted, since an excuse cannot be about one that has no offer.
+    pub(super) fn is_busy(&self, host: Name) -> bool {
+        self.hosts.get(&host).is_some_and(|it| {
+            it.permit || it.poll.is_some() || it.reserved.is_some_and(|seat| it.accepted.contains(&seat))
+        })
+    }
+
+    pub(super) fn has_open_seat(&self, host: Name) -> bool {
+        self.hosts.get(&host).is_some_and(|it| it.view.open().iter().any(|(member, _)| Some(*member) == it.member))
+    }
+}
+
+fn need(condition: bool, what: &'static str) -> Result<(), &'static str> {
+    if condition { Ok(()) } else { Err(what) }
+}
+
+impl World {
+    fn spec(&mut self) -> &mut Spec {
+        &mut self.rules().spec
+    }
+
+    /// Whether the guest executes on a host, or has passed its gate.
+    fn holds_guest(&self, host: Name) -> bool {
+        self[host].runs() || self[host].strict.is_starting
+    }
+
+    pub(super) fn check_step(&mut self, host: Name, step: &Step) {
+        self.log(|_| match &step.action {
+            Action::Merge(from, _) => format!("    {host:?} merges from {:?}", Name::of(*from)),
+            action => format!("    {host:?} {action:?}").replace("Incarnation", "").replace("Number", ""),
+        });
+        let mut one = std::mem::take(self.spec().host(host));
+        one.member = Some(step.member);
+        let result = self.apply_step(host, &mut one, step).and_then(|()| {
+            let theirs = View::of(&step.record);
+            let is_commit = matches!(step.action, Action::Commit(..));
+            need(is_commit || theirs.open() == one.view.open(), "its open seats differ")?;
+            need(is_commit || theirs.newest() == one.view.newest(), "its newest generations differ")?;
+            need(!step.has_permit || one.permit || one.last_commit.is_some(), "it has no permit")
+        });
+        if !matches!(step.action, Action::Commit(..)) {
+            self.spec().views.insert((host, mark(&step.record)), one.view.clone());
+        }
+        let is_stale = one.permit && self.spec().last.is_some_and(|last| last != host);
+        *self.spec().host(host) = one;
+        if let Err(why) = result {
+            self.fail(Rule::FollowsSpecification, format!("{host:?} {}: {why}", name(&step.action)));
+        } else if is_stale && !self.is_misled() && !self[host].is_removed {
+            self.fail(Rule::NoOutdatedStart, format!("{host:?} has the permit"));
+        }
+    }
+
+    fn apply_step(&mut self, host: Name, one: &mut Host, step: &Step) -> Result<(), &'static str> {
+        let (me, runs) = (step.member, self.holds_guest(host));
+        let seat = one.view.open().into_iter().find(|(it, _)| *it == me).map(|(_, seat)| seat);
+        let is_ordinary = seat.is_some() && one.accepted.iter().any(|it| !covers(&one.view.closed, (me, *it)));
+        let is_free = one.poll.is_none() && one.offer.is_none() && one.reserved.is_none();
+        let is_answered = |asks_seats| one.poll.as_ref().is_some_and(|it| {
+            it.asks_seats == asks_seats && it.waits.is_empty() && it.asked.is_empty()
+        });
+        match &step.action {
+            Action::Convert => {
+                one.view = View::of(&step.record);
+                one.permit = step.has_permit;
+                // The released rules are not specified, so this trusts the node that its seat is an ordinary one.
+                one.accepted.extend(one.view.open().into_iter().filter(|(it, _)| *it == me).map(|(_, seat)| seat));
+                self.spec().last = step.has_permit.then_some(host).or(self.spec().last);
+                self.audit.mark(Mark::Converted);
+            }
+            Action::Found => {
+                need(self.spec().hosts.values().all(|it| it.view.generations.is_empty()), "the VM has a record")?;
+                one.view.seats.extend(View::of(&step.record).seats.into_iter().filter(|(it, _)| *it == me));
+                self.gain(host, one, step);
+            }
+            Action::Merge(from, record) => {
+                let sent = self.spec().views.get(&(Name::of(*from), mark(record)));
+                one.view.merge(sent.ok_or("no host had that record")?);
+            }
+            Action::Enrol(member, number) => {
+                need(one.permit && is_free, "it needs the permit, and no poll or offer")?;
+                self.check_known(host, one, *member, step.record.has_takeover())?;
+                one.view.seats.insert((*member, *number));
+            }
+            Action::Lend(member, number) => {
+                need(is_ordinary, "it needs an ordinary seat")?;
+                self.check_known(host, one, *member, true)?;
+                one.view.seats.insert((*member, *number));
+                self.spec().lent.insert((*member, *number), host);
+            }
+            Action::Accept(number) => {
+                need(covers(&one.view.seats, (me, *number)), "the seat was not granted")?;
+                need(!self.spec().lent.contains_key(&(me, *number)), "the seat was only lent")?;
+                one.accepted.insert(*number);
+            }
+            Action::AssumeSeat(number) => {
+                one.view.seats.insert((me, *number));
+                one.assumed = Some(*number);
+            }
+            Action::Leave => {
+                let seat = seat.ok_or("it has no seat")?;
+                let is_busy = runs || one.permit || one.poll.is_some();
+                need(!is_busy && one.reserved != Some(seat) || one.reserved > Some(seat), "it uses the seat")?;
+                one.view.closed.insert((me, seat));
+            }
+            Action::Evict(gone) => {
+                need(one.permit && is_answered(false) && one.poll.take().is_some_and(|it| it.is_full), "not all have agreed")?;
+                need(gone.iter().all(|it| self.is_gone(*it) || it.host == me.host && *it != me), "a member is not gone")?;
+                one.view.closed.extend(one.view.open().into_iter().filter(|(it, _)| gone.contains(it)));
+                self.gain(host, one, step);
+            }
+            Action::AskSeats(id) => {
+                need(is_free && seat.is_some(), "it needs a seat, and no poll or handover")?;
+                need(one.view.newest().iter().map(|(it, _)| *it).eq([me]), "it is not the sole newest")?;
+                one.poll = Some(one.ask_seats(Some(*id)));
+            }
+            Action::AskMembers { id, asked, excused } => {
+                let [asked, excused] = [asked, excused].map(|it| BTreeSet::from_iter(it.iter().copied().map(Name::of)));
+                need(is_free && seat.is_some(), "it needs a seat, and no poll or handover")?;
+                let mut lenders = one.view.seats.iter().filter(|(it, _)| *it == me).filter_map(|it| self.strict.as_ref()?.spec.lent.get(it));
+                if !is_ordinary && !lenders.any(|it| asked.contains(it)) {
+                    need(one.assumed.is_some(), "it does not ask its lender")?;
+                    self.judge_assumed_seat(host, &asked);
+                }
+                self.judge_excuses(host, &asked, &excused);
+                let (view, is_full) = (one.view.clone(), excused.is_empty());
+                one.poll = Some(Poll { id: Some(*id), asks_seats: false, view, waits: BTreeSet::new(), asked, is_full });
+            }
+            Action::Agree(asker, id) => {
+                let is_busy = runs || one.permit || one.poll.is_some() || one.reserved.is_some();
+                need(!is_busy, "it is busy")?;
+                let poll = self.spec().host(Name::of(*asker)).poll.as_mut();
+                // The hook compares the records itself.
+                if let Some(poll) = poll.filter(|it| it.id.map_or(!one.view.has_news_for(&it.view), |it| it == *id)) {
+                    need(!one.view.has_news_for(&poll.view), "it has news")?;
+                    poll.waits.remove(&me);
+                    poll.asked.remove(&host);
+                }
+            }
+            Action::Regain => {
+                need(is_answered(true), "not all have agreed")?;
+                (one.poll, one.permit, one.last_commit) = (None, true, None);
+                one.accepted.extend(seat);
+            }
+            Action::TakeOver => {
+                need(is_answered(false), "not all have agreed")?;
+                self.gain(host, one, step);
+                if std::mem::take(&mut self[host].strict.is_ordered) {
+                    self.rules().newest.clear();
+                }
+            }
+            Action::Reserve(number) => {
+                need(is_free && !one.permit && !runs, "it is busy")?;
+                need(self.spec().reserved.insert((me, *number)), "the seat was reserved before")?;
+                one.reserved = Some(*number);
+            }
+            Action::Offer(member, number) => {
+                need(one.permit && is_free, "it needs the permit, and no poll or offer")?;
+                need(self.spec().reserved.contains(&(*member, *number)), "the seat is not reserved")?;
+                self.check_known(host, one, *member, step.record.has_takeover())?;
+                one.view.seats.insert((*member, *number));
+                one.offer = Some((*member, *number));
+            }
+            Action::NoteAcknowledged => {}
+            Action::Commit(member, number) if one.last_commit == Some((*member, *number)) => {}
+            Action::Commit(member, number) => {
+                need(one.permit && one.offer == Some((*member, *number)) && !runs, "it needs the permit and the offer, and no guest")?;
+                let to = self.spec().host(Name::of(member.host));
+                need(to.member != Some(*member) || to.accepted.contains(number), "the seat is not accepted")?;
+                (one.permit, one.last_commit) = (false, one.offer.take());
+                self.spec().committed.insert((*member, *number));
+            }
+            Action::Take(number) => {
+                need(one.reserved == Some(*number), "it has no reservation")?;
+                need(self.spec().committed.contains(&(me, *number)), "there is no commit")?;
+                self.gain(host, one, step);
+            }
+            Action::Admit => {
+                need(one.reserved.is_some_and(|it| one.accepted.contains(&it)), "it has no accepted seat")?;
+                one.write_generation(step);
+                one.is_admitted = true;
+            }
+            Action::Adopt => {
+                // The guest may have stopped while the step waited for the journal.
+                let was_moved = self.spec().last == Some(host);
+                need(runs || was_moved || self.is_misled(), "no guest runs")?;
+                need(one.offer.is_none() && one.poll.is_none(), "it has a poll or an offer")?;
+                self.gain(host, one, step);
+            }
+            Action::KeepRunning => {
+                need(one.permit || self.is_misled() || self.options().is_upgraded, "it has no permit")?;
+                (one.permit, one.poll) = (true, None);
+            }
+            Action::DropPermit => {
+                need(!self[host].gate.allows_start() || self.is_misled() || self.options().is_upgraded, "its gate is open")?;
+                one.permit = false;
+                one.offer.take_if(|_| !runs);
+            }
+            Action::GiveUp => (one.poll, one.reserved, one.is_admitted, one.offer) = Default::default(),
+            _ => return Err("the specification has no such action"),
+        }
+        Ok(())
+    }
+
+    fn gain(&mut self, host: Name, one: &mut Host, step: &Step) {
+        one.write_generation(step);
+        (one.poll, one.reserved, one.is_admitted, one.last_commit) = Default::default();
+        one.permit = true;
+        one.accepted.extend(one.view.open().into_iter().filter(|(it, _)| *it == step.member).map(|(_, seat)| seat));
+        self.spec().last = Some(host);
+    }
+
+    fn is_gone(&mut self, member: Member) -> bool {
+        let host = Name::of(member.host);
+        self[host].is_removed || self.spec().host(host).member != Some(member)
+    }
+
+    /// Every host that could take the VM over must know the member that gets a seat.
+    fn check_known(&mut self, granter: Name, one: &Host, member: Member, by_all: bool) -> Result<(), &'static str> {
+        let seated = Vec::from_iter(one.view.open().into_iter().filter(|(it, _)| !self.is_gone(*it)));
+        let known = self[granter].strict.members().filter(|_| by_all);
+        let mut hosts = seated.iter().map(|(it, _)| Name::of(it.host)).chain(known);
+        let knows = |host: Name| self[host].strict.joined.contains(&Name::of(member.host));
+        need(hosts.all(|it| knows(it) || self[it].is_removed), "a host does not know the member")
+    }
+
+    /// An excuse says that a host is not busy. A removed host is excused by its removal.
+    fn judge_excuses(&mut self, host: Name, asked: &BTreeSet<Name>, excused: &BTreeSet<Name>) {
+        let is_excused = |it: &Name| excused.contains(it) || self[*it].is_removed && !asked.contains(it);
+        if self.others(host).filter(is_excused).any(|it| self.is_in_use(it)) {
+            self.mislead("an excused host is busy");
+        }
+    }
+
+    pub(super) fn is_in_use(&self, host: Name) -> bool {
+        let is_busy = self.strict.as_ref().is_some_and(|it| it.spec.is_busy(host));
+        is_busy || self.holds_guest(host) || self[host].gate.published == Some(None) && self[host].domain.is_some()
+    }
+
+    /// `--not-held` says that nothing will start the VM on a host that is not asked.
+    fn judge_assumed_seat(&mut self, host: Name, asked: &BTreeSet<Name>) {
+        if self.others(host).any(|it| !asked.contains(&it) && self.could_start_unasked(it)) {
+            self.mislead("a host could start the VM");
+        }
+    }
+
+    pub(super) fn could_start_unasked(&self, host: Name) -> bool {
+        let has_seat = self.strict.as_ref().is_some_and(|it| it.spec.has_open_seat(host));
+        if self[host].is_removed { self[host].domain.is_some() } else { has_seat || self[host].domain.is_some() }
+    }
+
+    pub(in super::super) fn note_probe(&mut self, host: Name) {
+        if let Some(one) = self.strict.as_mut().map(|it| it.spec.host(host)).filter(|it| it.member.is_some()) {
+            one.poll = Some(one.ask_seats(None));
+        }
+    }
+
+    /// The hook's poll has succeeded.
+    pub(in super::super) fn note_probed(&mut self, host: Name) {
+        let Some(one) = self.strict.as_mut().map(|it| it.spec.host(host)) else { return };
+        let Some(poll) = one.poll.take() else { return };
+        one.permit = true;
+        let is_newest = poll.view.newest().iter().map(|(it, _)| *it).eq(one.member);
+        if !(is_newest && poll.waits.is_empty() || self.is_misled() || self.options().is_upgraded) {
+            self.fail(Rule::FollowsSpecification, format!("the hook of {host:?} has not asked all seats"));
+        }
+    }
+
+    pub(super) fn check_permit_at_start(&mut self, host: Name) {
+        let is_new = self.options().is_upgraded;
+        let one = self.spec().host(host);
+        let is_exempt = one.view.generations.is_empty() || is_new && one.member.is_none();
+        if !one.permit && !is_exempt && !self.is_moved_here_by_virsh(host) && !self.is_misled() && !is_new {
+            self.fail(Rule::FollowsSpecification, format!("{host:?} starts without a permit"));
+        }
+    }
+
+    /// libvirt has moved the guest.
+    pub(super) fn check_libvirt_move(&mut self, from: Name, to: Name) {
+        let (source, destination) = (self.spec().host(from).clone(), self.spec().host(to).clone());
+        let is_admitted = destination.is_admitted && source.offer == destination.member.zip(destination.reserved);
+        if (source.permit || !is_admitted) && !self.is_misled() {
+            self.fail(Rule::FollowsSpecification, format!("libvirt moves the guest from {from:?} to {to:?} unadmitted"));
+        }
+        self.spec().host(from).offer = None;
+        self.spec().last = Some(to);
+    }
+}
+
+impl Host {
+    fn ask_seats(&self, id: Option<Number>) -> Poll {
+        let waits = self.view.open().into_iter().map(|(it, _)| it).filter(|it| Some(*it) != self.member).collect();
+        Poll { id, asks_seats: true, view: self.view.clone(), waits, asked: BTreeSet::new(), is_full: false }
+    }
+
+    /// What the new generation supersedes is the action's parameter, and must be known.
+    fn write_generation(&mut self, step: &Step) {
+        let after = View::of(&step.record);
+        let superseded = self.view.newest().into_iter().filter(|it| after.superseded.contains(it));
+        self.view.superseded.extend(Vec::from_iter(superseded));
+        self.view.generations.extend(after.generations.into_iter().filter(|(it, _)| *it == step.member));
+    }
+}
+
+fn name(action: &Action) -> String {
+    format!("{action:?}").chars().take_while(char::is_ascii_alphabetic).collect()
+}
