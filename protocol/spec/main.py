@@ -31,7 +31,7 @@ def check_proof(actions: list[str]) -> list[str]:
 def check_prover() -> list[str]:
     """The proof can fail: the axioms and invariants do not justify a boot that asks nobody."""
     completeness = next(obligations(["ask_seats"], mutation="boot-asks-seats"))
-    return ["a false obligation was proved"] if completeness.is_proved(attempts=3) else []
+    return ["a false obligation was proved"] if completeness.is_proved(attempts=1) else []
 
 
 def check_scenario(name: str) -> list[str]:

@@ -17,9 +17,26 @@ from state import Formula, Variables
 
 # Z3 counts its own work in these units, so a result does not depend on the machine's speed.
 SHORTCUT_LIMIT = 60_000
-LIMIT = 3_000_000
-ATTEMPTS = 6
+LIMIT = 4_000_000
+ATTEMPTS = 10
+# Few obligations need the lemmas with these words in their names, and they are costly for Z3.
+RARELY_NEEDED = ("lead", "outdates", "message", "closes_completely")
 BOOT_POLLS = {"ask_seats", "old_ask"}
+COMPLETENESS_LEMMAS = (
+    "root_is_ordinary",
+    "leads_form_chains",
+    "views_are_kept",
+    "originals_are_written",
+    "owner_knows_originals",
+    "unconverted_has_view",
+    "seats_lead_to_owner",
+    "record_is_written",
+    "authors_are_seated",
+    "accepted_is_relied_on",
+    "reliance_is_knowledge",
+    "record_closes_completely",
+    "record_keeps_lead",
+)
 
 
 @dataclass(frozen=True)
@@ -29,21 +46,23 @@ class Obligation:
     name: str
     goal: Formula
     premises: Formula
-    # Parts of the premises. They suffice for most goals, and Z3 is much faster with them.
-    shortcuts: tuple[Formula, ...] = ()
+    # Parts of the premises, each with a resource limit. Z3 is much faster if one suffices.
+    shortcuts: tuple[tuple[Formula, int], ...] = ()
 
     def is_proved(self, attempts: int = ATTEMPTS) -> bool:
-        """Tries the shortcuts, then all premises with a new seed and a higher limit each time."""
-        if any(follows(self.goal, it, SHORTCUT_LIMIT, seed=0) for it in self.shortcuts):
-            return True
-        seeds = range(1, attempts + 1)
-        return any(follows(self.goal, self.premises, seed * LIMIT, seed) for seed in seeds)
+        """Tries the shortcuts and then all premises, with a new seed in each attempt."""
+        choices = [*self.shortcuts, (self.premises, LIMIT)]
+        return any(
+            follows(self.goal, premises, limit, seed)
+            for seed in range(attempts)
+            for premises, limit in choices
+        )
 
 
 def follows(goal: Formula, premises: Formula, limit: int, seed: int) -> bool:
-    """Whether Z3 proves the goal within the limit. Its two ways to use quantifiers take turns."""
+    """Whether Z3 proves the goal within the limit. On hard goals, E-matching slows it down."""
     solver = z3.SimpleSolver()
-    solver.set(rlimit=limit, random_seed=seed, ematching=seed % 3 == 0)
+    solver.set(rlimit=limit, random_seed=seed, ematching=limit < LIMIT)
     solver.add(premises, Not(goal))
     return bool(solver.check() == z3.unsat)
 
@@ -55,6 +74,7 @@ def obligations(only: list[str], mutation: str | None = None) -> Iterator[Obliga
     before = State(world, variables)
     assumed = {name: formula(before, it) for name, it in INVARIANTS.items()}
     simple = And([it for it in assumed.values() if it.sexpr().count("forall") <= 1])
+    usual = And([it for name, it in assumed.items() if not any(w in name for w in RARELY_NEEDED)])
     everything = And(list(assumed.values()))
 
     for action, function in {"initial": initial, **ACTIONS}.items():
@@ -68,7 +88,13 @@ def obligations(only: list[str], mutation: str | None = None) -> Iterator[Obliga
             h = arguments["h"]
             axioms = And(oldest_exists(before, h), chains_end(before, h))
             complete = boot_poll_is_complete(before, after, h)
-            yield Obligation(f"{action} is complete", complete, And(facts, axioms, everything))
+            about_records = And(facts, axioms, *(assumed[it] for it in COMPLETENESS_LEMMAS))
+            yield Obligation(
+                f"{action} is complete",
+                complete,
+                And(facts, axioms, everything),
+                shortcuts=((about_records, LIMIT),),
+            )
             facts = And(facts, complete)
         for name, invariant in INVARIANTS.items():
             title, goal = f"{action} keeps {name}", formula(after, invariant)
@@ -76,4 +102,9 @@ def obligations(only: list[str], mutation: str | None = None) -> Iterator[Obliga
                 yield Obligation(title, goal, facts)
             else:
                 own = And(facts, assumed[name])
-                yield Obligation(title, goal, And(facts, everything), (own, And(own, simple)))
+                shortcuts = (
+                    (own, SHORTCUT_LIMIT),
+                    (And(own, simple), SHORTCUT_LIMIT),
+                    (And(own, usual), LIMIT),
+                )
+                yield Obligation(title, goal, And(facts, everything), shortcuts)
