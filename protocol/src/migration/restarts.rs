@@ -157,8 +157,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
     fn may_boot(&self, now: Instant, Shutdown { id, to, boot, .. }: Shutdown) -> bool {
         // While this host was off, an operator may have started the destination's copy.
-        let is_informed =
-            boot == self.boot() || self.permits.is_enabled() || self.inventory.current_incarnation(now, to).is_some();
+        let is_informed = boot == self.boot()
+            || self.permits.is_enabled()
+            || self.inventory.current_incarnation(now, to).is_some();
         is_informed
             && self.inventory.others_running(now, id.vm).next().is_none()
             && (self.ownership.boot().is_none() || self.ownership.may_start(now, id.vm))
@@ -251,8 +252,7 @@ impl Migrations<'_, &mut State> {
                     self.local.directory.name(*to)
                 );
                 fx.vm_notice(NoticeKind::Vm, vm, *evacuation, text);
-                let record =
-                    Shutdown { id: *id, to: *to, boot, is_committed: false };
+                let record = Shutdown { id: *id, to: *to, boot, is_committed: false };
                 fx.changes.push(Record::Shutdown(record).stored());
                 self.state
                     .restarts
@@ -270,8 +270,10 @@ impl Migrations<'_, &mut State> {
     fn watch_guest(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let State { restarts, departures, .. } = &mut *self.state;
         let Some(guest) = restarts.guests.get_mut(&vm) else { return };
+        // After post-copy, a guest that is shut off here has run on at its destination.
+        let is_overtaken = departures.get(vm).is_some_and(|it| it.is_post_copy() && it.begun());
         match departures.by_id(guest.record.id) {
-            None if guest.record.is_committed => restarts.forget(vm, fx),
+            None if guest.record.is_committed || is_overtaken => restarts.forget(vm, fx),
             Some(one) if one.is_gone() && !guest.record.is_committed => {
                 (guest.record.is_committed, guest.write) = (true, self.outbox.written() + 1);
                 fx.changes.push(Record::Shutdown(guest.record).stored());
