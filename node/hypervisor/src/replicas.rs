@@ -265,6 +265,19 @@ pub trait Standby: Send + Sync {
         Ok(false)
     }
 
+    /// The files and devices that a VM writes to, without its network disks. With a `definition`, it does not ask the
+    /// hypervisor about the VM. Without one, it gives none for a VM that this host lacks.
+    async fn local_disks(
+        &self,
+        _vm: VmId,
+        _definition: Option<String>,
+    ) -> Result<Vec<std::path::PathBuf>, HypervisorError> {
+        Err(HypervisorError::Refused {
+            what: "list a VM's disks".into(),
+            reason: "this driver does not support it".into(),
+        })
+    }
+
     /// Powers a VM off, if it is active here. Keeps its files and its definition, or a copy of a transient one.
     async fn stop(&self, _vm: VmId) -> Result<(), HypervisorError> {
         Err(HypervisorError::Refused {

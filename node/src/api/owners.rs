@@ -19,12 +19,27 @@ pub(crate) enum OwnerRequest {
     },
     /// Ends a conflict in favour of the host `keep`. Answer: [`Resolved`].
     Resolve { vm: String, keep: String },
+    /// From libvirt's hook, which starts the VM or lets it migrate in. Answer: [`Permit`].
+    Permit { vm: lifeboat_hypervisor::VmId, incoming: bool, definition: String },
 }
 
 impl OwnerRequest {
-    pub(crate) const OPS: [&str; 3] = ["owners", "unfence", "resolve"];
+    pub(crate) const OPS: [&str; 4] = ["owners", "unfence", "resolve", "permit"];
     /// How long the daemon may take to change an owner.
     pub(crate) const WITHIN: Duration = Duration::from_secs(120);
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Permit {
+    Granted,
+    /// The VM's [`Fence`] says why not.
+    Fenced,
+    Refused(String),
+}
+
+impl Permit {
+    pub(crate) const WITHIN: Duration = Duration::from_secs(60);
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -42,7 +57,7 @@ pub(crate) struct Fenced {
     pub(crate) fence: Fence,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct OwnerInfo {
     pub(crate) id: String,
     pub(crate) name: String,

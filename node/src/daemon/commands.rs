@@ -86,7 +86,8 @@ impl Commands {
         let secret = request.value.as_object_mut().and_then(|it| it.remove(OPERATOR_KEY));
         let (value, keys) = (&request.value, &self.trust.borrow().operator_keys);
         let op = value["op"].as_str().unwrap_or_default();
-        if is_query(op, value) {
+        // libvirt's hook is no operator, and a definition may contain secrets.
+        if is_query(op, value) || op == "permit" && may_change {
             return Ok(Caller::default());
         }
         let operator = secret.and_then(|it| {

@@ -62,6 +62,7 @@ impl From<&Request> for Need {
             | R::Describe { .. }
             | R::Boots
             | R::FailedRestarts { .. }
+            | R::LastWrites { .. }
             | R::Readiness { .. }
             | R::Join { .. }
             | R::Meet { .. }

@@ -14,12 +14,17 @@ use lifeboat_protocol::{
 use lifeboat_store::{Cause, Format, PUBLIC};
 use serde::{Deserialize, Serialize};
 
+use super::runs::Stamp;
+
 /// A VM that is held after a boot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Guarded {
     pub(crate) name: String,
     /// `None` if only the daemon can decide.
     pub(crate) probe: Option<Probe>,
+    /// Whether an incoming migration needs the daemon's consent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) needs_permit: bool,
 }
 
 #[derive(PartialEq, Serialize, Deserialize)]
@@ -54,6 +59,16 @@ pub(super) struct Boot {
 
 impl Format for Boot {
     const KIND: &'static str = "boot";
+    const VERSION: u32 = 1;
+}
+
+#[derive(PartialEq, Serialize, Deserialize)]
+pub(super) struct Stopped {
+    pub(super) disks: Vec<Stamp>,
+}
+
+impl Format for Stopped {
+    const KIND: &'static str = "stopped";
     const VERSION: u32 = 1;
 }
 

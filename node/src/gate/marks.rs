@@ -22,6 +22,10 @@ pub(super) enum Mark {
     /// A daemon without ownership records refuses only the VMs that it has marked as fenced.
     Cleared,
     Fenced,
+    /// A start may have passed the gate. Named after the UUID, as is the next.
+    Starting,
+    /// A guest has stopped.
+    Stopped,
 }
 
 impl Mark {
@@ -33,6 +37,8 @@ impl Mark {
             Self::TimedOut => "timed-out",
             Self::Cleared => "cleared",
             Self::Fenced => "fenced-",
+            Self::Starting => "starting-",
+            Self::Stopped => "stopped-",
         }
     }
 }

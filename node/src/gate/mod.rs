@@ -7,6 +7,7 @@
 
 mod formats;
 mod marks;
+mod runs;
 mod starts;
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,7 @@ use std::{
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{codes::Code, ids::VmId, ownership::Fence};
 
-pub(crate) use self::{formats::Guarded, starts::Domain};
+pub(crate) use self::{formats::Guarded, runs::LastWrites, starts::Domain};
 use self::{
     formats::{Boot, ByVm, Exposed, parse_id, update},
     marks::{Mark, Marks},
@@ -54,6 +55,15 @@ impl Gate {
         #[cfg(feature = "libvirt")]
         let _ =
             lifeboat_hypervisor::libvirt::remove_bitmaps(&self.state_dir, definition, is_starting);
+    }
+
+    /// The files and devices that a definition lets its guest write to.
+    #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
+    pub(crate) fn written_paths(definition: &str) -> Vec<PathBuf> {
+        #[cfg(feature = "libvirt")]
+        return lifeboat_hypervisor::libvirt::written_paths(definition);
+        #[cfg(not(feature = "libvirt"))]
+        Vec::new()
     }
 
     /// A blocker if VMs depend on the gate, and libvirt would not find its script at `hook`.

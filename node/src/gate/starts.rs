@@ -7,7 +7,7 @@ use lifeboat_protocol::{
     ownership::{Fence, Probe},
 };
 
-use super::{Gate, formats::parse_id, marks::Mark};
+use super::{Gate, Guarded, formats::parse_id, marks::Mark};
 
 /// libvirt prepares an incoming migration right after it has announced it.
 const INCOMING_WITHIN: Duration = Duration::from_secs(10);
@@ -16,7 +16,7 @@ const INCOMING_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone)]
 pub(crate) struct Domain {
     pub(crate) name: String,
-    pub(super) id: Option<VmId>,
+    pub(crate) id: Option<VmId>,
 }
 
 impl Domain {
@@ -90,6 +90,12 @@ impl Gate {
             Some((vm, record["name"].as_str().unwrap_or_default().to_owned()))
         });
         Ok(vms.collect())
+    }
+
+    /// Whether the VM may run here only with its permit. True if that cannot be read.
+    pub(crate) fn needs_permit(&self, domain: &Domain) -> bool {
+        let needs = |(vm, it): (VmId, Guarded)| it.needs_permit && domain.is(vm, &it.name);
+        self.guarded().map_or(true, |vms| vms.into_iter().flatten().any(needs))
     }
 
     /// Whether a boot would hold any VM.

@@ -19,7 +19,8 @@ pub fn up(bytes: Vec<u8>) -> Vec<u8> {
 
 /// Converts a message from the current version to 14. `None` if it has no equivalent.
 pub fn down(bytes: Vec<u8>) -> Option<Vec<u8>> {
-    let is_new = bytes.first() == Some(&wire::PERMITS) || matches!(wire::decode_as(VERSION, &bytes), Ok(Frame::Declined(_)));
+    let is_new = bytes.first() == Some(&wire::PERMITS)
+        || matches!(wire::decode_as(VERSION, &bytes), Ok(Frame::Declined(_)));
     (!is_new).then(|| relabel(bytes, VERSION, OLD))
 }
 

@@ -74,7 +74,9 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         if !self.ownership.may_commit(arrival.id.vm, source) {
             return Some(Fence::Displaced.text(&arrival.vm.name));
         }
-        if !self.permits.has_taken(arrival.id.vm) || arrival.boots && !self.permits.may_boot(arrival.id.vm) {
+        if !self.permits.has_taken(arrival.id.vm)
+            || arrival.boots && !self.permits.may_boot(arrival.id.vm)
+        {
             let source = self.local.directory.name(source);
             return Some(Handover::AwaitsPermit { source: &source }.text());
         }

@@ -176,6 +176,14 @@ impl Migrations<'_, &mut State> {
                 Phase::Gone { .. } if self.permits.is_enabled() => {}
                 Phase::Gone { .. } => self.revoke(vm, RevokeReason::DeclaredDead, fx),
                 _ if departure.ahead => departure.ends_with_destination(now, fx),
+                // It is undefined only once all has arrived, so the dead host has the only copy.
+                Phase::Deciding { .. }
+                    if self.permits.is_enabled()
+                        && departure.vm.is_only_disks()
+                        && self.permits.is_undefined(vm) =>
+                {
+                    departure.destination_has(now, Copy::ShutOff, false, fx)
+                }
                 // The dead host's copy will never run, so the migration is rolled back for good and the guest continues
                 // here.
                 Phase::Deciding { .. } => departure.destination_has(now, Copy::Absent, false, fx),

@@ -260,7 +260,9 @@ impl Migrations<'_, &mut State> {
             return;
         };
         let ended = match direct {
-            Direct::Reserved { answer: Ok(()), .. } if let (Err(why), false) = (&may_begin, departure.begun()) => {
+            Direct::Reserved { answer: Ok(()), .. }
+                if let (Err(why), false) = (&may_begin, departure.begun()) =>
+            {
                 fx.send(from, Direct::SourceKept { id });
                 departure.answered(now, Err(why.to_string()), fx)
             }
@@ -375,7 +377,10 @@ impl Migrations<'_, &mut State> {
             } else if let Some(arrival) = self.state.arrivals.by_id(id) {
                 let nothing = arrival.has_no_guest(copy);
                 Some(Answer::Has(if nothing { Copy::Absent } else { copy }))
-            } else if copy == Copy::Absent || self.ownership.was_taken_from(vm, id.source) || self.permits.has_taken_over(vm) {
+            } else if copy == Copy::Absent
+                || self.ownership.was_taken_from(vm, id.source)
+                || self.permits.has_taken_over(vm)
+            {
                 Some(Answer::Has(Copy::Absent))
             } else if copy == Copy::Running {
                 Some(Answer::Settled)
@@ -463,7 +468,11 @@ impl Migrations<'_, &mut State> {
         let has_disks =
             !resumes && self.host.vms().get(&id.vm).is_some_and(|vm| vm.is_only_disks());
         let is_whole = copy == Copy::Paused || copy == Copy::ShutOff && has_disks;
-        if given != id || !is_whole || self.permits.is_enabled() || self.state.departures.get(id.vm).is_some() {
+        if given != id
+            || !is_whole
+            || self.permits.is_enabled()
+            || self.state.departures.get(id.vm).is_some()
+        {
             return None;
         }
         if resumes {

@@ -48,7 +48,13 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             _ => Stage::Complete { may_be_stale: one.may_be_stale() },
         };
         let is_live = one.vm.state != RunState::ShutOff;
-        Leg { id: one.id, peer: one.id.source, stage, is_live, is_post_copy: one.vm.policy.post_copy }
+        Leg {
+            id: one.id,
+            peer: one.id.source,
+            stage,
+            is_live,
+            is_post_copy: one.vm.policy.post_copy,
+        }
     }
 
     /// Whether the copy here is the VM's current one.
@@ -69,9 +75,16 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
 
 impl Migrations<'_, &mut State> {
     /// Completes a departure that its destination has confirmed, once the permit has followed. Returns whether it has.
-    pub(super) fn close_if_handed_over(&mut self, now: Instant, vm: VmId, fx: &mut Effects) -> bool {
+    pub(super) fn close_if_handed_over(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        fx: &mut Effects,
+    ) -> bool {
         let confirmed = self.state.departures.get(vm).and_then(|one| one.confirmed);
-        let Some((downtime_ms, ago_ms, at)) = confirmed.filter(|_| self.permits.has_handed_over(vm)) else {
+        let Some((downtime_ms, ago_ms, at)) =
+            confirmed.filter(|_| self.permits.has_handed_over(vm))
+        else {
             return false;
         };
         let ago_ms = ago_ms.saturating_add(milliseconds(now.since(at)));

@@ -93,20 +93,25 @@ impl Migrations<'_, &mut State> {
         now: Instant,
         from: NodeId,
         Declined { id, reason, heard }: Declined,
-        fx: &mut Effects,
     ) {
         let departure = self.state.departures.get(id.vm).filter(|it| (it.id, it.to) == (id, from));
         if departure.is_some_and(|it| it.is_restart() && it.is_gone())
             && self.is_commit_valid(now, &heard)
         {
-            self.state.returns.returning.insert(id, (Handover::Declined { reason: &reason }.text(), now));
-            }
+            self.state
+                .returns
+                .returning
+                .insert(id, (Handover::Declined { reason: &reason }.text(), now));
+        }
     }
 
     /// This host has the permit of a committed VM again.
     pub(super) fn take_back(&mut self, vm: VmId) {
         if let Some(id) = self.state.departures.get(vm).map(|it| it.id) {
-            self.state.returns.returning.insert(id, (Handover::TakenBack.text(), Instant::default()));
+            self.state
+                .returns
+                .returning
+                .insert(id, (Handover::TakenBack.text(), Instant::default()));
         }
     }
 
@@ -139,7 +144,8 @@ impl Migrations<'_, &mut State> {
             return;
         }
         let State { returns, departures, restarts, .. } = &mut *self.state;
-        let Some(((reason, _), departure)) = returns.returning.remove(&id).zip(departures.by_id(id))
+        let Some(((reason, _), departure)) =
+            returns.returning.remove(&id).zip(departures.by_id(id))
         else {
             return;
         };
@@ -158,11 +164,19 @@ impl Migrations<'_, &mut State> {
             is_open
         });
         // While the destination has the permit, it may change its mind.
-        let is_open = |id: &MoveId, at: Instant| self.permits.has_permit(id.vm) || !self.permits.is_enabled() || now.since(at) < DECLINED_FOR;
+        let is_open = |id: &MoveId, at: Instant| {
+            self.permits.has_permit(id.vm)
+                || !self.permits.is_enabled()
+                || now.since(at) < DECLINED_FOR
+        };
         returns.returning.retain(|id, (_, at)| departures.by_id(*id).is_some() && is_open(id, *at));
         for id in returns.declined.iter().filter(|id| self.permits.has_permit(id.vm)) {
             let may_have_run = |one: &&mut Arrival| one.restored || self.permits.runs(id.vm);
-            arrivals.by_id(*id).filter(may_have_run).into_iter().for_each(|one| one.accept_again(fx));
+            arrivals
+                .by_id(*id)
+                .filter(may_have_run)
+                .into_iter()
+                .for_each(|one| one.accept_again(fx));
         }
         let is_idle = returns.declined.is_empty() && returns.returning.is_empty();
         if is_idle || now.since(returns.repeated_at) < REPEAT_EVERY {

@@ -121,7 +121,7 @@ impl Node {
                 self.migration_mut().reserve(now, from, asked, fx);
             }
             Ok(Frame::Declined(declined)) => {
-                self.migration_mut().receive_declined(now, from, declined, fx)
+                self.migration_mut().receive_declined(now, from, declined)
             }
             Ok(Frame::Addressed(mut message)) => {
                 let extension = take_extension(&mut message.heartbeat);

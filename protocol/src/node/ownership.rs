@@ -139,7 +139,9 @@ impl Node {
         let evacuations = self.manifest().evacuations_awaiting(now, &order);
         let copied_at = self.migration().copied_at(order.vm);
         if self.has_permits() {
-            return self.change_permits(now, |permits, _| permits.recover(now, &order, evacuations, copied_at));
+            return self.change_permits(now, |permits, _| {
+                permits.recover(now, &order, evacuations, copied_at)
+            });
         }
         self.change_owners(now, |owners, fx| owners.recover(now, order, evacuations, copied_at, fx))
     }

@@ -18,11 +18,21 @@ impl Node {
         self.permits.is_enabled()
     }
 
+    /// Whether the driver should update its gate and [`Facts`](crate::ownership::Facts) often, because a step waits for them.
+    pub fn is_handing_over(&self) -> bool {
+        self.permits().awaits_gate()
+    }
+
     /// Asks for the permit of a VM that something else starts here. Follow it with [`Self::start_progress`].
     ///
     /// # Errors
     /// What forbids it. Nothing has changed then.
-    pub fn request_start(&mut self, now: Instant, vm: VmId, kind: StartKind) -> Result<(), Refusal> {
+    pub fn request_start(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        kind: StartKind,
+    ) -> Result<(), Refusal> {
         if !self.has_permits() {
             return if kind == StartKind::Incoming { Ok(()) } else { Err(Refusal::Fenced) };
         }
@@ -53,7 +63,13 @@ impl Node {
         self.between_reviews(now, |node, fx| change(&mut node.permits_mut(), fx))
     }
 
-    pub(super) fn receive_permits(&mut self, now: Instant, from: NodeId, bytes: &[u8], fx: &mut Effects) -> Result<(), DecodeError> {
+    pub(super) fn receive_permits(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        bytes: &[u8],
+        fx: &mut Effects,
+    ) -> Result<(), DecodeError> {
         if !self.has_permits() {
             check_message(bytes)?;
             // Its author answers by the released rules no more.

@@ -184,7 +184,10 @@ impl Node {
     }
 
     pub(super) fn index_recoveries(&mut self) {
-        self.ownership.recoveries().chain(self.permits.recoveries()).for_each(|one| self.requests.note_recovery(one));
+        self.ownership
+            .recoveries()
+            .chain(self.permits.recoveries())
+            .for_each(|one| self.requests.note_recovery(one));
     }
 
     pub(super) fn flush(&mut self, now: Instant, mut fx: Effects) {

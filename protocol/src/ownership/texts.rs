@@ -46,9 +46,12 @@ impl Fence {
     pub fn code(&self) -> Code {
         match self {
             Self::Held(_) | Self::Removed => Code::VmHeld,
-            Self::Recovering(_) | Self::Displaced | Self::Elsewhere(_) | Self::HandedOver(_) | Self::Migrating(_) | Self::Away(_) => {
-                Code::VmFenced
-            }
+            Self::Recovering(_)
+            | Self::Displaced
+            | Self::Elsewhere(_)
+            | Self::HandedOver(_)
+            | Self::Migrating(_)
+            | Self::Away(_) => Code::VmFenced,
             Self::Conflict(_) => Code::VmConflict,
         }
     }
@@ -94,12 +97,16 @@ impl Fence {
                 format!("start it there, or see `lifeboat status` if {host} is lost"),
             ),
             Self::Migrating(host) => (
-                format!("{vm} must not start here, because it is migrating between this host and {host}"),
+                format!(
+                    "{vm} must not start here, because it is migrating between this host and {host}"
+                ),
                 "wait for that to end; `lifeboat status` shows it".into(),
             ),
             Self::Away(host) => (
                 format!("{vm} must not start here, because {host} has it, with newer disks"),
-                format!("use it there, or bring it back with `lifeboat restore`; if {host} is lost, run `lifeboat recover`"),
+                format!(
+                    "use it there, or bring it back with `lifeboat restore`; if {host} is lost, run `lifeboat recover`"
+                ),
             ),
             Self::Conflict(hosts) => (
                 format!("{vm} has instances on {}, and their data may differ", list::all(hosts)),
@@ -162,7 +169,10 @@ impl fmt::Display for Refusal {
                  destination, restore the link, or `lifeboat remove` {host}"
             ),
             Self::Outdated(host) => {
-                write!(f, "its disks here are older than those on {host}; start it there, or copy them first")
+                write!(
+                    f,
+                    "its disks here are older than those on {host}; start it there, or copy them first"
+                )
             }
             Self::Fenced => f.write_str("it is held or fenced on this host; see `lifeboat owners`"),
             Self::NoConflict => {

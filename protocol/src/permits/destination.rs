@@ -40,7 +40,16 @@ pub(super) struct Wish {
 impl Wish {
     fn new(to: NodeId, purpose: Purpose, seat: Number) -> Self {
         let (is_granted, is_released, is_committed) = Default::default();
-        Self { to, purpose, seat, sent: None, is_granted, is_released, is_committed, objection: None }
+        Self {
+            to,
+            purpose,
+            seat,
+            sent: None,
+            is_granted,
+            is_released,
+            is_committed,
+            objection: None,
+        }
     }
 }
 
@@ -56,15 +65,27 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let leg = self.state.legs.get(&vm).filter(|_| !self.is_overtaken(vm))?;
         let record = self.record(vm);
         // After a boot, the host that had taken the VM asks for its permit as any owner does.
-        let has_taken = record.newest().any(|(it, generation)| it == self.me() && generation.cause.is_some());
-        let takes = matches!(leg.stage, Stage::Receiving | Stage::Complete { .. } | Stage::Ready | Stage::Returning);
+        let has_taken =
+            record.newest().any(|(it, generation)| it == self.me() && generation.cause.is_some());
+        let takes = matches!(
+            leg.stage,
+            Stage::Receiving | Stage::Complete { .. } | Stage::Ready | Stage::Returning
+        );
         (takes && !has_taken).then_some((leg.peer, leg.purpose()))
     }
 
     /// Whether a poll shows that this host's reservation will not get its commit.
-    pub(super) fn is_reservation_void(&self, now: Instant, asker: NodeId, question: &Question) -> bool {
+    pub(super) fn is_reservation_void(
+        &self,
+        now: Instant,
+        asker: NodeId,
+        question: &Question,
+    ) -> bool {
         let vm = question.shared.vm;
-        let Some((stored, handover)) = self.stored(vm).and_then(|it| Some((it, it.handover?))) else { return false };
+        let Some((stored, handover)) = self.stored(vm).and_then(|it| Some((it, it.handover?)))
+        else {
+            return false;
+        };
         let Part::Reserved { seat, is_admitted, .. } = stored.rules.part() else { return false };
         let is_lost = question.excused.as_ref().is_some_and(|it| it.contains(&handover.peer))
             && !self.is_up(now, handover.peer);
@@ -83,17 +104,25 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn keeps_seat(&self, vm: VmId) -> bool {
         let owner = self.record(vm).sole_newest();
         self.own_note(vm).is_some_and(|it| it.is_standby)
-            || self.state.facts.trusts_site_fencing && owner.is_some_and(|it| self.is_in_own_site(it.host))
+            || self.state.facts.trusts_site_fencing
+                && owner.is_some_and(|it| self.is_in_own_site(it.host))
     }
 
     /// The host to ask for a standby's seat.
     fn granter(&self, now: Instant, vm: VmId) -> Option<NodeId> {
         if self.record(vm).has_generation() {
-            return self.record(vm).sole_newest().map(|it| it.host).filter(|it| *it != self.local.me);
+            return self
+                .record(vm)
+                .sole_newest()
+                .map(|it| it.host)
+                .filter(|it| *it != self.local.me);
         }
         let lists = self.inventory.hosts().iter().filter(|(host, _)| self.is_up(now, **host));
         let state = |(host, known): (&NodeId, &crate::inventory::known::KnownInventory)| {
-            known.vms().find(|it| it.vm.id == vm).map(|it| (it.vm.state == RunState::ShutOff, *host))
+            known
+                .vms()
+                .find(|it| it.vm.id == vm)
+                .map(|it| (it.vm.state == RunState::ShutOff, *host))
         };
         lists.filter_map(state).min().map(|(_, host)| host)
     }
@@ -131,26 +160,46 @@ impl Permits<'_, &mut State> {
             if !self.act(vm, fx, |rules| rules.reserve(seat, purpose.migration(), runs)) {
                 return;
             }
-            self.change(vm, fx, |stored| stored.handover = Some(Handover { peer, purpose, commits_early: false }));
+            self.change(vm, fx, |stored| {
+                stored.handover = Some(Handover { peer, purpose, commits_early: false })
+            });
         }
-        let Some(Part::Reserved { seat, .. }) = self.stored(vm).map(|it| it.rules.part()) else { return };
+        let Some(Part::Reserved { seat, .. }) = self.stored(vm).map(|it| it.rules.part()) else {
+            return;
+        };
         let wish = self.wish(vm, peer, purpose, seat).clone();
         // The hook must hold the VM after a boot before this host can get a generation.
-        if wish.is_granted && self.state.facts.held.contains(&vm) && self.act(vm, fx, |rules| rules.accept(seat)) {
+        if wish.is_granted
+            && self.state.facts.held.contains(&vm)
+            && self.act(vm, fx, |rules| rules.accept(seat))
+        {
             self.note_moved_generation(vm, peer, purpose, fx);
         }
         let is_accepted = self.is(vm, |rules| rules.has_accepted(seat));
-        if is_accepted && purpose.needs_admission() && self.is(vm, |it| matches!(it.part(), Part::Reserved { is_admitted: false, .. })) {
+        if is_accepted
+            && purpose.needs_admission()
+            && self.is(vm, |it| matches!(it.part(), Part::Reserved { is_admitted: false, .. }))
+        {
             let number = self.number(vm);
             self.act(vm, fx, |rules| rules.admit(number));
         }
-        let has_data = self.state.legs.get(&vm).is_none_or(|leg| matches!(leg.stage, Stage::Ready | Stage::Returning));
+        let has_data = self
+            .state
+            .legs
+            .get(&vm)
+            .is_none_or(|leg| matches!(leg.stage, Stage::Ready | Stage::Returning));
         if wish.is_committed && has_data {
             return self.take(vm, seat, peer, purpose, fx);
         }
         let is_ready = is_accepted && (purpose != Purpose::ColdStart || self.has_current_disks(vm));
         let is_own = matches!(purpose, Purpose::Migration(_) | Purpose::PostCopy(_));
-        self.request(now, vm, is_ready, if is_own && is_ready { RENEW_EVERY } else { REPEAT_EVERY }, fx);
+        self.request(
+            now,
+            vm,
+            is_ready,
+            if is_own && is_ready { RENEW_EVERY } else { REPEAT_EVERY },
+            fx,
+        );
     }
 
     fn take(&mut self, vm: VmId, seat: Number, from: NodeId, purpose: Purpose, fx: &mut Effects) {
@@ -165,7 +214,13 @@ impl Permits<'_, &mut State> {
         }
     }
 
-    pub(super) fn wish(&mut self, vm: VmId, to: NodeId, purpose: Purpose, seat: Number) -> &mut Wish {
+    pub(super) fn wish(
+        &mut self,
+        vm: VmId,
+        to: NodeId,
+        purpose: Purpose,
+        seat: Number,
+    ) -> &mut Wish {
         let wish = self.state.wishes.entry(vm).or_insert_with(|| Wish::new(to, purpose, seat));
         if (wish.to, wish.purpose, wish.seat) != (to, purpose, seat) {
             *wish = Wish::new(to, purpose, seat);
@@ -174,9 +229,20 @@ impl Permits<'_, &mut State> {
     }
 
     /// Asks `to` for a seat that belongs to no handover. Returns whether it is granted.
-    pub(super) fn ask_for_seat(&mut self, now: Instant, vm: VmId, to: NodeId, purpose: Purpose, fx: &mut Effects) -> Option<Number> {
+    pub(super) fn ask_for_seat(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        to: NodeId,
+        purpose: Purpose,
+        fx: &mut Effects,
+    ) -> Option<Number> {
         let closed = self.record(vm).entry(self.me()).closed;
-        let known = self.state.wishes.get(&vm).filter(|it| (it.to, it.purpose) == (to, purpose) && it.seat > closed);
+        let known = self
+            .state
+            .wishes
+            .get(&vm)
+            .filter(|it| (it.to, it.purpose) == (to, purpose) && it.seat > closed);
         let seat = known.map(|it| it.seat).unwrap_or_else(|| self.number(vm));
         if self.wish(vm, to, purpose, seat).is_granted {
             return Some(seat);
@@ -186,21 +252,47 @@ impl Permits<'_, &mut State> {
         None
     }
 
-    fn request(&mut self, now: Instant, vm: VmId, is_ready: bool, every: Duration, fx: &mut Effects) {
+    fn request(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        is_ready: bool,
+        every: Duration,
+        fx: &mut Effects,
+    ) {
         let Some(wish) = self.state.wishes.get(&vm) else { return };
-        let is_due = wish.sent.is_none_or(|(at, was_ready)| was_ready != is_ready || now.since(at) >= every);
+        let is_due =
+            wish.sent.is_none_or(|(at, was_ready)| was_ready != is_ready || now.since(at) >= every);
         if is_due && self.is_up(now, wish.to) {
-            let request = Request { shared: self.shared(vm), seat: wish.seat, purpose: wish.purpose, is_ready };
+            let request = Request {
+                shared: self.shared(vm),
+                seat: wish.seat,
+                purpose: wish.purpose,
+                is_ready,
+            };
             send(wish.to, &Frame::Request(self.author(), request), fx);
             self.state.wishes.entry(vm).and_modify(|wish| wish.sent = Some((now, is_ready)));
         }
     }
 
-    pub(super) fn take_reply(&mut self, from: NodeId, author: &Author, reply: &Reply, fx: &mut Effects) {
+    pub(super) fn take_reply(
+        &mut self,
+        from: NodeId,
+        author: &Author,
+        reply: &Reply,
+        fx: &mut Effects,
+    ) {
         let vm = reply.shared.vm;
         self.merge(from, &reply.shared, fx);
-        let (knows_all, is_used) = (self.knows_members_of(author), reply.shared.record.entry(self.me()).seat >= reply.seat);
-        let Some(wish) = self.state.wishes.get_mut(&vm).filter(|it| (it.to, it.seat) == (from, reply.seat)) else { return };
+        let (knows_all, is_used) = (
+            self.knows_members_of(author),
+            reply.shared.record.entry(self.me()).seat >= reply.seat,
+        );
+        let Some(wish) =
+            self.state.wishes.get_mut(&vm).filter(|it| (it.to, it.seat) == (from, reply.seat))
+        else {
+            return;
+        };
         let before = (wish.is_granted, wish.is_released, wish.objection);
         match reply.verdict {
             Verdict::Refused(objection) => wish.objection = Some(objection),
@@ -210,10 +302,17 @@ impl Permits<'_, &mut State> {
                 wish.objection = None;
             }
         }
-        self.state.reviewed_at.take_if(|_| before != (wish.is_granted, wish.is_released, wish.objection));
+        self.state
+            .reviewed_at
+            .take_if(|_| before != (wish.is_granted, wish.is_released, wish.objection));
         // The source has withdrawn its offer, or lost it in a power cut. A guest that libvirt moves may still come.
-        let is_admitted = self.is(vm, |it| matches!(it.part(), Part::Reserved { is_admitted: true, .. }));
-        if matches!(reply.verdict, Verdict::Refused(_)) && is_used && !is_admitted && !self.has_commit(vm) {
+        let is_admitted =
+            self.is(vm, |it| matches!(it.part(), Part::Reserved { is_admitted: true, .. }));
+        if matches!(reply.verdict, Verdict::Refused(_))
+            && is_used
+            && !is_admitted
+            && !self.has_commit(vm)
+        {
             self.end_reservation(vm, fx);
         }
     }
@@ -223,7 +322,12 @@ impl Permits<'_, &mut State> {
     }
 
     pub(super) fn take_commit(&mut self, from: NodeId, vm: VmId, seat: Number) {
-        if let Some(wish) = self.state.wishes.get_mut(&vm).filter(|it| (it.to, it.seat) == (from, seat) && !it.is_committed) {
+        if let Some(wish) = self
+            .state
+            .wishes
+            .get_mut(&vm)
+            .filter(|it| (it.to, it.seat) == (from, seat) && !it.is_committed)
+        {
             (wish.is_committed, self.state.reviewed_at) = (true, None);
         }
     }
@@ -236,7 +340,9 @@ impl Permits<'_, &mut State> {
         }
         if self.keeps_seat(vm) && !stored.rules.has_ordinary_seat() {
             let granter = self.granter(now, vm);
-            if let Some(seat) = granter.and_then(|to| self.ask_for_seat(now, vm, to, Purpose::Standby, fx)) {
+            if let Some(seat) =
+                granter.and_then(|to| self.ask_for_seat(now, vm, to, Purpose::Standby, fx))
+            {
                 self.act(vm, fx, |rules| rules.accept(seat));
             }
             return;
@@ -245,7 +351,11 @@ impl Permits<'_, &mut State> {
         let is_needed = self.keeps_seat(vm)
             || stored.rules.record().is_newest(self.me())
             || stored.is_displaced
-            || self.state.legs.get(&vm).is_some_and(|leg| leg.stage.is_incoming() && leg.stage != Stage::Void);
+            || self
+                .state
+                .legs
+                .get(&vm)
+                .is_some_and(|leg| leg.stage.is_incoming() && leg.stage != Stage::Void);
         let runs = self.runs(vm);
         self.state.wishes.remove(&vm);
         if !is_needed && self.act(vm, fx, |rules| rules.leave(runs)) {

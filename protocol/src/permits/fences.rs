@@ -1,9 +1,6 @@
 //! What the gate must say: whether a VM may start on this host, now and after the next boot.
 
-use alloc::{
-    collections::BTreeSet,
-    vec::Vec,
-};
+use alloc::{collections::BTreeSet, vec::Vec};
 use core::ops::Deref;
 
 use super::{
@@ -45,7 +42,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let Some(stored) = self.stored(vm).filter(|_| record.has_generation()) else {
             return (self.is_enabled() && self.is_exposed(vm)).then(|| Fence::Held(Vec::new()));
         };
-        let leg = self.state.legs.get(&vm).filter(|it| it.gives() || it.stage == Stage::Lost).map(|it| it.peer);
+        let leg = self.state.legs.get(&vm).filter(|it| it.gives()).map(|it| it.peer);
         let rivals = record.newest().filter(|(it, _)| *it != me);
         let rival = rivals.max_by_key(|(_, it)| it.cause.is_some()).map(|(it, _)| it);
         let committed = stored.rules.committed().map(|(to, _)| to.host);
@@ -56,31 +53,65 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             }
             (true, Some(rival)) => Fence::HandedOver(name(rival.host)),
             (true, None) if let Some(to) = committed => Fence::HandedOver(name(to)),
-            (true, None) if !stored.rules.has_permit() && self.state.facts.is_removed => Fence::Removed,
-            (true, None) if !stored.rules.has_permit() => Fence::Held(self.host_names(vm, self.awaited(vm))),
+            (true, None) if !stored.rules.has_permit() && self.state.facts.is_removed => {
+                Fence::Removed
+            }
+            (true, None) if !stored.rules.has_permit() => {
+                Fence::Held(self.host_names(vm, self.awaited(vm)))
+            }
             (true, None) if self.state.yielding.contains_key(&vm) => Fence::Held(Vec::new()),
             (true, None) => Fence::Migrating(name(leg?)),
-            (false, _) if stored.is_displaced || stored.rules.own().fate() == Some(Fate::Rejected) => Fence::Displaced,
+            (false, _)
+                if stored.is_displaced || stored.rules.own().fate() == Some(Fate::Rejected) =>
+            {
+                Fence::Displaced
+            }
             (false, owner) => Fence::Away(name(owner?.host)),
         })
     }
 
     /// `None` while they are not known, or rest on a change that is not durable.
     pub(crate) fn fences(&self) -> Option<Vec<(VmId, Fence)>> {
-        let vms = || BTreeSet::from_iter(self.state.ledger.iter().map(|(vm, _)| vm).chain(self.state.guests.vms()));
-        self.is_settled().then(|| vms().into_iter().filter_map(|vm| Some((vm, self.fence(vm)?))).collect())
+        let vms = || {
+            BTreeSet::from_iter(
+                self.state.ledger.iter().map(|(vm, _)| vm).chain(self.state.guests.vms()),
+            )
+        };
+        self.is_settled()
+            .then(|| vms().into_iter().filter_map(|vm| Some((vm, self.fence(vm)?))).collect())
     }
 
     /// Whether this host is about to change a VM's record in a way that the hook's own poll must not overlook.
     pub(super) fn is_changing(&self, vm: VmId) -> bool {
-        self.has_requests(vm) || self.is_taking_over(vm) || self.is(vm, |it| it.part() != Part::None)
+        self.has_requests(vm)
+            || self.is_taking_over(vm)
+            || self.is(vm, |it| it.part() != Part::None)
+    }
+
+    pub(crate) fn awaits_gate(&self) -> bool {
+        let State { pending, attempts, legs, wishes, facts, .. } = &*self.state;
+        let is_open = |vm: &VmId| {
+            self.fence(*vm).is_some() != self.is_closed(*vm)
+                || !facts.held.contains(vm) && self.is_changing(*vm)
+        };
+        let asked = pending.keys().map(|(vm, _)| vm).chain(attempts.keys());
+        let ends = legs.iter().any(|(_, leg)| {
+            !leg.is_live && matches!(leg.stage, Stage::Complete { .. } | Stage::Ready)
+        });
+        ends || asked.chain(legs.keys()).chain(wishes.keys()).any(is_open)
     }
 
     /// The VMs that the hook must hold after a boot.
     pub(crate) fn guarded(&self) -> BTreeSet<VmId> {
         let State { ledger, pending, attempts, .. } = &*self.state;
-        let recorded = ledger.iter().filter(|(vm, it)| it.rules.record().has_generation() || self.is_changing(*vm));
-        let asked = pending.keys().map(|(vm, _)| vm).chain(attempts.keys()).filter(|vm| self.is_changing(**vm));
+        let recorded = ledger
+            .iter()
+            .filter(|(vm, it)| it.rules.record().has_generation() || self.is_changing(*vm));
+        let asked = pending
+            .keys()
+            .map(|(vm, _)| vm)
+            .chain(attempts.keys())
+            .filter(|vm| self.is_changing(**vm));
         recorded.map(|(vm, _)| vm).chain(asked.copied()).collect()
     }
 
@@ -91,7 +122,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether Lifeboat itself may boot the VM here.
     pub(crate) fn may_start(&self, now: Instant, vm: VmId) -> bool {
-        let is_open = self.fence(vm).is_none() && !self.is_closed(vm) && !self.is_taking_over(vm) && !self.state.legs.contains_key(&vm);
+        let is_open = self.fence(vm).is_none()
+            && !self.is_closed(vm)
+            && !self.is_taking_over(vm)
+            && !self.state.legs.contains_key(&vm);
         let is_alone = self.is(vm, Rules::has_permit) || self.running_on(now, vm).next().is_none();
         !self.is_enabled() || self.is_settled() && is_open && is_alone
     }

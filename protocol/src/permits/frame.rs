@@ -46,8 +46,14 @@ pub(super) enum Frame {
     Summary(u64),
     /// The digest of each bucket. Answered with the records of those that differ.
     Buckets(Vec<u64>),
-    Records { all: Vec<Shared>, wants_answer: bool },
-    Members { author: Author, wants_answer: bool },
+    Records {
+        all: Vec<Shared>,
+        wants_answer: bool,
+    },
+    Members {
+        author: Author,
+        wants_answer: bool,
+    },
     Questions(Vec<Question>),
     Answers(Author, Vec<Answer>),
     Request(Author, Request),
@@ -166,7 +172,9 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError
 }
 
 /// Splits items into lists that each fit a message.
-pub(super) fn pages<T: Serialize>(items: impl IntoIterator<Item = T>) -> impl Iterator<Item = Vec<T>> {
+pub(super) fn pages<T: Serialize>(
+    items: impl IntoIterator<Item = T>,
+) -> impl Iterator<Item = Vec<T>> {
     let mut items = items.into_iter().peekable();
     core::iter::from_fn(move || {
         let (mut page, mut bytes) = (Vec::new(), 0);

@@ -52,7 +52,10 @@ impl State {
 /// Whether a step has added something of this host's own to the record.
 pub(super) fn is_news(step: &Step) -> bool {
     use Action::{Admit, Adopt, Enrol, Evict, Leave, Offer, Take, TakeOver};
-    matches!(step.action, Enrol(..) | Leave | Evict(_) | TakeOver | Offer(..) | Take(_) | Admit | Adopt)
+    matches!(
+        step.action,
+        Enrol(..) | Leave | Evict(_) | TakeOver | Offer(..) | Take(_) | Admit | Adopt
+    )
 }
 
 pub(super) fn send(to: NodeId, frame: &Frame, fx: &mut Effects) {
@@ -83,13 +86,20 @@ impl<S: Deref<Target = super::State>> Permits<'_, S> {
     pub(super) fn unaware_of(&self, vm: VmId, newcomer: NodeId, is_lent: bool) -> Option<NodeId> {
         let record = self.record(vm);
         let asks_all = is_lent || record.has_takeover();
-        let mut hosts = self.others().filter(|host| asks_all || record.seated().any(|it| it.host == *host));
+        let mut hosts =
+            self.others().filter(|host| asks_all || record.seated().any(|it| it.host == *host));
         hosts.find(|host| !self.state.ledger.has_acknowledged(*host, newcomer))
     }
 }
 
 impl Permits<'_, &mut super::State> {
-    pub(crate) fn receive(&mut self, now: Instant, from: NodeId, bytes: &[u8], fx: &mut Effects) -> Result<(), DecodeError> {
+    pub(crate) fn receive(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        bytes: &[u8],
+        fx: &mut Effects,
+    ) -> Result<(), DecodeError> {
         let member = |author: &Author| Member { host: from, journal: author.journal };
         match frame::decode(bytes)? {
             _ if !self.is_enabled() => {}
@@ -153,7 +163,10 @@ impl Permits<'_, &mut super::State> {
         }
         self.state.gossip.asked_at = Some(now);
         let is_behind = |host| {
-            self.local.directory.nodes().any(|(it, _)| !self.state.ledger.has_acknowledged(host, it))
+            self.local
+                .directory
+                .nodes()
+                .any(|(it, _)| !self.state.ledger.has_acknowledged(host, it))
         };
         let hosts = self.others().filter(|host| self.is_up(now, *host) && is_behind(*host));
         for host in hosts.take(MEMBERS_AT_ONCE) {
@@ -165,7 +178,8 @@ impl Permits<'_, &mut super::State> {
         let mut changes = BTreeMap::<NodeId, Vec<Shared>>::new();
         for vm in mem::take(&mut self.state.gossip.unsent) {
             let hosts = BTreeSet::from_iter(self.record(vm).seated().map(|it| it.host));
-            for host in hosts.into_iter().filter(|it| *it != self.local.me && self.is_up(now, *it)) {
+            for host in hosts.into_iter().filter(|it| *it != self.local.me && self.is_up(now, *it))
+            {
                 changes.entry(host).or_default().push(self.shared(vm));
             }
         }
@@ -178,7 +192,10 @@ impl Permits<'_, &mut super::State> {
         let is_due = self.state.gossip.offered.get(&to).is_none_or(|(sent, at)| {
             now.since(*at) >= if *sent == summary { OFFER_EVERY } else { OFFER_CHANGED_EVERY }
         });
-        if is_due && self.is_enabled() && self.cluster.wire_version(to) >= Some(super::FIRST_WIRE_VERSION) {
+        if is_due
+            && self.is_enabled()
+            && self.cluster.wire_version(to) >= Some(super::FIRST_WIRE_VERSION)
+        {
             self.state.gossip.offered.insert(to, (summary, now));
             send(to, &Frame::Summary(summary), fx);
         }
@@ -187,7 +204,11 @@ impl Permits<'_, &mut super::State> {
     fn compare(&self, now: Instant, with: NodeId, theirs: &[u64], fx: &mut Effects) {
         let own = self.state.ledger.buckets();
         let differs = |vm: VmId| own.get(bucket(vm)) != theirs.get(bucket(vm));
-        let all = self.state.ledger.iter().filter(|(vm, it)| differs(*vm) && it.rules.record().has_generation());
+        let all = self
+            .state
+            .ledger
+            .iter()
+            .filter(|(vm, it)| differs(*vm) && it.rules.record().has_generation());
         let mut all = Vec::from_iter(all);
         // Each comparison starts elsewhere, since a bucket may differ only in what the partner has.
         let start = (mixed(now.0, with.0) % BUCKETS as u64) as usize;

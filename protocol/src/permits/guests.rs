@@ -67,7 +67,8 @@ impl State {
         let all = vms.iter().map(|vm| {
             let old = before.remove(&vm.id);
             let is_active = vm.state != RunState::ShutOff;
-            let was_inactive = old.as_ref().is_none_or(|it| it.state == RunState::ShutOff || it.has_started);
+            let was_inactive =
+                old.as_ref().is_none_or(|it| it.state == RunState::ShutOff || it.has_started);
             let unpermitted = old.and_then(|it| it.unpermitted).filter(|_| is_active);
             let has_started = lists > 0 && was_inactive && is_active && self.is_enabled();
             (vm.id, Listed { name: vm.name.clone(), state: vm.state, has_started, unpermitted })
@@ -80,6 +81,10 @@ impl State {
 impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn listed(&self, vm: VmId) -> Option<&Listed> {
         self.state.guests.all.get(&vm)
+    }
+
+    pub(crate) fn is_undefined(&self, vm: VmId) -> bool {
+        self.is_ready() && self.listed(vm).is_none()
     }
 
     pub(super) fn is_active(&self, vm: VmId) -> bool {
@@ -95,13 +100,15 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             _ => state != RunState::ShutOff,
         };
         // The mark of a guest that has migrated away may stay for a moment.
-        let has_left = self.state.legs.get(&vm).is_some_and(|leg| leg.is_live && leg.stage == Stage::Gone);
+        let has_left =
+            self.state.legs.get(&vm).is_some_and(|leg| leg.is_live && leg.stage == Stage::Gone);
         is_live || self.state.facts.starting.contains(&vm) && !has_left
     }
 
     /// Whether the VM is defined here, or comes back if its migration is rolled back.
     pub(super) fn has_copy(&self, vm: VmId) -> bool {
-        self.listed(vm).is_some() || self.state.legs.get(&vm).is_some_and(|leg| !leg.stage.is_incoming())
+        self.listed(vm).is_some()
+            || self.state.legs.get(&vm).is_some_and(|leg| !leg.stage.is_incoming())
     }
 
     /// The members that have a newest generation, and a copy.
@@ -124,10 +131,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let stored = self.stored(vm)?;
         if self.is_active(vm) {
             let is_rejected = stored.rules.own().fate() == Some(Fate::Rejected);
-            return (is_rejected || self.has_stale_guest(vm)).then_some(Duty::Stop);
+            return (is_rejected || self.has_stale_guest(vm) || self.has_void_guest(vm))
+                .then_some(Duty::Stop);
         }
         let is_last_copy = self.listed(vm).is_some() && self.holders(vm).next().is_none();
-        let is_idle = !self.state.legs.contains_key(&vm) && !self.is_taking_over(vm) && !stored.rules.is_busy(false);
+        let is_idle = !self.state.legs.contains_key(&vm)
+            && !self.is_taking_over(vm)
+            && !stored.rules.is_busy(false);
         (stored.is_displaced && is_idle && !is_last_copy).then_some(Duty::Retire)
     }
 }
@@ -142,11 +152,15 @@ impl Permits<'_, &mut State> {
 
     pub(super) fn follow_guest(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let (is_permitted, lists) = (self.is(vm, Rules::has_permit), self.state.guests.lists);
-        let is_unpermitted = !is_permitted && self.is_active(vm) && self.runs(vm) && self.record(vm).has_generation();
+        let is_unpermitted = !is_permitted
+            && self.is_active(vm)
+            && self.runs(vm)
+            && self.record(vm).has_generation();
         let (mut has_started, mut stays) = (false, false);
         if let Some(listed) = self.state.guests.all.get_mut(&vm) {
             listed.unpermitted = is_unpermitted.then(|| listed.unpermitted.unwrap_or((now, lists)));
-            has_started = core::mem::take(&mut listed.has_started) && listed.state == RunState::Running;
+            has_started =
+                core::mem::take(&mut listed.has_started) && listed.state == RunState::Running;
             stays = listed.unpermitted.is_some_and(|(since, list)| {
                 now.since(since) >= LEAVES_WITHIN && lists >= list + FRESH_AFTER_LISTS
             });
@@ -156,7 +170,10 @@ impl Permits<'_, &mut State> {
         } else if is_unpermitted {
             self.adopt_guest(now, vm, has_started, stays, fx);
         }
-        if self.is(vm, Rules::has_permit) && self.stored(vm).is_some_and(|it| it.is_displaced) && self.record(vm).is_newest(self.me()) {
+        if self.is(vm, Rules::has_permit)
+            && self.stored(vm).is_some_and(|it| it.is_displaced)
+            && self.record(vm).is_newest(self.me())
+        {
             self.change(vm, fx, |stored| stored.is_displaced = false);
         }
     }
@@ -169,16 +186,30 @@ impl Permits<'_, &mut State> {
         };
         let void = Vec::from_iter(self.record(vm).newest().filter(is_void).map(|(it, _)| it));
         match self.record(vm).entry(me).fate() {
-            None if void.is_empty() || !self.is_active(vm) || !runs || self.is(vm, |it| it.part() != Part::None) => {}
+            None if void.is_empty()
+                || !self.is_active(vm)
+                || !runs
+                || self.is(vm, |it| it.part() != Part::None) => {}
             // A migration that was admitted has failed, or a second definition has begun a record too.
-            None => self.adopt(vm, Cause::Observed, |it| void.contains(&it).then_some(Fate::Moved), fx),
+            None => {
+                self.adopt(vm, Cause::Observed, |it| void.contains(&it).then_some(Fate::Moved), fx)
+            }
             // This host had power, so its disks may have writes that the other's lack.
-            Some(Fate::Displaced) if self.listed(vm).is_some() => self.adopt(vm, Cause::Contested, |_| None, fx),
+            Some(Fate::Displaced) if self.listed(vm).is_some() => {
+                self.adopt(vm, Cause::Contested, |_| None, fx)
+            }
             Some(_) => _ = self.act(vm, fx, |rules| rules.give_up() | rules.drop_permit(false)),
         }
     }
 
-    fn adopt_guest(&mut self, now: Instant, vm: VmId, has_started: bool, stays: bool, fx: &mut Effects) {
+    fn adopt_guest(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        has_started: bool,
+        stays: bool,
+        fx: &mut Effects,
+    ) {
         let Some(stored) = self.stored(vm) else { return };
         let is_running = self.listed(vm).is_some_and(|it| it.state == RunState::Running);
         let (fate, source) = (stored.rules.own().fate(), stored.handover.map(|it| it.peer));
@@ -188,11 +219,18 @@ impl Permits<'_, &mut State> {
             Part::Reserved { .. } if !is_running && !stays => {}
             Part::Reserved { .. } => {
                 let is_own = stored.handover.is_some_and(|it| it.purpose.migration().is_some());
-                let (cause, fate) = if is_own { (Cause::Migrated, Fate::Sent) } else { (Cause::Observed, Fate::Moved) };
+                let (cause, fate) = if is_own {
+                    (Cause::Migrated, Fate::Sent)
+                } else {
+                    (Cause::Observed, Fate::Moved)
+                };
                 self.adopt(vm, cause, |it| (Some(it.host) == source).then_some(fate), fx);
             }
             Part::None if fate == Some(Fate::Rejected) && !has_started => {}
-            Part::None if stored.rules.is_sole_newest() && (has_started || stays || !self.may_have_left(vm)) => {
+            Part::None
+                if stored.rules.is_sole_newest()
+                    && (has_started || stays || !self.may_have_left(vm)) =>
+            {
                 self.act(vm, fx, |rules| rules.give_up() | rules.keep_running());
             }
             Part::None if !has_started && !stays => {}
@@ -200,19 +238,36 @@ impl Permits<'_, &mut State> {
                 // Only a host without the libvirt hook gets here. It cannot tell a migration from an outdated start.
                 let is_move = |it: Member| {
                     let had_guest = self.running_on(now, vm).any(|host| host == it.host);
-                    has_started && fate < Some(Fate::Displaced) && (had_guest || self.is_in_own_site(it.host))
+                    has_started
+                        && fate < Some(Fate::Displaced)
+                        && (had_guest || self.is_in_own_site(it.host))
                 };
                 let newest = self.record(vm).newest().filter(|(it, _)| *it != self.me());
                 let newest = Vec::from_iter(newest.map(|(it, generation)| {
-                    (it, generation.cause.is_none() || self.is_gone(vm, it) && self.is_member(it.host) || is_move(it))
+                    (
+                        it,
+                        generation.cause.is_none()
+                            || self.is_gone(vm, it) && self.is_member(it.host)
+                            || is_move(it),
+                    )
                 }));
-                let cause = if newest.iter().all(|(_, is_over)| *is_over) { Cause::Observed } else { Cause::Contested };
+                let cause = if newest.iter().all(|(_, is_over)| *is_over) {
+                    Cause::Observed
+                } else {
+                    Cause::Contested
+                };
                 self.adopt(vm, cause, |it| newest.contains(&(it, true)).then_some(Fate::Moved), fx);
             }
         }
     }
 
-    pub(super) fn adopt(&mut self, vm: VmId, cause: Cause, fate: impl Fn(Member) -> Option<Fate>, fx: &mut Effects) {
+    pub(super) fn adopt(
+        &mut self,
+        vm: VmId,
+        cause: Cause,
+        fate: impl Fn(Member) -> Option<Fate>,
+        fx: &mut Effects,
+    ) {
         let number = self.number(vm);
         self.change(vm, fx, |stored| {
             let rules = &mut stored.rules;
@@ -234,7 +289,8 @@ impl Permits<'_, &mut State> {
         if !stored.notes.0.contains_key(&me.host) && record.0.keys().all(|it| it.host != me.host) {
             return;
         }
-        let is_admitted = record.newest().any(|(it, generation)| it == me && generation.cause.is_none());
+        let is_admitted =
+            record.newest().any(|(it, generation)| it == me && generation.cause.is_none());
         let is_in_doubt = is_admitted && stored.rules.part() == Part::None;
         let has_copy = self.has_copy(vm) && stored.recovering.is_none();
         let has_run = self.is_active(vm) && stored.recovering.is_none() || !record.is_newest(me);

@@ -125,7 +125,9 @@ impl Ledger {
 
     /// Changes are not durable until [`Self::save`].
     pub(super) fn entry(&mut self, vm: VmId, me: Member, boot: u64) -> &mut Stored {
-        self.all.entry(vm).or_insert_with(|| Stored::new(Rules::new(me), Notes::default(), boot, false))
+        self.all
+            .entry(vm)
+            .or_insert_with(|| Stored::new(Rules::new(me), Notes::default(), boot, false))
     }
 
     /// Ends what lasts for only one boot.
@@ -142,8 +144,11 @@ impl Ledger {
     }
 
     fn update_digest(&mut self, vm: VmId) {
-        let Some(stored) = self.get(vm).filter(|it| it.rules.record().has_generation()) else { return };
-        let digest = mixed(vm.spread(), fnv1a(&frame::encode(&(stored.rules.record(), &stored.notes))));
+        let Some(stored) = self.get(vm).filter(|it| it.rules.record().has_generation()) else {
+            return;
+        };
+        let digest =
+            mixed(vm.spread(), fnv1a(&frame::encode(&(stored.rules.record(), &stored.notes))));
         self.summary ^= digest ^ self.digests.insert(vm, digest).unwrap_or(0);
     }
 
@@ -163,7 +168,12 @@ impl Ledger {
     }
 
     /// Returns whether that is news.
-    pub(super) fn set_members(&mut self, host: NodeId, members: &BTreeSet<NodeId>, fx: &mut Effects) -> bool {
+    pub(super) fn set_members(
+        &mut self,
+        host: NodeId,
+        members: &BTreeSet<NodeId>,
+        fx: &mut Effects,
+    ) -> bool {
         let is_news = self.members.get(&host) != Some(members);
         if is_news {
             self.members.insert(host, members.clone());

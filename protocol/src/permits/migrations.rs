@@ -6,18 +6,13 @@
 use alloc::collections::BTreeMap;
 use core::ops::Deref;
 
-use super::{
-    Permits, State,
-    frame::Purpose,
-    ledger::Stored,
-    record::Fate,
-    rules::Part,
-};
+use super::{Permits, State, frame::Purpose, ledger::Stored, record::Fate, rules::Part};
 use crate::{
     effects::Effects,
     ids::{MoveId, NodeId, VmId},
     ownership::{Cause, Order, Refusal},
     time::Instant,
+    vm::RunState,
 };
 
 /// This host's end of a migration.
@@ -70,7 +65,7 @@ impl Leg {
 
     /// Whether this end is to give the permit to the other.
     pub(super) fn gives(&self) -> bool {
-        matches!(self.stage, Stage::Sending | Stage::Gone | Stage::Declined)
+        matches!(self.stage, Stage::Sending | Stage::Gone | Stage::Lost | Stage::Declined)
     }
 }
 
@@ -99,7 +94,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 Purpose::PostCopy(it) => it == id && !rules.has_permit(),
                 _ => false,
             };
-            return Ok(is_acknowledged && is_released && self.is_closed(id.vm) && self.is_durable());
+            return Ok(is_acknowledged
+                && is_released
+                && self.is_closed(id.vm)
+                && self.is_durable());
         }
         match self.unaware_of(id.vm, to, false).filter(|host| !self.is_up(now, *host)) {
             Some(host) => Err(Refusal::Unacknowledged(self.host_name(id.vm, host))),
@@ -141,7 +139,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return !self.is_enabled() || !self.is_exposed(vm);
         };
         let is_offered = matches!(stored.rules.part(), Part::Offered { .. });
-        is_offered || stored.rules.has_permit() && stored.rules.is_sole_newest() && stored.recovering.is_none()
+        is_offered
+            || stored.rules.has_permit()
+                && stored.rules.is_sole_newest()
+                && stored.recovering.is_none()
     }
 
     /// Whether the copy here is only what the VM has left behind.
@@ -151,9 +152,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether the VM's files here may have writes that its owner lacks.
     pub(crate) fn may_have_diverged(&self, vm: VmId) -> bool {
-        self.stored(vm).is_some_and(|it| it.is_displaced) || self.is(vm, |rules| {
-            rules.record().is_newest(self.me()) && !rules.has_permit()
-        })
+        self.stored(vm).is_some_and(|it| it.is_displaced)
+            || self.is(vm, |rules| rules.record().is_newest(self.me()) && !rules.has_permit())
     }
 
     /// Whether the VM has gone on without this host's migration: no newest generation is the one that it moves, or one
@@ -161,31 +161,55 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn is_overtaken(&self, vm: VmId) -> bool {
         self.stored(vm).and_then(|it| it.migration).is_some_and(|(id, source, moved)| {
             let mut newest = self.record(vm).newest();
-            !newest.any(|(it, generation)| (it, generation.number) == (source, moved) || generation.migration == Some(id))
+            !newest.any(|(it, generation)| {
+                (it, generation.number) == (source, moved) || generation.migration == Some(id)
+            })
         })
+    }
+
+    /// Whether a paused copy waits for a commit, although the VM has gone on elsewhere.
+    pub(super) fn has_void_guest(&self, vm: VmId) -> bool {
+        self.state.legs.get(&vm).is_some_and(|leg| leg.stage.is_incoming())
+            && self.listed(vm).is_some_and(|it| it.state == RunState::Paused)
+            && self.is_overtaken(vm)
+            && !self.has_permit(vm)
+            && !self.record(vm).is_newest(self.me())
     }
 
     /// What the record means for this host's migration of the VM.
     pub(super) fn order(&self, vm: VmId) -> Option<Order> {
         let (leg, stored) = (self.state.legs.get(&vm)?, self.stored(vm)?);
-        if leg.stage.is_incoming() { self.order_arrival(vm, leg, stored) } else { self.order_departure(vm, leg, stored) }
+        if leg.stage.is_incoming() {
+            self.order_arrival(vm, leg, stored)
+        } else {
+            self.order_departure(vm, leg, stored)
+        }
     }
 
     fn order_departure(&self, vm: VmId, leg: &Leg, stored: &Stored) -> Option<Order> {
         let is_over = self.is_overtaken(vm);
         let peer = stored.rules.record().0.iter().filter(|(it, _)| it.host == leg.peer);
-        let mut peer = peer.filter(|(_, it)| it.generation.is_some_and(|it| it.migration == Some(leg.id)));
-        let is_peer_lost = peer.any(|(it, entry)| self.is_gone(vm, *it) || entry.fate() >= Some(Fate::Displaced));
+        let mut peer =
+            peer.filter(|(_, it)| it.generation.is_some_and(|it| it.migration == Some(leg.id)));
+        let is_peer_lost =
+            peer.any(|(it, entry)| self.is_gone(vm, *it) || entry.fate() >= Some(Fate::Displaced));
+        let is_defined_there =
+            stored.notes.0.get(&leg.peer).is_some_and(|it| it.has_copy) && self.is_member(leg.peer);
         match (stored.rules.has_permit(), leg.stage) {
             _ if stored.recovering.is_some() => Some(Order::AbandonDeparture),
             (_, Stage::Sending) => (is_over && !self.runs(vm)).then_some(Order::AbandonDeparture),
             (true, Stage::Returning) => None,
+            // Its disks are complete, and an administrator may have resumed the guest there.
+            (true, Stage::Lost) if !is_over && is_defined_there => None,
             (true, stage) if is_over || stage == Stage::Lost => {
                 Some(if leg.is_live { Order::RevokeDeparture } else { Order::TakeBack })
             }
             // A destination that has had the VM still confirms that.
-            (_, Stage::Gone) if self.is_sent(vm) && !is_peer_lost && self.is_member(leg.peer) => None,
-            (_, stage) => (is_over || stage == Stage::Lost && self.is_sent(vm) && is_peer_lost).then_some(Order::AbandonDeparture),
+            (_, Stage::Gone) if self.is_sent(vm) && !is_peer_lost && self.is_member(leg.peer) => {
+                None
+            }
+            (_, stage) => (is_over || stage == Stage::Lost && self.is_sent(vm) && is_peer_lost)
+                .then_some(Order::AbandonDeparture),
         }
     }
 
@@ -195,18 +219,36 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             let order = if is_listed { Order::AbandonArrival } else { Order::DiscardArrival };
             return (!self.is_active(vm)).then_some(order);
         }
-        if !self.is_overtaken(vm) || stored.rules.record().is_newest(self.me()) && !stored.rules.has_permit() {
+        if !self.is_overtaken(vm)
+            || stored.rules.record().is_newest(self.me()) && !stored.rules.has_permit()
+        {
             return None;
         }
         // Otherwise the source's disks have gone on, with all that the copy here has.
-        let may_have_writes = stored.rules.own().generation.is_some_and(|it| it.migration == Some(leg.id) && it.cause.is_some())
+        let may_have_writes = stored
+            .rules
+            .own()
+            .generation
+            .is_some_and(|it| it.migration == Some(leg.id) && it.cause.is_some())
             || record.newest().any(|(_, it)| it.cause.is_some_and(Cause::is_forced))
-            || record.0.iter().any(|(it, entry)| it.host == leg.peer && entry.fate() >= Some(Fate::Displaced));
+            || record
+                .0
+                .iter()
+                .any(|(it, entry)| it.host == leg.peer && entry.fate() >= Some(Fate::Displaced));
+        let has_source_gone_on = stored
+            .migration
+            .is_some_and(|(_, source, moved)| record.entry(source).number() > moved);
         Some(match () {
             () if !is_listed => Order::DiscardArrival,
+            () if stored.rules.has_permit() && has_source_gone_on && !self.is_active(vm) => {
+                Order::AbandonArrival
+            }
             () if stored.rules.has_permit() && leg.stage == Stage::Ready => return None,
-            () if stored.rules.has_permit() && matches!(leg.stage, Stage::Receiving) => Order::AbandonArrival,
+            () if stored.rules.has_permit() && matches!(leg.stage, Stage::Receiving) => {
+                Order::AbandonArrival
+            }
             () if stored.rules.has_permit() => Order::CommitArrival,
+            () if may_have_writes && self.has_void_guest(vm) => return None,
             () if may_have_writes => Order::AbandonArrival,
             () => Order::RollBackArrival,
         })
@@ -215,10 +257,18 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
 impl Permits<'_, &mut State> {
     /// Remembers which generation a migration moves: the newest that `source` has.
-    pub(super) fn note_moved_generation(&mut self, vm: VmId, source: NodeId, purpose: Purpose, fx: &mut Effects) {
+    pub(super) fn note_moved_generation(
+        &mut self,
+        vm: VmId,
+        source: NodeId,
+        purpose: Purpose,
+        fx: &mut Effects,
+    ) {
         let newest = self.record(vm).newest().find(|(it, _)| it.host == source);
         let known = self.stored(vm).and_then(|it| it.migration).map(|(id, ..)| id);
-        if let Some((id, (member, generation))) = purpose.migration().filter(|id| Some(*id) != known).zip(newest) {
+        if let Some((id, (member, generation))) =
+            purpose.migration().filter(|id| Some(*id) != known).zip(newest)
+        {
             self.change(vm, fx, |stored| stored.migration = Some((id, member, generation.number)));
         }
     }

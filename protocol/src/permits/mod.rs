@@ -203,7 +203,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     fn is_up(&self, now: Instant, host: NodeId) -> bool {
         // Heartbeats come before a returning host's status, but rare ones time out long after it.
         let heard = self.cluster.membership().up_peer(now, host);
-        let is_heard = heard.is_some_and(|it| now.since(it.heard_at) <= self.local.config.dead_after);
+        let is_heard =
+            heard.is_some_and(|it| now.since(it.heard_at) <= self.local.config.dead_after);
         (is_heard || self.cluster.is_up(now, host)) && self.is_member(host)
     }
 
@@ -227,7 +228,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// The VMs for which this host may have something to do.
     fn own_vms(&self) -> BTreeSet<VmId> {
-        let State { ledger, legs, guests, attempts, starts, wishes, pending, facts, .. } = &*self.state;
+        let State { ledger, legs, guests, attempts, starts, wishes, pending, facts, .. } =
+            &*self.state;
         let me = self.local.me;
         let named = ledger.iter().filter(|(_, it)| {
             facts.trusts_site_fencing
@@ -242,7 +244,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
 impl Permits<'_, &mut State> {
     /// Begins to apply these rules, to the converted records of a release without them.
-    pub(crate) fn begin(&mut self, journal: Incarnation, all: Vec<(VmId, Stored)>, fx: &mut Effects) {
+    pub(crate) fn begin(
+        &mut self,
+        journal: Incarnation,
+        all: Vec<(VmId, Stored)>,
+        fx: &mut Effects,
+    ) {
         self.state.ledger.begin(journal, fx);
         for (vm, converted) in all {
             self.change(vm, fx, |stored| *stored = converted);
@@ -286,7 +293,8 @@ impl Permits<'_, &mut State> {
     fn number(&mut self, vm: VmId) -> Number {
         self.state.numbers += 1;
         let own = self.record(vm).entry(self.me());
-        let revision = self.notes(vm).0.get(&self.local.me).map(|it| it.revision).unwrap_or_default();
+        let revision =
+            self.notes(vm).0.get(&self.local.me).map(|it| it.revision).unwrap_or_default();
         let Number(incarnation, count) = own.seat.max(own.number()).max(revision);
         Number(self.local.incarnation, self.state.numbers)
             .max(Number(incarnation, count.saturating_add(self.state.numbers)))
@@ -298,18 +306,30 @@ impl Permits<'_, &mut State> {
     }
 
     /// Journals a change of anything that is stored.
-    fn change<T>(&mut self, vm: VmId, fx: &mut Effects, change: impl FnOnce(&mut Stored) -> T) -> T {
+    fn change<T>(
+        &mut self,
+        vm: VmId,
+        fx: &mut Effects,
+        change: impl FnOnce(&mut Stored) -> T,
+    ) -> T {
         self.edit(vm, true, fx, change)
     }
 
-    fn edit<T>(&mut self, vm: VmId, is_changed: bool, fx: &mut Effects, edit: impl FnOnce(&mut Stored) -> T) -> T {
+    fn edit<T>(
+        &mut self,
+        vm: VmId,
+        is_changed: bool,
+        fx: &mut Effects,
+        edit: impl FnOnce(&mut Stored) -> T,
+    ) -> T {
         let (me, boot) = (self.me(), self.state.facts.boot);
         let stored = self.state.ledger.entry(vm, me, boot);
         let (before, recoveries) = (stored.rules.own(), stored.notes.recoveries().count());
         let result = edit(stored);
         let steps = stored.rules.take_steps();
         let is_displaced = |fate| fate >= Some(record::Fate::Displaced);
-        stored.is_displaced |= is_displaced(stored.rules.own().fate()) && !is_displaced(before.fate());
+        stored.is_displaced |=
+            is_displaced(stored.rules.own().fate()) && !is_displaced(before.fate());
         if is_changed && stored.notes.recoveries().count() + recoveries > 0 {
             fx.emit(Event::Recovered);
         }
@@ -335,7 +355,12 @@ impl Permits<'_, &mut State> {
             journal: me.journal,
             host: self.local.directory.name(me.host),
             // Reports need them, also after the loss of a journal.
-            recoveries: self.notes(vm).0.get(&me.host).map(|it| it.recoveries.clone()).unwrap_or_default(),
+            recoveries: self
+                .notes(vm)
+                .0
+                .get(&me.host)
+                .map(|it| it.recoveries.clone())
+                .unwrap_or_default(),
             ..Note::default()
         });
         change(&mut note);

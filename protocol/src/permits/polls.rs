@@ -36,8 +36,10 @@ pub(super) struct Asking {
 impl<S: Deref<Target = State>> Permits<'_, S> {
     /// The hosts that have yet to agree before this one has its permit again.
     pub(super) fn awaited(&self, vm: VmId) -> BTreeSet<NodeId> {
-        let poll = self.stored(vm).and_then(|it| it.rules.poll()).filter(|it| it.asks == Asks::Seats);
-        let seated = || self.record(vm).seated().filter(|it| *it != self.me()).map(|it| it.host).collect();
+        let poll =
+            self.stored(vm).and_then(|it| it.rules.poll()).filter(|it| it.asks == Asks::Seats);
+        let seated =
+            || self.record(vm).seated().filter(|it| *it != self.me()).map(|it| it.host).collect();
         poll.map_or_else(seated, |poll| poll.waits.clone())
     }
 
@@ -58,11 +60,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return None;
         }
         if !rules.has_permit() {
-            return (!self.state.yielding.contains_key(&vm) && !self.awaits_take(now, vm)).then_some(Asks::Seats);
+            return (!self.state.yielding.contains_key(&vm) && !self.awaits_take(now, vm))
+                .then_some(Asks::Seats);
         }
         let is_idle = !self.state.legs.contains_key(&vm) && !self.has_requests(vm);
         let can_evict = is_idle && self.others().all(|host| self.is_up(now, host));
-        (can_evict && rules.record().seated().any(|it| self.is_gone(vm, it))).then_some(Asks::Members)
+        (can_evict && rules.record().seated().any(|it| self.is_gone(vm, it)))
+            .then_some(Asks::Members)
     }
 
     /// What keeps this host from agreeing, apart from news.
@@ -94,7 +98,8 @@ impl Permits<'_, &mut State> {
         if self.is_taking_over(vm) {
             return;
         }
-        let (wanted, asks) = (self.wanted_poll(now, vm), self.stored(vm).and_then(|it| Some(it.rules.poll()?.asks)));
+        let (wanted, asks) =
+            (self.wanted_poll(now, vm), self.stored(vm).and_then(|it| Some(it.rules.poll()?.asks)));
         if asks.is_some() && (asks != wanted || self.is_poll_outdated(vm)) {
             self.act(vm, fx, Rules::give_up);
         }
@@ -110,8 +115,10 @@ impl Permits<'_, &mut State> {
             self.act(vm, fx, Rules::regain);
         } else if self.is(vm, |rules| rules.is_answered(Asks::Members)) {
             // Only a host's own answer proves that it has another journal.
-            let journals = self.state.asking.get(&vm).map(|it| it.journals.clone()).unwrap_or_default();
-            let is_present = |it: &Member| *it == self.me() || journals.get(&it.host) == Some(&it.journal);
+            let journals =
+                self.state.asking.get(&vm).map(|it| it.journals.clone()).unwrap_or_default();
+            let is_present =
+                |it: &Member| *it == self.me() || journals.get(&it.host) == Some(&it.journal);
             let gone = Vec::from_iter(self.record(vm).seated().filter(|it| !is_present(it)));
             let number = self.number(vm);
             self.act(vm, fx, |rules| rules.evict(number, &gone));
@@ -129,7 +136,9 @@ impl Permits<'_, &mut State> {
                 asking = Asking { id: poll.id, objections: asking.objections, ..Asking::default() };
             }
             if asking.asked_at.is_none_or(|at| now.since(at) >= REPEAT_EVERY) {
-                for &host in poll.waits.iter().filter(|it| **it != self.local.me && self.is_up(now, **it)) {
+                for &host in
+                    poll.waits.iter().filter(|it| **it != self.local.me && self.is_up(now, **it))
+                {
                     let committed = stored.rules.committed().filter(|(to, _)| to.host == host);
                     questions.entry(host).or_default().push(Question {
                         id: poll.id,
@@ -148,7 +157,13 @@ impl Permits<'_, &mut State> {
         }
     }
 
-    pub(super) fn answer(&mut self, now: Instant, from: NodeId, all: Vec<Question>, fx: &mut Effects) {
+    pub(super) fn answer(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        all: Vec<Question>,
+        fx: &mut Effects,
+    ) {
         if !self.is_ready() {
             return;
         }
@@ -160,7 +175,9 @@ impl Permits<'_, &mut State> {
             self.make_way(now, from, &question, fx);
             let objection = self.objection(now, vm, &question).or_else(|| {
                 // The hook compares the records itself.
-                let record = if probe::is_hook(id) { self.record(vm) } else { &question.shared.record }.clone();
+                let record =
+                    if probe::is_hook(id) { self.record(vm) } else { &question.shared.record }
+                        .clone();
                 let agrees = self.act(vm, fx, |rules| rules.agree(from, id, &record, false));
                 (!agrees).then_some(Objection::NotYet)
             });
@@ -175,12 +192,18 @@ impl Permits<'_, &mut State> {
         if self.is_reservation_void(now, from, question) {
             self.end_reservation(vm, fx);
         }
-        if question.excused.is_none() || self.is(vm, |rules| rules.record().has_news_for(&question.shared.record)) {
+        if question.excused.is_none()
+            || self.is(vm, |rules| rules.record().has_news_for(&question.shared.record))
+        {
             return;
         }
         self.yield_takeover(vm, from, fx);
-        let is_idle = !self.has_copy(vm) && !self.state.legs.contains_key(&vm) && !self.is_taking_over(vm);
-        if is_idle && self.is(vm, |rules| rules.part() == Part::None && rules.record().is_newest(self.me())) {
+        let is_idle =
+            !self.has_copy(vm) && !self.state.legs.contains_key(&vm) && !self.is_taking_over(vm);
+        if is_idle
+            && self
+                .is(vm, |rules| rules.part() == Part::None && rules.record().is_newest(self.me()))
+        {
             // Nothing is left here that the permit protects.
             if self.state.yielding.insert(vm, now).is_none() {
                 self.state.reviewed_at = None;
@@ -192,10 +215,17 @@ impl Permits<'_, &mut State> {
         }
     }
 
-    pub(super) fn take_answer(&mut self, from: Member, author: &Author, answer: Answer, fx: &mut Effects) {
+    pub(super) fn take_answer(
+        &mut self,
+        from: Member,
+        author: &Author,
+        answer: Answer,
+        fx: &mut Effects,
+    ) {
         let (id, vm) = (answer.id, answer.shared.vm);
         self.merge(from.host, &answer.shared, fx);
-        let asks_members = self.is(vm, |rules| rules.poll().is_some_and(|it| it.asks == Asks::Members));
+        let asks_members =
+            self.is(vm, |rules| rules.poll().is_some_and(|it| it.asks == Asks::Members));
         // It knows a host that this one has not asked.
         let is_ahead = asks_members && !self.knows_members_of(author);
         let Some(asking) = self.state.asking.get_mut(&vm).filter(|it| it.id == id) else { return };

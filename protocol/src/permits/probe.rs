@@ -27,7 +27,9 @@ fn id(nonce: u64) -> Number {
 
 pub(crate) fn question(vm: VmId, nonce: u64) -> Vec<u8> {
     let shared = Shared::empty(vm);
-    frame::encode(&Frame::Questions([Question { id: id(nonce), shared, excused: None, committed: None }].into()))
+    frame::encode(&Frame::Questions(
+        [Question { id: id(nonce), shared, excused: None, committed: None }].into(),
+    ))
 }
 
 /// Whether a message agrees. `None` if it is no answer to the question, or asking again may help.
@@ -57,6 +59,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             && !self.is_changing(vm)
             && !self.state.facts.is_removed
             && others().all(|it| !self.is_gone(vm, it));
-        is_plain.then(|| Probe::with_permits(digest(record), self.host_names(vm, others().map(|it| it.host))))
+        is_plain.then(|| {
+            Probe::with_permits(digest(record), self.host_names(vm, others().map(|it| it.host)))
+        })
     }
 }

@@ -250,7 +250,13 @@ impl Rules {
 
     // Polls.
 
-    fn begin(&mut self, id: Number, asks: Asks, waits: BTreeSet<NodeId>, excused: BTreeSet<NodeId>) -> bool {
+    fn begin(
+        &mut self,
+        id: Number,
+        asks: Asks,
+        waits: BTreeSet<NodeId>,
+        excused: BTreeSet<NodeId>,
+    ) -> bool {
         if self.poll.is_some() || self.part != Part::None || !self.own().is_seated() {
             return false;
         }
@@ -280,7 +286,9 @@ impl Rules {
 
     /// Whether this host agrees to a poll that began with `record`.
     pub(super) fn agree(&mut self, asker: NodeId, id: Number, record: &Record, runs: bool) -> bool {
-        !self.is_busy(runs) && !self.record.has_news_for(record) && self.did(Action::Agree(asker, id))
+        !self.is_busy(runs)
+            && !self.record.has_news_for(record)
+            && self.did(Action::Agree(asker, id))
     }
 
     /// Counts an agreement. After a boot, only the member that has the seat can give it.
@@ -355,8 +363,17 @@ impl Rules {
     }
 
     /// The caller has the commit for this `seat` from the host `from`.
-    pub(super) fn take(&mut self, seat: Number, number: Number, from: NodeId, cause: Cause, fate: Fate) -> bool {
-        if !matches!(self.part, Part::Reserved { seat: it, .. } if it == seat) || !self.has_accepted(seat) {
+    pub(super) fn take(
+        &mut self,
+        seat: Number,
+        number: Number,
+        from: NodeId,
+        cause: Cause,
+        fate: Fate,
+    ) -> bool {
+        if !matches!(self.part, Part::Reserved { seat: it, .. } if it == seat)
+            || !self.has_accepted(seat)
+        {
             return false;
         }
         self.write_generation(number, Some(cause), |it| (it.host == from).then_some(fate));
@@ -367,7 +384,9 @@ impl Rules {
 
     /// Lets libvirt move the guest here without a commit.
     pub(super) fn admit(&mut self, number: Number) -> bool {
-        let Part::Reserved { seat, is_admitted: false, migration } = self.part else { return false };
+        let Part::Reserved { seat, is_admitted: false, migration } = self.part else {
+            return false;
+        };
         if !self.has_accepted(seat) {
             return false;
         }
@@ -377,8 +396,16 @@ impl Rules {
     }
 
     /// The guest runs here, so its disks are the newest.
-    pub(super) fn adopt(&mut self, number: Number, cause: Cause, fate: impl Fn(Member) -> Option<Fate>) -> bool {
-        if matches!(self.part, Part::Offered { .. }) || self.poll.is_some() || !self.own().is_seated() {
+    pub(super) fn adopt(
+        &mut self,
+        number: Number,
+        cause: Cause,
+        fate: impl Fn(Member) -> Option<Fate>,
+    ) -> bool {
+        if matches!(self.part, Part::Offered { .. })
+            || self.poll.is_some()
+            || !self.own().is_seated()
+        {
             return false;
         }
         self.write_generation(number, Some(cause), fate);

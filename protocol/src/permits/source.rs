@@ -83,10 +83,14 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         match purpose {
             Purpose::Standby | Purpose::Borrow => None,
             Purpose::ColdStart | Purpose::Incoming if leg.is_some() => Some(Objection::Migrating),
-            Purpose::ColdStart => (self.runs(vm) || !self.is_in_own_site(from)).then_some(Objection::Holds),
+            Purpose::ColdStart => {
+                (self.runs(vm) || !self.is_in_own_site(from)).then_some(Objection::Holds)
+            }
             Purpose::Incoming => (!self.is_active(vm)).then_some(Objection::NotYet),
             Purpose::Migration(_) | Purpose::PostCopy(_) | Purpose::Return(_) => {
-                let is_wanted = leg.is_some_and(|it| it.gives() && (it.peer, it.purpose()) == (from, purpose)) && !self.is_overtaken(vm);
+                let is_wanted = leg
+                    .is_some_and(|it| it.gives() && (it.peer, it.purpose()) == (from, purpose))
+                    && !self.is_overtaken(vm);
                 (!is_wanted).then_some(Objection::NotYet)
             }
         }
@@ -94,12 +98,20 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 }
 
 impl Permits<'_, &mut State> {
-    pub(super) fn take_request(&mut self, now: Instant, from: Member, request: Request, fx: &mut Effects) {
+    pub(super) fn take_request(
+        &mut self,
+        now: Instant,
+        from: Member,
+        request: Request,
+        fx: &mut Effects,
+    ) {
         let Request { shared, seat, purpose, is_ready } = request;
         self.merge(from.host, &shared, fx);
         let known = self.state.pending.get(&(shared.vm, from.host));
         if known.is_none_or(|it| it.from != from || it.seat <= seat) {
-            self.state.pending.insert((shared.vm, from.host), Pending { from, seat, purpose, is_ready, at: now });
+            self.state
+                .pending
+                .insert((shared.vm, from.host), Pending { from, seat, purpose, is_ready, at: now });
             self.state.reviewed_at = None;
         }
     }
@@ -120,14 +132,21 @@ impl Permits<'_, &mut State> {
     }
 
     /// `None` while the request has to wait for the gate.
-    fn serve(&mut self, now: Instant, vm: VmId, request: &Pending, fx: &mut Effects) -> Option<Verdict> {
+    fn serve(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        request: &Pending,
+        fx: &mut Effects,
+    ) -> Option<Verdict> {
         let Pending { from, seat, purpose, .. } = *request;
         let part = self.stored(vm).map_or(Part::None, |it| it.rules.part());
         if let Part::Offered { to, seat: offered, .. } = part {
             if (to, offered) == (from, seat) {
                 return self.renew_offer(now, vm, request.is_ready, fx);
             }
-            if to.host == from.host && (to != from || offered < seat) && purpose != Purpose::Standby {
+            if to.host == from.host && (to != from || offered < seat) && purpose != Purpose::Standby
+            {
                 // The destination has given up the reservation that the offer was for.
                 self.withdraw_offer(vm, fx);
             }
@@ -139,13 +158,17 @@ impl Permits<'_, &mut State> {
         let entry = self.record(vm).entry(from);
         let may_grant = match purpose {
             Purpose::Borrow => self.is(vm, Rules::has_ordinary_seat),
-            _ => self.may_found(now, vm) || self.is(vm, |it| it.has_permit() && it.is_sole_newest()),
+            _ => {
+                self.may_found(now, vm) || self.is(vm, |it| it.has_permit() && it.is_sole_newest())
+            }
         };
         let is_busy = self.is(vm, |it| it.part() != Part::None) && purpose != Purpose::Borrow;
         let unaware = self.unaware_of(vm, from.host, purpose == Purpose::Borrow);
-        let objection = (!may_grant || entry.closed >= seat).then_some(Objection::NotYet)
+        let objection = (!may_grant || entry.closed >= seat)
+            .then_some(Objection::NotYet)
             .or(is_busy.then_some(Objection::Migrating))
-            .or((self.is_taking_over(vm) && purpose != Purpose::Borrow).then_some(Objection::TakingOver))
+            .or((self.is_taking_over(vm) && purpose != Purpose::Borrow)
+                .then_some(Objection::TakingOver))
             .or(self.objects_to(vm, from.host, purpose))
             .or(unaware.map(Objection::Unacknowledged));
         if let Some(objection) = objection {
@@ -163,7 +186,9 @@ impl Permits<'_, &mut State> {
                 self.act(vm, fx, Rules::give_up);
                 self.act(vm, fx, |rules| rules.enrol(from, seat)) || entry.seat == seat
             }
-            Purpose::Borrow => self.act(vm, fx, |rules| rules.lend(from, seat)) || entry.seat == seat,
+            Purpose::Borrow => {
+                self.act(vm, fx, |rules| rules.lend(from, seat)) || entry.seat == seat
+            }
             _ => self.offer(now, vm, request, fx),
         };
         // A seat can be offered only once, so the requester needs another.
@@ -179,14 +204,22 @@ impl Permits<'_, &mut State> {
         });
         if is_offered {
             let commits_early = is_live && matches!(purpose, Purpose::Migration(_));
-            self.change(vm, fx, |stored| stored.handover = Some(Handover { peer: from.host, purpose, commits_early }));
+            self.change(vm, fx, |stored| {
+                stored.handover = Some(Handover { peer: from.host, purpose, commits_early })
+            });
             self.note_moved_generation(vm, self.local.me, purpose, fx);
             self.state.offers.insert(vm, Offer { since: now, renewed_at: now, ..Offer::default() });
         }
         is_offered
     }
 
-    fn renew_offer(&mut self, now: Instant, vm: VmId, is_ready: bool, fx: &mut Effects) -> Option<Verdict> {
+    fn renew_offer(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        is_ready: bool,
+        fx: &mut Effects,
+    ) -> Option<Verdict> {
         self.state.offers.entry(vm).and_modify(|offer| offer.renewed_at = now);
         if is_ready {
             self.act(vm, fx, Rules::note_acknowledged);
@@ -212,7 +245,10 @@ impl Permits<'_, &mut State> {
 
     /// Takes a record from a host that may be the destination of this one's last handover.
     pub(super) fn note_departure_known(&mut self, from: NodeId, shared: &Shared) {
-        let (own, is_peer) = (shared.record.entry(self.me()), self.state.legs.get(&shared.vm).is_some_and(|it| it.peer == from));
+        let (own, is_peer) = (
+            shared.record.entry(self.me()),
+            self.state.legs.get(&shared.vm).is_some_and(|it| it.peer == from),
+        );
         if is_peer && !own.is_seated() && own.seat == self.record(shared.vm).entry(self.me()).seat {
             self.state.offers.entry(shared.vm).or_default().is_departure_known = true;
         }
@@ -220,12 +256,20 @@ impl Permits<'_, &mut State> {
 
     pub(super) fn advance_offer(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let Some(stored) = self.stored(vm) else { return };
-        let (Part::Offered { to, seat, is_acknowledged }, Some(handover)) = (stored.rules.part(), stored.handover) else {
+        let (Part::Offered { to, seat, is_acknowledged }, Some(handover)) =
+            (stored.rules.part(), stored.handover)
+        else {
             return self.follow_commit(now, vm, fx);
         };
-        let restored = || Offer { is_restored: true, since: now, renewed_at: now, ..Offer::default() };
+        let restored =
+            || Offer { is_restored: true, since: now, renewed_at: now, ..Offer::default() };
         let offer = self.state.offers.entry(vm).or_insert_with(restored).clone();
-        let leg = self.state.legs.get(&vm).filter(|it| it.gives() && it.purpose() == handover.purpose).copied();
+        let leg = self
+            .state
+            .legs
+            .get(&vm)
+            .filter(|it| it.gives() && it.purpose() == handover.purpose)
+            .copied();
         let (runs, theirs) = (self.runs(vm), self.record(vm).entry(to));
         let is_over = match handover.purpose {
             _ if theirs.closed >= seat || self.record(vm).entry(self.me()).fate().is_some() => true,
@@ -247,7 +291,8 @@ impl Permits<'_, &mut State> {
         } else if leg.is_none_or(|it| it.stage != Stage::Sending)
             && self.act(vm, fx, |rules| rules.commit(runs))
         {
-            let commit = Output::Send { to: to.host, bytes: frame::encode(&Frame::Commit(vm, seat)) };
+            let commit =
+                Output::Send { to: to.host, bytes: frame::encode(&Frame::Commit(vm, seat)) };
             if handover.commits_early {
                 self.state.trace.last_mut().into_iter().for_each(|(write, ..)| *write = 0);
                 fx.out(commit);
@@ -255,7 +300,9 @@ impl Permits<'_, &mut State> {
                 fx.out_after_durable(commit);
             }
             self.change(vm, fx, |stored| stored.handover = None);
-            self.state.offers.insert(vm, Offer { committed_at: Some(now), repeated_at: Some(now), ..offer });
+            self.state
+                .offers
+                .insert(vm, Offer { committed_at: Some(now), repeated_at: Some(now), ..offer });
         }
     }
 
@@ -318,7 +365,12 @@ impl Permits<'_, &mut State> {
             let admitted = self.record(vm).newest().filter(|(_, it)| it.cause.is_none());
             let admitted = Vec::from_iter(admitted.map(|(it, _)| it));
             let cause = self.record(vm).entry(self.me()).generation.and_then(|it| it.cause);
-            self.adopt(vm, cause.unwrap_or(Cause::Observed), |it| admitted.contains(&it).then_some(Fate::Moved), fx);
+            self.adopt(
+                vm,
+                cause.unwrap_or(Cause::Observed),
+                |it| admitted.contains(&it).then_some(Fate::Moved),
+                fx,
+            );
         }
     }
 }

@@ -41,8 +41,12 @@ pub(super) struct Start {
 
 impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(super) fn wanted_start(&self, vm: VmId) -> Option<(NodeId, Purpose)> {
-        let start = self.state.starts.get(&vm).filter(|it| it.refusal.is_none() && !it.is_failover)?;
-        Some((start.owner, if start.kind == StartKind::Incoming { Purpose::Incoming } else { Purpose::ColdStart }))
+        let start =
+            self.state.starts.get(&vm).filter(|it| it.refusal.is_none() && !it.is_failover)?;
+        Some((
+            start.owner,
+            if start.kind == StartKind::Incoming { Purpose::Incoming } else { Purpose::ColdStart },
+        ))
     }
 
     pub(super) fn has_current_disks(&self, vm: VmId) -> bool {
@@ -54,8 +58,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         match kind {
             _ if !self.record(vm).has_generation() => !self.is_exposed(vm),
             StartKind::Incoming => {
-                self.is(vm, |it| matches!(it.part(), Part::Reserved { is_admitted: true, migration: None, .. }))
-                    && self.state.wishes.get(&vm).is_some_and(|it| it.is_released)
+                self.is(vm, |it| {
+                    matches!(it.part(), Part::Reserved { is_admitted: true, migration: None, .. })
+                }) && self.state.wishes.get(&vm).is_some_and(|it| it.is_released)
             }
             StartKind::Cold => self.fence(vm).is_none(),
         }
@@ -67,7 +72,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return if self.is_durable() { Progress::Owned } else { Progress::Waiting };
         }
         let Some(start) = start else { return Progress::Refused(Refusal::NotReady) };
-        let is_frozen = start.is_failover || self.state.wishes.get(&vm).is_some_and(|it| it.is_released);
+        let is_frozen =
+            start.is_failover || self.state.wishes.get(&vm).is_some_and(|it| it.is_released);
         match &start.refusal {
             Some(why) => Progress::Refused(why.clone()),
             None if kind == StartKind::Cold && is_frozen && !start.has_current_disks => {
@@ -80,22 +86,34 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
 impl Permits<'_, &mut State> {
     /// See [`crate::Node::request_start`].
-    pub(crate) fn request_start(&mut self, now: Instant, vm: VmId, kind: StartKind) -> Result<(), Refusal> {
+    pub(crate) fn request_start(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        kind: StartKind,
+    ) -> Result<(), Refusal> {
         if !self.is_ready() || self.host.journal_fault_text().is_some() {
             return Err(Refusal::NotReady);
         }
-        if self.may_proceed(vm, kind) && self.state.starts.get(&vm).is_none_or(|it| it.admitted.is_none()) {
+        let name = |host| self.host_name(vm, host);
+        if let Some(leg) = self.state.legs.get(&vm).filter(|_| kind == StartKind::Incoming) {
+            return Err(Refusal::Migrating(name(leg.peer)));
+        }
+        if self.may_proceed(vm, kind)
+            && self.state.starts.get(&vm).is_none_or(|it| it.admitted.is_none())
+        {
             return Ok(());
         }
-        let name = |host| self.host_name(vm, host);
-        if self.state.legs.contains_key(&vm) || self.is(vm, |it| it.part() != Part::None) {
-            return Err(Refusal::Migrating(name(self.local.me)));
+        let handover = self.stored(vm).and_then(|it| it.handover).map(|it| it.peer);
+        if let Some(peer) = self.state.legs.get(&vm).map(|leg| leg.peer).or(handover) {
+            return Err(Refusal::Migrating(name(peer)));
         }
         if self.is_taking_over(vm) {
             return Err(Refusal::Recovering(name(self.local.me)));
         }
         // The gate's own refusal says more in these cases.
-        let owner = self.record(vm).sole_newest().filter(|it| !self.is_gone(vm, *it) && *it != self.me());
+        let owner =
+            self.record(vm).sole_newest().filter(|it| !self.is_gone(vm, *it) && *it != self.me());
         let owner = owner.ok_or(Refusal::Fenced)?.host;
         let is_failover = !self.is_up(now, owner);
         match kind {
@@ -104,7 +122,15 @@ impl Permits<'_, &mut State> {
             _ if is_failover => return Err(Refusal::Silent([name(owner)].into())),
             _ => {}
         }
-        let start = Start { kind, owner, since: now, has_current_disks: false, admitted: None, is_failover, refusal: None };
+        let start = Start {
+            kind,
+            owner,
+            since: now,
+            has_current_disks: false,
+            admitted: None,
+            is_failover,
+            refusal: None,
+        };
         self.state.starts.insert(vm, start);
         self.state.reviewed_at = None;
         Ok(())
@@ -112,7 +138,9 @@ impl Permits<'_, &mut State> {
 
     /// The driver has compared the disks here with the owner's.
     pub(crate) fn disks_compared(&mut self, now: Instant, vm: VmId, are_current: bool) {
-        let Progress::CompareDisks(owner) = self.start_progress(vm, StartKind::Cold) else { return };
+        let Progress::CompareDisks(owner) = self.start_progress(vm, StartKind::Cold) else {
+            return;
+        };
         let is_failover = self.state.starts.get(&vm).is_some_and(|it| it.is_failover);
         let refusal = match are_current {
             false => Some(Refusal::Outdated(owner)),
@@ -135,23 +163,38 @@ impl Permits<'_, &mut State> {
     }
 
     pub(super) fn advance_start(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
-        let handover = self.stored(vm).and_then(|it| it.handover.map(|handover| (handover, it.rules.part())));
+        let handover =
+            self.stored(vm).and_then(|it| it.handover.map(|handover| (handover, it.rules.part())));
         if let Some((handover, Part::Reserved { is_admitted: true, .. })) = handover
             && handover.purpose == Purpose::Incoming
             && self.state.wishes.get(&vm).is_none()
         {
             // An earlier daemon has let the guest in.
-            let (kind, owner, admitted) = (StartKind::Incoming, handover.peer, Some((now, Instant::default())));
-            let start = Start { kind, owner, since: now, has_current_disks: false, admitted, is_failover: false, refusal: None };
+            let (kind, owner, admitted) =
+                (StartKind::Incoming, handover.peer, Some((now, Instant::default())));
+            let start = Start {
+                kind,
+                owner,
+                since: now,
+                has_current_disks: false,
+                admitted,
+                is_failover: false,
+                refusal: None,
+            };
             self.state.starts.entry(vm).or_insert(start);
         }
         let Some(mut start) = self.state.starts.get(&vm).cloned() else { return };
         let waited = now.since(start.since);
-        if self.is(vm, Rules::has_permit) && self.is_durable() || start.admitted.is_none() && waited > DECIDED_WITHIN * 2 {
+        if self.is(vm, Rules::has_permit) && self.is_durable()
+            || start.admitted.is_none() && waited > DECIDED_WITHIN * 2
+        {
             self.state.starts.remove(&vm);
             return;
         }
-        if start.kind == StartKind::Incoming && start.refusal.is_none() && self.may_proceed(vm, start.kind) {
+        if start.kind == StartKind::Incoming
+            && start.refusal.is_none()
+            && self.may_proceed(vm, start.kind)
+        {
             start.admitted.get_or_insert((now, now));
         }
         let name = |host| self.host_name(vm, host);
@@ -171,7 +214,9 @@ impl Permits<'_, &mut State> {
             None => {
                 start.refusal = match objection {
                     // The owner's list may be a moment behind.
-                    Some(Objection::Holds) if waited > DECIDED_WITHIN / 4 => Some(Refusal::Elsewhere(name(start.owner))),
+                    Some(Objection::Holds) if waited > DECIDED_WITHIN / 4 => {
+                        Some(Refusal::Elsewhere(name(start.owner)))
+                    }
                     _ if waited <= DECIDED_WITHIN => None,
                     Some(objection) => Some(self.refusal(vm, start.owner, objection)),
                     None => Some(Refusal::Silent([name(start.owner)].into())),

@@ -65,7 +65,9 @@ pub(super) struct Takeover {
 pub(super) enum Attempt {
     Polling(Takeover),
     /// A recovery has its generation.
-    Defining { shares_disks: bool },
+    Defining {
+        shares_disks: bool,
+    },
     /// Nothing more will be defined after this list of the hypervisor.
     Ended(u64),
     Refused(Refusal),
@@ -73,7 +75,11 @@ pub(super) enum Attempt {
 
 impl Terms {
     fn of(order: &RecoveryOrder) -> Self {
-        Self { lost: order.lost.clone(), without: order.without.clone(), is_not_held: order.is_not_held }
+        Self {
+            lost: order.lost.clone(),
+            without: order.without.clone(),
+            is_not_held: order.is_not_held,
+        }
     }
 }
 
@@ -85,8 +91,16 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether a paused copy may be older than its disks, and must boot from them instead.
     pub(super) fn has_stale_guest(&self, vm: VmId) -> bool {
-        let is_stale = self.state.legs.get(&vm).is_some_and(|it| it.stage == Stage::Complete { may_be_stale: true });
-        is_stale && matches!(self.state.attempts.get(&vm), Some(Attempt::Defining { shares_disks: true }))
+        let is_stale = self
+            .state
+            .legs
+            .get(&vm)
+            .is_some_and(|it| it.stage == Stage::Complete { may_be_stale: true });
+        is_stale
+            && matches!(
+                self.state.attempts.get(&vm),
+                Some(Attempt::Defining { shares_disks: true })
+            )
     }
 
     fn is_silent(&self, now: Instant, host: NodeId) -> bool {
@@ -100,26 +114,36 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     /// A host that is reachable is asked, whatever the operator has said of it.
     fn excused(&self, now: Instant, terms: &Terms) -> BTreeSet<NodeId> {
         let is_excused = |host: &NodeId| {
-            terms.lost.contains(host) && !self.is_up(now, *host) || terms.without.contains(host) && self.is_silent(now, *host)
+            terms.lost.contains(host) && !self.is_up(now, *host)
+                || terms.without.contains(host) && self.is_silent(now, *host)
         };
         self.others().filter(is_excused).collect()
     }
 
     /// The members with a seat that take part in a takeover.
     fn witnesses(&self, vm: VmId, excused: &BTreeSet<NodeId>) -> impl Iterator<Item = Member> {
-        self.record(vm).seated().filter(move |it| !excused.contains(&it.host) && !self.is_gone(vm, *it))
+        self.record(vm)
+            .seated()
+            .filter(move |it| !excused.contains(&it.host) && !self.is_gone(vm, *it))
     }
 
     /// A host that could start the VM after a boot, and would hear of a takeover from nobody.
     fn uninformed(&self, vm: VmId, excused: &BTreeSet<NodeId>) -> Option<NodeId> {
         let is_absent = |host: &NodeId| excused.contains(host) || !self.is_member(*host);
         let seated = self.record(vm).seated().map(|it| it.host);
-        let has_witness = !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
+        let has_witness =
+            !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
         seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness)
     }
 
     /// What forbids a takeover by any host, as far as this one knows. `taker`'s own copy does not.
-    fn check(&self, now: Instant, vm: VmId, terms: &Terms, taker: Option<Member>) -> Result<(), Refusal> {
+    fn check(
+        &self,
+        now: Instant,
+        vm: VmId,
+        terms: &Terms,
+        taker: Option<Member>,
+    ) -> Result<(), Refusal> {
         let (excused, name) = (self.excused(now, terms), |host| self.host_name(vm, host));
         for host in self.holders(vm).filter(|it| Some(*it) != taker).map(|it| it.host) {
             match (terms.lost.contains(&host), excused.contains(&host) || !self.is_member(host)) {
@@ -128,7 +152,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 (false, _) => return Err(Refusal::Elsewhere(name(host))),
             }
         }
-        let silent = self.others().filter(|host| !excused.contains(host) && !self.is_up(now, *host));
+        let silent =
+            self.others().filter(|host| !excused.contains(host) && !self.is_up(now, *host));
         let silent = self.host_names(vm, silent);
         if !silent.is_empty() {
             return Err(Refusal::Silent(silent));
@@ -139,7 +164,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         }
     }
 
-    pub(crate) fn check_recovery(&self, now: Instant, order: &RecoveryOrder) -> Result<(), Refusal> {
+    pub(crate) fn check_recovery(
+        &self,
+        now: Instant,
+        order: &RecoveryOrder,
+    ) -> Result<(), Refusal> {
         if self.state.facts.is_removed {
             return Err(Refusal::Removed);
         }
@@ -147,10 +176,17 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     }
 
     /// What forbids stopping the instance on a reachable `host` for a recovery, or would forbid that recovery afterwards.
-    pub(crate) fn check_replacement(&self, now: Instant, order: &RecoveryOrder, host: NodeId) -> Result<(), Refusal> {
+    pub(crate) fn check_replacement(
+        &self,
+        now: Instant,
+        order: &RecoveryOrder,
+        host: NodeId,
+    ) -> Result<(), Refusal> {
         let (vm, excused) = (order.vm, self.excused(now, &Terms::of(order)));
         let name = |host| self.host_name(vm, host);
-        let silent = self.others().filter(|it| !self.is_up(now, *it) && (*it == host || !excused.contains(it)));
+        let silent = self
+            .others()
+            .filter(|it| !self.is_up(now, *it) && (*it == host || !excused.contains(it)));
         let silent = self.host_names(vm, silent);
         let mut holders = self.holders(vm).map(|it| it.host).chain(self.running_on(now, vm));
         let refusals = [
@@ -197,7 +233,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         if self.state.facts.is_removed || self.is(vm, |it| it.part() != Part::None) {
             return None;
         }
-        if is_held && self.state.facts.starts_without_peers && now.since(self.local.started_at) >= GIVES_UP_AFTER && !self.may_have_left(vm) {
+        if is_held
+            && self.state.facts.starts_without_peers
+            && now.since(self.local.started_at) >= GIVES_UP_AFTER
+            && !self.may_have_left(vm)
+        {
             return Some(Terms { without: self.silent(now), ..Terms::default() });
         }
         let is_due = if is_held {
@@ -207,9 +247,16 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             false
         } else if record.is_newest(me) {
             // The other side of a conflict has been undefined.
-            let is_undefined = |it| !notes.has_copy(it) && record.entry(it).generation.is_some_and(|it| it.cause.is_some());
-            rivals().next().is_some() && rivals().all(is_undefined) && record.entry(me).generation.is_some_and(|it| it.cause.is_some())
-        } else if self.stored(vm).is_some_and(|it| it.is_displaced) && record.entry(me).generation.is_some() {
+            let is_undefined = |it| {
+                !notes.has_copy(it)
+                    && record.entry(it).generation.is_some_and(|it| it.cause.is_some())
+            };
+            rivals().next().is_some()
+                && rivals().all(is_undefined)
+                && record.entry(me).generation.is_some_and(|it| it.cause.is_some())
+        } else if self.stored(vm).is_some_and(|it| it.is_displaced)
+            && record.entry(me).generation.is_some()
+        {
             let is_latest = record.0.values().all(|it| {
                 let epoch = |it: &super::record::Entry| it.generation.map(|it| it.epoch);
                 it.fate().is_none() || epoch(it) <= epoch(&record.entry(me))
@@ -218,22 +265,37 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         } else {
             self.is_exposed(vm) && rivals().all(|it| it.host == me.host)
         };
-        let can_ask = record.seated().all(|it| self.is_member(it.host)) && self.silent(now).is_empty();
+        let can_ask =
+            record.seated().all(|it| self.is_member(it.host)) && self.silent(now).is_empty();
         (is_due && can_ask).then(Terms::default)
     }
 }
 
 impl Permits<'_, &mut State> {
-    fn begin_takeover(&mut self, now: Instant, vm: VmId, cause: Cause, terms: Terms) -> Result<&mut Takeover, Refusal> {
+    fn begin_takeover(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        cause: Cause,
+        terms: Terms,
+    ) -> Result<&mut Takeover, Refusal> {
         if !self.is_ready() || self.host.journal_fault_text().is_some() {
             return Err(Refusal::NotReady);
         }
-        let is_automatic = matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(it)) if it.is_automatic);
+        let is_automatic =
+            matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(it)) if it.is_automatic);
         if self.is_taking_over(vm) && !is_automatic {
             return Err(Refusal::Recovering(self.host_name(vm, self.local.me)));
         }
         self.check(now, vm, &terms, Some(self.me()))?;
-        let takeover = Takeover { cause, terms, recovery: None, is_automatic: false, since: now, lender: None };
+        let takeover = Takeover {
+            cause,
+            terms,
+            recovery: None,
+            is_automatic: false,
+            since: now,
+            lender: None,
+        };
         self.state.reviewed_at = None;
         self.state.attempts.insert(vm, Attempt::Polling(takeover));
         match self.state.attempts.get_mut(&vm) {
@@ -260,8 +322,10 @@ impl Permits<'_, &mut State> {
             None if self.listed(vm).is_some() => return Err(Refusal::Elsewhere(to)),
             None => {}
         }
-        let copy_age_ms = copied_at.filter(|_| !order.shares_disks).map(|at| milliseconds(now.since(at)));
-        let (name, from, data_age_ms) = (order.name.clone(), order.from.clone(), copy_age_ms.or(order.data_age_ms));
+        let copy_age_ms =
+            copied_at.filter(|_| !order.shares_disks).map(|at| milliseconds(now.since(at)));
+        let (name, from, data_age_ms) =
+            (order.name.clone(), order.from.clone(), copy_age_ms.or(order.data_age_ms));
         let recovery = Recovery { vm, name, from, to, epoch: 0, data_age_ms, evacuations };
         self.begin_takeover(now, vm, Cause::Recovered, Terms::of(order))?.recovery =
             Some((recovery, order.boots, order.shares_disks));
@@ -271,7 +335,9 @@ impl Permits<'_, &mut State> {
     /// The driver will define nothing more.
     pub(crate) fn end_recovery(&mut self, vm: VmId, fx: &mut Effects) {
         match self.state.attempts.get(&vm) {
-            Some(Attempt::Defining { .. }) => _ = self.state.attempts.insert(vm, Attempt::Ended(self.state.guests.lists())),
+            Some(Attempt::Defining { .. }) => {
+                _ = self.state.attempts.insert(vm, Attempt::Ended(self.state.guests.lists()))
+            }
             Some(Attempt::Polling(_)) => self.refuse(vm, Refusal::NotHere, fx),
             _ => {}
         }
@@ -279,19 +345,31 @@ impl Permits<'_, &mut State> {
     }
 
     /// An operator has confirmed that the VM runs on no unreachable host.
-    pub(crate) fn unfence(&mut self, now: Instant, vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
+    pub(crate) fn unfence(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        is_not_held: bool,
+    ) -> Result<(), Refusal> {
         if !self.is_ready() {
             return Err(Refusal::NotReady);
         }
-        self.listed(vm).ok_or(Refusal::NotHere)?;
+        self.has_copy(vm).then_some(()).ok_or(Refusal::NotHere)?;
         self.fence(vm).ok_or(Refusal::NotFenced)?;
         let name = |host| self.host_name(vm, host);
         // Before the source is gone, the disks here may be incomplete.
-        if self.state.legs.get(&vm).is_some_and(|it| it.stage.is_incoming() && it.stage != Stage::Ready) {
+        if self
+            .state
+            .legs
+            .get(&vm)
+            .is_some_and(|it| it.stage.is_incoming() && it.stage != Stage::Ready)
+        {
             return Err(Refusal::Migrating(name(self.local.me)));
         }
         let holders = || self.holders(vm).filter(|it| *it != self.me()).map(|it| it.host);
-        if let Some(host) = holders().find(|host| self.is_up(now, *host)).or(self.running_on(now, vm).next()) {
+        if let Some(host) =
+            holders().find(|host| self.is_up(now, *host)).or(self.running_on(now, vm).next())
+        {
             return Err(Refusal::Elsewhere(name(host)));
         }
         let terms = Terms { lost: holders().collect(), without: self.silent(now), is_not_held };
@@ -299,16 +377,36 @@ impl Permits<'_, &mut State> {
     }
 
     /// An operator has confirmed that a host, or its whole site, is off. Takes the VMs whose handovers wait for it.
-    pub(crate) fn declared_dead(&mut self, now: Instant, dead: NodeId, whole_site: bool, fx: &mut Effects) {
+    pub(crate) fn declared_dead(
+        &mut self,
+        now: Instant,
+        dead: NodeId,
+        whole_site: bool,
+        fx: &mut Effects,
+    ) {
         let site = self.local.directory.site_of(dead).filter(|_| whole_site);
-        let lost = self.others().filter(|it| site.is_some() && self.local.directory.site_of(*it) == site);
+        let lost =
+            self.others().filter(|it| site.is_some() && self.local.directory.site_of(*it) == site);
         let terms = Terms { lost: lost.chain([dead]).collect(), ..Terms::default() };
-        let waits = |stage| matches!(stage, Stage::Gone | Stage::Lost | Stage::Returning | Stage::Complete { .. } | Stage::Ready | Stage::Declined);
+        let waits = |stage| {
+            matches!(
+                stage,
+                Stage::Gone
+                    | Stage::Lost
+                    | Stage::Returning
+                    | Stage::Complete { .. }
+                    | Stage::Ready
+                    | Stage::Declined
+            )
+        };
         let legs = self.state.legs.iter().filter(|(_, leg)| leg.peer == dead && waits(leg.stage));
         for vm in Vec::from_iter(legs.map(|(vm, _)| *vm)) {
             // A destination that has the permit and the commit needs nothing more.
-            let is_done = self.has_permit(vm) && self.state.legs.get(&vm).is_some_and(|it| it.stage == Stage::Ready);
-            if !is_done && let Err(why) = self.begin_takeover(now, vm, Cause::Unfenced, terms.clone()) {
+            let is_done = self.has_permit(vm)
+                && self.state.legs.get(&vm).is_some_and(|it| it.stage == Stage::Ready);
+            if !is_done
+                && let Err(why) = self.begin_takeover(now, vm, Cause::Unfenced, terms.clone())
+            {
                 fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), &why));
             }
         }
@@ -335,7 +433,8 @@ impl Permits<'_, &mut State> {
         if self.is(vm, |rules| rules.part() != Part::None) {
             return Err(Refusal::Migrating(self.host_name(vm, self.local.me)));
         }
-        let (number, members, runs) = (self.number(vm), BTreeSet::from_iter(self.others()), self.runs(vm));
+        let (number, members, runs) =
+            (self.number(vm), BTreeSet::from_iter(self.others()), self.runs(vm));
         self.state.attempts.remove(&vm);
         self.act(vm, fx, |rules| {
             rules.give_up();
@@ -376,7 +475,11 @@ impl Permits<'_, &mut State> {
         }
         if let Some(Attempt::Polling(takeover)) = self.state.attempts.get(&vm).cloned() {
             let is_obsolete = takeover.is_automatic && self.automatic(now, vm).is_none();
-            match if is_obsolete { Err(Refusal::NotFenced) } else { self.poll_members(now, vm, takeover, fx) } {
+            match if is_obsolete {
+                Err(Refusal::NotFenced)
+            } else {
+                self.poll_members(now, vm, takeover, fx)
+            } {
                 Ok(()) => {}
                 Err(why) => self.refuse(vm, why, fx),
             }
@@ -384,11 +487,21 @@ impl Permits<'_, &mut State> {
         self.advance_recovery(vm, fx);
     }
 
-    fn poll_members(&mut self, now: Instant, vm: VmId, mut takeover: Takeover, fx: &mut Effects) -> Result<(), Refusal> {
+    fn poll_members(
+        &mut self,
+        now: Instant,
+        vm: VmId,
+        mut takeover: Takeover,
+        fx: &mut Effects,
+    ) -> Result<(), Refusal> {
         self.check(now, vm, &takeover.terms, Some(self.me()))?;
         let (excused, waited) = (self.excused(now, &takeover.terms), now.since(takeover.since));
-        let is_other_poll = |rules: &Rules| rules.poll().is_some_and(|it| it.asks != Asks::Members || it.excused != excused);
-        if self.is(vm, |rules| rules.part() != Part::None || is_other_poll(rules)) || self.is_poll_outdated(vm) {
+        let is_other_poll = |rules: &Rules| {
+            rules.poll().is_some_and(|it| it.asks != Asks::Members || it.excused != excused)
+        };
+        if self.is(vm, |rules| rules.part() != Part::None || is_other_poll(rules))
+            || self.is_poll_outdated(vm)
+        {
             self.end_handover(vm, fx);
             // The lender's next answer shows which hosts in the record were removed before the next poll.
             takeover.lender = None;
@@ -396,19 +509,26 @@ impl Permits<'_, &mut State> {
             self.state.attempts.insert(vm, Attempt::Polling(takeover.clone()));
         }
         let has_lender = takeover.lender.is_some_and(|host| !excused.contains(&host));
-        let is_seated = self.is(vm, |it| it.has_ordinary_seat() || it.own().is_seated() && has_lender);
+        let is_seated =
+            self.is(vm, |it| it.has_ordinary_seat() || it.own().is_seated() && has_lender);
         if !is_seated && !self.is(vm, |it| it.poll().is_some()) {
-            let lenders = Vec::from_iter(self.witnesses(vm, &excused).filter(|it| *it != self.me()));
+            let lenders =
+                Vec::from_iter(self.witnesses(vm, &excused).filter(|it| *it != self.me()));
             let turn = (waited.as_millis() / LENDS_WITHIN.as_millis()) as usize;
             if let Some(lender) = lenders.get(turn) {
-                takeover.lender = self.ask_for_seat(now, vm, lender.host, Purpose::Borrow, fx).map(|_| lender.host);
+                takeover.lender = self
+                    .ask_for_seat(now, vm, lender.host, Purpose::Borrow, fx)
+                    .map(|_| lender.host);
                 if takeover.lender.is_none() {
                     return Ok(());
                 }
                 self.state.attempts.insert(vm, Attempt::Polling(takeover.clone()));
             } else {
-                let absent = self.record(vm).seated().map(|it| it.host).find(|it| !self.is_member(*it));
-                if let Some(host) = excused.first().copied().or(absent).filter(|_| !takeover.terms.is_not_held) {
+                let absent =
+                    self.record(vm).seated().map(|it| it.host).find(|it| !self.is_member(*it));
+                if let Some(host) =
+                    excused.first().copied().or(absent).filter(|_| !takeover.terms.is_not_held)
+                {
                     return Err(Refusal::NotHeld(self.host_name(vm, host)));
                 }
                 let seat = self.number(vm);
@@ -419,7 +539,9 @@ impl Permits<'_, &mut State> {
             let (id, members) = (self.number(vm), self.others().collect());
             self.act(vm, fx, |rules| rules.ask_members(id, &members, excused));
         }
-        if self.is(vm, |rules| rules.is_answered(Asks::Members)) && self.state.facts.held.contains(&vm) {
+        if self.is(vm, |rules| rules.is_answered(Asks::Members))
+            && self.state.facts.held.contains(&vm)
+        {
             self.take_over(vm, takeover, fx);
         } else if waited >= AGREED_WITHIN {
             let waits = self.stored(vm).and_then(|it| it.rules.poll()?.waits.first().copied());
@@ -436,20 +558,25 @@ impl Permits<'_, &mut State> {
         let fate = if takeover.cause == Cause::Observed { Fate::Moved } else { Fate::Displaced };
         let number = self.number(vm);
         match &takeover.recovery {
-            Some((_, _, shares_disks)) => self.state.attempts.insert(vm, Attempt::Defining { shares_disks: *shares_disks }),
+            Some((_, _, shares_disks)) => {
+                self.state.attempts.insert(vm, Attempt::Defining { shares_disks: *shares_disks })
+            }
             None => self.state.attempts.remove(&vm),
         };
         self.change(vm, fx, |stored| {
             stored.rules.take_over(number, takeover.cause, fate);
             let epoch = stored.rules.record().epoch();
-            stored.recovering = takeover.recovery.map(|(it, boots, _)| (Recovery { epoch, ..it }, boots));
+            stored.recovering =
+                takeover.recovery.map(|(it, boots, _)| (Recovery { epoch, ..it }, boots));
             stored.is_displaced = false;
         });
         self.write_note(vm, fx, |note| note.is_abandoned = false);
     }
 
     fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {
-        let Some((recovery, boots)) = self.stored(vm).and_then(|it| it.recovering.clone()) else { return };
+        let Some((recovery, boots)) = self.stored(vm).and_then(|it| it.recovering.clone()) else {
+            return;
+        };
         let lists = self.state.guests.lists();
         let attempt = self.state.attempts.entry(vm).or_insert(Attempt::Ended(lists));
         let has_ended = matches!(attempt, Attempt::Ended(at) if lists >= *at + FRESH_AFTER_LISTS);

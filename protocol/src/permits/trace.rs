@@ -71,6 +71,8 @@ impl Record {
 
     /// Each member's latest generation, and whether nothing supersedes it.
     pub fn generations(&self) -> impl Iterator<Item = (Member, Number, bool)> {
-        self.0.iter().filter_map(|(member, it)| Some((*member, it.generation?.number, it.fate().is_none())))
+        self.0
+            .iter()
+            .filter_map(|(member, it)| Some((*member, it.generation?.number, it.fate().is_none())))
     }
 }

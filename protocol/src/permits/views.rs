@@ -46,13 +46,18 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     }
 
     pub(crate) fn view(&self, vm: VmId) -> Option<OwnerView> {
-        let (record, notes) = (Some(self.record(vm)).filter(|it| it.has_generation())?, self.notes(vm));
+        let (record, notes) =
+            (Some(self.record(vm)).filter(|it| it.has_generation())?, self.notes(vm));
         let name = |member: Member| self.host_name(vm, member.host);
-        let names = |members: &mut dyn Iterator<Item = Member>| self.host_names(vm, members.map(|it| it.host));
+        let names = |members: &mut dyn Iterator<Item = Member>| {
+            self.host_names(vm, members.map(|it| it.host))
+        };
         let mut owners = Vec::from_iter(self.owners(vm).map(|(it, cause)| (name(it), cause)));
         owners.sort_by(|one, other| one.0.cmp(&other.0));
-        let is_displaced = |it: &Member| record.entry(*it).fate() >= Some(Fate::Displaced) && notes.has_copy(*it);
-        let unbooted = self.owners(vm).filter_map(|(it, _)| notes.of(it)).find(|note| note.awaits_boot);
+        let is_displaced =
+            |it: &Member| record.entry(*it).fate() >= Some(Fate::Displaced) && notes.has_copy(*it);
+        let unbooted =
+            self.owners(vm).filter_map(|(it, _)| notes.of(it)).find(|note| note.awaits_boot);
         Some(OwnerView {
             vm,
             name: self.name(vm),
@@ -60,7 +65,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             is_in_conflict: owners.len() > 1,
             missing_from: record.sole_newest().filter(|it| notes.is_replaced(*it)).map(name),
             displaced: names(&mut record.seated().filter(is_displaced)),
-            standbys: names(&mut record.seated().filter(|it| notes.of(*it).is_some_and(|it| it.is_standby))),
+            standbys: names(
+                &mut record.seated().filter(|it| notes.of(*it).is_some_and(|it| it.is_standby)),
+            ),
             awaited: names(&mut record.seated().filter(|it| !record.is_newest(*it))),
             awaits_boot_from: unbooted.and_then(|note| Some(note.recoveries.last()?.from.clone())),
             owners,

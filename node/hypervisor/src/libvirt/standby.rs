@@ -1,6 +1,6 @@
 //! The driver's [`Standby`] calls.
 
-use std::os::unix::net::UnixStream;
+use std::{os::unix::net::UnixStream, path::PathBuf};
 
 use crate::{
     HypervisorError, VmId,
@@ -99,6 +99,14 @@ impl Standby for LibvirtHypervisor {
 
     async fn shares_storage(&self, kept: Definition) -> Result<bool, HypervisorError> {
         self.replication.shares_storage(kept).await
+    }
+
+    async fn local_disks(
+        &self,
+        vm: VmId,
+        definition: Option<String>,
+    ) -> Result<Vec<PathBuf>, HypervisorError> {
+        self.replication.local_disks(vm, definition).await
     }
 
     async fn stop(&self, vm: VmId) -> Result<(), HypervisorError> {

@@ -1,6 +1,6 @@
 //! The commands of the start gate: libvirt's hook, and `lifeboat unfence`.
 //!
-//! Invariant: the hook needs neither the daemon, which may not run yet, nor libvirt, which waits for it.
+//! Invariant: the hook never calls libvirt, which waits for it. It needs the daemon only for another host's VM.
 
 use std::{
     io::{self, IsTerminal, Read},
@@ -10,9 +10,9 @@ use std::{
 use clap::Args;
 use lifeboat_protocol::{codes::Code, problem};
 
-use super::{fail_with, is_unknown_op, probe, reworded};
+use super::{fail_with, is_unknown_op, permit, probe, reworded};
 use crate::{
-    api::owners::{Fence, OwnerRequest, Owners, Unfenced},
+    api::owners::{Fence, OwnerRequest, Owners, Permit, Unfenced},
     cli::{
         args::{ClientArgs, values::name},
         connect::Daemon,
@@ -97,7 +97,13 @@ pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), F
     match (&*args.operation, &*args.suboperation) {
         ("prepare", "begin") => prepare(&domain, &xml, config).await,
         ("release", "end") => {
-            open(config).remove_bitmaps(&xml, false);
+            let gate = open(config);
+            gate.remove_bitmaps(&xml, false);
+            if gate.needs_permit(&domain) {
+                // Without the note, fewer copies of its disks count as current.
+                let _ = gate.note_stop(&domain, &Gate::written_paths(&xml));
+            }
+            gate.end_start(&domain);
             Ok(())
         }
         ("migrate", "begin") => {
@@ -112,10 +118,16 @@ pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), F
 async fn prepare(domain: &Domain, xml: &str, config: Option<&Path>) -> Result<(), Failure> {
     let (gate, file) = (open(config), config.unwrap_or(Path::new(DEFAULT_PATH)));
     if gate.take_incoming(domain) {
-        return Ok(());
+        return if gate.needs_permit(domain) { admit(domain, config).await } else { Ok(()) };
     }
-    let fence =
-        if probe::ends_hold(&gate, domain, file).await { Ok(None) } else { gate.ask(domain) };
+    let mut fence = pass(&gate, domain, file).await;
+    if let Ok(Some(Fence::Away(_) | Fence::Displaced | Fence::Migrating(_))) = fence {
+        match permit::ask(domain, xml, false, config).await {
+            Some(Permit::Granted) => fence = pass(&gate, domain, file).await,
+            Some(Permit::Refused(why)) => return Err(refusal(domain, "start here", &why)),
+            Some(Permit::Fenced) | None => {}
+        }
+    }
     Err(Failure::NotDone(match fence {
         Ok(None) => {
             gate.remove_bitmaps(xml, true);
@@ -129,6 +141,35 @@ async fn prepare(domain: &Domain, xml: &str, config: Option<&Path>) -> Result<()
             fence_trouble(&domain.name, &Fence::Held(Vec::new())).fix
         ),
     }))
+}
+
+/// Why the VM must not start. Otherwise the daemon sees the start from now on.
+async fn pass(gate: &Gate, domain: &Domain, config: &Path) -> io::Result<Option<Fence>> {
+    gate.begin_start(domain)
+        .or_else(|error| if gate.needs_permit(domain) { Err(error) } else { Ok(()) })?;
+    let fence =
+        if probe::ends_hold(gate, domain, config).await { Ok(None) } else { gate.ask(domain) };
+    if !matches!(fence, Ok(None)) {
+        gate.end_start(domain);
+    }
+    fence
+}
+
+/// Lets a guest in that libvirt migrates here.
+async fn admit(domain: &Domain, config: Option<&Path>) -> Result<(), Failure> {
+    let why = match permit::ask(domain, "", true, config).await {
+        Some(Permit::Granted) => return Ok(()),
+        Some(Permit::Refused(why)) => why,
+        Some(Permit::Fenced) => "its owner is not known; see `lifeboat owners`".into(),
+        None => {
+            "the lifeboat daemon of this host does not answer; start it, and migrate again".into()
+        }
+    };
+    Err(refusal(domain, "migrate here", &why))
+}
+
+fn refusal(domain: &Domain, what: &str, why: &str) -> Failure {
+    Failure::NotDone(legible::name(&problem!(VmFenced, "{} must not {what}: {why}", domain.name)))
 }
 
 pub(in crate::cli) fn fence_trouble(vm: &str, fence: &Fence) -> Trouble {

@@ -6,6 +6,7 @@ pub(super) mod gate;
 mod list;
 pub(super) mod overview;
 pub(super) mod owners;
+mod permit;
 pub(super) mod points;
 mod probe;
 mod protect;

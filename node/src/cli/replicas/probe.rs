@@ -64,7 +64,7 @@ async fn agreement(config: &Config, vm: VmId, mut probe: Probe) -> Option<()> {
     while !probe.awaited().is_empty() {
         tokio::select! {
             _ = repeats.tick() => for host in probe.awaited() {
-                transport.send(host, Probe::question(vm, nonce));
+                transport.send(host, probe.message(vm, nonce));
             },
             event = events.recv() => if let TransportEvent::Received { from, bytes, .. } = event? {
                 probe.receive(&from, nonce, &bytes).then_some(())?;

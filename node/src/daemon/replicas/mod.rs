@@ -312,6 +312,9 @@ async fn serve(
             OwnerRequest::Unfence { vms, not_held } => {
                 json!(owners::unfence(service, vms, not_held).await)
             }
+            OwnerRequest::Permit { vm, incoming, definition } => {
+                json!(owners::permit(service, client, vm, incoming, &definition).await)
+            }
             OwnerRequest::Resolve { vm, keep } => {
                 json!(owners::resolve(service, client, &vm, keep).await?)
             }

@@ -1,12 +1,16 @@
 //! `owners`, `unfence` and `resolve`.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use lifeboat_protocol::{Node, ownership::OwnerView, problem};
+use lifeboat_protocol::{
+    Node,
+    ownership::{Cause, Fence, OwnerView, StartKind},
+    problem,
+};
 
 use super::{Refusal, snapshot};
 use crate::{
-    api::owners::{Fenced, Owners, Resolved, Unfenced},
+    api::owners::{Fenced, Owner, OwnerInfo, Owners, Permit, Resolved, Unfenced},
     drivers::{
         replicas::{Request, Service, WORK_WITHIN, ask},
         requests::Client,
@@ -18,19 +22,56 @@ use crate::{
 const RETIRED_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn list(service: &Service) -> Owners {
-    let (mut views, older_hosts) =
-        service.decider().with(|node, _| (node.owners_view(), snapshot::older(node))).await;
+    let read = |node: &mut Node, now| {
+        (
+            node.owners_view(),
+            node.vms_view(now),
+            node.has_permits(),
+            snapshot::older(node),
+            node.directory().name(node.id()),
+        )
+    };
+    let (mut views, listed, has_permits, older_hosts, me) = service.decider().with(read).await;
+    let is_here = |vm| listed.iter().any(|it| it.host == me && it.vm.vm.id == vm);
+    // Every member has a fence for each VM that has a record, although only a few could start it.
+    let mut fenced = service.gatekeeper().fences().await;
+    fenced.retain(|vm, (_, fence)| !matches!(fence, Fence::Away(_)) || is_here(*vm));
+
+    let mut unrecorded = BTreeMap::<_, OwnerInfo>::new();
+    for it in
+        listed.iter().filter(|it| has_permits && views.iter().all(|view| view.vm != it.vm.vm.id))
+    {
+        let info = unrecorded.entry(it.vm.vm.id).or_default();
+        (info.id, info.name) = (it.vm.vm.id.to_string(), it.vm.vm.name.clone());
+        info.owners.push(Owner { host: it.host.clone(), cause: Cause::Found });
+    }
     views.retain(|view| {
         !view.owners.is_empty()
             || !view.displaced.is_empty()
             || view.epoch > 0 && !view.standbys.is_empty()
     });
-    views.sort_by(|one, other| one.name.cmp(&other.name));
-    let fenced = service.gatekeeper().fences().await.into_values();
+    let mut vms: Vec<OwnerInfo> =
+        views.into_iter().map(Into::into).chain(unrecorded.into_values()).collect();
+    vms.sort_by(|one, other| one.name.cmp(&other.name));
     Owners {
-        vms: views.into_iter().map(Into::into).collect(),
-        fenced: fenced.map(|(name, fence)| Fenced { name, fence }).collect(),
+        vms,
+        fenced: fenced.into_values().map(|(name, fence)| Fenced { name, fence }).collect(),
         older_hosts: older_hosts.into_iter().collect(),
+    }
+}
+
+pub(super) async fn permit(
+    service: &Service,
+    client: &Client,
+    vm: lifeboat_hypervisor::VmId,
+    incoming: bool,
+    definition: &str,
+) -> Permit {
+    let kind = if incoming { StartKind::Incoming } else { StartKind::Cold };
+    match service.permit(client, lifeboat_protocol::VmId(vm.0), kind, definition).await {
+        Ok(()) => Permit::Granted,
+        Err(lifeboat_protocol::ownership::Refusal::Fenced) => Permit::Fenced,
+        Err(why) => Permit::Refused(why.to_string()),
     }
 }
 

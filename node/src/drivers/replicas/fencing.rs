@@ -5,9 +5,9 @@ use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use lifeboat_hypervisor::{HypervisorError, RunState};
 use lifeboat_protocol::{
-    VmId,
+    Node, VmId,
     output::NoticeKind,
-    ownership::{Duty, Fence, Refusal},
+    ownership::{Duty, Fence, Progress, Refusal},
     problem,
 };
 use tokio::time::{Instant, sleep};
@@ -28,7 +28,7 @@ const STORED_WITHIN: Duration = Duration::from_secs(8);
 
 /// Whether another host has had the VM since it last ran here.
 fn may_have_run_elsewhere(fence: &Fence) -> bool {
-    matches!(fence, Fence::Displaced | Fence::Elsewhere(_) | Fence::HandedOver(_))
+    matches!(fence, Fence::Displaced | Fence::Elsewhere(_) | Fence::HandedOver(_) | Fence::Away(_))
 }
 
 impl Service {
@@ -54,7 +54,9 @@ impl Service {
                 .difference(&told)
                 .for_each(|text| self.notify(NoticeKind::Alarm, text.clone()));
             told = problems;
-            sleep(POLL).await;
+            // Several steps of a handover wait for the gate.
+            let is_busy = |node: &mut Node, _| node.has_permits() && node.is_handing_over();
+            sleep(if self.decider.with(is_busy).await { POLL / 10 } else { POLL }).await;
         }
     }
 
@@ -91,6 +93,13 @@ impl Service {
             )
             .await
             .map_err(RequestError::failed)?;
+        if self.decider.with(|node, _| node.has_permits()).await {
+            match self.next_step(vm).await {
+                Progress::Owned => {}
+                Progress::Refused(why) => return Err(RequestError::failed(why)),
+                _ => return Err(RequestError::unknown(Refusal::NotReady)),
+            }
+        }
         self.flush_gate().await
     }
 

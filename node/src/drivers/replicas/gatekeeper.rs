@@ -57,6 +57,7 @@ impl Gatekeeper {
         let mut facts = Facts::default();
         (facts.boot, facts.exposed) =
             (gate.boot()?, exposed().map_or(Exposed::All, Exposed::Named));
+        facts.converts = true;
         Ok(Self { gate, decider, facts: Arc::new(Mutex::new(facts)), written: Default::default() })
     }
 
@@ -76,7 +77,11 @@ impl Gatekeeper {
     }
 
     async fn report(&self, change: impl FnOnce(&mut Facts)) {
+        let before = lock(&self.facts).clone();
         change(&mut lock(&self.facts));
+        if *lock(&self.facts) == before {
+            return;
+        }
         let facts = Arc::clone(&self.facts);
         self.decider.with(move |node, now| node.track_owners(now, lock(&facts).clone())).await;
     }
@@ -84,23 +89,37 @@ impl Gatekeeper {
     /// Brings the gate up to date. Returns the fences, unless the protocol has yet to decide.
     pub(super) async fn update(&self) -> io::Result<Option<Fences>> {
         let mut written = self.written.lock().await;
-        let Some((guarded, fences)) = self.decider.with(|node, now| decisions(node, now)).await
-        else {
-            return Ok(None);
+        let facts = Arc::clone(&self.facts);
+        let read = move |node: &mut Node, now| {
+            let (guarded, fences) = decisions(node, now)?;
+            // While a file changes, only what both its old and its new contents say counts.
+            let (facts, held) = (&mut *lock(&facts), held(&guarded));
+            facts.closed.retain(|vm| fences.contains_key(vm));
+            facts.gated.retain(|vm| guarded.contains_key(vm));
+            facts.held.retain(|vm| held.contains(vm));
+            node.track_owners(now, facts.clone());
+            Some((guarded, fences))
         };
+        let Some((guarded, fences)) = self.decider.with(read).await else { return Ok(None) };
         if written.fences.as_ref() != Some(&fences) {
             let (gate, copy) = (self.gate.clone(), fences.clone());
+            written.fences = None;
             written.fences =
                 Some(spawn_blocking(move || gate.publish(&copy).map(|()| copy)).await??);
         }
-        if written.guarded.as_ref() != Some(&guarded) {
-            // A VM counts as gated only while both the old and the new file list it.
-            self.report(|facts| facts.gated.retain(|vm| guarded.contains_key(vm))).await;
-            let (gate, vms) = (self.gate.clone(), guarded.keys().copied().collect());
-            written.guarded =
-                Some(spawn_blocking(move || gate.set_guarded(&guarded).map(|()| guarded)).await??);
-            self.report(|facts| facts.gated = vms).await;
+        // A start that has missed these fences has left its mark before.
+        let (starting, released) = (self.gate.starting(), self.gate.released());
+        let closed = fences.iter().filter(|(_, (name, _))| !released.contains(name));
+        let closed = closed.map(|(vm, _)| *vm).collect();
+        self.report(|facts| (facts.closed, facts.starting) = (closed, starting)).await;
+
+        let (gated, held) = (guarded.keys().copied().collect(), held(&guarded));
+        if written.guarded.take().is_none_or(|it| it != guarded) {
+            let (gate, copy) = (self.gate.clone(), guarded.clone());
+            spawn_blocking(move || gate.set_guarded(&copy)).await??;
         }
+        written.guarded = Some(guarded);
+        self.report(|facts| (facts.gated, facts.held) = (gated, held)).await;
         Ok(Some(fences))
     }
 
@@ -132,12 +151,16 @@ impl Gatekeeper {
     }
 }
 
+/// The VMs that only the daemon can release after a boot.
+fn held(guarded: &BTreeMap<VmId, Guarded>) -> BTreeSet<VmId> {
+    guarded.iter().filter(|(_, it)| it.probe.is_none()).map(|(vm, _)| *vm).collect()
+}
+
 fn decisions(node: &Node, now: Instant) -> Option<(BTreeMap<VmId, Guarded>, Fences)> {
     let name = |vm: VmId| node.owner_view(vm).map_or_else(|| vm.to_string(), |view| view.name);
     let fences = node.fences(now)?.into_iter().map(|(vm, fence)| (vm, (name(vm), fence)));
-    let guarded = node
-        .guarded_vms()
-        .into_iter()
-        .map(|vm| (vm, Guarded { name: name(vm), probe: node.probe(vm) }));
+    let guarded = node.guarded_vms().into_iter().map(|vm| {
+        (vm, Guarded { name: name(vm), probe: node.probe(vm), needs_permit: node.has_permits() })
+    });
     Some((guarded.collect(), fences.collect()))
 }

@@ -13,6 +13,7 @@ mod gatekeeper;
 pub(crate) mod kept;
 pub(crate) mod points;
 mod rounds;
+mod starts;
 mod takeover;
 pub(crate) mod together;
 mod witness;
@@ -134,6 +135,10 @@ pub(crate) enum Request {
     },
     /// To a VM's host. Response: its [`Definition`], if that can be read.
     Describe {
+        vm: VmId,
+    },
+    /// To the owner of a stopped VM. Response: [`crate::gate::LastWrites`].
+    LastWrites {
         vm: VmId,
     },
     Points(Box<points::Request>),
@@ -399,6 +404,7 @@ impl Service {
                     .find(|it| it.0 == vm)
                     .and_then(|it| it.1)
             ),
+            Request::LastWrites { vm } => json!(self.last_writes(vm).await?),
             Request::Boots => json!(self.boots.all()),
             Request::FailedRestarts { evacuation } => {
                 let list = move |node: &mut lifeboat_protocol::Node, _| {

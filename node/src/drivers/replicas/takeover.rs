@@ -114,7 +114,7 @@ impl Service {
         if self.driver().is_migrating(vm) { self.point(vm, kept).await } else { None }
     }
 
-    async fn next_step(&self, vm: VmId) -> Progress {
+    pub(super) async fn next_step(&self, vm: VmId) -> Progress {
         self.decider
             .until(DECIDED_WITHIN, move |node, _| node.recovery_progress(vm) != Progress::Waiting)
             .await;

@@ -33,7 +33,8 @@ fn number(Stamp(incarnation, count): Stamp) -> Number {
 /// Whether Lifeboat has moved the VM, or could. Any other VM needs no permit.
 fn needs_permit(record: &Record) -> bool {
     record.claims().next().is_some()
-        && (record.is_guarded() || record.claims().any(|(_, it)| !matches!(it.cause, Cause::Found | Cause::Observed)))
+        && (record.is_guarded()
+            || record.claims().any(|(_, it)| !matches!(it.cause, Cause::Found | Cause::Observed)))
 }
 
 fn entry(record: &Record, host: NodeId, old: &Entry) -> new::Entry {
@@ -48,7 +49,12 @@ fn entry(record: &Record, host: NodeId, old: &Entry) -> new::Entry {
         };
         (number(*up_to), fate)
     });
-    let generation = old.claim.as_ref().map(|it| Generation { number: number(it.stamp), epoch: it.epoch, cause: Some(it.cause), migration: None });
+    let generation = old.claim.as_ref().map(|it| Generation {
+        number: number(it.stamp),
+        epoch: it.epoch,
+        cause: Some(it.cause),
+        migration: None,
+    });
     // Only its own host closes a seat. This record may be too old to know whether it is in use.
     let seat = if is_seated { number(old.revision) } else { Number::default() };
     new::Entry { seat, generation, superseded, ..new::Entry::default() }
@@ -71,7 +77,8 @@ fn note(old: &Entry) -> Note {
 impl<S: Deref<Target = State>> Ownership<'_, S> {
     /// Whether a migration or a recovery of this host is open.
     pub(crate) fn is_changing(&self) -> bool {
-        !self.state.handovers.is_empty() || self.state.ledger.records().any(|(vm, _)| self.own_intent(vm).is_some())
+        !self.state.handovers.is_empty()
+            || self.state.ledger.records().any(|(vm, _)| self.own_intent(vm).is_some())
     }
 }
 
@@ -81,7 +88,8 @@ impl Ownership<'_, &mut State> {
         let (host, ledger) = (self.local.me, &self.state.ledger);
         // A host that has been reinstalled since the others converted hears from none of them by these rules.
         let is_released = ledger.records().any(|(_, it)| it.entries.keys().any(|it| *it != host));
-        let me = Member { host, journal: if is_released { RELEASED } else { self.local.incarnation } };
+        let me =
+            Member { host, journal: if is_released { RELEASED } else { self.local.incarnation } };
         let mut all = Vec::new();
         for (vm, record) in ledger.records() {
             fx.changes.push(Change { key: frame::encode(&vm), value: None });
@@ -95,13 +103,22 @@ impl Ownership<'_, &mut State> {
 
     fn converted(&self, me: Member, vm: VmId, record: &Record) -> Stored {
         let entries = record.entries.iter();
-        let members = entries.clone().map(|(host, old)| (Member { host: *host, journal: RELEASED }, entry(record, *host, old)));
+        let members = entries.clone().map(|(host, old)| {
+            (Member { host: *host, journal: RELEASED }, entry(record, *host, old))
+        });
         let notes = Notes(entries.map(|(host, old)| (*host, note(old))).collect());
-        let mut copies = record.current().filter(|(_, claim)| claim.has_copy()).map(|(host, _)| host).peekable();
+        let mut copies =
+            record.current().filter(|(_, claim)| claim.has_copy()).map(|(host, _)| host).peekable();
         let is_owner = record.current().any(|(host, _)| host == me.host);
         let is_promised = copies.peek().is_some() && copies.all(|host| record.asks(host, me.host));
-        let has_permit = record.is_owner(me.host) && self.is_confirmed(vm) && record.intents().next().is_none();
-        let rules = Rules::converted(me, new::Record(members.collect()), is_owner || is_promised, has_permit);
+        let has_permit =
+            record.is_owner(me.host) && self.is_confirmed(vm) && record.intents().next().is_none();
+        let rules = Rules::converted(
+            me,
+            new::Record(members.collect()),
+            is_owner || is_promised,
+            has_permit,
+        );
         Stored::new(rules, notes, self.boot().unwrap_or_default(), record.is_displaced(me.host))
     }
 }

@@ -23,7 +23,9 @@ fn id(nonce: u64) -> Stamp {
 }
 
 pub(crate) fn question(vm: VmId, nonce: u64) -> Vec<u8> {
-    frame::encode(&Frame::Questions([Question { id: id(nonce), vm, record: Record::default() }].into()))
+    frame::encode(&Frame::Questions(
+        [Question { id: id(nonce), vm, record: Record::default() }].into(),
+    ))
 }
 
 /// Whether a message agrees. `None` if it is no answer to the question.

@@ -64,7 +64,8 @@ pub(crate) fn walks(options: &Options) -> anyhow::Result<ExitCode> {
         return Ok(totals.status());
     }
     let end = options.from.checked_add(options.seeds);
-    let end = end.ok_or_else(|| anyhow::anyhow!("the last seed is too large; lower --from or --seeds"))?;
+    let end =
+        end.ok_or_else(|| anyhow::anyhow!("the last seed is too large; lower --from or --seeds"))?;
     let (next, shared) = (AtomicU64::new(0), Mutex::new(&mut totals));
     let work = || {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
@@ -76,6 +77,12 @@ pub(crate) fn walks(options: &Options) -> anyhow::Result<ExitCode> {
     let jobs = options.jobs.or(thread::available_parallelism().ok()).map_or(1, NonZeroUsize::get);
     thread::scope(|scope| (0..jobs).for_each(|_| _ = scope.spawn(work)));
     totals.marks.iter().for_each(|(mark, count)| println!("{count:>8}  {mark}"));
-    println!("seeds {} to {}: {} safety failures, {} liveness failures", options.from, end - 1, totals.safety, totals.liveness);
+    println!(
+        "seeds {} to {}: {} safety failures, {} liveness failures",
+        options.from,
+        end - 1,
+        totals.safety,
+        totals.liveness
+    );
     Ok(totals.status())
 }

@@ -81,7 +81,8 @@ impl World {
     }
 
     pub(super) fn look(&mut self, host: Name) {
-        let outgoing = self.migration.is_some_and(|job| job.from == host) || self.is_moved_by_virsh(host);
+        let outgoing =
+            self.migration.is_some_and(|job| job.from == host) || self.is_moved_by_virsh(host);
         let copy = match self[host].domain.unwrap_or(Copy::Absent) {
             Copy::ShutOff if outgoing => Copy::Switching,
             Copy::ShutOff if self[host].has_delivered => Copy::MovedAway,

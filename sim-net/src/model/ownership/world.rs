@@ -213,7 +213,10 @@ impl World {
         let now = self.now;
         self.tick_strict();
         for host in self.names() {
-            if self[host].has_power && self[host].daemon.is_none() && !self[host].strict.is_daemon_stopped {
+            if self[host].has_power
+                && self[host].daemon.is_none()
+                && !self[host].strict.is_daemon_stopped
+            {
                 self.start_daemon(host);
             }
             self.call(host, |node| {

@@ -50,6 +50,11 @@ impl Reference {
         }
     }
 
+    /// Where the guest writes to, if it does.
+    pub(crate) fn written_address(self) -> Option<Address> {
+        self.layers.into_iter().next().filter(|_| self.writable).map(|top| top.address)
+    }
+
     /// The path of its top image, if the VM cannot start without it.
     pub(crate) fn required_path(&self) -> Option<&Path> {
         match &self.layers.first()?.address {

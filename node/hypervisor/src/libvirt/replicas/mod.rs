@@ -13,6 +13,7 @@ pub(super) mod handover;
 pub(super) mod history;
 pub(super) mod interim;
 mod last_copy;
+pub(super) mod local_disks;
 mod merge;
 pub(super) mod operations;
 pub(super) mod pause;

@@ -28,12 +28,19 @@ pub(super) enum Command {
     /// `virsh start`, of any copy.
     Start(Name),
     /// `virsh destroy`. A transient domain is then undefined.
-    Stop { host: Name, is_transient: bool },
+    Stop {
+        host: Name,
+        is_transient: bool,
+    },
     /// A manager defines the VM from its own database, on whatever disk the host has, and starts it.
     Redefine(Name),
     /// A manager stops the VM, copies its disk to this host of the same site, and starts it there.
     MoveCold(Name),
-    VirshMigrate { to: Name, undefines: bool, ticks: u8 },
+    VirshMigrate {
+        to: Name,
+        undefines: bool,
+        ticks: u8,
+    },
     /// `virsh undefine` of a copy that is shut off.
     Undefine(Name),
     /// `lifeboat recover`. The operator confirms all that it asks for.
@@ -65,7 +72,8 @@ impl World {
     /// Whether the hosts that an honest operator has confirmed to be off must stay so.
     fn is_takeover_open(&self) -> bool {
         let is_open = |host: Name| {
-            self[host].strict.is_ordered && self[host].asks(|node| node.recovery_progress(VM) == Progress::Waiting)
+            self[host].strict.is_ordered
+                && self[host].asks(|node| node.recovery_progress(VM) == Progress::Waiting)
         };
         !self.options().is_careless && self.names().any(is_open)
     }
@@ -73,10 +81,17 @@ impl World {
     fn attempt_command(&mut self, command: Command) -> Option<()> {
         let is_idle = |host: Name| {
             let one = &self[host];
-            one.has_power && !one.strict.is_starting && one.strict.asking.is_none() && !self.is_virsh_at(host)
+            one.has_power
+                && !one.strict.is_starting
+                && one.strict.asking.is_none()
+                && !self.is_virsh_at(host)
         };
         // The guarantees begin when a host has the VM's record.
-        let may_start = |host: Name| is_idle(host) && (self[host].gate.is_guarded && self.has_converted(host) || self.is_only_copy(host));
+        let may_start = |host: Name| {
+            is_idle(host)
+                && (self[host].gate.is_guarded && self.has_converted(host)
+                    || self.is_only_copy(host))
+        };
         match command {
             Command::Shared(_) => {}
             Command::Upgrade => {
@@ -88,38 +103,63 @@ impl World {
                 self.stop_daemon(host);
                 self[host].strict.is_daemon_stopped = true;
             }
-            Command::StartDaemon(host) => require(std::mem::take(&mut self[host].strict.is_daemon_stopped))?,
+            Command::StartDaemon(host) => {
+                require(std::mem::take(&mut self[host].strict.is_daemon_stopped))?
+            }
             Command::Join(host) => self.join(host)?,
             Command::Remove(host) => self.expel(host)?,
             Command::Reinstall(host) => self.wipe(host)?,
             Command::Start(host) => {
-                require(may_start(host) && (self[host].is_shut_off() || self[host].has_leftover()))?;
-                self.note_committed_start(host);
+                require(
+                    may_start(host) && (self[host].is_shut_off() || self[host].has_leftover()),
+                )?;
+                self.note_start_of_arrival(host);
                 self.begin_start(host);
             }
             Command::Stop { host, is_transient } => {
-                require(self[host].is_active() && (!is_transient || self[host].gate.is_guarded && !self[host].is_migrating()))?;
+                require(
+                    self[host].is_active()
+                        && (!is_transient
+                            || self[host].gate.is_guarded && !self[host].is_migrating()),
+                )?;
                 self.stop_guest(host, is_transient);
             }
             Command::Redefine(host) => {
                 require(may_start(host) && self[host].domain.is_none() && !self[host].is_removed)?;
-                require(!self[host].is_migrating() && self[host].recovering.is_none() && self[host].prepared.is_none())?;
+                require(
+                    !self[host].is_migrating()
+                        && self[host].recovering.is_none()
+                        && self[host].prepared.is_none(),
+                )?;
                 // It uses the disk at the VM's path, which Lifeboat has kept there or not yet cleaned up.
                 let one = &self[host];
                 require(self.setup.shares_disks || !one.disk.is_empty() || !one.kept.is_empty())?;
                 self.redefine(host);
             }
             Command::MoveCold(to) => {
-                let from = self.others(to).find(|it| it.site() == to.site() && self[*it].domain == Some(Copy::Running))?;
-                require(may_start(to) && is_idle(from) && self.reaches(from, to) && !self[to].is_active())?;
-                require(!self[from].is_migrating() && !self[to].is_migrating() && self[to].recovering.is_none())?;
+                let from = self
+                    .others(to)
+                    .find(|it| it.site() == to.site() && self[*it].domain == Some(Copy::Running))?;
+                require(
+                    may_start(to)
+                        && is_idle(from)
+                        && self.reaches(from, to)
+                        && !self[to].is_active(),
+                )?;
+                require(
+                    !self[from].is_migrating()
+                        && !self[to].is_migrating()
+                        && self[to].recovering.is_none(),
+                )?;
                 self.stop_guest(from, false);
                 self[to].set_disk_aside();
                 self[to].disk = self[from].disk.clone();
                 self.set_domain(to, Some(Copy::ShutOff));
                 self.begin_start(to);
             }
-            Command::VirshMigrate { to, undefines, ticks } => self.begin_virsh(to, undefines, ticks)?,
+            Command::VirshMigrate { to, undefines, ticks } => {
+                self.begin_virsh(to, undefines, ticks)?
+            }
             Command::Undefine(host) => {
                 require(is_idle(host) && (self[host].is_shut_off() || self[host].has_leftover()))?;
                 self.set_domain(host, None);
@@ -145,7 +185,9 @@ impl World {
 
     fn is_only_copy(&self, host: Name) -> bool {
         let is_unrecorded = self.names().all(|it| !self[it].gate.is_guarded);
-        is_unrecorded && self[host].domain.is_some() && self.others(host).all(|it| self[it].domain.is_none())
+        is_unrecorded
+            && self[host].domain.is_some()
+            && self.others(host).all(|it| self[it].domain.is_none())
     }
 
     pub(super) fn redefine(&mut self, host: Name) {
@@ -159,31 +201,43 @@ impl World {
         self.begin_start(host);
     }
 
-    fn note_committed_start(&mut self, host: Name) {
+    fn note_start_of_arrival(&mut self, host: Name) {
         let arrival = self[host].daemon.as_ref().and_then(|node| node.arrivals().get(VM));
-        if let Some(source) = arrival.filter(|it| it.committed).map(|it| Name::of(it.id.source)) {
+        if let Some(source) = arrival.map(|it| Name::of(it.id.source)) {
             self.note_resume(source, host);
         }
     }
 
     fn silent_for(&self, host: Name) -> impl Iterator<Item = Name> {
-        self.others(host).filter(move |it| !self[*it].strict.is_outside && (!self.reaches(host, *it) || self[*it].daemon.is_none()))
+        self.others(host).filter(move |it| {
+            !self[*it].strict.is_outside && (!self.reaches(host, *it) || self[*it].daemon.is_none())
+        })
     }
 
     /// Whether the operator confirms that the unreachable hosts neither run nor take the VM.
     fn confirms_silence(&self, host: Name) -> bool {
-        let is_true = self.silent_for(host).all(|it| !self.is_in_use(it) && (!self[it].has_power || self[it].recovering.is_none()));
+        let is_true = self.silent_for(host).all(|it| {
+            !self.is_in_use(it) && (!self[it].has_power || self[it].recovering.is_none())
+        });
         self[host].asks(|node| node.has_permits()) && (is_true || self.options().is_careless)
     }
 
     /// Gives a command again with `--not-held` if it asks for that. An honest operator first makes that true.
-    fn insist(&mut self, host: Name, command: impl Fn(&mut Self, bool) -> Option<Result<(), Refusal>>) -> Option<()> {
+    fn insist(
+        &mut self,
+        host: Name,
+        command: impl Fn(&mut Self, bool) -> Option<Result<(), Refusal>>,
+    ) -> Option<()> {
         let mut result = command(self, false)?;
-        let was_refused = self[host].asks(|node| matches!(node.recovery_progress(VM), Progress::Refused(Refusal::NotHeld(_))));
+        let was_refused = self[host].asks(|node| {
+            matches!(node.recovery_progress(VM), Progress::Refused(Refusal::NotHeld(_)))
+        });
         if matches!(result, Err(Refusal::NotHeld(_))) || was_refused {
             let silent = Vec::from_iter(self.silent_for(host));
             if !self.options().is_careless {
-                require(silent.iter().all(|it| self[*it].is_removed || !self.could_start_unasked(*it)))?;
+                require(
+                    silent.iter().all(|it| self[*it].is_removed || !self.could_start_unasked(*it)),
+                )?;
                 for other in silent {
                     let one = &mut self[other];
                     one.domain.take_if(|_| one.is_removed);
@@ -205,7 +259,10 @@ impl World {
             return Some(());
         }
         let arrival = one.daemon.as_ref()?.arrivals().get(VM).map(|it| Name::of(it.id.source));
-        require(one.replica.is_some() || arrival.is_some() && one.domain.is_some_and(|it| it != Copy::Incoming))?;
+        require(
+            one.replica.is_some()
+                || arrival.is_some() && one.domain.is_some_and(|it| it != Copy::Incoming),
+        )?;
         require(self.confirms_silence(host) && !one.has_leftover())?;
         let source = arrival.or(one.replica.as_ref().map(|(source, _)| *source));
         let from = one.owners().into_iter().find(|it| *it != host).or(source)?;
@@ -213,7 +270,12 @@ impl World {
         order.shares_disks = self.setup.shares_disks;
         // It can name only the hosts that it knows.
         for other in self.silent_for(host).filter(|it| one.strict.joined.contains(it)) {
-            if self[other].has_power && !self[other].is_removed { &mut order.without } else { &mut order.lost }.insert(other.id());
+            if self[other].has_power && !self[other].is_removed {
+                &mut order.without
+            } else {
+                &mut order.lost
+            }
+            .insert(other.id());
         }
         let now = self.now;
         self.insist(host, |world, is_not_held| {
@@ -226,12 +288,20 @@ impl World {
     }
 
     fn unfence_strictly(&mut self, host: Name) -> Option<()> {
-        require(self[host].is_shut_off() && !self[host].is_removed && self.confirms_silence(host))?;
+        let has_sent =
+            self[host].asks(|node| node.departures().get(VM).is_some()) && !self[host].is_active();
+        require(
+            (self[host].is_shut_off() || has_sent)
+                && !self[host].is_removed
+                && self.confirms_silence(host),
+        )?;
         let now = self.now;
         self.insist(host, |world, is_not_held| {
-            world.call(host, |node| if is_not_held { node.unfence_not_held(now, VM) } else { node.unfence(now, VM) })
+            world.call(host, |node| {
+                if is_not_held { node.unfence_not_held(now, VM) } else { node.unfence(now, VM) }
+            })
         })?;
-        self.note_committed_start(host);
+        self.note_start_of_arrival(host);
         self[host].gate.is_wanted = true;
         self.audit.mark(Mark::Unfenced);
         Some(())
@@ -241,11 +311,16 @@ impl World {
         let (node, now) = (self[host].daemon.as_ref()?, self.now);
         let source = node.arrivals().get(VM).map(|it| it.id.source);
         let dead = source.or(node.departures().get(VM).map(|it| it.to))?;
+        require(!self[Name::of(dead)].is_removed)?;
         let site = Name::of(dead).site();
-        let whole_site = self.names().filter(|it| it.site() == site).all(|it| !self.reaches(host, it));
+        let whole_site =
+            self.names().filter(|it| it.site() == site).all(|it| !self.reaches(host, it));
         require(node.declaration_refused(now, dead, whole_site).is_none())?;
         require(node.resume_refused(dead, |_| self.setup.shares_disks).is_none())?;
-        require(self.confirms_silence(host) && (!self[Name::of(dead)].has_power || self.options().is_careless))?;
+        require(
+            self.confirms_silence(host)
+                && (!self[Name::of(dead)].has_power || self.options().is_careless),
+        )?;
         if let Some(source) = source {
             self.note_resume(Name::of(source), host);
         }

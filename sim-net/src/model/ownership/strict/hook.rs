@@ -33,24 +33,38 @@ impl World {
             if self[host].gate.published.as_ref() != Some(&decisions.fence) {
                 self.log(|_| format!("  {host:?} publishes the fence {:?}", decisions.fence));
             }
-            (self[host].strict.reported, self[host].strict.has_strict_gate) = (decisions.facts(), decisions.has_permits);
+            (self[host].strict.reported, self[host].strict.has_strict_gate) =
+                (decisions.facts(), decisions.has_permits);
             let gate = &mut self[host].gate;
-            (gate.published, gate.is_guarded, gate.probe) = (Some(decisions.fence), decisions.is_guarded, decisions.probe);
+            (gate.published, gate.is_guarded, gate.probe) =
+                (Some(decisions.fence), decisions.is_guarded, decisions.probe);
             self.report_facts(host);
             return true;
         }
         let (one, now) = (&self[host], self.now);
-        let Some((node, mut fences)) = one.daemon.as_deref().and_then(|node| Some((node, node.fences(now)?))) else {
+        let Some((node, mut fences)) =
+            one.daemon.as_deref().and_then(|node| Some((node, node.fences(now)?)))
+        else {
             return false;
         };
         let fence = fences.pop().map(|(_, fence)| fence);
-        let decisions = Decisions { fence, is_guarded: node.guarded_vms().contains(&VM), probe: node.probe(VM), has_permits: node.has_permits() };
+        let decisions = Decisions {
+            fence,
+            is_guarded: node.guarded_vms().contains(&VM),
+            probe: node.probe(VM),
+            has_permits: node.has_permits(),
+        };
         let gate = &one.gate;
-        let is_written = gate.published.as_ref() == Some(&decisions.fence) && (gate.is_guarded, &gate.probe) == (decisions.is_guarded, &decisions.probe);
-        if is_written && one.strict.has_strict_gate == decisions.has_permits && one.strict.reported == decisions.facts() {
+        let is_written = gate.published.as_ref() == Some(&decisions.fence)
+            && (gate.is_guarded, &gate.probe) == (decisions.is_guarded, &decisions.probe);
+        if is_written
+            && one.strict.has_strict_gate == decisions.has_permits
+            && one.strict.reported == decisions.facts()
+        {
             return false;
         }
-        let ((was_closed, was_held), (is_closed, is_held)) = (one.strict.reported, decisions.facts());
+        let ((was_closed, was_held), (is_closed, is_held)) =
+            (one.strict.reported, decisions.facts());
         self[host].strict.reported = (was_closed && is_closed, was_held && is_held);
         self[host].strict.writing = Some(decisions);
         self.report_facts(host);
@@ -82,12 +96,14 @@ impl World {
 
     fn refuse_start(&mut self, host: Name) {
         let gate = &mut self[host].gate;
-        gate.is_wanted |= matches!(gate.published, None | Some(Some(Fence::Held(_) | Fence::Removed)));
+        gate.is_wanted |=
+            matches!(gate.published, None | Some(Some(Fence::Held(_) | Fence::Removed)));
         self.audit.mark(Mark::StartRefused);
     }
 
     pub(super) fn launch(&mut self, host: Name) {
-        if self[host].strict.is_starting && (self[host].is_shut_off() || self[host].has_leftover()) {
+        if self[host].strict.is_starting && (self[host].is_shut_off() || self[host].has_leftover())
+        {
             self.run_guest(host);
         }
         self[host].strict.is_starting = false;
@@ -109,16 +125,27 @@ impl World {
     /// Answers the hook that waits for the daemon. Returns whether something has happened.
     pub(in super::super) fn continue_start(&mut self, host: Name) -> bool {
         let one = &self[host];
-        let (Some(kind @ StartKind::Cold), Some(node)) = (one.strict.asking, &one.daemon) else { return false };
+        let (Some(kind @ StartKind::Cold), Some(node)) = (one.strict.asking, &one.daemon) else {
+            return false;
+        };
         match node.start_progress(VM, kind) {
             Progress::CompareDisks(owner) => {
                 let (owner, now) = (Name::parse(&owner), self.now);
                 let is_failover = !self.reaches(host, owner) || self[owner].daemon.is_none();
                 // The disks of a lost host cannot be compared.
-                let are_current = self.setup.shares_disks || !is_failover && self[owner].disk.is_subset(&self[host].disk);
-                if is_failover && are_current && self.names().any(|it| it.site() == host.site() && it != host && self.is_in_use(it)) && !self.options().is_careless {
+                let are_current = self.setup.shares_disks
+                    || !is_failover && self[owner].disk.is_subset(&self[host].disk);
+                if is_failover
+                    && are_current
+                    && self
+                        .names()
+                        .any(|it| it.site() == host.site() && it != host && self.is_in_use(it))
+                    && !self.options().is_careless
+                {
                     // The manager fences a host before it starts that host's VM.
-                    self.names().filter(|it| it.site() == host.site() && *it != host).for_each(|it| _ = self.apply(super::super::actions::Action::PowerCut(it)));
+                    self.names()
+                        .filter(|it| it.site() == host.site() && *it != host)
+                        .for_each(|it| _ = self.apply(super::super::actions::Action::PowerCut(it)));
                 }
                 self.call(host, |node| node.disks_compared(now, VM, are_current));
                 self.audit.mark(if is_failover { Mark::FailedOver } else { Mark::MovedCold });
@@ -138,7 +165,9 @@ impl World {
     }
 
     pub(super) fn stop_guest(&mut self, host: Name, is_transient: bool) {
-        self.write(host);
+        if self[host].domain == Some(Copy::Running) {
+            self.write(host);
+        }
         self.set_domain(host, (!is_transient).then_some(Copy::ShutOff));
         self.break_migration_of(host);
         self.break_virsh_of(host);

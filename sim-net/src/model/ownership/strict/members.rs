@@ -14,7 +14,8 @@ impl World {
         for host in self.names() {
             for other in self.others(host) {
                 let (own, theirs) = (&self[host].strict, &self[other].strict);
-                let has_news = !theirs.joined.is_subset(&own.joined) || !theirs.removed.is_subset(&own.removed);
+                let has_news = !theirs.joined.is_subset(&own.joined)
+                    || !theirs.removed.is_subset(&own.removed);
                 if has_news && self.talks_to(host, other) {
                     let (joined, removed) = (theirs.joined.clone(), theirs.removed.clone());
                     self[host].strict.joined.extend(joined);
@@ -31,12 +32,16 @@ impl World {
 
     fn reconfigure(&mut self, host: Name) {
         let (now, directory) = (self.now, self.directory(host));
-        self.call(host, |node| node.reconfigure(now, directory, Vec::new()).expect("it lists itself"));
+        self.call(host, |node| {
+            node.reconfigure(now, directory, Vec::new()).expect("it lists itself")
+        });
         self.note_change();
     }
 
     fn inviter(&self, host: Name) -> Option<Name> {
-        self.members().find(|it| *it != host && self[*it].daemon.is_some() && self.network.connects(host, *it))
+        self.members().find(|it| {
+            *it != host && self[*it].daemon.is_some() && self.network.connects(host, *it)
+        })
     }
 
     /// Joining needs a member that answers.
@@ -51,7 +56,8 @@ impl World {
     }
 
     fn install(&mut self, host: Name, inviter: Name) {
-        let (joined, removed) = (self[inviter].strict.joined.clone(), self[inviter].strict.removed.clone());
+        let (joined, removed) =
+            (self[inviter].strict.joined.clone(), self[inviter].strict.removed.clone());
         let one = &mut self[host].strict;
         one.is_outside = false;
         one.joined.extend(joined);
@@ -80,7 +86,9 @@ impl World {
     pub(super) fn expel(&mut self, host: Name) -> Option<()> {
         require(!self[host].has_power && self.members().any(|it| it == host))?;
         require(self.names().all(|it| !self[it].is_removed))?;
-        let at = self.members().find(|it| self[*it].daemon.is_some() && self[*it].strict.joined.contains(&host))?;
+        let at = self
+            .members()
+            .find(|it| self[*it].daemon.is_some() && self[*it].strict.joined.contains(&host))?;
         self[host].is_removed = true;
         self[at].strict.removed.insert(host);
         self.reconfigure(at);

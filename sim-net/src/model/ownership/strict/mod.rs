@@ -92,7 +92,8 @@ impl World {
     fn strict_world(setup: Setup, options: Options, is_traced: bool) -> Self {
         let mut world = Self::without_power(setup, None);
         world.trace = is_traced.then(|| vec![format!("{setup:?} {options:?}")]);
-        world.strict = Some(Box::new(Strict { options, converts: !options.is_upgraded, ..Strict::default() }));
+        world.strict =
+            Some(Box::new(Strict { options, converts: !options.is_upgraded, ..Strict::default() }));
         let last = Name::ALL[setup.hosts - 1];
         world[last].strict.is_outside = options.has_newcomer;
         let members = BTreeSet::from_iter(world.members());
@@ -131,7 +132,13 @@ impl World {
         for (write, _, step) in steps {
             match write {
                 // The commit of a live migration overtakes the journal.
-                0 if matches!(step.action, lifeboat_protocol::ownership::trace::Action::Commit(..)) => self.check_step(host, &step),
+                0 if matches!(
+                    step.action,
+                    lifeboat_protocol::ownership::trace::Action::Commit(..)
+                ) =>
+                {
+                    self.check_step(host, &step)
+                }
                 _ => self[host].strict.steps.push_back((write, step)),
             }
         }
@@ -141,7 +148,9 @@ impl World {
     /// A step happens when it is durable, since nobody can see it earlier.
     pub(super) fn check_steps(&mut self, host: Name) {
         let durable = self[host].strict.durable;
-        while let Some((_, step)) = self[host].strict.steps.pop_front_if(|(write, _)| *write <= durable) {
+        while let Some((_, step)) =
+            self[host].strict.steps.pop_front_if(|(write, _)| *write <= durable)
+        {
             self.check_step(host, &step);
         }
     }
@@ -181,11 +190,14 @@ impl World {
 
     pub(super) fn check_strict_start(&mut self, host: Name) {
         let other = self.others(host).find(|other| self[*other].runs());
-        let is_outdated = self.strict.as_ref().is_some_and(|it| !it.newest.is_subset(&self[host].disk));
+        let is_outdated =
+            self.strict.as_ref().is_some_and(|it| !it.newest.is_subset(&self[host].disk));
         match other {
             Some(_) if self.is_misled() => self.audit.mark(Mark::RanTwice),
             Some(other) => self.fail(Rule::OneInstance, format!("{host:?} beside {other:?}")),
-            None if is_outdated && !self.is_misled() => self.fail(Rule::NoOutdatedStart, format!("on {host:?}")),
+            None if is_outdated && !self.is_misled() => {
+                self.fail(Rule::NoOutdatedStart, format!("on {host:?}"))
+            }
             None => {}
         }
         if !self[host].runs() {

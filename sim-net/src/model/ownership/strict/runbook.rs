@@ -41,14 +41,23 @@ impl World {
             if self.audit.broken().is_some() {
                 return;
             }
-            if self.members().all(|it| self[it].replica.is_none() && self[it].domain.is_none() && self[it].disk.is_empty()) && !self.has_idle_owner() {
+            // Lifeboat knows nothing of the disk that `virsh migrate` has left of a VM without a record.
+            let has_disk = |host: Name| !self[host].disk.is_empty() && self[host].view().is_some();
+            if self
+                .members()
+                .all(|it| self[it].replica.is_none() && self[it].domain.is_none() && !has_disk(it))
+                && !self.has_idle_owner()
+            {
                 return self.audit.mark(Mark::Unrecoverable);
             }
             self.cancel_evacuations();
             let advice = Vec::from_iter(self.members().flat_map(|host| self.advice(host)));
             _ = advice.into_iter().any(|command| self.run_command(command));
         }
-        let states = Vec::from_iter(self.members().map(|it| (it, self[it].domain, self[it].gate.published.clone().flatten())));
+        let states = Vec::from_iter(
+            self.members()
+                .map(|it| (it, self[it].domain, self[it].gate.published.clone().flatten())),
+        );
         self.fail(Rule::RunsAgain, format!("{states:?}"));
     }
 
@@ -60,9 +69,12 @@ impl World {
     fn is_whole(&self, owner: Name) -> bool {
         let is_quiet = |host: Name| match self[host].is_removed {
             true => !self[host].has_power,
-            false => !self[host].is_migrating() && self[host].has_power != self[host].strict.is_outside,
+            false => {
+                !self[host].is_migrating() && self[host].has_power != self[host].strict.is_outside
+            }
         };
-        let is_unrecorded = self.setup.standbys == 0 && self.members().all(|it| self[it].view().is_none());
+        let is_unrecorded =
+            self.setup.standbys == 0 && self.members().all(|it| self[it].view().is_none());
         let has_permit = self[owner].gate.allows_start();
         self.names().all(is_quiet) && has_permit && (is_unrecorded || self.is_healthy())
     }
@@ -79,34 +91,68 @@ impl World {
         let (one, mut commands) = (&self[host], Vec::new());
         let (fence, is_down) = (one.gate.published.clone().flatten(), self.running().is_empty());
         let peer = one.daemon.as_ref().and_then(|node| {
-            node.arrivals().get(VM).map(|it| it.id.source).or(node.departures().get(VM).map(|it| it.to))
+            node.arrivals()
+                .get(VM)
+                .map(|it| it.id.source)
+                .or(node.departures().get(VM).map(|it| it.to))
         });
         for code in self.codes(host) {
             commands.extend(match code {
-                Code::OrphanedCopy => peer.map(|it| Command::Stop { host: Name::of(it), is_transient: false }),
-                Code::AwaitingCommit | Code::HandoverUnconfirmed => Some(Command::DeclareDead(host)),
-                Code::CommitWithheld if one.domain == Some(Copy::Paused) => Some(Command::Stop { host, is_transient: false }),
+                Code::OrphanedCopy => {
+                    peer.map(|it| Command::Stop { host: Name::of(it), is_transient: false })
+                }
+                Code::AwaitingCommit | Code::HandoverUnconfirmed => {
+                    Some(Command::DeclareDead(host))
+                }
+                Code::CommitWithheld if one.domain == Some(Copy::Paused) => {
+                    Some(Command::Stop { host, is_transient: false })
+                }
                 _ => None,
             });
         }
         match fence {
-            Some(Fence::Conflict(_)) if one.runs() || is_down => commands.push(Command::Resolve(host)),
+            Some(Fence::Conflict(_)) if one.runs() || is_down => {
+                commands.push(Command::Resolve(host))
+            }
             _ if !is_down => {}
-            None if one.view().is_some_and(|it| it.awaits_boot_from.is_some()) => commands.push(Command::Recover(host)),
-            None if one.domain == Some(Copy::Paused) => commands.push(Command::Stop { host, is_transient: false }),
+            None if one.view().is_some_and(|it| it.awaits_boot_from.is_some()) => {
+                commands.push(Command::Recover(host))
+            }
+            None if one.domain == Some(Copy::Paused) => {
+                commands.push(Command::Stop { host, is_transient: false })
+            }
             None if one.domain.is_some() => commands.push(Command::Start(host)),
             // The VM's manager creates it again.
-            None if one.gate.is_guarded && (self.setup.shares_disks || !one.disk.is_empty()) => commands.push(Command::Redefine(host)),
+            None if one.gate.is_guarded && (self.setup.shares_disks || !one.disk.is_empty()) => {
+                commands.push(Command::Redefine(host))
+            }
             Some(Fence::Held(_)) if one.domain.is_none() => commands.push(Command::Redefine(host)),
-            Some(Fence::Held(_) | Fence::HandedOver(_) | Fence::Displaced) => commands.push(Command::Unfence(host)),
+            Some(Fence::Held(_) | Fence::HandedOver(_) | Fence::Displaced) => {
+                commands.push(Command::Unfence(host))
+            }
             _ => {}
         }
-        let is_lost = one.owners().iter().all(|it| self[*it].is_removed) && !self.members().any(|it| self[it].gate.is_guarded && self[it].gate.allows_start() && (self[it].domain.is_some() || self.setup.shares_disks || !self[it].disk.is_empty()));
+        let is_lost = one.owners().iter().all(|it| self[*it].is_removed)
+            && !self.members().any(|it| {
+                self[it].gate.is_guarded
+                    && self[it].gate.allows_start()
+                    && (self[it].domain.is_some()
+                        || self.setup.shares_disks
+                        || !self[it].disk.is_empty())
+            });
         if is_down && is_lost {
             commands.push(Command::Recover(host));
+            commands.extend(peer.map(|_| Command::Unfence(host)));
             // `recover` refuses a host that has a definition, and advises `virsh undefine`. Without a replica, the old copy is all that is left.
-            commands.push(if one.replica.is_some() { Command::Undefine(host) } else { Command::Unfence(host) });
-            commands.extend((one.replica.is_none() && one.domain.is_none() && !one.disk.is_empty()).then_some(Command::Redefine(host)));
+            commands.push(if one.replica.is_some() {
+                Command::Undefine(host)
+            } else {
+                Command::Unfence(host)
+            });
+            commands.extend(
+                (one.replica.is_none() && one.domain.is_none() && !one.disk.is_empty())
+                    .then_some(Command::Redefine(host)),
+            );
             commands.extend(one.has_leftover().then_some(Command::Start(host)));
         }
         commands

@@ -123,7 +123,8 @@ impl Spec {
 
     pub(super) fn power_cut(&mut self, host: Name) {
         let one = self.host(host);
-        (one.permit, one.poll, one.reserved, one.is_admitted, one.offer, one.last_commit) = Default::default();
+        (one.permit, one.poll, one.reserved, one.is_admitted, one.offer, one.last_commit) =
+            Default::default();
     }
 
     /// The host has lost its journal.
@@ -134,18 +135,23 @@ impl Spec {
 
     /// After a healing, the guarantees hold again.
     pub(super) fn trust_again(&mut self, owner: Name) {
-        (self.is_misled, self.last) = (false, self.hosts.get(&owner).filter(|it| it.permit).map(|_| owner));
+        (self.is_misled, self.last) =
+            (false, self.hosts.get(&owner).filter(|it| it.permit).map(|_| owner));
     }
 
     /// A reservation counts once its seat is accepted, since an excuse cannot be about one that has no offer.
     pub(super) fn is_busy(&self, host: Name) -> bool {
         self.hosts.get(&host).is_some_and(|it| {
-            it.permit || it.poll.is_some() || it.reserved.is_some_and(|seat| it.accepted.contains(&seat))
+            it.permit
+                || it.poll.is_some()
+                || it.reserved.is_some_and(|seat| it.accepted.contains(&seat))
         })
     }
 
     pub(super) fn has_open_seat(&self, host: Name) -> bool {
-        self.hosts.get(&host).is_some_and(|it| it.view.open().iter().any(|(member, _)| Some(*member) == it.member))
+        self.hosts
+            .get(&host)
+            .is_some_and(|it| it.view.open().iter().any(|(member, _)| Some(*member) == it.member))
     }
 }
 
@@ -166,7 +172,9 @@ impl World {
     pub(super) fn check_step(&mut self, host: Name, step: &Step) {
         self.log(|_| match &step.action {
             Action::Merge(from, _) => format!("    {host:?} merges from {:?}", Name::of(*from)),
-            action => format!("    {host:?} {action:?}").replace("Incarnation", "").replace("Number", ""),
+            action => {
+                format!("    {host:?} {action:?}").replace("Incarnation", "").replace("Number", "")
+            }
         });
         let mut one = std::mem::take(self.spec().host(host));
         one.member = Some(step.member);
@@ -174,7 +182,10 @@ impl World {
             let theirs = View::of(&step.record);
             let is_commit = matches!(step.action, Action::Commit(..));
             need(is_commit || theirs.open() == one.view.open(), "its open seats differ")?;
-            need(is_commit || theirs.newest() == one.view.newest(), "its newest generations differ")?;
+            need(
+                is_commit || theirs.newest() == one.view.newest(),
+                "its newest generations differ",
+            )?;
             need(!step.has_permit || one.permit || one.last_commit.is_some(), "it has no permit")
         });
         if !matches!(step.action, Action::Commit(..)) {
@@ -183,7 +194,10 @@ impl World {
         let is_stale = one.permit && self.spec().last.is_some_and(|last| last != host);
         *self.spec().host(host) = one;
         if let Err(why) = result {
-            self.fail(Rule::FollowsSpecification, format!("{host:?} {}: {why}", name(&step.action)));
+            self.fail(
+                Rule::FollowsSpecification,
+                format!("{host:?} {}: {why}", name(&step.action)),
+            );
         } else if is_stale && !self.is_misled() && !self[host].is_removed {
             self.fail(Rule::NoOutdatedStart, format!("{host:?} has the permit"));
         }
@@ -192,23 +206,33 @@ impl World {
     fn apply_step(&mut self, host: Name, one: &mut Host, step: &Step) -> Result<(), &'static str> {
         let (me, runs) = (step.member, self.holds_guest(host));
         let seat = one.view.open().into_iter().find(|(it, _)| *it == me).map(|(_, seat)| seat);
-        let is_ordinary = seat.is_some() && one.accepted.iter().any(|it| !covers(&one.view.closed, (me, *it)));
+        let is_ordinary =
+            seat.is_some() && one.accepted.iter().any(|it| !covers(&one.view.closed, (me, *it)));
         let is_free = one.poll.is_none() && one.offer.is_none() && one.reserved.is_none();
-        let is_answered = |asks_seats| one.poll.as_ref().is_some_and(|it| {
-            it.asks_seats == asks_seats && it.waits.is_empty() && it.asked.is_empty()
-        });
+        let is_answered = |asks_seats| {
+            one.poll.as_ref().is_some_and(|it| {
+                it.asks_seats == asks_seats && it.waits.is_empty() && it.asked.is_empty()
+            })
+        };
         match &step.action {
             Action::Convert => {
                 one.view = View::of(&step.record);
                 one.permit = step.has_permit;
                 // The released rules are not specified, so this trusts the node that its seat is an ordinary one.
-                one.accepted.extend(one.view.open().into_iter().filter(|(it, _)| *it == me).map(|(_, seat)| seat));
+                one.accepted.extend(
+                    one.view.open().into_iter().filter(|(it, _)| *it == me).map(|(_, seat)| seat),
+                );
                 self.spec().last = step.has_permit.then_some(host).or(self.spec().last);
                 self.audit.mark(Mark::Converted);
             }
             Action::Found => {
-                need(self.spec().hosts.values().all(|it| it.view.generations.is_empty()), "the VM has a record")?;
-                one.view.seats.extend(View::of(&step.record).seats.into_iter().filter(|(it, _)| *it == me));
+                need(
+                    self.spec().hosts.values().all(|it| it.view.generations.is_empty()),
+                    "the VM has a record",
+                )?;
+                one.view
+                    .seats
+                    .extend(View::of(&step.record).seats.into_iter().filter(|(it, _)| *it == me));
                 self.gain(host, one, step);
             }
             Action::Merge(from, record) => {
@@ -238,38 +262,69 @@ impl World {
             Action::Leave => {
                 let seat = seat.ok_or("it has no seat")?;
                 let is_busy = runs || one.permit || one.poll.is_some();
-                need(!is_busy && one.reserved != Some(seat) || one.reserved > Some(seat), "it uses the seat")?;
+                need(
+                    !is_busy && one.reserved != Some(seat) || one.reserved > Some(seat),
+                    "it uses the seat",
+                )?;
                 one.view.closed.insert((me, seat));
             }
             Action::Evict(gone) => {
-                need(one.permit && is_answered(false) && one.poll.take().is_some_and(|it| it.is_full), "not all have agreed")?;
-                need(gone.iter().all(|it| self.is_gone(*it) || it.host == me.host && *it != me), "a member is not gone")?;
-                one.view.closed.extend(one.view.open().into_iter().filter(|(it, _)| gone.contains(it)));
+                need(
+                    one.permit
+                        && is_answered(false)
+                        && one.poll.take().is_some_and(|it| it.is_full),
+                    "not all have agreed",
+                )?;
+                need(
+                    gone.iter().all(|it| self.is_gone(*it) || it.host == me.host && *it != me),
+                    "a member is not gone",
+                )?;
+                one.view
+                    .closed
+                    .extend(one.view.open().into_iter().filter(|(it, _)| gone.contains(it)));
                 self.gain(host, one, step);
             }
             Action::AskSeats(id) => {
                 need(is_free && seat.is_some(), "it needs a seat, and no poll or handover")?;
-                need(one.view.newest().iter().map(|(it, _)| *it).eq([me]), "it is not the sole newest")?;
+                need(
+                    one.view.newest().iter().map(|(it, _)| *it).eq([me]),
+                    "it is not the sole newest",
+                )?;
                 one.poll = Some(one.ask_seats(Some(*id)));
             }
             Action::AskMembers { id, asked, excused } => {
-                let [asked, excused] = [asked, excused].map(|it| BTreeSet::from_iter(it.iter().copied().map(Name::of)));
+                let [asked, excused] = [asked, excused]
+                    .map(|it| BTreeSet::from_iter(it.iter().copied().map(Name::of)));
                 need(is_free && seat.is_some(), "it needs a seat, and no poll or handover")?;
-                let mut lenders = one.view.seats.iter().filter(|(it, _)| *it == me).filter_map(|it| self.strict.as_ref()?.spec.lent.get(it));
+                let mut lenders = one
+                    .view
+                    .seats
+                    .iter()
+                    .filter(|(it, _)| *it == me)
+                    .filter_map(|it| self.strict.as_ref()?.spec.lent.get(it));
                 if !is_ordinary && !lenders.any(|it| asked.contains(it)) {
                     need(one.assumed.is_some(), "it does not ask its lender")?;
                     self.judge_assumed_seat(host, &asked);
                 }
                 self.judge_excuses(host, &asked, &excused);
                 let (view, is_full) = (one.view.clone(), excused.is_empty());
-                one.poll = Some(Poll { id: Some(*id), asks_seats: false, view, waits: BTreeSet::new(), asked, is_full });
+                one.poll = Some(Poll {
+                    id: Some(*id),
+                    asks_seats: false,
+                    view,
+                    waits: BTreeSet::new(),
+                    asked,
+                    is_full,
+                });
             }
             Action::Agree(asker, id) => {
                 let is_busy = runs || one.permit || one.poll.is_some() || one.reserved.is_some();
                 need(!is_busy, "it is busy")?;
                 let poll = self.spec().host(Name::of(*asker)).poll.as_mut();
                 // The hook compares the records itself.
-                if let Some(poll) = poll.filter(|it| it.id.map_or(!one.view.has_news_for(&it.view), |it| it == *id)) {
+                if let Some(poll) =
+                    poll.filter(|it| it.id.map_or(!one.view.has_news_for(&it.view), |it| it == *id))
+                {
                     need(!one.view.has_news_for(&poll.view), "it has news")?;
                     poll.waits.remove(&me);
                     poll.asked.remove(&host);
@@ -294,7 +349,10 @@ impl World {
             }
             Action::Offer(member, number) => {
                 need(one.permit && is_free, "it needs the permit, and no poll or offer")?;
-                need(self.spec().reserved.contains(&(*member, *number)), "the seat is not reserved")?;
+                need(
+                    self.spec().reserved.contains(&(*member, *number)),
+                    "the seat is not reserved",
+                )?;
                 self.check_known(host, one, *member, step.record.has_takeover())?;
                 one.view.seats.insert((*member, *number));
                 one.offer = Some((*member, *number));
@@ -302,9 +360,15 @@ impl World {
             Action::NoteAcknowledged => {}
             Action::Commit(member, number) if one.last_commit == Some((*member, *number)) => {}
             Action::Commit(member, number) => {
-                need(one.permit && one.offer == Some((*member, *number)) && !runs, "it needs the permit and the offer, and no guest")?;
+                need(
+                    one.permit && one.offer == Some((*member, *number)) && !runs,
+                    "it needs the permit and the offer, and no guest",
+                )?;
                 let to = self.spec().host(Name::of(member.host));
-                need(to.member != Some(*member) || to.accepted.contains(number), "the seat is not accepted")?;
+                need(
+                    to.member != Some(*member) || to.accepted.contains(number),
+                    "the seat is not accepted",
+                )?;
                 (one.permit, one.last_commit) = (false, one.offer.take());
                 self.spec().committed.insert((*member, *number));
             }
@@ -314,7 +378,10 @@ impl World {
                 self.gain(host, one, step);
             }
             Action::Admit => {
-                need(one.reserved.is_some_and(|it| one.accepted.contains(&it)), "it has no accepted seat")?;
+                need(
+                    one.reserved.is_some_and(|it| one.accepted.contains(&it)),
+                    "it has no accepted seat",
+                )?;
                 one.write_generation(step);
                 one.is_admitted = true;
             }
@@ -326,15 +393,25 @@ impl World {
                 self.gain(host, one, step);
             }
             Action::KeepRunning => {
-                need(one.permit || self.is_misled() || self.options().is_upgraded, "it has no permit")?;
+                need(
+                    one.permit || self.is_misled() || self.options().is_upgraded,
+                    "it has no permit",
+                )?;
                 (one.permit, one.poll) = (true, None);
             }
             Action::DropPermit => {
-                need(!self[host].gate.allows_start() || self.is_misled() || self.options().is_upgraded, "its gate is open")?;
+                need(
+                    !self[host].gate.allows_start()
+                        || self.is_misled()
+                        || self.options().is_upgraded,
+                    "its gate is open",
+                )?;
                 one.permit = false;
                 one.offer.take_if(|_| !runs);
             }
-            Action::GiveUp => (one.poll, one.reserved, one.is_admitted, one.offer) = Default::default(),
+            Action::GiveUp => {
+                (one.poll, one.reserved, one.is_admitted, one.offer) = Default::default()
+            }
             _ => return Err("the specification has no such action"),
         }
         Ok(())
@@ -344,7 +421,9 @@ impl World {
         one.write_generation(step);
         (one.poll, one.reserved, one.is_admitted, one.last_commit) = Default::default();
         one.permit = true;
-        one.accepted.extend(one.view.open().into_iter().filter(|(it, _)| *it == step.member).map(|(_, seat)| seat));
+        one.accepted.extend(
+            one.view.open().into_iter().filter(|(it, _)| *it == step.member).map(|(_, seat)| seat),
+        );
         self.spec().last = Some(host);
     }
 
@@ -354,8 +433,15 @@ impl World {
     }
 
     /// Every host that could take the VM over must know the member that gets a seat.
-    fn check_known(&mut self, granter: Name, one: &Host, member: Member, by_all: bool) -> Result<(), &'static str> {
-        let seated = Vec::from_iter(one.view.open().into_iter().filter(|(it, _)| !self.is_gone(*it)));
+    fn check_known(
+        &mut self,
+        granter: Name,
+        one: &Host,
+        member: Member,
+        by_all: bool,
+    ) -> Result<(), &'static str> {
+        let seated =
+            Vec::from_iter(one.view.open().into_iter().filter(|(it, _)| !self.is_gone(*it)));
         let known = self[granter].strict.members().filter(|_| by_all);
         let mut hosts = seated.iter().map(|(it, _)| Name::of(it.host)).chain(known);
         let knows = |host: Name| self[host].strict.joined.contains(&Name::of(member.host));
@@ -364,7 +450,8 @@ impl World {
 
     /// An excuse says that a host is not busy. A removed host is excused by its removal.
     fn judge_excuses(&mut self, host: Name, asked: &BTreeSet<Name>, excused: &BTreeSet<Name>) {
-        let is_excused = |it: &Name| excused.contains(it) || self[*it].is_removed && !asked.contains(it);
+        let is_excused =
+            |it: &Name| excused.contains(it) || self[*it].is_removed && !asked.contains(it);
         if self.others(host).filter(is_excused).any(|it| self.is_in_use(it)) {
             self.mislead("an excused host is busy");
         }
@@ -372,7 +459,9 @@ impl World {
 
     pub(super) fn is_in_use(&self, host: Name) -> bool {
         let is_busy = self.strict.as_ref().is_some_and(|it| it.spec.is_busy(host));
-        is_busy || self.holds_guest(host) || self[host].gate.published == Some(None) && self[host].domain.is_some()
+        is_busy
+            || self.holds_guest(host)
+            || self[host].gate.published == Some(None) && self[host].domain.is_some()
     }
 
     /// `--not-held` says that nothing will start the VM on a host that is not asked.
@@ -384,11 +473,17 @@ impl World {
 
     pub(super) fn could_start_unasked(&self, host: Name) -> bool {
         let has_seat = self.strict.as_ref().is_some_and(|it| it.spec.has_open_seat(host));
-        if self[host].is_removed { self[host].domain.is_some() } else { has_seat || self[host].domain.is_some() }
+        if self[host].is_removed {
+            self[host].domain.is_some()
+        } else {
+            has_seat || self[host].domain.is_some()
+        }
     }
 
     pub(in super::super) fn note_probe(&mut self, host: Name) {
-        if let Some(one) = self.strict.as_mut().map(|it| it.spec.host(host)).filter(|it| it.member.is_some()) {
+        if let Some(one) =
+            self.strict.as_mut().map(|it| it.spec.host(host)).filter(|it| it.member.is_some())
+        {
             one.poll = Some(one.ask_seats(None));
         }
     }
@@ -400,7 +495,10 @@ impl World {
         one.permit = true;
         let is_newest = poll.view.newest().iter().map(|(it, _)| *it).eq(one.member);
         if !(is_newest && poll.waits.is_empty() || self.is_misled() || self.options().is_upgraded) {
-            self.fail(Rule::FollowsSpecification, format!("the hook of {host:?} has not asked all seats"));
+            self.fail(
+                Rule::FollowsSpecification,
+                format!("the hook of {host:?} has not asked all seats"),
+            );
         }
     }
 
@@ -408,17 +506,34 @@ impl World {
         let is_new = self.options().is_upgraded;
         let one = self.spec().host(host);
         let is_exempt = one.view.generations.is_empty() || is_new && one.member.is_none();
-        if !one.permit && !is_exempt && !self.is_moved_here_by_virsh(host) && !self.is_misled() && !is_new {
+        if !one.permit
+            && !is_exempt
+            && !self.is_moved_here_by_virsh(host)
+            && !self.is_misled()
+            && !is_new
+        {
             self.fail(Rule::FollowsSpecification, format!("{host:?} starts without a permit"));
         }
     }
 
     /// libvirt has moved the guest.
-    pub(super) fn check_libvirt_move(&mut self, from: Name, to: Name) {
+    pub(super) fn check_libvirt_move(&mut self, from: Name, to: Name, is_recorded: bool) {
+        if !is_recorded
+            && self.spec().hosts.values().all(|it| it.view.generations.is_empty())
+            && !self.options().is_upgraded
+        {
+            return;
+        } else if !is_recorded {
+            self.mislead("libvirt moves the guest to a host that lacks its record");
+        }
         let (source, destination) = (self.spec().host(from).clone(), self.spec().host(to).clone());
-        let is_admitted = destination.is_admitted && source.offer == destination.member.zip(destination.reserved);
+        let is_admitted =
+            destination.is_admitted && source.offer == destination.member.zip(destination.reserved);
         if (source.permit || !is_admitted) && !self.is_misled() {
-            self.fail(Rule::FollowsSpecification, format!("libvirt moves the guest from {from:?} to {to:?} unadmitted"));
+            self.fail(
+                Rule::FollowsSpecification,
+                format!("libvirt moves the guest from {from:?} to {to:?} unadmitted"),
+            );
         }
         self.spec().host(from).offer = None;
         self.spec().last = Some(to);
@@ -427,8 +542,21 @@ impl World {
 
 impl Host {
     fn ask_seats(&self, id: Option<Number>) -> Poll {
-        let waits = self.view.open().into_iter().map(|(it, _)| it).filter(|it| Some(*it) != self.member).collect();
-        Poll { id, asks_seats: true, view: self.view.clone(), waits, asked: BTreeSet::new(), is_full: false }
+        let waits = self
+            .view
+            .open()
+            .into_iter()
+            .map(|(it, _)| it)
+            .filter(|it| Some(*it) != self.member)
+            .collect();
+        Poll {
+            id,
+            asks_seats: true,
+            view: self.view.clone(),
+            waits,
+            asked: BTreeSet::new(),
+            is_full: false,
+        }
     }
 
     /// What the new generation supersedes is the action's parameter, and must be known.
@@ -436,7 +564,9 @@ impl Host {
         let after = View::of(&step.record);
         let superseded = self.view.newest().into_iter().filter(|it| after.superseded.contains(it));
         self.view.superseded.extend(Vec::from_iter(superseded));
-        self.view.generations.extend(after.generations.into_iter().filter(|(it, _)| *it == step.member));
+        self.view
+            .generations
+            .extend(after.generations.into_iter().filter(|(it, _)| *it == step.member));
     }
 }
 

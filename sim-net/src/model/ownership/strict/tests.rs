@@ -1,0 +1,131 @@
+use lifeboat_protocol::{ownership::Fence, vm::Copy};
+
+use super::{
+    super::{
+        actions::Action::{Boot, Evacuate, Isolate, PowerCut, Reconnect, Round, Settle},
+        checks::{Mark, Rule},
+        host::Name::{self, A1, A2, B1, C1},
+        world::{Setup, World},
+    },
+    Options,
+    commands::Command::{self, *},
+};
+
+fn world(standbys: usize, shares_disks: bool, options: Options) -> World {
+    let mut world = World::strict_world(Setup { hosts: 4, standbys, shares_disks }, options, true);
+    world.apply(Settle);
+    world
+}
+
+impl World {
+    /// Gives each command, which must be accepted, and waits for its effects.
+    fn play(&mut self, commands: &[Command]) {
+        for command in commands {
+            assert!(self.run_command(*command), "{command:?}: {:#?}", self.trace);
+            self.apply(Settle);
+            assert_eq!(self.audit.broken(), None, "{:#?}", self.trace);
+        }
+    }
+
+    fn evacuate_to(&mut self, host: Name) {
+        self.play(&[Shared(Evacuate(host))]);
+        self.cancel_evacuations();
+        self.apply(Settle);
+        self.expect_at(&[host]);
+    }
+
+    fn expect_at(&self, hosts: &[Name]) {
+        assert_eq!(self.running(), hosts, "{:#?}", self.trace);
+    }
+}
+
+#[test]
+fn a_vm_that_is_defined_again_at_its_source_does_not_start_even_without_the_daemon() {
+    let mut world = world(0, true, Options::default());
+    world.evacuate_to(B1);
+    world.play(&[Stop { host: B1, is_transient: false }, Redefine(A1), StopDaemon(A1), Start(A1)]);
+    world.expect_at(&[]);
+    assert_eq!(world[A1].gate.published, Some(Some(Fence::Away("b1".into()))));
+    world.play(&[Start(B1)]);
+    world.expect_at(&[B1]);
+}
+
+#[test]
+fn a_vm_that_was_never_moved_starts_without_a_peer() {
+    let mut world = world(0, false, Options::default());
+    world.play(&[Shared(Isolate(A1)), Shared(PowerCut(A1)), Shared(Boot(A1))]);
+    world.expect_at(&[A1]);
+}
+
+#[test]
+fn an_evacuated_vm_does_not_wait_for_its_lost_source() {
+    let mut world = world(0, false, Options::default());
+    world.evacuate_to(B1);
+    world.play(&[
+        Shared(PowerCut(A1)),
+        Shared(Isolate(B1)),
+        Shared(PowerCut(B1)),
+        Shared(Boot(B1)),
+    ]);
+    if world.running().is_empty() {
+        world.play(&[Start(B1)]);
+    }
+    world.expect_at(&[B1]);
+}
+
+#[test]
+fn a_protected_vm_reboots_and_moves_within_its_site_during_a_wan_cut() {
+    let mut world = world(2, false, Options::default());
+    world.play(&[Shared(Round), Shared(Isolate(B1)), Shared(Isolate(C1))]);
+    world.play(&[Stop { host: A1, is_transient: false }, Start(A1)]);
+    world.expect_at(&[A1]);
+    world.play(&[VirshMigrate { to: A2, undefines: false, ticks: 1 }]);
+    world.expect_at(&[A2]);
+    world.play(&[Start(A1)]);
+    world.expect_at(&[A2]);
+    world.play(&[MoveCold(A1)]);
+    world.expect_at(&[A1]);
+}
+
+#[test]
+fn a_stopped_vm_does_not_start_from_the_disk_that_it_left_behind() {
+    let mut world = world(1, false, Options::default());
+    world.play(&[VirshMigrate { to: A2, undefines: false, ticks: 1 }]);
+    world.play(&[Stop { host: A2, is_transient: false }, Start(A1)]);
+    world.expect_at(&[]);
+    assert!(world.audit.marks().contains(&Mark::StartRefused));
+}
+
+#[test]
+fn a_manager_fails_over_only_where_its_fencing_is_trusted() {
+    for (has_manager, running) in [(false, &[][..]), (true, &[A2])] {
+        let mut world = world(1, true, Options { has_manager, ..Options::default() });
+        world.play(&[Shared(PowerCut(A1)), Redefine(A2)]);
+        world.expect_at(running);
+    }
+}
+
+#[test]
+fn a_host_that_joins_unseen_gets_a_protected_vm_only_once_the_standby_knows_it() {
+    let mut world = world(1, false, Options { has_newcomer: true, ..Options::default() });
+    world.play(&[Shared(Round), Shared(Isolate(B1)), Join(A2)]);
+    world.play(&[VirshMigrate { to: A2, undefines: true, ticks: 1 }]);
+    (0..4).for_each(|_| _ = world.apply(Settle));
+    world.expect_at(&[A1]);
+    world.play(&[Shared(Reconnect), VirshMigrate { to: A2, undefines: true, ticks: 1 }]);
+    world.expect_at(&[A2]);
+}
+
+#[test]
+fn the_checks_find_a_start_that_has_bypassed_the_hook() {
+    for (stops, rule) in [(false, Rule::OneInstance), (true, Rule::NoOutdatedStart)] {
+        let mut world = world(0, false, Options::default());
+        world.evacuate_to(B1);
+        if stops {
+            world.play(&[Stop { host: B1, is_transient: false }]);
+        }
+        world.set_domain(A1, Some(Copy::ShutOff));
+        world.run_guest(A1);
+        assert_eq!(world.audit.broken().map(|(rule, _)| *rule), Some(rule));
+    }
+}

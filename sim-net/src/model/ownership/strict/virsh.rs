@@ -17,6 +17,8 @@ pub(super) struct Virsh {
     from: Name,
     to: Name,
     undefines: bool,
+    /// Whether the destination had the VM's record when the migration began.
+    is_recorded: bool,
     /// What the destination had before.
     before: Option<Copy>,
     stage: Stage,
@@ -50,10 +52,20 @@ impl World {
     }
 
     pub(super) fn begin_virsh(&mut self, to: Name, undefines: bool, ticks: u8) -> Option<()> {
-        let from = self.others(to).find(|it| self[*it].domain == Some(Copy::Running) && self.reaches(*it, to))?;
+        let from = self
+            .others(to)
+            .find(|it| self[*it].domain == Some(Copy::Running) && self.reaches(*it, to))?;
         let one = &self[to];
-        require(self.virsh().is_none() && self.migration.is_none() && one.gate.is_guarded)?;
-        require(!one.is_active() && one.domain != Some(Copy::Incoming) && one.strict.asking.is_none() && !one.strict.is_starting)?;
+        require(self.virsh().is_none() && self.migration.is_none())?;
+        let is_recorded = one.view().is_some();
+        // Nothing keeps a second definition of a VM without a record from starting.
+        require(is_recorded || undefines)?;
+        require(
+            !one.is_active()
+                && one.domain != Some(Copy::Incoming)
+                && one.strict.asking.is_none()
+                && !one.strict.is_starting,
+        )?;
         require(one.asks(|node| node.has_permits()) || one.daemon.is_none())?;
         let now = self.now;
         // Without its daemon, the hook refuses a VM that has a record.
@@ -61,7 +73,8 @@ impl World {
         self.accepted(to, result)?;
         self[to].strict.asking = Some(StartKind::Incoming);
         let before = self[to].domain;
-        self.rules().virsh = Some(Virsh { from, to, undefines, before, stage: Stage::Asking(ticks) });
+        self.rules().virsh =
+            Some(Virsh { from, to, undefines, is_recorded, before, stage: Stage::Asking(ticks) });
         Some(())
     }
 
@@ -99,12 +112,12 @@ impl World {
         self.rules().virsh = Some(Virsh { stage, ..job });
     }
 
-    fn complete_virsh(&mut self, job @ Virsh { from, to, undefines, .. }: Virsh) {
+    fn complete_virsh(&mut self, job @ Virsh { from, to, undefines, is_recorded, .. }: Virsh) {
         if self[to].domain != Some(Copy::Paused) {
             return self.break_virsh_of(from);
         }
         self.rules().virsh = Some(Virsh { stage: Stage::Resuming, ..job });
-        self.check_libvirt_move(from, to);
+        self.check_libvirt_move(from, to, is_recorded);
         self.set_domain(from, (!undefines).then_some(Copy::MovedAway));
         self.run_guest(to);
         self.rules().virsh = None;
@@ -113,12 +126,17 @@ impl World {
 
     /// libvirt ends the destination's guest, and resumes the source's.
     pub(super) fn break_virsh_of(&mut self, host: Name) {
-        let Some(Virsh { from, to, before, stage, .. }) = self.virsh().filter(|_| self.is_virsh_at(host)) else { return };
+        let Some(Virsh { from, to, before, stage, is_recorded, .. }) =
+            self.virsh().filter(|_| self.is_virsh_at(host))
+        else {
+            return;
+        };
         self.log(|_| "  virsh migrate fails".into());
         self.rules().virsh = None;
         self[to].strict.asking = None;
         if !matches!(stage, Stage::Asking(_)) {
-            let has_definition = before.is_some() || stage == Stage::Complete && !self[to].has_power;
+            let has_definition =
+                before.is_some() || is_recorded && stage == Stage::Complete && !self[to].has_power;
             self.set_domain(to, has_definition.then_some(Copy::ShutOff));
         }
         if self[from].domain == Some(Copy::Switching) {

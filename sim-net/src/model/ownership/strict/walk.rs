@@ -47,11 +47,17 @@ fn wander(world: &mut World, random: &mut SplitMix) {
     }
     for _ in 0..COMMANDS {
         let command = loop {
-            let (command, traced) = (draw(world, random, omitted), world.trace.as_ref().map(Vec::len));
+            let (command, traced) =
+                (draw(world, random, omitted), world.trace.as_ref().map(Vec::len));
             if world.run_command(command) {
                 break command;
             }
-            world.trace.iter_mut().zip(traced).filter(|(trace, length)| trace.len() <= length + 2).for_each(|(trace, length)| trace.truncate(length));
+            world
+                .trace
+                .iter_mut()
+                .zip(traced)
+                .filter(|(trace, length)| trace.len() <= length + 2)
+                .for_each(|(trace, length)| trace.truncate(length));
         };
         let steps = match command {
             Command::Shared(Action::Fail(..) | Action::Lose(_) | Action::Corrupt(_)) => 0,
@@ -69,7 +75,8 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Command {
     let host = *random.pick(&Name::ALL[..world.setup.hosts]);
     let has_vm = u64::from(world[host].domain.is_some() || world[host].recovering.is_some());
     let failing = *random.pick(&[Failing::BeforeDefining, Failing::AfterDefining, Failing::Boot]);
-    let (undefines, is_transient, ticks) = (random.permille(500), random.permille(300), *random.pick(&[0, 1, 4, 40]));
+    let (undefines, is_transient, ticks) =
+        (random.permille(500), random.permille(300), *random.pick(&[0, 1, 4, 40]));
     let essential = [
         (4 + 16 * has_vm, Command::Shared(Action::PowerCut(host))),
         (40, Command::Shared(Action::Boot(host))),
@@ -104,6 +111,8 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Command {
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
     let all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
     let mut lot = random.below(all.iter().map(|(weight, _)| weight).sum());
-    let drawn = all.into_iter().find(|(weight, _)| lot.checked_sub(*weight).map(|rest| lot = rest).is_none());
+    let drawn = all
+        .into_iter()
+        .find(|(weight, _)| lot.checked_sub(*weight).map(|rest| lot = rest).is_none());
     drawn.expect("the lot is below the sum").1
 }

@@ -1,0 +1,44 @@
+#!/bin/bash
+# A manager moves a protected VM within its site while the WAN is cut: live, and cold with a copy of its disk. A move to
+# a host without its daemon is refused, and so is a start from an outdated disk.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1,a2 B=b1
+join_cluster
+load_hooks
+local_vm a1 db
+protect_once a1 B db
+eventually owned_by a2 db a1
+migrate() { # FROM TO
+    on "$1" virsh -q -c qemu:///system migrate db "qemu+tcp://$2/system" --live --persistent --copy-storage-all
+}
+
+stop_daemon a2
+expect_exit 1 migrate a1 a2 2>"$WORK/refusal"
+expect_output 'daemon of this host does not answer' cat "$WORK/refusal"
+expect_state a1 db running
+start_daemon a2
+await_cluster
+
+lab wan cut
+eventually misses a1 b1
+migrate a1 a2
+write_live a2 db 7
+eventually owned_by a1 db a2
+
+virsh_at a2 destroy db
+expect_start_refused a1 db
+expect_output 'older than those on a2' cat "$WORK/refusal"
+virsh_at a2 start db
+write_live a2 db 8
+virsh_at a2 destroy db
+
+on a2 cat "$IMAGES/db.qcow2" | on a1 dd of="$IMAGES/db.qcow2" status=none
+virsh_at a1 start db
+expect_runs_with a1 db 8
+expect_start_refused a2 db
+expect_output 'a1 has it' cat "$WORK/refusal"
+
+lab wan heal
+eventually owned_by b1 db a1
+expect_protected a1 db b1 9
+has_no_alarm b1

@@ -1,0 +1,49 @@
+#!/bin/bash
+# A manager defines and starts a VM again where it no longer is, as Nova's hard reboot does: after an evacuation, after a
+# recovery, as a transient domain, and while the daemon is stopped.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1 B=b1
+join_cluster
+load_hooks
+for vm in db web; do
+    local_vm a1 $vm
+    virsh_at a1 dumpxml $vm --inactive >"$SHARED/$vm.xml"
+done
+protect_once a1 B web
+
+expect_refused_at_source() { # VM
+    on a1 test -e "$IMAGES/$1.qcow2" || image a1 "$IMAGES/$1.qcow2"
+    if virsh_at a1 create "$SHARED/$1.xml" 2>"$WORK/refusal"; then fail "$1 was created at a1"; fi
+    expect_output b1 cat "$WORK/refusal"
+    virsh_at a1 define "$SHARED/$1.xml"
+    expect_start_refused a1 "$1"
+    expect_output "$1 must not start here, because b1 has it" cat "$WORK/refusal"
+}
+
+lifeboat_at a1 evacuate --from A --to B --vm db --yes
+expect_refused_at_source db
+stop_daemon a1
+expect_refused_at_source db
+start_daemon a1
+
+# The evacuated VM does not wait for its lost source.
+lose b1 a1
+blackout b1
+lab power-on b1
+virsh_at b1 autostart db
+is_state() { [[ $(state "$1" "$2") == "$3" ]]; }
+is_state b1 db running || virsh_at b1 start db
+start_daemon b1
+
+eventually misses b1 a1
+eventually recover_at b1 web --from A
+write_live b1 web 7
+boot_host a1
+eventually expect_only_at b1 web running
+virsh_at b1 destroy web
+expect_refused_at_source web
+virsh_at b1 start web
+expect_runs_with b1 web 7
+has_no_alarm b1
+expect_starts a1 db 1
+expect_starts a1 web 1
