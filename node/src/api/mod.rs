@@ -10,6 +10,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod estimates;
 pub(crate) mod measure;
 pub(crate) mod membership;
+pub(crate) mod operations;
 pub(crate) mod outage;
 pub(crate) mod owners;
 pub(crate) mod peer_data;
@@ -20,6 +21,7 @@ pub(crate) mod replicas;
 pub(crate) mod savings;
 pub(crate) mod settings;
 pub(crate) mod steering;
+mod verdicts;
 
 use std::time::Duration;
 

@@ -19,10 +19,15 @@ pub(crate) enum OwnerRequest {
     },
     /// Ends a conflict in favour of the host `keep`. Answer: [`Resolved`].
     Resolve { vm: String, keep: String },
+    /// Changes nothing, but needs the access that `unfence` does. With `all`, for every held VM. Answer: [`Unfencing`].
+    CheckUnfence { vms: Vec<String>, all: bool },
+    /// Changes nothing, and is refused if `resolve` would be. Answer: [`Resolving`].
+    CheckResolve { vm: String, keep: String },
 }
 
 impl OwnerRequest {
-    pub(crate) const OPS: [&str; 3] = ["owners", "unfence", "resolve"];
+    pub(crate) const OPS: [&str; 5] =
+        ["owners", "unfence", "resolve", "check_unfence", "check_resolve"];
     /// How long the daemon may take to change an owner.
     pub(crate) const WITHIN: Duration = Duration::from_secs(120);
 }
@@ -92,6 +97,30 @@ pub(crate) struct Unfenced {
     pub(crate) released: Vec<String>,
     /// Why others were not released.
     pub(crate) failures: Vec<String>,
+}
+
+/// What `unfence` would do.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Unfencing {
+    pub(crate) vms: Vec<Release>,
+    /// All unreachable members.
+    pub(crate) silent: Vec<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Release {
+    pub(crate) name: String,
+    /// Why it cannot be released, whatever the operator confirms.
+    pub(crate) refusal: Option<String>,
+    /// A host that could start it after a boot without asking, so that it needs `not_held`.
+    pub(crate) not_held_by: Option<String>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resolving {
+    /// The unreachable hosts that have an instance to give up.
+    pub(crate) silent: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

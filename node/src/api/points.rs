@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::operations::Launch;
+
 /// Answered by the daemon's standby component. Times are Unix milliseconds, and VMs names or UUIDs.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
@@ -10,7 +12,7 @@ pub(crate) enum PointRequest {
     Points { vms: Vec<String> },
     /// Answer: [`Exported`]. With `local`, the point must be on this host.
     Export { vm: String, at_ms: Option<u64>, local: bool },
-    /// Answer: [`Tests`], when all copies have been checked.
+    /// Answer: [`Tests`], when all copies have been checked. With a [`Launch`], once the operation is stored.
     Test(Test),
     /// Answer: the names of the VMs whose copies were removed.
     EndTests { vms: Vec<String> },
@@ -50,7 +52,7 @@ pub(crate) struct Exported {
     pub(crate) files: Vec<std::path::PathBuf>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Test {
     /// Default: all that are protected. Those that they need are added.
@@ -61,16 +63,21 @@ pub(crate) struct Test {
     pub(crate) to: Vec<String>,
     pub(crate) at_ms: Option<u64>,
     pub(crate) keep: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) launch: Option<Launch>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Tests {
     pub(crate) vms: Vec<TestInfo>,
     /// Hosts whose replicas may have been left out.
     pub(crate) unreachable: Vec<String>,
+    /// The ID of the operation that tests them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) operation: Option<String>,
 }
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct TestInfo {
     pub(crate) id: String,
     pub(crate) name: String,

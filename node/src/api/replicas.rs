@@ -1,10 +1,13 @@
 //! Control requests about standby replicas and recovery.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
-use super::points::ServiceInfo;
+use super::{operations::Launch, points::ServiceInfo};
 
 /// Answered by the daemon's standby component.
 #[derive(Debug, Serialize, Deserialize)]
@@ -20,7 +23,7 @@ pub(crate) enum ReplicaRequest {
         #[serde(default)]
         local: bool,
     },
-    /// Answer: [`Recoveries`].
+    /// Answer: [`Recoveries`]. Without a [`Launch`], a confirmed one is answered when its operation has ended or stalled.
     Recover(Recover),
     /// These two are the same under names that an earlier daemon refuses, since it would ignore their newer keys.
     ProtectPoints(Protect),
@@ -188,6 +191,15 @@ pub(crate) struct Recover {
     /// Stops and undefines the named VMs on their hosts, which must be reachable. `source_is_off` then confirms that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) replace: bool,
+    /// The same as `not_held`, for the VMs with these UUIDs.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) not_held_vms: Vec<String>,
+    /// The plan precedes a question. The caller's access is checked as for the recovery, and what the operator could
+    /// confirm is listed as [`Needs`] instead of blocking VMs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) for_question: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) launch: Option<Launch>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -196,6 +208,23 @@ pub(crate) struct Recoveries {
     pub(crate) lost_hosts: Vec<String>,
     /// In the order of recovery.
     pub(crate) vms: Vec<RecoveryInfo>,
+    /// The ID of the operation that recovers them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) operation: Option<String>,
+    /// Only in a plan for a question.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) needs: Option<Needs>,
+}
+
+/// What the operator must confirm for the planned VMs, beyond the request.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Needs {
+    /// All unreachable members.
+    pub(crate) silent: BTreeSet<String>,
+    /// See [`Recover::without`].
+    pub(crate) without: BTreeSet<String>,
+    /// By the UUID of a VM, a host that could start it after a boot without asking.
+    pub(crate) not_held: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

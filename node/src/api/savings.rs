@@ -32,6 +32,9 @@ pub(crate) struct FullReport {
     /// The command fills it in.
     #[serde(flatten)]
     pub(crate) at_risk: Option<super::at_risk::AtRisk>,
+    /// Only for a restore that is done.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) restore: Option<super::steering::Restored>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

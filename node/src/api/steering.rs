@@ -55,6 +55,24 @@ pub(crate) enum SteeringRequest {
         /// The link for the ceiling; needed if the evacuation has several.
         link: Option<String>,
     },
+    /// Changes nothing, and is refused if `declare_dead` would be even with `whole_site`. Answer: [`Declaring`].
+    CheckDeclareDead { host: String },
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Declaring {
+    pub(crate) needs_whole_site: bool,
+}
+
+/// The daemon's verdict on a restore that has nothing left to move.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Restored {
+    /// The VMs that it has passed over.
+    pub(crate) not_returned: Vec<Returning>,
+    /// The names of the VMs that no host lists.
+    pub(crate) missing: Vec<String>,
+    /// Null if it is complete.
+    pub(crate) failure: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,7 +162,7 @@ impl FailedRestart {
 }
 
 impl SteeringRequest {
-    pub(crate) const OPS: [&str; 8] = [
+    pub(crate) const OPS: [&str; 9] = [
         "restore",
         "restore_all",
         "way_back",
@@ -153,6 +171,7 @@ impl SteeringRequest {
         "failed_restarts",
         "hosts_without_survives",
         "adjust",
+        "check_declare_dead",
     ];
 }
 

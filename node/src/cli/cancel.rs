@@ -3,16 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::problem;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::args::CancelArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
-use super::output::{ask, can_ask, print, print_json, remark};
+use super::output::{can_ask, print, print_json, remark};
+use super::question::{Question, list};
+use super::replicas::operation;
 use super::vms;
+use crate::api::steering::{Declaring, SteeringRequest};
 use crate::api::{Cancelled, Declared, EvacuationInfo, Request, Status, VmInfo};
+use crate::compat::messages::is_unknown_op;
+use crate::control::ClientError;
 use crate::render::words;
 
 /// How long VMs may take to run once their source is declared dead.
@@ -22,9 +26,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 
 /// Does what was asked.
 pub(super) async fn run(daemon: &Daemon, args: &CancelArgs) -> Result<(), Failure> {
-    match &args.declare_dead {
-        Some(host) => declare_dead(daemon, args, host).await,
-        None => cancel(daemon, args).await,
+    match (&args.declare_dead, &args.id) {
+        (Some(host), _) => declare_dead(daemon, args, host).await,
+        (None, Some(id)) if operation::is_id(id) => operation::cancel(daemon, id, args).await,
+        (None, _) => cancel(daemon, args).await,
     }
 }
 
@@ -102,6 +107,7 @@ async fn declare_dead(daemon: &Daemon, args: &CancelArgs, host: &str) -> Result<
     let known: Vec<&str> = status.hosts.iter().map(|host| host.name.as_str()).collect();
     vms::refuse_unknown(&[host.to_owned()], &known)?;
     let vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
+    let mut whole_site = args.whole_site;
     if !args.yes {
         if !can_ask() {
             return Err(Failure::Usage(
@@ -110,19 +116,18 @@ async fn declare_dead(daemon: &Daemon, args: &CancelArgs, host: &str) -> Result<
                     .to_owned(),
             ));
         }
-        remark(&what_waits(&status.node, &vms));
-        let question = format!(
-            "If {host} or another host runs one of them, it will run twice and may corrupt \
-             its disks.\nDo you KNOW that {host} is powered off?"
-        );
-        if !ask(&question)? {
-            return Err(Failure::NotDone(problem!(
-                NotConfirmed,
-                "not confirmed; nothing was done"
-            )));
-        }
+        let checked: Declaring =
+            match daemon.ask(&SteeringRequest::CheckDeclareDead { host: host.to_owned() }).await {
+                Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => {
+                    Declaring::default()
+                }
+                checked => checked?,
+            };
+        whole_site |= checked.needs_whole_site;
+        question(&status, &vms, host, checked.needs_whole_site)
+            .ask(&format!("Do you KNOW that {host} is powered off?"))?;
     }
-    let request = Request::DeclareDead { host: host.to_owned(), whole_site: args.whole_site };
+    let request = Request::DeclareDead { host: host.to_owned(), whole_site };
     let declared: Declared = daemon.ask(&request).await?;
     let here = &status.node;
     let mut waited = waiting_on(here, &vms);
@@ -141,6 +146,23 @@ async fn declare_dead(daemon: &Daemon, args: &CancelArgs, host: &str) -> Result<
     }
     let left = until_they_run(daemon, here, &waited).await?;
     print(&what_came_of_it(host, here, &waited, &left, &vms))
+}
+
+/// `is_site_silent`: no host of its site answers.
+fn question(status: &Status, vms: &[VmInfo], host: &str, is_site_silent: bool) -> Question {
+    let silent = status.hosts.iter().filter(|it| !["alive", "suspected"].contains(&&*it.state));
+    let site = list(status.hosts.iter().filter(|it| it.name == host).map(|it| &it.site));
+    let cut = is_site_silent.then(|| {
+        format!("All of site {site} is silent. The link is the likely cause, and its hosts may still run their VMs.")
+    });
+    let risk = format!(
+        "If {host} or another host runs one of them, it will run twice and may corrupt its disks."
+    );
+    Question {
+        silent: silent.map(|it| it.name.clone()).collect(),
+        facts: cut.into_iter().chain([what_waits(&status.node, vms), risk]).collect(),
+        claims: vec![format!("{host} is powered off, and not only cut off")],
+    }
 }
 
 /// What can be done with VMs that had left for a host which is dead.

@@ -101,6 +101,9 @@ pub(super) async fn to_the_end(
             with_recoveries(result, id, &full.recovered).inspect_err(|_| {
                 differences::problems(&differences).for_each(|text| remark(&format!("! {text}")));
             })?;
+            if let Some(why) = full.restore.as_ref().and_then(|it| it.failure.as_ref()) {
+                return Err(Failure::NotDone(crate::legible::name(why)));
+            }
             differences::refuse(&differences, "VMs may have been left behind")?;
             cleanup.map(|()| Some(*full))
         }

@@ -25,6 +25,7 @@ mod output;
 mod plan;
 mod policy;
 mod processes;
+mod question;
 mod replicas;
 mod report;
 mod restore;
@@ -43,6 +44,7 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 use args::{Cli, ClientArgs, Command, Tool};
 use connect::Daemon;
 use failure::Failure;
+use replicas::operation;
 
 use crate::config::DEFAULT_PATH;
 
@@ -140,6 +142,10 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
         Command::Cancel(args) => cancel::run(&daemon(&args.client)?, &args).await,
         Command::Events(args) => events::run(&daemon(&args.client)?, &args).await,
         Command::Report(args) => match matches.and_then(args::html_file) {
+            html if let Some(id) = args.id.as_deref().filter(|id| operation::is_id(id)) => {
+                operation::report(&daemon(&args.client)?, id, &args, html.map(PathBuf::as_path))
+                    .await
+            }
             Some(file) => report::html(&daemon(&args.client)?, &args, file).await,
             None => report::run(&daemon(&args.client)?, &args).await,
         },

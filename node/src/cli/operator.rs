@@ -60,6 +60,10 @@ pub(super) async fn with_key(
     SECRET.scope(key.map(|it| data_encoding::BASE64.encode(&it.to_protobuf())), command).await
 }
 
+pub(super) fn has_key() -> bool {
+    SECRET.try_with(Option::is_some).unwrap_or(false)
+}
+
 /// Adds the key of the running command to a request.
 pub(super) fn attach(mut request: Value) -> Value {
     if let Ok(Some(secret)) = SECRET.try_with(Clone::clone) {

@@ -51,16 +51,17 @@ pub(super) fn ask(question: &str) -> Result<bool, Failure> {
 
 /// Fails unless the answer is yes. For commands that have `--yes`.
 pub(super) fn confirm(question: &str) -> Result<(), Failure> {
-    if !can_ask() {
-        let why = "no terminal to confirm on, so nothing was changed; add --yes";
-        return Err(Failure::Usage(why.to_owned()));
-    }
-    match ask(question)? {
-        true => Ok(()),
-        false => {
-            Err(Failure::NotDone(problem!(NotConfirmed, "not confirmed; nothing was changed")))
-        }
-    }
+    can_ask().then_some(()).ok_or_else(no_terminal)?;
+    ask(question)?.then_some(()).ok_or_else(not_confirmed)
+}
+
+/// For commands that have `--yes`.
+pub(super) fn no_terminal() -> Failure {
+    Failure::Usage("no terminal to confirm on, so nothing was changed; add --yes".to_owned())
+}
+
+pub(super) fn not_confirmed() -> Failure {
+    Failure::NotDone(problem!(NotConfirmed, "not confirmed; nothing was changed"))
 }
 
 /// Reads an answer, trimmed and in lower case.

@@ -72,13 +72,16 @@ pub(super) fn json(full: &FullReport) -> serde_json::Value {
     with_problems(full, &problems(full))
 }
 
-pub(super) fn problems(FullReport { report, recovered, services, .. }: &FullReport) -> Vec<String> {
+pub(super) fn problems(
+    FullReport { report, recovered, services, restore, .. }: &FullReport,
+) -> Vec<String> {
     let one = &report.evacuation;
     let mut problems = words::unseen_sources(one);
     problems.extend(one.barred_by.iter().map(|by| words::barred(one, by)));
     problems.extend(vm_problems(report));
     problems.extend(words::gone(one.gone.iter().filter(|gone| gone.how != "elsewhere")));
     problems.extend(recovered.iter().map(Recovered::problem));
+    problems.extend(restore.iter().filter_map(|it| it.failure.clone()));
     problems.extend(services.iter().filter_map(|it| {
         Some(lifeboat_protocol::problem!(
             ServiceNotReady,
@@ -129,7 +132,10 @@ fn render(full: &FullReport) -> String {
     if !elsewhere.is_empty() {
         let _ = write!(out, "\n\nIN DOUBT\n{}", vms::render(&elsewhere));
     }
-    for text in vm_problems(report) {
+    for text in vm_problems(report)
+        .into_iter()
+        .chain(full.restore.iter().filter_map(|it| it.failure.clone()))
+    {
         let _ = write!(out, "\n\n{text}");
     }
     for text in words::gone(report.evacuation.gone.iter()) {

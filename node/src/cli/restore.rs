@@ -1,7 +1,5 @@
 //! `lifeboat restore`: reopens an evacuation's sources and returns its VMs.
 
-use std::collections::BTreeSet;
-
 use clap::Args;
 use lifeboat_protocol::problem;
 use serde_json::json;
@@ -14,10 +12,7 @@ use super::{
     output::{confirm, print, print_json_line},
 };
 use crate::{
-    api::{
-        Report,
-        steering::{Restore, SteeringRequest, WayBack},
-    },
+    api::steering::{Restore, SteeringRequest, WayBack},
     compat::messages::is_unknown_op,
     control::ClientError,
     render::{
@@ -130,44 +125,7 @@ async fn start(daemon: &Daemon, args: &RestoreArgs, of: Option<String>) -> Resul
             .await,
         );
     }
-    let ends: Vec<_> = results.into_iter().collect::<Result<_, _>>()?;
-    match ends.into_iter().map(|end| Some(end?.report)).collect() {
-        Some(reports) => check_returned(daemon, args, &started, reports).await,
-        None => Ok(()),
-    }
-}
-
-/// Fails if a planned VM was passed over. During a partition, a host that has not learnt where a VM came from can end
-/// the restore without it.
-async fn check_returned(
-    daemon: &Daemon,
-    args: &RestoreArgs,
-    started: &Restore,
-    reports: Vec<Report>,
-) -> Result<(), Failure> {
-    let mut unmoved = BTreeSet::from_iter(started.vms.iter().map(|vm| &vm.id));
-    for report in reports {
-        let removed = report.evacuation.gone.iter().filter(|vm| vm.how != "elsewhere");
-        for vm in report.arrived.iter().map(|vm| &vm.id).chain(removed.map(|vm| &vm.id)) {
-            unmoved.remove(vm);
-        }
-    }
-    if unmoved.is_empty() {
-        return Ok(());
-    }
-    // They may have been pinned or moved back by other means.
-    let due = request(daemon, args, started.of.clone(), true).await?.vms;
-    let left = due.iter().filter(|vm| unmoved.contains(&vm.id));
-    let left = Vec::from_iter(left.map(|vm| format!("{} (on {})", short(&vm.name), vm.from)));
-    if left.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::NotDone(problem!(
-        EvacuationIncomplete,
-        "the restore ended without {}: hosts could not reach each other, or something else moved \
-         a VM meanwhile; run this command again",
-        left.join(", ")
-    )))
+    results.into_iter().try_for_each(|end| end.map(drop))
 }
 
 fn render(plan: &Restore, checked: &WayBack) -> String {

@@ -1,6 +1,7 @@
 //! `lifeboat status`: what is wrong, hosts, links, evacuations.
 
 pub(super) mod differences;
+mod operations;
 mod replicas;
 
 use std::collections::BTreeSet;
@@ -68,6 +69,7 @@ fn render(status: &Status, peers: &PeerData, standby: &Standby, all: bool) -> St
         let _ = write!(out, "\nLINKS\n{}\n", links(&status.links));
     }
     out.push_str(&standby.section());
+    out.push_str(&operations::section(&standby.operations, all));
     out.push_str(&evacuations(&status.evacuations, peers, all));
     out
 }

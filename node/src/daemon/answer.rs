@@ -32,7 +32,7 @@ use crate::{
         Terms,
         checks::CheckRequest,
         peer_data::{FullStatus, PeerData},
-        steering::{Choices, Select, SteeringRequest, mark_partial},
+        steering::{Choices, Declaring, Select, SteeringRequest, mark_partial},
     },
     config::Config,
     control::{self, Responder},
@@ -146,10 +146,10 @@ impl Handler<'_> {
             },
             Request::Events { follow } => self.tell_events(responder, follow),
             Request::Report { id } => match self.reporter().report(id.as_deref()) {
-                Ok(report) => finish(
-                    responder,
-                    &mark_partial(json!(report), &select::descriptions(self.node)),
-                ),
+                Ok(mut full) => {
+                    full.restore = self.restored(&full.report.evacuation.id);
+                    finish(responder, &mark_partial(json!(full), &select::descriptions(self.node)));
+                }
                 Err(reason) if id.is_some() => wrong(responder, reason),
                 Err(reason) => refuse(responder, reason),
             },
@@ -271,7 +271,7 @@ impl Handler<'_> {
             conflicts: self.node.owners_view().into_iter().filter_map(conflict).collect(),
             outage: outage::describe(self.node),
             selections: select::descriptions(self.node),
-            daemon_problems: self.problems.clone(),
+            daemon_problems: self.problems.iter().cloned().chain(self.failed_restores()).collect(),
             incompatible_wire_versions: self.transport.incompatible_peers(),
             differences: agreement::differences(self.node),
             refused_keys: self.rejected_keys.clone(),
@@ -368,11 +368,29 @@ impl Handler<'_> {
         }
     }
 
+    fn declaration_refused(&self, node: NodeId, whole_site: bool) -> Option<String> {
+        let refusal = self.node.declaration_refused(clock::now(), node, whole_site);
+        refusal.or_else(|| self.node.resume_refused(node, |vm| self.hypervisor.shares_disks(vm)))
+    }
+
+    pub(super) fn check_declare_dead(&self, responder: Responder, host: &str) {
+        let node = match self.host(host) {
+            Ok(node) => node,
+            Err(reason) => return wrong(responder, reason),
+        };
+        // In this order, a refusal that has just passed is not taken for that of the whole site.
+        if let Some(reason) = self.declaration_refused(node, true) {
+            return refuse(responder, reason);
+        }
+        finish(
+            responder,
+            &Declaring { needs_whole_site: self.declaration_refused(node, false).is_some() },
+        );
+    }
+
     /// Answers only once it is durable: until then nobody may start anything cold.
     fn declare_dead(&mut self, responder: Responder, node: NodeId, whole_site: bool) {
-        let refusal = self.node.declaration_refused(clock::now(), node, whole_site);
-        let shares_disks = |vm| self.hypervisor.shares_disks(vm);
-        if let Some(reason) = refusal.or_else(|| self.node.resume_refused(node, shares_disks)) {
+        if let Some(reason) = self.declaration_refused(node, whole_site) {
             return refuse(responder, reason);
         }
         let freed = self.node.held_by(node);

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// An unknown request counts as a change.
-const QUERIES: [&str; 20] = [
+const QUERIES: [&str; 22] = [
     "status",
     "vms",
     "plan",
@@ -45,9 +45,20 @@ const QUERIES: [&str; 20] = [
     "plan-removal",
     "unconfirmed",
     "settings",
+    "operations",
+    "operation",
 ];
-const FOR_OPERATORS: [&str; 7] =
-    ["approve", "invite", "remove", "change-settings", "recover", "recover_point", "resolve"];
+const FOR_OPERATORS: [&str; 9] = [
+    "approve",
+    "invite",
+    "remove",
+    "change-settings",
+    "recover",
+    "recover_point",
+    "resolve",
+    "check_resolve",
+    "resume_operation",
+];
 /// So many other hosts of each site record a command too, in case its own host is lost.
 const WITNESSES_PER_SITE: usize = 2;
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
@@ -75,6 +86,8 @@ impl Commands {
     }
 
     /// Takes the operator's key out of the request. A change is recorded whether or not it is allowed.
+    ///
+    /// The check before a question needs the access that its command does, and is recorded only if it is denied.
     pub(super) fn admit(
         &self,
         request: &mut Request,
@@ -86,7 +99,8 @@ impl Commands {
         let secret = request.value.as_object_mut().and_then(|it| it.remove(OPERATOR_KEY));
         let (value, keys) = (&request.value, &self.trust.borrow().operator_keys);
         let op = value["op"].as_str().unwrap_or_default();
-        if is_query(op, value) {
+        let is_check = is_check(op, value);
+        if is_query(op, value) && !is_check {
             return Ok(Caller::default());
         }
         let operator = secret.and_then(|it| {
@@ -110,6 +124,9 @@ impl Commands {
             }
             _ => None,
         };
+        if is_check && refusal.is_none() {
+            return Ok(Caller { operator: operator.map(Arc::new), ..Caller::default() });
+        }
         let event = CommandEvent {
             user: request.responder.client().map_or("an unknown user".into(), user_of),
             host: client.config().name.clone(),
@@ -141,6 +158,13 @@ fn is_query(op: &str, request: &Value) -> bool {
     }
 }
 
+fn is_check(op: &str, request: &Value) -> bool {
+    match op {
+        "recover" | "recover_point" => request["for_question"] == true && is_query(op, request),
+        _ => ["check_unfence", "check_resolve", "check_declare_dead"].contains(&op),
+    }
+}
+
 fn report(event: &CommandEvent, node: &Node, client: &Arc<Client>) {
     let mut by_site = BTreeMap::<String, Vec<String>>::new();
     for host in node
@@ -163,8 +187,11 @@ fn report(event: &CommandEvent, node: &Node, client: &Arc<Client>) {
 /// The command, and those of its arguments that are given.
 fn summary(request: &Value) -> String {
     let is_given = |it: &Value| !it.is_null() && *it != false && *it != json!([]);
-    let arguments =
-        request.as_object().into_iter().flatten().filter(|(key, it)| *key != "op" && is_given(it));
+    let arguments = request
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter(|(key, it)| !["op", "launch"].contains(&key.as_str()) && is_given(it));
     let command = match request["op"].as_str().unwrap_or("?") {
         "restore_all" => "restore",
         "recover_point" => "recover",
@@ -174,6 +201,8 @@ fn summary(request: &Value) -> String {
         "measure_link" => "doctor --measure",
         "change-settings" => "config",
         "approve" => "config approve",
+        "cancel_operation" => "cancel",
+        "resume_operation" => "recover --resume",
         same => same,
     };
     let text = arguments.fold(command.to_owned(), |text, (key, it)| format!("{text} {key}={it}"));

@@ -215,6 +215,7 @@ impl Daemon {
 
     fn leave(&mut self) -> Stopping {
         self.carrier.start_no_other();
+        self.standby.suspend_operations();
         self.handle(Input::Command(lifeboat_protocol::command::Command::Leave));
         // Without systemd there is nobody to tell.
         let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);

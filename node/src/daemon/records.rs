@@ -13,7 +13,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::{checks, membership, services};
+use super::{checks, membership, replicas::operations::store::Store, services};
 use crate::{
     config::{
         Config,
@@ -76,7 +76,11 @@ fn scan(config: &Config, hypervisor: &dyn Hypervisor) -> Vec<Finding> {
         (membership::check_invitations(state_dir), "this host's join tokens are then void"),
         (checks::check_links(state_dir), "the links' capacities are then learned again"),
     ];
-    for (result, loss) in others.into_iter().chain(services::check_memos(&config.run_dir)) {
+    let operations = Store::new(state_dir).unreadable().into_iter().map(|error| {
+        (Err(error), "the operation is then not continued; check its VMs, and repeat its command")
+    });
+    let memos = services::check_memos(&config.run_dir);
+    for (result, loss) in others.into_iter().chain(memos).chain(operations) {
         findings.extend(result.err().map(|error| {
             let problem = format!("the daemon cannot use or update {error}");
             Finding::warning(Error::CODE, problem, error.remedy(loss))

@@ -189,6 +189,7 @@ impl<'a> Reporter<'a> {
             services: Vec::new(),
             failed_restarts: Vec::new(),
             at_risk: None,
+            restore: None,
         })
     }
 

@@ -29,9 +29,10 @@ impl From<&Request> for Need {
     fn from(request: &Request) -> Self {
         use {Request as R, points::Request as P};
         match request {
-            R::TakeOver { order, .. } | R::TakeOverAt { order, .. } | R::GiveUp(order) => {
-                Self::Recovery(Some(convert::hypervisor_id(order.vm)))
-            }
+            R::TakeOver { order, .. }
+            | R::TakeOverAt { order, .. }
+            | R::GiveUp(order)
+            | R::GiveUpOf { order, .. } => Self::Recovery(Some(convert::hypervisor_id(order.vm))),
             R::KeepInstance { vm } => Self::Recovery(Some(convert::hypervisor_id(*vm))),
             R::MayRecover { vm } => Self::Recovery(Some(*vm)),
             R::Recover { claim, .. } => Self::Recovery(Some(claim.vm)),
@@ -65,6 +66,8 @@ impl From<&Request> for Need {
             | R::Readiness { .. }
             | R::Join { .. }
             | R::Meet { .. }
+            | R::Operations
+            | R::Returns
             | R::Claims { .. } => Self::Nothing,
         }
     }

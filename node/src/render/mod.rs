@@ -1,6 +1,7 @@
 //! Turns the types of [`crate::api`] into text, tables, progress bars, JSON and SVG. Never asks a daemon.
 
 pub(crate) mod bars;
+pub(crate) mod operations;
 pub(crate) mod problems;
 pub(crate) mod replicas;
 #[cfg(test)]

@@ -30,12 +30,13 @@ eventually says a1 replicas '[.replicas[] | select(.test_age_s) | .name] | sort 
 eventually metric b1 stored_replica_test_age_seconds '[0-9.]+'
 expect_client_served "during the test"
 
-echo "== a crash during a test"
+echo "== a crash during a test, which loses its operation"
 lifeboat policy blank --ready-timeout 5m
 lab spawn b1 test -- "$LB" recover --test blank
 eventually expect_state b1 lifeboat-test-blank running
 lab kill b1 lifeboat KILL
 eventually test -e "$(host_path b1 /spawn/lifeboat.exit)"
+on b1 rm -r /var/lib/lifeboat/operations
 start_daemon b1
 eventually has_no_test_copies b1
 await_cluster

@@ -63,10 +63,21 @@ random_step() { # LABEL
 
 answers() { says "$1" status .carrier_up; }
 power_on() {
+    local host
+    # The operator has confirmed that the host stays off until each recovery has ended.
+    for host in "${HOSTS[@]}"; do ! has_power "$host" || cancel_recoveries "$host"; done
     # Sockets that could not close during a partition keep the host's former network interface alive.
     nsenter --target "$(<"$LIFEBOAT_LAB_DIR/wan-pid")" --net ip link delete "h-$1" 2>/dev/null || true
     boot_host "$1"
     eventually answers "$1"
+    cancel_recoveries "$1"
+}
+
+cancel_recoveries() { # HOST
+    local id active=".operations[] | select(.host == \"$1\" and .kind == \"recover\" and .state == \"active\") | .id"
+    for id in $(lifeboat_at "$1" status --json | jq -r "$active" || true); do
+        lifeboat_at "$1" cancel "$id" >/dev/null || true
+    done
 }
 
 can_power_cut() { has_power "$1" && has_power "$2"; }

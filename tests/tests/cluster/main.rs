@@ -30,6 +30,7 @@ mod paused_and_shut_off;
 mod policy;
 mod port_taken;
 mod previous_release;
+mod questions;
 mod refuses_to_start;
 mod services;
 mod standby;

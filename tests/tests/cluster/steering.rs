@@ -64,19 +64,14 @@ fn a_restore_that_ends_without_a_planned_vm_fails() {
         let report = world.done("a1", &id, Duration::from_secs(60)).await?;
         let vm = |id: &str, name| json!({ "id": id, "name": name, "from": "a1", "to": "b1" });
         let vms = [vm(&report.arrived[0].id, "vm-1"), vm("2", "vm-2")];
-        for (is_still_due, code, says) in
-            [(true, 1, "ended without vm-2 (on a1):"), (false, 0, "started")]
-        {
-            let mut plan = json!({ "of": "1", "id": id, "vms": vms, "cancels": [], "missing": [] });
-            let (report, status) = (json!(report), json!(world.status("a1").await?));
+        let passed_over = "the restore ended without vm-2 (on a1): [evacuation-incomplete]";
+        for (failure, code, says) in [(Some(passed_over), 1, passed_over), (None, 0, "started")] {
+            let plan = json!({ "of": "1", "id": id, "vms": vms, "cancels": [], "missing": [] });
+            let (mut report, status) = (json!(report), json!(world.status("a1").await?));
+            report["restore"] = json!({ "not_returned": [], "missing": [], "failure": failure });
             let mock = Mock::new(move |request| match request["op"].as_str() {
                 Some("restore_all") => plan.clone(),
-                Some("report") => {
-                    if !is_still_due {
-                        plan["vms"] = json!([]);
-                    }
-                    report.clone()
-                }
+                Some("report") => report.clone(),
                 Some("status") => status.clone(),
                 // As a daemon of an earlier release answers.
                 Some("stale_definitions") => json!("invalid request: unknown variant"),
@@ -84,6 +79,25 @@ fn a_restore_that_ends_without_a_planned_vm_fails() {
             });
             check(&mock.run("restore --yes"), code, &[says]);
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn the_daemon_fails_a_detached_restore_that_has_passed_over_a_vm() {
+    run(Sketch { vms: vec![8], sources: 1, destinations: 2, ..Sketch::default() }, async |world| {
+        lifeboat(world, "b1", "evacuate --from a --to b --yes", 0)?;
+        let host = hosts(world).await?.remove(0);
+        // The restore waits for a1, and meanwhile the VM moves to a host that it does not cover.
+        world.cluster_mut().kill_host("a1")?;
+        shows(world, &host, "status", "a1 is unreachable").await?;
+        let started = lifeboat(world, &host, "restore --yes --detach --json", 0)?;
+        let started: serde_json::Value = serde_json::from_str(started.lines().nth(1).unwrap())?;
+        let id = started["started"]["id"].as_str().unwrap();
+        lifeboat(world, &host, &format!("evacuate --from {host} --to b --vm vm-1 --yes"), 0)?;
+        shows(world, &host, "status", "the restore ended without vm-1").await?;
+        let followed = lifeboat(world, &host, &format!("report --follow {id}"), 1)?;
+        ensure!(followed.contains("the restore ended without vm-1"), "{followed}");
         Ok(())
     });
 }

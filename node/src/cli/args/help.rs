@@ -157,11 +157,15 @@ pub(super) const CANCEL_EXAMPLES: &str = "\
 Examples:
   lifeboat cancel
   lifeboat cancel 68f3a2c100000007 --abort
+  lifeboat cancel op-5c1e09b7
   lifeboat cancel --declare-dead a3
 
 No new migration starts. Those in progress finish, unless --abort rolls them back; a VM that is already \
 switching over still arrives. Without an ID, all active evacuations are cancelled, and --abort also \
 covers cancelled ones that still have migrations in progress.
+
+A recovery, a replacement or a test is an operation, and is cancelled only by its ID, on the host that started it. \
+It ends after the step in progress. The command waits for that, and shows the state in which each VM is left.
 
 Use --declare-dead only when a host became unreachable during a switchover. The VM is then in doubt and \
 shown as `unknown`; `lifeboat status` says where to run the command.
@@ -169,13 +173,13 @@ shown as `unknown`; `lifeboat status` says where to run the command.
 runs twice and may corrupt its disks. A copy with shared disks is not resumed: destroy it first.
   DESTINATION dead: run it on the source. The destination's copy is then never resumed, even if that \
 host returns, so you can boot the VM from its disks on another host.
-If the whole site is unreachable, the link is probably down; --whole-site overrides this check.
+If the whole site is unreachable, the link is probably down. The question says so; with --yes, add --whole-site.
 
 Exit status:
   0  done
   1  refused by the daemon, or no daemon answers, or not confirmed
-  2  invalid arguments, a host or an evacuation that does not exist, an invalid configuration, or no terminal
-     to confirm at and no --yes";
+  2  invalid arguments, a host, evacuation or operation that does not exist, an invalid configuration, or no
+     terminal to confirm at and no --yes";
 
 pub(super) const EVENTS_EXAMPLES: &str = "\
 Examples:
@@ -197,11 +201,13 @@ Examples:
   lifeboat report --follow
   lifeboat report 68f3a2c100000007 --json
   lifeboat report --html evacuation.html
+  lifeboat report --follow op-5c1e09b7
 
 Exit status:
   0  success; with --follow: every VM has arrived, or Ctrl-C was pressed
-  1  none was started yet, no daemon answers, or FILE cannot be written; with --follow: as for evacuate
-  2  invalid arguments, an evacuation that does not exist, or an invalid configuration";
+  1  none was started yet, no daemon answers, or FILE cannot be written; with --follow: as for evacuate,
+     restore or recover
+  2  invalid arguments, an evacuation or operation that does not exist, or an invalid configuration";
 
 pub(super) const WEB_EXAMPLES: &str = "\
 Examples:

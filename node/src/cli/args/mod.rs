@@ -46,7 +46,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Show problems, hosts, links and evacuations.
+    /// Show problems, hosts, links, evacuations and recoveries.
     #[command(after_long_help = help::STATUS_EXAMPLES)]
     Status(StatusArgs),
     /// List the virtual machines of all hosts.
@@ -58,13 +58,13 @@ pub enum Command {
     /// Start an evacuation and follow its progress.
     #[command(after_long_help = help::EVACUATE_EXAMPLES)]
     Evacuate(EvacuateArgs),
-    /// Cancel evacuations, or declare a host dead.
+    /// Cancel evacuations or a recovery, or declare a host dead.
     #[command(after_long_help = help::CANCEL_EXAMPLES)]
     Cancel(CancelArgs),
     /// Print this host's event log.
     #[command(after_long_help = help::EVENTS_EXAMPLES)]
     Events(EventsArgs),
-    /// Show an evacuation's results and timings.
+    /// Show the results and timings of an evacuation or a recovery.
     #[command(after_long_help = help::REPORT_EXAMPLES)]
     Report(ReportArgs),
     /// Serve a read-only dashboard.
@@ -155,7 +155,7 @@ pub struct ClientArgs {
 /// `lifeboat status`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct StatusArgs {
-    /// Include ended evacuations older than an hour, as --json always does.
+    /// Include ended evacuations and operations older than an hour, as --json always does.
     #[arg(long)]
     pub all: bool,
     /// The daemon.
@@ -333,7 +333,7 @@ pub struct EvacuateArgs {
 /// `lifeboat cancel`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct CancelArgs {
-    /// Evacuation id from `lifeboat status` [default: all active evacuations].
+    /// Evacuation or operation id from `lifeboat status` [default: all active evacuations].
     #[arg(value_name = "ID")]
     pub id: Option<String>,
     /// Also abort migrations in progress; those VMs stay at the source.
@@ -374,7 +374,7 @@ const EVENT_KINDS: [&str; 8] =
 /// `lifeboat report`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ReportArgs {
-    /// Evacuation id from `lifeboat status` [default: the latest].
+    /// Evacuation or operation id from `lifeboat status` [default: the latest evacuation].
     pub id: Option<String>,
     /// Follow it to its end, as `lifeboat evacuate` does.
     #[arg(long, short)]

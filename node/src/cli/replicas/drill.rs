@@ -2,9 +2,10 @@
 
 use std::{fs, path::Path, time::SystemTime};
 
-use lifeboat_protocol::problem;
-
-use super::points::{incomplete, request};
+use super::{
+    operation,
+    points::{incomplete, request},
+};
 use crate::{
     api::points::{PointRequest, Test, TestInfo, TestOutcome, Tests},
     cli::{
@@ -12,6 +13,7 @@ use crate::{
         failure::Failure,
         output::{print, print_json, remark},
     },
+    legible,
     render::{
         problems::with_codes,
         replicas::span,
@@ -27,47 +29,55 @@ pub(super) async fn run(
     daemon: &Daemon,
     test: Test,
     html: Option<&Path>,
+    detach: bool,
     json: bool,
 ) -> Result<(), Failure> {
-    let unwritable =
-        |error| format!("cannot write the report: {error}; give --html a writable file");
     // An earlier report must not stand for a test that did not finish.
-    let unfinished = page("The test has not finished.", &[], &[]);
-    html.map(|file| fs::write(file, unfinished))
-        .transpose()
-        .map_err(|error| Failure::Usage(unwritable(error)))?;
+    html.map(|file| write_page(file, None)).transpose().map_err(Failure::Usage)?;
     remark("Booting test copies on isolated networks, and waiting for their checks.");
     let all: Tests = request(daemon, &PointRequest::Test(test)).await?;
-    let count = |outcome| all.vms.iter().filter(|vm| vm.outcome == outcome).count();
-    let (passed, failed, notes) =
-        (count(TestOutcome::Passed), count(TestOutcome::Failed), notes(&all));
-    let verdict = format!("{passed} of {} passed.", vms(passed + failed));
+    match &all.operation {
+        Some(id) if detach => operation::detach(id, &all, json),
+        Some(id) => {
+            remark(&legible::name(&format!("This is operation {id}.")));
+            operation::to_the_end(daemon, id, html, json).await
+        }
+        // An earlier daemon answers with the results.
+        None => {
+            show(&all, html, json)?;
+            all.failure().map(Failure::NotDone).map_or(Ok(()), Err)
+        }
+    }
+}
+
+pub(super) fn show(all: &Tests, html: Option<&Path>, json: bool) -> Result<(), Failure> {
     if json {
-        print_json(&with_codes(&all))?;
+        print_json(&with_codes(all))?;
     } else if !all.vms.is_empty() {
-        let mut made = table(&TITLES);
-        all.vms.iter().for_each(|vm| made.add_row(row(cells(vm))));
-        print(&format!(
-            "{}\n\n{}",
-            text(made),
-            [&notes[..], std::slice::from_ref(&verdict)].concat().join("\n")
-        ))?;
+        print(&render(all))?;
     }
-    html.map(|file| fs::write(file, page(&verdict, &all.vms, &notes)))
-        .transpose()
-        .map_err(|error| Failure::NotDone(unwritable(error)))?;
-    match (passed, failed) {
-        (0, 0) => Err(Failure::NotDone(problem!(
-            TestFailed,
-            "there is no replica to test; see `lifeboat replicas`"
-        ))),
-        (_, 0) => Ok(()),
-        _ => Err(Failure::NotDone(problem!(
-            TestFailed,
-            "{} failed the test; fix the causes shown, and repeat it",
-            vms(failed)
-        ))),
-    }
+    html.map_or(Ok(()), |file| write_page(file, Some(all))).map_err(Failure::NotDone)
+}
+
+pub(super) fn render(all: &Tests) -> String {
+    let mut made = table(&TITLES);
+    all.vms.iter().for_each(|vm| made.add_row(row(cells(vm))));
+    format!("{}\n\n{}", text(made), [notes(all), vec![summary(all)]].concat().join("\n"))
+}
+
+fn summary(all: &Tests) -> String {
+    let passed = all.count(TestOutcome::Passed);
+    format!("{passed} of {} passed.", vms(passed + all.count(TestOutcome::Failed)))
+}
+
+/// `all`: `None` until the test has ended.
+pub(super) fn write_page(file: &Path, all: Option<&Tests>) -> Result<(), String> {
+    let page = match all {
+        Some(all) => page(&summary(all), &all.vms, &notes(all)),
+        None => page("The test has not finished.", &[], &[]),
+    };
+    fs::write(file, page)
+        .map_err(|error| format!("cannot write the report: {error}; give --html a writable file"))
 }
 
 pub(super) async fn clean(daemon: &Daemon, vms: Vec<String>, json: bool) -> Result<(), Failure> {

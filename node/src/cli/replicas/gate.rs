@@ -1,4 +1,4 @@
-//! The commands of the start gate: libvirt's hook, and `lifeboat unfence`.
+//! The start gate's command: libvirt's hook.
 //!
 //! Invariant: the hook needs neither the daemon, which may not run yet, nor libvirt, which waits for it.
 
@@ -8,60 +8,17 @@ use std::{
 };
 
 use clap::Args;
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::problem;
 
-use super::{fail_with, is_unknown_op, probe, reworded};
+use super::probe;
 use crate::{
-    api::owners::{Fence, OwnerRequest, Owners, Unfenced},
-    cli::{
-        args::{ClientArgs, values::name},
-        connect::Daemon,
-        failure::Failure,
-        output::{confirm, print, print_json, remark},
-    },
+    api::owners::Fence,
+    cli::{args::ClientArgs, failure::Failure},
     config::{Config, DEFAULT_PATH},
-    control::ClientError,
     gate::{Domain, Gate},
     legible,
     render::replicas::Trouble,
 };
-
-const UNFENCE_HELP: &str = "\
-Examples:
-  lifeboat unfence web
-  lifeboat unfence web db --yes
-
-After a boot, a VM is held until every host that could have taken it has answered. A VM that was taken is fenced. \
-This makes this host the owner of such a VM, so that it can start. It is refused while a reachable host owns or runs \
-the VM. Make sure first that no unreachable host does; otherwise the VM has two owners, and needs `lifeboat resolve`.
-
-Run it on the VM's host. The daemon then repeats a start that was held. Otherwise use `virsh start`.
-
-If no daemon answers, run it as root. It then releases the VM until the next boot, without asking any host, and \
-implies --not-held.
-
-Exit status:
-  0  every VM is released
-  1  a VM is neither held nor fenced, it cannot be released, or the prompt was declined
-  2  invalid arguments, or no terminal and no --yes; nothing was changed";
-
-/// Let a held or fenced VM start on this host.
-#[derive(Debug, Args)]
-#[command(after_long_help = UNFENCE_HELP)]
-pub(in crate::cli) struct UnfenceArgs {
-    /// VMs, by name.
-    #[arg(value_name = "VM", required = true, value_parser = name)]
-    vms: Vec<String>,
-    /// Confirm that nothing will start the VM on an unreachable host that does not know of this copy.
-    #[arg(long)]
-    not_held: bool,
-    /// Do not ask for confirmation.
-    #[arg(long, short)]
-    yes: bool,
-    /// Print JSON: the released VMs, and why others were not released.
-    #[arg(long)]
-    pub(super) json: bool,
-}
 
 /// Refuse the start of a held or fenced VM. libvirt calls this as a qemu hook.
 #[derive(Debug, Args)]
@@ -74,7 +31,7 @@ pub(in crate::cli) struct HookArgs {
 }
 
 /// This host's gate. An error elsewhere in the configuration must not open it.
-fn open(config: Option<&Path>) -> Gate {
+pub(super) fn open(config: Option<&Path>) -> Gate {
     let [state_dir, run_dir] =
         Config::salvage_directories(config.unwrap_or(Path::new(DEFAULT_PATH)));
     Gate::new(&state_dir, &run_dir)
@@ -138,61 +95,4 @@ pub(in crate::cli) fn fence_trouble(vm: &str, fence: &Fence) -> Trouble {
         what: legible::name(&what),
         fix: legible::name(&fix),
     }
-}
-
-pub(super) async fn unfence(args: &UnfenceArgs, config: Option<&Path>) -> Result<(), Failure> {
-    remark(
-        "warning: if another host has recovered a released VM, the VM runs twice and can corrupt \
-         its data",
-    );
-    if !args.yes {
-        confirm(&format!("Let {} start on this host?", legible::name(&args.vms.join(", "))))?;
-    }
-    let gate = open(config);
-    let refused = gate.refused();
-    let (done, extent) = match deciding_daemon(config).await {
-        Some(daemon) => {
-            let request = OwnerRequest::Unfence { vms: args.vms.clone(), not_held: args.not_held };
-            let done = daemon.call(&request, OwnerRequest::WITHIN).await.map_err(reworded)?;
-            (done, "and owned by this host")
-        }
-        None => (release(&gate, &args.vms), "until the next boot"),
-    };
-    if args.json {
-        print_json(&done)?;
-    } else {
-        for vm in &done.released {
-            let next = match refused.contains_key(vm) {
-                true => "The daemon starts it; if that is not running, use `virsh start`",
-                false => "Start it with `virsh start`",
-            };
-            print(&format!("{} is released {extent}. {next}.", legible::name(vm)))?;
-        }
-    }
-    fail_with(&done.failures, Code::CommandFailed)
-}
-
-/// This host's daemon, if it answers and keeps ownership records.
-async fn deciding_daemon(config: Option<&Path>) -> Option<Daemon> {
-    let daemon = Daemon::find(&ClientArgs { socket: None, json: false }, config).ok()?;
-    match daemon.ask::<Owners>(&OwnerRequest::Owners {}).await {
-        Ok(_) | Err(Failure::Client(ClientError::Garbled(_))) => Some(daemon),
-        Err(Failure::Client(ClientError::Refused(why))) if !is_unknown_op(&why) => Some(daemon),
-        Err(_) => None,
-    }
-}
-
-fn release(gate: &Gate, vms: &[String]) -> Unfenced {
-    let (mut released, mut failures) = (Vec::new(), Vec::new());
-    for vm in vms {
-        match gate.release(vm) {
-            Ok(true) => released.push(vm.clone()),
-            Ok(false) => failures.push(format!(
-                "{vm} is neither held nor fenced on this host; check its name in `virsh list --all`"
-            )),
-            Err(error) => failures
-                .push(format!("cannot release {vm}: {error}; run this as root, and check run_dir")),
-        }
-    }
-    Unfenced { released, failures }
 }

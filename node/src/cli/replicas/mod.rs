@@ -4,12 +4,14 @@ mod drill;
 mod export;
 pub(super) mod gate;
 mod list;
+pub(super) mod operation;
 pub(super) mod overview;
 pub(super) mod owners;
 pub(super) mod points;
 mod probe;
 mod protect;
 mod recover;
+mod unfence;
 mod unprotect;
 mod wait;
 
@@ -41,7 +43,7 @@ pub(super) enum StandbyCommand {
     Export(export::ExportArgs),
     Owners(owners::OwnersArgs),
     Resolve(owners::ResolveArgs),
-    Unfence(gate::UnfenceArgs),
+    Unfence(unfence::UnfenceArgs),
     LibvirtHook(gate::HookArgs),
 }
 
@@ -72,7 +74,7 @@ impl StandbyCommand {
             Self::Export(args) => export::run(&args, config).await,
             Self::Owners(args) => owners::list(&daemon(&args.client)?, &args).await,
             Self::Resolve(args) => owners::resolve(&daemon(&args.client)?, &args).await,
-            Self::Unfence(args) => gate::unfence(&args, config).await,
+            Self::Unfence(args) => unfence::run(&args, config).await,
             Self::LibvirtHook(args) => gate::hook(&args, config).await,
         }
     }

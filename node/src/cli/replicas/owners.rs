@@ -4,15 +4,17 @@ use clap::Args;
 use comfy_table::Cell;
 use lifeboat_protocol::problem;
 
-use super::{gate::fence_trouble, reworded};
+use super::{gate::fence_trouble, is_unknown_op, reworded};
 use crate::{
-    api::owners::{Fence, OwnerInfo, OwnerRequest, Owners, Resolved},
+    api::owners::{Fence, OwnerInfo, OwnerRequest, Owners, Resolved, Resolving},
     cli::{
         args::{ClientArgs, values::name},
         connect::Daemon,
         failure::Failure,
-        output::{confirm, print, print_json},
+        output::{can_ask, no_terminal, print, print_json},
+        question::Question,
     },
+    control::ClientError,
     legible,
     render::{
         replicas::Trouble,
@@ -134,7 +136,18 @@ pub(super) async fn resolve(daemon: &Daemon, args: &ResolveArgs) -> Result<(), F
     let (vm, keep) = (args.vm.clone(), args.keep.clone());
     if !args.yes {
         let all: Owners = daemon.ask(&OwnerRequest::Owners {}).await.map_err(reworded)?;
-        confirm(&question(&all, &vm, &keep)?)?;
+        let request = question(&all, &vm, &keep)?;
+        can_ask().then_some(()).ok_or_else(no_terminal)?;
+        let check = OwnerRequest::CheckResolve { vm: vm.clone(), keep: keep.clone() };
+        let Resolving { silent } = match daemon.ask(&check).await {
+            Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => {
+                Resolving::default()
+            }
+            checked => checked.map_err(reworded)?,
+        };
+        let later =
+            (!silent.is_empty()).then(|| format!("{vm} may run on there until the link is back."));
+        Question { silent, facts: Vec::from_iter(later), claims: Vec::new() }.ask(&request)?;
     }
     let request = OwnerRequest::Resolve { vm, keep };
     let done: Resolved = daemon.call(&request, OwnerRequest::WITHIN).await.map_err(reworded)?;

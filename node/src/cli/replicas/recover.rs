@@ -2,21 +2,25 @@
 //!
 //! Invariant: only VMs that were shown as planned are recovered, and only after the operator's confirmation.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
 use comfy_table::Cell;
 use lifeboat_protocol::problem;
 
-use super::{drill, points::parse_at, request};
+use super::{drill, operation, points::parse_at, request};
 use crate::{
-    api::points::Test,
-    api::replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome, ReplicaRequest},
+    api::{
+        operations::Launch,
+        points::Test,
+        replicas::{Needs, Recover, Recoveries, RecoveryInfo, RecoveryOutcome, ReplicaRequest},
+    },
     cli::{
         args::{ClientArgs, values::name},
         connect::Daemon,
         failure::Failure,
-        output::{self, can_ask, print, print_json, prompt, remark},
+        output::{can_ask, no_terminal, print, print_json, remark},
+        question::{Question, list},
     },
     legible,
     render::{
@@ -35,13 +39,15 @@ Examples:
   lifeboat recover --from a --without c
   lifeboat recover --test --html drill.html
   lifeboat recover db --replace --at 2h
+  lifeboat recover --resume op-5c1e09b7
 
 Boots the VMs by priority and boot order, from shared storage or from their replicas. Writes after a replica's recovery \
 point are lost; DATA AGE shows its age. A VM that a reachable host has is never recovered. \
 --from also takes removed and reinstalled hosts. Repeat the command to boot a recovered VM whose boot failed.
 
 An unreachable host may still run its VMs, and a VM that runs twice can corrupt its data. So power the lost hosts \
-off first, and keep them off until this command ends. Confirm that by typing `off`, or with --source-is-off.
+off first, and keep them off until the operation has ended. On a terminal, the command lists all that you must \
+confirm, and asks once. Otherwise, confirm with --source-is-off, and if need be with the next two flags.
 
 Every other member must be reachable, because it could recover the same VMs. Name one that is not with --without, \
 after making sure that the VMs do not run there, and that nobody recovers or unfences them there.
@@ -54,9 +60,13 @@ cannot, and add --not-held.
 --test boots throw-away copies on isolated networks, runs their checks, and removes them. It changes no VM, \
 so it needs no confirmation.
 
+The daemon stores each of these as an operation, and continues it after a restart or a power cut. Ctrl-C does not stop \
+it. `lifeboat status` shows its ID, `lifeboat report --follow ID` follows it, and `lifeboat cancel ID` ends it.
+
 Exit status:
-  0  no VM is blocked or has failed
-  1  a VM is blocked, has failed or did not pass its check, no VM of these hosts is known, not confirmed, or no daemon answers
+  0  no VM is blocked or has failed; with --detach, none is blocked
+  1  a VM is blocked, has failed or did not pass its check, no VM of these hosts is known, not confirmed, or no daemon answers;
+     the operation was cancelled; or it continues, but is stalled or Ctrl-C was pressed
   2  invalid arguments or configuration, or no terminal and no --source-is-off; nothing was changed";
 
 /// Start the VMs of lost hosts from replicas or shared storage, or test that.
@@ -67,7 +77,7 @@ pub(in crate::cli) struct RecoverArgs {
     #[arg(value_name = "VM", value_parser = name)]
     vms: Vec<String>,
     /// The lost site or host. May be repeated.
-    #[arg(long, required_unless_present_any = ["test", "replace"], value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
+    #[arg(long, required_unless_present_any = ["test", "replace", "resume"], value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
     from: Vec<String>,
     /// A site or host that may start VMs. May be repeated [default: all reachable hosts].
     #[arg(long, value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
@@ -85,8 +95,8 @@ pub(in crate::cli) struct RecoverArgs {
     #[arg(long)]
     dry_run: bool,
     /// Use each VM's newest recovery point that is no later than this UTC time or age, such as 90m.
-    #[arg(long, value_name = "TIME", value_parser = parse_at)]
-    at: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = At::parse)]
+    at: Option<At>,
     /// Power off and undefine the named VMs on their reachable hosts first. Their disks are kept.
     #[arg(long, requires = "vms", conflicts_with_all = ["from", "source_is_off"])]
     replace: bool,
@@ -105,12 +115,37 @@ pub(in crate::cli) struct RecoverArgs {
     /// With --test: also write the report as a page.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
+    /// Start and do not follow.
+    #[arg(long, conflicts_with_all = ["dry_run", "clean", "html"])]
+    detach: bool,
+    /// Follow this operation again, and give it the operator's key if it waits for that.
+    #[arg(long, value_name = "ID", value_parser = name, conflicts_with_all = [
+        "vms", "from", "to", "source_is_off", "without", "not_held", "dry_run", "at", "replace", "yes", "test", "keep",
+        "clean", "html", "detach",
+    ])]
+    resume: Option<String>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }
 
+/// The value of `--at`.
+#[derive(Debug, Clone)]
+struct At {
+    text: String,
+    unix_ms: u64,
+}
+
+impl At {
+    fn parse(text: &str) -> Result<Self, String> {
+        Ok(Self { text: text.trim().to_owned(), unix_ms: parse_at(text)? })
+    }
+}
+
 pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
     match args {
+        RecoverArgs { resume: Some(id), .. } => {
+            operation::to_the_end(daemon, id, None, args.client.json).await
+        }
         RecoverArgs { yes: true, replace: false, .. } => Err(Failure::Usage(
             "--yes goes with --replace; confirm the loss of a host with --source-is-off".into(),
         )),
@@ -122,10 +157,11 @@ pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failu
                 vms: vms.clone(),
                 from: from.clone(),
                 to: to.clone(),
-                at_ms: *at,
+                at_ms: at.as_ref().map(|it| it.unix_ms),
                 keep: *keep,
+                launch: Some(args.launch()),
             };
-            drill::run(daemon, test, args.html.as_deref(), args.client.json).await
+            drill::run(daemon, test, args.html.as_deref(), args.detach, args.client.json).await
         }
         RecoverArgs { keep: false, clean: false, html: None, .. } => recover(daemon, args).await,
         _ => Err(Failure::Usage(
@@ -135,87 +171,153 @@ pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failu
 }
 
 async fn recover(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
-    let mut all: Recoveries = request(daemon, &args.request(args.vms.clone(), false)).await?;
-    let planned: Vec<String> =
-        with(&all, RecoveryOutcome::Planned).map(|vm| vm.id.clone()).collect();
+    let (json, is_confirmed) = (args.client.json, args.source_is_off || args.yes);
+    let asks = !args.dry_run && !is_confirmed && can_ask();
+    let mut all = ask(daemon, Recover { for_question: asks, ..args.request() }).await?;
+    if let Some(id) = &all.operation {
+        remark(&legible::name(&format!("This command is under way already, as operation {id}.")));
+        return args.follow(daemon, id, &all).await;
+    }
+    let needs = all.needs.take().unwrap_or_default();
+    let (planned, left_out): (Vec<_>, Vec<_>) =
+        all.vms.iter().cloned().partition(|vm| vm.outcome == RecoveryOutcome::Planned);
     // A request without VMs would stand for all of them.
     let acts = !args.dry_run && !planned.is_empty();
-    match args.client.json {
+    match json {
         false if !all.vms.is_empty() => print(&render(&all))?,
-        true if acts && !args.source_is_off && can_ask() => remark(&render(&all)),
+        true if acts && asks => remark(&render(&all)),
         _ => {}
     }
-    let confirmed =
-        if acts && !args.source_is_off { confirm(&all.lost_hosts, args) } else { Ok(()) };
+    let confirmed = if acts && !is_confirmed { confirm(&all, &needs, args) } else { Ok(()) };
     if acts && confirmed.is_ok() {
+        let mut request = args.request();
+        (request.vms, request.source_is_off) =
+            (planned.iter().map(|vm| vm.id.clone()).collect(), true);
+        request.without.extend(needs.without);
+        request.not_held_vms = needs.not_held.into_keys().collect();
+        request.launch = Some(Launch { left_out, ..args.launch() });
         remark(&format!("\nRecovering {}.", vms(planned.len())));
-        merge(&mut all, &request(daemon, &args.request(planned, true)).await?);
-        if !args.client.json {
+        let answer = ask(daemon, request).await?;
+        if let Some(id) = &answer.operation {
+            remark(&legible::name(&format!("This is operation {id}.")));
+            all.operation = Some(id.clone());
+            for now in &answer.vms {
+                all.vms.iter_mut().filter(|vm| vm.id == now.id).for_each(|vm| vm.clone_from(now));
+            }
+            return args.follow(daemon, id, &all).await;
+        }
+        // No VM can be recovered any more, or an earlier daemon has answered with the results.
+        merge(&mut all, &answer);
+        if !json {
             print(&format!("\n{}", render(&all)))?;
         }
     }
-    if args.client.json {
+    if json {
         print_json(&with_codes(&all))?;
     }
     confirmed.and_then(|()| verdict(&all, &args.from))
 }
 
+async fn ask(daemon: &Daemon, recover: Recover) -> Result<Recoveries, Failure> {
+    match recover.at_ms.is_some() || recover.replace {
+        true => request(daemon, &ReplicaRequest::RecoverPoint(recover)).await,
+        false => request(daemon, &ReplicaRequest::Recover(recover)).await,
+    }
+}
+
 impl RecoverArgs {
-    fn request(&self, vms: Vec<String>, source_is_off: bool) -> ReplicaRequest {
-        let (from, to) = (self.from.clone(), self.to.clone());
-        let (without, not_held) = (self.without.clone(), self.not_held);
-        let request = if self.at.is_some() || self.replace {
-            ReplicaRequest::RecoverPoint
-        } else {
-            ReplicaRequest::Recover
-        };
-        request(Recover {
-            from,
-            to,
-            vms,
-            source_is_off,
-            without,
-            not_held,
-            at_ms: self.at,
+    /// The request for the plan.
+    fn request(&self) -> Recover {
+        Recover {
+            from: self.from.clone(),
+            to: self.to.clone(),
+            vms: self.vms.clone(),
+            without: self.without.clone(),
+            not_held: self.not_held,
+            at_ms: self.at.as_ref().map(|it| it.unix_ms),
             replace: self.replace,
-        })
+            launch: (!self.dry_run).then(|| self.launch()),
+            ..Recover::default()
+        }
     }
-}
 
-fn with(all: &Recoveries, outcome: RecoveryOutcome) -> impl Iterator<Item = &RecoveryInfo> {
-    all.vms.iter().filter(move |vm| vm.outcome == outcome)
-}
-
-fn confirm(lost_hosts: &[String], args: &RecoverArgs) -> Result<(), Failure> {
-    let hosts = legible::name(&lost_hosts.join(", "));
-    if args.replace {
-        let question = format!(
-            "\nThis powers off and undefines the VMs on {hosts}. Their later writes stay only on the disks that are kept there. Replace them?"
+    /// Its command has every argument that changes what is done.
+    fn launch(&self) -> Launch {
+        let mut words = [vec!["recover".to_owned()], self.vms.clone()].concat();
+        let flags = [
+            ("test", self.test),
+            ("keep", self.keep),
+            ("replace", self.replace),
+            ("not-held", self.not_held),
+        ];
+        words.extend(
+            flags.iter().filter(|(_, is_given)| *is_given).map(|(flag, _)| format!("--{flag}")),
         );
-        return if args.yes { Ok(()) } else { output::confirm(&question) };
+        let at = Vec::from_iter(self.at.iter().map(|it| it.text.clone()));
+        let lists =
+            [("from", &self.from), ("to", &self.to), ("without", &self.without), ("at", &at)];
+        let given = lists.iter().filter(|(_, values)| !values.is_empty());
+        words.extend(given.map(|(flag, values)| format!("--{flag} {}", values.join(","))));
+        Launch { command: words.join(" "), left_out: Vec::new() }
     }
-    if !can_ask() {
-        return Err(Failure::Usage(format!(
+
+    async fn follow(&self, daemon: &Daemon, id: &str, plan: &Recoveries) -> Result<(), Failure> {
+        if !self.detach {
+            return operation::to_the_end(daemon, id, None, self.client.json).await;
+        }
+        operation::detach(id, plan, self.client.json)?;
+        if plan.vms.is_empty() { Ok(()) } else { verdict(plan, &self.from) }
+    }
+}
+
+fn confirm(plan: &Recoveries, needs: &Needs, args: &RecoverArgs) -> Result<(), Failure> {
+    let hosts = legible::name(&plan.lost_hosts.join(", "));
+    match (can_ask(), args.replace) {
+        (true, true) => question(plan, needs, args).ask("Replace them?"),
+        (true, false) => question(plan, needs, args).ask_for("off"),
+        (false, true) => Err(no_terminal()),
+        (false, false) => Err(Failure::Usage(format!(
             "no terminal to confirm on, so nothing was changed; make sure that these hosts are \
              powered off and stay off: {hosts}; then add --source-is-off"
-        )));
+        ))),
     }
-    let mut more = String::new();
-    if !args.without.is_empty() {
-        let without = legible::name(&args.without.join(", "));
-        more = format!("The VMs must not run, be recovered or be unfenced on: {without}\n");
+}
+
+fn question(plan: &Recoveries, needs: &Needs, args: &RecoverArgs) -> Question {
+    let (hosts, mut claims) = (list(&plan.lost_hosts), Vec::new());
+    let fact = if args.replace {
+        format!(
+            "This powers off and undefines the VMs on {hosts}. Their later writes stay only on the disks that are kept there."
+        )
+    } else {
+        claims.push(format!(
+            "These hosts are powered off, and stay off until the operation has ended: {hosts}"
+        ));
+        "An unreachable host may still run its VMs. They would then run twice, and can corrupt their data.".to_owned()
+    };
+    let without = list(args.without.iter().chain(&needs.without));
+    if !without.is_empty() {
+        claims.push(format!(
+            "The VMs do not run, and will not be recovered or be unfenced on: {without}"
+        ));
     }
     if args.not_held {
-        more.push_str("The lost hosts may not hold the VMs after a boot. You must keep them from starting there.\n");
+        claims.push(
+            "Nothing will start them on the lost hosts, which may not hold the VMs after a boot"
+                .to_owned(),
+        );
     }
-    let answer = prompt(&format!(
-        "\nAn unreachable host may still run its VMs. They would then run twice, and can corrupt \
-         their data.\nThese hosts must be powered off and stay off: {hosts}\n{more}Type `off` to confirm:"
-    ))?;
-    match answer.as_str() {
-        "off" => Ok(()),
-        _ => Err(Failure::NotDone(problem!(NotConfirmed, "not confirmed; nothing was changed"))),
+    let mut not_held = BTreeMap::<&String, Vec<&String>>::new();
+    for vm in &plan.vms {
+        needs.not_held.get(&vm.id).inspect(|host| not_held.entry(host).or_default().push(&vm.name));
     }
+    claims.extend(not_held.into_iter().map(|(host, vms)| {
+        format!(
+            "Nothing will start these VMs on {host}, which would not hold them after a boot: {}",
+            list(vms)
+        )
+    }));
+    Question { silent: needs.silent.iter().cloned().collect(), facts: vec![fact], claims }
 }
 
 /// Replaces each planned VM by its result.
@@ -235,32 +337,12 @@ fn merge(plan: &mut Recoveries, results: &Recoveries) {
     }
 }
 
+/// For a plan, and for the results of an earlier daemon. A daemon judges its operations itself.
 fn verdict(all: &Recoveries, from: &[String]) -> Result<(), Failure> {
-    let left =
-        with(all, RecoveryOutcome::Blocked).chain(with(all, RecoveryOutcome::Failed)).count();
-    match (all.vms.len(), left) {
-        (0, _) => Err(Failure::NotDone(problem!(
-            RecoveryFailed,
-            "no reachable host knows a VM of {}, so nothing can be recovered; check the name, and \
-             that `lifeboat status` shows the other site's hosts as alive",
-            legible::name(&from.join(", "))
-        ))),
-        (_, 0) if all.vms.iter().flat_map(|vm| &vm.service).any(|it| it.failure.is_some()) => {
-            Err(Failure::NotDone(problem!(
-                ServiceNotReady,
-                "the VMs are recovered, but not every service has answered; check their consoles and networks"
-            )))
-        }
-        (_, 0) => Ok(()),
-        (total, _) => Err(Failure::NotDone(problem!(
-            RecoveryFailed,
-            "{left} of {} blocked or failed; fix the causes shown, and repeat `lifeboat recover`",
-            vms(total)
-        ))),
-    }
+    all.failure(from).map(Failure::NotDone).map_or(Ok(()), Err)
 }
 
-fn render(all: &Recoveries) -> String {
+pub(super) fn render(all: &Recoveries) -> String {
     let mut made = table(&["vm", "from", "to", "?>priority", ">data age", "state"]);
     let mut notes = String::new();
     for vm in &all.vms {

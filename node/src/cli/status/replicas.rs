@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::{
-    api::{HostInfo, owners::Fence},
+    api::{HostInfo, operations::OperationInfo, owners::Fence},
     cli::{
         connect::Daemon,
         replicas::{gate::fence_trouble, overview::Overview},
@@ -28,18 +28,23 @@ pub(super) struct Standby {
     overview: Overview,
     /// The VMs of this host that wait for another site's answer.
     held_vms: Vec<String>,
+    pub(super) operations: Vec<OperationInfo>,
     #[serde(skip)]
     pub(super) problems: Vec<String>,
 }
 
 impl Standby {
     pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
-        let overview = Overview::take(daemon, PATIENCE).await;
+        let (overview, operations) =
+            tokio::join!(Overview::take(daemon, PATIENCE), super::operations::take(daemon));
         let mut fences = overview.fences(gate.as_ref());
         let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).to_string());
-        let problems = of_fences.chain(overview.problems()).collect();
+        let problems = super::operations::problems(&operations)
+            .chain(of_fences)
+            .chain(overview.problems())
+            .collect();
         fences.retain(|_, fence| matches!(fence, Fence::Held(_) | Fence::Removed));
-        Self { overview, held_vms: fences.into_keys().collect(), problems }
+        Self { overview, held_vms: fences.into_keys().collect(), operations, problems }
     }
 
     /// What to do about a host that does not answer.

@@ -6,19 +6,22 @@ use std::{
 };
 
 use futures::future::join_all;
-use lifeboat_hypervisor::VmId;
-use lifeboat_protocol::{boot_order, problem};
+use lifeboat_hypervisor::{VmId, guests::Service};
+use lifeboat_protocol::{boot_order, problem, time::milliseconds};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
-use super::snapshot::Snapshot;
+use super::{operations::unix_ms, snapshot::Snapshot};
 use crate::{
     api::points::ServiceInfo,
     drivers::{
-        replicas::{ANSWER_WITHIN, Request, ask, boots::Boot},
-        requests::Client,
+        replicas::{
+            ANSWER_WITHIN, Request, ask,
+            boots::{Boot, Readiness},
+        },
+        requests::{Client, RequestError},
     },
     legible,
 };
@@ -83,8 +86,45 @@ pub(super) async fn services(client: &Client, seen: &Snapshot) -> Vec<ServiceInf
         .collect()
 }
 
+/// Waits for the result of a booted guest's check. `None` if it has none.
+pub(super) async fn await_boot(
+    client: &Client,
+    host: &str,
+    vm: VmId,
+    name: &str,
+    service: &Service,
+) -> Option<ServiceInfo> {
+    let (booted_at_ms, began) = (unix_ms(), Instant::now());
+    let watched = await_service(client, host, vm, service.timeout()).await;
+    let Some(check) = service.ready.filter(|_| watched.is_none()) else { return watched };
+    // The host forgets a boot when its daemon restarts. The times then count from now.
+    let mut seen_at = began;
+    let failure = loop {
+        match ask(client, host, Request::Readiness { vm }, ANSWER_WITHIN).await {
+            Ok(Readiness::Ready) => break None,
+            Err(RequestError::Unsupported(_)) => return None,
+            Ok(Readiness::Absent) if seen_at.elapsed() >= ANSWER_WITHIN => {
+                break Some(format!("it does not run on {host}"));
+            }
+            _ if began.elapsed() >= service.timeout() => break Some("it has not answered".into()),
+            Ok(Readiness::Absent) => {}
+            _ => seen_at = Instant::now(),
+        }
+        sleep(POLL).await;
+    };
+    Some(ServiceInfo {
+        id: vm.to_string(),
+        name: name.into(),
+        host: host.into(),
+        check: check.to_string(),
+        booted_at_ms,
+        answered_after_ms: failure.is_none().then(|| milliseconds(began.elapsed())),
+        failure,
+    })
+}
+
 /// Waits until a host has the result of a guest's check. `None` if it runs none.
-pub(super) async fn await_service(
+async fn await_service(
     client: &Client,
     host: &str,
     vm: VmId,
@@ -92,14 +132,13 @@ pub(super) async fn await_service(
 ) -> Option<ServiceInfo> {
     let (deadline, mut last) = (Instant::now() + timeout + 2 * ANSWER_WITHIN, None);
     while Instant::now() < deadline {
-        let Some(now) = of_host(client, host, ANSWER_WITHIN)
-            .await
-            .into_iter()
-            .flatten()
-            .find(|it| it.id == vm.to_string())
-        else {
-            break;
+        let Some(all) = of_host(client, host, ANSWER_WITHIN).await else {
+            // Its daemon may be restarting.
+            last.as_ref()?;
+            sleep(POLL).await;
+            continue;
         };
+        let now = all.into_iter().find(|it| it.id == vm.to_string())?;
         if now.answered_after_ms.is_some() || now.failure.is_some() {
             return Some(now);
         }

@@ -1,10 +1,12 @@
 //! `recover --test`: has the replicas' hosts boot copies in the policies' order, checks them, and removes them.
 //!
-//! A host removes a copy by itself if this one stops renewing it.
+//! A host removes a copy by itself if this one stops renewing it. After a restart, a VM with a result is not tested
+//! again. Its copy boots again only if an untested VM needs it, and it is gone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    sync::Arc,
     time::Duration,
 };
 
@@ -21,32 +23,46 @@ use super::{
     Refusal,
     boot_order::{Order, POLL},
     list::{self, Reports},
+    operations::{
+        Operation, Operations,
+        record::{self, Inputs, Stage, Trial, Work},
+    },
     points::{self, ask},
-    snapshot::Snapshot,
+    snapshot::{self, Snapshot},
 };
 use crate::{
-    api::points::{Test, TestInfo, TestOutcome, Tests},
+    api::{
+        operations::Results,
+        points::{Test, TestInfo, TestOutcome, Tests},
+    },
     drivers::{
         hypervisor::convert,
-        replicas::{self, ANSWER_WITHIN, points::Request},
+        replicas::{self, ANSWER_WITHIN, Decider, points::Request},
         requests::Client,
     },
     legible,
+    problem::Problem,
 };
 
 const RENEW_EVERY: Duration = Duration::from_secs(5);
+/// For the replicas' hosts to boot, after a power cut that has interrupted the test.
+const HOSTS_WITHIN: Duration = Duration::from_secs(600);
+const CANCELLED: &str = "the operation was cancelled";
 
 struct Drill<'a> {
+    operation: &'a Arc<Operation>,
     client: &'a Client,
     seen: &'a Snapshot,
     request: &'a Test,
     reports: &'a Reports,
     run: u64,
-    began: Instant,
+    /// As an earlier daemon has left them.
+    before: &'a BTreeMap<VmId, Trial>,
 }
 
 struct Planned<'a> {
     host: &'a str,
+    point_ms: u64,
     kept: Option<Definition>,
     plan: TestPlan,
 }
@@ -54,34 +70,108 @@ struct Planned<'a> {
 /// Each VM's name, with its copy or why it has none.
 type Copies<'a> = BTreeMap<VmId, (String, Result<Option<Planned<'a>>, String>)>;
 
-pub(super) async fn run(
+/// Stores the test as an operation. Without a launch, waits for its results.
+pub(super) async fn answer(
+    operations: &Operations,
     client: &Client,
     seen: &Snapshot,
-    request: &Test,
+    mut request: Test,
 ) -> Result<Tests, Refusal> {
-    let (began, (reports, unreachable)) = (Instant::now(), points::survey(client, seen).await);
+    let launch = request.launch.take();
+    if let Some(id) = launch.as_ref().and_then(|it| operations.of_command(&it.command)) {
+        return Ok(Tests { operation: Some(id), ..Tests::default() });
+    }
+    let (reports, unreachable) = points::survey(client, seen).await;
     let run = getrandom::u64().map_err(|why| Refusal::NotNow(why.to_string()))?;
-    let drill = Drill { client, seen, request, reports: &reports, run, began };
-    let copies = drill.plan_all(drill.chosen()?).await;
+    let vms = chosen(seen, &reports, &request)?;
+    let vms = vms.into_iter().map(|(vm, name)| (vm, Trial::new(vm, &name))).collect();
+    let work = Work::Test(record::Drill { request, run, unreachable, vms });
+    let command = launch.as_ref().map_or("recover --test", |it| &it.command).to_owned();
+    let operation = operations.begin(command, work, Inputs::default(), None).await?;
+    if launch.is_some() {
+        return Ok(Tests { operation: Some(operation.id()), ..Tests::default() });
+    }
+    let report = operation.outcome(&seen.me).await;
+    match (report.info.stalled, report.result) {
+        (None, Results::Test(tests)) => Ok(tests),
+        (why, _) => Err(Refusal::NotNow(why.unwrap_or_default())),
+    }
+}
+
+fn chosen(
+    seen: &Snapshot,
+    reports: &Reports,
+    request: &Test,
+) -> Result<BTreeMap<VmId, String>, Refusal> {
+    let mut vms = points::named(seen, reports, &request.vms)?;
+    let (from, to) = (seen.named(&request.from)?, seen.named(&request.to)?);
+    let fits = |hosts: &BTreeSet<&str>, host: &str| hosts.is_empty() || hosts.contains(host);
+    let mut replicas = list::join(reports);
+    replicas.retain(|it| fits(&from, &it.host) && fits(&to, &it.replica_host));
+    vms.retain(|vm, _| {
+        !request.vms.is_empty() || replicas.iter().any(|it| it.id == vm.to_string())
+    });
+    Ok(vms)
+}
+
+/// Carries out a stored test.
+pub(super) async fn run(operation: &Arc<Operation>, client: &Client, decider: &Decider) {
+    let record::Drill { request, run, vms: before, .. } =
+        operation.read(Clone::clone).drill().clone();
+    await_hosts(operation, decider, &before).await;
+    let seen = decider.with(|node, _| Snapshot::of(node, true, Vec::new())).await;
+    let (reports, _) = points::survey(client, &seen).await;
+    let drill = Drill {
+        operation,
+        client,
+        seen: &seen,
+        request: &request,
+        reports: &reports,
+        run,
+        before: &before,
+    };
+    let open = before.iter().filter(|(_, it)| !it.is_finished);
+    let copies = drill.plan_all(open.map(|(vm, it)| (*vm, it.info.name.clone())).collect());
+    let copies = operation.unless_cancelled(copies).await.unwrap_or_default();
     let planned =
         || copies.iter().filter_map(|(vm, (_, it))| Some((*vm, it.as_ref().ok()?.as_ref()?)));
+    operation
+        .change(|record| {
+            for (vm, (name, planned)) in &copies {
+                let trial = record.drill().vms.entry(*vm).or_insert_with(|| Trial::new(*vm, name));
+                if let Ok(Some(it)) = planned {
+                    trial.point = Some((it.host.to_owned(), it.point_ms));
+                }
+            }
+        })
+        .await;
     let order = Order::new(planned().map(|(vm, it)| (vm, it.plan.service.after.clone())));
     let hosts = BTreeSet::from_iter(planned().map(|(_, it)| it.host));
-    let mut vms = tokio::select! {
-        vms = join_all(copies.keys().map(|vm| drill.one(*vm, &copies, &order))) => vms,
+    tokio::select! {
+        _ = join_all(copies.keys().map(|vm| drill.one(*vm, &copies, &order))) => {}
         never = drill.renew(&hosts) => match never {},
     };
-    for (vm, info) in copies.keys().zip(&mut vms).filter(|_| !request.keep) {
-        let Some(host) = &info.host else { continue };
-        if let Err(why) =
-            ask::<()>(client, host, Request::EndTest { vm: *vm, run: Some(run) }).await
-        {
-            info.warnings
-                .push(format!("its copy was not removed ({why}); {host} does that by itself"));
-        }
+    drill.conclude().await;
+}
+
+/// Waits for the hosts on which an interrupted test had found its points.
+async fn await_hosts(operation: &Operation, decider: &Decider, trials: &BTreeMap<VmId, Trial>) {
+    let open = trials.values().filter(|it| !it.is_finished);
+    let needed = BTreeSet::from_iter(open.filter_map(|it| Some(&it.point.as_ref()?.0)));
+    let began = Instant::now();
+    while began.elapsed() < HOSTS_WITHIN && !operation.is_cancelled() {
+        let hosts = decider.with(|node, now| node.nodes_view(now)).await;
+        let Some(host) = hosts
+            .iter()
+            .filter(|it| needed.contains(&it.name))
+            .find(|it| !snapshot::is_reachable(it) || !it.host.is_some_and(|it| it.hypervisor_up))
+        else {
+            break;
+        };
+        let why = format!("{} or its hypervisor does not answer", host.name);
+        operation.wait(None, Problem::new(Code::HostUnreachable, why)).await;
     }
-    vms.sort_by_key(|it| (it.started_after_ms, it.name.clone()));
-    Ok(Tests { vms, unreachable })
+    operation.end_step(None);
 }
 
 pub(super) async fn end(
@@ -112,16 +202,47 @@ pub(super) async fn end(
 }
 
 impl<'a> Drill<'a> {
-    fn chosen(&self) -> Result<BTreeMap<VmId, String>, Refusal> {
-        let mut vms = points::named(self.seen, self.reports, &self.request.vms)?;
-        let (from, to) = (self.seen.named(&self.request.from)?, self.seen.named(&self.request.to)?);
-        let fits = |hosts: &BTreeSet<&str>, host: &str| hosts.is_empty() || hosts.contains(host);
-        let mut replicas = list::join(self.reports);
-        replicas.retain(|it| fits(&from, &it.host) && fits(&to, &it.replica_host));
-        vms.retain(|vm, _| {
-            !self.request.vms.is_empty() || replicas.iter().any(|it| it.id == vm.to_string())
-        });
-        Ok(vms)
+    async fn change(&self, vm: VmId, change: impl Fn(&mut Trial)) {
+        self.operation
+            .change(|record| record.drill().vms.get_mut(&vm).into_iter().for_each(&change))
+            .await;
+    }
+
+    /// Removes the copies that are not kept, and fails the VMs that a cancellation has left untested.
+    async fn conclude(&self) {
+        let keeps = self.request.keep && !self.operation.is_cancelled();
+        let mut trials = self.operation.read(Clone::clone).drill().vms.clone();
+        for (vm, Trial { info, is_finished, .. }) in &mut trials {
+            if !std::mem::replace(is_finished, true) {
+                info.reasons = vec![Code::TestFailed.tag(CANCELLED)];
+            }
+            let Some(host) = &info.host else { continue };
+            if keeps {
+                // A power cut ends a kept copy too.
+                if self.operation.is_resumed() && !self.has_copy(*vm, host).await {
+                    info.kept = None;
+                }
+                continue;
+            }
+            match self.remove_copy(*vm, host).await {
+                Ok(()) => info.kept = None,
+                Err(why) if self.request.keep => info.warnings.push(format!(
+                    "its copy was not removed ({why}); run `lifeboat recover --test --clean`"
+                )),
+                Err(why) => info
+                    .warnings
+                    .push(format!("its copy was not removed ({why}); {host} does that by itself")),
+            }
+        }
+        self.operation.change(|record| record.drill().vms.clone_from(&trials)).await;
+    }
+
+    async fn has_copy(&self, vm: VmId, host: &str) -> bool {
+        ask::<TestState>(self.client, host, Request::CheckTest { vm }).await.is_ok()
+    }
+
+    async fn remove_copy(&self, vm: VmId, host: &str) -> Result<(), String> {
+        ask(self.client, host, Request::EndTest { vm, run: Some(self.run) }).await
     }
 
     /// Adds the protected VMs that these need.
@@ -138,7 +259,10 @@ impl<'a> Drill<'a> {
                     booked.entry(host).or_default(),
                     self.seen.host(host).and_then(|it| it.host).map_or(0, |it| it.memory_free),
                 );
-                match *booked + plan.memory_bytes {
+                // The copy of an interrupted test has its memory already.
+                let has_copy = self.before.get(&vm).is_some_and(|it| it.stage >= Stage::Booting)
+                    && self.reports[*host].holding(vm).is_some_and(|it| it.copy_bytes.is_some());
+                match *booked + if has_copy { 0 } else { plan.memory_bytes } {
                     all if all <= free => *booked = all,
                     _ => {
                         planned = Err(format!(
@@ -153,22 +277,28 @@ impl<'a> Drill<'a> {
     }
 
     async fn plan(&self, vm: VmId) -> Result<Option<Planned<'a>>, String> {
-        let (host, _) = points::locate(self.client, self.reports, vm, self.request.at_ms).await?;
+        let earlier = self.before.get(&vm).and_then(|it| Some(it.point.as_ref()?.1));
+        let pinned = self.request.at_ms.and(earlier);
+        let (host, point_ms) =
+            points::locate(self.client, self.reports, vm, pinned.or(self.request.at_ms)).await?;
+        if pinned.is_some_and(|it| it != point_ms) {
+            return Err(points::REMOVED.into());
+        }
         let kept = self.definition(vm).await;
         let plan: Option<TestPlan> = ask(
             self.client,
             host,
-            Request::PlanTest { vm, kept: kept.clone(), at_ms: self.at_ms() },
+            Request::PlanTest { vm, kept: kept.clone(), at_ms: self.at_ms(point_ms) },
         )
         .await?;
         match plan.as_ref().and_then(|it| it.blockers.first()) {
             Some(why) => Err(format!("a real recovery on {host} would be blocked: {why}")),
-            None => Ok(plan.map(|plan| Planned { host, kept, plan })),
+            None => Ok(plan.map(|plan| Planned { host, point_ms, kept, plan })),
         }
     }
 
-    fn at_ms(&self) -> u64 {
-        self.request.at_ms.unwrap_or(u64::MAX)
+    fn at_ms(&self, point_ms: u64) -> u64 {
+        self.request.at_ms.map_or(u64::MAX, |_| point_ms)
     }
 
     /// For its latest policy. Without it, the copy has that of its point.
@@ -184,19 +314,40 @@ impl<'a> Drill<'a> {
 
     async fn renew(&self, hosts: &BTreeSet<&str>) -> Infallible {
         loop {
-            sleep(RENEW_EVERY).await;
             join_all(
                 hosts
                     .iter()
                     .map(|host| ask::<()>(self.client, host, Request::RenewTest { run: self.run })),
             )
             .await;
+            sleep(RENEW_EVERY).await;
         }
     }
 
-    async fn one(&self, vm: VmId, copies: &Copies<'_>, order: &Order) -> TestInfo {
+    async fn one(&self, vm: VmId, copies: &Copies<'_>, order: &Order) {
         let (name, planned) = &copies[&vm];
-        let mut info = TestInfo { id: vm.to_string(), name: name.clone(), ..TestInfo::default() };
+        let Some(earlier) = self.before.get(&vm).filter(|it| it.is_finished) else {
+            let info = self.test(vm, copies, order).await;
+            self.change(vm, |trial| (trial.info, trial.is_finished) = (info.clone(), true)).await;
+            return order.finish(vm, name, info.outcome == TestOutcome::Passed);
+        };
+        // It has its result, and is here only because another VM needs it.
+        let is_ready = match planned {
+            Ok(Some(planned)) if earlier.info.outcome == TestOutcome::Passed => {
+                order.wait(vm).await;
+                (self.has_copy(vm, planned.host).await || self.start(vm, planned).await.is_ok())
+                    && self.check(vm, planned, &mut TestInfo::default()).await.is_ok()
+            }
+            _ => false,
+        };
+        order.finish(vm, name, is_ready);
+    }
+
+    async fn test(&self, vm: VmId, copies: &Copies<'_>, order: &Order) -> TestInfo {
+        let (name, planned) = &copies[&vm];
+        let mut info = Trial::new(vm, name).info;
+        // An interrupted attempt may have left a copy there.
+        info.host = self.before.get(&vm).and_then(|it| it.info.host.clone());
         let shared = "all its disks are on shared storage, which a copy must not use";
         let result = match planned {
             Ok(Some(planned)) => {
@@ -222,7 +373,6 @@ impl<'a> Drill<'a> {
             Ok(None) => Err(shared.into()),
             Err(why) => Err(why.clone()),
         };
-        order.finish(vm, name, result.is_ok());
         match result {
             Ok(()) => TestInfo { outcome: TestOutcome::Passed, ..info },
             Err(why) => {
@@ -250,21 +400,41 @@ impl<'a> Drill<'a> {
     async fn boot(
         &self,
         vm: VmId,
-        Planned { host, kept, plan }: &Planned<'_>,
+        planned: &Planned<'_>,
         info: &mut TestInfo,
     ) -> Result<(), String> {
+        if self.operation.is_cancelled() {
+            return Err(CANCELLED.into());
+        }
+        let Planned { host, plan, .. } = planned;
         (info.host, info.data_age_s) = (Some((*host).to_owned()), Some(plan.data_age_ms / 1000));
         info.check = plan.service.ready.map(|it| it.to_string());
-        let (run, keep, copy) = (self.run, self.request.keep, legible::name(&plan.copy));
-        ask::<()>(
-            self.client,
-            host,
-            Request::StartTest { run, vm, kept: kept.clone(), at_ms: self.at_ms(), keep },
-        )
-        .await?;
+        self.change(vm, |it| (it.info, it.stage) = (info.clone(), it.stage.max(Stage::Booting)))
+            .await;
+        self.start(vm, planned).await?;
+        info.started_after_ms = Some(self.operation.age_ms());
+        info.kept = self.request.keep.then(|| legible::name(&plan.copy));
+        let booted = self.change(vm, |it| it.stage = Stage::Booted);
+        tokio::join!(self.check(vm, planned, info), booted).0
+    }
+
+    async fn start(&self, vm: VmId, planned: &Planned<'_>) -> Result<(), String> {
+        // What an interrupted attempt has left may be stopped, or about to be removed.
+        if let Some(host) = self.before.get(&vm).and_then(|it| it.info.host.as_ref()) {
+            self.remove_copy(vm, host).await?;
+        }
+        let (run, keep, kept) = (self.run, self.request.keep, planned.kept.clone());
+        let at_ms = self.at_ms(planned.point_ms);
+        ask(self.client, planned.host, Request::StartTest { run, vm, kept, at_ms, keep }).await
+    }
+
+    async fn check(
+        &self,
+        vm: VmId,
+        Planned { host, plan, .. }: &Planned<'_>,
+        info: &mut TestInfo,
+    ) -> Result<(), String> {
         let started = Instant::now();
-        (info.started_after_ms, info.kept) =
-            (Some(milliseconds(started - self.began)), keep.then_some(copy));
         loop {
             match ask(self.client, host, Request::CheckTest { vm })
                 .await
@@ -281,7 +451,7 @@ impl<'a> Drill<'a> {
                         started.elapsed().as_secs()
                     ));
                 }
-                _ => sleep(POLL).await,
+                _ => self.operation.unless_cancelled(sleep(POLL)).await.ok_or(CANCELLED)?,
             }
         }
     }

@@ -3,6 +3,7 @@
 mod boot_order;
 mod drill;
 mod list;
+pub(super) mod operations;
 mod owners;
 mod points;
 mod protect;
@@ -22,13 +23,14 @@ use tokio::{
 };
 use tracing::warn;
 
-use self::snapshot::Snapshot;
+use self::{operations::Operations, snapshot::Snapshot};
 use super::{
     answer::{finish, refuse, wrong},
     membership::Membership,
 };
 use crate::{
     api::{
+        operations::OperationRequest,
         owners::{OwnerRequest, Owners},
         points::PointRequest,
         replicas::{ReplicaRequest, Replicas},
@@ -58,6 +60,8 @@ pub(super) enum Event {
 pub(super) struct Standby {
     /// `None` if the hypervisor keeps no replicas.
     service: Option<Arc<Service>>,
+    /// The same.
+    operations: Option<Arc<Operations>>,
     client: Arc<Client>,
     notices: UnboundedReceiver<Notice>,
     calls: UnboundedReceiver<Call>,
@@ -79,6 +83,7 @@ impl Standby {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             _background: service.as_ref().map(|service| service.start(&client)),
+            operations: service.as_ref().map(|service| Operations::open(service, &client)),
             service,
             client,
             notices,
@@ -213,8 +218,14 @@ impl Standby {
             .any(|vm| node.has_current_copy(convert::vm_id(vm)))
     }
 
+    /// Call it before the daemon says that it leaves.
+    pub(super) fn suspend_operations(&self) {
+        self.operations.iter().for_each(|it| it.suspend());
+    }
+
     /// Ends all rounds, so that no backup job outlives the daemon.
     pub(super) async fn stop(&mut self) {
+        self.suspend_operations();
         self.rounds.shutdown().await;
         if let Some(service) = &self.service {
             service.driver().wind_down().await;
@@ -226,6 +237,7 @@ impl Standby {
             .iter()
             .chain(&OwnerRequest::OPS)
             .chain(&PointRequest::OPS)
+            .chain(&OperationRequest::OPS)
             .any(|op| request["op"] == *op)
     }
 
@@ -243,10 +255,17 @@ impl Standby {
             false if PointRequest::OPS.iter().any(|op| request["op"] == *op) => {
                 serde_json::from_value(request).map(Request::Points)
             }
+            false if OperationRequest::OPS.iter().any(|op| request["op"] == *op) => {
+                serde_json::from_value(request).map(Request::Operations)
+            }
             false => serde_json::from_value(request).map(Request::Replicas),
         };
-        let (request, service) = match (parsed, self.service.clone()) {
-            (Ok(request), Some(service)) => (request, service),
+        let both = self.service.clone().zip(self.operations.clone());
+        let (request, (service, operations)) = match (parsed, both) {
+            (Ok(request), Some(both)) => (request, both),
+            (Ok(Request::Operations(OperationRequest::Operations {})), None) => {
+                return finish(responder, &json!([]));
+            }
             (Ok(Request::Replicas(ReplicaRequest::Replicas { .. })), None) => {
                 return finish(responder, &Replicas::default());
             }
@@ -260,13 +279,15 @@ impl Standby {
         let with_vms = !matches!(
             request,
             Request::Owners(_)
+                | Request::Operations(_)
                 | Request::Points(PointRequest::Services {})
                 | Request::Replicas(ReplicaRequest::Replicas { .. })
         );
         let (seen, client) =
             (Snapshot::of(node, with_vms, membership.former()), Arc::clone(&self.client));
         tokio::spawn(async move {
-            match signing(operator, serve(&service, &client, &seen, request)).await {
+            let served = serve(&service, &operations, &client, &seen, request, operator.clone());
+            match signing(operator, served).await {
                 Ok(answer) => finish(responder, &answer),
                 Err(Refusal::Wrong(why)) => wrong(responder, why),
                 Err(Refusal::NotNow(why)) => refuse(responder, why),
@@ -279,13 +300,16 @@ enum Request {
     Replicas(ReplicaRequest),
     Owners(OwnerRequest),
     Points(PointRequest),
+    Operations(OperationRequest),
 }
 
 async fn serve(
     service: &Service,
+    operations: &Operations,
     client: &Client,
     seen: &Snapshot,
     request: Request,
+    key: Option<Operator>,
 ) -> Result<Value, Refusal> {
     Ok(match request {
         Request::Replicas(request) => match request {
@@ -295,7 +319,7 @@ async fn serve(
             }
             ReplicaRequest::Unprotect(it) => json!(protect::unprotect(client, seen, &it).await?),
             ReplicaRequest::Recover(it) | ReplicaRequest::RecoverPoint(it) => {
-                json!(recover::run(client, service.decider(), seen, &it).await?)
+                json!(recover::answer(operations, client, service.decider(), seen, &it, key).await?)
             }
         },
         Request::Points(request) => match request {
@@ -303,7 +327,7 @@ async fn serve(
             PointRequest::Export { vm, at_ms, local } => {
                 json!(points::export(client, seen, vm, at_ms, local).await?)
             }
-            PointRequest::Test(it) => json!(drill::run(client, seen, &it).await?),
+            PointRequest::Test(it) => json!(drill::answer(operations, client, seen, it).await?),
             PointRequest::EndTests { vms } => json!(drill::end(client, seen, &vms).await?),
             PointRequest::Services {} => json!(boot_order::services(client, seen).await),
         },
@@ -315,7 +339,14 @@ async fn serve(
             OwnerRequest::Resolve { vm, keep } => {
                 json!(owners::resolve(service, client, &vm, keep).await?)
             }
+            OwnerRequest::CheckUnfence { vms, all } => {
+                json!(owners::check_unfence(service, seen, (!all).then_some(vms)).await?)
+            }
+            OwnerRequest::CheckResolve { vm, keep } => {
+                json!(owners::check_resolve(service, client, seen, &vm, &keep).await?)
+            }
         },
+        Request::Operations(request) => operations.answer(seen, request, key).await?,
     })
 }
 

@@ -26,6 +26,9 @@ use crate::{
 /// For a request that may copy whole disks. It ends sooner if the host falls silent.
 pub(super) const COPIED_WITHIN: Duration = Duration::from_secs(86_400);
 
+pub(super) const REMOVED: &str =
+    "the chosen recovery point has been removed meanwhile; see `lifeboat points`";
+
 pub(super) async fn ask<T: DeserializeOwned>(
     client: &Client,
     host: &str,

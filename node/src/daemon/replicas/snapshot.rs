@@ -71,6 +71,11 @@ impl Snapshot {
         self.hosts.iter().filter(|host| is_reachable(host))
     }
 
+    /// The names of the unreachable members.
+    pub(super) fn silent(&self) -> impl Iterator<Item = &String> {
+        self.hosts.iter().filter(|host| !is_reachable(host)).map(|host| &host.name)
+    }
+
     pub(super) fn host(&self, name: &str) -> Option<&NodeView> {
         self.hosts.iter().find(|host| host.name == name)
     }

@@ -4,6 +4,7 @@ mod adjust;
 mod at_risk;
 mod failed_restarts;
 mod restore;
+mod restored;
 pub(super) mod select;
 mod stale_definitions;
 pub(super) mod way_back;
@@ -59,6 +60,9 @@ impl Handler<'_> {
             Ok(SteeringRequest::Adjust { id, deadline_ms, ceiling_bytes_per_sec, link }) => self
                 .adjust(id.as_deref(), deadline_ms, ceiling_bytes_per_sec, link.as_deref())
                 .map(|answer| serde_json::json!(answer)),
+            Ok(SteeringRequest::CheckDeclareDead { host }) => {
+                return self.check_declare_dead(responder, &host);
+            }
             Err(why) => Err(Refusal::NotNow(format!("invalid request: {why}"))),
         };
         match answer {

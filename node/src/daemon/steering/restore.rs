@@ -94,7 +94,7 @@ impl Handler<'_> {
     }
 
     /// The VMs that are still where they were recovered, if their hosts are members.
-    fn recovered(&self) -> BTreeMap<VmId, Returning> {
+    pub(super) fn recovered(&self) -> BTreeMap<VmId, Returning> {
         // An earlier release could not read the selection.
         let listed = self
             .node
@@ -138,7 +138,7 @@ impl Handler<'_> {
 
     /// The moved and recovered VMs that are not on their original hosts, and the names of those that are nowhere.
     /// `since` is that evacuation and the later ones.
-    fn returning(
+    pub(super) fn returning(
         &self,
         of: &EvacuationView,
         since: &[EvacuationView],

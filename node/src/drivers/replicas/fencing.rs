@@ -1,7 +1,11 @@
 //! Carries out the protocol's decisions about this host's VMs: starts those that were held, and stops or undefines
 //! those that another host owns.
 
-use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use lifeboat_hypervisor::{HypervisorError, RunState};
 use lifeboat_protocol::{
@@ -25,6 +29,8 @@ const RETRY: Duration = Duration::from_secs(2);
 const ALARM_AFTER: Duration = Duration::from_secs(30);
 /// How long a change of owner may take to reach the journal and the gate.
 const STORED_WITHIN: Duration = Duration::from_secs(8);
+
+const UNKNOWN: &str = "it is neither held nor fenced on this host; check its name in `virsh list --all`, or see `lifeboat status` if it has migrated";
 
 /// Whether another host has had the VM since it last ran here.
 fn may_have_run_elsewhere(fence: &Fence) -> bool {
@@ -75,8 +81,7 @@ impl Service {
         self.flush_gate().await?;
         let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
         let vm = vms.iter().find(|vm| vm.name == name).map(|vm| convert::vm_id(vm.id));
-        let unknown = "it is neither held nor fenced on this host; check its name in `virsh list --all`, or see `lifeboat status` if it has migrated";
-        let vm = vm.ok_or_else(|| RequestError::failed(unknown))?;
+        let vm = vm.ok_or_else(|| RequestError::failed(UNKNOWN))?;
         // This comes first, because the VM may start as soon as it is unfenced.
         if self.gatekeeper.fences().await.get(&vm).is_some_and(|(_, it)| may_have_run_elsewhere(it))
         {
@@ -92,6 +97,33 @@ impl Service {
             .await
             .map_err(RequestError::failed)?;
         self.flush_gate().await
+    }
+
+    /// What [`Self::unfence`] would do with these VMs, or with all that are held. Changes nothing.
+    ///
+    /// A VM that can be released comes with the host for which it needs `not_held`, if it does.
+    pub(crate) async fn check_unfence(
+        &self,
+        names: Option<Vec<String>>,
+    ) -> Result<Vec<(String, Result<Option<String>, String>)>, RequestError> {
+        self.flush_gate().await?;
+        let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
+        let ids = BTreeMap::from_iter(vms.into_iter().map(|vm| (vm.name, convert::vm_id(vm.id))));
+        let fences = self.gatekeeper.fences().await;
+        let is_held = |vm| matches!(fences.get(vm), Some((_, Fence::Held(_) | Fence::Removed)));
+        let held =
+            || ids.iter().filter(|(_, vm)| is_held(*vm)).map(|(name, _)| name.clone()).collect();
+        let names = names.unwrap_or_else(held);
+        let (mut node, now) = self.decider.with(|node, now| (node.clone(), now)).await;
+        let check = |name: String| {
+            let Some(&vm) = ids.get(&name) else { return (name, Err(UNKNOWN.to_owned())) };
+            let tried = match node.unfence(now, vm) {
+                Err(Refusal::NotHeld(host)) => node.unfence_not_held(now, vm).map(|()| Some(host)),
+                tried => tried.map(|()| None),
+            };
+            (name, tried.map_err(|why| why.to_string()))
+        };
+        Ok(names.into_iter().map(check).collect())
     }
 
     /// Starts the VMs that libvirt was asked to start while they were held, most urgent first.

@@ -19,7 +19,7 @@ mod witness;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -34,6 +34,7 @@ use lifeboat_protocol::{
     codes::Code,
     output::{Notice, NoticeKind},
     ownership::RecoveryOrder,
+    time::milliseconds,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -182,6 +183,15 @@ pub(crate) enum Request {
     Claims {
         settled: BTreeSet<u64>,
     },
+    /// As [`Self::GiveUp`], but refused for an instance of a later epoch.
+    GiveUpOf {
+        order: RecoveryOrder,
+        epoch: u64,
+    },
+    /// Response: the operations of that host's daemon, as its control socket lists them.
+    Operations,
+    /// Response: the milliseconds since each host last became reachable, if that daemon has seen it do so.
+    Returns,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -230,7 +240,12 @@ pub(crate) struct Service {
     /// The carrier move that each replica last accepted.
     accepted: Mutex<BTreeMap<VmId, (String, tokio::task::AbortHandle)>>,
     reachable: watch::Sender<BTreeSet<String>>,
+    /// When each host last became reachable. It may no longer be.
+    reachable_since: Mutex<BTreeMap<String, Instant>>,
     notices: UnboundedSender<Notice>,
+    /// The VMs that a request is recovering onto this host.
+    taking_over: Mutex<BTreeSet<lifeboat_protocol::VmId>>,
+    operations: OnceLock<Box<dyn Fn() -> Value + Send + Sync>>,
 }
 
 impl Service {
@@ -265,7 +280,10 @@ impl Service {
             progress: Mutex::default(),
             accepted: Mutex::default(),
             reachable: watch::Sender::default(),
+            reachable_since: Mutex::default(),
             notices,
+            taking_over: Mutex::default(),
+            operations: OnceLock::new(),
         })))
     }
 
@@ -298,7 +316,14 @@ impl Service {
 
     /// The other hosts that the protocol hears.
     pub(crate) fn set_reachable(&self, hosts: BTreeSet<String>) {
+        let new = hosts.iter().filter(|host| !self.is_reachable(host));
+        lock(&self.reachable_since).extend(new.map(|host| (host.clone(), Instant::now())));
         self.reachable.send_if_modified(|known| std::mem::replace(known, hosts) != *known);
+    }
+
+    /// Sets the response to [`Request::Operations`]. Only the first call counts.
+    pub(crate) fn list_operations_with(&self, list: impl Fn() -> Value + Send + Sync + 'static) {
+        self.operations.get_or_init(|| Box::new(list));
     }
 
     pub(crate) fn decider(&self) -> &Decider {
@@ -387,7 +412,13 @@ impl Service {
                 json!(self.take_over(order, kept.map(|it| *it), Some(at_ms)).await?)
             }
             Request::MayRecover { .. } => json!(()),
-            Request::GiveUp(order) => json!(self.give_up(order).await?),
+            Request::GiveUp(order) => json!(self.give_up(order, u64::MAX).await?),
+            Request::GiveUpOf { order, epoch } => json!(self.give_up(order, epoch).await?),
+            Request::Operations => self.operations.get().map_or(json!([]), |list| list()),
+            Request::Returns => {
+                let all = lock(&self.reachable_since).clone().into_iter();
+                json!(BTreeMap::from_iter(all.map(|(host, at)| (host, milliseconds(at.elapsed())))))
+            }
             Request::Points(request) => {
                 points::serve(self.points()?, &self.decider, *request).await?
             }
@@ -508,10 +539,15 @@ impl Service {
         self.reachable.borrow().contains(host)
     }
 
-    fn notify(&self, kind: NoticeKind, text: String) {
+    pub(crate) fn notify(&self, kind: NoticeKind, text: String) {
         // Nobody listens once the daemon is stopping.
         let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text });
     }
+}
+
+/// A request as it is sent and signed.
+pub(crate) fn wrapped(request: Request) -> Value {
+    json!({ SERVICE: request })
 }
 
 /// Asks a host, which may be this one.
@@ -523,7 +559,7 @@ pub(crate) fn ask<'a, T: DeserializeOwned + 'a>(
     request: Request,
     within: Duration,
 ) -> BoxFuture<'a, Result<T, RequestError>> {
-    let answer = client.call(host, BTreeMap::from([(SERVICE, request)]), Instant::now() + within);
+    let answer = client.call(host, wrapped(request), Instant::now() + within);
     Box::pin(async { answer.await.map_err(RequestError::with_default_advice) })
 }
 

@@ -1,20 +1,24 @@
 //! The target's part in a recovery: it defines and boots the VM when the protocol allows that.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Mutex, time::Duration};
 
 use lifeboat_hypervisor::{
     HypervisorError,
     replicas::{Definition, Prospect},
 };
 use lifeboat_protocol::{
-    Node, VmId,
-    ownership::{Cause, Progress, RecoveryOrder, Refusal},
+    Node, NodeId, VmId,
+    codes::Code,
+    ownership::{Cause, Fence, Progress, RecoveryOrder, Refusal},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::{Service, files};
-use crate::drivers::{hypervisor::convert, requests::RequestError};
+use super::{Service, files, lock};
+use crate::{
+    drivers::{hypervisor::convert, requests::RequestError},
+    problem::Problem,
+};
 
 /// Longer than the protocol waits for the other hosts.
 const DECIDED_WITHIN: Duration = Duration::from_secs(90);
@@ -37,6 +41,52 @@ fn is_owned_by(node: &Node, vm: VmId, cause: Cause) -> bool {
         .is_some_and(|view| view.owners == [(node.directory().name(node.id()), cause)])
 }
 
+fn awaits_boot(node: &Node, vm: VmId) -> bool {
+    node.owner_view(vm).is_some_and(|it| it.awaits_boot_from.is_some())
+}
+
+/// Whether the VM is held after a boot of this host, and only for hosts that the operator has vouched for.
+fn is_held_for_confirmed(
+    node: &Node,
+    now: lifeboat_protocol::Instant,
+    order: &RecoveryOrder,
+) -> bool {
+    let is_confirmed = |host: &String| {
+        let host = NodeId::of(host);
+        order.lost.contains(&host) || order.without.contains(&host)
+    };
+    node.fences(now).into_iter().flatten().any(|(vm, fence)| {
+        vm == order.vm && matches!(fence, Fence::Held(hosts) if !hosts.is_empty() && hosts.iter().all(is_confirmed))
+    })
+}
+
+/// [`Code::VmsUnknown`] tells an operation that the refusal may pass by itself.
+fn refused(why: Refusal) -> RequestError {
+    match why {
+        Refusal::NotReady | Refusal::Silent(_) => RequestError::refused(Code::VmsUnknown, why),
+        why => RequestError::failed(why),
+    }
+}
+
+/// Marks a VM for as long as one request recovers it.
+struct Turn<'a>(&'a Mutex<BTreeSet<VmId>>, VmId);
+
+impl<'a> Turn<'a> {
+    fn take(all: &'a Mutex<BTreeSet<VmId>>, vm: VmId) -> Result<Self, RequestError> {
+        if lock(all).insert(vm) {
+            return Ok(Self(all, vm));
+        }
+        let text = "an earlier request is still recovering it; wait for that";
+        Err(RequestError::OutcomeUnknown(Problem::new(Code::HypervisorBusy, text)))
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        lock(self.0).remove(&self.1);
+    }
+}
+
 impl Service {
     /// Can be repeated, and then boots a VM that has not run yet. After a refusal nothing is defined.
     pub(super) async fn take_over(
@@ -46,12 +96,13 @@ impl Service {
         at_ms: Option<u64>,
     ) -> Result<Recovered, RequestError> {
         let vm = order.vm;
+        let _turn = Turn::take(&self.taking_over, vm)?;
         let prospect =
             match self.decider.with(move |node, _| is_owned_by(node, vm, Cause::Recovered)).await {
                 true => None,
-                false => self.acquire(order, kept, at_ms).await?,
+                false => self.acquire(order.clone(), kept, at_ms).await?,
             };
-        let failure = self.boot(vm).await.err().map(|why| why.problem().text.clone());
+        let failure = self.boot(order).await.err().map(|why| why.problem().text.clone());
         Ok(Recovered { prospect, failure })
     }
 
@@ -75,7 +126,7 @@ impl Service {
         self.decider.with(move |node, now| node.recover(now, order)).await.map_err(
             |why| match why {
                 Refusal::Recovering(_) => RequestError::unknown(why),
-                why => RequestError::failed(why),
+                why => refused(why),
             },
         )?;
         let mut defined = None;
@@ -94,7 +145,7 @@ impl Service {
         match (self.next_step(vm).await, defined) {
             (Progress::Owned, defined) => Ok(defined.and_then(Result::ok)),
             (Progress::Refused(_), Some(Err(error))) => Err(error.into()),
-            (Progress::Refused(why), _) => Err(RequestError::failed(why)),
+            (Progress::Refused(why), _) => Err(refused(why)),
             _ => Err(RequestError::unknown(Refusal::NotReady)),
         }
     }
@@ -129,14 +180,32 @@ impl Service {
         }
     }
 
-    async fn boot(&self, vm: VmId) -> Result<(), RequestError> {
-        let is_due =
-            move |node: &Node| node.owner_view(vm).is_some_and(|it| it.awaits_boot_from.is_some());
+    /// A power cut between a VM's definition and its first boot leaves it held for its lost host. The order confirms what
+    /// `unfence` would. Returns whether that has released it.
+    async fn end_hold(&self, order: RecoveryOrder) -> bool {
+        let release = move |node: &mut Node, now| {
+            let unfence = if order.is_not_held { Node::unfence_not_held } else { Node::unfence };
+            awaits_boot(node, order.vm)
+                && is_held_for_confirmed(node, now, &order)
+                && unfence(node, now, order.vm).is_ok()
+        };
+        self.decider.with(release).await
+    }
+
+    async fn boot(&self, order: RecoveryOrder) -> Result<(), RequestError> {
+        let (vm, asked) = (order.vm, order.clone());
+        let is_free = move |node: &Node, now| !awaits_boot(node, vm) || node.may_start(now, vm);
         self.await_clean_up(vm).await;
-        let may_start = self
-            .decider
-            .until(READY_WITHIN, move |node, now| !is_due(node) || node.may_start(now, vm))
-            .await;
+        let is_decided =
+            move |node: &Node, now| is_free(node, now) || is_held_for_confirmed(node, now, &asked);
+        self.decider.until(READY_WITHIN, is_decided).await;
+        let is_released = self.end_hold(order).await;
+        let may_start = match is_released {
+            true => {
+                self.decider.until(READY_WITHIN, move |node, now| node.may_start(now, vm)).await
+            }
+            false => self.decider.with(move |node, now| is_free(node, now)).await,
+        };
         self.flush_gate().await?;
         if !may_start {
             let fence = self
@@ -149,20 +218,29 @@ impl Service {
                 fence.as_deref().unwrap_or("another host may be running it"),
             ));
         }
-        if self.decider.with(move |node, _| is_due(node)).await {
+        if is_released || self.decider.with(move |node, _| awaits_boot(node, vm)).await {
             self.driver().start(convert::hypervisor_id(vm)).await?;
             self.boots.watch(convert::hypervisor_id(vm)).await;
         }
         Ok(())
     }
 
-    /// Does what an administrator would with `virsh destroy` and `virsh undefine`. Can be repeated.
-    pub(super) async fn give_up(&self, order: RecoveryOrder) -> Result<(), RequestError> {
+    /// Does what an administrator would with `virsh destroy` and `virsh undefine`, unless the VM has got an owner after
+    /// `epoch`. Can be repeated.
+    pub(super) async fn give_up(
+        &self,
+        order: RecoveryOrder,
+        epoch: u64,
+    ) -> Result<(), RequestError> {
         let (vm, asked) = (convert::hypervisor_id(order.vm), order.clone());
-        self.decider
-            .with(move |node, now| node.check_replacement(now, &asked))
-            .await
-            .map_err(RequestError::failed)?;
+        let check = move |node: &mut Node, now| {
+            if node.owner_view(asked.vm).is_some_and(|it| it.epoch > epoch && !it.owners.is_empty())
+            {
+                return Err(RequestError::failed("it has changed owner since this was confirmed"));
+            }
+            node.check_replacement(now, &asked).map_err(refused)
+        };
+        self.decider.with(check).await?;
         self.driver().stop(vm).await?;
         self.driver().retire(vm).await?;
         let is_noted = self

@@ -68,7 +68,7 @@ impl RequestError {
         self.map_text(legible::name)
     }
 
-    fn map_text(mut self, change: impl FnOnce(&str) -> String) -> Self {
+    pub(crate) fn map_text(mut self, change: impl FnOnce(&str) -> String) -> Self {
         let (Self::Refused(it) | Self::Unsupported(it) | Self::OutcomeUnknown(it)) = &mut self;
         it.text = change(&it.text);
         self

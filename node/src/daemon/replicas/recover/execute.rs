@@ -1,148 +1,423 @@
-//! Carries out a recovery that the operator has confirmed: one VM at a time, by priority and boot order.
+//! Carries out a stored recovery: one VM at a time, by priority and boot order.
+//!
+//! | Stored stage | After a crash |
+//! |---|---|
+//! | `waiting`, `stopping` | The instance of the planned epoch is stopped, if its recovery point is still usable |
+//! | `stopped`, `booting` | The target is asked, which does only what is missing. Nothing is stopped |
+//! | `booted` | Only its check is awaited |
+//!
+//! A step without a definite answer is repeated until it has one, or until the operation is cancelled.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use futures::future::join_all;
-use lifeboat_hypervisor::{VmId, guests::Service, replicas::Definition};
-use lifeboat_protocol::{ownership::RecoveryOrder, time::milliseconds};
-use tokio::{sync::Mutex, time::Instant};
+use lifeboat_hypervisor::{VmId, replicas::Prospect};
+use lifeboat_protocol::{codes::Code, problem};
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
 
 use super::{
     super::{
-        boot_order::{Order, await_service},
-        points::COPIED_WITHIN,
+        boot_order::{Order, await_boot},
+        operations::{
+            Operation,
+            record::{Confirmed, Entry, Inputs, Stage, Step, Work},
+        },
+        points::{self, COPIED_WITHIN},
+        snapshot::Snapshot,
     },
-    Recovery, describe, failed,
-    find::Lost,
+    describe, failed, left,
+    next::{Facts, Next, has_returned},
+    orders::Orders,
+    recorded_age_s,
+    returns::Returns,
 };
 use crate::{
-    api::replicas::{RecoveryInfo, RecoveryOutcome},
+    api::replicas::RecoveryOutcome,
     compat::{claims::Claim, recovery::announced},
     drivers::{
-        replicas::{Recovered, Request, WORK_WITHIN, ask},
-        requests::RequestError,
+        replicas::{
+            Decider, Recovered, Request, WORK_WITHIN, ask, lock, points::Request as PointRequest,
+        },
+        requests::{
+            Client, RequestError,
+            signed::{Signatures, Signer, signing_as},
+        },
     },
 };
 
-/// What is to be done for one VM.
-pub(super) struct Step {
-    pub(super) target: String,
-    pub(super) order: RecoveryOrder,
-    pub(super) kept: Option<Box<Definition>>,
-    pub(super) service: Service,
-    /// The time of its recovery point.
-    pub(super) point_ms: Option<u64>,
-    pub(super) together: BTreeSet<VmId>,
-    /// Whether its host has to give it up first.
-    pub(super) replaces: bool,
+/// For the hosts' lists to show the last step.
+const LISTED_AFTER: Duration = Duration::from_secs(3);
+const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
+const CANCELLED: &str = "the operation was cancelled";
+
+struct Run<'a> {
+    operation: &'a Arc<Operation>,
+    client: &'a Client,
+    decider: &'a Decider,
+    returns: Returns<'a>,
+    inputs: Inputs,
+    signatures: Arc<Signatures>,
+    witnesses: Vec<String>,
+    turn: tokio::sync::Mutex<()>,
+    /// The VMs whose last request has had no definite answer.
+    open: Mutex<BTreeSet<VmId>>,
 }
 
-impl Recovery<'_> {
-    pub(super) async fn execute(&self, vms: &mut [(&Lost, RecoveryInfo, Option<Step>)]) {
-        let boots = vms.iter().filter(|(_, info, _)| info.outcome != RecoveryOutcome::Elsewhere);
-        let order = &Order::new(boots.map(|(vm, _, step)| {
-            (vm.id, step.iter().flat_map(|it| it.service.after.clone()).collect())
-        }));
-        let (turn, began) = (&Mutex::new(()), Instant::now());
+/// A VM's place in the record, and its step.
+#[derive(Clone, Copy)]
+struct Vm<'a> {
+    index: usize,
+    step: &'a Step,
+}
+
+pub(in super::super) async fn run(
+    operation: &Arc<Operation>,
+    client: &Client,
+    decider: &Decider,
+    mut inputs: Inputs,
+) {
+    let plan = operation.read(Clone::clone).recovery().clone();
+    let steps = plan.vms.iter().enumerate();
+    let vms =
+        Vec::from_iter(steps.filter_map(|(index, it)| Some(Vm { index, step: it.step.as_ref()? })));
+    let unanswered = plan.vms.iter().filter(|it| it.stage == Stage::Booting && !it.is_finished);
+    let run = Run {
+        operation,
+        client,
+        decider,
+        returns: Returns { operation, client, decider },
+        signatures: Arc::new(std::mem::take(&mut inputs.signatures)),
+        inputs,
+        witnesses: plan.witnesses.clone(),
+        turn: tokio::sync::Mutex::default(),
+        open: Mutex::new(unanswered.filter_map(|it| Some(it.step.as_ref()?.vm)).collect()),
+    };
+    let blocked = plan.vms.iter().filter(|it| it.info.outcome == RecoveryOutcome::Blocked);
+    let blocked =
+        Vec::from_iter(blocked.filter_map(|it| Some((it.info.id.parse().ok()?, &it.info.name))));
+    let after = vms.iter().map(|vm| (vm.step.vm, vm.step.service.after.clone()));
+    let order = Order::new(after.chain(blocked.iter().map(|(vm, _)| (*vm, BTreeSet::new()))));
+    blocked.iter().for_each(|(vm, name)| order.finish(*vm, name, false));
+    let all = async {
+        if operation.is_resumed() {
+            run.returns.probe().await;
+        }
         // No instance that is replaced may talk to one that has gone back in time.
-        for (vm, info, step) in vms.iter_mut() {
-            let Some(replacing) = step.as_ref().filter(|it| it.replaces) else { continue };
-            if let Err(why) = self.give_up(vm, replacing).await {
-                (info.outcome, *step) = (RecoveryOutcome::Failed, None);
-                info.reasons.push(failed(why));
+        for vm in vms.iter().filter(|vm| vm.step.replaces) {
+            run.stop(*vm).await;
+        }
+        join_all(vms.iter().map(|vm| run.recover(*vm, &order))).await;
+    };
+    tokio::select! {
+        () = all => {}
+        never = run.returns.watch() => match never {},
+    }
+    run.conclude(&vms).await;
+}
+
+impl Run<'_> {
+    fn entry(&self, vm: Vm<'_>) -> Entry {
+        self.operation.read(|record| match &record.work {
+            Work::Recovery(it) => it.vms[vm.index].clone(),
+            Work::Test(_) => unreachable!("a test has no step"),
+        })
+    }
+
+    async fn change(&self, vm: Vm<'_>, change: impl Fn(&mut Entry)) {
+        self.operation.change(|record| change(&mut record.recovery().vms[vm.index])).await;
+    }
+
+    async fn fail(&self, vm: Vm<'_>, why: &str) {
+        self.change(vm, |entry| {
+            (entry.info.outcome, entry.is_finished) = (RecoveryOutcome::Failed, true);
+            entry.info.reasons.push(failed(why));
+        })
+        .await;
+    }
+
+    async fn next(&self, vm: Vm<'_>) -> (Facts, Next) {
+        self.returns.look().await;
+        let step = vm.step.clone();
+        let facts = self.decider.with(move |node, now| Facts::of(node, now, &step)).await;
+        let next = facts.next(&self.entry(vm), vm.step, &self.returns.confirmed());
+        (facts, next)
+    }
+
+    /// Takes a VM's step, which has this stage. `Ok(None)`: it turns out to have been recovered already.
+    async fn take<T, F: Future<Output = Result<T, RequestError>>>(
+        &self,
+        vm: Vm<'_>,
+        stage: Stage,
+        attempt: impl Fn(Confirmed) -> F,
+    ) -> Result<Option<T>, String> {
+        let (operation, id) = (self.operation, Some(vm.step.vm));
+        let (mut turn, mut has_waited) = (None, false);
+        let result = loop {
+            if turn.is_none() {
+                turn = Some(self.turn.lock().await);
             }
-        }
-        let mut all = Vec::new();
-        for (vm, info, step) in vms {
-            all.push(async move {
-                let Some(step) = step else { return order.finish(vm.id, &vm.name, false) };
-                info.warnings.extend(order.wait(vm.id).await);
-                let turn = turn.lock().await;
-                step.order.data_age_ms =
-                    step.order.data_age_ms.map(|age| age + milliseconds(began.elapsed()));
-                self.carry_out(vm, step, info).await;
-                drop(turn);
-                let runs = info.starts && info.outcome == RecoveryOutcome::Recovered;
-                if runs && !self.seen.older.contains(&step.target) {
-                    info.service =
-                        await_service(self.client, &step.target, vm.id, step.service.timeout())
-                            .await;
+            if !has_waited {
+                operation.begin_step(id);
+            }
+            let (facts, next) = self.next(vm).await;
+            // A cancellation does not come between the definition of a VM and its boot.
+            let entry = self.entry(vm);
+            let is_midway = !has_waited
+                && next == Next::Act
+                && entry.stage == Stage::Booting
+                && facts.is_at_target(&entry, vm.step);
+            let obstacle = match next {
+                Next::Done => break Ok(None),
+                _ if operation.is_cancelled() && !is_midway => break Err(CANCELLED.to_owned()),
+                Next::Leave(why) => break Err(why),
+                Next::Wait(why) => why,
+                Next::Act => {
+                    if entry.stage < stage {
+                        self.change(vm, |entry| entry.stage = stage).await;
+                    }
+                    let stored = || Signer::Stored(Arc::clone(&self.signatures));
+                    let signer = operation.key().map_or_else(stored, Signer::Key);
+                    let error = match signing_as(signer, attempt(self.returns.confirmed())).await {
+                        Ok(answer) => {
+                            lock(&self.open).remove(&vm.step.vm);
+                            break Ok(Some(answer));
+                        }
+                        Err(error) => error,
+                    };
+                    let why = error.problem().clone();
+                    let is_unknown = matches!(error, RequestError::OutcomeUnknown(_));
+                    if is_unknown && why.code != Code::PermissionDenied {
+                        lock(&self.open).insert(vm.step.vm);
+                    }
+                    match why.code {
+                        // The target is still at work on an earlier request, as on a large disk.
+                        Code::HypervisorBusy if is_unknown => {
+                            has_waited = false;
+                            sleep(ASKS_AGAIN_AFTER).await;
+                            continue;
+                        }
+                        Code::PermissionDenied
+                            if !operation.is_cancelled()
+                                && operation.await_key(&why.text).await =>
+                        {
+                            continue;
+                        }
+                        Code::PermissionDenied => break Err(why.text),
+                        // A host that has just started refuses what it will accept in a moment.
+                        _ if is_unknown || why.code == Code::VmsUnknown => why,
+                        _ if self.next(vm).await.0 != facts => why,
+                        _ => {
+                            lock(&self.open).remove(&vm.step.vm);
+                            break Err(why.text);
+                        }
+                    }
                 }
-                order.finish(
-                    vm.id,
-                    &vm.name,
-                    runs && info.service.as_ref().is_none_or(|it| it.failure.is_none()),
-                );
-            });
+            };
+            (turn, has_waited) = (None, true);
+            operation.wait(id, obstacle).await;
+        };
+        operation.end_step(id);
+        result
+    }
+
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        host: &str,
+        request: Request,
+    ) -> Result<T, RequestError> {
+        ask(self.client, host, request, WORK_WITHIN).await
+    }
+
+    async fn stop(&self, vm: Vm<'_>) {
+        let entry = self.entry(vm);
+        if entry.is_finished || entry.stage >= Stage::Stopped {
+            return;
         }
-        join_all(all).await;
+        match self.take(vm, Stage::Stopping, |confirmed| self.give_up(vm, confirmed)).await {
+            Ok(_) => self.change(vm, |entry| entry.stage = Stage::Stopped).await,
+            Err(why) => self.fail(vm, &why).await,
+        }
     }
 
     /// Stops the VM only if its new host will accept the recovery from this one.
-    async fn give_up(&self, vm: &Lost, step: &Step) -> Result<(), String> {
-        match ask::<()>(self.client, &step.target, Request::MayRecover { vm: vm.id }, WORK_WITHIN)
-            .await
-        {
+    async fn give_up(&self, vm: Vm<'_>, confirmed: Confirmed) -> Result<(), RequestError> {
+        let (entry, step) = (&self.entry(vm), vm.step);
+        let orders = Orders { entry, step, confirmed: &confirmed, inputs: &self.inputs };
+        match self.ask::<()>(&step.target, orders.may_recover()).await {
             Ok(()) | Err(RequestError::Unsupported(_)) => {}
-            Err(why) => return Err(why.problem().text.clone()),
+            Err(why) => return Err(why),
         }
-        let asked =
-            ask(self.client, &vm.source, Request::GiveUp(step.order.clone()), WORK_WITHIN).await;
-        asked.map_err(|why| format!("{} has not given it up: {}", vm.source, why.problem().text))
+        if self.operation.is_resumed() || self.operation.age_ms() > WORK_WITHIN.as_millis() as u64 {
+            self.check_point(entry, step).await?;
+        }
+        let ([request, older], source) = (orders.give_up(), &entry.info.from);
+        let asked = match self.ask(source, request).await {
+            Err(RequestError::Unsupported(_)) => self.ask(source, older).await,
+            asked => asked,
+        };
+        asked.map_err(|why| why.map_text(|text| format!("{source} has not given it up: {text}")))
     }
 
-    async fn carry_out(&self, vm: &Lost, step: &Step, info: &mut RecoveryInfo) {
-        let target = &step.target;
-        let failure = match self.send(vm, step).await {
-            Ok(Recovered { prospect, failure }) => {
-                match prospect {
-                    Some(prospect) => describe(info, &prospect),
-                    None => {
-                        info.data_age_s = self.recorded_age_s(vm, target).await.or(info.data_age_s)
-                    }
-                }
-                info.starts |= step.replaces && step.order.boots;
-                failure.map(|why| format!("it is defined on {target}, but did not boot ({why}); fix that, and repeat this command"))
+    /// Since the plan, the point may have been deleted, or its host may have run out of space.
+    async fn check_point(&self, entry: &Entry, step: &Step) -> Result<(), RequestError> {
+        let request = PointRequest::CheckRecovery {
+            vm: step.vm,
+            kept: self.inputs.definitions.get(&step.vm).cloned(),
+            at_ms: step.at_ms.unwrap_or(u64::MAX),
+            replaces: step.target == entry.info.from,
+        };
+        let prospect: Prospect = self.ask(&step.target, Request::Points(Box::new(request))).await?;
+        match prospect.findings.iter().find(|it| it.blocks) {
+            Some(blocker) => Err(RequestError::failed(format!("at {}: {blocker}", step.target))),
+            None if step.at_ms.is_some_and(|at| prospect.point_ms != Some(at)) => {
+                Err(RequestError::failed(points::REMOVED))
             }
-            Err(why) if step.replaces => Some(format!(
-                "it is stopped and undefined on {}, which keeps its disks, but was not recovered ({}); repeat this command",
-                vm.source,
-                why.problem().text
-            )),
-            Err(why) => Some(why.problem().text.clone()),
-        };
-        info.outcome =
-            if failure.is_some() { RecoveryOutcome::Failed } else { RecoveryOutcome::Recovered };
-        info.reasons.extend(failure.map(failed));
+            None => Ok(()),
+        }
     }
 
-    async fn send(&self, vm: &Lost, step: &Step) -> Result<Recovered, RequestError> {
-        let (target, order, kept) = (&*step.target, step.order.clone(), step.kept.clone());
-        let take_over = match self.request.at_ms.and(step.point_ms) {
-            Some(at_ms) => Request::TakeOverAt { order, kept, at_ms },
-            None => Request::TakeOver { order, kept },
-        };
-        let request = |it| ask::<Recovered>(self.client, target, it, COPIED_WITHIN);
-        let is_older = self.seen.older.contains(target);
-        // A source without a record of the VM may run an older release, which learns of a recovery only by its claim.
-        let is_unrecorded =
-            self.owners(vm.id).next().is_none() && self.seen.host(&vm.source).is_some();
-        let needs_claim = self.is_lost(&vm.source) && (self.has_older_hosts() || is_unrecorded);
-        let fences = self.lost().cloned().collect();
-        let unfinished = vm.claim.as_ref().filter(|it| !it.completed).map(|it| it.id);
-        if !is_older && !needs_claim && unfinished.is_none() {
-            return request(take_over).await;
+    async fn recover(&self, vm: Vm<'_>, order: &Order) {
+        let entry = self.entry(vm);
+        if !entry.is_finished && entry.stage < Stage::Booted {
+            let warnings = order.wait(vm.step.vm).await;
+            self.boot(vm, warnings).await;
         }
-        let id = unfinished.map_or_else(getrandom::u64, Ok).map_err(RequestError::failed)?;
-        let (name, source) = (vm.name.clone(), vm.source.clone());
-        let claim =
-            Claim { id, vm: vm.id, name, source, target: target.into(), fences, completed: false };
-        let recovery = match is_older {
-            true => Request::Recover { claim: claim.clone(), kept: step.kept.clone() },
+        if !self.entry(vm).is_finished {
+            self.await_check(vm).await;
+        }
+        let info = self.entry(vm).info;
+        let runs = info.starts && info.outcome == RecoveryOutcome::Recovered;
+        order.finish(
+            vm.step.vm,
+            &info.name,
+            runs && info.service.is_none_or(|it| it.failure.is_none()),
+        );
+    }
+
+    async fn boot(&self, vm: Vm<'_>, warnings: Vec<String>) {
+        let (step, source) = (vm.step, self.entry(vm).info.from);
+        let taken = self.take(vm, Stage::Booting, |confirmed| self.take_over(vm, confirmed)).await;
+        let Recovered { prospect, failure } = match taken {
+            Ok(Some(answer)) => answer,
+            Ok(None) => {
+                let seen = self.decider.with(|node, _| Snapshot::of(node, true, Vec::new())).await;
+                if step.boots && left::listed(&seen, step).is_none_or(|(_, runs)| !runs) {
+                    return self
+                        .fail(vm, "it was recovered, but has changed owner since, and does not run")
+                        .await;
+                }
+                Recovered { prospect: None, failure: None }
+            }
+            Err(_)
+                if !self.operation.is_cancelled()
+                    && self.returns.confirmed().returned.contains(&source) =>
+            {
+                return self.fail(vm, &has_returned(&source)).await;
+            }
+            Err(why) => return self.fail(vm, &why).await,
+        };
+        let age_s = match prospect {
+            Some(_) => None,
+            None => recorded_age_s(self.decider, step.vm, &step.target).await,
+        };
+        self.change(vm, |Entry { info, stage, is_finished, .. }| {
+            info.warnings.extend(warnings.iter().cloned());
+            info.data_age_s = age_s.or(info.data_age_s);
+            prospect.iter().for_each(|it| describe(info, it));
+            info.starts |= step.replaces && step.boots;
+            info.reasons.extend(failure.iter().map(|why| {
+                failed(format!("it is defined on {}, but did not boot ({why}); fix that, and repeat this command", step.target))
+            }));
+            let is_older = step.claim.as_ref().is_some_and(|it| it.is_target_older);
+            (*stage, *is_finished) = (Stage::Booted, failure.is_some() || !info.starts || is_older);
+            info.outcome = if failure.is_some() { RecoveryOutcome::Failed } else { RecoveryOutcome::Recovered };
+        })
+        .await;
+    }
+
+    async fn take_over(&self, vm: Vm<'_>, confirmed: Confirmed) -> Result<Recovered, RequestError> {
+        let (entry, step) = (&self.entry(vm), vm.step);
+        let orders = Orders { entry, step, confirmed: &confirmed, inputs: &self.inputs };
+        // A stored signature is for the age at the time of the plan.
+        let is_fixed = self.operation.key().is_none() && !self.signatures.is_empty();
+        let take_over = orders.take_over(if is_fixed { 0 } else { self.operation.age_ms() });
+        let request = |it| ask::<Recovered>(self.client, &step.target, it, COPIED_WITHIN);
+        let Some(planned) = &step.claim else { return request(take_over).await };
+        let claim = Claim {
+            id: planned.id,
+            vm: step.vm,
+            name: entry.info.name.clone(),
+            source: entry.info.from.clone(),
+            target: step.target.clone(),
+            fences: planned.fences.clone(),
+            completed: false,
+        };
+        let recovery = match planned.is_target_older {
+            true => {
+                let kept = self.inputs.definitions.get(&step.vm).cloned().map(Box::new);
+                Request::Recover { claim: claim.clone(), kept }
+            }
             false => take_over,
         };
-        let hosts: Vec<&String> = self.reports.keys().collect();
-        announced(self.client, &hosts, claim, !is_older && vm.claim.is_none(), request(recovery))
-            .await
+        let is_first = planned.is_new && !lock(&self.open).contains(&step.vm);
+        let hosts = Vec::from_iter(&self.witnesses);
+        announced(
+            self.client,
+            &hosts,
+            claim,
+            is_first && !planned.is_target_older,
+            request(recovery),
+        )
+        .await
+    }
+
+    async fn await_check(&self, vm: Vm<'_>) {
+        let (step, name) = (vm.step, self.entry(vm).info.name);
+        self.operation.begin_step(Some(step.vm));
+        let checked = await_boot(self.client, &step.target, step.vm, &name, &step.service);
+        let service = self.operation.unless_cancelled(checked).await.flatten();
+        self.change(vm, |entry| (entry.info.service, entry.is_finished) = (service.clone(), true))
+            .await;
+        self.operation.end_step(Some(step.vm));
+    }
+
+    /// Stores the state of each VM. After an interruption, only the hosts' lists tell it.
+    async fn conclude(&self, vms: &[Vm<'_>]) {
+        let is_unsure = |vm: &Vm<'_>| {
+            let entry = self.entry(*vm);
+            entry.stage > Stage::Waiting
+                && (self.operation.is_resumed() || entry.info.outcome != RecoveryOutcome::Recovered)
+        };
+        let looks = vms.iter().any(is_unsure);
+        if looks {
+            sleep(LISTED_AFTER).await;
+        }
+        let seen = self.decider.with(|node, _| Snapshot::of(node, true, Vec::new())).await;
+        let open = lock(&self.open).clone();
+        let conclude = |entry: &mut Entry| {
+            let Some(step) = entry.step.as_ref().filter(|_| entry.left.is_none()) else { return };
+            let is_recovered = entry.info.outcome == RecoveryOutcome::Recovered;
+            let listed = match is_recovered && !looks {
+                true => Some((&*step.target, entry.info.starts)),
+                false => left::listed(&seen, step),
+            };
+            let state = left::state(entry, step, listed, open.contains(&step.vm));
+            if !is_recovered && (Stage::Stopping..Stage::Booted).contains(&entry.stage) {
+                entry.info.reasons.push(failed(&state));
+            } else if is_recovered && entry.info.starts && listed.is_none_or(|(_, runs)| !runs) {
+                let warning = problem!(
+                    NotConfirmedRunning,
+                    "{state}; it has booted once, so start it if it should run, or `lifeboat unfence` it if it is held"
+                );
+                entry.info.warnings.push(warning);
+            }
+            entry.left = Some(state);
+        };
+        self.operation.change(|record| record.recovery().vms.iter_mut().for_each(conclude)).await;
     }
 }

@@ -131,7 +131,7 @@ impl Recovery<'_> {
                     Some(Lost { kept, is_named: true, ..Lost::new(id, &name, self.last_host(id)?) })
                 },
             );
-            return Ok(named.collect());
+            return Ok(self.by_urgency(named.collect()));
         }
         vms.retain(|vm| {
             let is_named = words.iter().any(|word| snapshot::is_named(word, vm.id, &vm.name));
@@ -160,8 +160,12 @@ impl Recovery<'_> {
             return Err(alive(&node.name, "still accepts connections, so it has power"));
         }
         select(&mut vms, words)?;
+        Ok(self.by_urgency(vms))
+    }
+
+    fn by_urgency(&self, mut vms: Vec<Lost>) -> Vec<Lost> {
         vms.sort_by_key(|vm| (Reverse(vm.priority(self.seen)), vm.name.clone()));
-        Ok(vms)
+        vms
     }
 
     /// Every VM that the named hosts have had, by definitions, replicas, inventories and ownership records.

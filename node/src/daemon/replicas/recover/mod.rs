@@ -2,37 +2,50 @@
 //!
 //! Whether that host may take the VM is decided there, by [`lifeboat_protocol::ownership`].
 
-mod execute;
+pub(super) mod execute;
 mod find;
+mod launch;
+mod left;
+mod next;
+mod orders;
 mod place;
+mod returns;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
 };
 
-use lifeboat_hypervisor::{VmId, replicas::Prospect};
+use lifeboat_hypervisor::{
+    VmId,
+    replicas::{Definition, Prospect},
+};
 use lifeboat_protocol::{
     Node, NodeId,
     codes::Code,
     message::VmState,
-    ownership::RecoveryOrder,
+    ownership::{self, RecoveryOrder},
     problem,
     view::{NodeView, VmView},
     vm::RunState,
 };
 
-use self::{execute::Step, find::Lost, place::Placed};
+pub(super) use self::launch::answer;
+use self::{find::Lost, place::Placed};
 use super::{
     Refusal,
     list::{self, Reports},
+    operations::record::{self, Confirmed, Entry, Inputs, Step},
     snapshot::{self, Snapshot},
 };
 use crate::{
-    api::replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome},
+    api::{
+        operations::{Kind, OperationInfo},
+        replicas::{Needs, Recover, RecoveryInfo, RecoveryOutcome},
+    },
     drivers::{
         hypervisor::convert,
-        replicas::{ANSWER_WITHIN, Decider},
+        replicas::{ANSWER_WITHIN, Decider, Request, ask},
         requests::Client,
     },
     legible,
@@ -50,14 +63,32 @@ struct Recovery<'a> {
     targets: Vec<&'a NodeView>,
     /// The memory of the VMs that this recovery starts, by host.
     booked: BTreeMap<String, u64>,
+    operations: &'a [OperationInfo],
+    needs: Needs,
 }
 
-pub(super) async fn run(
+struct Planned {
+    step: Step,
+    kept: Option<Box<Definition>>,
+    /// The time of its recovery point, and the VMs whose points should have it too.
+    point_ms: Option<u64>,
+    together: BTreeSet<VmId>,
+}
+
+struct Plan {
+    recovery: record::Recovery,
+    inputs: Inputs,
+    needs: Needs,
+}
+
+/// Changes nothing. `operations` are those of all hosts.
+async fn plan(
     client: &Client,
     decider: &Decider,
     seen: &Snapshot,
     request: &Recover,
-) -> Result<Recoveries, Refusal> {
+    operations: &[OperationInfo],
+) -> Result<Plan, Refusal> {
     if request.replace && request.vms.is_empty() {
         return Err(Refusal::Wrong("name the VMs to replace".into()));
     }
@@ -70,8 +101,20 @@ pub(super) async fn run(
         seen.reachable().partition(|it| it.vms_told && reports.contains_key(&it.name));
     targets.retain(|it| allowed.is_empty() || allowed.contains(&*it.name));
     let (from, without, booked) = Default::default();
-    let mut recovery =
-        Recovery { client, decider, seen, request, reports, from, without, targets, booked };
+    let needs = Needs { silent: seen.silent().cloned().collect(), ..Needs::default() };
+    let mut recovery = Recovery {
+        client,
+        decider,
+        seen,
+        request,
+        reports,
+        from,
+        without,
+        targets,
+        booked,
+        operations,
+        needs,
+    };
     (recovery.from, recovery.without) =
         (recovery.hosts_named(&request.from)?, recovery.hosts_named(&request.without)?);
     if request.replace {
@@ -90,26 +133,31 @@ pub(super) async fn run(
         let mut info = recovery.blocked(vm);
         let step =
             recovery.plan(vm, &mut info).await.map_err(|reasons| info.reasons = reasons).ok();
-        if let Some(step) = &step {
+        if let Some(Planned { step, .. }) = &step {
             (info.to, info.outcome) = (Some(step.target.clone()), RecoveryOutcome::Planned);
         }
-        planned.push((vm, info, step));
+        planned.push((info, step));
     }
     warn_of_split_groups(&mut planned);
-    if request.source_is_off {
-        recovery.execute(&mut planned).await;
-    }
-    let vms = Vec::from_iter(planned.into_iter().map(|(_, info, _)| info));
-    let has_loss =
-        |host: &&String| recovery.is_lost(host) || vms.iter().any(|vm| vm.from == **host);
-    Ok(Recoveries { lost_hosts: recovery.from.iter().filter(has_loss).cloned().collect(), vms })
+    Ok(recovery.into_plan(planned))
 }
 
-fn warn_of_split_groups(planned: &mut [(&Lost, RecoveryInfo, Option<Step>)]) {
-    let times = BTreeMap::from_iter(
-        planned.iter().filter_map(|(vm, _, step)| Some((vm.id, step.as_ref()?.point_ms))),
-    );
-    for (_, info, step) in planned {
+/// The data age of a VM's recovery onto `host`, once its record has arrived here.
+async fn recorded_age_s(decider: &Decider, vm: VmId, host: &str) -> Option<u64> {
+    let (id, host) = (convert::vm_id(vm), host.to_owned());
+    let age_ms = move |node: &Node| {
+        let last = node.recoveries().filter(|it| it.vm == id).max_by_key(|it| it.epoch);
+        last.filter(|it| it.to == host).map(|it| it.data_age_ms)
+    };
+    let is_known = age_ms.clone();
+    decider.until(ANSWER_WITHIN, move |node, _| is_known(node).is_some()).await;
+    Some(decider.with(move |node, _| age_ms(node)).await?? / 1000)
+}
+
+fn warn_of_split_groups(planned: &mut [(RecoveryInfo, Option<Planned>)]) {
+    let steps = planned.iter().filter_map(|(_, it)| it.as_ref());
+    let times = BTreeMap::from_iter(steps.map(|it| (it.step.vm, it.point_ms)));
+    for (info, step) in planned {
         if step
             .as_ref()
             .is_some_and(|it| it.together.iter().any(|vm| times.get(vm) != Some(&it.point_ms)))
@@ -120,6 +168,35 @@ fn warn_of_split_groups(planned: &mut [(&Lost, RecoveryInfo, Option<Step>)]) {
 }
 
 impl Recovery<'_> {
+    fn into_plan(self, planned: Vec<(RecoveryInfo, Option<Planned>)>) -> Plan {
+        let (mut inputs, mut vms) = (Inputs::default(), Vec::new());
+        for (info, planned) in planned {
+            let step = planned.map(|Planned { step, kept, .. }| {
+                inputs.definitions.extend(kept.map(|it| (step.vm, *it)));
+                step
+            });
+            vms.push(Entry::new(info, step));
+        }
+        let has_loss =
+            |host: &&String| self.is_lost(host) || vms.iter().any(|vm| vm.info.from == **host);
+        let silent = self.from.union(&self.without).filter(|host| !self.is_reachable(host));
+        let confirmed = Confirmed {
+            lost: self.from.iter().filter(|_| !self.request.replace).cloned().collect(),
+            without: self.without.clone(),
+            silent: silent.cloned().collect(),
+            returned: BTreeSet::new(),
+        };
+        let recovery = record::Recovery {
+            from: self.request.from.clone(),
+            replace: self.request.replace,
+            lost_hosts: self.from.iter().filter(has_loss).cloned().collect(),
+            confirmed,
+            witnesses: self.reports.keys().cloned().collect(),
+            vms,
+        };
+        Plan { recovery, inputs, needs: self.needs }
+    }
+
     fn is_reachable(&self, host: &str) -> bool {
         self.seen.host(host).is_some_and(snapshot::is_reachable)
     }
@@ -160,7 +237,9 @@ impl Recovery<'_> {
         (order.lost, order.without) = (ids(&self.from), ids(&self.without));
         order.lost.retain(|_| !self.request.replace);
         // Beside an older release, hosts hold every VM that it might recover.
-        order.is_not_held = self.request.not_held || self.has_older_hosts();
+        order.is_not_held = self.request.not_held
+            || self.request.not_held_vms.contains(&vm.id.to_string())
+            || self.has_older_hosts();
         order
     }
 
@@ -181,24 +260,107 @@ impl Recovery<'_> {
         }
     }
 
+    fn step(&self, vm: &Lost, target: &str, order: &RecoveryOrder) -> Result<Step, Vec<String>> {
+        Ok(Step {
+            vm: vm.id,
+            target: target.to_owned(),
+            epoch: self.seen.owners.get(&vm.id).map_or(0, |it| it.epoch),
+            replaces: false,
+            boots: order.boots,
+            is_not_held: order.is_not_held,
+            data_age_ms: order.data_age_ms,
+            at_ms: None,
+            service: Default::default(),
+            claim: self.claim(vm, target).map_err(|why| vec![failed(why)])?,
+        })
+    }
+
+    /// A source without a record of the VM may run an older release, which learns of a recovery only by its claim.
+    fn claim(&self, vm: &Lost, target: &str) -> Result<Option<record::Claim>, getrandom::Error> {
+        let is_target_older = self.seen.older.contains(target);
+        let is_unrecorded =
+            self.owners(vm.id).next().is_none() && self.seen.host(&vm.source).is_some();
+        let is_needed = self.is_lost(&vm.source) && (self.has_older_hosts() || is_unrecorded);
+        let unfinished = vm.claim.as_ref().filter(|it| !it.completed).map(|it| it.id);
+        if !is_target_older && !is_needed && unfinished.is_none() {
+            return Ok(None);
+        }
+        let (id, fences) =
+            (unfinished.map_or_else(getrandom::u64, Ok)?, self.lost().cloned().collect());
+        Ok(Some(record::Claim { id, fences, is_new: vm.claim.is_none(), is_target_older }))
+    }
+
+    /// A stalled operation gives way to this one.
+    fn check_unclaimed(&self, vm: &Lost) -> Result<(), Vec<String>> {
+        let is_at_work = |it: &&OperationInfo| {
+            let has_vm = it.progress.iter().any(|it| it.id == vm.id.to_string());
+            it.kind != Kind::Test && it.stalled.is_none() && has_vm
+        };
+        match self.operations.iter().find(is_at_work) {
+            None => Ok(()),
+            Some(OperationInfo { id, host, .. }) => Err(vec![failed(format!(
+                "operation {id} is recovering it; on {host}, follow that with `lifeboat report --follow {id}`, or cancel it"
+            ))]),
+        }
+    }
+
+    /// Before a question: whether these hosts accept a recovery from this one, with the caller's key if any.
+    async fn check_access(&self, vm: &Lost, hosts: &[&str]) -> Result<(), Vec<String>> {
+        for host in hosts.iter().filter(|_| self.request.for_question) {
+            let request = Request::MayRecover { vm: vm.id };
+            if let Err(why) = ask::<()>(self.client, host, request, ANSWER_WITHIN).await
+                && why.problem().code == Code::PermissionDenied
+            {
+                return Err(vec![why.to_string()]);
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks the protocol. Before a question, it assumes and notes what the operator could confirm.
+    async fn check(
+        &mut self,
+        vm: &Lost,
+        mut order: RecoveryOrder,
+        replaces: bool,
+    ) -> Result<(), Vec<String>> {
+        let check = if replaces { Node::check_replacement } else { Node::check_recovery };
+        let (may_assume, mut needs) = (self.request.for_question, self.needs.clone());
+        loop {
+            let asked = order.clone();
+            let is_new = |host: &String| !order.without.contains(&NodeId::of(host));
+            match self.decider.with(move |node, now| check(node, now, &asked)).await {
+                Ok(()) => break,
+                Err(ownership::Refusal::Silent(hosts))
+                    if may_assume && hosts.iter().any(is_new) =>
+                {
+                    order.without.extend(hosts.iter().map(|host| NodeId::of(host)));
+                    needs.without.extend(hosts);
+                }
+                Err(ownership::Refusal::NotHeld(host)) if may_assume && !order.is_not_held => {
+                    order.is_not_held = true;
+                    needs.not_held.insert(vm.id.to_string(), host);
+                }
+                Err(why) => return Err(vec![failed(why)]),
+            }
+        }
+        self.needs = needs;
+        Ok(())
+    }
+
     /// Fails with the reasons for which nothing is done.
-    async fn plan(&mut self, vm: &Lost, info: &mut RecoveryInfo) -> Result<Step, Vec<String>> {
+    async fn plan(&mut self, vm: &Lost, info: &mut RecoveryInfo) -> Result<Planned, Vec<String>> {
+        self.check_unclaimed(vm)?;
         let mut order = self.order(vm);
         let replaces = self.request.replace && self.listings(vm.id).any(|it| it.host == vm.source);
         if let Some(host) =
             self.owners(vm.id).next().filter(|_| self.awaits_boot(vm.id) && !replaces)
         {
-            (info.data_age_s, info.starts) = (self.recorded_age_s(vm, host).await, true);
-            let (kept, service, point_ms, together) = Default::default();
-            return Ok(Step {
-                target: host.clone(),
-                order,
-                kept,
-                service,
-                point_ms,
-                together,
-                replaces,
-            });
+            self.check_access(vm, &[host]).await?;
+            (info.data_age_s, info.starts) =
+                (recorded_age_s(self.decider, vm.id, host).await, true);
+            let (kept, point_ms, together) = Default::default();
+            return Ok(Planned { step: self.step(vm, host, &order)?, kept, point_ms, together });
         }
         if let Some((why, is_safe)) = self.whereabouts(vm).filter(|_| !replaces) {
             if is_safe && !vm.is_named {
@@ -218,16 +380,18 @@ impl Recovery<'_> {
         }
         let Placed { host, kept, prospect } = self.place(vm).await?;
         (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
-        let check = if replaces { Node::check_replacement } else { Node::check_recovery };
-        let checked = self.decider.with(move |node, now| check(node, now, &order).map(|()| order));
-        let order = checked.await.map_err(|why| vec![failed(why)])?;
+        let hosts = [&*host.name, &*vm.source];
+        self.check_access(vm, if replaces { &hosts } else { &hosts[..1] }).await?;
+        let step = self.step(vm, &host.name, &order)?;
+        self.check(vm, order, replaces).await?;
         describe(info, &prospect);
         info.warnings.extend(self.warnings(vm, host, &prospect));
         if info.starts {
             *self.booked.entry(host.name.clone()).or_default() += prospect.summary.memory_bytes;
         }
         let Prospect { service, point_ms, together, .. } = prospect;
-        Ok(Step { target: host.name.clone(), order, kept, service, point_ms, together, replaces })
+        let step = Step { replaces, at_ms: self.request.at_ms.and(point_ms), service, ..step };
+        Ok(Planned { step, kept, point_ms, together })
     }
 
     /// The host of another VM with the same name, such as one that was rebuilt.
@@ -236,18 +400,6 @@ impl Recovery<'_> {
             it.heard && it.vm.vm.name == vm.name && it.vm.vm.id != convert::vm_id(vm.id)
         };
         self.seen.vms.iter().find(is_other).map(|it| &it.host)
-    }
-
-    /// The data age of the VM's recovery onto `host`, once its record has arrived here.
-    async fn recorded_age_s(&self, vm: &Lost, host: &str) -> Option<u64> {
-        let (id, host) = (convert::vm_id(vm.id), host.to_owned());
-        let age_ms = move |node: &Node| {
-            let last = node.recoveries().filter(|it| it.vm == id).max_by_key(|it| it.epoch);
-            last.filter(|it| it.to == host).map(|it| it.data_age_ms)
-        };
-        let is_known = age_ms.clone();
-        self.decider.until(ANSWER_WITHIN, move |node, _| is_known(node).is_some()).await;
-        Some(self.decider.with(move |node, _| age_ms(node)).await?? / 1000)
     }
 
     fn warnings(&self, vm: &Lost, target: &NodeView, prospect: &Prospect) -> Vec<String> {

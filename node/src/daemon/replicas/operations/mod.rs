@@ -1,0 +1,268 @@
+//! Operations: recoveries, replacements and tests that are stored before they act, and continued after a restart.
+//!
+//! An operation belongs to the daemon that took its command. Other hosts only list it.
+
+mod operation;
+mod progress;
+pub(super) mod record;
+pub(crate) mod store;
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures::future::join_all;
+use lifeboat_protocol::{Node, codes::Code, output::NoticeKind, problem};
+use serde_json::{Value, json};
+use tokio::{
+    task::{JoinSet, spawn_blocking},
+    time::Instant,
+};
+
+pub(super) use self::operation::{Operation, unix_ms};
+use self::{
+    record::{Inputs, Record, Work},
+    store::Store,
+};
+use super::{
+    Refusal, drill, recover,
+    snapshot::{self, Snapshot},
+};
+use crate::{
+    api::operations::{ID_PREFIX, Kind, OperationInfo, OperationRequest, State},
+    drivers::{
+        replicas::{Request, Service, ask, lock},
+        requests::{Client, Operator},
+    },
+    legible,
+    problem::Problem,
+};
+
+/// Ended operations that a host remembers.
+const REMEMBERED: usize = 32;
+/// Enough for a round trip to another site. `status` waits for it.
+const LISTED_WITHIN: Duration = Duration::from_millis(700);
+/// For the other hosts to hear a restarted daemon, and to tell it of new owners.
+const HEARD_AFTER: Duration = Duration::from_secs(3);
+const SHORTEST_PREFIX: usize = ID_PREFIX.len() + 4;
+
+pub(super) struct Operations {
+    store: Store,
+    service: Arc<Service>,
+    client: Arc<Client>,
+    /// Oldest first.
+    all: Mutex<Vec<Arc<Operation>>>,
+    /// `None` once the daemon is stopping.
+    tasks: Mutex<Option<JoinSet<()>>>,
+    /// Held from a confirmed plan until it is stored, so that two commands do not plan the same VM.
+    pub(super) planning: tokio::sync::Mutex<()>,
+}
+
+impl Operations {
+    /// Continues those that have not ended.
+    pub(super) fn open(service: &Arc<Service>, client: &Arc<Client>) -> Arc<Self> {
+        let this = Arc::new(Self {
+            store: Store::new(&client.config().state_dir),
+            service: Arc::clone(service),
+            client: Arc::clone(client),
+            all: Mutex::default(),
+            tasks: Mutex::new(Some(JoinSet::new())),
+            planning: tokio::sync::Mutex::default(),
+        });
+        let mut stored = this.store.open();
+        stored.sort_by_key(|(record, _)| record.started_ms);
+        for (record, inputs) in stored {
+            this.take_up(Operation::new(this.store.clone(), record, true), inputs);
+        }
+        let listed = Arc::downgrade(&this);
+        service.list_operations_with(move || {
+            json!(listed.upgrade().map(|it| it.own()).unwrap_or_default())
+        });
+        this
+    }
+
+    /// Leaves all further steps to the next daemon. Hosts refuse those of one that has said that it leaves.
+    pub(super) fn suspend(&self) {
+        lock(&self.tasks).take();
+    }
+
+    /// Stores an operation, and begins it.
+    pub(super) async fn begin(
+        &self,
+        command: String,
+        work: Work,
+        inputs: Inputs,
+        key: Option<Operator>,
+    ) -> Result<Arc<Operation>, Refusal> {
+        if lock(&self.tasks).is_none() {
+            return Err(Refusal::NotNow("the daemon is stopping; nothing was changed".into()));
+        }
+        let chance = getrandom::u32().map_err(|why| Refusal::NotNow(why.to_string()))?;
+        let record = Record {
+            id: format!("{ID_PREFIX}{chance:08x}"),
+            command: legible::name(&command),
+            started_ms: unix_ms(),
+            is_signed: key.is_some(),
+            is_cancelled: false,
+            has_ended: false,
+            failure: None,
+            work,
+        };
+        let (store, forgotten) = (self.store.clone(), self.forget_oldest());
+        let stored = spawn_blocking(move || {
+            // One that stays is forgotten again after the next start.
+            forgotten.iter().for_each(|id| drop(store.remove(id)));
+            store.create(&record, &inputs).map(|()| (record, inputs))
+        });
+        let stored = stored.await.map_err(|why| Refusal::NotNow(why.to_string()))?;
+        let (record, inputs) = stored.map_err(|why| {
+            Refusal::NotNow(problem!(
+                JournalFailed,
+                "cannot store the operation, so nothing was changed: {why}; check the disk of state_dir, or run this on another host"
+            ))
+        })?;
+        let operation = Operation::new(self.store.clone(), record, false);
+        key.into_iter().for_each(|key| operation.give_key(key));
+        self.take_up(Arc::clone(&operation), inputs);
+        Ok(operation)
+    }
+
+    fn forget_oldest(&self) -> Vec<String> {
+        let (mut all, has_ended) = (lock(&self.all), |it: &Operation| it.read(|it| it.has_ended));
+        let surplus =
+            (all.iter().filter(|it| has_ended(it)).count() + 1).saturating_sub(REMEMBERED);
+        all.extract_if(.., |it| has_ended(it)).take(surplus).map(|it| it.id()).collect()
+    }
+
+    fn take_up(&self, operation: Arc<Operation>, inputs: Inputs) {
+        lock(&self.all).push(Arc::clone(&operation));
+        let mut tasks = lock(&self.tasks);
+        let Some(tasks) = tasks.as_mut().filter(|_| !operation.read(|it| it.has_ended)) else {
+            return;
+        };
+        while tasks.try_join_next().is_some() {}
+        let (service, client) = (Arc::clone(&self.service), Arc::clone(&self.client));
+        tasks.spawn(async move { carry_out(&operation, &service, &client, inputs).await });
+    }
+
+    pub(super) fn active(&self) -> Vec<Arc<Operation>> {
+        lock(&self.all).iter().filter(|it| !it.read(|it| it.has_ended)).cloned().collect()
+    }
+
+    /// The operation that a repeated command follows. A stalled recovery gives way, since the operator may have more
+    /// to confirm. A replacement never does, since it would take its VMs back in time again.
+    pub(super) fn of_command(&self, command: &str) -> Option<String> {
+        let is_same = |it: &OperationInfo| {
+            let gives_way = it.kind == Kind::Recover && it.stalled.is_some() && !it.needs_key;
+            it.state == State::Active && it.command == legible::name(command) && !gives_way
+        };
+        self.own().into_iter().find(is_same).map(|it| it.id)
+    }
+
+    fn own(&self) -> Vec<OperationInfo> {
+        let (all, config) = (lock(&self.all).clone(), self.client.config());
+        let mut all = Vec::from_iter(all.iter().map(|it| it.info(&config.name)));
+        all.iter_mut().for_each(|it| it.progress.retain(|vm| !vm.finished));
+        all
+    }
+
+    /// Those of all hosts that answer at once, oldest first.
+    pub(super) async fn list(&self, seen: &Snapshot) -> Vec<OperationInfo> {
+        let others = seen.reachable().filter(|it| it.name != seen.me).map(|host| async {
+            let listed = ask(&self.client, &host.name, Request::Operations, LISTED_WITHIN).await;
+            let listed: Vec<OperationInfo> = listed.unwrap_or_default();
+            Vec::from_iter(
+                listed.into_iter().map(|it| OperationInfo { host: host.name.clone(), ..it }),
+            )
+        });
+        let mut all =
+            Vec::from_iter(join_all(others).await.into_iter().flatten().chain(self.own()));
+        all.sort_by_key(|it| std::cmp::Reverse(it.age_ms));
+        all
+    }
+
+    async fn find(&self, seen: &Snapshot, given: &str) -> Result<Arc<Operation>, Refusal> {
+        let wanted = given.to_ascii_lowercase();
+        let is_meant = |id: &str| wanted.len() >= SHORTEST_PREFIX && id.starts_with(&wanted);
+        let found = Vec::from_iter(lock(&self.all).iter().filter(|it| is_meant(&it.id())).cloned());
+        let why = match &found[..] {
+            [one] => return Ok(Arc::clone(one)),
+            [] => match self.list(seen).await.into_iter().find(|it| is_meant(&it.id)) {
+                Some(it) => format!("operation {} belongs to {}; run this there", it.id, it.host),
+                None => {
+                    format!("there is no operation {given}; `lifeboat status --all` lists them")
+                }
+            },
+            _ => format!("{given} matches several operations; give more digits"),
+        };
+        Err(Refusal::Wrong(legible::name(&why)))
+    }
+
+    pub(super) async fn answer(
+        &self,
+        seen: &Snapshot,
+        request: OperationRequest,
+        key: Option<Operator>,
+    ) -> Result<Value, Refusal> {
+        let operation = match request {
+            OperationRequest::Operations {} => return Ok(json!(self.list(seen).await)),
+            OperationRequest::Operation { id } => self.find(seen, &id).await?,
+            OperationRequest::CancelOperation { id } => {
+                let operation = self.find(seen, &id).await?;
+                let cancelled = operation.try_change(|it| it.is_cancelled |= !it.has_ended).await;
+                cancelled.map_err(|why| {
+                    Refusal::NotNow(problem!(
+                        JournalFailed,
+                        "cannot store the cancellation, so the operation continues: {why}; check the disk of state_dir"
+                    ))
+                })?;
+                operation
+            }
+            OperationRequest::ResumeOperation { id } => {
+                let operation = self.find(seen, &id).await?;
+                if operation.info(&seen.me).needs_key {
+                    key.into_iter().for_each(|key| operation.give_key(key));
+                }
+                operation
+            }
+        };
+        Ok(json!(operation.report(&seen.me)))
+    }
+}
+
+async fn carry_out(operation: &Arc<Operation>, service: &Service, client: &Client, inputs: Inputs) {
+    let name = operation.read(|it| format!("operation {} (`{}`)", it.id, it.command));
+    let verb = if operation.is_resumed() { "continues" } else { "has started" };
+    service.notify(NoticeKind::Member, format!("{name} {verb}"));
+    if operation.is_resumed() {
+        await_hosts(operation, service, client).await;
+    }
+    match operation.read(Record::kind) {
+        Kind::Test => drill::run(operation, client, service.decider()).await,
+        Kind::Recover | Kind::Replace => {
+            recover::execute::run(operation, client, service.decider(), inputs).await
+        }
+    }
+    operation.end().await;
+    let state = operation.info(&client.config().name).state;
+    service.notify(NoticeKind::Member, format!("{name} has ended: {}", state.name()));
+}
+
+/// To a daemon that has just started, every host seems lost. Returns once those that are up have been heard.
+async fn await_hosts(operation: &Operation, service: &Service, client: &Client) {
+    let (began, longest) = (Instant::now(), 2 * client.config().timing.dead_after);
+    let hears_all = |node: &mut Node, now| {
+        node.nodes_view(now).iter().all(|it| snapshot::is_reachable(it) && it.vms_told)
+    };
+    while began.elapsed() < HEARD_AFTER
+        || began.elapsed() < longest && !service.decider().with(hears_all).await
+    {
+        let why = Problem::new(
+            Code::VmsUnknown,
+            "the daemon has restarted, and listens for the other hosts",
+        );
+        tokio::join!(operation.wait(None, why), tokio::time::sleep(Duration::from_millis(200)));
+    }
+    operation.end_step(None);
+}
