@@ -378,7 +378,6 @@ impl Handler<'_> {
             Ok(node) => node,
             Err(reason) => return wrong(responder, reason),
         };
-        // In this order, a refusal that has just passed is not taken for that of the whole site.
         if let Some(reason) = self.declaration_refused(node, true) {
             return refuse(responder, reason);
         }

@@ -68,6 +68,7 @@ impl From<&Request> for Need {
             | R::Meet { .. }
             | R::Operations
             | R::Returns
+            | R::IsRecovering { .. }
             | R::Claims { .. } => Self::Nothing,
         }
     }

@@ -192,6 +192,10 @@ pub(crate) enum Request {
     Operations,
     /// Response: the milliseconds since each host last became reachable, if that daemon has seen it do so.
     Returns,
+    /// Response: whether that host is recovering the VM, or owns it by a recovery.
+    IsRecovering {
+        vm: VmId,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -415,6 +419,9 @@ impl Service {
             Request::GiveUp(order) => json!(self.give_up(order, u64::MAX).await?),
             Request::GiveUpOf { order, epoch } => json!(self.give_up(order, epoch).await?),
             Request::Operations => self.operations.get().map_or(json!([]), |list| list()),
+            Request::IsRecovering { vm } => {
+                json!(self.is_recovering(lifeboat_protocol::VmId(vm.0)).await)
+            }
             Request::Returns => {
                 let all = lock(&self.reachable_since).clone().into_iter();
                 json!(BTreeMap::from_iter(all.map(|(host, at)| (host, milliseconds(at.elapsed())))))

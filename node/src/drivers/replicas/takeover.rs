@@ -9,7 +9,9 @@ use lifeboat_hypervisor::{
 use lifeboat_protocol::{
     Node, NodeId, VmId,
     codes::Code,
+    membership::Liveness,
     ownership::{Cause, Fence, Progress, RecoveryOrder, Refusal},
+    view::NodeView,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -45,15 +47,19 @@ fn awaits_boot(node: &Node, vm: VmId) -> bool {
     node.owner_view(vm).is_some_and(|it| it.awaits_boot_from.is_some())
 }
 
-/// Whether the VM is held after a boot of this host, and only for hosts that the operator has vouched for.
+/// Whether the VM is held after a boot of this host, and only for silent hosts that the operator has vouched for.
 fn is_held_for_confirmed(
     node: &Node,
     now: lifeboat_protocol::Instant,
     order: &RecoveryOrder,
 ) -> bool {
     let is_confirmed = |host: &String| {
-        let host = NodeId::of(host);
-        order.lost.contains(&host) || order.without.contains(&host)
+        let id = NodeId::of(host);
+        let is_up = |it: &NodeView| {
+            it.id == id && matches!(it.liveness, Liveness::Alive | Liveness::Suspected)
+        };
+        (order.lost.contains(&id) || order.without.contains(&id))
+            && !node.nodes_view(now).iter().any(is_up)
     };
     node.fences(now).into_iter().flatten().any(|(vm, fence)| {
         vm == order.vm && matches!(fence, Fence::Held(hosts) if !hosts.is_empty() && hosts.iter().all(is_confirmed))
@@ -104,6 +110,16 @@ impl Service {
             };
         let failure = self.boot(order).await.err().map(|why| why.problem().text.clone());
         Ok(Recovered { prospect, failure })
+    }
+
+    /// Also true once it owns the VM by a recovery, which the asking host may not have learnt yet.
+    pub(super) async fn is_recovering(&self, vm: VmId) -> bool {
+        let is_asked = lock(&self.taking_over).contains(&vm);
+        let has_begun = move |node: &mut Node, _| {
+            matches!(node.recovery_progress(vm), Progress::Waiting | Progress::Define)
+                || is_owned_by(node, vm, Cause::Recovered)
+        };
+        is_asked || self.decider.with(has_begun).await
     }
 
     async fn acquire(

@@ -176,6 +176,23 @@ impl Run<'_> {
                 _ if operation.is_cancelled() && !is_midway => break Err(CANCELLED.to_owned()),
                 Next::Leave(why) => break Err(why),
                 Next::Wait(why) => why,
+                Next::Settle => {
+                    let request = Request::IsRecovering { vm: vm.step.vm };
+                    match self.ask::<bool>(&vm.step.target, request).await {
+                        Ok(true) => {
+                            has_waited = false;
+                            sleep(ASKS_AGAIN_AFTER).await;
+                            continue;
+                        }
+                        Err(RequestError::OutcomeUnknown(why)) => why,
+                        answer => {
+                            if answer.is_ok() {
+                                lock(&self.open).remove(&vm.step.vm);
+                            }
+                            break Err(has_returned(&entry.info.from));
+                        }
+                    }
+                }
                 Next::Act => {
                     if entry.stage < stage {
                         self.change(vm, |entry| entry.stage = stage).await;
@@ -300,7 +317,7 @@ impl Run<'_> {
     }
 
     async fn boot(&self, vm: Vm<'_>, warnings: Vec<String>) {
-        let (step, source) = (vm.step, self.entry(vm).info.from);
+        let step = vm.step;
         let taken = self.take(vm, Stage::Booting, |confirmed| self.take_over(vm, confirmed)).await;
         let Recovered { prospect, failure } = match taken {
             Ok(Some(answer)) => answer,
@@ -312,12 +329,6 @@ impl Run<'_> {
                         .await;
                 }
                 Recovered { prospect: None, failure: None }
-            }
-            Err(_)
-                if !self.operation.is_cancelled()
-                    && self.returns.confirmed().returned.contains(&source) =>
-            {
-                return self.fail(vm, &has_returned(&source)).await;
             }
             Err(why) => return self.fail(vm, &why).await,
         };

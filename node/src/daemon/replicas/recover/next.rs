@@ -31,6 +31,8 @@ pub(super) enum Next {
     Wait(Problem),
     /// It was recovered, and has been moved or undefined since.
     Done,
+    /// Its host has returned, so nothing more is begun. Only the target knows whether it is still at work.
+    Settle,
     /// With the reason for which nothing more is done.
     Leave(String),
 }
@@ -89,13 +91,14 @@ impl Facts {
         if has_begun && self.recovered_on.as_ref() == Some(target) {
             return Next::Done;
         }
-        let mut owners = self.owners.iter().map(|(host, _)| host);
-        let is_at_source = owners.clone().any(|host| host == source);
-        let taker = owners.find(|host| self.epoch > step.epoch && !confirmed.lost.contains(*host));
-        // Only the target knows whether it is still at work. It refuses anything else, since the source is the owner.
-        if !step.replaces && confirmed.returned.contains(source) && !(has_begun && is_at_source) {
-            return Next::Leave(has_returned(source));
+        if !step.replaces && confirmed.returned.contains(source) {
+            return match has_begun {
+                true => self.obstacle(target).unwrap_or(Next::Settle),
+                false => Next::Leave(has_returned(source)),
+            };
         }
+        let mut owners = self.owners.iter().map(|(host, _)| host);
+        let taker = owners.find(|host| self.epoch > step.epoch && !confirmed.lost.contains(*host));
         if let Some(host) = self.recovered_on.as_ref().or(taker) {
             return Next::Leave(format!(
                 "{host} has got it by other means since this was confirmed, so it is left as it is"
@@ -143,6 +146,7 @@ mod tests {
             Next::Act => "act",
             Next::Wait(_) => "wait",
             Next::Done => "done",
+            Next::Settle => "settle",
             Next::Leave(_) => "leave",
         }
     }
@@ -179,8 +183,7 @@ mod tests {
         assert_eq!(next(&at_source, false, Stage::Waiting, &all), "act");
         assert_eq!(next(&at_source, false, Stage::Waiting, &after("c1")), "wait");
         assert_eq!(next(&at_source, false, Stage::Waiting, &after("a1")), "leave");
-        assert_eq!(next(&at_source, false, Stage::Booting, &after("a1")), "wait");
-        assert_eq!(next(&facts(0, None, None), false, Stage::Booting, &after("a1")), "leave");
+        assert_eq!(next(&at_source, false, Stage::Booting, &after("a1")), "settle");
         let defined = facts(2, Some(("b1", Cause::Recovered)), Some("b1"));
         assert_eq!(next(&defined, false, Stage::Booting, &after("a1")), "act");
     }
