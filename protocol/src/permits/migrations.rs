@@ -127,6 +127,14 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.record(vm).entry(self.me()).fate() == Some(Fate::Sent)
     }
 
+    /// Whether `to` has taken the VM from this host, and has handed it on.
+    pub(crate) fn has_moved_on(&self, vm: VmId, to: NodeId) -> bool {
+        let mut theirs = self.record(vm).0.iter().filter(|(it, _)| it.host == to);
+        self.is_sent(vm)
+            && self.is_overtaken(vm)
+            && theirs.any(|(_, it)| matches!(it.fate(), Some(Fate::Sent | Fate::Moved)))
+    }
+
     /// Whether the VM's newest generation here did not come by a migration.
     pub(crate) fn has_taken_over(&self, vm: VmId) -> bool {
         let mut newest = self.record(vm).newest();

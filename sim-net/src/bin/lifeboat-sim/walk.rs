@@ -1,7 +1,7 @@
 //! The ownership walk that each seed of a sweep has beside its scenario.
 
 use lifeboat_sim_net::{
-    model::ownership::{Rule, Walk, walk},
+    model::ownership::{Rule, Walk, strict_walk},
     r#virtual::{
         checks::{Check, Violation},
         sweep::{Failure, Outcome},
@@ -10,7 +10,7 @@ use lifeboat_sim_net::{
 
 /// Runs a seed's walk. Its failure replaces a missed liveness bound, which a list of seeds could excuse.
 pub(crate) fn add_to(outcome: &mut Outcome, seed: u64) {
-    let walk = walk(seed, false);
+    let walk = strict_walk(seed, false);
     for mark in &walk.marks {
         *outcome.stats.marks.entry(mark).or_default() += 1;
     }
@@ -24,7 +24,7 @@ pub(crate) fn add_to(outcome: &mut Outcome, seed: u64) {
 
 /// Prints the steps of a seed's walk if it fails. Returns whether it does.
 pub(crate) fn replay(seed: u64) -> bool {
-    let walk = walk(seed, true);
+    let walk = strict_walk(seed, true);
     let has_failed = failure(&walk).is_some();
     if has_failed {
         println!("The ownership walk fails:\n{}", walk.trace.join("\n"));
