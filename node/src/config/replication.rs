@@ -8,9 +8,11 @@ use crate::units::Rate;
 /// The section as comments, for the template.
 pub(super) const EXAMPLE: &str = r#"# Standby replicas. The ceiling holds for all replication on one link together. Default: half of the link.
 # After a boot, VMs that another site could have recovered wait until it answers. "start" ends that wait after 30s.
+# Set fenced_by = "manager" only if a manager powers off this site's unreachable hosts before it starts their VMs here.
 # [replication]
 # ceiling = "50Mbit/s"
 # boot_without_peers = "hold"
+# fenced_by = "operator"
 "#;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -18,6 +20,8 @@ pub(crate) struct Replication {
     pub(crate) ceiling: Option<Rate>,
     /// Whether held VMs start although no other site has answered.
     pub(crate) starts_without_peers: bool,
+    /// Whether a manager's start confirms that the unreachable hosts of this site are off.
+    pub(crate) trusts_site_fencing: bool,
 }
 
 impl Replication {
@@ -26,8 +30,13 @@ impl Replication {
         let ceiling = section.take("ceiling").and_then(|entry| scalar(&entry, problems, &rate));
         let starts =
             section.take("boot_without_peers").and_then(|entry| scalar(&entry, problems, &starts));
+        let trusts = section.take("fenced_by").and_then(|entry| scalar(&entry, problems, &trusts));
         section.finish(problems);
-        Self { ceiling, starts_without_peers: starts.unwrap_or(false) }
+        Self {
+            ceiling,
+            starts_without_peers: starts.unwrap_or(false),
+            trusts_site_fencing: trusts.unwrap_or(false),
+        }
     }
 }
 
@@ -45,6 +54,14 @@ fn starts(text: &str) -> Result<bool, String> {
         "hold" => Ok(false),
         "start" => Ok(true),
         _ => Err("it must be \"hold\" or \"start\"".into()),
+    }
+}
+
+fn trusts(text: &str) -> Result<bool, String> {
+    match text {
+        "operator" => Ok(false),
+        "manager" => Ok(true),
+        _ => Err("it must be \"operator\" or \"manager\"".into()),
     }
 }
 
@@ -78,13 +95,15 @@ mod tests {
         assert_eq!(load("").unwrap(), Replication::default());
         let set = load("[replication]\nceiling = '8Mbit/s'\nboot_without_peers = 'start'").unwrap();
         assert_eq!(set.ceiling.map(|rate| rate.bytes_per_sec()), Some(1_000_000));
-        assert!(set.starts_without_peers);
+        assert!(set.starts_without_peers && !set.trusts_site_fencing);
+        assert!(load("[replication]\nfenced_by = 'manager'").unwrap().trusts_site_fencing);
     }
 
     #[test]
     fn errors_name_their_line_and_what_is_accepted() {
         for (entry, says) in [
             ("ceiling = '0Mbit/s'", "greater than zero"),
+            ("fenced_by = 'pacemaker'", "\"operator\" or \"manager\""),
             ("boot_without_peers = 'yes'", "\"hold\" or \"start\""),
         ] {
             let error = load(&format!("[replication]\n{entry}")).unwrap_err().to_string();

@@ -66,15 +66,22 @@ impl Gate {
         Vec::new()
     }
 
-    /// A blocker if VMs depend on the gate, and libvirt would not find its script at `hook`.
+    /// A finding if VMs depend on the gate, and libvirt would not find its script at `hook`.
     pub(crate) fn check_hook(&self, hook: &Path) -> Option<Finding> {
-        let is_installed = hook.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o100 != 0);
-        let hook = hook.display();
-        (!is_installed && self.holds_any().ok()?).then(|| Finding::blocker(
-            Code::GateMissing.name(),
-            format!("{hook} is not an executable file, so after a boot this host would start VMs that another site has recovered"),
-            format!("reinstall the package, or in the source tree run `install -D -m 755 node/packaging/libvirt-hook {hook}`; then restart libvirtd or virtqemud"),
-        ))
+        if hook.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o100 != 0) {
+            return None;
+        }
+        let (code, hook) = (Code::GateMissing.name(), hook.display());
+        let problem = |risk| format!("{hook} is not an executable file, so {risk}");
+        let fix = format!(
+            "reinstall the package, or in the source tree run `install -D -m 755 node/packaging/libvirt-hook {hook}`; then restart libvirtd or virtqemud"
+        );
+        if self.holds_any().ok()? {
+            let risk = "after a boot this host would start VMs that another site has recovered";
+            return Some(Finding::blocker(code, problem(risk), fix));
+        }
+        let risk = "nothing keeps a manager from starting a VM here that runs on another host";
+        self.guarded().ok()??.first_key_value().map(|_| Finding::warning(code, problem(risk), fix))
     }
 
     /// A random number that lasts until the next boot. A damaged file counts as a boot.

@@ -5,7 +5,7 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use lifeboat_protocol::ids::VmId;
@@ -45,15 +45,26 @@ pub(crate) struct LastWrites {
 }
 
 impl LastWrites {
-    /// Whether a file here is one of those disks, or was written after all of them. `now_s` is the Unix time here.
-    pub(crate) fn are_in(&self, path: &Path, now_s: i64) -> bool {
-        let last = self.disks.iter().map(|it| it.modified_s).max();
-        Stamp::of(path).zip(last).is_some_and(|(file, last)| {
+    /// Whether the disks here, in the same order, are those or copies of them. `now_s` is the Unix time here.
+    ///
+    /// A copy that has not kept its modification time must have been created after the last write, and be no smaller.
+    /// A later modification proves nothing, since even the removal of a dirty bitmap is one.
+    pub(crate) fn are_in(&self, paths: &[PathBuf], now_s: i64) -> bool {
+        let is_copy = |(theirs, path): (&Stamp, &PathBuf)| {
+            let age_s = created_s(path).map(|it| now_s - it);
             // A file from the future shows only that the clock was set back.
-            let is_newer = (0..=self.now_s - last).contains(&(now_s - file.modified_s));
-            is_newer || self.disks.contains(&file)
-        })
+            let is_new = age_s.is_some_and(|it| (0..=self.now_s - theirs.modified_s).contains(&it));
+            Stamp::of(path)
+                .is_some_and(|file| file == *theirs || is_new && file.bytes >= theirs.bytes)
+        };
+        (1..=paths.len()).contains(&self.disks.len()) && self.disks.iter().zip(paths).all(is_copy)
     }
+}
+
+/// Unix time. Not every file system has it.
+fn created_s(path: &Path) -> Option<i64> {
+    let created = fs::metadata(path).and_then(|it| it.created()).ok()?;
+    created.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs().try_into().ok()
 }
 
 impl Gate {
@@ -82,7 +93,7 @@ impl Gate {
     /// Notes how a guest has left its disks, since a manager may move them away before it starts the VM elsewhere.
     pub(crate) fn note_stop(&self, domain: &Domain, disks: &[PathBuf]) -> io::Result<()> {
         let Some(vm) = domain.id else { return Ok(()) };
-        let disks = disks.iter().filter_map(|it| Stamp::of(it)).collect();
+        let disks = disks.iter().map(|it| Stamp::of(it)).collect::<Option<_>>().unwrap_or_default();
         self.marks.create_directory()?;
         update(&self.marks.path(Mark::Stopped, &vm.to_string()), &Stopped { disks })
     }

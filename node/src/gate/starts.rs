@@ -98,10 +98,12 @@ impl Gate {
         self.guarded().map_or(true, |vms| vms.into_iter().flatten().any(needs))
     }
 
-    /// Whether a boot would hold any VM.
+    /// Whether a boot would hold any VM of this host for others.
     pub(crate) fn holds_any(&self) -> io::Result<bool> {
         let guards_any = match self.guarded()? {
-            Some(vms) => !vms.is_empty(),
+            Some(vms) => vms.values().any(|it| {
+                !it.needs_permit || it.probe.as_ref().is_some_and(|it| !it.awaited().is_empty())
+            }),
             None => !self.protected()?.is_empty(),
         };
         Ok(!self.exposed()?.is_empty() || guards_any)

@@ -162,3 +162,78 @@ fn the_exposed_vms_open_with_and_without_a_header() {
         assert_eq!(gate.exposed().unwrap(), names);
     }
 }
+
+fn guard(gate: &Gate, number: u8) {
+    let vm = Guarded { name: "db".into(), probe: None, needs_permit: true };
+    gate.set_guarded(&[(id(number), vm)].into()).unwrap();
+}
+
+#[test]
+fn a_missing_hook_blocks_only_where_a_boot_would_wait_for_other_hosts() {
+    let (directory, gate) = booted();
+    let blocks = || gate.check_hook(&directory.path().join("hook")).map(|it| it.blocks);
+    assert_eq!(blocks(), Some(true));
+    guard(&gate, 2);
+    assert_eq!(blocks(), Some(false));
+    gate.set_guarded(&BTreeMap::new()).unwrap();
+    assert_eq!(blocks(), None);
+}
+
+#[test]
+fn the_files_of_a_host_with_permits_are_read() {
+    let (directory, gate) = booted();
+    assert!(!gate.needs_permit(&domain("db", 2)));
+    fs::write(directory.path().join(GUARDED), include_str!("samples/guarded-1-permits.json"))
+        .unwrap();
+    assert!(gate.needs_permit(&domain("renamed", 2)) && !gate.needs_permit(&domain("db", 9)));
+    assert_eq!(gate.probe(&domain("web", 1)).unwrap().1.awaited(), &["b1".into()].into());
+
+    fs::write(gate.marks.file(FENCES), include_str!("samples/fences-1-permits.json")).unwrap();
+    assert_eq!(gate.ask(&domain("web", 1)).unwrap(), Some(Fence::Migrating("b1".into())));
+    assert_eq!(gate.ask(&domain("db", 2)).unwrap(), Some(Fence::Away("b1".into())));
+    assert!(gate.wanted().is_empty());
+
+    fs::write(directory.path().join(GUARDED), "damaged").unwrap();
+    assert!(gate.needs_permit(&domain("other", 9)));
+}
+
+#[test]
+fn a_start_is_seen_until_it_ends_or_libvirt_must_have_listed_it() {
+    let (_directory, gate) = booted();
+    (1..=3).for_each(|number| gate.begin_start(&domain("vm", number)).unwrap());
+    gate.end_start(&domain("vm", 1));
+    let old = fs::File::open(gate.marks.path(Mark::Starting, &id(2).to_string())).unwrap();
+    old.set_modified(SystemTime::now() - Duration::from_secs(121)).unwrap();
+    assert_eq!(gate.starting(), [id(3)].into());
+}
+
+#[test]
+fn a_disk_is_current_only_if_it_is_the_owners_or_a_new_copy() {
+    let (directory, gate) = booted();
+    let disk = |bytes: usize, modified_s| {
+        let path = directory.path().join(format!("{bytes}-{modified_s}"));
+        fs::write(&path, vec![0; bytes]).unwrap();
+        let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(modified_s);
+        fs::File::open(&path).unwrap().set_modified(modified).unwrap();
+        path
+    };
+    let own = [disk(5, 900), disk(6, 1000)];
+    let present = gate.last_writes(id(1), &own, 1100);
+    gate.note_stop(&domain("web", 1), &own).unwrap();
+    let sample = gate.marks.path(Mark::Stopped, &id(2).to_string());
+    fs::write(sample, include_str!("samples/stopped-1.json")).unwrap();
+    own.iter().for_each(|it| fs::remove_file(it).unwrap());
+    assert_eq!(gate.last_writes(id(1), &own, 1100), present);
+    assert_eq!(gate.last_writes(id(2), &[], 1100), present);
+
+    // The owner's last write was 100 s ago. All files here were created just now, and the clocks differ.
+    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+    let is_current = |second, later_s| present.are_in(&[disk(5, 900), second], now_s + later_s);
+    assert!(is_current(disk(6, 1000), 500), "the same file, or a copy with its time");
+    assert!(is_current(disk(7, 3), 50), "a new copy");
+    assert!(!is_current(disk(4, 3), 50), "a new, empty disk");
+    assert!(!is_current(disk(6, now_s as u64 + 500), 500), "an old file that was touched");
+    assert!(!is_current(disk(7, 4), -50) && !is_current("/dev/null".into(), 50));
+    assert!(!present.are_in(&[disk(5, 900)], now_s));
+    assert!(!gate.last_writes(id(3), &[], 1100).are_in(&[disk(7, 1099)], now_s));
+}

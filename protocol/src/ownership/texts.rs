@@ -29,6 +29,13 @@ pub(crate) fn taken_by_older(vm: &str) -> String {
 }
 
 pub(crate) fn not_taken_over(vm: &str, why: &Refusal) -> String {
+    let why = match why {
+        Refusal::Silent(hosts) => format!(
+            "no answer from {}; restore the link, or use `lifeboat recover --without` or `lifeboat unfence`",
+            list::all(hosts)
+        ),
+        why => format!("{why}"),
+    };
     Code::VmFenced.tag(format_args!("{vm} is not taken over: {why}"))
 }
 
@@ -171,7 +178,7 @@ impl fmt::Display for Refusal {
             Self::Outdated(host) => {
                 write!(
                     f,
-                    "its disks here are older than those on {host}; start it there, or copy them first"
+                    "its disks here are older than those on {host}; start it there, or delete them and copy those"
                 )
             }
             Self::Fenced => f.write_str("it is held or fenced on this host; see `lifeboat owners`"),

@@ -43,6 +43,15 @@ pub(super) struct Handover {
     pub(super) commits_early: bool,
 }
 
+/// A recovery that has its generation, and not yet its definition.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) struct Recovering {
+    pub(super) recovery: Recovery,
+    pub(super) boots: bool,
+    /// Whether a migration has left a paused guest here whose memory may be older than a shared disk.
+    pub(super) has_stale_guest: bool,
+}
+
 /// The journal's value for one VM. The order of its fields is the stored format.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Stored {
@@ -53,8 +62,7 @@ pub(crate) struct Stored {
     pub(super) handover: Option<Handover>,
     /// This host's open migration, with the source's generation that it moves.
     pub(super) migration: Option<(MoveId, Member, Number)>,
-    /// A recovery that has its generation and not yet its definition, and whether the VM is to boot.
-    pub(super) recovering: Option<(Recovery, bool)>,
+    pub(super) recovering: Option<Recovering>,
     /// Whether the copy here has been overtaken, and is yet to be undefined.
     pub(super) is_displaced: bool,
 }

@@ -227,6 +227,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             let order = if is_listed { Order::AbandonArrival } else { Order::DiscardArrival };
             return (!self.is_active(vm)).then_some(order);
         }
+        // Its source never had the permit, so nothing of the VM has come.
+        let is_void = leg.stage == Stage::Void && !is_listed && stored.migration.is_none();
+        if is_void && record.sole_newest().is_some_and(|it| it.host != leg.peer) {
+            return Some(Order::DiscardArrival);
+        }
         if !self.is_overtaken(vm)
             || stored.rules.record().is_newest(self.me()) && !stored.rules.has_permit()
         {

@@ -16,6 +16,7 @@ use super::{
     Permits, State,
     frame::{Objection, Purpose},
     guests::FRESH_AFTER_LISTS,
+    ledger::Recovering,
     migrations::Stage,
     record::{Fate, Member},
     rules::{Asks, Part, Rules},
@@ -65,9 +66,7 @@ pub(super) struct Takeover {
 pub(super) enum Attempt {
     Polling(Takeover),
     /// A recovery has its generation.
-    Defining {
-        shares_disks: bool,
-    },
+    Defining,
     /// Nothing more will be defined after this list of the hypervisor.
     Ended(u64),
     Refused(Refusal),
@@ -91,16 +90,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether a paused copy may be older than its disks, and must boot from them instead.
     pub(super) fn has_stale_guest(&self, vm: VmId) -> bool {
-        let is_stale = self
-            .state
-            .legs
-            .get(&vm)
-            .is_some_and(|it| it.stage == Stage::Complete { may_be_stale: true });
-        is_stale
-            && matches!(
-                self.state.attempts.get(&vm),
-                Some(Attempt::Defining { shares_disks: true })
-            )
+        self.stored(vm).and_then(|it| it.recovering.as_ref()).is_some_and(|it| it.has_stale_guest)
+            && self.state.legs.contains_key(&vm)
     }
 
     fn is_silent(&self, now: Instant, host: NodeId) -> bool {
@@ -216,7 +207,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let is_clear = !self.state.legs.contains_key(&vm) && self.listed(vm).is_none();
         match self.state.attempts.get(&vm) {
             Some(Attempt::Refused(why)) => Progress::Refused(why.clone()),
-            Some(Attempt::Defining { .. }) if is_clear && self.is_durable() => Progress::Define,
+            Some(Attempt::Defining) if is_clear && self.is_durable() => Progress::Define,
             Some(_) => Progress::Waiting,
             None if !self.is_durable() => Progress::Waiting,
             None if self.record(vm).is_newest(self.me()) => Progress::Owned,
@@ -335,7 +326,7 @@ impl Permits<'_, &mut State> {
     /// The driver will define nothing more.
     pub(crate) fn end_recovery(&mut self, vm: VmId, fx: &mut Effects) {
         match self.state.attempts.get(&vm) {
-            Some(Attempt::Defining { .. }) => {
+            Some(Attempt::Defining) => {
                 _ = self.state.attempts.insert(vm, Attempt::Ended(self.state.guests.lists()))
             }
             Some(Attempt::Polling(_)) => self.refuse(vm, Refusal::NotHere, fx),
@@ -354,7 +345,10 @@ impl Permits<'_, &mut State> {
         if !self.is_ready() {
             return Err(Refusal::NotReady);
         }
-        self.has_copy(vm).then_some(()).ok_or(Refusal::NotHere)?;
+        // The hypervisor does not list the definition that a migration has left behind.
+        if !self.has_copy(vm) && self.record(vm).entry(self.me()).generation.is_none() {
+            return Err(Refusal::NotHere);
+        }
         self.fence(vm).ok_or(Refusal::NotFenced)?;
         let name = |host| self.host_name(vm, host);
         // Before the source is gone, the disks here may be incomplete.
@@ -557,29 +551,35 @@ impl Permits<'_, &mut State> {
         // A manager's definitions are its own business.
         let fate = if takeover.cause == Cause::Observed { Fate::Moved } else { Fate::Displaced };
         let number = self.number(vm);
-        match &takeover.recovery {
-            Some((_, _, shares_disks)) => {
-                self.state.attempts.insert(vm, Attempt::Defining { shares_disks: *shares_disks })
-            }
+        match takeover.recovery {
+            Some(_) => self.state.attempts.insert(vm, Attempt::Defining),
             None => self.state.attempts.remove(&vm),
         };
+        let stage = self.state.legs.get(&vm).map(|it| it.stage);
+        let may_be_stale = stage == Some(Stage::Complete { may_be_stale: true });
         self.change(vm, fx, |stored| {
             stored.rules.take_over(number, takeover.cause, fate);
             let epoch = stored.rules.record().epoch();
-            stored.recovering =
-                takeover.recovery.map(|(it, boots, _)| (Recovery { epoch, ..it }, boots));
+            stored.recovering = takeover.recovery.map(|(it, boots, shares_disks)| Recovering {
+                recovery: Recovery { epoch, ..it },
+                boots,
+                has_stale_guest: may_be_stale && shares_disks,
+            });
             stored.is_displaced = false;
         });
         self.write_note(vm, fx, |note| note.is_abandoned = false);
     }
 
     fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {
-        let Some((recovery, boots)) = self.stored(vm).and_then(|it| it.recovering.clone()) else {
+        let Some(Recovering { recovery, boots, .. }) =
+            self.stored(vm).and_then(|it| it.recovering.clone())
+        else {
             return;
         };
         let lists = self.state.guests.lists();
         let attempt = self.state.attempts.entry(vm).or_insert(Attempt::Ended(lists));
-        let has_ended = matches!(attempt, Attempt::Ended(at) if lists >= *at + FRESH_AFTER_LISTS);
+        let has_ended = matches!(attempt, Attempt::Ended(at) if lists >= *at + FRESH_AFTER_LISTS)
+            && !self.has_stale_guest(vm);
         let can_resume = self.is_active(vm) && !self.has_stale_guest(vm);
         if self.listed(vm).is_some() && (can_resume || !self.state.legs.contains_key(&vm)) {
             self.state.attempts.remove(&vm);

@@ -2,7 +2,7 @@ use alloc::{format, string::String, vec, vec::Vec};
 
 use super::{
     frame::{self, Answer, Author, Frame, Objection, Purpose, Question, Reply, Request, Verdict},
-    ledger::{Handover, Ledger, Stored},
+    ledger::{Handover, Ledger, Recovering, Stored},
     notes::{Note, Notes},
     record::{Entry, Fate, Generation, Member, Number, Record},
     rules::Rules,
@@ -49,7 +49,8 @@ fn stored() -> Stored {
     let mut stored = Stored::new(rules, Notes([(A.host, note)].into()), 11, true);
     stored.handover =
         Some(Handover { peer: B.host, purpose: Purpose::Migration(MOVE), commits_early: true });
-    (stored.migration, stored.recovering) = (Some((MOVE, A, number(1))), Some((recovery, true)));
+    stored.migration = Some((MOVE, A, number(1)));
+    stored.recovering = Some(Recovering { recovery, boots: true, has_stale_guest: false });
     stored
 }
 

@@ -22,7 +22,7 @@ expect_start_refused a1 db
 
 boot_host b1
 for host in a1 b1; do eventually owned_by $host db b1; done
-eventually is_fenced a1 db handed_over
+eventually is_fenced a1 db b1
 expect_start_refused a1 db
 eventually virsh_at b1 start db
 eventually expect_only_at b1 db running

@@ -14,10 +14,8 @@ lose a1 b1
 lab wan set --rtt 10ms
 lifeboat cancel
 expect_start_refused a1 db
-# For all that a1 knows, b1 has run the VM and would start it again at boot.
-eventually expect_refusal 'add --not-held' lifeboat unfence db --yes
-expect_start_refused a1 db
-lifeboat unfence db --yes --not-held
+# b1 may have run the VM, but asks a1 before it starts it again.
+eventually lifeboat unfence db --yes
 virsh_at a1 start db
 [[ $(genid a1 db) != "$before" ]] || fail "db has kept its generation ID"
 write_live a1 db 5

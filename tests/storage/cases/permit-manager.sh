@@ -32,6 +32,9 @@ virsh_at a2 start db
 write_live a2 db 8
 virsh_at a2 destroy db
 
+on a1 touch "$IMAGES/db.qcow2"
+expect_start_refused a1 db
+on a1 rm "$IMAGES/db.qcow2"
 on a2 cat "$IMAGES/db.qcow2" | on a1 dd of="$IMAGES/db.qcow2" status=none
 virsh_at a1 start db
 expect_runs_with a1 db 8

@@ -100,8 +100,10 @@ impl Standby {
         match config.replication() {
             Ok(it) => {
                 if let Some(service) = &self.service {
-                    let change =
-                        |facts: &mut Facts| facts.starts_without_peers = it.starts_without_peers;
+                    let change = |facts: &mut Facts| {
+                        facts.starts_without_peers = it.starts_without_peers;
+                        facts.trusts_site_fencing = it.trusts_site_fencing;
+                    };
                     service.gatekeeper().change_facts(node, clock::now(), change);
                 }
                 node.set_replication_ceiling(it.ceiling.map(|it| BytesPerSec(it.bytes_per_sec())))

@@ -13,7 +13,9 @@ use super::{
     snapshot::{self, Snapshot},
 };
 use crate::{
-    api::owners::{Fenced, Owner, OwnerInfo, Owners, Permit, Release, Resolved, Resolving, Unfenced, Unfencing},
+    api::owners::{
+        Fenced, Owner, OwnerInfo, Owners, Permit, Release, Resolved, Resolving, Unfenced, Unfencing,
+    },
     drivers::{
         hypervisor::convert,
         replicas::{ANSWER_WITHIN, Request, Service, WORK_WITHIN, ask},
@@ -74,7 +76,15 @@ pub(super) async fn permit(
     let kind = if incoming { StartKind::Incoming } else { StartKind::Cold };
     match service.permit(client, lifeboat_protocol::VmId(vm.0), kind, definition).await {
         Ok(()) => Permit::Granted,
-        Err(lifeboat_protocol::ownership::Refusal::Fenced) => Permit::Fenced,
+        Err(ownership::Refusal::Fenced) => Permit::Fenced,
+        Err(ownership::Refusal::Silent(hosts)) => Permit::Refused(format!(
+            "no answer from {}, where it may run; restore the link, or make sure that it does not and run \
+             `lifeboat recover` or `lifeboat unfence`",
+            hosts.join(", ")
+        )),
+        Err(ownership::Refusal::Elsewhere(host)) => {
+            Permit::Refused(format!("{host} has it running; use it there, or shut it down first"))
+        }
         Err(why) => Permit::Refused(why.to_string()),
     }
 }

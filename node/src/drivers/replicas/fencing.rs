@@ -81,9 +81,7 @@ impl Service {
     /// Takes the VM of this name on an operator's confirmation.
     pub(crate) async fn unfence(&self, name: &str, not_held: bool) -> Result<(), RequestError> {
         self.flush_gate().await?;
-        let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
-        let vm = vms.iter().find(|vm| vm.name == name).map(|vm| convert::vm_id(vm.id));
-        let vm = vm.ok_or_else(|| RequestError::failed(UNKNOWN))?;
+        let vm = self.ids().await?.remove(name).ok_or_else(|| RequestError::failed(UNKNOWN))?;
         // This comes first, because the VM may start as soon as it is unfenced.
         if self.gatekeeper.fences().await.get(&vm).is_some_and(|(_, it)| may_have_run_elsewhere(it))
         {
@@ -108,6 +106,16 @@ impl Service {
         self.flush_gate().await
     }
 
+    /// This host's VMs by name, with those that have left it. The hypervisor does not list what they left behind.
+    async fn ids(&self) -> Result<BTreeMap<String, VmId>, RequestError> {
+        let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
+        let fenced = self.gatekeeper.fences().await.into_iter();
+        let left =
+            fenced.filter(|(_, (_, it))| matches!(it, Fence::Away(_) | Fence::HandedOver(_)));
+        let listed = vms.into_iter().map(|vm| (vm.name, convert::vm_id(vm.id)));
+        Ok(left.map(|(vm, (name, _))| (name, vm)).chain(listed).collect())
+    }
+
     /// What [`Self::unfence`] would do with these VMs, or with all that are held. Changes nothing.
     ///
     /// A VM that can be released comes with the host for which it needs `not_held`, if it does.
@@ -116,8 +124,7 @@ impl Service {
         names: Option<Vec<String>>,
     ) -> Result<Vec<(String, Result<Option<String>, String>)>, RequestError> {
         self.flush_gate().await?;
-        let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
-        let ids = BTreeMap::from_iter(vms.into_iter().map(|vm| (vm.name, convert::vm_id(vm.id))));
+        let ids = self.ids().await?;
         let fences = self.gatekeeper.fences().await;
         let is_held = |vm| matches!(fences.get(vm), Some((_, Fence::Held(_) | Fence::Removed)));
         let held =

@@ -107,7 +107,7 @@ impl Service {
         let theirs: Option<Definition> = if self.is_reachable(owner) {
             let last: LastWrites =
                 ask(client, owner, Request::LastWrites { vm }, ANSWER_WITHIN).await?;
-            if files::blocking(move || Ok(disks.iter().all(|it| last.are_in(it, now_s())))).await? {
+            if files::blocking(move || Ok(last.are_in(&disks, now_s()))).await? {
                 return Ok(true);
             }
             ask(client, owner, Request::Describe { vm }, ANSWER_WITHIN).await?

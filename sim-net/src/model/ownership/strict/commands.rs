@@ -291,7 +291,7 @@ impl World {
         let has_sent =
             self[host].asks(|node| node.departures().get(VM).is_some()) && !self[host].is_active();
         require(
-            (self[host].is_shut_off() || has_sent)
+            (self[host].is_shut_off() || self[host].has_leftover() || has_sent)
                 && !self[host].is_removed
                 && self.confirms_silence(host),
         )?;
