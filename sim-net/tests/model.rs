@@ -338,3 +338,25 @@ fn assert_walks_hold(seeds: &[u64]) {
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
     }
 }
+
+#[test]
+fn strict_walks_hold_and_reach_every_kind_of_change() {
+    let mut marks = std::collections::BTreeSet::new();
+    // The fixed seeds have the walks up to 300. The single ones end a migration that a later event has overtaken.
+    for seed in (301..=500).chain([1799, 734, 799, 2162, 3285]) {
+        let walk = ownership::strict_walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+        marks.extend(walk.marks);
+    }
+    for mark in [
+        "joined",
+        "moved cold",
+        "moved by virsh",
+        "recovered",
+        "converted",
+        "declared dead",
+        "refused",
+    ] {
+        assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");
+    }
+}

@@ -336,7 +336,7 @@ impl Arrival {
     /// Whether no guest or disk is here although one comes: a hypervisor may keep the definition of one that ended.
     pub(crate) fn has_no_guest(&self, copy: Copy) -> bool {
         copy == Copy::Absent && !self.vm.is_only_definition()
-            || copy == Copy::ShutOff && !self.offline()
+            || matches!(copy, Copy::ShutOff | Copy::MovedAway) && !self.offline()
     }
 
     fn settle(&mut self, now: Instant, fx: &mut Effects) {

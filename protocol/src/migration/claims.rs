@@ -53,8 +53,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         let Some(departure) = self.state.departures.get(vm).filter(|one| one.is_gone()) else {
             return false;
         };
-        if self.permits.has_moved_on(vm, departure.to) {
-            return true;
+        if self.permits.is_enabled() {
+            return self.permits.has_moved_on(vm, departure.to);
         }
         // The times alone can mislead: a restarted host underestimates the ages of its evacuations.
         if !self.ownership.may_have_arrived(vm, departure.to) {

@@ -276,7 +276,7 @@ impl Migrations<'_, &mut State> {
             }
             self.report_unconfirmed(now, vm, fx);
             self.watch_flow(now, vm, fx);
-            if third.is_some() && !self.permits.is_enabled() && self.has_moved_on(now, vm) {
+            if third.is_some() && self.has_moved_on(now, vm) {
                 let ended = self.state.departures.get_mut(vm).map(|one| one.settled(None, 0, fx));
                 self.departure_ended(now, vm, ended.unwrap_or(Ended::No), fx);
                 continue;

@@ -290,7 +290,17 @@ impl Permits<'_, &mut State> {
     pub(super) fn forget_closed_migration(&mut self, vm: VmId, fx: &mut Effects) {
         let known = self.stored(vm).and_then(|it| it.migration).map(|(id, ..)| id);
         if known.is_some() && known != self.state.legs.get(&vm).map(|leg| leg.id) {
-            self.change(vm, fx, |stored| stored.migration = None);
+            // A source that has revoked its commit may end the arrival before the record does.
+            let record = self.record(vm);
+            let is_displaced = known.is_some_and(|id| id.source != self.local.me)
+                && self.listed(vm).is_some()
+                && self.is_overtaken(vm)
+                && !record.is_newest(self.me())
+                && record.newest().any(|(_, it)| it.cause.is_some_and(Cause::is_forced));
+            self.change(vm, fx, |stored| {
+                (stored.migration, stored.is_displaced) =
+                    (None, stored.is_displaced || is_displaced);
+            });
         }
     }
 

@@ -197,6 +197,7 @@ impl World {
     pub(super) fn check_undefine(&mut self, host: Name) {
         if self.others(host).all(|it| self[it].domain.is_none())
             && !self.audit.marks.contains(&Mark::Reinstalled)
+            && !self.strict.as_ref().is_some_and(|it| it.is_defined_by_manager)
         {
             self.fail(Rule::WritesKept, format!("{host:?} removes the last definition"));
         }

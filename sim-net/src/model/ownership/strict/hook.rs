@@ -168,6 +168,7 @@ impl World {
         if self[host].domain == Some(Copy::Running) {
             self.write(host);
         }
+        self.rules().is_defined_by_manager |= is_transient;
         self.set_domain(host, (!is_transient).then_some(Copy::ShutOff));
         self.break_migration_of(host);
         self.break_virsh_of(host);

@@ -50,6 +50,8 @@ pub(super) struct Strict {
     converts: bool,
     spec: Spec,
     virsh: Option<Virsh>,
+    /// Whether the VM has stopped as a transient domain, so that only its manager has its definition.
+    pub(super) is_defined_by_manager: bool,
     /// The disk of the guest that ran last, unless an operator has taken the VM over since.
     newest: Writes,
 }
