@@ -2,6 +2,7 @@
 # The world changes while an operation is interrupted: an administrator defines a replaced VM again, the stored
 # signatures expire, a target loses power, and a lost host returns. Each takeover asks one question.
 . "$(dirname "$0")/../lib/case.sh"
+# shellcheck source-path=SCRIPTDIR source=../lib/operations.sh
 . "$lib/operations.sh"
 lab_up A=a1 B=b1 C=c1
 install_boot_trap b1

@@ -2,6 +2,7 @@
 # A test recovery continues after a crash of its daemon, and a recovery after a power cut of its host.
 # Neither repeats a VM that it has finished.
 . "$(dirname "$0")/../lib/case.sh"
+# shellcheck source-path=SCRIPTDIR source=../lib/operations.sh
 . "$lib/operations.sh"
 lab_up A=a1 B=b1
 install_boot_trap b1

@@ -2,6 +2,7 @@
 # An operator returns three running VMs to a recovery point, and the daemon that took the command restarts while the
 # second one boots. All three run again without a further command. Then a replacement is cancelled across a crash.
 . "$(dirname "$0")/../lib/case.sh"
+# shellcheck source-path=SCRIPTDIR source=../lib/operations.sh
 . "$lib/operations.sh"
 lab_up A=a1 B=b1
 install_boot_trap b1
