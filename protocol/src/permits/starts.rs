@@ -167,7 +167,7 @@ impl Permits<'_, &mut State> {
             self.stored(vm).and_then(|it| it.handover.map(|handover| (handover, it.rules.part())));
         if let Some((handover, Part::Reserved { is_admitted: true, .. })) = handover
             && handover.purpose == Purpose::Incoming
-            && self.state.wishes.get(&vm).is_none()
+            && !self.state.wishes.contains_key(&vm)
         {
             // An earlier daemon has let the guest in.
             let (kind, owner, admitted) =

@@ -76,7 +76,7 @@ fn random_record(seed: u64) -> Record {
     Record(
         [A, B]
             .into_iter()
-            .filter(|it| mixed(seed, it.host.0) % 5 > 0)
+            .filter(|it| !mixed(seed, it.host.0).is_multiple_of(5))
             .map(|it| (it, entry(it)))
             .collect(),
     )

@@ -1,6 +1,9 @@
 //! `owners`, `unfence` and `resolve`.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use lifeboat_protocol::{
     Node,
@@ -38,15 +41,14 @@ pub(super) async fn list(service: &Service) -> Owners {
         )
     };
     let (mut views, listed, has_permits, older_hosts, me) = service.decider().with(read).await;
-    let is_here = |vm| listed.iter().any(|it| it.host == me && it.vm.vm.id == vm);
+    let here = BTreeSet::from_iter(listed.iter().filter(|it| it.host == me).map(|it| it.vm.vm.id));
     // Every member has a fence for each VM that has a record, although only a few could start it.
     let mut fenced = service.gatekeeper().fences().await;
-    fenced.retain(|vm, (_, fence)| !matches!(fence, Fence::Away(_)) || is_here(*vm));
+    fenced.retain(|vm, (_, fence)| !matches!(fence, Fence::Away(_)) || here.contains(vm));
 
     let mut unrecorded = BTreeMap::<_, OwnerInfo>::new();
-    for it in
-        listed.iter().filter(|it| has_permits && views.iter().all(|view| view.vm != it.vm.vm.id))
-    {
+    let recorded = BTreeSet::from_iter(views.iter().map(|view| view.vm));
+    for it in listed.iter().filter(|it| has_permits && !recorded.contains(&it.vm.vm.id)) {
         let info = unrecorded.entry(it.vm.vm.id).or_default();
         (info.id, info.name) = (it.vm.vm.id.to_string(), it.vm.vm.name.clone());
         info.owners.push(Owner { host: it.host.clone(), cause: Cause::Found });
