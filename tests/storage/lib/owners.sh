@@ -78,7 +78,16 @@ recover_at() { # HOST [arguments]
 has_write() { on "$1" qemu-io -r -U -c "read -q -P $3 4M 1M" "$2"; } # HOST FILE BYTE
 active_disk() { virsh_at "$1" domblklist "$2" | awk '$1 == "vda" { print $2 }'; } # HOST VM
 
-expect_state() { expect_equal "state of $2 at $1" "$(state "$1" "$2")" "$3"; } # HOST VM STATE
+# A running guest is paused for a moment when it leaves an overlay, as it may do soon after a recovery.
+expect_state() { # HOST VM STATE
+    local found tries
+    for tries in 1 2 3 4 5; do
+        found=$(state "$1" "$2")
+        [[ $3 == running && $found == paused ]] || break
+        sleep 0.$((2 * tries - 1))
+    done
+    expect_equal "state of $2 at $1" "$found" "$3"
+}
 
 expect_runs_with() { # HOST VM BYTE
     expect_state "$1" "$2" running
