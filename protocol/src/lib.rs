@@ -53,6 +53,7 @@ pub mod node;
 pub mod order;
 mod outbox;
 pub mod output;
+mod owner_terms;
 pub mod ownership;
 pub mod pause;
 mod permits;

@@ -8,10 +8,14 @@ use std::{
 
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
+/// A component with a layer of its own, unlike the adapters beside it.
+const RELEASED: &str = "compat/ownership";
+
 /// The code of a file or folder, without comments and unit tests.
 fn code(path: &Path) -> String {
     if path.is_dir() {
-        return fs::read_dir(path).unwrap().map(|entry| code(&entry.unwrap().path())).collect();
+        let paths = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
+        return paths.filter(|it| !it.ends_with(RELEASED)).map(|it| code(&it)).collect();
     }
     if path.ends_with("tests.rs") {
         return String::new();
@@ -48,12 +52,17 @@ fn imported(code: &str) -> BTreeSet<String> {
 
 fn graph() -> Graph {
     let mut graph = Graph::new();
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("src")).unwrap() {
+    let mut add = |module: &str, path: &Path| {
+        let code = code(path).replace("compat::ownership", "released_ownership");
+        let others = imported(&code).into_iter().filter(|other| other != module);
+        graph.entry(module.into()).or_default().extend(others);
+    };
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    for entry in fs::read_dir(&source).unwrap() {
         let path = entry.unwrap().path();
-        let module = path.file_stem().unwrap().to_str().unwrap().to_owned();
-        let others = imported(&code(&path)).into_iter().filter(|other| *other != module);
-        graph.entry(module.clone()).or_default().extend(others);
+        add(path.file_stem().unwrap().to_str().unwrap(), &path);
     }
+    add("released_ownership", &source.join(RELEASED));
     graph
 }
 

@@ -23,8 +23,8 @@ pub(crate) enum OwnerRequest {
     CheckUnfence { vms: Vec<String>, all: bool },
     /// Changes nothing, and is refused if `resolve` would be. Answer: [`Resolving`].
     CheckResolve { vm: String, keep: String },
-    /// From libvirt's hook, which starts the VM or lets it migrate in. Answer: [`Permit`].
-    Permit { vm: lifeboat_hypervisor::VmId, incoming: bool, definition: String },
+    /// From libvirt's hook, which starts the VM or lets it migrate in. `vm` is its UUID. Answer: [`Permit`].
+    Permit { vm: String, incoming: bool, definition: String },
 }
 
 impl OwnerRequest {

@@ -8,7 +8,7 @@ use crate::units::Rate;
 /// The section as comments, for the template.
 pub(super) const EXAMPLE: &str = r#"# Standby replicas. The ceiling holds for all replication on one link together. Default: half of the link.
 # After a boot, VMs that another site could have recovered wait until it answers. "start" ends that wait after 30s.
-# Set fenced_by = "manager" only if a manager powers off this site's unreachable hosts before it starts their VMs here.
+# Set fenced_by to "manager" only if a manager powers off this site's unreachable hosts before it starts their VMs here.
 # [replication]
 # ceiling = "50Mbit/s"
 # boot_without_peers = "hold"

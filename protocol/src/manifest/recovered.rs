@@ -12,7 +12,7 @@ use crate::{
     due::Way,
     evacuation::{self, Known},
     ids::{EvacuationId, NodeId, VmId},
-    ownership::{Recovery, RecoveryOrder},
+    owner_terms::{Recovery, RecoveryOrder},
     selection::Selection,
     sorted::{Map, Set},
     time::{Instant, milliseconds},

@@ -13,7 +13,7 @@ use crate::{
     arrivals::Arrival,
     effects::Effects,
     message::{Direct, Echo},
-    ownership::Fence,
+    owner_terms::Fence,
     texts::Handover,
     time::Instant,
 };

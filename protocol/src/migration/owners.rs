@@ -6,7 +6,7 @@ use core::ops::Deref;
 use super::{Migrations, State, in_doubt::RevokeReason};
 use crate::{
     arrivals::Phase, compat::ownership::Handover, effects::Effects, ids::VmId, journal::Key,
-    output::Output, ownership::Order, time::Instant,
+    output::Output, owner_terms::Order, time::Instant,
 };
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {

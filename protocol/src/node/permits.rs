@@ -6,7 +6,8 @@ use super::Node;
 use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
-    ownership::{Order, Progress, Refusal, StartKind, trace::Step},
+    owner_terms::Order,
+    ownership::{Progress, Refusal, StartKind, trace::Step},
     permits::{self, FIRST_WIRE_VERSION, Permits, frame::check_message},
     time::Instant,
     wire::DecodeError,

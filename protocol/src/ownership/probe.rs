@@ -5,32 +5,14 @@
 
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 
-use serde::{Deserialize, Serialize};
-
 use crate::{
     compat::ownership::probe as released,
     ids::{NodeId, VmId},
+    owner_terms::Probe,
     permits::probe as permits,
 };
 
-/// Whom to ask about one VM, and what they must answer. A driver stores it for the next boot.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Probe {
-    digest: u64,
-    awaited: BTreeSet<String>,
-    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
-    has_permits: bool,
-}
-
 impl Probe {
-    pub(crate) fn released(digest: u64, awaited: Vec<String>) -> Self {
-        Self { digest, awaited: awaited.into_iter().collect(), has_permits: false }
-    }
-
-    pub(crate) fn with_permits(digest: u64, awaited: Vec<String>) -> Self {
-        Self { has_permits: true, ..Self::released(digest, awaited) }
-    }
-
     /// The names of the hosts that have yet to agree. The VM may start once there is none.
     pub fn awaited(&self) -> &BTreeSet<String> {
         &self.awaited

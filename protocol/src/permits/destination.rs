@@ -14,7 +14,7 @@ use super::{
 use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
-    ownership::Cause,
+    owner_terms::Cause,
     time::Instant,
     vm::RunState,
 };

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
-    ownership::{Exposed, Fence, texts},
+    owner_terms::{Exposed, Fence, texts},
     time::Instant,
 };
 

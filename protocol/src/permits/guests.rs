@@ -15,7 +15,7 @@ use super::{
 use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
-    ownership::{Cause, Duty},
+    owner_terms::{Cause, Duty},
     time::Instant,
     vm::{RunState, Vm},
 };

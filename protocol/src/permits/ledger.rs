@@ -19,7 +19,7 @@ use crate::{
     effects::Effects,
     ids::{Incarnation, MoveId, NodeId, VmId, fnv1a, mixed},
     journal::Change,
-    ownership::Recovery,
+    owner_terms::Recovery,
     wire::DecodeError,
 };
 

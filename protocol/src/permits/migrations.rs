@@ -10,7 +10,7 @@ use super::{Permits, State, frame::Purpose, ledger::Stored, record::Fate, rules:
 use crate::{
     effects::Effects,
     ids::{MoveId, NodeId, VmId},
-    ownership::{Cause, Order, Refusal},
+    owner_terms::{Cause, Order, Refusal},
     time::Instant,
     vm::RunState,
 };

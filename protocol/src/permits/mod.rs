@@ -62,7 +62,7 @@ use crate::{
     inventory::Inventories,
     local::Local,
     outbox::Outbox,
-    ownership::{Facts, Order},
+    owner_terms::{Facts, Order},
     time::Instant,
     wire::DecodeError,
 };

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::record::{Member, Number};
 use crate::{
     ids::{Incarnation, NodeId},
-    ownership::Recovery,
+    owner_terms::Recovery,
 };
 
 /// Only its host writes it.

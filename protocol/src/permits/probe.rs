@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ids::{Incarnation, NodeId, VmId, fnv1a},
-    ownership::Probe,
+    owner_terms::Probe,
 };
 
 fn digest(record: &Record) -> u64 {

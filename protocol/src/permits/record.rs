@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ids::{Incarnation, MoveId, NodeId},
-    ownership::Cause,
+    owner_terms::Cause,
 };
 
 /// A host with one journal. A host that has lost its journal is another member.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     ids::{MoveId, NodeId},
-    ownership::Cause,
+    owner_terms::Cause,
 };
 
 /// A host's part in a handover.

@@ -16,7 +16,7 @@ use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
     output::Output,
-    ownership::Cause,
+    owner_terms::Cause,
     time::Instant,
     vm::Copy,
 };

@@ -18,7 +18,7 @@ use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
     output::Output,
-    ownership::{Progress, Refusal, StartKind},
+    owner_terms::{Progress, Refusal, StartKind},
     time::Instant,
     vm::Copy,
 };

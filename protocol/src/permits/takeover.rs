@@ -25,7 +25,7 @@ use crate::{
     effects::Effects,
     ids::{EvacuationId, NodeId, VmId},
     output::NoticeKind,
-    ownership::{Cause, Progress, Recovery, RecoveryOrder, Refusal, texts},
+    owner_terms::{Cause, Progress, Recovery, RecoveryOrder, Refusal, texts},
     time::{Instant, milliseconds},
 };
 

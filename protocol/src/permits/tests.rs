@@ -10,7 +10,7 @@ use super::{
 use crate::{
     effects::Effects,
     ids::{EvacuationId, Incarnation, MoveId, NodeId, VmId, mixed},
-    ownership::{Cause, Recovery},
+    owner_terms::{Cause, Recovery},
 };
 
 const VM: VmId = VmId([7; 16]);

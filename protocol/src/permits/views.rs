@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     ids::VmId,
-    ownership::{Cause, OwnerView, Recovery},
+    owner_terms::{Cause, OwnerView, Recovery},
 };
 
 impl State {

@@ -17,7 +17,7 @@ use crate::{
     local::Local,
     message::Heartbeat,
     output::{NoticeKind, Output},
-    ownership::Recovery,
+    owner_terms::Recovery,
     planted::Bug,
     restart::Stopped,
     savings::Measured,

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use super::Requests;
 use crate::{
     ids::{EvacuationId, VmId},
-    ownership::Recovery,
+    owner_terms::Recovery,
 };
 
 impl Requests {

@@ -179,7 +179,8 @@ volumes_settle() { # HOST
         (
             trap '' HUP INT TERM
             flock 9
-            fsfreeze --freeze "$volume"
+            # Something else, such as a snapshot of this machine, may have frozen it.
+            wait_until 20 "a freeze of $volume" fsfreeze --freeze "$volume"
             fsfreeze --unfreeze "$volume"
         ) 9>"$volume.lock"
     done

@@ -16,7 +16,7 @@ pub(super) async fn ask(
     config: Option<&Path>,
 ) -> Option<Permit> {
     let daemon = Daemon::find(&ClientArgs { socket: None, json: false }, config).ok()?;
-    let vm = lifeboat_hypervisor::VmId(domain.id?.0);
+    let vm = domain.id?.to_string();
     let request = OwnerRequest::Permit { vm, incoming, definition: definition.to_owned() };
     daemon.call(&request, Permit::WITHIN).await.ok()
 }

@@ -339,7 +339,7 @@ async fn serve(
                 json!(owners::unfence(service, vms, not_held).await)
             }
             OwnerRequest::Permit { vm, incoming, definition } => {
-                json!(owners::permit(service, client, vm, incoming, &definition).await)
+                json!(owners::permit(service, client, &vm, incoming, &definition).await)
             }
             OwnerRequest::Resolve { vm, keep } => {
                 json!(owners::resolve(service, client, &vm, keep).await?)

@@ -71,12 +71,15 @@ pub(super) async fn list(service: &Service) -> Owners {
 pub(super) async fn permit(
     service: &Service,
     client: &Client,
-    vm: lifeboat_hypervisor::VmId,
+    vm: &str,
     incoming: bool,
     definition: &str,
 ) -> Permit {
+    let Ok(vm) = vm.parse() else {
+        return Permit::Refused(format!("{} is no UUID", legible::name(vm)));
+    };
     let kind = if incoming { StartKind::Incoming } else { StartKind::Cold };
-    match service.permit(client, lifeboat_protocol::VmId(vm.0), kind, definition).await {
+    match service.permit(client, convert::vm_id(vm), kind, definition).await {
         Ok(()) => Permit::Granted,
         Err(ownership::Refusal::Fenced) => Permit::Fenced,
         Err(ownership::Refusal::Silent(hosts)) => Permit::Refused(format!(

@@ -14,7 +14,7 @@ use crate::{
     effects::Effects,
     ids::{Incarnation, NodeId, VmId},
     journal::Change,
-    ownership::Cause,
+    owner_terms::Cause,
     permits::{
         ledger::Stored,
         notes::{Note, Notes},

@@ -53,7 +53,7 @@ use crate::{
     inventory::Inventories,
     local::Local,
     outbox::Outbox,
-    ownership::{Facts, OlderClaim, Order, api, texts},
+    owner_terms::{Facts, OlderClaim, Order, api, texts},
     time::Instant,
     vm::{RunState, Vm},
     wire::DecodeError,

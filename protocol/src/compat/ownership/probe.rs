@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     ids::{Incarnation, VmId, fnv1a},
-    ownership::Probe,
+    owner_terms::Probe,
 };
 
 fn digest(record: &Record) -> u64 {
