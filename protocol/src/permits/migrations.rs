@@ -6,7 +6,13 @@
 use alloc::collections::BTreeMap;
 use core::ops::Deref;
 
-use super::{Permits, State, frame::Purpose, ledger::Stored, record::Fate, rules::Part};
+use super::{
+    Permits, State,
+    frame::Purpose,
+    ledger::Stored,
+    record::{Entry, Fate},
+    rules::Part,
+};
 use crate::{
     effects::Effects,
     ids::{MoveId, NodeId, VmId},
@@ -129,10 +135,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether `to` has taken the VM from this host, and has handed it on.
     pub(crate) fn has_moved_on(&self, vm: VmId, to: NodeId) -> bool {
+        let moved_in = |it: &Entry| {
+            let is_moved = matches!(it.fate(), Some(Fate::Sent | Fate::Moved));
+            it.generation.filter(|_| is_moved).map(|it| it.epoch)
+        };
         let mut theirs = self.record(vm).0.iter().filter(|(it, _)| it.host == to);
-        self.is_sent(vm)
-            && self.is_overtaken(vm)
-            && theirs.any(|(_, it)| matches!(it.fate(), Some(Fate::Sent | Fate::Moved)))
+        let own = moved_in(&self.record(vm).entry(self.me()));
+        own.is_some() && theirs.any(|(_, it)| moved_in(it) > own)
     }
 
     /// Whether the VM's newest generation here did not come by a migration.

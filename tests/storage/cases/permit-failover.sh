@@ -15,7 +15,7 @@ expect_refused() { # HOST TEXT
     expect_exit 1 create "$1"
     expect_output "$2" cat "$WORK/refusal"
 }
-trust_manager() { edit_config "$1" '$a [replication]\nfenced_by = "manager"'; }
+trust_manager() { edit_config "$1" "\$a [replication]\nfenced_by = \"manager\""; }
 
 create a2
 for host in a1 b1; do eventually has_standby $host db b1; done

@@ -106,14 +106,12 @@ impl Service {
         self.flush_gate().await
     }
 
-    /// This host's VMs by name, with those that have left it. The hypervisor does not list what they left behind.
+    /// This host's VMs by name, with all that have a fence. The hypervisor does not list what a migration has left behind.
     async fn ids(&self) -> Result<BTreeMap<String, VmId>, RequestError> {
         let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
         let fenced = self.gatekeeper.fences().await.into_iter();
-        let left =
-            fenced.filter(|(_, (_, it))| matches!(it, Fence::Away(_) | Fence::HandedOver(_)));
         let listed = vms.into_iter().map(|vm| (vm.name, convert::vm_id(vm.id)));
-        Ok(left.map(|(vm, (name, _))| (name, vm)).chain(listed).collect())
+        Ok(fenced.map(|(vm, (name, _))| (name, vm)).chain(listed).collect())
     }
 
     /// What [`Self::unfence`] would do with these VMs, or with all that are held. Changes nothing.

@@ -126,7 +126,9 @@ impl World {
             None if one.gate.is_guarded && (self.setup.shares_disks || !one.disk.is_empty()) => {
                 commands.push(Command::Redefine(host))
             }
-            Some(Fence::Held(_)) if one.domain.is_none() => commands.push(Command::Redefine(host)),
+            Some(Fence::Held(_)) if one.domain.is_none() && peer.is_none() => {
+                commands.push(Command::Redefine(host))
+            }
             Some(Fence::Held(_) | Fence::HandedOver(_) | Fence::Displaced) => {
                 commands.push(Command::Unfence(host))
             }
