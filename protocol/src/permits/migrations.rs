@@ -126,7 +126,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     /// Whether the destination has taken the VM from this host, and will not have to ask it after a boot.
     pub(crate) fn has_handed_over(&self, vm: VmId) -> bool {
         let is_known = self.state.offers.get(&vm).is_some_and(|it| it.is_departure_known);
-        !self.is_enabled() || self.is_sent(vm) && (is_known || self.keeps_seat(vm))
+        // After the loss of a journal, the destination has adopted the guest instead.
+        let own = self.record(vm).entry(self.me());
+        let has_left = !own.is_seated() && matches!(own.fate(), None | Some(Fate::Moved));
+        !self.is_enabled() || has_left || self.is_sent(vm) && (is_known || self.keeps_seat(vm))
     }
 
     pub(crate) fn is_sent(&self, vm: VmId) -> bool {
@@ -144,10 +147,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         own.is_some() && theirs.any(|(_, it)| moved_in(it) > own)
     }
 
-    /// Whether the VM's newest generation here did not come by a migration.
+    /// Whether the VM's newest generation here rests on an operator's confirmation.
     pub(crate) fn has_taken_over(&self, vm: VmId) -> bool {
         let mut newest = self.record(vm).newest();
-        newest.any(|(it, generation)| it == self.me() && generation.cause != Some(Cause::Migrated))
+        newest.any(|(it, generation)| {
+            it == self.me() && generation.cause.is_some_and(Cause::is_forced)
+        })
     }
 
     /// Whether the copy here is the VM's current one, so that it may be migrated, replicated and described to others.
