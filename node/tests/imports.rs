@@ -18,7 +18,7 @@ const RULES: &[(&str, &str)] = &[
     ),
     (
         "gate/",
-        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::remove_bitmaps lifeboat_hypervisor::libvirt::written_paths",
+        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::remove_bitmaps lifeboat_hypervisor::libvirt::written_disks lifeboat_hypervisor::replicas::LocalDisk",
     ),
     ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),

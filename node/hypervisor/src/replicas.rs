@@ -7,11 +7,36 @@
 //! - a replica that has had a recovery point has a complete one at every moment;
 //! - a round never changes a VM's data or its disk chain.
 
-use std::{collections::BTreeSet, os::unix::net::UnixStream};
+use std::{collections::BTreeSet, os::unix::net::UnixStream, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{HypervisorError, VmId, guests::Service, points::Retention, preflight::Finding};
+
+/// A file or device that a guest writes to.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LocalDisk {
+    /// Where it is.
+    pub path: PathBuf,
+    /// How QEMU reads it. An encrypted image counts as `raw`.
+    pub format: String,
+}
+
+/// What a guest sees of a disk.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    pub(crate) bytes: u64,
+    /// Of the data and its offsets. Zeros do not count.
+    pub(crate) checksum: String,
+}
+
+impl Contents {
+    /// Whether it has the same data, and is no smaller.
+    pub fn is_copy_of(&self, original: &Self) -> bool {
+        self.checksum == original.checksum && self.bytes >= original.bytes
+    }
+}
 
 /// Where a VM is replicated to, and how often.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,9 +296,17 @@ pub trait Standby: Send + Sync {
         &self,
         _vm: VmId,
         _definition: Option<String>,
-    ) -> Result<Vec<std::path::PathBuf>, HypervisorError> {
+    ) -> Result<Vec<LocalDisk>, HypervisorError> {
         Err(HypervisorError::Refused {
             what: "list a VM's disks".into(),
+            reason: "this driver does not support it".into(),
+        })
+    }
+
+    /// Reads a whole disk that no guest writes to. Dropping the future stops that.
+    async fn contents(&self, _disk: LocalDisk) -> Result<Contents, HypervisorError> {
+        Err(HypervisorError::Refused {
+            what: "read a disk".into(),
             reason: "this driver does not support it".into(),
         })
     }

@@ -136,6 +136,7 @@ impl Daemon {
                 break;
             }
             self.carrier.adjust_timeout(&self.node);
+            self.membership.set_permits(self.node.has_permits());
             let deadline = clock::wake_at(self.node.next_deadline());
             tokio::select! {
                 Some(input) = sources.inputs.recv() => {

@@ -64,6 +64,7 @@ impl From<&Request> for Need {
             | R::Boots
             | R::FailedRestarts { .. }
             | R::LastWrites { .. }
+            | R::Contents { .. }
             | R::Readiness { .. }
             | R::Join { .. }
             | R::Meet { .. }

@@ -14,7 +14,7 @@ use lifeboat_protocol::{
 use lifeboat_store::{Cause, Format, PUBLIC};
 use serde::{Deserialize, Serialize};
 
-use super::runs::Stamp;
+use super::stops::StoppedDisk;
 
 /// A VM that is held after a boot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ impl Format for Boot {
 
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct Stopped {
-    pub(super) disks: Vec<Stamp>,
+    pub(super) disks: Vec<StoppedDisk>,
 }
 
 impl Format for Stopped {

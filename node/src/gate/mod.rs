@@ -9,6 +9,7 @@ mod formats;
 mod marks;
 mod runs;
 mod starts;
+mod stops;
 #[cfg(test)]
 mod tests;
 
@@ -19,10 +20,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_hypervisor::{preflight::Finding, replicas::LocalDisk};
 use lifeboat_protocol::{codes::Code, ids::VmId, ownership::Fence};
 
-pub(crate) use self::{formats::Guarded, runs::LastWrites, starts::Domain};
+pub(crate) use self::{formats::Guarded, starts::Domain, stops::Stamp};
 use self::{
     formats::{Boot, ByVm, Exposed, parse_id, update},
     marks::{Mark, Marks},
@@ -59,9 +60,9 @@ impl Gate {
 
     /// The files and devices that a definition lets its guest write to.
     #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
-    pub(crate) fn written_paths(definition: &str) -> Vec<PathBuf> {
+    pub(crate) fn written_disks(definition: &str) -> Vec<LocalDisk> {
         #[cfg(feature = "libvirt")]
-        return lifeboat_hypervisor::libvirt::written_paths(definition);
+        return lifeboat_hypervisor::libvirt::written_disks(definition);
         #[cfg(not(feature = "libvirt"))]
         Vec::new()
     }

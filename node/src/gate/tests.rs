@@ -208,32 +208,35 @@ fn a_start_is_seen_until_it_ends_or_libvirt_must_have_listed_it() {
 }
 
 #[test]
-fn a_disk_is_current_only_if_it_is_the_owners_or_a_new_copy() {
+fn a_stopped_guests_disks_are_known_after_a_manager_has_moved_them_aside() {
     let (directory, gate) = booted();
-    let disk = |bytes: usize, modified_s| {
-        let path = directory.path().join(format!("{bytes}-{modified_s}"));
-        fs::write(&path, vec![0; bytes]).unwrap();
-        let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(modified_s);
-        fs::File::open(&path).unwrap().set_modified(modified).unwrap();
-        path
+    let path = |name: &str| directory.path().join(name);
+    let named = |name: &str| -> LocalDisk {
+        serde_json::from_value(serde_json::json!({ "path": path(name), "format": "raw" })).unwrap()
     };
-    let own = [disk(5, 900), disk(6, 1000)];
-    let present = gate.last_writes(id(1), &own, 1100);
+    let disk = |name: &str, bytes: usize, modified_ms| {
+        fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+        fs::write(path(name), vec![0; bytes]).unwrap();
+        let modified = SystemTime::UNIX_EPOCH + Duration::from_millis(modified_ms);
+        fs::File::open(path(name)).unwrap().set_modified(modified).unwrap();
+        named(name)
+    };
+    let own = [disk("web/a", 5, 900_000), disk("data/b", 6, 1_000_000)];
+    let present = gate.last_writes(id(1), &own);
+    assert_eq!(gate.last_disks(id(1), own.to_vec()), own);
     gate.note_stop(&domain("web", 1), &own).unwrap();
     let sample = gate.marks.path(Mark::Stopped, &id(2).to_string());
     fs::write(sample, include_str!("samples/stopped-1.json")).unwrap();
-    own.iter().for_each(|it| fs::remove_file(it).unwrap());
-    assert_eq!(gate.last_writes(id(1), &own, 1100), present);
-    assert_eq!(gate.last_writes(id(2), &[], 1100), present);
+    disk("another/a", 5, 901_000);
+    fs::rename(path("web"), path("web_resize")).unwrap();
+    fs::rename(path("data/b"), path("data/b.old")).unwrap();
+    assert_eq!(gate.last_writes(id(1), &own), present);
+    assert_eq!(gate.last_writes(id(2), &[]), present);
+    assert_eq!(gate.last_disks(id(1), own.to_vec()), [named("web_resize/a"), named("data/b.old")]);
 
-    // The owner's last write was 100 s ago. All files here were created just now, and the clocks differ.
-    let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
-    let is_current = |second, later_s| present.are_in(&[disk(5, 900), second], now_s + later_s);
-    assert!(is_current(disk(6, 1000), 500), "the same file, or a copy with its time");
-    assert!(is_current(disk(7, 3), 50), "a new copy");
-    assert!(!is_current(disk(4, 3), 50), "a new, empty disk");
-    assert!(!is_current(disk(6, now_s as u64 + 500), 500), "an old file that was touched");
-    assert!(!is_current(disk(7, 4), -50) && !is_current("/dev/null".into(), 50));
-    assert!(!present.are_in(&[disk(5, 900)], now_s));
-    assert!(!gate.last_writes(id(3), &[], 1100).are_in(&[disk(7, 1099)], now_s));
+    let is_kept = |second| Stamp::are_kept(&present, &[named("web_resize/a"), second]);
+    assert!(is_kept(disk("c", 6, 1_000_000)), "the same file, or a copy with its time");
+    assert!(!is_kept(disk("c", 6, 1_000_001)) && !is_kept(disk("c", 7, 1_000_000)));
+    assert!(!Stamp::are_kept(&present, &[named("web_resize/a")]));
+    assert!(!Stamp::are_kept(&gate.last_writes(id(3), &[]), &[named("c")]));
 }

@@ -172,15 +172,15 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             };
             return stops.then(why).into_iter().collect();
         }
-        let (copy, start, remove) = match arrival.vm.state {
-            RunState::ShutOff => (HeldCopy::ShutOff, Virsh::Start, Virsh::Undefine),
-            _ => (HeldCopy::Paused, Virsh::Resume, Virsh::Destroy),
+        let (copy, remove) = match arrival.vm.state {
+            RunState::ShutOff => (HeldCopy::ShutOff, Virsh::Undefine),
+            _ => (HeldCopy::Paused, Virsh::Destroy),
         };
         if arrival.withheld {
             let others = list::all(&self.running_beside(now, arrival.id.vm, self.local.me));
             return alloc::vec![match others.is_empty() {
                 false => Handover::RevokedAndRunning { copy, others: &others, remove }.text(),
-                true => Handover::RevokedHere { copy, source: &source, remove, start }.text(),
+                true => Handover::RevokedHere { copy, source: &source, remove }.text(),
             }];
         }
         if arrival.committed {
@@ -194,9 +194,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             if known.is_some_and(|peer| !peer.heartbeat.host.hypervisor_up) {
                 return alloc::vec![Handover::SourceHypervisorDown { waits: &waits }.text()];
             }
-            return alloc::vec![
-                Handover::SourceAlive { waits: &waits, source: &source, start }.text()
-            ];
+            return alloc::vec![Handover::SourceAlive { waits: &waits, source: &source }.text()];
         }
         if self.cluster.membership().liveness(now, arrival.id.source) == Liveness::Left {
             return alloc::vec![Handover::SourceStopped { waits: &waits }.text()];

@@ -127,8 +127,9 @@ impl Node {
                 match self.migration().declaration_refused(now, node, whole_site) {
                     Some(reason) => fx.notice(NoticeKind::Rejected, reason),
                     None => {
+                        let copies = self.recoveries_of_copies(now, node);
                         self.inventory_mut().forget_dead(node);
-                        self.permits_mut().declared_dead(now, node, whole_site, fx);
+                        self.permits_mut().declared_dead(now, node, whole_site, &copies, fx);
                         self.migration_mut().declared_dead(now, node, fx);
                     }
                 }

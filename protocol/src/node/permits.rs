@@ -4,12 +4,13 @@ use alloc::vec::Vec;
 
 use super::Node;
 use crate::{
+    arrivals::Arrival,
     effects::Effects,
     ids::{NodeId, VmId},
-    owner_terms::Order,
+    owner_terms::{Order, Recovery, RecoveryOrder},
     ownership::{Progress, Refusal, StartKind, trace::Step},
     permits::{self, FIRST_WIRE_VERSION, Permits, frame::check_message},
-    time::Instant,
+    time::{Instant, milliseconds},
     wire::DecodeError,
 };
 
@@ -45,6 +46,11 @@ impl Node {
         if self.has_permits() { self.permits().start_progress(vm, kind) } else { Progress::Owned }
     }
 
+    /// Call it every few seconds while a comparison lasts. Returns whether its result is still wanted.
+    pub fn comparing_disks(&mut self, now: Instant, vm: VmId) -> bool {
+        self.change_permits(now, |permits, _| permits.comparing_disks(now, vm))
+    }
+
     /// Answers [`Progress::CompareDisks`].
     pub fn disks_compared(&mut self, now: Instant, vm: VmId, are_current: bool) {
         self.change_permits(now, |permits, _| permits.disks_compared(now, vm, are_current));
@@ -54,6 +60,28 @@ impl Node {
     #[doc(hidden)]
     pub fn take_ownership_steps(&mut self) -> Vec<(u64, VmId, Step)> {
         self.permits.take_trace()
+    }
+
+    /// What the report will say of each uncommitted copy from `source` that this host takes over.
+    pub(super) fn recoveries_of_copies(&self, now: Instant, source: NodeId) -> Vec<Recovery> {
+        let [from, to] = [source, self.local.me].map(|it| self.local.directory.name(it));
+        let copies = self.arrivals().all().filter(|it| it.id.source == source && !it.committed);
+        let recovery = |copy: &Arrival| {
+            let (vm, name) = (copy.id.vm, copy.vm.name.clone());
+            let began = self.requests.evacuations().get(copy.evacuation).map(|it| it.started_at);
+            let copied_at = self.migration().copied_at(vm).or(began).unwrap_or(copy.since);
+            let order = RecoveryOrder::new(vm, &name, &from);
+            Recovery {
+                vm,
+                name,
+                from: from.clone(),
+                to: to.clone(),
+                epoch: 0,
+                data_age_ms: (copy.vm.disk > 0).then(|| milliseconds(now.since(copied_at))),
+                evacuations: self.manifest().evacuations_awaiting(now, &order),
+            }
+        };
+        copies.map(recovery).collect()
     }
 
     pub(super) fn change_permits<T>(

@@ -230,7 +230,7 @@ pub enum Refusal {
     NoConflict,
     /// This unreachable host could recover the VM, and has never heard of the host that is to get it.
     Unacknowledged(String),
-    /// The disks here are older than those of this host.
+    /// The disks here are not known to equal those of this host.
     Outdated(String),
     /// The VM's [`Fence`] says why.
     Fenced,

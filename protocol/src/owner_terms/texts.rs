@@ -178,7 +178,7 @@ impl fmt::Display for Refusal {
             Self::Outdated(host) => {
                 write!(
                     f,
-                    "its disks here are older than those on {host}; start it there, or delete them and copy those"
+                    "its disks here differ from those on {host}, or cannot be compared with them; start it there, or copy those"
                 )
             }
             Self::Fenced => f.write_str("it is held or fenced on this host; see `lifeboat owners`"),

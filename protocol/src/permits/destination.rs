@@ -142,6 +142,7 @@ impl Permits<'_, &mut State> {
                 stored.rules.give_up();
                 stored.handover = None;
             });
+            self.note_reservation_ended(vm);
             self.state.wishes.remove(&vm);
         }
     }

@@ -12,6 +12,9 @@ use crate::{
     owner_terms::Recovery,
 };
 
+/// Recoveries of one VM that a host remembers for reports.
+const RECOVERIES_KEPT: usize = 4;
+
 /// Only its host writes it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Note {
@@ -34,6 +37,13 @@ pub(crate) struct Note {
     pub(crate) awaits_boot: bool,
     /// The last recoveries onto the host, oldest first.
     pub(crate) recoveries: Vec<Recovery>,
+}
+
+impl Note {
+    pub(super) fn add(&mut self, recovery: Recovery) {
+        self.recoveries.push(recovery);
+        self.recoveries.drain(..self.recoveries.len().saturating_sub(RECOVERIES_KEPT));
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use core::{ops::Deref, time::Duration};
 use super::{
     Permits, REPEAT_EVERY, State,
     frame::{Objection, Purpose},
+    migrations::Stage,
     rules::{Part, Rules},
     source::BEGINS_WITHIN,
 };
@@ -53,6 +54,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.state.starts.get(&vm).is_some_and(|it| it.has_current_disks)
     }
 
+    /// Whether a live migration of Lifeboat is to bring the guest, which stays paused until this host has the permit.
+    fn expects_guest(&self, vm: VmId, kind: StartKind) -> bool {
+        let leg = self.state.legs.get(&vm).filter(|_| kind == StartKind::Incoming);
+        leg.is_some_and(|it| it.is_live && it.stage == Stage::Receiving)
+    }
+
     /// Whether the guest may be let in, or started.
     fn may_proceed(&self, vm: VmId, kind: StartKind) -> bool {
         match kind {
@@ -68,6 +75,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     pub(crate) fn start_progress(&self, vm: VmId, kind: StartKind) -> Progress {
         let start = self.state.starts.get(&vm).filter(|it| it.kind == kind);
+        if start.is_none() && self.expects_guest(vm, kind) {
+            return Progress::Owned;
+        }
         if self.may_proceed(vm, kind) {
             return if self.is_durable() { Progress::Owned } else { Progress::Waiting };
         }
@@ -92,6 +102,10 @@ impl Permits<'_, &mut State> {
         vm: VmId,
         kind: StartKind,
     ) -> Result<(), Refusal> {
+        if self.expects_guest(vm, kind) {
+            self.state.starts.remove(&vm);
+            return Ok(());
+        }
         if !self.is_ready() || self.host.journal_fault_text().is_some() {
             return Err(Refusal::NotReady);
         }
@@ -136,6 +150,27 @@ impl Permits<'_, &mut State> {
         Ok(())
     }
 
+    /// See [`crate::Node::comparing_disks`].
+    pub(crate) fn comparing_disks(&mut self, now: Instant, vm: VmId) -> bool {
+        let is_wanted =
+            matches!(self.start_progress(vm, StartKind::Cold), Progress::CompareDisks(_));
+        if let Some(start) = self.state.starts.get_mut(&vm).filter(|_| is_wanted) {
+            start.since = now;
+        }
+        is_wanted
+    }
+
+    /// The owner may run the VM again, so a comparison of the disks that has begun is void.
+    pub(super) fn note_reservation_ended(&mut self, vm: VmId) {
+        let wish = self.state.wishes.get(&vm);
+        let owner = wish.filter(|it| it.purpose == Purpose::ColdStart && it.is_released);
+        if let Some(owner) = owner.map(|it| self.host_name(vm, it.to))
+            && let Some(start) = self.state.starts.get_mut(&vm)
+        {
+            start.refusal.get_or_insert(Refusal::Silent([owner].into()));
+        }
+    }
+
     /// The driver has compared the disks here with the owner's.
     pub(crate) fn disks_compared(&mut self, now: Instant, vm: VmId, are_current: bool) {
         let Progress::CompareDisks(owner) = self.start_progress(vm, StartKind::Cold) else {
@@ -147,7 +182,7 @@ impl Permits<'_, &mut State> {
             true => is_failover.then(|| self.fail_over(now, vm).err()).flatten(),
         };
         if let Some(start) = self.state.starts.get_mut(&vm) {
-            (start.has_current_disks, start.refusal) = (are_current, refusal);
+            (start.has_current_disks, start.refusal, start.since) = (are_current, refusal, now);
         }
         self.state.reviewed_at = None;
     }

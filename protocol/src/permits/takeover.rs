@@ -35,8 +35,6 @@ const AGREED_WITHIN: Duration = Duration::from_secs(60);
 const LENDS_WITHIN: Duration = Duration::from_secs(4);
 /// How long a VM is held with [`crate::ownership::Facts::starts_without_peers`].
 const GIVES_UP_AFTER: Duration = Duration::from_secs(30);
-/// Recoveries of one VM that a host remembers for reports.
-const RECOVERIES_KEPT: usize = 4;
 
 /// What the operator has confirmed.
 #[derive(Debug, Clone, Default, Hash)]
@@ -55,6 +53,8 @@ pub(super) struct Takeover {
     terms: Terms,
     /// The recovery, whether the VM is to boot, and whether it shares its disks with a migration's source.
     recovery: Option<(Recovery, bool, bool)>,
+    /// What reports say of a migration's copy that is resumed without its commit. Its source may have run on.
+    uncommitted: Option<Recovery>,
     /// Whether no operator waits for it.
     is_automatic: bool,
     since: Instant,
@@ -283,6 +283,7 @@ impl Permits<'_, &mut State> {
             cause,
             terms,
             recovery: None,
+            uncommitted: None,
             is_automatic: false,
             since: now,
             lender: None,
@@ -376,6 +377,7 @@ impl Permits<'_, &mut State> {
         now: Instant,
         dead: NodeId,
         whole_site: bool,
+        uncommitted: &[Recovery],
         fx: &mut Effects,
     ) {
         let site = self.local.directory.site_of(dead).filter(|_| whole_site);
@@ -398,10 +400,14 @@ impl Permits<'_, &mut State> {
             // A destination that has the permit and the commit needs nothing more.
             let is_done = self.has_permit(vm)
                 && self.state.legs.get(&vm).is_some_and(|it| it.stage == Stage::Ready);
-            if !is_done
-                && let Err(why) = self.begin_takeover(now, vm, Cause::Unfenced, terms.clone())
-            {
-                fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), &why));
+            if is_done {
+                continue;
+            }
+            match self.begin_takeover(now, vm, Cause::Unfenced, terms.clone()) {
+                Ok(it) => it.uncommitted = uncommitted.iter().find(|it| it.vm == vm).cloned(),
+                Err(why) => {
+                    fx.notice(NoticeKind::Rejected, texts::not_taken_over(&self.name(vm), &why))
+                }
             }
         }
     }
@@ -567,7 +573,11 @@ impl Permits<'_, &mut State> {
             });
             stored.is_displaced = false;
         });
-        self.write_note(vm, fx, |note| note.is_abandoned = false);
+        let epoch = self.record(vm).epoch();
+        self.write_note(vm, fx, |note| {
+            note.is_abandoned = false;
+            takeover.uncommitted.into_iter().for_each(|it| note.add(Recovery { epoch, ..it }));
+        });
     }
 
     fn advance_recovery(&mut self, vm: VmId, fx: &mut Effects) {
@@ -585,8 +595,7 @@ impl Permits<'_, &mut State> {
             self.state.attempts.remove(&vm);
             self.write_note(vm, fx, |note| {
                 note.awaits_boot = boots;
-                note.recoveries.push(recovery);
-                note.recoveries.drain(..note.recoveries.len().saturating_sub(RECOVERIES_KEPT));
+                note.add(recovery);
             });
         } else if has_ended {
             self.state.attempts.insert(vm, Attempt::Refused(Refusal::NotHere));

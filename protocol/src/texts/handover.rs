@@ -17,8 +17,8 @@ texts! {
          on both hosts",
     HeldAfterRevocation { vm: &'a str } [CommitWithheld] =>
         "{vm} is held here: its source withdrew the commit because this host was declared dead \
-         or the VM was started elsewhere; if `lifeboat vms` shows it running elsewhere, `virsh \
-         destroy` this copy, and if no host runs it, `virsh resume` it",
+         or the VM was started elsewhere; `virsh destroy` this copy, and see `lifeboat owners` \
+         for the host that may start the VM",
     ResumedByHand { vm: &'a str } [HandoverConflict] =>
         "{vm} was resumed manually here before its source committed; run `virsh list --all` on \
          both hosts",
@@ -94,8 +94,7 @@ texts! {
          log of that host's daemon",
     OrphanedCopy { to: &'a str } [OrphanedCopy] =>
         "it is not running here, and {to} has a complete paused copy from before this daemon \
-         restarted; `virsh destroy` that copy and boot the VM here, or, only if this host lost \
-         power during the switchover and no disk is shared, `virsh resume` that copy on {to}",
+         restarted; `virsh destroy` that copy and boot the VM here",
     Deciding { to: &'a str, reason: &'a str } [VmInDoubt] =>
         "checking the outcome of its migration to {to}: {reason}; do not start it, and \
          watch `lifeboat status`",
@@ -107,19 +106,18 @@ texts! {
          start`, here if it is defined here, and otherwise on {source}",
     RevokedAndRunning { copy: HeldCopy, others: &'a str, remove: Virsh } [CommitWithheld] =>
         "{copy}, but {others} reports running the VM; `{remove}` the copy here",
-    RevokedHere { copy: HeldCopy, source: &'a str, remove: Virsh, start: Virsh } [CommitWithheld] =>
+    RevokedHere { copy: HeldCopy, source: &'a str, remove: Virsh } [CommitWithheld] =>
         "{copy}: {source} withdrew its commit because this host was declared dead or the VM was \
-         started elsewhere; if an unreachable host runs it, `{remove}` the copy here, and if \
-         none does, `{start}` it",
+         started elsewhere; `{remove}` the copy here, and see `lifeboat owners` for the host \
+         that may start the VM",
     NotResumed { copy: HeldCopy, why: &'a str } [ResumeFailed] =>
         "{copy}: {why}; see `lifeboat events`",
     AwaitsCommit { copy: HeldCopy, source: &'a str } =>
         "{copy}, but {source} has not confirmed the handover",
     SourceHypervisorDown { waits: &'a str } [AwaitingCommit] =>
         "{waits} because its hypervisor does not answer; restart libvirt there",
-    SourceAlive { waits: &'a str, source: &'a str, start: Virsh } [AwaitingCommit] =>
-        "{waits}; run `lifeboat status` on {source}, and if it lost power during the switchover, \
-         no disk is shared and the VM has not been started since, `{start}` it here",
+    SourceAlive { waits: &'a str, source: &'a str } [AwaitingCommit] =>
+        "{waits}; run `lifeboat status` on {source}",
     SourceStopped { waits: &'a str } [AwaitingCommit] =>
         "{waits} because its daemon was stopped; run `systemctl start lifeboat` there",
     SourceSiteUnreachable { waits: &'a str, site: &'a str, source: &'a str, me: &'a str } [AwaitingCommit] =>
@@ -141,11 +139,9 @@ phrases! {
 }
 
 phrases! {
-    /// The command that starts or removes such a copy.
+    /// The command that removes such a copy.
     Virsh:
 
-    Start => "virsh start",
-    Resume => "virsh resume",
     Undefine => "virsh undefine",
     Destroy => "virsh destroy",
 }

@@ -1,6 +1,6 @@
 #!/bin/bash
 # A manager moves a protected VM within its site while the WAN is cut: live, and cold with a copy of its disk. A move to
-# a host without its daemon is refused, and so is a start from an outdated disk.
+# a host without its daemon is refused, and so is a start from an outdated disk, even a newly made one.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1,a2 B=b1
 join_cluster
@@ -27,7 +27,8 @@ eventually owned_by a1 db a2
 
 virsh_at a2 destroy db
 expect_start_refused a1 db
-expect_output 'older than those on a2' cat "$WORK/refusal"
+expect_output 'differ from those on a2' cat "$WORK/refusal"
+on a2 cp "$IMAGES/db.qcow2" "$WORK/backup"
 virsh_at a2 start db
 write_live a2 db 8
 virsh_at a2 destroy db
@@ -35,9 +36,17 @@ virsh_at a2 destroy db
 on a1 touch "$IMAGES/db.qcow2"
 expect_start_refused a1 db
 on a1 rm "$IMAGES/db.qcow2"
-on a2 cat "$IMAGES/db.qcow2" | on a1 dd of="$IMAGES/db.qcow2" status=none
+on a2 cat "$WORK/backup" | on a1 dd of="$IMAGES/db.qcow2" status=none
+on a1 truncate -s +16M "$IMAGES/db.qcow2"
+expect_start_refused a1 db
+expect_output 'differ from those on a2' cat "$WORK/refusal"
+
+echo "== the manager moves the original aside, and copies it"
+on a2 mv "$IMAGES/db.qcow2" "$IMAGES/db.qcow2.moved"
+on a2 cat "$IMAGES/db.qcow2.moved" | on a1 dd of="$IMAGES/db.qcow2" status=none
 virsh_at a1 start db
 expect_runs_with a1 db 8
+on a2 mv "$IMAGES/db.qcow2.moved" "$IMAGES/db.qcow2"
 expect_start_refused a2 db
 expect_output 'a1 has it' cat "$WORK/refusal"
 

@@ -105,3 +105,7 @@ lose b1 a1
 eventually misses a2 a1
 recover_at b1 --from a1 db
 expect_runs_with b1 db 7
+
+echo "== a host of the old release can no longer join"
+expect_exit 1 on a2 "$OLD" join "$(lifeboat_at b1 invite)" --dir "$WORK/newcomer" --site A --name a3 2>"$WORK/refusal"
+expect_output "lacks this cluster's ownership rules" cat "$WORK/refusal"

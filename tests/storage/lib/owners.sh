@@ -82,7 +82,7 @@ active_disk() { virsh_at "$1" domblklist "$2" | awk '$1 == "vda" { print $2 }'; 
 expect_state() { # HOST VM STATE
     local found tries
     for tries in 1 2 3 4 5; do
-        found=$(state "$1" "$2")
+        found=$(state "$1" "$2") || fail "state of $2 at $1: the command that gives the value has failed"
         [[ $3 == running && $found == paused ]] || break
         sleep 0.$((2 * tries - 1))
     done

@@ -7,6 +7,7 @@ pub(crate) mod blocks;
 pub(crate) mod chain;
 pub(crate) mod channel;
 mod chunks;
+pub(crate) mod contents;
 pub(crate) mod copy;
 pub(crate) mod digests;
 pub(crate) mod export;

@@ -1,12 +1,14 @@
 //! The driver's [`Standby`] calls.
 
-use std::{os::unix::net::UnixStream, path::PathBuf};
+use std::os::unix::net::UnixStream;
 
 use crate::{
     HypervisorError, VmId,
     libvirt::LibvirtHypervisor,
     preflight::Finding,
-    replicas::{Definition, Prospect, Protected, Replica, Round, Standby, Terms},
+    replicas::{
+        Contents, Definition, LocalDisk, Prospect, Protected, Replica, Round, Standby, Terms,
+    },
 };
 
 #[async_trait::async_trait]
@@ -105,8 +107,12 @@ impl Standby for LibvirtHypervisor {
         &self,
         vm: VmId,
         definition: Option<String>,
-    ) -> Result<Vec<PathBuf>, HypervisorError> {
+    ) -> Result<Vec<LocalDisk>, HypervisorError> {
         self.replication.local_disks(vm, definition).await
+    }
+
+    async fn contents(&self, disk: LocalDisk) -> Result<Contents, HypervisorError> {
+        self.replication.contents(disk).await
     }
 
     async fn stop(&self, vm: VmId) -> Result<(), HypervisorError> {

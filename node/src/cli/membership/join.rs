@@ -151,7 +151,7 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
     let (address, draft) = args.at(&name, route.ip());
     let peer = Key(applicant.identity.peer_id());
     let own = Member { name, site: args.site.clone(), peer, addresses: vec![address] };
-    let request = Request::Join { secret: token.secret, member: own.clone() };
+    let request = Request::Join { secret: token.secret, member: own.clone(), knows_permits: true };
     let replied = timeout(LIFETIME, connection.call(&request)).await;
     let mut welcome = match replied {
         Ok(Ok(Reply::Welcome(welcome))) => welcome,

@@ -57,8 +57,8 @@ pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), F
             let gate = open(config);
             gate.remove_bitmaps(&xml, false);
             if gate.needs_permit(&domain) {
-                // Without the note, fewer copies of its disks count as current.
-                let _ = gate.note_stop(&domain, &Gate::written_paths(&xml));
+                // Without the note, disks that a manager moves aside cannot be compared with their copies.
+                let _ = gate.note_stop(&domain, &Gate::written_disks(&xml));
             }
             gate.end_start(&domain);
             Ok(())

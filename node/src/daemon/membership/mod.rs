@@ -78,6 +78,7 @@ pub(super) struct Membership {
     tasks: Tasks,
     standing: Standing,
     rejections: Rejections,
+    has_permits: bool,
     _listeners: JoinSet<()>,
 }
 
@@ -113,13 +114,26 @@ impl Membership {
         });
         thread.context("cannot start the membership thread")?;
         Ok((
-            Self { tasks, standing, rejections: Rejections::default(), _listeners: listeners },
+            Self {
+                tasks,
+                standing,
+                rejections: Rejections::default(),
+                has_permits: false,
+                _listeners: listeners,
+            },
             news,
         ))
     }
 
     pub(super) fn set_standing(&mut self, standing: Standing) {
         self.standing = standing;
+    }
+
+    /// Once this host has converted to the ownership rules with permits, it admits no host that lacks them.
+    pub(super) fn set_permits(&mut self, has_permits: bool) {
+        if has_permits && !std::mem::replace(&mut self.has_permits, true) {
+            self.tasks.submit(Task::HasPermits);
+        }
     }
 
     pub(super) fn is_removed(&self) -> bool {

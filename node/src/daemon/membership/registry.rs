@@ -50,6 +50,8 @@ const NAMES_SHOWN: usize = 10;
 
 pub(super) enum Task {
     Reload,
+    /// This host has converted to the ownership rules with permits.
+    HasPermits,
     Invite {
         ttl_ms: u64,
         uses: u32,
@@ -116,6 +118,7 @@ pub(super) struct Registry {
     text: String,
     log: Hash,
     standing: Standing,
+    has_permits: bool,
 }
 
 impl Registry {
@@ -137,6 +140,7 @@ impl Registry {
             disputes: Disputes::default(),
             compared_at: Instant::now(),
             standing: Standing::default(),
+            has_permits: false,
             ledger,
             endpoint,
             tasks,
@@ -160,6 +164,7 @@ impl Registry {
             match task {
                 Task::Stop => return,
                 Task::Reload => self.reload(),
+                Task::HasPermits => self.has_permits = true,
                 Task::Invite { ttl_ms, uses, operator, responder } => {
                     match self.invite(ttl_ms, uses, operator) {
                         Ok(invitation) => finish(responder, &invitation),
@@ -314,7 +319,12 @@ impl Registry {
                      repeats, run `lifeboat doctor` there"
                 ),
             },
-            Request::Join { secret, member } => {
+            Request::Join { knows_permits: false, .. } if self.has_permits => problem!(
+                RequestRefused,
+                "refused to let the host at {address} join: its release lacks this cluster's ownership rules; \
+                 install lifeboat 0.3.0 or later there, and join again"
+            ),
+            Request::Join { secret, member, .. } => {
                 // The key is the one that the connection has proved.
                 match self.admit(&secret, Member { peer: from, ..member }, address) {
                     Ok(welcome) => return Reply::Welcome(Box::new(welcome)),

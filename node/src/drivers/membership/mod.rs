@@ -32,6 +32,9 @@ pub(crate) enum Request {
     Join {
         secret: Secret,
         member: Member,
+        /// Whether its release knows the ownership rules with permits.
+        #[serde(default)]
+        knows_permits: bool,
     },
     /// The digest of the client's changes.
     Compare(Hash),

@@ -4,6 +4,7 @@
 //! carrier, on the link's tokens.
 
 pub(crate) mod boots;
+mod comparison;
 mod decider;
 mod export;
 mod fencing;
@@ -138,9 +139,14 @@ pub(crate) enum Request {
     Describe {
         vm: VmId,
     },
-    /// To the owner of a stopped VM. Response: [`crate::gate::LastWrites`].
+    /// To the owner of a stopped VM. Response: the [`crate::gate::Stamp`] of each disk.
     LastWrites {
         vm: VmId,
+    },
+    /// The same, repeated with one `id` until the response has the contents of each disk, or an error.
+    Contents {
+        vm: VmId,
+        id: u64,
     },
     Points(Box<points::Request>),
     /// Response: a [`boots::Boot`] by VM.
@@ -245,6 +251,7 @@ pub(crate) struct Service {
     witness: Arc<Witness>,
     kept: Arc<Kept>,
     claims: Arc<Claims>,
+    readings: comparison::Readings,
     progress: Mutex<BTreeMap<VmId, Progress>>,
     /// The carrier move that each replica last accepted.
     accepted: Mutex<BTreeMap<VmId, (String, tokio::task::AbortHandle)>>,
@@ -291,6 +298,7 @@ impl Service {
             reachable: watch::Sender::default(),
             reachable_since: Mutex::default(),
             notices,
+            readings: comparison::Readings::default(),
             taking_over: Mutex::default(),
             operations: OnceLock::new(),
         })))
@@ -443,6 +451,7 @@ impl Service {
                     .and_then(|it| it.1)
             ),
             Request::LastWrites { vm } => json!(self.last_writes(vm).await?),
+            Request::Contents { vm, id } => json!(self.contents(vm, id).await?),
             Request::Boots => json!(self.boots.all()),
             Request::FailedRestarts { evacuation } => {
                 let list = move |node: &mut lifeboat_protocol::Node, _| {

@@ -50,9 +50,10 @@ impl Reference {
         }
     }
 
-    /// Where the guest writes to, if it does.
-    pub(crate) fn written_address(self) -> Option<Address> {
-        self.layers.into_iter().next().filter(|_| self.writable).map(|top| top.address)
+    /// Where the guest writes to, if it does, and the format in which that can be read without a key.
+    pub(crate) fn written_image(self) -> Option<(Address, String)> {
+        let top = self.layers.into_iter().next().filter(|_| self.writable)?;
+        Some((top.address, top.format.filter(|_| !self.encrypted).unwrap_or_else(|| "raw".into())))
     }
 
     /// The path of its top image, if the VM cannot start without it.

@@ -1,11 +1,13 @@
-//! Finds the disks of a VM that a copy to another host would have to include.
+//! Finds and reads the disks of a VM that a copy to another host would have to include.
 
-use std::path::PathBuf;
+use std::sync::Arc;
 
 use virt::connect::Connect;
 
+use super::{Replication, operations::on_thread};
 use crate::{
-    VmId,
+    HypervisorError, VmId,
+    files::contents,
     libvirt::{
         api::{calls, failure::Failure, xml},
         needs::{
@@ -14,37 +16,63 @@ use crate::{
             references::{self, Address},
         },
     },
+    replicas::{Contents, LocalDisk},
 };
 
-/// The top images of the writable disks.
-fn addresses(definition: &str, pools: &[Pool]) -> Result<Vec<Address>, Failure> {
+/// The top images of the writable disks, each with its format.
+fn images(definition: &str, pools: &[Pool]) -> Result<Vec<(Address, String)>, Failure> {
     let document = xml::parse(definition)?;
     let all = references::of_domain(document.root_element(), pools).into_iter();
-    Ok(all.filter(|it| it.role == Role::Disk).filter_map(|it| it.written_address()).collect())
+    Ok(all.filter(|it| it.role == Role::Disk).filter_map(|it| it.written_image()).collect())
 }
 
 /// The files and devices that a guest writes to, as far as its definition names them. For libvirt's hook, which must
 /// not call libvirt.
-pub fn written_paths(definition: &str) -> Vec<PathBuf> {
-    let path = |address| if let Address::Path(path) = address { Some(path) } else { None };
-    addresses(definition, &[]).into_iter().flatten().filter_map(path).collect()
+pub fn written_disks(definition: &str) -> Vec<LocalDisk> {
+    let disk = |(address, format)| match address {
+        Address::Path(path) => Some(LocalDisk { path, format }),
+        _ => None,
+    };
+    images(definition, &[]).into_iter().flatten().filter_map(disk).collect()
 }
 
-/// See [`crate::replicas::Standby::local_disks`].
-pub(super) fn list(
+fn list(
     connection: &Connect,
     vm: VmId,
     definition: Option<String>,
-) -> Result<Vec<PathBuf>, Failure> {
+) -> Result<Vec<LocalDisk>, Failure> {
     let own = || calls::about(connection, vm, |domain| Ok(domain.xml_desc(0)?));
     let Some(definition) = definition.map_or_else(own, |it| Ok(Some(it)))? else {
         return Ok(Vec::new());
     };
     let pools = Pool::if_named(connection, [definition.as_str()].into_iter())?;
-    let path = |address| match address {
-        Address::Path(path) => Some(Ok(path)),
+    let disk = |(address, format)| match address {
+        Address::Path(path) => Some(Ok(LocalDisk { path, format })),
         Address::Network { .. } => None,
         Address::Opaque(what) => Some(Err(Failure::Refused(format!("it writes to {what}")))),
     };
-    addresses(&definition, &pools)?.into_iter().filter_map(path).collect()
+    images(&definition, &pools)?.into_iter().filter_map(disk).collect()
+}
+
+impl Replication {
+    pub(crate) async fn local_disks(
+        self: &Arc<Self>,
+        vm: VmId,
+        definition: Option<String>,
+    ) -> Result<Vec<LocalDisk>, HypervisorError> {
+        on_thread(self, "list a VM's disks", move |_, connection, _| {
+            list(connection, vm, definition)
+        })
+        .await
+    }
+
+    pub(crate) async fn contents(
+        self: &Arc<Self>,
+        disk: LocalDisk,
+    ) -> Result<Contents, HypervisorError> {
+        on_thread(self, "read a disk", move |replication, _, interrupt| {
+            Ok(contents::read(&replication.host.nbd_sockets(), &disk, || interrupt.check())?)
+        })
+        .await
+    }
 }

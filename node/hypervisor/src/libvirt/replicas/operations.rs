@@ -14,7 +14,7 @@ use virt::connect::Connect;
 use super::{
     Replication, definitions,
     history::{media, prune, seal},
-    local_disks, promotion, recovery, retirement, round, start, storage, tracking, update, upkeep,
+    promotion, recovery, retirement, round, start, storage, tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -335,17 +335,6 @@ impl Replication {
             recovery::shares_storage(&replication.host, connection, kept)
         };
         self.host.client.on_storage_once(self, vm, "look for a VM's shared disks", work).await
-    }
-
-    pub(crate) async fn local_disks(
-        self: &Arc<Self>,
-        vm: VmId,
-        definition: Option<String>,
-    ) -> Result<Vec<std::path::PathBuf>, HypervisorError> {
-        let work = move |_: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
-            local_disks::list(connection, vm, definition)
-        };
-        on_thread(self, "list a VM's disks", work).await
     }
 
     pub(crate) async fn stop(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {

@@ -78,7 +78,10 @@ impl World {
         }
         let now = self.now;
         match self.call(host, |node| node.request_start(now, VM, StartKind::Cold)) {
-            Some(Ok(())) => self[host].strict.asking = Some(StartKind::Cold),
+            Some(Ok(())) => {
+                (self[host].strict.asking, self[host].strict.comparing) =
+                    (Some(StartKind::Cold), None)
+            }
             _ => self.refuse_start(host),
         }
         self.post(host, Event::Drive);
@@ -122,6 +125,15 @@ impl World {
         !self[host].is_active() || self.now.0.is_multiple_of(2_000_000_000) && self.is_at_rest()
     }
 
+    pub(super) fn continue_comparison(&mut self, host: Name) {
+        let (Some((are_current, ticks)), now) = (self[host].strict.comparing, self.now) else {
+            return;
+        };
+        let is_wanted = self.call(host, |node| node.comparing_disks(now, VM)) == Some(true);
+        self[host].strict.comparing = is_wanted.then_some((are_current, ticks.saturating_sub(1)));
+        self.note_change();
+    }
+
     /// Answers the hook that waits for the daemon. Returns whether something has happened.
     pub(in super::super) fn continue_start(&mut self, host: Name) -> bool {
         let one = &self[host];
@@ -135,6 +147,10 @@ impl World {
                 // The disks of a lost host cannot be compared.
                 let are_current = self.setup.shares_disks
                     || !is_failover && self[owner].disk.is_subset(&self[host].disk);
+                let ticks = [0, 0, 8, 60][self[host].boot as usize % 4];
+                let comparing = self[host].strict.comparing.get_or_insert((are_current, ticks));
+                let (are_current, 0) = *comparing else { return false };
+                self[host].strict.comparing = None;
                 if is_failover
                     && are_current
                     && self

@@ -76,6 +76,8 @@ pub(super) struct Host {
     has_strict_gate: bool,
     /// The start for which the hook waits.
     asking: Option<StartKind>,
+    /// The result of a comparison of disks that has begun, and the ticks that it still takes.
+    comparing: Option<(bool, u8)>,
     /// A start has passed the hook, and QEMU does not run yet.
     is_starting: bool,
     /// The hook's mark of a start, until the daemon has listed the guest.
@@ -126,6 +128,7 @@ impl World {
         if self.strict.is_some() {
             self.spread_members();
             self.names().for_each(|host| self.launch(host));
+            self.names().for_each(|host| self.continue_comparison(host));
             self.advance_virsh();
         }
     }
@@ -160,7 +163,7 @@ impl World {
     pub(super) fn note_daemon_stopped(&mut self, host: Name) {
         let one = &mut self[host].strict;
         one.steps.clear();
-        (one.durable, one.writing, one.reported, one.asking) = Default::default();
+        (one.durable, one.writing, one.reported, one.asking, one.comparing) = Default::default();
         if let Some(strict) = &mut self.strict {
             strict.spec.end_poll(host);
         }
