@@ -334,4 +334,9 @@ pub trait Standby: Send + Sync {
     fn is_migrating(&self, _vm: VmId) -> bool {
         false
     }
+
+    /// Whether a guest that libvirt is taking in comes by a migration of Lifeboat. It does not ask the hypervisor.
+    fn is_own_arrival(&self, _vm: VmId) -> bool {
+        false
+    }
 }

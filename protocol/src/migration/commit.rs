@@ -35,6 +35,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             if self.claimant(commit.id.vm, commit.to).is_some()
                 || self.could_boot(commit.id)
                 || !self.ownership.may_commit(commit.id.vm, self.local.me)
+                || !self.permits.may_report_gone(commit.id.vm, commit.to)
             {
                 continue;
             }

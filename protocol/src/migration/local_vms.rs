@@ -202,7 +202,7 @@ impl Migrations<'_, &mut State> {
         }
         self.state.stale_cleared_at = now;
         for id in self.state.stale_definitions.values().copied().collect::<Vec<_>>() {
-            match self.ownership.leftover(now, id) {
+            match self.leftover(now, id) {
                 Leftover::Outdated => fx.out(Output::Forget { id }),
                 Leftover::Last => self.forget_stale_definition(id.vm, fx),
                 Leftover::Unknown => {}

@@ -62,7 +62,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
                 false => self.host.sample().memory_free,
             },
             refusal,
-            present: self.host.vms().contains_key(&vm) && self.state.arrivals.get(vm).is_none()
+            present: (self.host.vms().contains_key(&vm) || self.permits.is_starting(vm))
+                && self.state.arrivals.get(vm).is_none()
                 || self.state.arrivals.settled.is_new(vm),
         }
     }
@@ -202,6 +203,15 @@ impl Migrations<'_, &mut State> {
                     && self.ownership.may_have_stopped_copy(id.vm) =>
             {
                 arrival.is_disowned = self.ownership.is_ready();
+            }
+            // An administrator has resumed the guest here.
+            Direct::SourceKept { .. }
+                if self.permits.has_received(id)
+                    && !(arrival.committed
+                        || arrival.is_declined
+                        || arrival.vm.policy.post_copy) =>
+            {
+                self.obey(now, id.vm, crate::owner_terms::Order::AbandonArrival, fx)
             }
             Direct::SourceKept { .. } => arrival.source_kept(now, fx),
             // The source repeats it until this host knows whether the VM was unfenced there.
@@ -372,7 +382,10 @@ impl Migrations<'_, &mut State> {
                 match elsewhere && !copy.is_live() || is_recovered {
                     _ if busy => None,
                     true => Some(Answer::Kept),
-                    false => answer_without_record(offline, copy, outgoing),
+                    // The asker's copy may be newer than the disks that were taken over. The record will tell it.
+                    false if self.permits.has_taken_over(vm) => None,
+                    false => answer_without_record(offline, copy, outgoing)
+                        .filter(|it| *it != Answer::Gone || !self.permits.has_permit(vm)),
                 }
             } else if let Some(arrival) = self.state.arrivals.by_id(id) {
                 let nothing = arrival.has_no_guest(copy);

@@ -1,24 +1,25 @@
 //! Tells [`crate::permits`] about the open migrations, and waits for it where they need a permit.
 
-use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 use core::ops::Deref;
 
 use super::{Migrations, State};
 use crate::{
     arrivals::{self, Arrival},
+    compat::ownership::Leftover,
     departures::{self, Departure, step::Ended},
     effects::Effects,
-    ids::VmId,
+    ids::{MoveId, VmId},
     permits::{Leg, Stage},
     time::{Instant, milliseconds},
     vm::RunState,
 };
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {
-    pub(crate) fn legs(&self) -> BTreeMap<VmId, Leg> {
+    pub(crate) fn legs(&self) -> Vec<Leg> {
         let outgoing = self.state.departures.all().filter_map(|one| self.outgoing_leg(one));
         let incoming = self.state.arrivals.all().map(|one| self.incoming_leg(one));
-        outgoing.chain(incoming).map(|leg| (leg.id.vm, leg)).collect()
+        outgoing.chain(incoming).collect()
     }
 
     fn outgoing_leg(&self, one: &Departure) -> Option<Leg> {
@@ -65,6 +66,15 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// Whether the copy here is only what the VM has left behind.
     pub(super) fn is_left_over(&self, vm: VmId) -> bool {
         self.ownership.is_left_over(vm) || self.permits.is_left_over(vm)
+    }
+
+    /// Whether the definition that a migration has left here may be removed.
+    pub(super) fn leftover(&self, now: Instant, id: MoveId) -> Leftover {
+        match (self.permits.is_newest_here(id.vm), self.permits.has_permit(id.vm)) {
+            (true, true) => Leftover::Last,
+            (true, false) => Leftover::Unknown,
+            (false, _) => self.ownership.leftover(now, id),
+        }
     }
 
     /// Identifies this boot of the host, if it keeps ownership records.

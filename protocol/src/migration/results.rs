@@ -119,9 +119,7 @@ impl Migrations<'_, &mut State> {
             Ended::Settled { downtime_ms, ago_ms } => {
                 let Some(departure) = self.state.departures.remove(vm) else { return };
                 fx.emit(Event::Left(vm));
-                if !departure.offline()
-                    && self.ownership.leftover(now, departure.id) == Leftover::Outdated
-                {
+                if !departure.offline() && self.leftover(now, departure.id) == Leftover::Outdated {
                     fx.out(Output::Forget { id: departure.id });
                 }
                 self.note_stale_definition(departure.id, fx);

@@ -157,7 +157,13 @@ impl Node {
 
     fn convert(&mut self, fx: &mut Effects) {
         if self.permits.facts().converts && !self.has_permits() {
-            let (journal, records) = self.ownership_mut().convert(fx);
+            let own = self
+                .requests
+                .outcomes()
+                .values()
+                .filter(|it| NodeId::of(&it.from) == self.local.me);
+            let sent = Vec::from_iter(own.map(|it| (it.vm, NodeId::of(&it.to))));
+            let (journal, records) = self.ownership_mut().convert(&sent, fx);
             self.permits_mut().begin(journal, records, fx);
         }
     }

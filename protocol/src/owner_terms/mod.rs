@@ -21,6 +21,8 @@ pub(crate) enum Order {
     RevokeDeparture,
     /// Define the VM here again, and roll back.
     TakeBack,
+    /// Roll an undecided departure back. Its destination has given the migration up.
+    KeepDeparture,
     /// Remove the copy, even a complete one.
     RollBackArrival,
     /// Forget the arrival, and touch no file.

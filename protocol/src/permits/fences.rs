@@ -39,6 +39,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     /// Why the VM must not start here.
     pub(crate) fn fence(&self, vm: VmId) -> Option<Fence> {
         let (me, record, name) = (self.me(), self.record(vm), |host| self.host_name(vm, host));
+        if let Some(handover) = self.stored(vm).and_then(|it| it.handover) {
+            return Some(Fence::Migrating(name(handover.peer)));
+        }
         let Some(stored) = self.stored(vm).filter(|_| record.has_generation()) else {
             return (self.is_enabled() && self.is_exposed(vm)).then(|| Fence::Held(Vec::new()));
         };
@@ -47,7 +50,6 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let rival = rivals.max_by_key(|(_, it)| it.cause.is_some()).map(|(it, _)| it);
         let committed = stored.rules.committed().map(|(to, _)| to.host);
         Some(match (record.is_newest(me), rival) {
-            _ if let Some(handover) = stored.handover => Fence::Migrating(name(handover.peer)),
             (true, _) if self.owners(vm).count() > 1 => {
                 Fence::Conflict(self.host_names(vm, self.owners(vm).map(|(it, _)| it.host)))
             }

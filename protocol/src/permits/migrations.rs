@@ -3,7 +3,7 @@
 //! A migration moves the data. Only the permit decides when it may begin, when the guest may resume, and when the
 //! source may clean up. While this component is idle, every answer allows the migration.
 
-use alloc::collections::BTreeMap;
+use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Deref;
 
 use super::{
@@ -76,7 +76,13 @@ impl Leg {
 }
 
 impl State {
-    pub(crate) fn set_legs(&mut self, legs: BTreeMap<VmId, Leg>) {
+    /// Of two migrations of one VM, the one that has a seat comes first.
+    pub(crate) fn set_legs(&mut self, all: Vec<Leg>) {
+        let is_seated = |leg: &&Leg| {
+            self.ledger.get(leg.id.vm).and_then(|it| it.migration).is_some_and(|it| it.0 == leg.id)
+        };
+        let legs = all.iter().chain(all.iter().filter(is_seated)).map(|leg| (leg.id.vm, *leg));
+        let legs = BTreeMap::from_iter(legs);
         self.reviewed_at.take_if(|_| legs != self.legs);
         self.legs = legs;
     }
@@ -109,6 +115,18 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             Some(host) => Err(Refusal::Unacknowledged(self.host_name(id.vm, host))),
             None => Ok(false),
         }
+    }
+
+    /// Whether `to` may hear that the guest is gone from here. Until it has converted, that alone lets it resume its copy.
+    pub(crate) fn may_report_gone(&self, vm: VmId, to: NodeId) -> bool {
+        !self.has_permit(vm) || self.state.ledger.has_acknowledged(to, self.local.me)
+    }
+
+    /// Whether the copy of this migration has become the VM's newest.
+    pub(crate) fn has_received(&self, id: MoveId) -> bool {
+        self.record(id.vm).newest().any(|(it, generation)| {
+            it == self.me() && generation.migration == Some(id) && generation.cause.is_some()
+        })
     }
 
     /// Whether this host durably has the permit, so that the copy of a migration may run or be defined again.
@@ -167,6 +185,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 && stored.recovering.is_none()
     }
 
+    pub(crate) fn is_newest_here(&self, vm: VmId) -> bool {
+        self.record(vm).is_newest(self.me())
+    }
+
     /// Whether the copy here is only what the VM has left behind.
     pub(crate) fn is_left_over(&self, vm: VmId) -> bool {
         self.record(vm).has_generation() && !self.record(vm).is_newest(self.me())
@@ -209,7 +231,14 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     }
 
     fn order_departure(&self, vm: VmId, leg: &Leg, stored: &Stored) -> Option<Order> {
-        let is_over = self.is_overtaken(vm);
+        // A destination keeps its seat for as long as it has the migration.
+        let is_given_up = stored.rules.has_permit()
+            && (!self.is_member(leg.peer)
+                || stored.migration.is_some()
+                    && self.record(vm).seated().all(|it| it.host != leg.peer));
+        let is_over = self.is_overtaken(vm)
+            || is_given_up && leg.stage != Stage::Sending
+            || stored.migration.is_none() && stored.rules.own().fate() >= Some(Fate::Displaced);
         let peer = stored.rules.record().0.iter().filter(|(it, _)| it.host == leg.peer);
         let mut peer =
             peer.filter(|(_, it)| it.generation.is_some_and(|it| it.migration == Some(leg.id)));
@@ -219,6 +248,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             stored.notes.0.get(&leg.peer).is_some_and(|it| it.has_copy) && self.is_member(leg.peer);
         match (stored.rules.has_permit(), leg.stage) {
             _ if stored.recovering.is_some() => Some(Order::AbandonDeparture),
+            (_, Stage::Sending) if is_given_up && !is_over => {
+                self.listed(vm).map(|_| Order::KeepDeparture)
+            }
             (_, Stage::Sending) => (is_over && !self.runs(vm)).then_some(Order::AbandonDeparture),
             (true, Stage::Returning) => None,
             // Its disks are complete, and an administrator may have resumed the guest there.
@@ -242,9 +274,23 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return (!self.is_active(vm)).then_some(order);
         }
         // Its source never had the permit, so nothing of the VM has come.
-        let is_void = leg.stage == Stage::Void && !is_listed && stored.migration.is_none();
-        if is_void && record.sole_newest().is_some_and(|it| it.host != leg.peer) {
+        let is_refused = !self.is_member(leg.peer)
+            || self
+                .state
+                .wishes
+                .get(&vm)
+                .is_some_and(|it| it.to == leg.peer && it.objection.is_some());
+        let is_void = (is_refused || matches!(leg.stage, Stage::Void | Stage::Complete { .. }))
+            && stored.migration.is_none()
+            && record.sole_newest().is_some_and(|it| it.host != leg.peer);
+        if is_void && !is_listed {
             return Some(Order::DiscardArrival);
+        } else if is_void && !self.is_active(vm) && !record.is_newest(self.me()) {
+            return Some(Order::AbandonArrival);
+        }
+        let is_orphan = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));
+        if leg.stage == Stage::Declined && is_orphan && stored.rules.has_permit() {
+            return Some(Order::CommitArrival);
         }
         if !self.is_overtaken(vm)
             || stored.rules.record().is_newest(self.me()) && !stored.rules.has_permit()
@@ -320,7 +366,9 @@ impl Permits<'_, &mut State> {
 
     /// The copy of an abandoned migration may have the VM's last writes, so it is kept like a displaced one.
     pub(crate) fn abandoned(&mut self, vm: VmId, fx: &mut Effects) {
-        if !self.record(vm).is_newest(self.me()) {
+        let is_empty = self.stored(vm).is_some_and(|it| it.migration.is_none())
+            && self.state.legs.get(&vm).is_some_and(|leg| leg.stage.is_incoming());
+        if !self.record(vm).is_newest(self.me()) && !is_empty {
             self.change(vm, fx, |stored| stored.is_displaced = true);
         }
     }

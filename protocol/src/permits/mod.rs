@@ -327,6 +327,7 @@ impl Permits<'_, &mut State> {
         let (before, recoveries) = (stored.rules.own(), stored.notes.recoveries().count());
         let result = edit(stored);
         let steps = stored.rules.take_steps();
+        stored.handover.take_if(|_| stored.rules.part() == rules::Part::None);
         let is_displaced = |fate| fate >= Some(record::Fate::Displaced);
         stored.is_displaced |=
             is_displaced(stored.rules.own().fate()) && !is_displaced(before.fate());

@@ -11,7 +11,6 @@ use core::{ops::Deref, time::Duration};
 use super::{
     Permits, REPEAT_EVERY, State,
     frame::{Objection, Purpose},
-    migrations::Stage,
     rules::{Part, Rules},
     source::BEGINS_WITHIN,
 };
@@ -50,14 +49,15 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         ))
     }
 
-    pub(super) fn has_current_disks(&self, vm: VmId) -> bool {
-        self.state.starts.get(&vm).is_some_and(|it| it.has_current_disks)
+    /// Whether an administrator or a manager is bringing the VM here, although the hypervisor may not list it yet.
+    pub(crate) fn is_starting(&self, vm: VmId) -> bool {
+        let handover = self.stored(vm).and_then(|it| it.handover);
+        self.wanted_start(vm).is_some()
+            || handover.is_some_and(|it| it.purpose == Purpose::Incoming)
     }
 
-    /// Whether a live migration of Lifeboat is to bring the guest, which stays paused until this host has the permit.
-    fn expects_guest(&self, vm: VmId, kind: StartKind) -> bool {
-        let leg = self.state.legs.get(&vm).filter(|_| kind == StartKind::Incoming);
-        leg.is_some_and(|it| it.is_live && it.stage == Stage::Receiving)
+    pub(super) fn has_current_disks(&self, vm: VmId) -> bool {
+        self.state.starts.get(&vm).is_some_and(|it| it.has_current_disks)
     }
 
     /// Whether the guest may be let in, or started.
@@ -75,9 +75,6 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     pub(crate) fn start_progress(&self, vm: VmId, kind: StartKind) -> Progress {
         let start = self.state.starts.get(&vm).filter(|it| it.kind == kind);
-        if start.is_none() && self.expects_guest(vm, kind) {
-            return Progress::Owned;
-        }
         if self.may_proceed(vm, kind) {
             return if self.is_durable() { Progress::Owned } else { Progress::Waiting };
         }
@@ -102,10 +99,6 @@ impl Permits<'_, &mut State> {
         vm: VmId,
         kind: StartKind,
     ) -> Result<(), Refusal> {
-        if self.expects_guest(vm, kind) {
-            self.state.starts.remove(&vm);
-            return Ok(());
-        }
         if !self.is_ready() || self.host.journal_fault_text().is_some() {
             return Err(Refusal::NotReady);
         }

@@ -237,12 +237,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         } else if self.listed(vm).is_none() || self.state.legs.contains_key(&vm) {
             false
         } else if record.is_newest(me) {
-            // The other side of a conflict has been undefined.
+            // The other side of a conflict has been undefined. Its disks may be newer, so only an operator starts this one.
             let is_undefined = |it| {
                 !notes.has_copy(it)
                     && record.entry(it).generation.is_some_and(|it| it.cause.is_some())
             };
-            rivals().next().is_some()
+            self.is_active(vm)
+                && rivals().next().is_some()
                 && rivals().all(is_undefined)
                 && record.entry(me).generation.is_some_and(|it| it.cause.is_some())
         } else if self.stored(vm).is_some_and(|it| it.is_displaced)
@@ -277,6 +278,13 @@ impl Permits<'_, &mut State> {
             matches!(self.state.attempts.get(&vm), Some(Attempt::Polling(it)) if it.is_automatic);
         if self.is_taking_over(vm) && !is_automatic {
             return Err(Refusal::Recovering(self.host_name(vm, self.local.me)));
+        }
+        // The guest may have left since it was listed.
+        if let Some(handover) = self.stored(vm).and_then(|it| it.handover)
+            && handover.purpose == Purpose::Incoming
+            && self.is_active(vm)
+        {
+            return Err(Refusal::Migrating(self.host_name(vm, handover.peer)));
         }
         self.check(now, vm, &terms, Some(self.me()))?;
         let takeover = Takeover {
@@ -353,12 +361,9 @@ impl Permits<'_, &mut State> {
         self.fence(vm).ok_or(Refusal::NotFenced)?;
         let name = |host| self.host_name(vm, host);
         // Before the source is gone, the disks here may be incomplete.
-        if self
-            .state
-            .legs
-            .get(&vm)
-            .is_some_and(|it| it.stage.is_incoming() && it.stage != Stage::Ready)
-        {
+        if self.state.legs.get(&vm).is_some_and(|it| {
+            it.stage.is_incoming() && it.stage != Stage::Ready && !self.has_received(it.id)
+        }) {
             return Err(Refusal::Migrating(name(self.local.me)));
         }
         let holders = || self.holders(vm).filter(|it| *it != self.me()).map(|it| it.host);

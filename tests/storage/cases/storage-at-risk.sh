@@ -53,6 +53,7 @@ eventually plan_warns_of "$volume" "$base"
 echo "== the report"
 lifeboat evacuate --from A --to B --yes | tee "$WORK/output"
 expect_output "web: $base is on shared storage" grep -A 99 '^DISKS NOT COPIED' "$WORK/output"
+eventually says a2 report '.arrived | length == 3'
 report_is_complete a2
 lifeboat report --html "$SHARED/report.html"
 expect_output 'Disks that have stayed on shared storage: 2' cat "$SHARED/report.html"

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::{
     HypervisorError, VmId,
-    libvirt::LibvirtHypervisor,
+    libvirt::{LibvirtHypervisor, confine::permit::Permit},
     preflight::Finding,
     replicas::{
         Contents, Definition, LocalDisk, Prospect, Protected, Replica, Round, Standby, Terms,
@@ -125,6 +125,10 @@ impl Standby for LibvirtHypervisor {
 
     async fn renew_generation_id(&self, vm: VmId) -> Result<(), HypervisorError> {
         self.replication.renew_generation_id(vm).await
+    }
+
+    fn is_own_arrival(&self, vm: VmId) -> bool {
+        Permit::is_in_use(&self.host.config.run_directory, vm)
     }
 
     fn is_migrating(&self, vm: VmId) -> bool {

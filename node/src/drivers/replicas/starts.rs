@@ -29,6 +29,9 @@ impl Service {
         kind: StartKind,
         definition: &str,
     ) -> Result<(), Refusal> {
+        if kind == StartKind::Incoming && self.driver().is_own_arrival(convert::hypervisor_id(vm)) {
+            return Ok(());
+        }
         // The end of the last handover may take a moment to reach both of its hosts.
         let ends_soon = move |node: &mut Node, _| {
             node.arrivals().get(vm).is_none() && node.departures().get(vm).is_none()

@@ -3,12 +3,12 @@
 //! A claim becomes a generation with the same number, so the records of two hosts merge as they would have before.
 //! Every host that could take the VM by these rules gets a seat, and so is asked after a boot.
 
-use alloc::vec::Vec;
+use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::Deref;
 
 use super::{
-    Ownership, State, frame,
-    record::{Entry, Fate, Record, Stamp},
+    Handover, Ownership, State, frame,
+    record::{Entry, Fate, Holding, Record, Stamp},
 };
 use crate::{
     effects::Effects,
@@ -25,6 +25,8 @@ use crate::{
 
 /// The journal of every host that these rules have named.
 const RELEASED: Incarnation = Incarnation(0);
+/// Below every number that a host chooses.
+const FIRST_SEAT: Number = Number(RELEASED, 1);
 
 fn number(Stamp(incarnation, count): Stamp) -> Number {
     Number(incarnation, count)
@@ -84,7 +86,12 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
 
 impl Ownership<'_, &mut State> {
     /// Ends these rules on this host. Returns the name of its journal, and the converted records.
-    pub(crate) fn convert(&mut self, fx: &mut Effects) -> (Incarnation, Vec<(VmId, Stored)>) {
+    /// `sent` has the VMs that this host has migrated, each with its destination.
+    pub(crate) fn convert(
+        &mut self,
+        sent: &[(VmId, NodeId)],
+        fx: &mut Effects,
+    ) -> (Incarnation, Vec<(VmId, Stored)>) {
         let (host, ledger) = (self.local.me, &self.state.ledger);
         // A host that has been reinstalled since the others converted hears from none of them by these rules.
         let is_released = ledger.records().any(|(_, it)| it.entries.keys().any(|it| *it != host));
@@ -94,31 +101,43 @@ impl Ownership<'_, &mut State> {
         for (vm, record) in ledger.records() {
             fx.changes.push(Change { key: frame::encode(&vm), value: None });
             if is_released && needs_permit(record) {
-                all.push((vm, self.converted(me, vm, record)));
+                all.push((vm, self.converted(me, vm, record, sent)));
             }
         }
         *self.state = State::default();
         (me.journal, all)
     }
 
-    fn converted(&self, me: Member, vm: VmId, record: &Record) -> Stored {
+    fn converted(&self, me: Member, vm: VmId, record: &Record, sent: &[(VmId, NodeId)]) -> Stored {
         let entries = record.entries.iter();
         let members = entries.clone().map(|(host, old)| {
             (Member { host: *host, journal: RELEASED }, entry(record, *host, old))
         });
+        let mut members = BTreeMap::from_iter(members);
+        // The claim of a migration's destination may not have come yet, so it must be asked.
+        let destination = match self.handover(vm) {
+            Some(Handover::Committed { to, .. } | Handover::Revoked { to }) => Some(to),
+            _ => None,
+        };
+        let has_left =
+            record.current().any(|(host, it)| host == me.host && it.holding != Holding::Here);
+        let earlier = sent.iter().filter(|(it, _)| has_left && *it == vm).map(|(_, to)| *to);
+        for host in record.unseen_recipients().chain(destination).chain(earlier) {
+            let entry: &mut new::Entry =
+                members.entry(Member { host, journal: RELEASED }).or_default();
+            let known = record.entries.get(&host).map(|it| number(it.revision));
+            entry.seat = known.unwrap_or(FIRST_SEAT);
+        }
         let notes = Notes(entries.map(|(host, old)| (*host, note(old))).collect());
         let mut copies =
             record.current().filter(|(_, claim)| claim.has_copy()).map(|(host, _)| host).peekable();
         let is_owner = record.current().any(|(host, _)| host == me.host);
         let is_promised = copies.peek().is_some() && copies.all(|host| record.asks(host, me.host));
-        let has_permit =
-            record.is_owner(me.host) && self.is_confirmed(vm) && record.intents().next().is_none();
-        let rules = Rules::converted(
-            me,
-            new::Record(members.collect()),
-            is_owner || is_promised,
-            has_permit,
-        );
+        let has_permit = record.is_owner(me.host)
+            && self.is_confirmed(vm)
+            && record.intents().next().is_none()
+            && destination.is_none();
+        let rules = Rules::converted(me, new::Record(members), is_owner || is_promised, has_permit);
         Stored::new(rules, notes, self.boot().unwrap_or_default(), record.is_displaced(me.host))
     }
 }

@@ -276,7 +276,7 @@ impl World {
         let invites = |it: Name| self[it].view().is_some() && self.network.connects(host, it);
         require(self.members().any(invites))?;
         let wiped: Host = std::mem::take(&mut self[host]);
-        self.audit.note_wipe(wiped);
+        self.audit.note_wipe(&wiped.disk | &wiped.kept);
         self.boot(host);
         Some(())
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lifeboat_protocol::{EvacuationId, ownership::RecoveryOrder, vm::Copy};
 
 use super::{
-    host::{Host, Name, Writes},
+    host::{Name, Writes},
     world::World,
 };
 
@@ -141,9 +141,13 @@ impl Audit {
         self.mark(Mark::Resolved);
     }
 
-    pub(super) fn note_wipe(&mut self, host: Host) {
-        self.wiped.extend(host.disk.into_iter().chain(host.kept));
+    pub(super) fn note_wipe(&mut self, writes: Writes) {
+        self.wiped.extend(writes);
         self.mark(Mark::Reinstalled);
+    }
+
+    pub(super) fn note_arrival(&mut self, from: Name, to: Name) {
+        self.arrivals.insert((from, to));
     }
 
     pub(super) fn note_healing(&mut self) {
@@ -211,7 +215,7 @@ impl World {
 
     pub(super) fn note_resume(&mut self, from: Name, to: Name) {
         if self[from].disk.is_subset(&self[to].disk) {
-            self.audit.arrivals.insert((from, to));
+            self.audit.note_arrival(from, to);
         }
     }
 

@@ -38,7 +38,12 @@ pub fn filter_migration(config: &LibvirtConfig, vm: VmId, source: &UnixStream) -
             while rpc::read(&libvirt).and_then(|reply| lock(&writer).write_all(&reply)).is_ok() {}
             source.shutdown(Shutdown::Both)
         })?;
+        // Tells libvirt's hook that the guest which arrives now is not an administrator's.
+        let mut _mark = None;
         let result = std::iter::from_fn(|| rpc::read(source).ok()).try_for_each(|message| {
+            if matches!(rpc::decode(&message), Ok(Call::Prepare(_))) {
+                _mark = Some(Permit::mark_in_use(&config.run_directory, vm)?);
+            }
             match check(&permit, &message) {
                 Ok(()) => (&libvirt).write_all(&message),
                 Err(why) => deny(&lock(&writer), &message, &why),

@@ -50,6 +50,17 @@ impl Permit {
         })
     }
 
+    /// Shows that the migration is in progress, for as long as the result is kept.
+    pub(super) fn mark_in_use(run_directory: &Path, vm: VmId) -> io::Result<fs::File> {
+        let file = fs::File::open(sockets::permit(run_directory, vm))?;
+        file.lock_shared().map(|()| file)
+    }
+
+    pub(crate) fn is_in_use(run_directory: &Path, vm: VmId) -> bool {
+        let file = fs::File::open(sockets::permit(run_directory, vm));
+        file.is_ok_and(|it| matches!(it.try_lock(), Err(fs::TryLockError::WouldBlock)))
+    }
+
     pub(super) fn check_prepare(&self, call: &Migrate<'_>) -> Result<(), Failure> {
         let has = |flags: u32| call.flags & flags != 0;
         // Without a URI, QEMU would listen on a TCP port.

@@ -89,7 +89,7 @@ impl World {
         // The guarantees begin when a host has the VM's record.
         let may_start = |host: Name| {
             is_idle(host)
-                && (self[host].gate.is_guarded && self.has_converted(host)
+                && (self[host].gate.is_guarded && self[host].strict.gate_has_record
                     || self.is_only_copy(host))
         };
         match command {
@@ -177,10 +177,6 @@ impl World {
             Command::Heal => self.follow_runbook(),
         }
         Some(())
-    }
-
-    fn has_converted(&self, host: Name) -> bool {
-        self[host].strict.has_strict_gate
     }
 
     fn is_only_copy(&self, host: Name) -> bool {

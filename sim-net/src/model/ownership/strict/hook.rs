@@ -17,7 +17,8 @@ pub(super) struct Decisions {
     fence: Option<Fence>,
     is_guarded: bool,
     probe: Option<Probe>,
-    has_permits: bool,
+    /// Whether it has the VM's record, under the rules with permits.
+    has_record: bool,
 }
 
 impl Decisions {
@@ -33,8 +34,8 @@ impl World {
             if self[host].gate.published.as_ref() != Some(&decisions.fence) {
                 self.log(|_| format!("  {host:?} publishes the fence {:?}", decisions.fence));
             }
-            (self[host].strict.reported, self[host].strict.has_strict_gate) =
-                (decisions.facts(), decisions.has_permits);
+            (self[host].strict.reported, self[host].strict.gate_has_record) =
+                (decisions.facts(), decisions.has_record);
             let gate = &mut self[host].gate;
             (gate.published, gate.is_guarded, gate.probe) =
                 (Some(decisions.fence), decisions.is_guarded, decisions.probe);
@@ -52,13 +53,13 @@ impl World {
             fence,
             is_guarded: node.guarded_vms().contains(&VM),
             probe: node.probe(VM),
-            has_permits: node.has_permits(),
+            has_record: node.has_permits() && node.owner_view(VM).is_some(),
         };
         let gate = &one.gate;
         let is_written = gate.published.as_ref() == Some(&decisions.fence)
             && (gate.is_guarded, &gate.probe) == (decisions.is_guarded, &decisions.probe);
         if is_written
-            && one.strict.has_strict_gate == decisions.has_permits
+            && one.strict.gate_has_record == decisions.has_record
             && one.strict.reported == decisions.facts()
         {
             return false;
@@ -162,6 +163,12 @@ impl World {
                     self.names()
                         .filter(|it| it.site() == host.site() && *it != host)
                         .for_each(|it| _ = self.apply(super::super::actions::Action::PowerCut(it)));
+                }
+                if let Some((from, _)) = self[owner].strict.committed_copy
+                    && are_current
+                {
+                    // It has arrived in the owner's site with all its data.
+                    self.audit.note_arrival(from, owner);
                 }
                 self.call(host, |node| node.disks_compared(now, VM, are_current));
                 self.audit.mark(if is_failover { Mark::FailedOver } else { Mark::MovedCold });

@@ -76,7 +76,17 @@ impl World {
         if self.rules().newest.is_subset(&wiped.disk) {
             self.rules().newest.clear();
         }
-        self.audit.note_wipe(wiped);
+        // A source has given its disk up before the destination was wiped, and may still be deleting it.
+        let is_given_up = |write: &u32| {
+            self.names().all(|it| {
+                let one = &self[it];
+                !one.disk.contains(write)
+                    || one.has_departed
+                    || self.strict.as_ref().is_some_and(|s| s.spec.is_superseded(it))
+            })
+        };
+        let writes = (&wiped.disk | &wiped.kept).into_iter().filter(is_given_up).collect();
+        self.audit.note_wipe(writes);
         self.rules().spec.destroy(host);
         self.install(host, inviter);
         Some(())

@@ -72,8 +72,8 @@ pub(super) struct Host {
     writing: Option<Decisions>,
     /// What it has reported of the gate: whether that is closed, and holds the VM without a probe.
     reported: (bool, bool),
-    /// Whether the gate was written under the rules with permits.
-    has_strict_gate: bool,
+    /// Whether the gate was written from the VM's record, under the rules with permits.
+    gate_has_record: bool,
     /// The start for which the hook waits.
     asking: Option<StartKind>,
     /// The result of a comparison of disks that has begun, and the ticks that it still takes.
@@ -82,6 +82,8 @@ pub(super) struct Host {
     is_starting: bool,
     /// The hook's mark of a start, until the daemon has listed the guest.
     has_start_mark: bool,
+    /// The source and the writes of the last copy that was committed to this host.
+    committed_copy: Option<(Name, Writes)>,
     /// Whether an operator or a manager has ordered a takeover here.
     is_ordered: bool,
 }
@@ -152,6 +154,12 @@ impl World {
 
     /// A step happens when it is durable, since nobody can see it earlier.
     pub(super) fn check_steps(&mut self, host: Name) {
+        let arrival = self[host].daemon.as_ref().and_then(|node| node.arrivals().get(VM));
+        if let Some(from) = arrival.filter(|it| it.committed).map(|it| Name::of(it.id.source))
+            && self[host].strict.committed_copy.is_none()
+        {
+            self[host].strict.committed_copy = Some((from, self[from].disk.clone()));
+        }
         let durable = self[host].strict.durable;
         while let Some((_, step)) =
             self[host].strict.steps.pop_front_if(|(write, _)| *write <= durable)
@@ -204,6 +212,11 @@ impl World {
                 self.fail(Rule::NoOutdatedStart, format!("on {host:?}"))
             }
             None => {}
+        }
+        if let Some((from, writes)) = self[host].strict.committed_copy.take()
+            && writes.is_subset(&self[host].disk)
+        {
+            self.audit.note_arrival(from, host);
         }
         if !self[host].runs() {
             self.check_permit_at_start(host);

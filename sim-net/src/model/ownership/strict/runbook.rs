@@ -54,11 +54,22 @@ impl World {
             let advice = Vec::from_iter(self.members().flat_map(|host| self.advice(host)));
             _ = advice.into_iter().any(|command| self.run_command(command));
         }
+        for host in self.names() {
+            self.log(|world| format!("  {host:?} ends with {}", world.describe_end(host)));
+        }
         let states = Vec::from_iter(
             self.members()
                 .map(|it| (it, self[it].domain, self[it].gate.published.clone().flatten())),
         );
         self.fail(Rule::RunsAgain, format!("{states:?}"));
+    }
+
+    fn describe_end(&self, host: Name) -> String {
+        let node = self[host].daemon.as_deref();
+        let departure = node.and_then(|it| it.departures().get(VM)).map(|it| &it.phase);
+        let arrival = node.and_then(|it| it.arrivals().get(VM)).map(|it| (&it.phase, it.committed));
+        let (codes, disk, record) = (self.codes(host), &self[host].disk, self.describe(host));
+        format!("{codes:?}, departure {departure:?}, arrival {arrival:?}, disk {disk:?}, {record}")
     }
 
     fn has_idle_owner(&self) -> bool {
@@ -106,6 +117,9 @@ impl World {
                 }
                 Code::CommitWithheld if one.domain == Some(Copy::Paused) => {
                     Some(Command::Stop { host, is_transient: false })
+                }
+                Code::CommitWithheld if one.asks(|node| node.arrivals().get(VM).is_some()) => {
+                    Some(Command::Undefine(host))
                 }
                 _ => None,
             });

@@ -88,6 +88,8 @@ struct Host {
     view: View,
     accepted: BTreeSet<Number>,
     permit: bool,
+    /// Whether that is the hook's, which ends with its guest unless the daemon has taken it up.
+    is_probed: bool,
     poll: Option<Poll>,
     reserved: Option<Number>,
     is_admitted: bool,
@@ -123,6 +125,7 @@ impl Spec {
 
     pub(super) fn power_cut(&mut self, host: Name) {
         let one = self.host(host);
+        one.is_probed = false;
         (one.permit, one.poll, one.reserved, one.is_admitted, one.offer, one.last_commit) =
             Default::default();
     }
@@ -146,6 +149,12 @@ impl Spec {
                 || it.poll.is_some()
                 || it.reserved.is_some_and(|seat| it.accepted.contains(&seat))
         })
+    }
+
+    /// Whether a host knows that the VM has gone on without its copy.
+    pub(super) fn is_superseded(&self, host: Name) -> bool {
+        let one = self.hosts.get(&host);
+        one.is_none_or(|it| it.view.newest().iter().all(|(member, _)| Some(*member) != it.member))
     }
 
     pub(super) fn has_open_seat(&self, host: Name) -> bool {
@@ -178,6 +187,11 @@ impl World {
         });
         let mut one = std::mem::take(self.spec().host(host));
         one.member = Some(step.member);
+        if step.has_permit {
+            one.is_probed = false;
+        } else if one.is_probed && !self.holds_guest(host) {
+            (one.permit, one.is_probed) = (false, false);
+        }
         let result = self.apply_step(host, &mut one, step).and_then(|()| {
             let theirs = View::of(&step.record);
             let is_commit = matches!(step.action, Action::Commit(..));
@@ -227,7 +241,8 @@ impl World {
             }
             Action::Found => {
                 need(
-                    self.spec().hosts.values().all(|it| it.view.generations.is_empty()),
+                    self.spec().hosts.values().all(|it| it.view.generations.is_empty())
+                        || self.is_misled(),
                     "the VM has a record",
                 )?;
                 one.view
@@ -371,6 +386,8 @@ impl World {
                 )?;
                 (one.permit, one.last_commit) = (false, one.offer.take());
                 self.spec().committed.insert((*member, *number));
+                let disk = self[host].disk.clone();
+                self[Name::of(member.host)].strict.committed_copy = Some((host, disk));
             }
             Action::Take(number) => {
                 need(one.reserved == Some(*number), "it has no reservation")?;
@@ -492,7 +509,7 @@ impl World {
     pub(in super::super) fn note_probed(&mut self, host: Name) {
         let Some(one) = self.strict.as_mut().map(|it| it.spec.host(host)) else { return };
         let Some(poll) = one.poll.take() else { return };
-        one.permit = true;
+        (one.permit, one.is_probed) = (true, true);
         let is_newest = poll.view.newest().iter().map(|(it, _)| *it).eq(one.member);
         if !(is_newest && poll.waits.is_empty() || self.is_misled() || self.options().is_upgraded) {
             self.fail(

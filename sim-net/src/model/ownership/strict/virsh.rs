@@ -119,6 +119,7 @@ impl World {
         self.rules().virsh = Some(Virsh { stage: Stage::Resuming, ..job });
         self.check_libvirt_move(from, to, is_recorded);
         self.set_domain(from, (!undefines).then_some(Copy::MovedAway));
+        self.note_resume(from, to);
         self.run_guest(to);
         self.rules().virsh = None;
         self.audit.mark(Mark::MovedByVirsh);
