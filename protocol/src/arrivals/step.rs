@@ -460,7 +460,7 @@ impl Arrival {
             (Phase::Preparing, Copy::ShutOff) if !self.committed && self.expired(now, config) => {
                 self.source_kept(now, fx);
             }
-            (Phase::Expected | Phase::Preparing, Copy::Absent)
+            (Phase::Expected | Phase::Preparing, Copy::Absent | Copy::MovedAway)
                 if !self.committed && (self.superseded || self.expired(now, config)) =>
             {
                 fx.drop_preparation(id);

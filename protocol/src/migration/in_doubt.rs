@@ -176,19 +176,25 @@ impl Migrations<'_, &mut State> {
                 Phase::Gone { .. } if self.permits.is_enabled() => {}
                 Phase::Gone { .. } => self.revoke(vm, RevokeReason::DeclaredDead, fx),
                 _ if departure.ahead => departure.ends_with_destination(now, fx),
-                // It is undefined only once all has arrived, so the dead host has the only copy.
-                Phase::Deciding { .. }
-                    if self.permits.is_enabled()
-                        && departure.vm.is_only_disks()
-                        && self.permits.is_undefined(vm) =>
-                {
-                    departure.destination_has(now, Copy::ShutOff, false, fx)
-                }
-                // The dead host's copy will never run, so the migration is rolled back for good and the guest continues
-                // here.
-                Phase::Deciding { .. } => departure.destination_has(now, Copy::Absent, false, fx),
+                Phase::Deciding { .. } => self.decide_alone(now, vm, fx),
                 _ => {}
             }
+        }
+    }
+
+    /// Decides a departure whose destination will never answer.
+    pub(super) fn decide_alone(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        let is_undefined = self.permits.is_enabled() && self.permits.is_undefined(vm);
+        let departure = self.state.departures.get_mut(vm);
+        if let Some(one) = departure.filter(|it| matches!(it.phase, Phase::Deciding { .. })) {
+            // It is undefined only once all has arrived. Any other copy there will never run, so the guest continues here.
+            let has_arrived = is_undefined && one.vm.is_only_disks();
+            one.destination_has(
+                now,
+                if has_arrived { Copy::ShutOff } else { Copy::Absent },
+                false,
+                fx,
+            );
         }
     }
 

@@ -393,6 +393,7 @@ impl Migrations<'_, &mut State> {
             } else if copy == Copy::Absent
                 || self.ownership.was_taken_from(vm, id.source)
                 || self.permits.has_taken_over(vm)
+                || !copy.is_live() && copy != Copy::Incoming && self.permits.is_left_over(vm)
             {
                 Some(Answer::Has(Copy::Absent))
             } else if copy == Copy::Running {

@@ -58,14 +58,7 @@ impl Migrations<'_, &mut State> {
             (Order::AbandonDeparture, _) => return self.abandon_departure(vm, fx),
             (Order::RevokeDeparture, _) => return self.unfenced(vm, fx),
             (Order::TakeBack, _) => return self.take_back(vm),
-            (Order::KeepDeparture, _) => {
-                let one = self.state.departures.get_mut(vm);
-                let one =
-                    one.filter(|it| matches!(it.phase, crate::departures::Phase::Deciding { .. }));
-                return one
-                    .into_iter()
-                    .for_each(|it| it.destination_has(now, crate::vm::Copy::Absent, false, fx));
-            }
+            (Order::KeepDeparture, _) => return self.decide_alone(now, vm, fx),
             (_, None) => false,
             (_, Some(one)) if matches!(one.phase, Phase::Discarding { .. } | Phase::Settled) => {
                 false

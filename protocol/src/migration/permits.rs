@@ -33,7 +33,8 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             _ => Stage::Sending,
         };
         let is_live = one.vm.state != RunState::ShutOff;
-        Some(Leg { id: one.id, peer: one.to, stage, is_live, is_post_copy: one.is_post_copy() })
+        let (peer, is_post_copy) = (one.to, one.is_post_copy());
+        Some(Leg { id: one.id, peer, stage, is_live, is_post_copy, is_restored: false })
     }
 
     fn incoming_leg(&self, one: &Arrival) -> Leg {
@@ -55,7 +56,18 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             stage,
             is_live,
             is_post_copy: one.vm.policy.post_copy,
+            is_restored: one.restored,
         }
+    }
+
+    /// Whether a guest that has just arrived may run, although the hypervisor has yet to list it so.
+    pub(crate) fn is_resuming(&self) -> bool {
+        let resumes = |one: &Arrival| match one.phase {
+            arrivals::Phase::Resuming { .. } => one.vm.state.resumes(),
+            _ => one.phase == arrivals::Phase::Settled,
+        };
+        self.state.arrivals.all().any(resumes)
+            || self.state.arrivals.settled().any(|it| it.is_new())
     }
 
     /// Whether the copy here is the VM's current one.

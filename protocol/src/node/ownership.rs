@@ -135,7 +135,7 @@ impl Node {
     /// # Errors
     /// What forbids it. Nothing has changed then.
     pub fn recover(&mut self, now: Instant, order: RecoveryOrder) -> Result<(), Refusal> {
-        self.convert_for_takeover(now);
+        self.convert_for_takeover(now)?;
         let evacuations = self.manifest().evacuations_awaiting(now, &order);
         let copied_at = self.migration().copied_at(order.vm);
         if self.has_permits() {
@@ -177,7 +177,7 @@ impl Node {
     }
 
     fn take_fenced(&mut self, now: Instant, vm: VmId, is_not_held: bool) -> Result<(), Refusal> {
-        self.convert_for_takeover(now);
+        self.convert_for_takeover(now)?;
         if self.has_permits() {
             return self.change_permits(now, |permits, _| permits.unfence(now, vm, is_not_held));
         }
@@ -193,7 +193,7 @@ impl Node {
     /// # Errors
     /// Why not. Nothing has changed then.
     pub fn keep_instance(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
-        self.convert_for_takeover(now);
+        self.convert_for_takeover(now)?;
         if self.has_permits() {
             return self.change_permits(now, |permits, fx| permits.keep(vm, fx));
         }

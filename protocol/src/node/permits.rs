@@ -101,6 +101,10 @@ impl Node {
     ) -> Result<(), DecodeError> {
         if !self.has_permits() {
             check_message(bytes)?;
+            // The released rules are about to record an arrival. The message is repeated.
+            if self.migration().is_resuming() {
+                return Ok(());
+            }
             // Its author answers by the released rules no more.
             self.convert(fx);
         }
@@ -149,10 +153,14 @@ impl Node {
     }
 
     /// A takeover by the released rules is not safe beside a host that may have converted unseen.
-    pub(super) fn convert_for_takeover(&mut self, now: Instant) {
+    pub(super) fn convert_for_takeover(&mut self, now: Instant) -> Result<(), Refusal> {
         if !self.has_permits() && self.can_convert() {
+            if self.migration().is_resuming() {
+                return Err(Refusal::NotReady);
+            }
             self.between_reviews(now, Self::convert);
         }
+        Ok(())
     }
 
     fn convert(&mut self, fx: &mut Effects) {

@@ -96,7 +96,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let state = self.listed(vm).map_or(RunState::ShutOff, |it| it.state);
         let is_live = match self.state.legs.get(&vm).map(|leg| leg.stage) {
             Some(Stage::Gone) => false,
-            Some(stage) if stage.is_incoming() => state == RunState::Running,
+            Some(stage) if stage.is_incoming() => {
+                state == RunState::Running || state == RunState::Paused && self.has_permit(vm)
+            }
             _ => state != RunState::ShutOff,
         };
         // The mark of a guest that has migrated away may stay for a moment.
@@ -138,7 +140,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let is_idle = !self.state.legs.contains_key(&vm)
             && !self.is_taking_over(vm)
             && !stored.rules.is_busy(false);
-        (stored.is_displaced && is_idle && !is_last_copy).then_some(Duty::Retire)
+        let is_displaced = stored.is_displaced && !stored.rules.record().is_newest(self.me());
+        (is_displaced && is_idle && !is_last_copy).then_some(Duty::Retire)
     }
 }
 

@@ -30,6 +30,8 @@ pub(crate) struct Leg {
     /// Whether a guest is paused for the handover.
     pub(crate) is_live: bool,
     pub(crate) is_post_copy: bool,
+    /// Whether it is an arrival that an earlier daemon has begun.
+    pub(crate) is_restored: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -146,8 +148,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let is_known = self.state.offers.get(&vm).is_some_and(|it| it.is_departure_known);
         // After the loss of a journal, the destination has adopted the guest instead.
         let own = self.record(vm).entry(self.me());
+        let is_moved = matches!(own.fate(), Some(Fate::Sent | Fate::Moved));
         let has_left = !own.is_seated() && matches!(own.fate(), None | Some(Fate::Moved));
-        !self.is_enabled() || has_left || self.is_sent(vm) && (is_known || self.keeps_seat(vm))
+        !self.is_enabled() || has_left || is_moved && (is_known || self.keeps_seat(vm))
     }
 
     pub(crate) fn is_sent(&self, vm: VmId) -> bool {
@@ -197,7 +200,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     /// Whether the VM's files here may have writes that its owner lacks.
     pub(crate) fn may_have_diverged(&self, vm: VmId) -> bool {
         self.stored(vm).is_some_and(|it| it.is_displaced)
-            || self.is(vm, |rules| rules.record().is_newest(self.me()) && !rules.has_permit())
+            || self.is(vm, |rules| {
+                let is_in_use = rules.has_permit() && self.listed(vm).is_some();
+                rules.record().is_newest(self.me()) && !is_in_use
+            })
     }
 
     /// Whether the VM has gone on without this host's migration: no newest generation is the one that it moves, or one
@@ -236,21 +242,20 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             && (!self.is_member(leg.peer)
                 || stored.migration.is_some()
                     && self.record(vm).seated().all(|it| it.host != leg.peer));
+        let (record, own) = (stored.rules.record(), stored.rules.own());
+        // A migration that began before the conversion has no seat.
+        let is_taken = own.fate() >= Some(Fate::Displaced)
+            || self.has_taken_over(vm) && leg.stage != Stage::Sending;
         let is_over = self.is_overtaken(vm)
             || is_given_up && leg.stage != Stage::Sending
-            || stored.migration.is_none() && stored.rules.own().fate() >= Some(Fate::Displaced);
-        let peer = stored.rules.record().0.iter().filter(|(it, _)| it.host == leg.peer);
-        let mut peer =
-            peer.filter(|(_, it)| it.generation.is_some_and(|it| it.migration == Some(leg.id)));
-        let is_peer_lost =
-            peer.any(|(it, entry)| self.is_gone(vm, *it) || entry.fate() >= Some(Fate::Displaced));
+            || stored.migration.is_none() && is_taken;
+        let is_there = record.newest().any(|(it, _)| it.host == leg.peer && !self.is_gone(vm, it));
+        let is_peer_lost = own.fate().is_some() && !is_there && !self.has_moved_on(vm, leg.peer);
         let is_defined_there =
             stored.notes.0.get(&leg.peer).is_some_and(|it| it.has_copy) && self.is_member(leg.peer);
         match (stored.rules.has_permit(), leg.stage) {
             _ if stored.recovering.is_some() => Some(Order::AbandonDeparture),
-            (_, Stage::Sending) if is_given_up && !is_over => {
-                self.listed(vm).map(|_| Order::KeepDeparture)
-            }
+            (_, Stage::Sending) if is_given_up && !is_over => Some(Order::KeepDeparture),
             (_, Stage::Sending) => (is_over && !self.runs(vm)).then_some(Order::AbandonDeparture),
             (true, Stage::Returning) => None,
             // Its disks are complete, and an administrator may have resumed the guest there.
@@ -258,12 +263,12 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             (true, stage) if is_over || stage == Stage::Lost => {
                 Some(if leg.is_live { Order::RevokeDeparture } else { Order::TakeBack })
             }
+            // It defines the VM again once it has the permit.
+            _ if record.is_newest(self.me()) => None,
+            _ if is_peer_lost => Some(Order::AbandonDeparture),
             // A destination that has had the VM still confirms that.
-            (_, Stage::Gone) if self.is_sent(vm) && !is_peer_lost && self.is_member(leg.peer) => {
-                None
-            }
-            (_, stage) => (is_over || stage == Stage::Lost && self.is_sent(vm) && is_peer_lost)
-                .then_some(Order::AbandonDeparture),
+            (_, Stage::Gone) if self.is_sent(vm) => None,
+            _ => is_over.then_some(Order::AbandonDeparture),
         }
     }
 
@@ -280,16 +285,24 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 .wishes
                 .get(&vm)
                 .is_some_and(|it| it.to == leg.peer && it.objection.is_some());
-        let is_void = (is_refused || matches!(leg.stage, Stage::Void | Stage::Complete { .. }))
-            && stored.migration.is_none()
-            && record.sole_newest().is_some_and(|it| it.host != leg.peer);
+        let is_elsewhere = record.sole_newest().is_some_and(|it| it.host != leg.peer);
+        let is_orphan = leg.is_restored || !self.is_member(leg.peer);
+        let is_void = stored.migration.is_none()
+            && match leg.stage {
+                Stage::Void | Stage::Complete { .. } => is_elsewhere,
+                Stage::Receiving => is_refused && (is_elsewhere || is_orphan),
+                _ => is_refused && is_elsewhere,
+            };
+        if is_void && leg.stage == Stage::Receiving {
+            return Some(Order::AbandonArrival);
+        }
         if is_void && !is_listed {
             return Some(Order::DiscardArrival);
         } else if is_void && !self.is_active(vm) && !record.is_newest(self.me()) {
             return Some(Order::AbandonArrival);
         }
-        let is_orphan = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));
-        if leg.stage == Stage::Declined && is_orphan && stored.rules.has_permit() {
+        let has_no_source = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));
+        if leg.stage == Stage::Declined && has_no_source && stored.rules.has_permit() {
             return Some(Order::CommitArrival);
         }
         if !self.is_overtaken(vm)

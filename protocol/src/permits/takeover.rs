@@ -257,8 +257,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         } else {
             self.is_exposed(vm) && rivals().all(|it| it.host == me.host)
         };
-        let can_ask =
-            record.seated().all(|it| self.is_member(it.host)) && self.silent(now).is_empty();
+        // A removed host cannot be asked, so only an operator may start the VM without it.
+        let has_all = self.is_active(vm) || record.seated().all(|it| self.is_member(it.host));
+        let can_ask = has_all && self.silent(now).is_empty();
         (is_due && can_ask).then(Terms::default)
     }
 }
@@ -365,6 +366,12 @@ impl Permits<'_, &mut State> {
             it.stage.is_incoming() && it.stage != Stage::Ready && !self.has_received(it.id)
         }) {
             return Err(Refusal::Migrating(name(self.local.me)));
+        }
+        // Only a decided migration can define the VM here again.
+        if self.listed(vm).is_none()
+            && let Some(leg) = self.state.legs.get(&vm).filter(|it| it.stage == Stage::Sending)
+        {
+            return Err(Refusal::Migrating(name(leg.peer)));
         }
         let holders = || self.holders(vm).filter(|it| *it != self.me()).map(|it| it.host);
         if let Some(host) =

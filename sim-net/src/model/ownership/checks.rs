@@ -147,7 +147,9 @@ impl Audit {
     }
 
     pub(super) fn note_arrival(&mut self, from: Name, to: Name) {
-        self.arrivals.insert((from, to));
+        // A source that hears late of its VM names the host to which that has migrated on.
+        let earlier = self.arrivals.iter().filter(|it| it.1 == from).map(|it| (it.0, to));
+        self.arrivals.extend(Vec::from_iter(earlier.chain([(from, to)])));
     }
 
     pub(super) fn note_healing(&mut self) {
@@ -160,6 +162,9 @@ impl Audit {
 
 impl World {
     pub(super) fn fail(&mut self, rule: Rule, what: String) {
+        for host in self.names() {
+            self.log(|world| format!("  {host:?} ends with {}", world.describe_end(host)));
+        }
         self.log(|_| format!("BROKEN: {}: {what}", rule.text()));
         self.audit.broken.get_or_insert((rule, what));
     }

@@ -126,10 +126,9 @@ impl World {
             }
             Command::Redefine(host) => {
                 require(may_start(host) && self[host].domain.is_none() && !self[host].is_removed)?;
+                let is_free = !self[host].is_migrating() && self[host].prepared.is_none();
                 require(
-                    !self[host].is_migrating()
-                        && self[host].recovering.is_none()
-                        && self[host].prepared.is_none(),
+                    (is_free || self[host].gate.allows_start()) && self[host].recovering.is_none(),
                 )?;
                 // It uses the disk at the VM's path, which Lifeboat has kept there or not yet cleaned up.
                 let one = &self[host];
@@ -224,11 +223,11 @@ impl World {
         host: Name,
         command: impl Fn(&mut Self, bool) -> Option<Result<(), Refusal>>,
     ) -> Option<()> {
-        let mut result = command(self, false)?;
         let was_refused = self[host].asks(|node| {
             matches!(node.recovery_progress(VM), Progress::Refused(Refusal::NotHeld(_)))
         });
-        if matches!(result, Err(Refusal::NotHeld(_))) || was_refused {
+        let mut result = if was_refused { None } else { Some(command(self, false)?) };
+        if matches!(result, None | Some(Err(Refusal::NotHeld(_)))) {
             let silent = Vec::from_iter(self.silent_for(host));
             if !self.options().is_careless {
                 require(
@@ -239,9 +238,9 @@ impl World {
                     one.domain.take_if(|_| one.is_removed);
                 }
             }
-            result = command(self, true)?;
+            result = command(self, true);
         }
-        self.accepted(host, result)?;
+        self.accepted(host, result?)?;
         self[host].strict.is_ordered = true;
         Some(())
     }
@@ -273,6 +272,7 @@ impl World {
             }
             .insert(other.id());
         }
+        order.lost.extend(one.view()?.missing_from.map(|it| Name::parse(&it).id()));
         let now = self.now;
         self.insist(host, |world, is_not_held| {
             let mut order = order.clone();

@@ -172,7 +172,8 @@ impl World {
         let one = &mut self[host].strict;
         one.steps.clear();
         (one.durable, one.writing, one.reported, one.asking, one.comparing) = Default::default();
-        if let Some(strict) = &mut self.strict {
+        let is_probing = self[host].probing.is_some();
+        if let Some(strict) = self.strict.as_mut().filter(|_| !is_probing) {
             strict.spec.end_poll(host);
         }
     }

@@ -54,9 +54,6 @@ impl World {
             let advice = Vec::from_iter(self.members().flat_map(|host| self.advice(host)));
             _ = advice.into_iter().any(|command| self.run_command(command));
         }
-        for host in self.names() {
-            self.log(|world| format!("  {host:?} ends with {}", world.describe_end(host)));
-        }
         let states = Vec::from_iter(
             self.members()
                 .map(|it| (it, self[it].domain, self[it].gate.published.clone().flatten())),
@@ -64,7 +61,7 @@ impl World {
         self.fail(Rule::RunsAgain, format!("{states:?}"));
     }
 
-    fn describe_end(&self, host: Name) -> String {
+    pub(in super::super) fn describe_end(&self, host: Name) -> String {
         let node = self[host].daemon.as_deref();
         let departure = node.and_then(|it| it.departures().get(VM)).map(|it| &it.phase);
         let arrival = node.and_then(|it| it.arrivals().get(VM)).map(|it| (&it.phase, it.committed));
