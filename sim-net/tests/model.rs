@@ -342,8 +342,21 @@ fn assert_walks_hold(seeds: &[u64]) {
 #[test]
 fn strict_walks_hold_and_reach_every_kind_of_change() {
     let mut marks = std::collections::BTreeSet::new();
-    // The fixed seeds have the walks up to 300. The single ones end a migration that a later event has overtaken.
-    for seed in (301..=500).chain([1799, 734, 799, 2162, 3285]) {
+    let overtaken_migrations =
+        [734, 799, 1799, 2162, 3285, 3939, 4192, 5928, 8478, 14077, 22950, 28702];
+    let conversions_during_migrations = [3930, 9141, 11806, 12478, 35601, 82043];
+    let last_copies = [11030, 34569, 49456, 67901];
+    let starts_by_others = [2904, 4871, 9778, 11957, 18678, 23570, 70073];
+    let takeovers = [2885, 25170, 62403];
+    let found = [
+        &overtaken_migrations[..],
+        &conversions_during_migrations,
+        &last_copies,
+        &starts_by_others,
+        &takeovers,
+    ];
+    // The fixed seeds have the walks up to 300.
+    for seed in (301..=500).chain(found.concat()) {
         let walk = ownership::strict_walk(seed, false);
         assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
         marks.extend(walk.marks);

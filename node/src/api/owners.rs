@@ -129,6 +129,8 @@ pub(crate) struct Release {
     pub(crate) refusal: Option<String>,
     /// A host that could start it after a boot without asking, so that it needs `not_held`.
     pub(crate) not_held_by: Option<String>,
+    /// A host that has had it since it last ran here.
+    pub(crate) newer_on: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -204,14 +204,14 @@ impl Migrations<'_, &mut State> {
             {
                 arrival.is_disowned = self.ownership.is_ready();
             }
-            // An administrator has resumed the guest here.
+            // An administrator may have started the guest here. The record decides what becomes of its disks.
             Direct::SourceKept { .. }
-                if self.permits.has_received(id)
-                    && !(arrival.committed
-                        || arrival.is_declined
-                        || arrival.vm.policy.post_copy) =>
+                if self.permits.may_have_run(id)
+                    && !(arrival.committed || arrival.vm.policy.post_copy) =>
             {
-                self.obey(now, id.vm, crate::owner_terms::Order::AbandonArrival, fx)
+                if !arrival.is_declined {
+                    self.obey(now, id.vm, crate::owner_terms::Order::AbandonArrival, fx)
+                }
             }
             Direct::SourceKept { .. } => arrival.source_kept(now, fx),
             // The source repeats it until this host knows whether the VM was unfenced there.

@@ -112,7 +112,7 @@ impl Fence {
             Self::Away(host) => (
                 format!("{vm} must not start here, because {host} has it, with newer disks"),
                 format!(
-                    "use it there, or bring it back with `lifeboat restore`; if {host} is lost, run `lifeboat recover`"
+                    "use it there; to bring it back, `virsh undefine` it here and migrate it, as `lifeboat restore` does, or run `lifeboat recover` if {host} is lost"
                 ),
             ),
             Self::Conflict(hosts) => (
@@ -178,7 +178,7 @@ impl fmt::Display for Refusal {
             Self::Outdated(host) => {
                 write!(
                     f,
-                    "its disks here differ from those on {host}, or cannot be compared with them; start it there, or copy those"
+                    "its disks here differ from those on {host}, or cannot be compared with them; start it there or copy those, and if they no longer exist, run `lifeboat unfence` here"
                 )
             }
             Self::Fenced => f.write_str("it is held or fenced on this host; see `lifeboat owners`"),

@@ -10,7 +10,7 @@ use super::{
     Permits, State,
     frame::Purpose,
     ledger::Stored,
-    record::{Entry, Fate},
+    record::{Entry, Fate, Generation},
     rules::Part,
 };
 use crate::{
@@ -129,6 +129,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.record(id.vm).newest().any(|(it, generation)| {
             it == self.me() && generation.migration == Some(id) && generation.cause.is_some()
         })
+    }
+
+    /// Whether the copy of this migration has had the permit, and has not handed it on.
+    pub(crate) fn may_have_run(&self, id: MoveId) -> bool {
+        let own = self.record(id.vm).entry(self.me());
+        let is_its = |it: Generation| it.cause.is_some() && it.migration == Some(id);
+        own.generation.is_some_and(is_its) && own.fate() != Some(Fate::Sent)
     }
 
     /// Whether this host durably has the permit, so that the copy of a migration may run or be defined again.
@@ -272,33 +279,33 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         }
     }
 
+    /// Whether an arrival has no seat and will get none, so that whatever is here is not the VM's newest copy.
+    fn is_never_seated(&self, vm: VmId, leg: &Leg, stored: &Stored) -> bool {
+        let (record, wish) = (stored.rules.record(), self.state.wishes.get(&vm));
+        let is_removed = !self.is_member(leg.peer);
+        let is_refused =
+            is_removed || wish.is_some_and(|it| it.to == leg.peer && it.objection.is_some());
+        let has_gone_on = record.newest().any(|(it, generation)| {
+            it.host != leg.peer || is_refused && generation.cause.is_some_and(Cause::is_forced)
+        }) && !record.is_newest(self.me());
+        stored.migration.is_none()
+            && match leg.stage {
+                // The owner reserves no seat.
+                Stage::Receiving if stored.rules.has_permit() => !leg.is_post_copy,
+                Stage::Receiving => is_refused && (has_gone_on || leg.is_restored || is_removed),
+                _ if self.is_active(vm) => false,
+                Stage::Void | Stage::Complete { .. } => has_gone_on,
+                _ => is_refused && has_gone_on,
+            }
+    }
+
     fn order_arrival(&self, vm: VmId, leg: &Leg, stored: &Stored) -> Option<Order> {
         let (record, is_listed) = (stored.rules.record(), self.listed(vm).is_some());
         if stored.recovering.is_some() {
             let order = if is_listed { Order::AbandonArrival } else { Order::DiscardArrival };
             return (!self.is_active(vm)).then_some(order);
         }
-        // Its source never had the permit, so nothing of the VM has come.
-        let is_refused = !self.is_member(leg.peer)
-            || self
-                .state
-                .wishes
-                .get(&vm)
-                .is_some_and(|it| it.to == leg.peer && it.objection.is_some());
-        let is_elsewhere = record.sole_newest().is_some_and(|it| it.host != leg.peer);
-        let is_orphan = leg.is_restored || !self.is_member(leg.peer);
-        let is_void = stored.migration.is_none()
-            && match leg.stage {
-                Stage::Void | Stage::Complete { .. } => is_elsewhere,
-                Stage::Receiving => is_refused && (is_elsewhere || is_orphan),
-                _ => is_refused && is_elsewhere,
-            };
-        if is_void && leg.stage == Stage::Receiving {
-            return Some(Order::AbandonArrival);
-        }
-        if is_void && !is_listed {
-            return Some(Order::DiscardArrival);
-        } else if is_void && !self.is_active(vm) && !record.is_newest(self.me()) {
+        if self.is_never_seated(vm, leg, stored) {
             return Some(Order::AbandonArrival);
         }
         let has_no_source = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));

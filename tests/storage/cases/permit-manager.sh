@@ -54,3 +54,14 @@ lab wan heal
 eventually owned_by b1 db a1
 expect_protected a1 db b1 9
 has_no_alarm b1
+
+echo "== the original is gone, so only an operator can accept the copy"
+virsh_at a1 destroy db
+virsh_at a1 undefine db
+on a1 rm "$IMAGES/db.qcow2"
+expect_start_refused a2 db
+expect_output 'lifeboat unfence' cat "$WORK/refusal"
+lifeboat_at a2 unfence db --yes 2>"$WORK/warning"
+expect_output 'those on a1 may be newer' cat "$WORK/warning"
+virsh_at a2 start db
+expect_protected a2 db b1 10

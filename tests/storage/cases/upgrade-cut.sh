@@ -17,6 +17,7 @@ has_converted() { grep -qs '"needs_permit": *true' "$(host_path "$1" /var/lib/li
 stop_daemon a2
 lifeboat_at a2 carrier --stop
 install_release a2 "$new"
+settle
 ! has_converted a1 || fail "a1 has converted beside a host of the old release"
 start_daemon a2
 deadline=$((SECONDS + PATIENCE))

@@ -81,6 +81,7 @@ pub(super) async fn run(args: &UnfenceArgs, config: Option<&Path>) -> Result<(),
         vms.into_iter().partition(|it| it.refusal.is_none());
     done.failures.extend(refusals.into_iter().filter_map(|it| it.refusal));
     if args.yes {
+        vms.iter().filter_map(going_back).for_each(|it| remark(&format!("warning: {it}")));
         // Only the flag confirms that.
         vms.iter_mut().for_each(|it| it.not_held_by = None);
     } else if !vms.is_empty() {
@@ -208,8 +209,16 @@ fn question(vms: &[Release], silent: Vec<String>, refusals: &[String], not_held:
             it.name
         ))
     }));
+    claims.extend(vms.iter().filter_map(going_back));
     let left_out = refusals.iter().map(|why| format!("Left out: {why}."));
     Question { silent, facts: left_out.chain([format!("Warning: {RISK}.")]).collect(), claims }
+}
+
+fn going_back(vm: &Release) -> Option<String> {
+    let (name, host) = (&vm.name, vm.newer_on.as_ref()?);
+    Some(legible::name(&format!(
+        "{name} starts from the disks here, although those on {host} may be newer"
+    )))
 }
 
 fn not_fenced(vm: &str) -> String {

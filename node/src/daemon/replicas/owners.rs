@@ -114,18 +114,21 @@ pub(super) async fn check_unfence(
     let checked = service.check_unfence(vms).await;
     let checked =
         checked.map_err(|why| Refusal::NotNow(format!("cannot release any VM: {why}")))?;
-    let release = |(name, result): (String, Result<Option<String>, String>)| Release {
-        refusal: result
+    let mut vms = Vec::new();
+    for (name, result) in checked {
+        let refusal = result
             .as_ref()
             .err()
-            .map(|why| legible::name(&format!("cannot release {name}: {why}"))),
-        not_held_by: result.ok().flatten(),
-        name,
-    };
-    Ok(Unfencing {
-        vms: checked.into_iter().map(release).collect(),
-        silent: seen.silent().cloned().collect(),
-    })
+            .map(|why| legible::name(&format!("cannot release {name}: {why}")));
+        let found = result.unwrap_or_default();
+        vms.push(Release {
+            name,
+            refusal,
+            not_held_by: found.not_held_by,
+            newer_on: found.newer_on,
+        });
+    }
+    Ok(Unfencing { vms, silent: seen.silent().cloned().collect() })
 }
 
 /// The VM that `word` names, if `keep` is one of its owners.

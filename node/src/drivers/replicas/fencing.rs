@@ -18,8 +18,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{Service, reason};
 use crate::{
-    config::Config,
-    drivers::{hypervisor::convert, requests::RequestError},
+    drivers::{
+        hypervisor::convert,
+        requests::{Client, RequestError},
+    },
     legible,
 };
 
@@ -31,6 +33,15 @@ const ALARM_AFTER: Duration = Duration::from_secs(30);
 const STORED_WITHIN: Duration = Duration::from_secs(8);
 
 const UNKNOWN: &str = "it is neither held nor fenced on this host; check its name in `virsh list --all`, or see `lifeboat status` if it has migrated";
+
+/// What an operator must know before a VM is released.
+#[derive(Clone, Default)]
+pub(crate) struct Releasable {
+    /// The host for which it needs `not_held`.
+    pub(crate) not_held_by: Option<String>,
+    /// The host that has had it since it last ran here.
+    pub(crate) newer_on: Option<String>,
+}
 
 /// Whether another host has had the VM since it last ran here.
 fn may_have_run_elsewhere(fence: &Fence) -> bool {
@@ -115,12 +126,10 @@ impl Service {
     }
 
     /// What [`Self::unfence`] would do with these VMs, or with all that are held. Changes nothing.
-    ///
-    /// A VM that can be released comes with the host for which it needs `not_held`, if it does.
     pub(crate) async fn check_unfence(
         &self,
         names: Option<Vec<String>>,
-    ) -> Result<Vec<(String, Result<Option<String>, String>)>, RequestError> {
+    ) -> Result<Vec<(String, Result<Releasable, String>)>, RequestError> {
         self.flush_gate().await?;
         let ids = self.ids().await?;
         let fences = self.gatekeeper.fences().await;
@@ -135,7 +144,15 @@ impl Service {
                 Err(Refusal::NotHeld(host)) => node.unfence_not_held(now, vm).map(|()| Some(host)),
                 tried => tried.map(|()| None),
             };
-            (name, tried.map_err(|why| why.to_string()))
+            let newer_on = match fences.get(&vm).map(|(_, fence)| fence) {
+                Some(Fence::Away(host) | Fence::HandedOver(host) | Fence::Elsewhere(host)) => {
+                    Some(host.clone())
+                }
+                Some(Fence::Displaced) => Some("the host that took it over".to_owned()),
+                _ => None,
+            };
+            let releasable = tried.map(|not_held_by| Releasable { not_held_by, newer_on });
+            (name, releasable.map_err(|why| why.to_string()))
         };
         Ok(names.into_iter().map(check).collect())
     }
@@ -193,7 +210,7 @@ impl Service {
         }
     }
 
-    pub(super) async fn do_duties(&self, config: &Config) {
+    pub(super) async fn do_duties(&self, client: &Client) {
         let mut told = BTreeSet::new();
         loop {
             let mut failures = BTreeSet::new();
@@ -203,7 +220,7 @@ impl Service {
                     node.owner_view(vm).filter(|_| node.duties(now).contains(&(vm, duty)))
                 });
                 let Some(name) = view.await.map(|view| legible::name(&view.name)) else { continue };
-                if let Err(why) = self.do_duty(config, vm, &name, duty).await.map_err(reason) {
+                if let Err(why) = self.do_duty(client, vm, &name, duty).await.map_err(reason) {
                     failures.insert(problem!(
                         VmFenced,
                         "cannot remove the outdated instance of {name} ({why}); retrying"
@@ -220,7 +237,7 @@ impl Service {
 
     async fn do_duty(
         &self,
-        config: &Config,
+        client: &Client,
         vm: VmId,
         name: &str,
         duty: Duty,
@@ -228,8 +245,9 @@ impl Service {
         if duty == Duty::Stop {
             return self.driver().stop(convert::hypervisor_id(vm)).await;
         }
+        self.pass_on_to_unfenced(client, vm, name).await;
         if self.driver().retire(convert::hypervisor_id(vm)).await? {
-            let saved = config.state_dir.join(format!("definitions/{vm}.xml"));
+            let saved = client.config().state_dir.join(format!("definitions/{vm}.xml"));
             let text = problem!(
                 VmFenced,
                 "another host has taken over {name}, which is now undefined here; its disks are kept, and {} names them",

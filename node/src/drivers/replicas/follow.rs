@@ -4,7 +4,7 @@ use lifeboat_hypervisor::{
     VmId,
     replicas::{Protected, Terms},
 };
-use lifeboat_protocol::ownership::Cause;
+use lifeboat_protocol::{output::NoticeKind, ownership::Cause, problem};
 
 use super::{Request, Service, WORK_WITHIN, ask};
 use crate::drivers::{
@@ -40,6 +40,30 @@ impl Service {
             ask::<()>(client, owner, Request::Inherit { vm, terms }, WORK_WITHIN).await?;
         }
         Ok(self.driver().release(vm).await?)
+    }
+
+    /// Call it before a copy is retired, which ends its protection. A recovery arranges its own.
+    pub(super) async fn pass_on_to_unfenced(
+        &self,
+        client: &Client,
+        id: lifeboat_protocol::VmId,
+        name: &str,
+    ) {
+        let vm = convert::hypervisor_id(id);
+        let terms =
+            self.driver().protected().into_iter().find(|it| it.vm == vm).and_then(|it| it.terms);
+        let view = self.decider.with(move |node, _| node.owner_view(id)).await;
+        let owners = view.map(|view| view.owners).unwrap_or_default();
+        if let (Some(terms), [(owner, Cause::Unfenced)]) = (terms, &owners[..])
+            && let Err(why) =
+                ask::<()>(client, owner, Request::Inherit { vm, terms }, WORK_WITHIN).await
+        {
+            let text = problem!(
+                ProtectFailed,
+                "{name} is no longer protected, because {owner} has not taken that over ({why}); run `lifeboat protect` again"
+            );
+            self.notify(NoticeKind::Failed, text);
+        }
     }
 
     /// Continues the protection that `from` had, unless the VM has its own. At the replica's site it reverses.

@@ -309,11 +309,11 @@ impl Service {
         let mut tasks = JoinSet::new();
         let (this, client) = (Arc::clone(self), Arc::clone(client));
         tasks.spawn(async move {
-            let (config, reachable) = (client.config(), this.reachable.subscribe());
+            let reachable = this.reachable.subscribe();
             tokio::join!(
                 this.keep_gate(),
                 this.start_held(),
-                this.do_duties(&config),
+                this.do_duties(&client),
                 this.declare_standby(),
                 this.export(&client),
                 points::give_way(this.hypervisor.points(), &this.decider),
