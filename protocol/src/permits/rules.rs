@@ -309,7 +309,12 @@ impl Rules {
         self.did(Action::Regain)
     }
 
-    pub(super) fn take_over(&mut self, number: Number, cause: Cause, fate: Fate) -> bool {
+    pub(super) fn take_over(
+        &mut self,
+        number: Number,
+        cause: Cause,
+        fate: impl Fn(Member) -> Fate,
+    ) -> bool {
         if !self.is_answered(Asks::Members) {
             return false;
         }
@@ -317,7 +322,7 @@ impl Rules {
         let judged = self.poll.take().map(|poll| poll.record).unwrap_or_default();
         let now = self.record.clone();
         let is_judged = |it| judged.entry(it).number() == now.entry(it).number();
-        self.write_generation(number, Some(cause), |it| is_judged(it).then_some(fate));
+        self.write_generation(number, Some(cause), |it| is_judged(it).then(|| fate(it)));
         self.record.0.entry(self.me).or_default().has_taken_over = true;
         self.gain_permit();
         self.did(Action::TakeOver)

@@ -441,17 +441,22 @@ impl Permits<'_, &mut State> {
         if !self.record(vm).is_newest(self.me()) || self.record(vm).newest().count() < 2 {
             return Err(Refusal::NoConflict);
         }
-        self.listed(vm).ok_or(Refusal::NotHere)?;
+        if !self.has_copy(vm) {
+            return Err(Refusal::NotHere);
+        }
         if self.is(vm, |rules| rules.part() != Part::None) {
             return Err(Refusal::Migrating(self.host_name(vm, self.local.me)));
         }
         let (number, members, runs) =
             (self.number(vm), BTreeSet::from_iter(self.others()), self.runs(vm));
+        // An instance that the operator cannot have seen is not stopped. It becomes a new conflict.
+        let seen = BTreeSet::from_iter(self.owners(vm).map(|(it, _)| it));
+        let fate = |it| if seen.contains(&it) { Fate::Rejected } else { Fate::Displaced };
         self.state.attempts.remove(&vm);
         self.act(vm, fx, |rules| {
             rules.give_up();
             rules.ask_members(number, &members, members.clone());
-            rules.take_over(number, Cause::Chosen, Fate::Rejected);
+            rules.take_over(number, Cause::Chosen, fate);
             // If it is shut off, it starts only when the others have stopped.
             !runs && rules.drop_permit(false)
         });
@@ -576,7 +581,7 @@ impl Permits<'_, &mut State> {
         let stage = self.state.legs.get(&vm).map(|it| it.stage);
         let may_be_stale = stage == Some(Stage::Complete { may_be_stale: true });
         self.change(vm, fx, |stored| {
-            stored.rules.take_over(number, takeover.cause, fate);
+            stored.rules.take_over(number, takeover.cause, |_| fate);
             let epoch = stored.rules.record().epoch();
             stored.recovering = takeover.recovery.map(|(it, boots, shares_disks)| Recovering {
                 recovery: Recovery { epoch, ..it },

@@ -11,7 +11,7 @@ lab wan set --rate 10mbit
 start_evacuation
 grep -q Started <&"$events"
 # The window is half a round trip wide. An earlier delay would slow all the preparation.
-lab wan set --rate 400mbit --rtt 1200ms
+lab wan set --rate 400mbit --rtt 900ms
 grep -q Defined <&"$events"
 lab wan cut --to A
 eventually expect_output 'paused (api error)' virsh_at a1 domstate --reason db

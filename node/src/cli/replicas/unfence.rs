@@ -150,7 +150,7 @@ async fn check(
 ) -> Result<Unfencing, Failure> {
     let unchecked = |name: &String| Release { name: name.clone(), ..Release::default() };
     let vms = match daemon {
-        _ if args.yes && !args.all => args.vms.iter().map(unchecked).collect(),
+        None if args.yes && !args.all => args.vms.iter().map(unchecked).collect(),
         Some(daemon) => {
             let request = OwnerRequest::CheckUnfence { vms: args.vms.clone(), all: args.all };
             match daemon.call(&request, OwnerRequest::WITHIN).await {

@@ -145,9 +145,12 @@ impl Service {
                 tried => tried.map(|()| None),
             };
             let newer_on = match fences.get(&vm).map(|(_, fence)| fence) {
-                Some(Fence::Away(host) | Fence::HandedOver(host) | Fence::Elsewhere(host)) => {
-                    Some(host.clone())
-                }
+                Some(
+                    Fence::Away(host)
+                    | Fence::HandedOver(host)
+                    | Fence::Elsewhere(host)
+                    | Fence::Migrating(host),
+                ) => Some(host.clone()),
                 Some(Fence::Displaced) => Some("the host that took it over".to_owned()),
                 _ => None,
             };

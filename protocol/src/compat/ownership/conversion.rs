@@ -117,6 +117,7 @@ impl Ownership<'_, &mut State> {
         // The claim of a migration's destination may not have come yet, so it must be asked.
         let destination = match self.handover(vm) {
             Some(Handover::Committed { to, .. } | Handover::Revoked { to }) => Some(to),
+            Some(Handover::Sending { to }) if !self.is_active(vm) => Some(to),
             _ => None,
         };
         let has_left =
