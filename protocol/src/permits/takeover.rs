@@ -60,6 +60,8 @@ pub(super) struct Takeover {
     since: Instant,
     /// The host that has lent a seat.
     lender: Option<NodeId>,
+    /// Whether it has taken a seat that nobody granted. A further one would be news, and restart a rival's poll.
+    has_assumed_seat: bool,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -296,6 +298,7 @@ impl Permits<'_, &mut State> {
             is_automatic: false,
             since: now,
             lender: None,
+            has_assumed_seat: false,
         };
         self.state.reviewed_at = None;
         self.state.attempts.insert(vm, Attempt::Polling(takeover));
@@ -548,8 +551,12 @@ impl Permits<'_, &mut State> {
                 {
                     return Err(Refusal::NotHeld(self.host_name(vm, host)));
                 }
-                let seat = self.number(vm);
-                self.act(vm, fx, |rules| rules.assume_seat(seat));
+                if !takeover.has_assumed_seat || !self.is(vm, |it| it.own().is_seated()) {
+                    let seat = self.number(vm);
+                    self.act(vm, fx, |rules| rules.assume_seat(seat));
+                    takeover.has_assumed_seat = true;
+                    self.state.attempts.insert(vm, Attempt::Polling(takeover.clone()));
+                }
             }
         }
         if self.is(vm, |rules| rules.poll().is_none()) {

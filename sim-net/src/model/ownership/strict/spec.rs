@@ -276,7 +276,9 @@ impl World {
             }
             Action::Leave => {
                 let seat = seat.ok_or("it has no seat")?;
-                let is_busy = runs || one.permit || one.poll.is_some();
+                // A displaced owner gives its permit up at once, without waiting for its gate.
+                let is_starting = self.is_misled() && !self[host].runs();
+                let is_busy = runs && !is_starting || one.permit || one.poll.is_some();
                 need(
                     !is_busy && one.reserved != Some(seat) || one.reserved > Some(seat),
                     "it uses the seat",
