@@ -16,6 +16,7 @@ use crate::{
     journal::{Decided, DepartureRecord, Key},
     message::Direct,
     output::Output,
+    owner_terms::Order,
     planted::Bug,
     texts::{Blocker, Refusal, Rejection},
     time::{Instant, milliseconds},
@@ -188,6 +189,8 @@ impl Migrations<'_, &mut State> {
             }
             return;
         };
+        let may_have_run =
+            self.permits.may_have_run(id) && !(arrival.committed || arrival.vm.policy.post_copy);
         match direct {
             Direct::Renew { .. } => arrival.renewed(now),
             Direct::SourceGone { paused_ms, .. } => {
@@ -205,13 +208,9 @@ impl Migrations<'_, &mut State> {
                 arrival.is_disowned = self.ownership.is_ready();
             }
             // An administrator may have started the guest here. The record decides what becomes of its disks.
-            Direct::SourceKept { .. }
-                if self.permits.may_have_run(id)
-                    && !(arrival.committed || arrival.vm.policy.post_copy) =>
-            {
-                if !arrival.is_declined {
-                    self.obey(now, id.vm, crate::owner_terms::Order::AbandonArrival, fx)
-                }
+            Direct::SourceKept { .. } if may_have_run && arrival.is_declined => {}
+            Direct::SourceKept { .. } if may_have_run => {
+                self.obey(now, id.vm, Order::AbandonArrival, fx)
             }
             Direct::SourceKept { .. } => arrival.source_kept(now, fx),
             // The source repeats it until this host knows whether the VM was unfenced there.

@@ -9,7 +9,7 @@
 //! | Before the VM is defined | The recovery is marked as abandoned. It can be repeated, or the former owner takes the VM back |
 //! | After that | `recover` boots the VM when it is repeated |
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeSet, vec::Vec};
 use core::{ops::Deref, time::Duration};
 
 use super::{
@@ -66,7 +66,7 @@ pub(super) struct Takeover {
 
 #[derive(Debug, Clone, Hash)]
 pub(super) enum Attempt {
-    Polling(Takeover),
+    Polling(Box<Takeover>),
     /// A recovery has its generation.
     Defining,
     /// Nothing more will be defined after this list of the hypervisor.
@@ -301,7 +301,7 @@ impl Permits<'_, &mut State> {
             has_assumed_seat: false,
         };
         self.state.reviewed_at = None;
-        self.state.attempts.insert(vm, Attempt::Polling(takeover));
+        self.state.attempts.insert(vm, Attempt::Polling(Box::new(takeover)));
         match self.state.attempts.get_mut(&vm) {
             Some(Attempt::Polling(takeover)) => Ok(takeover),
             _ => Err(Refusal::NotReady),
@@ -511,7 +511,7 @@ impl Permits<'_, &mut State> {
         &mut self,
         now: Instant,
         vm: VmId,
-        mut takeover: Takeover,
+        mut takeover: Box<Takeover>,
         fx: &mut Effects,
     ) -> Result<(), Refusal> {
         self.check(now, vm, &takeover.terms, Some(self.me()))?;
@@ -566,7 +566,7 @@ impl Permits<'_, &mut State> {
         if self.is(vm, |rules| rules.is_answered(Asks::Members))
             && self.state.facts.held.contains(&vm)
         {
-            self.take_over(vm, takeover, fx);
+            self.take_over(vm, *takeover, fx);
         } else if waited >= AGREED_WITHIN {
             let waits = self.stored(vm).and_then(|it| it.rules.poll()?.waits.first().copied());
             let objection = |host| self.state.asking.get(&vm)?.objections.get(&host).copied();
