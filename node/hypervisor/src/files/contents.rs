@@ -41,7 +41,7 @@ mod tests {
     use std::{fs::File, os::unix::fs::FileExt};
 
     use super::*;
-    use crate::files::image;
+    use crate::files::{chain, image};
 
     #[test]
     fn only_a_copy_of_the_last_data_has_the_same_contents() {
@@ -61,7 +61,8 @@ mod tests {
         }
         let original = of("disk", "raw");
 
-        image::flatten(&path("disk"), "raw", &path("copy")).unwrap();
+        let raw = chain::Layer { file: path("disk"), format: "raw".into() };
+        chain::flatten(&[raw], &path("copy"), "qcow2").unwrap();
         assert_eq!(of("copy", "qcow2"), original);
         image::resize(&path("copy"), "qcow2", 9 << 20).unwrap();
         assert!(of("copy", "qcow2").is_copy_of(&original));
