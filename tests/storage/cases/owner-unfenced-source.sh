@@ -10,6 +10,7 @@ protect_once a1 B db
 evacuate_until_handover a1
 lab kill b1 lifeboat STOP
 eventually is_fenced a1 db b1
+attempts=$(starts b1 db)
 lose a1 b1
 lab wan set --rtt 10ms
 lifeboat cancel
@@ -22,7 +23,7 @@ write_live a1 db 5
 
 boot_host b1
 eventually expect_state b1 db ''
-expect_starts b1 db 1
+expect_starts b1 db "$attempts"
 expect_runs_with a1 db 5
 eventually owned_by b1 db a1
 eventually lifeboat protect db --wait

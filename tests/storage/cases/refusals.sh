@@ -7,8 +7,12 @@ start_lifeboat
 boot a1 fine
 plan
 install_gate b1
-eventually says b1 doctor 'tostring | contains("gate-missing")'
-expect_exit 1 lifeboat_at b1 doctor
+# The missing hook of a1 is only a warning until b1 could recover the VM.
+blocks_for_hook() {
+    expect_exit 1 lifeboat_at b1 doctor --json >"$WORK/doctor.json"
+    expect_json doctor 'any(.. | objects; .code == "gate-missing" and .blocks)'
+}
+eventually blocks_for_hook
 install_gate a1
 expect_exit 0 lifeboat doctor
 expect_exit 2 lifeboat doctor --no-such-option

@@ -112,10 +112,14 @@ expect_protected() { # HOST VM STANDBY BYTE
 }
 
 # Counts the QEMU processes that libvirt has ever launched for a VM, so it also finds a short second instance.
+starts() { # HOST VM
+    find "$(host_path "$1" /var/log/libvirt)" -path "*/qemu/$2.log" -exec cat {} + | awk '/: starting up libvirt/ { n++ } END { print n + 0 }'
+}
+
 expect_starts() { # HOST VM COUNT
-    local starts
-    starts=$(find "$(host_path "$1" /var/log/libvirt)" -path "*/qemu/$2.log" -exec cat {} + | awk '/: starting up libvirt/ { n++ } END { print n + 0 }')
-    expect_equal "starts of $2 at $1" "$starts" "$3"
+    local count
+    count=$(starts "$1" "$2")
+    expect_equal "starts of $2 at $1" "$count" "$3"
 }
 
 expect_start_refused() { # HOST VM
@@ -124,6 +128,7 @@ expect_start_refused() { # HOST VM
 }
 
 # Evacuates a host with one VM, and returns when b1 has the complete copy but no commit.
+# The sudden delay can end the first attempt, so b1 may have started more than one QEMU by then.
 evacuate_until_handover() { # HOST
     local events
     exec {events}< <(timeout "$PATIENCE" stdbuf -oL virsh -c "$(libvirt_uri b1)" event --loop --event lifecycle 2>&1 || true)
