@@ -294,7 +294,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 Stage::Receiving if stored.rules.has_permit() => !leg.is_post_copy,
                 Stage::Receiving => is_refused && (has_gone_on || leg.is_restored || is_removed),
                 _ if self.is_active(vm) => false,
-                Stage::Void | Stage::Complete { .. } => has_gone_on,
+                Stage::Void => has_gone_on || self.listed(vm).is_none(),
+                Stage::Complete { .. } => has_gone_on,
                 _ => is_refused && has_gone_on,
             }
     }

@@ -450,8 +450,11 @@ impl Permits<'_, &mut State> {
         if self.is(vm, |rules| rules.part() != Part::None) {
             return Err(Refusal::Migrating(self.host_name(vm, self.local.me)));
         }
-        let (number, members, runs) =
-            (self.number(vm), BTreeSet::from_iter(self.others()), self.runs(vm));
+        let runs = self.runs(vm);
+        if !runs && !self.is_closed(vm) {
+            return Err(Refusal::NotReady);
+        }
+        let (number, members) = (self.number(vm), BTreeSet::from_iter(self.others()));
         // An instance that the operator cannot have seen is not stopped. It becomes a new conflict.
         let seen = BTreeSet::from_iter(self.owners(vm).map(|(it, _)| it));
         let fate = |it| if seen.contains(&it) { Fate::Rejected } else { Fate::Displaced };

@@ -33,7 +33,7 @@ texts! {
          arrived; if it stops, boot it with `virsh start`",
     DestinationLostCopy { vm: &'a str } [CopyLost] =>
         "the destination lost its complete copy of {vm}; boot it from its disks with `virsh \
-         start`, there if it is defined there, and otherwise here",
+         start`, there if it is defined there, and otherwise here; if both refuse, run `lifeboat unfence` here",
     RunsWithoutCommit { vm: &'a str } [HandoverConflict] =>
         "the destination reports that it runs {vm}, but this host has not committed; run `virsh \
          list --all` on both hosts",
@@ -73,7 +73,7 @@ texts! {
          the two copies",
     CopyLostThere { to: &'a str } [CopyLost] =>
         "{to} lost its complete copy; boot the VM from its disks with `virsh start`, on {to} if it \
-         is defined there, and otherwise on its source",
+         is defined there, and otherwise on its source; if both refuse, run `lifeboat unfence` on the source",
     UnconfirmedByUnreachable { to: &'a str, me: &'a str } [HandoverUnconfirmed] =>
         "handed over to {to}, which is unreachable; only if {to} is powered off for good, \
          run `lifeboat cancel --declare-dead {to}` on {me}, then boot it from its disks on \

@@ -268,6 +268,7 @@ impl Service {
 
     /// Ends a conflict in favour of this host. Can be repeated.
     pub(super) async fn keep_instance(&self, vm: VmId) -> Result<(), RequestError> {
+        self.flush_gate().await?;
         let kept = self.decider.with(move |node, now| match is_owned_by(node, vm, Cause::Chosen) {
             true => Ok(()),
             false => node.keep_instance(now, vm),

@@ -96,6 +96,19 @@ impl World {
     pub(super) fn expel(&mut self, host: Name) -> Option<()> {
         require(!self[host].has_power && self.members().any(|it| it == host))?;
         require(self.names().all(|it| !self[it].is_removed))?;
+        self.remove_member(host)
+    }
+
+    /// A removal is lost with the only host that knew of it. `status` then lists the host again.
+    pub(super) fn repeat_lost_removal(&mut self) {
+        let is_listed =
+            |host: &Name| self.members().all(|it| !self[it].strict.removed.contains(host));
+        if let Some(host) = self.names().filter(is_listed).find(|it| self[*it].is_removed) {
+            self.remove_member(host);
+        }
+    }
+
+    fn remove_member(&mut self, host: Name) -> Option<()> {
         let at = self
             .members()
             .find(|it| self[*it].daemon.is_some() && self[*it].strict.joined.contains(&host))?;

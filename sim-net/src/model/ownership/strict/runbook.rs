@@ -51,7 +51,11 @@ impl World {
                 return self.audit.mark(Mark::Unrecoverable);
             }
             self.cancel_evacuations();
-            let advice = Vec::from_iter(self.members().flat_map(|host| self.advice(host)));
+            self.repeat_lost_removal();
+            // A paused copy has the guest's memory, so its host comes first.
+            let mut hosts = Vec::from_iter(self.members());
+            hosts.sort_by_key(|it| self[*it].domain != Some(Copy::Paused));
+            let advice = Vec::from_iter(hosts.into_iter().flat_map(|host| self.advice(host)));
             _ = advice.into_iter().any(|command| self.run_command(command));
         }
         let states = Vec::from_iter(
@@ -94,6 +98,12 @@ impl World {
         own.flat_map(|it| it.vm.reasons).filter_map(|reason| Code::of(&reason)).collect()
     }
 
+    /// Whether the VM can start at neither end of a migration that leaves `source`.
+    fn is_refused_at_both(&self, source: Name, destination: Option<Name>) -> bool {
+        self[source].asks(|node| node.departures().get(VM).is_some())
+            && destination.into_iter().chain([source]).all(|it| !self[it].gate.allows_start())
+    }
+
     /// The commands that the runbook, or a message of this host, names.
     fn advice(&self, host: Name) -> Vec<Command> {
         let (one, mut commands) = (&self[host], Vec::new());
@@ -117,6 +127,9 @@ impl World {
                 }
                 Code::CommitWithheld if one.asks(|node| node.arrivals().get(VM).is_some()) => {
                     Some(Command::Undefine(host))
+                }
+                Code::CopyLost if is_down && self.is_refused_at_both(host, peer.map(Name::of)) => {
+                    Some(Command::Unfence(host))
                 }
                 _ => None,
             });
