@@ -347,7 +347,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let conversions_during_migrations =
         [3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951];
     let last_copies = [11030, 34569, 49456, 67901];
-    let starts_by_others = [2904, 4871, 9778, 11957, 18678, 23570, 70073];
+    let starts_by_others = [2904, 4871, 9778, 11957, 18678, 23570, 70073, 247498];
     let takeovers = [2885, 25170, 62403, 109738, 134103, 178864];
     let found = [
         &overtaken_migrations[..],

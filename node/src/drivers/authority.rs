@@ -19,7 +19,9 @@ pub(super) enum Need {
     Nothing,
     /// On a confined host: the sender's site has the VM or its replica, or is this host's.
     Part(VmId),
-    /// The same, and the signature if this host lists operators.
+    /// The same, or the sender has owned the VM before.
+    FormerPart(VmId),
+    /// As [`Self::Part`], and the signature if this host lists operators.
     Recovery(Option<VmId>),
     /// As a recovery, but a site with no part in the VM cannot know who has one.
     Announcement(VmId),
@@ -38,9 +40,8 @@ impl From<&Request> for Need {
             R::Recover { claim, .. } => Self::Recovery(Some(claim.vm)),
             R::Claim(claim) => Self::Announcement(claim.vm),
             R::Withdraw { .. } => Self::Recovery(None),
-            R::SetTerms { vm, .. } | R::DeleteReplica { vm } | R::Inherit { vm, .. } => {
-                Self::Part(*vm)
-            }
+            R::SetTerms { vm, .. } | R::DeleteReplica { vm } => Self::Part(*vm),
+            R::Inherit { vm, .. } => Self::FormerPart(*vm),
             R::Points(request) => match **request {
                 P::Delete { vm }
                 | P::Export { vm, .. }
@@ -89,6 +90,8 @@ pub(super) async fn check(
         Need::Announcement(vm) => Need::Recovery(
             (trust.confine && sites_of(vm, config, service).await?.contains(site)).then_some(vm),
         ),
+        Need::FormerPart(vm) if has_owned(from, vm, service).await => Need::Nothing,
+        Need::FormerPart(vm) => Need::Part(vm),
         other => other,
     };
     let why = match need {
@@ -110,6 +113,12 @@ pub(super) async fn check(
     };
     tracing::warn!(from, why, "refused a request");
     Err(RequestError::refused(Code::PermissionDenied, why))
+}
+
+async fn has_owned(host: &str, vm: VmId, service: Option<&Service>) -> bool {
+    let Some(service) = service else { return false };
+    let view = service.decider().with(move |node, _| node.owner_view(convert::vm_id(vm))).await;
+    view.is_some_and(|it| it.former_owners.iter().any(|it| it == host))
 }
 
 /// The sites that this host knows to have a VM or its replica.

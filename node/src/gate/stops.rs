@@ -4,6 +4,7 @@ use std::{
     fs, io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use lifeboat_hypervisor::replicas::LocalDisk;
@@ -71,10 +72,15 @@ impl Gate {
         let disks =
             disks.iter().map(|it| StoppedDisk { disk: it.clone(), stamp: Stamp::of(&it.path) });
         self.marks.create_directory()?;
-        update(
-            &self.marks.path(Mark::Stopped, &vm.to_string()),
-            &Stopped { disks: disks.collect() },
-        )
+        let path = self.marks.path(Mark::Stopped, &vm.to_string());
+        update(&path, &Stopped { disks: disks.collect() })?;
+        // The contents do not change if the disks are devices.
+        fs::File::open(path)?.set_modified(SystemTime::now())
+    }
+
+    /// When the VM last stopped or failed to start, in this boot.
+    pub(crate) fn stopped_at(&self, vm: VmId) -> Option<SystemTime> {
+        fs::metadata(self.marks.path(Mark::Stopped, &vm.to_string())).ok()?.modified().ok()
     }
 
     /// The disks of the VM's last run, unless all those that its definition names are there.

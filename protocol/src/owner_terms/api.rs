@@ -260,6 +260,8 @@ pub struct OwnerView {
     pub awaited: Vec<String>,
     /// The lost host, if it was recovered and has yet to boot.
     pub awaits_boot_from: Option<String>,
+    /// The hosts that have owned it before. Empty until this host has permits.
+    pub former_owners: Vec<String>,
 }
 
 /// A recovery that a release without ownership records has announced.

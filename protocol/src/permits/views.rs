@@ -70,6 +70,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             ),
             awaited: names(&mut record.seated().filter(|it| !record.is_newest(*it))),
             awaits_boot_from: unbooted.and_then(|note| Some(note.recoveries.last()?.from.clone())),
+            former_owners: names(
+                &mut record.0.iter().filter(|(_, it)| it.fate().is_some()).map(|(it, _)| *it),
+            ),
             owners,
         })
     }

@@ -22,7 +22,7 @@ heal() {
         await_standbys "$host" "$vm"
     done
     expect_guarantee
-    excluded=() interrupted=() had_removal=''
+    excluded=() interrupted=() migrated_to=() migrated_from=() had_removal=''
 }
 
 have_equal_settings() {
@@ -59,6 +59,16 @@ clear_for_start() { # OWNER VM
     done
 }
 
+# A power cut can undo libvirt's removal of a definition. Lifeboat leaves that one to the administrator.
+undefine_leftovers() { # VM
+    local host
+    for host in "${HOSTS[@]}"; do
+        [[ -n ${migrated_from[$host/$1]:-} && $(state "$host" "$1") == 'shut off' ]] || continue
+        if virsh_at "$host" start "$1"; then fail "the leftover of $1 has started at $host"; fi
+        virsh_at "$host" undefine "$1"
+    done
+}
+
 follow_runbook() { # VM
     local running host
     local -a owners
@@ -68,6 +78,8 @@ follow_runbook() { # VM
         host=${running:-${owners[RANDOM % ${#owners[@]}]}}
         [[ -n $running ]] || allow_older_disk "$1"
         operate "${HOSTS[RANDOM % 3]}" resolve --keep "$host" "$1" --yes && took_effect resolve
+    elif ((${#owners[@]} == 1)) && [[ $running == "${owners[0]}" ]]; then
+        undefine_leftovers "$1"
     elif ((${#owners[@]} == 1)) && clear_for_start "${owners[0]}" "$1"; then
         echo "${owners[0]}# virsh start $1"
         start_at "${owners[0]}" "$1" && return
@@ -75,6 +87,9 @@ follow_runbook() { # VM
         [[ -n $had_removal ]] && operate "${owners[0]}" unfence "$1" --yes --not-held
     elif ((${#owners[@]} == 0)) && [[ -n ${interrupted[$1]:-} ]]; then
         operate "${interrupted[$1]% *}" recover "$1" --replace --yes --at "${interrupted[$1]#* }"
+    elif ((${#owners[@]} == 0)) && [[ -n ${migrated_to[$1]:-} ]]; then
+        # A power cut has lost the definition, which libvirt does not sync.
+        virsh_at "${migrated_to[$1]}" define "$WORK/$1.xml" && virsh_at "${migrated_to[$1]}" autostart "$1"
     fi
 }
 

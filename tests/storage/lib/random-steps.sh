@@ -9,7 +9,9 @@ KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_mi
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
 # home[VM], standbys[VM]: where it ran and who could recover it when the faults last healed, unless that may have changed.
 # interrupted[VM]: the host and the recovery point of a `recover --replace` that has failed.
-declare -A interrupted=() isolated=() excluded=() home=() standbys=()
+# migrated_to[VM]: where `virsh migrate` has last taken it. $WORK/VM.xml is its definition.
+# migrated_from[HOST/VM]: `virsh migrate` has undefined it there.
+declare -A migrated_to=() migrated_from=() interrupted=() isolated=() excluded=() home=() standbys=()
 # The host that is removed now, and whether any was since the faults last healed.
 removed='' had_removal=''
 
@@ -197,9 +199,11 @@ do_virsh_migrate() {
         if on "$2" test -e "$disk"; then on "$2" mv --backup=numbered "$disk" "$disk.saved"; fi
         virsh_at "$2" pool-refresh default || true
     fi
+    virsh_at "$1" dumpxml --inactive "$3" >"$WORK/$3.xml"
     if on "$1" timeout "$PATIENCE" virsh -q migrate "$3" "qemu+tcp://$2/system" "${flags[@]}"; then
         virsh_at "$2" autostart "$3"
-        unused=$1
+        # shellcheck disable=SC2034 # random-healing.sh reads these.
+        unused=$1 migrated_to[$3]=$2 migrated_from[$1/$3]=yes
         took_effect virsh_migrate
     fi
     has_copy "$unused" "$3" || on "$unused" rm -f "$disk"

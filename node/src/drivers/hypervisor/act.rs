@@ -201,6 +201,8 @@ impl Means {
 
     async fn boot(&self, id: MoveId) {
         let there = convert::hypervisor_id(id.vm);
+        let unseen_runs = self.boots.as_ref().map(|(boots, _)| boots.unseen_runs());
+        unseen_runs.inspect(|it| it.watch(id));
         // The protocol repeats its order.
         if let Some((boots, client)) = &self.boots
             && !boots.may_boot(client, id).await
@@ -210,11 +212,14 @@ impl Means {
         if !self.decider.with(move |node, _| node.may_boot(id)).await {
             return;
         }
+        let may_have_run = unseen_runs.is_some_and(|it| it.has_any(id));
         let booted = self.power(id.vm, PowerOrder::Start).await.map_err(|e| e.to_string());
+        unseen_runs.inspect(|it| it.note_own_boot(id));
         if let Some((boots, _)) = self.boots.as_ref().filter(|_| booted.is_ok()) {
             boots.watch(there).await;
         }
-        let can_return = self.hypervisor.restarts().is_some_and(|it| it.can_return(there));
+        let can_return =
+            !may_have_run && self.hypervisor.restarts().is_some_and(|it| it.can_return(there));
         // Through the decider, so that the next boot's question comes after it.
         self.decider.tell(move |node, now| match booted {
             Err(reason) if can_return => node.boot_refused(now, id, reason),

@@ -25,9 +25,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{ANSWER_WITHIN, Decider, Request, ask, files, lock};
+use super::{ANSWER_WITHIN, Decider, Request, ask, files, lock, unseen_runs::UnseenRuns};
 use crate::{
     drivers::{hypervisor::convert, requests::Client},
+    gate::Gate,
     legible,
     units::format_duration,
 };
@@ -66,6 +67,7 @@ pub(crate) struct Boots {
     watched: Mutex<BTreeMap<VmId, (Boot, AbortHandle)>>,
     /// Each is closed when its VM may boot.
     waiting: Mutex<BTreeMap<VmId, (MoveId, watch::Receiver<()>)>>,
+    unseen_runs: UnseenRuns,
 }
 
 impl Boots {
@@ -73,6 +75,7 @@ impl Boots {
         hypervisor: Arc<dyn Hypervisor>,
         decider: Decider,
         notices: UnboundedSender<Notice>,
+        gate: Gate,
     ) -> Arc<Self> {
         Arc::new(Self {
             hypervisor,
@@ -80,7 +83,12 @@ impl Boots {
             notices,
             watched: Mutex::default(),
             waiting: Mutex::default(),
+            unseen_runs: UnseenRuns::new(gate),
         })
+    }
+
+    pub(crate) fn unseen_runs(&self) -> &UnseenRuns {
+        &self.unseen_runs
     }
 
     pub(super) fn all(&self) -> BTreeMap<VmId, Boot> {

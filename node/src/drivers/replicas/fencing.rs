@@ -248,7 +248,9 @@ impl Service {
         if duty == Duty::Stop {
             return self.driver().stop(convert::hypervisor_id(vm)).await;
         }
-        self.pass_on_to_unfenced(client, vm, name).await;
+        if !self.pass_on_to_unfenced(client, vm, name).await {
+            return Ok(());
+        }
         if self.driver().retire(convert::hypervisor_id(vm)).await? {
             let saved = client.config().state_dir.join(format!("definitions/{vm}.xml"));
             let text = problem!(

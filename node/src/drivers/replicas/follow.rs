@@ -43,26 +43,33 @@ impl Service {
     }
 
     /// Call it before a copy is retired, which ends its protection. A recovery arranges its own.
+    /// Returns false while the new owner has not answered.
     pub(super) async fn pass_on_to_unfenced(
         &self,
         client: &Client,
         id: lifeboat_protocol::VmId,
         name: &str,
-    ) {
+    ) -> bool {
         let vm = convert::hypervisor_id(id);
         let terms =
             self.driver().protected().into_iter().find(|it| it.vm == vm).and_then(|it| it.terms);
         let view = self.decider.with(move |node, _| node.owner_view(id)).await;
         let owners = view.map(|view| view.owners).unwrap_or_default();
-        if let (Some(terms), [(owner, Cause::Unfenced)]) = (terms, &owners[..])
-            && let Err(why) =
-                ask::<()>(client, owner, Request::Inherit { vm, terms }, WORK_WITHIN).await
-        {
-            let text = problem!(
-                ProtectFailed,
-                "{name} is no longer protected, because {owner} has not taken that over ({why}); run `lifeboat protect` again"
-            );
-            self.notify(NoticeKind::Failed, text);
+        let (Some(terms), [(owner, Cause::Unfenced)]) = (terms, &owners[..]) else { return true };
+        if !self.is_reachable(owner) {
+            return false;
+        }
+        match ask::<()>(client, owner, Request::Inherit { vm, terms }, WORK_WITHIN).await {
+            Ok(()) => true,
+            Err(RequestError::OutcomeUnknown(_)) => false,
+            Err(why) => {
+                let text = problem!(
+                    ProtectFailed,
+                    "{name} is no longer protected, because {owner} has not taken that over ({why}); run `lifeboat protect` again"
+                );
+                self.notify(NoticeKind::Failed, text);
+                true
+            }
         }
     }
 

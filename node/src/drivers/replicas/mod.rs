@@ -17,6 +17,7 @@ mod rounds;
 mod starts;
 mod takeover;
 pub(crate) mod together;
+mod unseen_runs;
 mod witness;
 
 use std::{
@@ -286,8 +287,8 @@ impl Service {
         Ok(Some(Arc::new(Self {
             hypervisor: Arc::clone(hypervisor),
             carrier,
-            gatekeeper: Gatekeeper::open(gate, decider.clone(), node, &driver.protected())?,
-            boots: Boots::new(Arc::clone(hypervisor), decider.clone(), notices.clone()),
+            gatekeeper: Gatekeeper::open(gate.clone(), decider.clone(), node, &driver.protected())?,
+            boots: Boots::new(Arc::clone(hypervisor), decider.clone(), notices.clone(), gate),
             meetings: Meetings::default(),
             decider,
             witness: Arc::default(),

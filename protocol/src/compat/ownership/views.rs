@@ -57,6 +57,7 @@ impl<S: Deref<Target = State>> Ownership<'_, S> {
             name: record.name(vm),
             epoch: record.epoch(),
             owners,
+            former_owners: Vec::new(),
             is_in_conflict: record.is_in_conflict(),
             missing_from: missing.map(|(host, _)| name(host)),
             displaced: self

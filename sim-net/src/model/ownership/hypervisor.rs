@@ -159,8 +159,12 @@ impl World {
             }
             (Output::Resume { id }, _) if boots && !one.asks(|node| node.may_boot(id)) => {}
             (Output::Resume { id }, Some(Copy::ShutOff)) if boots && one.refuses_boots => {
-                let now = self.now;
-                self.call(host, |node| node.boot_refused(now, id, "it lacks a port".into()));
+                let (now, reason) = (self.now, "it lacks a port".into());
+                if self.has_run_unseen(host, id) {
+                    self.tell_destination(host, id, ArrivalEvent::Resumed(Err(reason)));
+                } else {
+                    self.call(host, |node| node.boot_refused(now, id, reason));
+                }
                 self.note_change();
             }
             (Output::Resume { id }, Some(Copy::ShutOff)) if boots => {

@@ -1,6 +1,7 @@
 //! The gate's files, and a start that libvirt's hook has to decide.
 
 use lifeboat_protocol::{
+    MoveId,
     ownership::{Fence, Probe, Progress, StartKind},
     vm::Copy,
 };
@@ -187,7 +188,17 @@ impl World {
         true
     }
 
+    /// Whether the guest has run and stopped since the daemon's first order to boot it.
+    pub(in super::super) fn has_run_unseen(&mut self, host: Name, id: MoveId) -> bool {
+        let booting = &mut self[host].strict.booting;
+        booting.take_if(|(of, _)| *of != id);
+        booting.get_or_insert((id, false)).1
+    }
+
     pub(super) fn stop_guest(&mut self, host: Name, is_transient: bool) {
+        if let Some((_, has_stopped)) = &mut self[host].strict.booting {
+            *has_stopped = true;
+        }
         if self[host].domain == Some(Copy::Running) {
             self.write(host);
         }

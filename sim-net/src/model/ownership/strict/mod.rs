@@ -20,7 +20,7 @@ mod walk;
 use std::collections::{BTreeSet, VecDeque};
 
 use lifeboat_protocol::{
-    VmId,
+    MoveId, VmId,
     ownership::{Facts, StartKind, trace::Step},
 };
 
@@ -82,6 +82,8 @@ pub(super) struct Host {
     is_starting: bool,
     /// The hook's mark of a start, until the daemon has listed the guest.
     has_start_mark: bool,
+    /// The migration whose VM the daemon tries to boot, and whether the hook has noted a stop since.
+    booting: Option<(MoveId, bool)>,
     /// The source and the writes of the last copy that was committed to this host.
     committed_copy: Option<(Name, Writes)>,
     /// Whether an operator or a manager has ordered a takeover here.
