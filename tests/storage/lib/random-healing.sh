@@ -49,13 +49,13 @@ revive() { # VM
 }
 
 # A paused copy elsewhere may be about to resume, unless the owner reports it as orphaned.
-# It locks a shared disk, so it is destroyed first.
+# It is then destroyed first, as the message says.
 clear_for_start() { # OWNER VM
     local host
     is_active_elsewhere '' "$2" || return 0
     grep -q "$2 on $1 .*\[orphaned-copy\]" <<<"$(lifeboat_at "$1" status || true)" || return 1
     for host in "${HOSTS[@]}"; do
-        if [[ $2 == shared && $(state "$host" "$2") == paused ]]; then virsh_at "$host" destroy "$2"; fi
+        if [[ $(state "$host" "$2") == paused ]]; then virsh_at "$host" destroy "$2"; fi
     done
 }
 
