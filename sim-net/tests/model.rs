@@ -345,10 +345,10 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let overtaken_migrations =
         [734, 799, 1799, 2162, 3285, 3939, 4192, 5928, 8478, 14077, 22950, 28702, 81356, 137594];
     let conversions_during_migrations =
-        [3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951, 256892];
-    let last_copies = [11030, 34569, 49456, 67901];
-    let starts_by_others = [2904, 4871, 9778, 11957, 18678, 23570, 70073, 247498];
-    let takeovers = [2885, 25170, 62403, 109738, 134103, 178864];
+        [3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951, 256892, 260867];
+    let last_copies = [11030, 34569, 49456, 67901, 274622, 300363];
+    let starts_by_others = [2904, 4871, 9778, 11957, 18678, 23570, 70073, 247498, 277298];
+    let takeovers = [2885, 25170, 62403, 109738, 134103, 178864, 266139, 285041];
     let found = [
         &overtaken_migrations[..],
         &conversions_during_migrations,

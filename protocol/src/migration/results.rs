@@ -58,6 +58,8 @@ fn lacks_outcome(requests: &Requests, one: &Settled) -> bool {
     one.vm.state != RunState::ShutOff
         && requests.evacuations().get(one.evacuation).is_some()
         && !requests.outcomes().contains_key(&(one.evacuation, one.id.vm))
+        // Other hosts might hear of the outcome before the recovery.
+        && requests.recoveries_in(one.evacuation, one.id.vm).next().is_none()
 }
 
 impl<S: Deref<Target = State>> Migrations<'_, S> {

@@ -34,6 +34,7 @@ pub(crate) fn not_taken_over(vm: &str, why: &Refusal) -> String {
             "no answer from {}; restore the link, or use `lifeboat recover --without` or `lifeboat unfence`",
             list::all(hosts)
         ),
+        Refusal::NotHeld(_) => format!("{why} to `lifeboat unfence` or `lifeboat recover`"),
         why => format!("{why}"),
     };
     Code::VmFenced.tag(format_args!("{vm} is not taken over: {why}"))

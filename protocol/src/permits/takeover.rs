@@ -126,7 +126,18 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let seated = self.record(vm).seated().map(|it| it.host);
         let has_witness =
             !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
-        seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness)
+        let unheard =
+            seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness);
+        unheard.or_else(|| self.unconverted(vm).find(|host| excused.contains(host)))
+    }
+
+    /// The hosts with a seat that may still follow release 0.2.0, which holds only a VM with a standby.
+    fn unconverted(&self, vm: VmId) -> impl Iterator<Item = NodeId> {
+        let has_standby = self.notes(vm).0.values().any(|it| it.is_standby);
+        let released = self.record(vm).seated().filter(move |it| it.is_released() && !has_standby);
+        released
+            .map(|it| it.host)
+            .filter(|it| !self.state.ledger.has_acknowledged(*it, self.local.me))
     }
 
     /// What forbids a takeover by any host, as far as this one knows. `taker`'s own copy does not.

@@ -7,6 +7,7 @@ load_hooks
 local_vm a1 db
 policy a1 db '<policy max-downtime-ms="5000"/>'
 join_cluster
+protect_once a1 B db
 write_live a1 db 7
 lose_at_handover a1 db
 

@@ -28,6 +28,13 @@ const RELEASED: Incarnation = Incarnation(0);
 /// Below every number that a host chooses.
 const FIRST_SEAT: Number = Number(RELEASED, 1);
 
+impl Member {
+    /// Whether these rules have begun its journal.
+    pub(crate) fn is_released(self) -> bool {
+        self.journal == RELEASED
+    }
+}
+
 fn number(Stamp(incarnation, count): Stamp) -> Number {
     Number(incarnation, count)
 }

@@ -94,6 +94,8 @@ impl World {
         let passes = one.gate.allows_start() && (one.is_shut_off() || one.has_leftover());
         if passes {
             (one.strict.is_starting, one.strict.has_start_mark) = (true, true);
+            // In the specification, the gate's check and the start are one step.
+            self.check_permit_at_start(host);
             self.note_change();
         }
         passes

@@ -221,7 +221,7 @@ impl World {
         {
             self.audit.note_arrival(from, host);
         }
-        if !self[host].runs() {
+        if !self[host].runs() && !self[host].strict.is_starting {
             self.check_permit_at_start(host);
         }
     }

@@ -52,9 +52,9 @@ impl World {
             }
             self.cancel_evacuations();
             self.repeat_lost_removal();
-            // A paused copy has the guest's memory, so its host comes first.
+            // A migration's complete copy is the newest, so its host comes first.
             let mut hosts = Vec::from_iter(self.members());
-            hosts.sort_by_key(|it| self[*it].domain != Some(Copy::Paused));
+            hosts.sort_by_key(|it| !self[*it].asks(|node| node.arrivals().get(VM).is_some()));
             let advice = Vec::from_iter(hosts.into_iter().flat_map(|host| self.advice(host)));
             _ = advice.into_iter().any(|command| self.run_command(command));
         }
