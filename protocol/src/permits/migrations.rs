@@ -318,16 +318,18 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         {
             return None;
         }
-        // Otherwise the source's disks have gone on, with all that the copy here has.
         let own = stored.rules.own();
         let is_handed_on = matches!(own.fate(), Some(Fate::Sent | Fate::Moved));
-        let may_have_writes =
-            own.generation.is_some_and(|it| {
-                it.cause.is_some() && (it.migration == Some(leg.id) || !is_handed_on)
-            }) || record.newest().any(|(_, it)| it.cause.is_some_and(Cause::is_forced))
-                || record.0.iter().any(|(it, entry)| {
-                    it.host == leg.peer && entry.fate() >= Some(Fate::Displaced)
-                });
+        let may_have_run = own.generation.is_some_and(|it| {
+            it.cause.is_some() && (it.migration == Some(leg.id) || !is_handed_on)
+        });
+        // Otherwise the source's disks have gone on, with all that the copy here has.
+        let may_have_writes = may_have_run
+            || record.newest().any(|(_, it)| it.cause.is_some_and(Cause::is_forced))
+            || record
+                .0
+                .iter()
+                .any(|(it, entry)| it.host == leg.peer && entry.fate() >= Some(Fate::Displaced));
         let has_source_gone_on = stored
             .migration
             .is_some_and(|(_, source, moved)| record.entry(source).number() > moved);
