@@ -237,6 +237,8 @@ impl Permits<'_, &mut State> {
                 self.act(vm, fx, |rules| rules.give_up() | rules.keep_running());
             }
             Part::None if !has_started && !stays => {}
+            // Post-copy leaves a paused guest at its source until all memory has moved.
+            Part::None if !is_running && self.running_on(now, vm).next().is_some() => {}
             Part::None => {
                 // Only a host without the libvirt hook gets here. It cannot tell a migration from an outdated start.
                 let is_move = |it: Member| {

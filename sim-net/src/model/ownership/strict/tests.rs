@@ -129,3 +129,12 @@ fn the_checks_find_a_start_that_has_bypassed_the_hook() {
         assert_eq!(world.audit.broken().map(|(rule, _)| *rule), Some(rule));
     }
 }
+
+#[test]
+fn the_paused_remainder_of_a_post_copy_migration_is_no_second_owner() {
+    let mut world = world(0, false, Options::default());
+    world.evacuate_to(B1);
+    world.set_domain(A1, Some(Copy::Paused));
+    world.play(&[Shared(Round), Shared(Round)]);
+    assert_eq!(world[A1].owners(), [B1], "{:#?}", world.trace);
+}
