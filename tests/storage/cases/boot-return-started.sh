@@ -5,14 +5,7 @@
 . "$(dirname "$0")/../lib/points.sh"
 lab_up A=a1 B=b1
 export CONFINE=no
-hook=$(host_path b1 /etc/libvirt/hooks/qemu.d/refuse)
-mkdir -p "${hook%/*}"
-# The trial start has another UUID.
-cat >"$hook" <<HOOK
-#!/bin/sh
-[ "\$2" != prepare ] || [ ! -e "$SHARED/refuse" ] || ! grep -qFf "$SHARED/refuse" || { echo >>"$SHARED/refusals" && exit 1; }
-HOOK
-chmod +x "$hook"
+refuse_boots b1
 load_hooks
 join_cluster
 tiny_vm a1 db

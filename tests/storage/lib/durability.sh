@@ -31,3 +31,15 @@ boot_hosts() { # HOST...
     for host; do boot_host "$host"; done
     all_ready
 }
+
+# A hook refuses the VMs whose UUID is in $SHARED/refuse, and adds a line to $SHARED/refusals. A trial start has another UUID.
+refuse_boots() { # HOST
+    local hook
+    hook=$(host_path "$1" /etc/libvirt/hooks/qemu.d/refuse)
+    mkdir -p "${hook%/*}"
+    cat >"$hook" <<HOOK
+#!/bin/sh
+[ "\$2" != prepare ] || [ ! -e "$SHARED/refuse" ] || ! grep -qFf "$SHARED/refuse" || { echo "no licence for \$1" | tee -a "$SHARED/refusals" >&2; exit 1; }
+HOOK
+    chmod +x "$hook"
+}
