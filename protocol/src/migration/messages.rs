@@ -114,7 +114,11 @@ impl Migrations<'_, &mut State> {
             return self.local.reject(from, Rejection::TwoVms, fx);
         }
         let mut room = self.admission(now, vm.id, from);
-        if vm.is_only_disks() && self.state.stale_definitions.contains_key(&vm.id) {
+        // Until its departure is closed, this host may take the VM back and define it again.
+        let may_return = self.permits.is_enabled()
+            && vm.state == RunState::ShutOff
+            && self.state.departures.get(vm.id).is_some();
+        if may_return || vm.is_only_disks() && self.state.stale_definitions.contains_key(&vm.id) {
             // A definition would pass for the sign that its disks have come.
             room.refusal.get_or_insert(Refusal::CleaningUp.into());
         }

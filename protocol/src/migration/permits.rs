@@ -49,7 +49,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             _ if one.committed => Stage::Ready,
             _ => Stage::Complete { may_be_stale: one.may_be_stale() },
         };
-        let is_live = one.vm.state != RunState::ShutOff;
+        let is_live = one.vm.state != RunState::ShutOff && !one.guest_is_gone;
         Leg {
             id: one.id,
             peer: one.id.source,

@@ -295,7 +295,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 Stage::Receiving => is_refused && (has_gone_on || leg.is_restored || is_removed),
                 _ if self.is_active(vm) => false,
                 Stage::Void => has_gone_on || self.listed(vm).is_none(),
-                Stage::Complete { .. } => has_gone_on,
+                // The list may lack a guest that has just arrived, and this host's record its source.
+                Stage::Complete { .. } => has_gone_on && !leg.is_live,
                 _ => is_refused && has_gone_on,
             }
     }
