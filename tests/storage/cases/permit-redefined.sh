@@ -26,6 +26,11 @@ stop_daemon a1
 expect_refused_at_source db
 start_daemon a1
 
+# A definition without its disk takes nothing from the VM's owner.
+on a1 rm "$IMAGES/db.qcow2"
+eventually expect_refusal 'db.qcow2 is missing here' lifeboat_at a1 unfence db --yes
+image a1 "$IMAGES/db.qcow2"
+
 # The evacuated VM does not wait for its lost source.
 lose b1 a1
 blackout b1

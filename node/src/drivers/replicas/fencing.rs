@@ -4,6 +4,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -16,7 +17,7 @@ use lifeboat_protocol::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Service, reason};
+use super::{Service, files, reason};
 use crate::{
     drivers::{
         hypervisor::convert,
@@ -96,6 +97,7 @@ impl Service {
         // This comes first, because the VM may start as soon as it is unfenced.
         if self.gatekeeper.fences().await.get(&vm).is_some_and(|(_, it)| may_have_run_elsewhere(it))
         {
+            self.require_disks(vm).await.map_err(RequestError::failed)?;
             let renewed = self.driver().renew_generation_id(convert::hypervisor_id(vm)).await;
             renewed.map_err(|error| RequestError::failed(reason(error)))?;
         }
@@ -157,7 +159,33 @@ impl Service {
             let releasable = tried.map(|not_held_by| Releasable { not_held_by, newer_on });
             (name, releasable.map_err(|why| why.to_string()))
         };
-        Ok(names.into_iter().map(check).collect())
+        let mut checked = Vec::from_iter(names.into_iter().map(check));
+        for (name, result) in checked.iter_mut().filter(|(_, result)| result.is_ok()) {
+            let vm = ids[name];
+            if fences.get(&vm).is_some_and(|(_, it)| may_have_run_elsewhere(it))
+                && let Err(why) = self.require_disks(vm).await
+            {
+                *result = Err(why);
+            }
+        }
+        Ok(checked)
+    }
+
+    /// A definition that has outlived its disks must not displace the host that has them. A device may be activated
+    /// only when its VM starts.
+    async fn require_disks(&self, vm: VmId) -> Result<(), String> {
+        let disks = self.driver().local_disks(convert::hypervisor_id(vm), None).await;
+        let mut paths = disks.unwrap_or_default().into_iter().map(|it| it.path);
+        let is_missing = |path: &PathBuf| {
+            !path.starts_with("/dev") && path.try_exists().is_ok_and(|exists| !exists)
+        };
+        match files::blocking(move || Ok(paths.find(is_missing))).await {
+            Ok(Some(path)) => Err(format!(
+                "its disk {} is missing here; mount or restore that, or run `lifeboat recover` if the VM's host is lost",
+                path.display()
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Starts the VMs that libvirt was asked to start while they were held, most urgent first.
