@@ -128,7 +128,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
         let unheard =
             seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness);
-        unheard.or_else(|| self.unconverted(vm).find(|host| excused.contains(host)))
+        unheard.or_else(|| self.unconverted(vm).find(is_absent))
     }
 
     /// The hosts with a seat that may still follow release 0.2.0, which holds only a VM with a standby.

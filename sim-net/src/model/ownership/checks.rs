@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lifeboat_protocol::{EvacuationId, ownership::RecoveryOrder, vm::Copy};
 
 use super::{
-    host::{Name, Writes},
+    host::{Name, VM, Writes},
     world::World,
 };
 
@@ -204,7 +204,12 @@ impl World {
     }
 
     pub(super) fn check_undefine(&mut self, host: Name) {
-        if self.others(host).all(|it| self[it].domain.is_none())
+        // The source of a restart stores the definition, and defines it again when it takes the VM back.
+        let takes_back = |it: Name| {
+            self[it].owners() == [it]
+                && self[it].asks(|node| node.departures().get(VM).is_some_and(|it| it.is_restart()))
+        };
+        if self.others(host).all(|it| self[it].domain.is_none() && !takes_back(it))
             && !self.audit.marks.contains(&Mark::Reinstalled)
             && !self.strict.as_ref().is_some_and(|it| it.is_defined_by_manager)
         {

@@ -229,7 +229,9 @@ impl World {
         let mut result = if was_refused { None } else { Some(command(self, false)?) };
         if matches!(result, None | Some(Err(Refusal::NotHeld(_)))) {
             let silent = Vec::from_iter(self.silent_for(host));
-            if !self.options().is_careless {
+            if self.options().is_careless {
+                self.judge_unconverted(&silent);
+            } else {
                 require(
                     silent.iter().all(|it| self[*it].is_removed || !self.could_start_unasked(*it)),
                 )?;

@@ -483,6 +483,16 @@ impl World {
             || self[host].gate.published == Some(None) && self[host].domain.is_some()
     }
 
+    /// `--not-held` says that nothing will start the VM on a silent host that has not converted.
+    pub(super) fn judge_unconverted(&mut self, silent: &[Name]) {
+        let is_upgraded = self.options().is_upgraded;
+        for host in silent.iter().filter(|_| is_upgraded) {
+            if self.spec().host(*host).member.is_none() && self.could_start_unasked(*host) {
+                self.mislead("an unconverted host could start the VM");
+            }
+        }
+    }
+
     /// `--not-held` says that nothing will start the VM on a host that is not asked.
     fn judge_assumed_seat(&mut self, host: Name, asked: &BTreeSet<Name>) {
         if self.others(host).any(|it| !asked.contains(&it) && self.could_start_unasked(it)) {
