@@ -1,0 +1,20 @@
+//! Replication of a VM's disks to another host.
+//!
+//! A [`Session`](session::Session) says when a VM's next [`Round`](round::Round) is due. A round works on a *capture*,
+//! which holds the disks as they were at one instant. It goes through what the replica may lack, and [`blocks`] sends
+//! the blocks that differ. If one round gets through all of that, the replica equals the capture, and becomes a
+//! *recovery point*. Otherwise the round pauses, and the next one continues from a [`Position`](position::Position).
+//!
+//! Invariant: this crate has no clock, file, socket or thread. The time is an argument, and disks and connections are
+//! behind the traits in [`disks`] and [`blocks`].
+
+pub mod blocks;
+pub mod calendar;
+pub mod disks;
+pub mod memory;
+pub mod position;
+pub mod ranges;
+pub mod round;
+pub mod session;
+pub mod suite;
+pub mod verification;

@@ -1,0 +1,12 @@
+//! Sessions, rounds and the exchange of blocks, on disks in memory.
+
+mod calendar;
+mod conformance;
+mod exchange;
+mod passes;
+mod sessions;
+mod site;
+mod vm;
+
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
