@@ -9,6 +9,7 @@ use std::{
     path::PathBuf,
 };
 
+use lifeboat_replica::calendar::Period;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -16,9 +17,6 @@ use crate::{
     guests::Service,
     replicas::{Definition, Prospect, Round},
 };
-
-pub(crate) const HOUR_MS: u64 = 3_600_000;
-pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Which recovery points a replica keeps beside its latest.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +30,12 @@ pub struct Retention {
     pub daily: u8,
     /// The most space that they take together. The oldest go first.
     pub space_bytes: Option<u64>,
+    /// The first of each of so many weeks, which begin on Mondays.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub weekly: u8,
+    /// The same for months.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub monthly: u8,
 }
 
 impl Retention {
@@ -40,25 +44,37 @@ impl Retention {
 
     /// The most points that it keeps.
     pub fn count(self) -> usize {
-        [self.recent, self.hourly, self.daily].map(usize::from).iter().sum()
+        usize::from(self.recent) + self.periods().iter().map(|it| it.1).sum::<usize>()
+    }
+
+    /// Each kind of period, with the number of them whose first point it keeps.
+    pub(crate) fn periods(self) -> [(Period, usize); 4] {
+        [
+            (Period::Hour, self.hourly),
+            (Period::Day, self.daily),
+            (Period::Week, self.weekly),
+            (Period::Month, self.monthly),
+        ]
+        .map(|(period, count)| (period, count.into()))
     }
 
     /// Those of the points that stay, if there is space and their times are right.
     pub fn select(self, times_ms: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let firsts = |(period, count): (u64, u8)| {
+        let firsts = |(period, count): (Period, usize)| {
             let mut by_period = BTreeMap::new();
-            times_ms.iter().for_each(|time| _ = by_period.entry(time / period).or_insert(*time));
-            by_period.into_values().rev().take(count.into())
+            times_ms
+                .iter()
+                .for_each(|time| _ = by_period.entry(period.number(*time)).or_insert(*time));
+            by_period.into_values().rev().take(count)
         };
-        [(1, self.recent), (HOUR_MS, self.hourly), (DAY_MS, self.daily)]
-            .into_iter()
-            .flat_map(firsts)
-            .collect()
+        let recent = times_ms.iter().copied().rev().take(self.recent.into());
+        self.periods().into_iter().flat_map(firsts).chain(recent).collect()
     }
 
     /// How long the points stay on a host that no longer has their replica.
     pub fn span_ms(self) -> u64 {
-        (u64::from(self.daily.max(1)) * DAY_MS).max(u64::from(self.hourly) * HOUR_MS)
+        let spans = self.periods().map(|(period, count)| period.longest_ms() * count as u64);
+        spans.into_iter().fold(Period::Day.longest_ms(), u64::max)
     }
 }
 
@@ -215,7 +231,7 @@ mod tests {
 
     #[test]
     fn pruning_after_each_round_keeps_the_first_point_of_each_period() {
-        let retention = Retention { recent: 2, hourly: 3, daily: 2, space_bytes: None };
+        let retention = Retention { recent: 2, hourly: 3, daily: 2, ..Retention::default() };
         let mut kept = BTreeSet::new();
         for minute in (5..=3 * 1440 + 245).step_by(20) {
             kept.insert(minute * 60_000);

@@ -9,9 +9,18 @@
 
 use std::{collections::BTreeSet, os::unix::net::UnixStream, path::PathBuf};
 
+use lifeboat_replica::{
+    round::{Outcome, Task},
+    verification::Verification,
+};
 use serde::{Deserialize, Serialize};
 
-use crate::{HypervisorError, VmId, guests::Service, points::Retention, preflight::Finding};
+use crate::{
+    HypervisorError, VmId,
+    guests::Service,
+    points::{Barrier, Retention},
+    preflight::Finding,
+};
 
 /// A file or device that a guest writes to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,18 +63,32 @@ pub struct Terms {
     /// The VMs whose points are taken at one instant, this one included.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub together: BTreeSet<VmId>,
+    /// Whether the operator has stopped its rounds for now.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_paused: bool,
+    /// Whether the first round takes over the files that are at the paths of its disks on `host`.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub has_seed: bool,
 }
 
 impl Terms {
     /// Terms with these values.
     pub fn new(site: String, host: String, every_s: u64) -> Self {
-        Self { site, host, every_s, retention: Retention::default(), together: BTreeSet::new() }
+        Self {
+            site,
+            host,
+            every_s,
+            retention: Retention::default(),
+            together: BTreeSet::new(),
+            is_paused: false,
+            has_seed: false,
+        }
     }
 
     /// The same terms with another replica host.
     #[must_use]
     pub fn towards(&self, site: &str, host: &str) -> Self {
-        Self { site: site.into(), host: host.into(), ..self.clone() }
+        Self { site: site.into(), host: host.into(), has_seed: false, ..self.clone() }
     }
 }
 
@@ -88,15 +111,28 @@ pub struct Protected {
     /// Whether the VM, or one of its disks, is gone from its host.
     #[serde(default)]
     pub is_missing: bool,
+    /// The comparison of its replica with its disks.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub verification: Verification,
 }
 
-/// A complete round.
+/// A recovery point since which its VM has not changed.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Current {
+    /// The VM.
+    pub vm: VmId,
+    /// The point's random number.
+    pub lineage: u64,
+}
+
+/// The rounds that have led to a recovery point.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Round {
     /// The instant of its recovery point, in Unix milliseconds on the VM's host.
     pub captured_at_ms: u64,
-    /// From its start to its end.
+    /// The time that they took.
     pub duration_ms: u64,
     /// Whether a guest agent had frozen the file systems.
     pub quiesced: bool,
@@ -236,6 +272,32 @@ pub trait Standby: Send + Sync {
         stream: UnixStream,
         verify: bool,
     ) -> Result<Round, HypervisorError>;
+
+    /// Source: runs one round, which may pause before it has made a recovery point. With a `barrier`, the guest is
+    /// paused together with its group.
+    async fn advance(
+        &self,
+        _vm: VmId,
+        _stream: UnixStream,
+        _task: Task,
+        _barrier: Option<Box<dyn Barrier>>,
+    ) -> Result<Outcome, HypervisorError> {
+        Err(HypervisorError::Refused {
+            what: "replicate a VM in several rounds".into(),
+            reason: "this driver does not support it".into(),
+        })
+    }
+
+    /// Source: those of these VMs that are known not to have changed since their last recovery points. It is cheap.
+    async fn unchanged(&self, _vms: Vec<VmId>) -> Vec<Current> {
+        Vec::new()
+    }
+
+    /// Destination: notes that these points of the host `source` were current at a Unix time of this host. Returns the
+    /// VMs whose replicas are intact, and have those points.
+    async fn confirm(&self, _source: String, _at_ms: u64, _points: Vec<Current>) -> Vec<VmId> {
+        Vec::new()
+    }
 
     /// Source: returns once interrupted rounds have cleaned up, or after a few seconds.
     async fn wind_down(&self);

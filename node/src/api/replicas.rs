@@ -28,11 +28,20 @@ pub(crate) enum ReplicaRequest {
     /// These two are the same under names that an earlier daemon refuses, since it would ignore their newer keys.
     ProtectPoints(Protect),
     RecoverPoint(Recover),
+    /// The same for the keys that release 0.2.0 would ignore.
+    ProtectTerms(Protect),
 }
 
 impl ReplicaRequest {
-    pub(crate) const OPS: [&str; 6] =
-        ["protect", "unprotect", "replicas", "recover", "protect_points", "recover_point"];
+    pub(crate) const OPS: [&str; 7] = [
+        "protect",
+        "unprotect",
+        "replicas",
+        "recover",
+        "protect_points",
+        "recover_point",
+        "protect_terms",
+    ];
     /// How long the daemon may take to answer.
     pub(crate) const WITHIN: Duration = Duration::from_secs(86_400);
 }
@@ -66,6 +75,25 @@ pub(crate) struct Protect {
     /// Whether the chosen VMs get their points at one instant. Default: as before.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) together: Option<bool>,
+    /// Whether their rounds stop for now. Default: as before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) paused: Option<bool>,
+    /// The first round takes over the files that are at the paths of their disks on the replica's host.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) seed: bool,
+}
+
+impl Protect {
+    /// The request under the oldest name whose daemons ignore none of its keys.
+    pub(crate) fn into_request(self) -> ReplicaRequest {
+        if self.paused.is_some() || self.seed || self.keep.weekly.or(self.keep.monthly).is_some() {
+            ReplicaRequest::ProtectTerms(self)
+        } else if self.together.is_some() || !self.keep.is_empty() {
+            ReplicaRequest::ProtectPoints(self)
+        } else {
+            ReplicaRequest::Protect(self)
+        }
+    }
 }
 
 /// The earlier points to keep. In a request, null stands for the value as before, and a space of 0 for no limit.
@@ -75,11 +103,20 @@ pub(crate) struct Keep {
     pub(crate) hourly: Option<u8>,
     pub(crate) daily: Option<u8>,
     pub(crate) space_bytes: Option<u64>,
+    pub(crate) weekly: Option<u8>,
+    pub(crate) monthly: Option<u8>,
 }
 
 impl Keep {
     pub(crate) fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// The counts that are above zero, each with its kind.
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (u8, &'static str)> {
+        let counts = [self.recent, self.hourly, self.daily, self.weekly, self.monthly];
+        let named = counts.into_iter().zip(["recent", "hourly", "daily", "weekly", "monthly"]);
+        named.filter_map(|(count, kind)| Some((count.filter(|it| *it > 0)?, kind)))
     }
 }
 
@@ -114,7 +151,7 @@ pub(crate) struct ReplicaInfo {
     pub(crate) replica_host: String,
     pub(crate) every_s: u64,
     pub(crate) state: ReplicaState,
-    /// The age of the recovery point; null until there is one.
+    /// The age of the replica's data; null until there is a recovery point.
     pub(crate) age_s: Option<u64>,
     /// Whether the recovery point is older than two intervals and a minute. Without one: whether the first round
     /// has failed.
@@ -142,6 +179,13 @@ pub(crate) struct ReplicaInfo {
     pub(crate) test_age_s: Option<u64>,
     #[serde(default)]
     pub(crate) has_test_copy: bool,
+    /// An estimate of the time that `pending_bytes` take, during a first copy or another long round.
+    pub(crate) time_left_s: Option<u64>,
+    /// The time since the replica was last verified in full.
+    pub(crate) verified_age_s: Option<u64>,
+    /// Whether the operator has stopped its rounds.
+    #[serde(default)]
+    pub(crate) paused: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

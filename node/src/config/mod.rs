@@ -14,7 +14,7 @@ mod init;
 pub(crate) mod join;
 pub(crate) mod members;
 mod raw;
-mod replication;
+pub(crate) mod replication;
 pub(crate) mod services;
 pub(crate) mod shared;
 mod source;

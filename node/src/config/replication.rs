@@ -1,23 +1,29 @@
 //! `[replication]`: the bandwidth of standby replicas, and what a host does if it boots alone.
 
-use super::check::entries::scalar;
+use lifeboat_replica::calendar::Hours;
+
+use super::check::entries::{scalar, texts};
 use super::document::{Problems, Section};
 use super::{Config, ConfigError};
 use crate::units::Rate;
 
 /// The section as comments, for the template.
 pub(super) const EXAMPLE: &str = r#"# Standby replicas. The ceiling holds for all replication on one link together. Default: half of the link.
+# The first entry of the schedule that includes the local time takes its place.
 # After a boot, VMs that another site could have recovered wait until it answers. "start" ends that wait after 30s.
 # Set fenced_by to "manager" only if a manager powers off this site's unreachable hosts before it starts their VMs here.
 # [replication]
 # ceiling = "50Mbit/s"
+# schedule = ["mon-fri 08:00-18:00 10Mbit/s"]
 # boot_without_peers = "hold"
 # fenced_by = "operator"
 "#;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Replication {
     pub(crate) ceiling: Option<Rate>,
+    /// Other ceilings, for some hours of the week.
+    schedule: Vec<(Hours, Rate)>,
     /// Whether held VMs start although no other site has answered.
     pub(crate) starts_without_peers: bool,
     /// Whether a manager's start confirms that the unreachable hosts of this site are off.
@@ -28,22 +34,36 @@ impl Replication {
     pub(super) fn read(top: &mut Section, problems: &mut Problems) -> Self {
         let mut section = top.table("replication", problems);
         let ceiling = section.take("ceiling").and_then(|entry| scalar(&entry, problems, &rate));
+        let schedule = texts(section.take("schedule"), problems, scheduled);
         let starts =
             section.take("boot_without_peers").and_then(|entry| scalar(&entry, problems, &starts));
         let trusts = section.take("fenced_by").and_then(|entry| scalar(&entry, problems, &trusts));
         section.finish(problems);
         Self {
             ceiling,
+            schedule,
             starts_without_peers: starts.unwrap_or(false),
             trusts_site_fencing: trusts.unwrap_or(false),
         }
     }
+
+    /// The ceiling at a minute of a day. Monday is day 0.
+    pub(crate) fn ceiling_at(&self, (day, minute): (u8, u16)) -> Option<Rate> {
+        let scheduled = self.schedule.iter().find(|(hours, _)| hours.include(day, minute));
+        scheduled.map(|(_, rate)| *rate).or(self.ceiling)
+    }
+}
+
+fn scheduled(text: &str) -> Result<(Hours, Rate), String> {
+    let (hours, ceiling) =
+        text.trim().rsplit_once(' ').ok_or("write it as \"mon-fri 08:00-18:00 10Mbit/s\"")?;
+    Ok((hours.parse()?, rate(ceiling)?))
 }
 
 fn rate(text: &str) -> Result<Rate, String> {
     match text.parse::<Rate>() {
         Ok(rate) if rate.bytes_per_sec() == 0 => {
-            Err("it must be greater than zero; `lifeboat unprotect` ends replication".into())
+            Err("it must be greater than zero; `lifeboat protect --pause` stops replication".into())
         }
         rate => rate.map_err(|error| error.to_string()),
     }
@@ -100,9 +120,19 @@ mod tests {
     }
 
     #[test]
+    fn the_first_entry_of_the_schedule_that_applies_replaces_the_ceiling() {
+        let schedule = "['mon 08:00-18:00 8Mbit/s', '06:00-20:00 16Mbit/s']";
+        let set =
+            load(&format!("[replication]\nceiling = '24Mbit/s'\nschedule = {schedule}")).unwrap();
+        let megabytes = |time| set.ceiling_at(time).unwrap().bytes_per_sec() / 1_000_000;
+        assert_eq!([(0, 480), (1, 480), (0, 1200)].map(megabytes), [1, 2, 3]);
+    }
+
+    #[test]
     fn errors_name_their_line_and_what_is_accepted() {
         for (entry, says) in [
             ("ceiling = '0Mbit/s'", "greater than zero"),
+            ("schedule = ['8-18 1Mbit/s']", "as 08:00-18:00"),
             ("fenced_by = 'pacemaker'", "\"operator\" or \"manager\""),
             ("boot_without_peers = 'yes'", "\"hold\" or \"start\""),
         ] {

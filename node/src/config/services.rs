@@ -68,8 +68,8 @@ pub(crate) struct ServiceSettings {
 pub(crate) struct AutoProtect {
     pub(crate) to: String,
     pub(crate) every: Option<Duration>,
-    /// Recent, hourly and daily points.
-    pub(crate) keep: [Option<u8>; 3],
+    /// Recent, hourly, daily, weekly and monthly points.
+    pub(crate) keep: [Option<u8>; 5],
 }
 
 /// The UPS of each of a host's power supplies.
@@ -230,7 +230,7 @@ fn check_protect(
     };
     let to = section.take("to").and_then(|entry| scalar(&entry, problems, &site));
     let every = section.take("every").and_then(|entry| scalar(&entry, problems, &parse_time));
-    let keep = ["keep_recent", "keep_hourly", "keep_daily"]
+    let keep = ["keep_recent", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly"]
         .map(|key| scalar(&section.take(key)?, problems, &count));
     section.finish(problems);
     Some(AutoProtect { to: to?, every, keep })

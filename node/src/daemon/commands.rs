@@ -196,7 +196,7 @@ fn summary(request: &Value) -> String {
     let command = match request["op"].as_str().unwrap_or("?") {
         "restore_all" => "restore",
         "recover_point" => "recover",
-        "protect_points" => "protect",
+        "protect_points" | "protect_terms" => "protect",
         "test" => "recover --test",
         "end_tests" => "recover --test --clean",
         "measure_link" => "doctor --measure",

@@ -111,7 +111,7 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         &mut node,
     );
     let boots = service.as_ref().map(|it| (it.boots(), checks.client()));
-    let standby = Standby::start(service, checks.client(), notices, calls);
+    let mut standby = Standby::start(service, checks.client(), notices, calls);
     standby.note_membership(&mut node, &membership);
     standby.configure(&mut node, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);

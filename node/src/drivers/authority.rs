@@ -71,6 +71,8 @@ impl From<&Request> for Need {
             | R::Meet { .. }
             | R::Operations
             | R::Returns
+            | R::Clock
+            | R::Confirm { .. }
             | R::IsRecovering { .. }
             | R::Claims { .. } => Self::Nothing,
         }

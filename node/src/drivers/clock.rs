@@ -12,3 +12,12 @@ pub(crate) fn now() -> Instant {
 pub(crate) fn wake_at(at: Instant) -> tokio::time::Instant {
     tokio::time::Instant::now() + at.since(now())
 }
+
+/// The day of the week, from Monday, and the minute of the day, in this host's time zone.
+pub(crate) fn local_time() -> Option<(u8, u16)> {
+    let seconds = std::time::UNIX_EPOCH.elapsed().ok()?.as_secs().try_into().ok()?;
+    let mut time = std::mem::MaybeUninit::uninit();
+    // SAFETY: both pointers are valid for the call, which returns the second once it has filled that, or else null.
+    let time = unsafe { libc::localtime_r(&seconds, time.as_mut_ptr()).as_ref() }?;
+    Some((((time.tm_wday + 6) % 7) as u8, (time.tm_hour * 60 + time.tm_min) as u16))
+}

@@ -74,6 +74,7 @@ fn usual_fix(one: &ReplicaInfo) -> String {
             "if {host} is lost, run `lifeboat recover --from {host}`, and if the replica is no \
              longer needed, `lifeboat unprotect`"
         ),
+        _ if one.paused => format!("run `lifeboat protect {} --resume`", legible::name(&one.name)),
         _ if one.problem.is_some() => "correct this, and the daemon retries by itself".to_owned(),
         _ => format!("check {holder} and the link to it, or choose a longer interval"),
     }
@@ -179,8 +180,11 @@ pub(crate) fn replica_table<'a>(all: impl IntoIterator<Item = &'a ReplicaInfo>) 
             (true, ..) => (", overdue", Mood::Bad),
             (_, Some(_), _) => (", failing", Mood::Warning),
             (.., ReplicaState::Detached) => ("", Mood::Warning),
+            _ if one.paused => ("", Mood::Warning),
             _ => ("", Mood::Plain),
         };
+        let left = one.time_left_s.map(|it| format!(", {} left", span(it))).unwrap_or_default();
+        let state = if one.paused { "paused" } else { state_name(one.state) };
         made.add_row(vec![
             Cell::new(short(&legible::name(&one.name))),
             Cell::new(legible::name(&one.host)),
@@ -188,7 +192,7 @@ pub(crate) fn replica_table<'a>(all: impl IntoIterator<Item = &'a ReplicaInfo>) 
             Cell::new(one.age_s.map_or("none".to_owned(), span)),
             Cell::new(span(one.every_s)),
             Cell::new(one.pending_bytes.map_or("-".to_owned(), size)),
-            cell(format!("{}{remark}", state_name(one.state)), mood),
+            cell(format!("{state}{left}{remark}"), mood),
             Cell::new(one.points.map_or("-".to_owned(), |count| count.to_string())),
             Cell::new(tested(one)),
         ]);

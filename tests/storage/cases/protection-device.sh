@@ -14,8 +14,10 @@ on a1 qemu-io -f raw -c 'write -q -P 6 4M 1M' "$IMAGES/volume"
 protect db
 expect_round '.sent_bytes == 1048576'
 virsh_at a1 start db
+protect db
 write_live a1 db 7
 protect db
+expect_round '.compared == false and .sent_bytes == 1048576'
 before=$(contents a1 "$IMAGES/volume")
 lose b1 a1
 recover_at b1 --from A

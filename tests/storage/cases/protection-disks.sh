@@ -15,7 +15,7 @@ revert_at_once() {
     virsh_at a1 snapshot-delete db before
 }
 
-echo "== without the hook there is no bitmap"
+echo "== without the hook the image stores no bitmap"
 protect db --to B --every 1h
 expect_json protect 'any(.warnings[]; contains("--track-changes"))'
 revert_at_once

@@ -37,7 +37,7 @@ expect_equal_after_round true
 
 echo "== a reverted snapshot"
 virsh_at a1 snapshot-create-as db before
-# QEMU would refuse to revert while the image has a bitmap.
+# QEMU would refuse to revert while the image stores a bitmap.
 has_no_bitmap() { expect_no_output lifeboat- virsh_at a1 qemu-monitor-command db query-named-block-nodes; }
 eventually has_no_bitmap
 write_live a1 db 3
@@ -58,6 +58,7 @@ modified=$(on b1 stat -c %y "$replica")
 scribble b1 "$replica"
 on b1 touch -d "$modified" "$replica"
 expect_exit 1 lifeboat protect db --verify
+on b1 rm "$disk.lifeboat-kept-blocks"
 expect_equal_after_round false
 lifeboat protect db --verify
 

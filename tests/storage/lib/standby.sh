@@ -55,6 +55,11 @@ replica_file() { # HOST NAME_OF_IMAGE
     on "$1" find "$IMAGES" -name ".$2.lifeboat-replica-????????????"
 }
 
+# All that a VM's QEMU has read since it started.
+read_mib() { # HOST VM
+    on "$1" cat "/proc/$(on "$1" cat "/run/libvirt/qemu/$2.pid")/io" | awk '/^rchar/ { print int($2 / 1048576) }'
+}
+
 # Prints each disk's chain, as the running guest and as the persistent definition have it.
 chains() { # HOST VM
     local flag

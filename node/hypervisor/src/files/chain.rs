@@ -8,11 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lifeboat_replica::ranges::between;
 use serde_json::{Value, json};
 
 use super::{
     at,
-    blocks::between,
     chunks::{CHUNK_BYTES, is_zero},
     export::{Export, Mode},
     image,

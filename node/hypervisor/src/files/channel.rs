@@ -186,6 +186,55 @@ impl FileChannel {
     }
 }
 
+impl lifeboat_replica::blocks::Channel for FileChannel {
+    fn send(&self, message: &impl Serialize) -> io::Result<()> {
+        self.send(message)
+    }
+
+    fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
+        self.receive()
+    }
+
+    fn send_bytes(&self, bytes: &[u8]) -> io::Result<()> {
+        self.send_bytes(bytes)
+    }
+
+    fn receive_bytes(&self, bytes: &mut [u8]) -> io::Result<()> {
+        self.receive_bytes(bytes)
+    }
+
+    fn pipelines(&self) -> bool {
+        self.pipelines()
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        self.check_open()
+    }
+}
+
 fn closed() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, "the connection to the other host was closed")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[test]
+    fn a_sender_that_pipelines_takes_answers_while_it_writes() {
+        let (near, far) = UnixStream::pair().unwrap();
+        let (near, far, mut bytes) =
+            (FileChannel::new(near), FileChannel::new(far), vec![1; 4 << 20]);
+        near.set_pipelines(true);
+        let answering = thread::spawn(move || {
+            let mut bytes = vec![2; 4 << 20];
+            far.send_bytes(&bytes).and_then(|()| far.receive_bytes(&mut bytes)).map(|()| bytes)
+        });
+        near.send_bytes(&bytes).and_then(|()| near.receive_bytes(&mut bytes)).unwrap();
+        assert!(
+            bytes == vec![2; 4 << 20] && answering.join().unwrap().unwrap() == vec![1; 4 << 20]
+        );
+    }
 }

@@ -2,8 +2,9 @@
 
 use std::{io, path::Path};
 
+use lifeboat_replica::ranges::between;
+
 use super::{
-    blocks::between,
     chunks::CHUNK_BYTES,
     export::{Export, Mode},
     nbd::Context,

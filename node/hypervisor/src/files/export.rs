@@ -123,3 +123,35 @@ impl Drop for Server {
         self.stop();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use lifeboat_replica::suite::{SIZE, check_copy};
+
+    use super::*;
+
+    #[test]
+    fn a_raw_file_and_a_delta_conform_and_the_delta_leaves_its_base_alone() {
+        let top = tempfile::tempdir().unwrap();
+        let [raw, base, delta] = ["a,b", "base", "delta"].map(|name| top.path().join(name));
+        for file in [&raw, &base] {
+            fs::File::create(file).and_then(|it| it.set_len(SIZE)).unwrap();
+        }
+        image::create_overlay(&delta, SIZE, &base, "raw", true).unwrap();
+        for (file, format) in [(&raw, "raw"), (&delta, "qcow2")] {
+            let open =
+                || Export::open(&top.path().join("sockets"), file, format, Mode::Write).unwrap();
+            let Export { nbd, _server: server } = open();
+            let mut reopened = None;
+            check_copy(nbd, |nbd| {
+                drop((nbd, server));
+                let Export { nbd, _server: server } = open();
+                reopened = Some(server);
+                nbd
+            });
+        }
+        assert!(fs::read(&base).unwrap().iter().all(|byte| *byte == 0));
+        image::commit(&delta).unwrap();
+        assert!(fs::read(&base).unwrap() == fs::read(&raw).unwrap());
+    }
+}

@@ -177,6 +177,21 @@ pub(crate) fn is_sound(path: &Path, format: &str) -> bool {
     format != "qcow2" || qemu_img(&["check", "-f", "qcow2", "-r", "leaks"], path).is_ok()
 }
 
+/// Whether a qcow2 image is proven to have a broken header or tables. An error that may pass does not count.
+pub(crate) fn is_corrupt(path: &Path) -> bool {
+    /// The exit code of `qemu-img check`.
+    const CORRUPT: i32 = 2;
+    match File::open(path).and_then(|file| Qcow2::read(&file)) {
+        Ok(Some(_)) => {
+            let check = ["check", "-U", "-f", "qcow2", "--"];
+            let output = Command::new("qemu-img").args(check).arg(path).output();
+            output.is_ok_and(|it| it.status.code() == Some(CORRUPT))
+        }
+        Ok(None) => true,
+        Err(error) => error.kind() == io::ErrorKind::InvalidData,
+    }
+}
+
 /// Removes all dirty bitmaps of a qcow2 image, and adds an empty one that records writes from now on.
 pub(crate) fn reset_bitmaps(path: &Path, new: Option<&str>) -> io::Result<()> {
     bitmaps(path)?.iter().try_for_each(|name| change_bitmap(path, "--remove", name))?;

@@ -3,7 +3,6 @@
 //! Everything here blocks for as long as the storage does, so it runs on threads that nothing else waits for.
 
 pub(crate) mod access;
-pub(crate) mod blocks;
 pub(crate) mod chain;
 pub(crate) mod channel;
 mod chunks;

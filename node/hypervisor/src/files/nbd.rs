@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use lifeboat_replica::disks::{Disk, WritableDisk};
+
 const SERVER_MAGIC: u64 = u64::from_be_bytes(*b"NBDMAGIC");
 const OPTION_MAGIC: u64 = u64::from_be_bytes(*b"IHAVEOPT");
 const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
@@ -156,6 +158,11 @@ impl Nbd {
         Ok(found)
     }
 
+    /// All parts of the disk to which the context applies.
+    pub(crate) fn all_flagged(&mut self) -> io::Result<Vec<Range<u64>>> {
+        self.flagged(0..self.size)
+    }
+
     /// The replies before the acknowledgement, each with its type.
     fn option(&mut self, option: u32, data: &[u8]) -> io::Result<Vec<(u32, Vec<u8>)>> {
         let length = (data.len() as u32).to_be_bytes();
@@ -242,6 +249,35 @@ impl Nbd {
         }
         let mut bytes = vec![0; length as usize];
         self.stream.read_exact(&mut bytes).map(|()| bytes)
+    }
+}
+
+/// It must have been opened with [`Context::Zeros`].
+impl Disk for Nbd {
+    fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn zeros(&mut self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
+        self.flagged(range)
+    }
+
+    fn read(&mut self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.read(offset, bytes)
+    }
+}
+
+impl WritableDisk for Nbd {
+    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.write(offset, bytes)
+    }
+
+    fn write_zeros(&mut self, offset: u64, length: u64) -> io::Result<()> {
+        self.write_zeros(offset, length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.flush()
     }
 }
 

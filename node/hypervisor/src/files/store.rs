@@ -90,6 +90,13 @@ impl<T: Clone + Format> Store<T> {
         Ok(self.change(vm, Some(record))?)
     }
 
+    /// Changes a record only in memory, until it is next put. For what a crash may lose.
+    pub(crate) fn amend(&self, vm: VmId, change: impl FnOnce(&mut T)) {
+        if let Some(record) = lock(&self.known).records.get_mut(&vm) {
+            change(record);
+        }
+    }
+
     pub(crate) fn remove(&self, vm: VmId) -> io::Result<()> {
         Ok(self.change(vm, None)?)
     }

@@ -9,6 +9,10 @@ use std::{
     thread,
 };
 
+use lifeboat_replica::{
+    blocks::{self, Ledger},
+    position::Position,
+};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{
@@ -16,7 +20,6 @@ use super::{
     needs::{references, rewrite::Rewrite},
 };
 use crate::files::{
-    blocks,
     channel::FileChannel,
     copy,
     export::{Export, Mode},
@@ -102,10 +105,26 @@ pub(crate) fn file_transfer(bytes: &[u8]) -> io::Result<()> {
                     Mode::Write,
                 )?
                 .nbd,
-                &mut |_| Ok(()),
+                &mut Unlimited,
             )
         }
         _ => Ok(()),
+    }
+}
+
+struct Unlimited;
+
+impl Ledger for Unlimited {
+    fn admit(&mut self, _: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn differs(&mut self, _: u64, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn reached(&mut self, _: Position, _: bool) -> io::Result<()> {
+        Ok(())
     }
 }
 

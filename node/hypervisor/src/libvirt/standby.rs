@@ -2,12 +2,16 @@
 
 use std::os::unix::net::UnixStream;
 
+use lifeboat_replica::round::{Outcome, Task};
+
 use crate::{
     HypervisorError, VmId,
     libvirt::{LibvirtHypervisor, confine::permit::Permit},
+    points::Barrier,
     preflight::Finding,
     replicas::{
-        Contents, Definition, LocalDisk, Prospect, Protected, Replica, Round, Standby, Terms,
+        Contents, Current, Definition, LocalDisk, Prospect, Protected, Replica, Round, Standby,
+        Terms,
     },
 };
 
@@ -44,6 +48,24 @@ impl Standby for LibvirtHypervisor {
         verify: bool,
     ) -> Result<Round, HypervisorError> {
         self.replication.replicate(vm, stream, verify, None).await
+    }
+
+    async fn advance(
+        &self,
+        vm: VmId,
+        stream: UnixStream,
+        task: Task,
+        barrier: Option<Box<dyn Barrier>>,
+    ) -> Result<Outcome, HypervisorError> {
+        self.replication.advance(vm, stream, task, barrier).await
+    }
+
+    async fn unchanged(&self, vms: Vec<VmId>) -> Vec<Current> {
+        self.replication.unchanged(vms).await
+    }
+
+    async fn confirm(&self, source: String, at_ms: u64, points: Vec<Current>) -> Vec<VmId> {
+        self.replication.confirm(source, at_ms, points).await
     }
 
     async fn wind_down(&self) {

@@ -7,7 +7,7 @@ use super::{ChosenArgs, fail_with, request, wait};
 use crate::{
     api::{
         at_risk::AtRiskInfo,
-        replicas::{Changed, Keep, Protect, ReplicaInfo, ReplicaRequest},
+        replicas::{Changed, Keep, Protect, ReplicaInfo},
     },
     cli::{
         args::{ClientArgs, values::name},
@@ -30,6 +30,7 @@ Examples:
   lifeboat protect --group shop --to b2 --every 1m
   lifeboat protect --from a --to b
   lifeboat protect db --verify
+  lifeboat protect db --pause
   lifeboat protect db --keep-recent 6 --keep-hourly 24 --keep-daily 7
 
 The first round copies the VM's disks to a host that could run it; later rounds send what has changed. \
@@ -69,6 +70,12 @@ pub(in crate::cli) struct ProtectArgs {
     /// Also keep the first point of each of so many days.
     #[arg(long, value_name = "N")]
     keep_daily: Option<u8>,
+    /// Also keep the first point of each of so many weeks.
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u8>,
+    /// Also keep the first point of each of so many months.
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u8>,
     /// The most space for each VM's earlier points, such as 50GiB, or `unlimited`.
     #[arg(long, value_name = "SIZE", value_parser = space_bytes)]
     keep_space: Option<u64>,
@@ -76,6 +83,15 @@ pub(in crate::cli) struct ProtectArgs {
     #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
     #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
     together: Option<bool>,
+    /// Start from copies of the disks that you have put at their paths on the replica's host. They become the replica.
+    #[arg(long)]
+    seed: bool,
+    /// Stop replicating until --resume. The replica and its recovery points stay.
+    #[arg(long, conflicts_with_all = ["resume", "wait", "verify"])]
+    pause: bool,
+    /// Continue after --pause.
+    #[arg(long)]
+    resume: bool,
     /// Wait until each VM has a new recovery point.
     #[arg(long)]
     wait: bool,
@@ -95,10 +111,7 @@ fn space_bytes(text: &str) -> Result<u64, String> {
 }
 
 fn retention(ReplicaInfo { keep, together, .. }: &ReplicaInfo) -> String {
-    let counts = [(keep.recent, "recent"), (keep.hourly, "hourly"), (keep.daily, "daily")];
-    let counts = counts
-        .into_iter()
-        .filter_map(|(count, kind)| Some(format!("{} {kind}", count.filter(|it| *it > 0)?)));
+    let counts = keep.counts().map(|(count, kind)| format!("{count} {kind}"));
     let Some(counts) = counts.reduce(|all, one| all + ", " + &one) else { return String::new() };
     let space =
         keep.space_bytes.map(|bytes| format!(", within {}", size(bytes))).unwrap_or_default();
@@ -123,6 +136,8 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
         hourly: args.keep_hourly,
         daily: args.keep_daily,
         space_bytes: args.keep_space,
+        weekly: args.keep_weekly,
+        monthly: args.keep_monthly,
     };
     let protect = Protect {
         chosen,
@@ -131,13 +146,10 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
         verify: args.verify,
         keep,
         together: args.together,
+        paused: (args.pause || args.resume).then_some(args.pause),
+        seed: args.seed,
     };
-    let wrap = if keep.is_empty() && args.together.is_none() {
-        ReplicaRequest::Protect
-    } else {
-        ReplicaRequest::ProtectPoints
-    };
-    let protect = wrap(protect);
+    let protect = protect.into_request();
     let mut changed: Changed = request(daemon, &protect).await?;
     // First rounds differ too much in length to wait for each other.
     if args.wait
@@ -152,6 +164,12 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
     }
     let say = |text: &str| if args.client.json { Ok(()) } else { print(&legible::name(text)) };
     for one @ ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
+        if one.paused {
+            say(&format!(
+                "Replication of {name} to {replica_host} is paused. To continue: lifeboat protect {name} --resume"
+            ))?;
+            continue;
+        }
         say(&format!(
             "{name} on {host} replicates to {replica_host} every {}{}.",
             span(*every_s),

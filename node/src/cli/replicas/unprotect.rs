@@ -78,7 +78,7 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
 
 fn has_earlier_points(ReplicaInfo { points, keep, .. }: &ReplicaInfo) -> bool {
     // Another host may have them.
-    *points > Some(1) || keep.recent.max(keep.hourly).max(keep.daily) > Some(0)
+    *points > Some(1) || keep.counts().next().is_some()
 }
 
 /// The possible last copies that may be chosen. One whose group or site is no longer known counts as chosen.

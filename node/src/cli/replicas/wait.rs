@@ -15,7 +15,7 @@ use crate::{
     compat::messages,
     legible,
     render::{
-        replicas::state_name,
+        replicas::{span, state_name},
         words::{short, size},
     },
 };
@@ -76,6 +76,13 @@ fn end_of(one: &ReplicaInfo) -> Option<Result<(), String>> {
     if !one.requested && one.age_s.is_some() {
         return Some(Ok(()));
     }
+    if one.paused {
+        let name = &one.name;
+        return Some(Err(problem!(
+            ReplicationFailed,
+            "{name} gets no recovery point while its replication is paused; add --resume"
+        )));
+    }
     let problem = one.problem.as_deref()?;
     let (why, code) = split(problem).unwrap_or((problem, Code::ReplicationFailed.name()));
     Some(Err(format!(
@@ -117,7 +124,8 @@ fn progress(rounds: &[Round], now: Instant) -> Option<String> {
     open.sort_by_key(|round| round.info.state != ReplicaState::Replicating);
     let each = open.iter().take(NAMED).map(|Round { info, reported_at, .. }| {
         let state = if *reported_at == now { state_name(info.state) } else { "not reported" };
-        let left = info.pending_bytes.map(|bytes| format!(", {} left", size(bytes)));
+        let time = info.time_left_s.map(|it| format!(", about {}", span(it))).unwrap_or_default();
+        let left = info.pending_bytes.map(|bytes| format!(", {} left{time}", size(bytes)));
         format!("{} {state}{}", short(&legible::name(&info.name)), left.unwrap_or_default())
     });
     let each = each.collect::<Vec<_>>().join("; ");

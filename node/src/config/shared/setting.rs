@@ -5,14 +5,15 @@ use std::{collections::BTreeMap, fmt, path::Path, str::FromStr};
 use toml::{Table, Value};
 
 const SECTIONS: [(&str, &str); 5] = [
-    ("replication", "ceiling boot_without_peers"),
+    ("replication", "ceiling schedule boot_without_peers"),
     ("monitoring", "listen readiness_interval"),
     ("power", "ups min_supplies evacuate_after evacuate_from evacuate_to restart shutdown_wait"),
-    ("protect", "to every keep_recent keep_hourly keep_daily"),
+    ("protect", "to every keep_recent keep_hourly keep_daily keep_weekly keep_monthly"),
     ("storage", "survives"),
 ];
 /// Their values are lists, written with commas.
-const LISTS: [&str; 6] = ["survives", "ups", "evacuate_from", "evacuate_to", "routed", "separate"];
+const LISTS: [&str; 7] =
+    ["survives", "schedule", "ups", "evacuate_from", "evacuate_to", "routed", "separate"];
 
 /// A key such as `link.a.b.ceiling`, `mapping.b.bridges.br0` or `site.a.power.ups`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

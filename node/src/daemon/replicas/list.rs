@@ -104,6 +104,8 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
         quiesced: protected.last.is_some_and(|last| last.quiesced),
         source_missing: protected.is_missing,
         pending_bytes: protected.pending_bytes,
+        time_left_s: status.time_left_ms.map(|ms| ms.div_ceil(1000)),
+        verified_age_s: status.verified_age_ms.map(|ms| ms / 1000),
         requested: status.is_requested,
         last_round: protected.last.map(|last| RoundInfo {
             sent_bytes: last.sent_bytes,
@@ -117,7 +119,10 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
             hourly: Some(terms.retention.hourly),
             daily: Some(terms.retention.daily),
             space_bytes: terms.retention.space_bytes,
+            weekly: Some(terms.retention.weekly),
+            monthly: Some(terms.retention.monthly),
         },
+        paused: terms.is_paused,
         together: !terms.together.is_empty(),
         ..ReplicaInfo::default()
     })

@@ -35,7 +35,7 @@ use crate::{
         points::PointRequest,
         replicas::{ReplicaRequest, Replicas},
     },
-    config::Config,
+    config::{Config, replication::Replication},
     control::Responder,
     drivers::{
         clock,
@@ -67,6 +67,7 @@ pub(super) struct Standby {
     calls: UnboundedReceiver<Call>,
     ticks: Interval,
     hosts_due: Instant,
+    settings: Replication,
     rounds: JoinSet<(VmId, bool)>,
     running: BTreeMap<VmId, (NodeId, AbortHandle)>,
     _background: Option<JoinSet<()>>,
@@ -90,13 +91,14 @@ impl Standby {
             calls,
             ticks,
             hosts_due: Instant::now(),
+            settings: Replication::default(),
             rounds: JoinSet::new(),
             running: BTreeMap::new(),
         }
     }
 
     /// Applies `[replication]`, at the start and after each change.
-    pub(super) fn configure(&self, node: &mut Node, config: &Config) {
+    pub(super) fn configure(&mut self, node: &mut Node, config: &Config) {
         match config.replication() {
             Ok(it) => {
                 if let Some(service) = &self.service {
@@ -106,11 +108,21 @@ impl Standby {
                     };
                     service.gatekeeper().change_facts(node, clock::now(), change);
                 }
-                node.set_replication_ceiling(it.ceiling.map(|it| BytesPerSec(it.bytes_per_sec())))
+                self.settings = it;
+                self.apply_ceiling(node);
             }
             Err(error) if config.file.is_file() => warn!(%error, "[replication] was not applied"),
             Err(_) => {}
         }
+    }
+
+    /// When power may end, the schedule holds nothing back.
+    fn apply_ceiling(&self, node: &mut Node) {
+        let is_urgent =
+            node.power_of(node.id()).on_battery || node.emptied_for(clock::now()).is_some();
+        let time = clock::local_time().filter(|_| !is_urgent);
+        let ceiling = time.map_or(self.settings.ceiling, |it| self.settings.ceiling_at(it));
+        node.set_replication_ceiling(ceiling.map(|it| BytesPerSec(it.bytes_per_sec())));
     }
 
     /// Call it at the start, and before the node learns of a change of its own membership.
@@ -164,11 +176,12 @@ impl Standby {
         let (Some(service), now) = (&self.service, clock::now()) else { return };
         if Instant::now() >= self.hosts_due {
             self.hosts_due = Instant::now() + HOSTS_EVERY;
+            self.apply_ceiling(node);
             let others = node.nodes_view(now).into_iter().filter(|it| it.id != node.id());
             service
                 .set_reachable(others.filter(snapshot::is_reachable).map(|it| it.name).collect());
         }
-        let due = service.due(|vm| node.has_current_copy(convert::vm_id(vm)));
+        let due = service.due(&self.client, |vm| node.has_current_copy(convert::vm_id(vm)));
         // When power may end, no round waits for another.
         let is_calm = !node.power_of(node.id()).on_battery
             && node.emptied_for(now).is_none()
@@ -316,7 +329,9 @@ async fn serve(
     Ok(match request {
         Request::Replicas(request) => match request {
             ReplicaRequest::Replicas { local } => json!(list::replicas(client, seen, local).await),
-            ReplicaRequest::Protect(it) | ReplicaRequest::ProtectPoints(it) => {
+            ReplicaRequest::Protect(it)
+            | ReplicaRequest::ProtectPoints(it)
+            | ReplicaRequest::ProtectTerms(it) => {
                 json!(protect::protect(client, seen, it).await?)
             }
             ReplicaRequest::Unprotect(it) => json!(protect::unprotect(client, seen, &it).await?),

@@ -70,8 +70,13 @@ pub(super) async fn protect(
             "--together takes 2 to {MOST_MEMBERS} VMs; name all of the group at once"
         )));
     }
-    let mut placing =
-        Placing { client, seen, allowed, booked: Booked::of(&reports), reports: &reports };
+    let mut placing = Placing {
+        client,
+        seen,
+        allowed,
+        booked: Booked { has_seeds: request.seed, ..Booked::of(&reports) },
+        reports: &reports,
+    };
     let mut changed = Changed::default();
     // Their VMs may be unknown here.
     for host in
@@ -95,6 +100,17 @@ pub(super) async fn protect(
             {
                 return Err(format!(
                     "{host} runs a release that keeps one recovery point; upgrade it"
+                ));
+            }
+            let is_released =
+                |host: &&String| reports.get(*host).is_some_and(|it| !it.knows_all_terms);
+            let is_new = terms.has_seed || terms.retention.weekly.max(terms.retention.monthly) > 0;
+            let needed = [(&vm.host, is_new || terms.is_paused), (&terms.host, is_new)];
+            if let Some(host) =
+                needed.into_iter().filter(|it| it.1).map(|it| it.0).find(is_released)
+            {
+                return Err(format!(
+                    "{host} runs a release without --seed, --pause, --keep-weekly and --keep-monthly; upgrade it"
                 ));
             }
             let terms = Some(terms);
@@ -153,13 +169,18 @@ fn note_at_risk(changed: &mut Changed, vm: &Known, at_risk: AtRisk) {
 
 fn with_points(
     mut terms: Terms,
-    Protect { keep, together, .. }: &Protect,
+    Protect { keep, together, paused, seed, to, .. }: &Protect,
     group: &BTreeSet<VmId>,
 ) -> Result<Terms, String> {
     if let Some(together) = together {
         terms.together = group.iter().copied().filter(|_| *together).collect();
     }
+    terms.is_paused = paused.unwrap_or(terms.is_paused);
+    // Only naming the replica's host again takes back --seed.
+    terms.has_seed = *seed || terms.has_seed && to.is_none();
     let kept = &mut terms.retention;
+    (kept.weekly, kept.monthly) =
+        (keep.weekly.unwrap_or(kept.weekly), keep.monthly.unwrap_or(kept.monthly));
     // A power cut can end a group's round for only some of its members.
     kept.recent = keep.recent.unwrap_or(kept.recent).max((!terms.together.is_empty()).into());
     (kept.hourly, kept.daily) =
@@ -350,6 +371,8 @@ struct Booked {
     memory: BTreeMap<String, u64>,
     /// By host and file system; only for the replicas of this request, which have not been written yet.
     disk: BTreeMap<(String, u64), u64>,
+    /// Whether those replicas start from copies that have their space already.
+    has_seeds: bool,
 }
 
 impl Booked {
@@ -357,7 +380,7 @@ impl Booked {
         let memory = reports
             .iter()
             .map(|(host, it)| (host.clone(), it.replicas.iter().map(|it| it.memory_bytes).sum()));
-        Self { memory: memory.collect(), disk: BTreeMap::new() }
+        Self { memory: memory.collect(), ..Self::default() }
     }
 
     /// Books a replica, or says why the host cannot have it.
@@ -369,9 +392,10 @@ impl Booked {
         assessment: &Assessment,
     ) -> Result<(), String> {
         // These concern only a live migration, and a recovery point is of use without one.
-        let blocker = assessment.findings.iter().find(|it| {
+        let mut blockers = assessment.findings.iter().filter(|it| {
             it.blocks && !it.code.ends_with("-lost") && !assessment.migration_only.contains(it)
         });
+        let blocker = blockers.find(|it| !self.has_seeds || it.code != "no-space");
         if let Some(blocker) = blocker {
             return Err(format!("{}; {}", blocker.problem, blocker.fix));
         }
@@ -379,7 +403,7 @@ impl Booked {
         for (filesystem, bytes) in assessment
             .files
             .iter()
-            .filter(|it| it.writable)
+            .filter(|it| it.writable && !self.has_seeds)
             .filter_map(|it| Some((it.filesystem?, it.bytes)))
         {
             let booked = disk.entry((host.to_owned(), filesystem)).or_default();

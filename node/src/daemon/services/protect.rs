@@ -37,6 +37,9 @@ struct Seen {
     /// The rule's interval and counts when it was last applied. VMs that still have those follow a change.
     #[serde(default)]
     schedule: Option<(u64, [u8; 3])>,
+    /// The weekly and monthly counts of that rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    long_term: Option<[u8; 2]>,
 }
 
 /// When and why each VM could not be protected.
@@ -100,17 +103,14 @@ async fn protect_new(
                 it.id == vm.id.to_string() && it.host == context.host && it.state == "resting"
             })
     });
-    let schedule = (
-        rule.every.map_or(DEFAULT_EVERY_S, |it| it.as_secs()),
-        rule.keep.map(Option::unwrap_or_default),
-    );
-    let follows = |it: &Terms| {
-        before.schedule.is_some_and(|old| {
-            old != schedule
-                && it.together.is_empty()
-                && old
-                    == (it.every_s, [it.retention.recent, it.retention.hourly, it.retention.daily])
-        })
+    let every_s = rule.every.map_or(DEFAULT_EVERY_S, |it| it.as_secs());
+    let counts @ [recent, hourly, daily, weekly, monthly] =
+        rule.keep.map(Option::unwrap_or_default);
+    let schedule = ((every_s, [recent, hourly, daily]), [weekly, monthly]);
+    let follows = |Terms { every_s, retention: kept, together, .. }: &Terms| {
+        let own = ((*every_s, [kept.recent, kept.hourly, kept.daily]), [kept.weekly, kept.monthly]);
+        let old = before.schedule.map(|it| (it, before.long_term.unwrap_or_default()));
+        together.is_empty() && own != schedule && old == Some(own)
     };
     let following = driver
         .protected()
@@ -119,18 +119,19 @@ async fn protect_new(
     // A protected VM keeps its replica's host.
     let mut due = BTreeMap::from_iter(following.map(|it| (it.vm, None)));
     if due.is_empty() {
-        seen.schedule = Some(schedule);
+        (seen.schedule, seen.long_term) =
+            (Some(schedule.0), Some(schedule.1).filter(|it| *it != [0; 2]));
     }
     due.extend(new.iter().map(|vm| (vm.id, Some(rule.to.clone()))));
     failures.retain(|vm, (at, _)| due.contains_key(vm) && at.elapsed() < RETRY_AFTER);
     due.retain(|vm, _| !failures.contains_key(vm));
     for (vm, to) in due {
-        let [recent, hourly, daily] = schedule.1.map(Some);
-        let request = ReplicaRequest::ProtectPoints(Protect {
+        let [recent, hourly, daily, weekly, monthly] = counts.map(Some);
+        let request = ReplicaRequest::ProtectTerms(Protect {
             chosen: Chosen { vms: vec![vm.to_string()], ..Chosen::default() },
             to,
-            every_s: Some(schedule.0),
-            keep: Keep { recent, hourly, daily, space_bytes: None },
+            every_s: Some(every_s),
+            keep: Keep { recent, hourly, daily, weekly, monthly, space_bytes: None },
             ..Protect::default()
         });
         let changed = context.daemon.ask_within(&request, ANSWER_WITHIN).await;

@@ -93,7 +93,7 @@ impl Service {
         for terms in [terms].into_iter().chain(back) {
             self.driver().set_terms(vm, Some(terms)).await?;
         }
-        self.request_round(vm, false);
+        self.sessions.request(vm, false);
         Ok(())
     }
 }

@@ -5,6 +5,7 @@
 
 pub(crate) mod boots;
 mod comparison;
+mod confirmations;
 mod decider;
 mod export;
 mod fencing;
@@ -14,6 +15,7 @@ mod gatekeeper;
 pub(crate) mod kept;
 pub(crate) mod points;
 mod rounds;
+mod sessions;
 mod starts;
 mod takeover;
 pub(crate) mod together;
@@ -30,7 +32,7 @@ use futures::future::BoxFuture;
 use lifeboat_hypervisor::{
     Hypervisor, HypervisorError, VmId,
     points::{Holding, Points},
-    replicas::{Definition, Protected, Replica, Standby, Terms},
+    replicas::{Current, Definition, Protected, Replica, Standby, Terms},
 };
 use lifeboat_protocol::{
     Node,
@@ -48,12 +50,13 @@ use tokio::{
 };
 
 use self::{
-    boots::Boots, gatekeeper::Gatekeeper, kept::Kept, rounds::Progress, together::Meetings,
+    boots::Boots, gatekeeper::Gatekeeper, kept::Kept, sessions::Sessions, together::Meetings,
     witness::Witness,
 };
 pub(crate) use self::{
     decider::{Call, Decider},
-    rounds::{Due, Route},
+    rounds::Route,
+    sessions::Due,
     takeover::Recovered,
 };
 use super::{
@@ -208,6 +211,14 @@ pub(crate) enum Request {
     IsRecovering {
         vm: VmId,
     },
+    /// Response: that host's Unix time in milliseconds.
+    Clock,
+    /// To a replica's host: these points were current after its clock showed this time. Response: the VMs for which it
+    /// accepts that.
+    Confirm {
+        at_ms: u64,
+        points: Vec<Current>,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -218,6 +229,9 @@ pub(crate) struct Report {
     pub(crate) keeps: BTreeSet<String>,
     /// `None` from a release that keeps one point.
     pub(crate) holdings: Option<Vec<Holding>>,
+    /// False from release 0.2.0, which would ignore a pause, a seed, and weekly and monthly points.
+    #[serde(default)]
+    pub(crate) knows_all_terms: bool,
 }
 
 impl Report {
@@ -234,12 +248,16 @@ impl Report {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Status {
     pub(crate) protected: Protected,
-    /// That of its last recovery point.
+    /// That of its replica's data.
     pub(crate) age_ms: Option<u64>,
     pub(crate) is_due: bool,
     pub(crate) is_running: bool,
     pub(crate) is_requested: bool,
     pub(crate) problem: Option<String>,
+    /// An estimate of the time until the next recovery point, while rounds work towards it.
+    pub(crate) time_left_ms: Option<u64>,
+    /// The time since its replica was last verified in full.
+    pub(crate) verified_age_ms: Option<u64>,
 }
 
 pub(crate) struct Service {
@@ -253,7 +271,7 @@ pub(crate) struct Service {
     kept: Arc<Kept>,
     claims: Arc<Claims>,
     readings: comparison::Readings,
-    progress: Mutex<BTreeMap<VmId, Progress>>,
+    sessions: Sessions,
     /// The carrier move that each replica last accepted.
     accepted: Mutex<BTreeMap<VmId, (String, tokio::task::AbortHandle)>>,
     reachable: watch::Sender<BTreeSet<String>>,
@@ -294,7 +312,7 @@ impl Service {
             witness: Arc::default(),
             kept: Arc::new(Kept::new(config.state_dir.join("kept"))),
             claims: Arc::new(Claims::open(config.state_dir.join("recoveries.json"))?),
-            progress: Mutex::default(),
+            sessions: Sessions::default(),
             accepted: Mutex::default(),
             reachable: watch::Sender::default(),
             reachable_since: Mutex::default(),
@@ -382,6 +400,7 @@ impl Service {
                     replicas: self.driver().replicas().await?,
                     keeps: files::blocking(move || kept.hosts()).await?,
                     holdings: self.holdings(),
+                    knows_all_terms: true,
                 })
             }
             Request::SetTerms { vm, terms, verify } => {
@@ -396,6 +415,8 @@ impl Service {
             Request::Accept { vm, id } => {
                 json!(self.accept(&config, &from, vm, id).await.map_err(RequestError::failed)?)
             }
+            Request::Clock => json!(files::now_ms()),
+            Request::Confirm { at_ms, points } => json!(self.confirm(from, at_ms, points).await),
             Request::Warnings { vm } => json!(self.driver().warnings(vm).await?),
             Request::DeleteReplica { vm } => {
                 self.witness.withdraw(vm);
@@ -511,7 +532,7 @@ impl Service {
         verify: bool,
     ) -> Result<Option<Status>, RequestError> {
         self.driver().set_terms(vm, terms).await?;
-        self.request_round(vm, verify);
+        self.sessions.request(vm, verify);
         if let Some(protected) = self.driver().protected().iter().find(|it| it.vm == vm) {
             self.delete_obsolete(client, protected).await;
         }

@@ -274,7 +274,7 @@ impl Service {
             false => node.keep_instance(now, vm),
         });
         kept.await.map_err(RequestError::failed)?;
-        self.request_round(convert::hypervisor_id(vm), false);
+        self.sessions.request(convert::hypervisor_id(vm), false);
         self.flush_gate().await
     }
 }

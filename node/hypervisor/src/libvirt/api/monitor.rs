@@ -1,4 +1,4 @@
-//! Works on an overlay through QEMU's monitor, where libvirt has no call, or has lost track of the overlay in a crash.
+//! Works on images through QEMU's monitor, where libvirt has no call, or has lost track of an overlay in a crash.
 
 use std::{
     path::Path,
@@ -117,12 +117,12 @@ fn is_ready(domain: &Domain) -> Result<Option<bool>, Failure> {
     Ok(items(&jobs).find(|job| job["id"] == JOB).map(|job| job["status"] == "ready"))
 }
 
-fn nodes(domain: &Domain) -> Result<Value, Failure> {
+pub(crate) fn nodes(domain: &Domain) -> Result<Value, Failure> {
     execute(domain, "query-named-block-nodes", json!({ "flat": true }))
 }
 
 /// The names of an image's nodes: its format's, and then its file's.
-fn nodes_of<'a>(nodes: &'a Value, image: &Path) -> Vec<&'a Value> {
+pub(crate) fn nodes_of<'a>(nodes: &'a Value, image: &Path) -> Vec<&'a Value> {
     let is_of_image = |node: &&Value| {
         let name = node["file"].as_str().unwrap_or_default();
         // A node whose backing image is not the one in its header is named by its options.
@@ -131,15 +131,15 @@ fn nodes_of<'a>(nodes: &'a Value, image: &Path) -> Vec<&'a Value> {
         Path::new(options["file"]["filename"].as_str().unwrap_or(name)) == image
     };
     let mut found: Vec<&Value> = items(nodes).filter(is_of_image).collect();
-    found.sort_by_key(|node| node["drv"] == "file");
+    found.sort_by_key(|node| node["drv"] == "file" || node["drv"] == "host_device");
     found.into_iter().map(|node| &node["node-name"]).collect()
 }
 
-fn items(list: &Value) -> impl Iterator<Item = &Value> {
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
 }
 
-fn execute(domain: &Domain, command: &str, arguments: Value) -> Result<Value, Failure> {
+pub(crate) fn execute(domain: &Domain, command: &str, arguments: Value) -> Result<Value, Failure> {
     let request = json!({ "execute": command, "arguments": arguments });
     let text = domain.qemu_monitor_command(&request.to_string(), 0)?;
     let mut reply: Value = serde_json::from_str(&text).unwrap_or_default();

@@ -1,6 +1,7 @@
 //! Operations on a VM's images that migrations and replicas share.
 
 pub(super) mod bitmaps;
+pub(super) mod memory_bitmaps;
 pub(super) mod overlay;
 pub(super) mod retired;
 pub(super) mod staging;

@@ -98,7 +98,16 @@ fn pool_findings(directory: &Path, changes_owners: bool) -> Vec<Finding> {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let has = |mark| name.to_string_lossy().contains(mark);
-        if has(".lifeboat-kept-") || has(".lifeboat-base-") {
+        if has(crate::libvirt::records::replica::KEPT_BLOCKS) {
+            findings.push(Finding::warning(
+                "leftover-file",
+                format!(
+                    "{} has the blocks in which a replica differed from its VM's disk; either may have been damaged",
+                    entry.path().display()
+                ),
+                "check the guest's data and the storage of both hosts, and only then delete it",
+            ));
+        } else if has(".lifeboat-kept-") || has(".lifeboat-base-") {
             findings.push(Finding::warning(
                 "leftover-file",
                 format!(

@@ -6,6 +6,7 @@
 //! descriptor of the destination's mount namespace.
 
 mod autostart;
+mod captures;
 mod dirty_rates;
 mod events;
 mod guests;

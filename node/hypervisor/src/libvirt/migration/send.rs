@@ -27,7 +27,7 @@ use crate::{
         host::{Host, describe},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
-        replicas::{handover, interim, round::Sender, tracking},
+        replicas::{handover, interim, sender::Sender, tracking},
         support::lock,
         transfer::{
             Acceptance, Finish,

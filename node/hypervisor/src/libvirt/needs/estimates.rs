@@ -37,6 +37,8 @@ struct Estimate {
     lacks_replica: bool,
     /// What the present round has gone through.
     done: u64,
+    /// What is left of a pass that may take several rounds.
+    left: Option<u64>,
 }
 
 impl Estimates {
@@ -109,13 +111,19 @@ impl Estimates {
 
     /// A round has gone through so many more bytes.
     pub(crate) fn count_down(&self, vm: VmId, bytes: u64) {
-        self.table().entry(vm).or_default().done += bytes;
+        let mut table = self.table();
+        let Estimate { done, left, .. } = table.entry(vm).or_default();
+        (*done, *left) = (*done + bytes, left.map(|it| it.saturating_sub(bytes)));
+    }
+
+    pub(crate) fn set_left(&self, vm: VmId, bytes: Option<u64>) {
+        self.table().entry(vm).or_default().left = bytes;
     }
 
     /// What the present or next round has left to do.
     pub(crate) fn left_in_round(&self, vm: VmId) -> Option<u64> {
-        let done = self.table().get(&vm)?.done;
-        Some(self.bytes(vm)?.saturating_sub(done))
+        let (done, left) = self.table().get(&vm).map(|it| (it.done, it.left))?;
+        left.or_else(|| Some(self.bytes(vm)?.saturating_sub(done)))
     }
 
     pub(crate) fn compared(&self, vm: VmId) -> Vec<String> {

@@ -119,6 +119,11 @@ impl Manifest {
         std::iter::successors(below(&item), below).take(self.items.len())
     }
 
+    /// The space that an item and its backing images take.
+    pub(crate) fn data_bytes(&self, item: &Item) -> u64 {
+        self.backing_chain(item).chain([item]).filter_map(Item::local).map(|it| it.allocated).sum()
+    }
+
     /// Images that only a snapshot names, and below which the guest writes by now, as after `virsh blockcommit`.
     pub(crate) fn outdated_overlays(&self) -> impl Iterator<Item = &Item> {
         self.items.iter().filter(|item| {

@@ -11,6 +11,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use lifeboat_replica::verification::Verification;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -34,7 +35,7 @@ pub(crate) struct Protection {
     pub(crate) obsolete: BTreeSet<String>,
     /// The lineages whose bitmaps may be in the VM's images. Noted before they are created.
     pub(crate) bitmaps: BTreeSet<u64>,
-    /// The last recovery point that the replica confirmed, and then the one that was last attempted.
+    /// The last recovery point that the replica confirmed, the captures that its positions name, and the last capture.
     pub(crate) baselines: Vec<Baseline>,
     /// Whether the guest's file systems may be frozen. Noted before they are.
     pub(crate) frozen: bool,
@@ -55,6 +56,11 @@ pub(crate) struct Protection {
     /// That of the last recovery point, which a replica on another host continues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sequence: Option<u64>,
+    /// The QEMU process that may have [bitmaps in memory](crate::libvirt::disks::memory_bitmaps). Noted before it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) memory_bitmaps: Option<String>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) verification: Verification,
 }
 
 /// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.
@@ -70,7 +76,7 @@ impl lifeboat_store::Format for Protection {
     const VERSION: u32 = 1;
 }
 
-/// The VM's disks, by name, at one recovery point.
+/// The VM's disks, by name, at one capture.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Baseline {
     pub(crate) lineage: u64,
@@ -84,6 +90,9 @@ pub(crate) struct Mark {
     /// The length of a qcow2 file, or the allocated part of a raw one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     data_bytes: Option<u64>,
+    /// For a recovery point: an offset beyond which the disk had no data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) data_end: Option<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -91,7 +100,15 @@ enum Since {
     /// No guest had the file open.
     Resting(Stamp),
     /// This QEMU process had written so many bytes to this target.
-    Running { run: String, target: String, written: u64, has_bitmap: bool },
+    Running {
+        run: String,
+        target: String,
+        written: u64,
+        /// Whether it has a bitmap that is stored in the image.
+        has_bitmap: bool,
+        #[serde(default, skip_serializing_if = "crate::is_default")]
+        has_memory_bitmap: bool,
+    },
 }
 
 /// What a dirty bitmap does not record.
@@ -103,12 +120,14 @@ struct Shape {
     backing: Vec<(String, Option<Stamp>)>,
 }
 
-/// What is known to have changed on a disk since a recovery point.
+/// What is known to have changed on a disk since a capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Changes {
     None,
-    /// What is set in that point's bitmap.
+    /// What is set in that capture's bitmap, which the image stores.
     InBitmap,
+    /// The same for a bitmap that only QEMU has.
+    InMemory,
     Unknown,
 }
 
@@ -122,7 +141,7 @@ impl Mark {
     fn new(manifest: &Manifest, item: &Item, since: Since) -> Option<Self> {
         let data_bytes =
             item.local().map(|it| if it.header.is_some() { it.size } else { it.allocated });
-        Some(Self { shape: shape(manifest, item)?, since, data_bytes })
+        Some(Self { shape: shape(manifest, item)?, since, data_bytes, data_end: None })
     }
 
     /// Whether the disk is deleted, or it or a backing image is another file now or has lost half of its data.
@@ -145,15 +164,21 @@ impl Mark {
             })
     }
 
+    /// `tracking` says where the disk's later changes will be found.
     pub(crate) fn running(
         manifest: &Manifest,
         item: &Item,
         run: &str,
         written: u64,
-        has_bitmap: bool,
+        tracking: Changes,
     ) -> Option<Self> {
-        let since =
-            Since::Running { run: run.into(), target: item.target.clone()?, written, has_bitmap };
+        let since = Since::Running {
+            run: run.into(),
+            target: item.target.clone()?,
+            written,
+            has_bitmap: tracking == Changes::InBitmap,
+            has_memory_bitmap: tracking == Changes::InMemory,
+        };
         Self::new(manifest, item, since)
     }
 
@@ -171,6 +196,11 @@ impl Mark {
                 if (item.changing || manifest.run.is_none()) && run == Some(then) =>
             {
                 Changes::InBitmap
+            }
+            Since::Running { run: then, has_memory_bitmap: true, .. }
+                if item.changing && run == Some(then) =>
+            {
+                Changes::InMemory
             }
             _ => Changes::Unknown,
         }
@@ -246,6 +276,7 @@ impl Protections {
             && record.tracked.is_empty()
             && record.lost_checkpoints.is_empty()
             && record.scratch.is_empty()
+            && record.memory_bitmaps.is_none()
             && record.pause.is_none()
             && !record.frozen;
         if is_spent { self.records.remove(vm) } else { self.records.put(vm, &record) }
@@ -265,6 +296,7 @@ impl Protection {
             self.obsolete.extend(host(&self.terms));
             self.obsolete.retain(|other| Some(other) != host(&terms).as_ref());
             (self.baselines, self.last) = (Vec::new(), None);
+            self.verification = Verification::default();
         }
         self.terms = terms;
     }
@@ -278,6 +310,13 @@ impl Protection {
                 .any(|one| one.lineage == *lineage && one.disks.values().any(tracks))
         };
         self.bitmaps.iter().copied().filter(|lineage| !is_needed(lineage)).collect()
+    }
+
+    /// Whether some QEMU process may have bitmaps in memory, of which none is needed while this one runs.
+    pub(crate) fn has_spare_memory_bitmaps(&self, run: Option<&str>) -> bool {
+        let tracks = |mark: &Mark| matches!(&mark.since, Since::Running { run: then, has_memory_bitmap: true, .. } if run == Some(then));
+        self.memory_bitmaps.is_some()
+            && !self.baselines.iter().any(|one| one.disks.values().any(tracks))
     }
 
     /// The images of its baselines.
@@ -313,7 +352,7 @@ impl Protection {
         )
     }
 
-    /// The data that a round would read of each disk whose changes are not tracked.
+    /// The data of each disk that a migration may have to read. A bitmap in memory does not outlast a restart.
     pub(crate) fn untracked_bytes(
         &self,
         manifest: &Manifest,
@@ -321,32 +360,18 @@ impl Protection {
     ) -> BTreeMap<String, u64> {
         let is_untracked = |item: &&Item| {
             let mark = self.baselines.first().and_then(|it| it.disks.get(&item.name));
-            item.writable
-                && mark.is_none_or(|it| {
-                    it.changes(manifest, item, run.or(self.stopped_run())) == Changes::Unknown
-                })
+            let changes = mark.map(|it| it.changes(manifest, item, run.or(self.stopped_run())));
+            item.writable && !matches!(changes, Some(Changes::None | Changes::InBitmap))
         };
-        let data = |item| {
-            manifest
-                .backing_chain(item)
-                .chain([item])
-                .filter_map(Item::local)
-                .map(|it| it.allocated)
-                .sum()
-        };
-        manifest
-            .items
-            .iter()
-            .filter(is_untracked)
-            .map(|item| (item.name.clone(), data(item)))
-            .collect()
+        let untracked = manifest.items.iter().filter(is_untracked);
+        untracked.map(|item| (item.name.clone(), manifest.data_bytes(item))).collect()
     }
 
     /// No bitmap is trusted from now on.
     pub(crate) fn stop_tracking(&mut self) {
         for mark in self.baselines.iter_mut().flat_map(|baseline| baseline.disks.values_mut()) {
-            if let Since::Running { has_bitmap, .. } = &mut mark.since {
-                *has_bitmap = false;
+            if let Since::Running { has_bitmap, has_memory_bitmap, .. } = &mut mark.since {
+                (*has_bitmap, *has_memory_bitmap) = (false, false);
             }
         }
     }

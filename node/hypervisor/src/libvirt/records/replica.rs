@@ -6,7 +6,7 @@
 //! Invariants:
 //! - a file is recorded before it is created, so that it can be deleted;
 //! - while `merging` is set, the recovery point is the replicas with their deltas, and merging can be repeated.
-//!   Otherwise it is the replicas alone, and a delta is only what an interrupted round has sent;
+//!   Otherwise it is the replicas alone, and a delta is only what the rounds since have sent;
 //! - a replica that something reads, such as a test copy, does not change. Rounds then merge into its *backlog*, which
 //!   lies between it and the delta, and is part of the recovery point.
 
@@ -18,6 +18,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use lifeboat_replica::position::Position;
 use serde::{Deserialize, Serialize};
 
 use super::arrival::Arrival;
@@ -35,6 +36,8 @@ use crate::{
 
 /// Part of the name of every replica and delta.
 pub(crate) const MARK: &str = ".lifeboat-replica-";
+/// Ends the name of the file with the blocks that verifications have overwritten.
+pub(crate) const KEPT_BLOCKS: &str = ".lifeboat-kept-blocks";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Replica {
@@ -66,6 +69,32 @@ pub(crate) struct Replica {
     /// It is to be deleted once its files can be read again.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) is_discarded: bool,
+    /// How far the rounds since its recovery point have got, by replica file.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) cursors: BTreeMap<PathBuf, Cursor>,
+}
+
+/// The position of one disk's copy, and what must be unchanged for it to hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Cursor {
+    pub(crate) position: Position,
+    pub(crate) basis: Basis,
+    /// That of the file that rounds write to.
+    pub(crate) inode: u64,
+    /// Its stamp, unless a round may have written to it since.
+    pub(crate) closed: Option<Stamp>,
+}
+
+/// What a disk's copy is built on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Basis {
+    /// That of the replica's recovery point.
+    pub(crate) lineage: Option<u64>,
+    pub(crate) size: u64,
+    /// Whether rounds write to the delta, and not to the replica itself.
+    pub(crate) is_delta: bool,
+    /// The images below the one that they write to.
+    pub(crate) below: Vec<Stamp>,
 }
 
 /// Tells a directory from the mount point below it. Device numbers may change with each boot.
@@ -126,6 +155,12 @@ pub(crate) struct Point {
     /// Where this host has the read-only items, by their names.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) loaded: BTreeMap<String, PathBuf>,
+    /// Unix time on this host at which the source last found the VM unchanged since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) confirmed_at_ms: Option<u64>,
+    /// One of its images that has turned out to be corrupt, although its stamp is the same.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) corrupt: Option<PathBuf>,
 }
 
 /// One item of a recovery point.
@@ -158,6 +193,11 @@ pub(crate) fn backlog_of(file: &Path) -> PathBuf {
     paths::sibling(file, "", ".backlog")
 }
 
+/// `path` is where the VM will have the disk.
+pub(crate) fn kept_blocks_of(path: &Path) -> PathBuf {
+    paths::sibling(path, "", KEPT_BLOCKS)
+}
+
 /// The image that reads as a replica's recovery point.
 pub(crate) fn top_of(file: &Path, format: &str) -> Layer {
     let backlog = backlog_of(file);
@@ -183,6 +223,9 @@ impl Held {
 impl Point {
     /// What has happened to its files, if anything.
     pub(crate) fn damage(&self, set_aside: &[Stamp]) -> Option<String> {
+        if let Some(file) = &self.corrupt {
+            return Some(format!("{} is corrupt", file.display()));
+        }
         let own = self.disks.iter().chain(&self.state).filter_map(|it| Some((&it.file, it.stamp?)));
         let moved = self.moved_backings();
         let mut files = own.chain(
@@ -220,8 +263,9 @@ impl Point {
         self.instant_ms.unwrap_or(self.captured_at_ms)
     }
 
+    /// The age of its data.
     pub(crate) fn age_ms(&self) -> u64 {
-        now_ms().saturating_sub(self.captured_at_ms)
+        now_ms().saturating_sub(self.confirmed_at_ms.unwrap_or(self.captured_at_ms))
     }
 }
 

@@ -4,6 +4,7 @@
 //! so would the guest's write. So the job ends before space runs out.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     os::unix::net::UnixStream,
     path::{Path, PathBuf},
@@ -25,7 +26,7 @@ use crate::{
     libvirt::{
         activity::interrupt::Interrupt,
         api::{failure::Failure, jobs, raw},
-        disks::{bitmaps, overlay},
+        disks::{bitmaps, memory_bitmaps, overlay},
         needs::Item,
     },
 };
@@ -33,6 +34,8 @@ use crate::{
 /// QEMU's security profile allows sockets in its domain's directory here.
 const DOMAIN_DIRECTORIES: &str = "/var/lib/libvirt/qemu";
 const SOCKET: &str = "lifeboat.sock";
+/// Of the NBD server that serves bitmaps while there is no job.
+const BITMAP_SOCKET: &str = "lifeboat-bitmaps.sock";
 const EXPORTED_BITMAP: &str = "lifeboat-export";
 /// More than a guest writes between two looks and while the job ends.
 const SPARE_BYTES: u64 = 256 << 20;
@@ -67,17 +70,18 @@ impl Backup {
         checkpoint: Option<&str>,
         interrupt: &Arc<Interrupt>,
     ) -> Result<Self, Failure> {
-        let socket = socket(domain)?;
+        let socket = directory(domain)?.join(SOCKET);
         let files: Vec<PathBuf> = disks.iter().map(|(item, _)| scratch(item)).collect();
         removal::remove_all(files.iter().chain([&socket]))?;
         // QEMU 7.2 crashes if a monitoring tool asks for statistics while libvirt has it format an image.
         for ((item, _), file) in disks.iter().zip(&files) {
             overlay::create_image(item, file).map_err(at(file))?;
         }
-        let since = disks.iter().find_map(|(_, since)| *since);
-        let tracked = disks.iter().filter(|(_, since)| since.is_some()).map(|(item, _)| *item);
-        let declared = since.and_then(|lineage| bitmaps::checkpoint(lineage, tracked));
-        declared.map(|xml| bitmaps::declare(domain, &xml)).transpose()?;
+        for lineage in BTreeSet::from_iter(disks.iter().filter_map(|(_, since)| *since)) {
+            let tracked = disks.iter().filter(|(_, since)| *since == Some(lineage));
+            let declared = bitmaps::checkpoint(lineage, tracked.map(|(item, _)| *item));
+            declared.map(|xml| bitmaps::declare(domain, &xml)).transpose()?;
+        }
         let begun = jobs::begin_backup(domain, &describe(&socket, disks), checkpoint);
         bitmaps::forget_checkpoints(domain)?;
         begun?;
@@ -91,6 +95,11 @@ impl Backup {
             }
         })?;
         Ok(Self { socket, interrupt: Arc::clone(interrupt), _watching: watching })
+    }
+
+    /// That of the job's NBD server.
+    pub(super) fn socket(&self) -> &Path {
+        &self.socket
     }
 
     /// `dirty`: with the bitmap that the disk was begun with.
@@ -117,11 +126,19 @@ pub(super) fn end(domain: Option<&Domain>, scratch: &[PathBuf]) -> Result<(), Fa
             thread::sleep(END_POLL);
         }
         bitmaps::forget_checkpoints(domain)?;
+        if let Ok(socket) = bitmap_socket(domain) {
+            memory_bitmaps::stop_server(domain, &socket)?;
+        }
     }
     Ok(removal::remove_all(scratch)?)
 }
 
-fn socket(domain: &Domain) -> Result<PathBuf, Failure> {
+/// [`end`] stops a server that listens there.
+pub(super) fn bitmap_socket(domain: &Domain) -> Result<PathBuf, Failure> {
+    Ok(directory(domain)?.join(BITMAP_SOCKET))
+}
+
+fn directory(domain: &Domain) -> Result<PathBuf, Failure> {
     let id = domain.id().ok_or_else(|| Failure::Refused("the VM has been shut off".into()))?;
     let (prefix, name) = (format!("domain-{id}-"), domain.name()?);
     // libvirt shortens the VM's name. A power cut leaves directories of earlier boots, with the same numbers.
@@ -131,10 +148,9 @@ fn socket(domain: &Domain) -> Result<PathBuf, Failure> {
     };
     let top = Path::new(DOMAIN_DIRECTORIES);
     let entries = fs::read_dir(top).map_err(at(top))?.flatten().map(|entry| entry.path());
-    let directory = entries.filter(is_its).max().ok_or_else(|| {
+    entries.filter(is_its).max().ok_or_else(|| {
         Failure::Refused(format!("libvirt has no directory for the VM in {DOMAIN_DIRECTORIES}"))
-    })?;
-    Ok(directory.join(SOCKET))
+    })
 }
 
 fn describe(socket: &Path, disks: &[(&Item, Option<u64>)]) -> String {

@@ -17,17 +17,11 @@ use super::{
     pause, tracking,
 };
 use crate::{
-    files::{
-        access, at,
-        blocks::Extents,
-        export::{Export, Mode},
-        nbd::{Context, Nbd},
-        status::Stamp,
-    },
+    files::{access, at, status::Stamp},
     libvirt::{
         activity::interrupt::Interrupt,
         api::{domain, failure::Failure, jobs::Checkpoint, raw},
-        disks::{bitmaps, overlay},
+        disks::{bitmaps, memory_bitmaps::Nodes, overlay},
         host::Host,
         needs::{Item, Manifest, policy},
         records::protection::{self, Baseline, Changes, Mark},
@@ -52,38 +46,30 @@ pub(super) struct Subject<'a> {
     pub(super) host: &'a Host,
     pub(super) domain: &'a Domain,
     pub(super) manifest: &'a Manifest,
-    /// Each with whether the replica has it, unchanged since `lineage`.
-    pub(super) disks: Vec<(&'a Item, bool)>,
+    /// Each with the earlier capture whose changes will be asked for.
+    pub(super) disks: Vec<(&'a Item, Option<u64>)>,
     pub(super) state: Vec<&'a Item>,
-    /// That of the replica's recovery point.
-    pub(super) lineage: Option<u64>,
+    /// The earlier captures whose changes must still be tracked.
+    pub(super) needed: Vec<u64>,
+    /// Whether the guest's file systems may be frozen.
+    pub(super) may_freeze: bool,
 }
 
 pub(super) struct Capture<'a> {
-    subject: &'a Subject<'a>,
+    pub(super) subject: &'a Subject<'a>,
     pub(super) lineage: u64,
     pub(super) at: Instant,
     pub(super) quiesced: bool,
     pub(super) instant_ms: Option<u64>,
     /// One for each of the subject's disks.
     pub(super) changes: Vec<Changes>,
+    /// The same for the changes after this capture.
+    pub(super) tracking: Vec<Changes>,
     /// The contents of the subject's device state.
     pub(super) state: Vec<Vec<u8>>,
-    backup: Option<Backup>,
-}
-
-/// A captured disk, open for reading.
-pub(super) enum Reader {
-    Job(Nbd),
-    File(Export),
-}
-
-impl Reader {
-    pub(super) fn nbd(&mut self) -> &mut Nbd {
-        match self {
-            Self::Job(nbd) | Self::File(Export { nbd, .. }) => nbd,
-        }
-    }
+    pub(super) backup: Option<Backup>,
+    /// Only if some disk has a bitmap in memory.
+    pub(super) nodes: Option<Nodes>,
 }
 
 impl<'a> Capture<'a> {
@@ -92,11 +78,11 @@ impl<'a> Capture<'a> {
         let Subject { host, domain, manifest, .. } = *subject;
         let run = protection::run_of(&host.config.run_directory, &manifest.name);
         let record = host.records.protections.get(manifest.vm).unwrap_or_default();
-        let known =
-            record.baselines.iter().find(|one| Some(one.lineage) == subject.lineage).cloned();
-        let changes = |(item, is_held): &(&Item, bool)| {
-            let mark = known.as_ref().filter(|_| *is_held).and_then(|it| it.disks.get(&item.name));
-            mark.map_or(Changes::Unknown, |mark| {
+        let mut known = record.baselines.clone();
+        known.retain(|one| subject.needed.contains(&one.lineage));
+        let changes = |(item, since): &(&Item, Option<u64>)| {
+            let baseline = known.iter().find(|one| Some(one.lineage) == *since);
+            baseline.and_then(|it| it.disks.get(&item.name)).map_or(Changes::Unknown, |mark| {
                 mark.changes(manifest, item, run.as_deref().or(record.stopped_run()))
             })
         };
@@ -107,8 +93,10 @@ impl<'a> Capture<'a> {
             quiesced: false,
             instant_ms: None,
             changes: subject.disks.iter().map(changes).collect(),
+            tracking: Vec::new(),
             state: Vec::new(),
             backup: None,
+            nodes: None,
         };
         // libvirt would wait half a minute for it, with the guest frozen.
         if capture.live().next().is_some() && raw::job(domain)?.kind != sys::VIR_DOMAIN_JOB_NONE {
@@ -119,7 +107,7 @@ impl<'a> Capture<'a> {
         let (mut tries, mut tracks) = (0, run.is_some() && tracking::is_on(host, manifest));
         loop {
             tries += 1;
-            match capture.attempt(hold, known.as_ref(), run.as_deref(), tracks) {
+            match capture.attempt(hold, &known, run.as_deref(), tracks) {
                 Ok(true) => return Ok(capture),
                 // The migration stream brings the final device state.
                 Ok(false) if matches!(hold, Hold::Overlays) => return Ok(capture),
@@ -137,7 +125,8 @@ impl<'a> Capture<'a> {
                         reason = error.message(),
                         "comparing disks in full"
                     );
-                    capture.changes.fill(Changes::Unknown);
+                    let stored = capture.changes.iter_mut().filter(|it| **it == Changes::InBitmap);
+                    stored.for_each(|it| *it = Changes::Unknown);
                 }
                 // The image may be of a version without bitmaps.
                 Err(Failure::Libvirt(error)) if tracks && error.message().contains("bitmap") => {
@@ -154,7 +143,7 @@ impl<'a> Capture<'a> {
     fn attempt(
         &mut self,
         hold: Hold<'_>,
-        known: Option<&Baseline>,
+        known: &[Baseline],
         run: Option<&str>,
         tracks: bool,
     ) -> Result<bool, Failure> {
@@ -168,17 +157,32 @@ impl<'a> Capture<'a> {
         let tracked =
             live.iter().map(|(item, _)| *item).filter(|it| tracks && bitmaps::can_track(it));
         let checkpoint = bitmaps::checkpoint(self.lineage, tracked.clone());
-        let baseline = Baseline { lineage: self.lineage, disks: self.marks(run, tracks) };
+        let choose = |(item, _): &(&Item, _)| match item.changing {
+            true => tracking::choose(manifest, item, tracks && bitmaps::can_track(item)),
+            false if item.is_device() => Changes::Unknown,
+            false => Changes::None,
+        };
+        self.tracking = self.subject.disks.iter().map(choose).collect();
+        let uses_memory =
+            [&self.changes, &self.tracking].iter().any(|it| it.contains(&Changes::InMemory));
+        let baseline = Baseline { lineage: self.lineage, disks: self.marks(run) };
         // A migration must not wait for an agent, and its recovery point is of use for seconds only.
         let freezes = matches!(hold, Hold::Backup(..))
+            && self.subject.may_freeze
             && !live.is_empty()
             && policy::replication(manifest).quiesce != Some(false);
         host.records.protections.change(manifest.vm, |record| {
-            record.baselines = known.cloned().into_iter().chain([baseline]).collect();
+            record.baselines = known.iter().cloned().chain([baseline]).collect();
             record.bitmaps.extend(checkpoint.as_ref().map(|_| self.lineage));
             record.tracked.extend(tracked.map(|item| item.path().to_owned()));
             record.scratch = scratch;
+            if uses_memory {
+                record.memory_bitmaps = run.map(String::from);
+            }
         })?;
+        if uses_memory {
+            self.track_in_memory();
+        }
 
         let question = host.client.open_question(manifest.vm, agent::FREEZE);
         let group = match hold {
@@ -209,6 +213,22 @@ impl<'a> Capture<'a> {
         held
     }
 
+    /// A bitmap that begins before the capture only marks a little more. A disk that gets none is read in full.
+    fn track_in_memory(&mut self) {
+        let Subject { domain, manifest, .. } = *self.subject;
+        let complain = |failure: &Failure| {
+            tracing::info!(vm = manifest.name, %failure, "cannot track a disk's changes");
+        };
+        self.nodes = Nodes::keeping(domain, &self.subject.needed).inspect_err(complain).ok();
+        for ((item, _), tracking) in self.subject.disks.iter().zip(&mut self.tracking) {
+            let add =
+                |nodes: &Nodes| nodes.add(domain, item, self.lineage).inspect_err(complain).ok();
+            if *tracking == Changes::InMemory && self.nodes.as_ref().and_then(add).is_none() {
+                *tracking = Changes::Unknown;
+            }
+        }
+    }
+
     /// The instant of the capture. False if the device state changed in it.
     fn hold(
         &mut self,
@@ -236,23 +256,23 @@ impl<'a> Capture<'a> {
     /// The disks that the guest writes to, each with the lineage whose bitmap tells its changes.
     fn live(&self) -> impl Iterator<Item = (&'a Item, Option<u64>)> {
         let disks = self.subject.disks.iter().zip(&self.changes);
-        disks.filter(|((item, _), _)| item.changing).map(|((item, _), changes)| {
-            (*item, self.subject.lineage.filter(|_| *changes == Changes::InBitmap))
+        disks.filter(|((item, _), _)| item.changing).map(|((item, since), changes)| {
+            (*item, since.filter(|_| *changes == Changes::InBitmap))
         })
     }
 
-    fn marks(&self, run: Option<&str>, tracks: bool) -> BTreeMap<String, Mark> {
+    fn marks(&self, run: Option<&str>) -> BTreeMap<String, Mark> {
         let Subject { domain, manifest, .. } = *self.subject;
-        let mark = |(item, _): &(&Item, bool)| {
+        let mark = |((item, _), tracking): (&(&Item, _), &Changes)| {
             let mark = if item.changing {
                 let written = domain::written(domain, item.target.as_deref()?);
-                Mark::running(manifest, item, run?, written, tracks && bitmaps::can_track(item))
+                Mark::running(manifest, item, run?, written, *tracking)
             } else {
                 Mark::resting(manifest, item)
             };
             Some((item.name.clone(), mark?))
         };
-        self.subject.disks.iter().filter_map(mark).collect()
+        self.subject.disks.iter().zip(&self.tracking).filter_map(mark).collect()
     }
 
     fn read_state(&self) -> io::Result<Vec<Vec<u8>>> {
@@ -262,32 +282,6 @@ impl<'a> Capture<'a> {
             read.map(|_| bytes).map_err(at(item.path()))
         };
         self.subject.state.iter().map(read).collect()
-    }
-
-    /// A disk and all of its parts.
-    pub(super) fn open_whole(&self, item: &Item) -> io::Result<(Reader, Extents)> {
-        let mut reader = self.open(item, None)?;
-        let extents = Extents::whole(reader.nbd())?;
-        Ok((reader, extents))
-    }
-
-    /// A disk with [`Changes::InBitmap`], and the parts that have changed.
-    pub(super) fn open_dirty(&self, item: &Item) -> io::Result<(Reader, Extents)> {
-        let bitmap = self.subject.lineage.map(bitmaps::name).unwrap_or_default();
-        let mut reader = self.open(item, Some(&bitmap))?;
-        let size = reader.nbd().size();
-        let dirty = reader.nbd().flagged(0..size)?;
-        drop(reader);
-        self.open_whole(item).map(|(reader, whole)| (reader, whole.changed(&dirty)))
-    }
-
-    fn open(&self, item: &Item, bitmap: Option<&str>) -> io::Result<Reader> {
-        if let Some(backup) = self.backup.as_ref().filter(|_| item.changing) {
-            return backup.open(item, bitmap.is_some()).map(Reader::Job);
-        }
-        let mode = Mode::Read(bitmap.map_or(Context::Zeros, Context::Dirty));
-        let sockets = self.subject.host.nbd_sockets();
-        Export::open(&sockets, item.path(), &item.format, mode).map(Reader::File)
     }
 
     /// Fails if a disk that was read as a file has changed since it was examined.

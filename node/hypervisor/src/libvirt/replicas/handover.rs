@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use lifeboat_replica::round::Task;
 use rustix::fs::MetadataExt;
 use virt::{connect::Connect, domain::Domain};
 
@@ -16,7 +17,7 @@ use super::{
     capture::{self, Hold},
     history::{self, seal},
     merge, pause,
-    round::Sender,
+    sender::Sender,
     storage, tracking, upkeep,
 };
 use crate::{
@@ -26,14 +27,14 @@ use crate::{
         activity::{Turn, outgoing::Transfer, phase::Work},
         admission,
         api::{calls, failure::Failure},
-        disks::overlay,
+        disks::{memory_bitmaps::Nodes, overlay},
         durable,
         host::{Host, describe},
         needs::{self, Item, Local, Manifest, Purpose, pools::Pool},
         records::{
             arrival::{Arrival, Inherited},
             departure::Handover,
-            protection::{self, Baseline, Mark, Protection},
+            protection::{self, Baseline, Changes, Mark, Protection},
             replica::{self, Held, Point, Replica},
         },
         support::{lock, now_ms},
@@ -107,11 +108,13 @@ impl Sender<'_> {
         let manifest = self.manifest;
         let terms = manifest.protection.as_ref().and_then(|it| it.terms.clone());
         let terms = terms.ok_or_else(|| Failure::Refused("the VM is not protected".into()))?;
-        let (_, commit) = self.send(assessment, Hold::Overlays, false).inspect_err(|_| {
-            if self.transfer.check().is_ok() && !self.channel.is_lost() {
-                lock(&replication.failed).insert(manifest.vm);
-            }
-        })?;
+        let (_, commit) =
+            self.send(assessment, Hold::Overlays, &Task::complete(false)).inspect_err(|_| {
+                if self.transfer.check().is_ok() && !self.channel.is_lost() {
+                    lock(&replication.failed).insert(manifest.vm);
+                }
+            })?;
+        let commit = commit.expect("a round that must not pause makes a recovery point");
         let named = |which: fn(&crate::preflight::FileDecision) -> bool| {
             assessment
                 .files
@@ -269,6 +272,8 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
         sequence: commit.sequence,
         running_ms: Some(host.records.histories.now_ms()),
         loaded: BTreeMap::new(),
+        confirmed_at_ms: None,
+        corrupt: None,
     };
     replica.point = Some(point.clone());
     replica.note_directories();
@@ -333,7 +338,8 @@ pub(crate) fn arrived(
         if let Some(terms) = protection.terms.as_ref().filter(|_| protection.is_last_copy) {
             record.obsolete.remove(&terms.host);
         }
-        if let Some(baseline) = baseline {
+        if let Some((baseline, memory_bitmaps)) = baseline {
+            record.memory_bitmaps = memory_bitmaps;
             record.baselines = vec![baseline];
             record.tracked = record.images(true).map(Path::to_owned).collect();
             record.last = Some(Round { captured_at_ms: now_ms(), ..Round::default() });
@@ -344,17 +350,19 @@ pub(crate) fn arrived(
     storage::delete(host, vm, Some(&domain.connect()?))
 }
 
-/// The marks of the disks that are still exactly the recovery point, with all later writes in their overlays.
+/// The marks of the disks that are still exactly the recovery point, with all later writes in their overlays. Also
+/// gives the QEMU process, if that has got bitmaps in memory.
 fn baseline(
     host: &Host,
     vm: VmId,
     domain: &Domain,
     point: &Point,
     has_bitmaps: bool,
-) -> Result<Baseline, Failure> {
+) -> Result<(Baseline, Option<String>), Failure> {
     let manifest = describe::manifest(host, domain, vm)?;
     let run = protection::run_of(&host.config.run_directory, &manifest.name);
     let (mut disks, tracks) = (BTreeMap::new(), has_bitmaps && tracking::is_on(host, &manifest));
+    let mut nodes = None;
     for item in &manifest.items {
         let Some(local) = item.local() else { continue };
         if !point
@@ -367,12 +375,21 @@ fn baseline(
         let overlay = overlay::path(item.path());
         let mark = match manifest.items.iter().find(|top| top.path() == overlay) {
             Some(top) => run.as_deref().filter(|_| top.changing).and_then(|run| {
-                Mark::running(&manifest, item, run, 0, item.header().is_some() && tracks)
+                let mut tracking =
+                    tracking::choose(&manifest, item, item.header().is_some() && tracks);
+                // The merge of the overlay marks all that the guest has written.
+                if tracking == Changes::InMemory {
+                    let nodes = nodes.get_or_insert_with(|| Nodes::keeping(domain, &[]));
+                    if !nodes.as_ref().is_ok_and(|it| it.add(domain, item, point.lineage).is_ok()) {
+                        tracking = Changes::Unknown;
+                    }
+                }
+                Mark::running(&manifest, item, run, 0, tracking)
             }),
             None if item.changing => None,
             None => Mark::resting(&manifest, item),
         };
         disks.extend(mark.map(|mark| (item.name.clone(), mark)));
     }
-    Ok(Baseline { lineage: point.lineage, disks })
+    Ok((Baseline { lineage: point.lineage, disks }, nodes.and(run)))
 }

@@ -134,7 +134,7 @@ pub(crate) fn commit(
         fs::File::open(paths::directory(&held.file))?.sync_all()?;
     }
     (point.captured_at_ms, point.quiesced, point.merging) = (interim.at_ms, false, true);
-    point.instant_ms = None;
+    (point.instant_ms, point.confirmed_at_ms) = (None, None);
     super::history::number(host, vm, &replica, &mut point, 0);
     point.disks.iter_mut().for_each(|held| held.stamp = None);
     if let Err(error) = super::history::save(host, vm, &replica, &point) {
@@ -143,7 +143,7 @@ pub(crate) fn commit(
         }
         tracing::warn!(%vm, %error, "cannot keep the earlier recovery points");
     }
-    replica.point = Some(point);
+    (replica.point, replica.cursors) = (Some(point), Default::default());
     host.records.replicas.put(vm, &replica)?;
     replica.merge(host, vm, super::storage::Next::Replica)
 }

@@ -1,16 +1,19 @@
 //! Replicas: rounds, their use in a migration, and recovery.
 //!
-//! At the source, `capture` holds a VM still and `round` sends it. At the destination, `update` receives and `storage`
-//! merges. `handover` ties both to a migration. `operations` has the entry points.
+//! [`lifeboat_replica`] decides what a round reads and sends. At the source, `capture` holds a VM still and `sender`
+//! sends it. At the destination, `update` receives and `storage` merges. `handover` ties both to a migration. `operations` has the entry points.
 
 mod agent;
 mod apparmor;
 mod backup;
 mod capture;
+pub(super) mod captured;
+mod cursors;
 mod definitions;
 mod evidence;
 pub(super) mod handover;
 pub(super) mod history;
+mod idle;
 pub(super) mod interim;
 mod last_copy;
 pub(super) mod local_disks;
@@ -24,6 +27,8 @@ mod replacement;
 mod retirement;
 mod room;
 pub(super) mod round;
+mod seed;
+pub(super) mod sender;
 pub(super) mod start;
 pub(super) mod storage;
 pub(super) mod tracking;
@@ -43,6 +48,7 @@ pub(crate) struct Replication {
     host: Arc<Host>,
     definitions: Definitions,
     pauses: Pauses,
+    idle: idle::Idle,
     /// VMs whose last migration failed while it updated the replica.
     failed: Mutex<BTreeSet<VmId>>,
     /// Protected VMs that are gone from this host, or one of whose disks is.
@@ -57,6 +63,7 @@ impl Replication {
             host,
             definitions: Definitions::default(),
             pauses: Pauses::default(),
+            idle: idle::Idle::default(),
             failed: Mutex::default(),
             missing: Mutex::default(),
             complaints: Mutex::default(),

@@ -8,13 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use lifeboat_replica::round::{Outcome, Task};
 use tokio::sync::oneshot;
 use virt::connect::Connect;
 
 use super::{
     Replication, definitions,
     history::{media, prune, seal},
-    promotion, recovery, retirement, round, start, storage, tracking, update, upkeep,
+    idle, promotion, recovery, retirement, round, start, storage, tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -36,7 +37,7 @@ use crate::{
     },
     points::Barrier,
     preflight::Finding,
-    replicas::{Definition, Prospect, Protected, Replica, Round, Terms},
+    replicas::{Current, Definition, Prospect, Protected, Replica, Round, Terms},
 };
 
 const WINDS_DOWN_WITHIN: Duration = Duration::from_secs(5);
@@ -46,7 +47,7 @@ const WIND_DOWN_POLL: Duration = Duration::from_millis(20);
 impl Replication {
     pub(crate) fn protected(&self) -> Vec<Protected> {
         let protected = |vm| {
-            let protection::Protection { name, terms, obsolete, last, .. } =
+            let protection::Protection { name, terms, obsolete, last, verification, .. } =
                 self.host.records.protections.get(vm)?;
             let pending_bytes = self.host.estimates.left_in_round(vm);
             Some(Protected {
@@ -56,6 +57,7 @@ impl Replication {
                 obsolete,
                 last,
                 pending_bytes,
+                verification,
                 is_missing: lock(&self.missing).contains(&vm),
             })
         };
@@ -98,6 +100,8 @@ impl Replication {
                 })?;
                 if !same_host {
                     replication.host.estimates.set_pending(vm, None);
+                    replication.host.estimates.set_left(vm, None);
+                    replication.idle.forget(vm);
                     upkeep::settle(replication, vm, domain.as_ref())?;
                 }
                 Ok(())
@@ -169,12 +173,48 @@ impl Replication {
         verify: bool,
         barrier: Option<Box<dyn Barrier>>,
     ) -> Result<Round, HypervisorError> {
+        let outcome = self.advance(vm, stream, Task::complete(verify), barrier).await?;
+        let last = self.host.records.protections.get(vm).and_then(|it| it.last);
+        Ok(Round { repaired_bytes: outcome.verdict, ..last.unwrap_or_default() })
+    }
+
+    pub(crate) async fn advance(
+        self: &Arc<Self>,
+        vm: VmId,
+        stream: UnixStream,
+        task: Task,
+        barrier: Option<Box<dyn Barrier>>,
+    ) -> Result<Outcome, HypervisorError> {
         let work = move |replication: &Arc<Replication>,
                          connection: &Connect,
                          interrupt: &Arc<Interrupt>| {
-            round::run(replication, connection, vm, stream, interrupt, verify, barrier.as_deref())
+            round::run(replication, connection, vm, stream, interrupt, &task, barrier.as_deref())
         };
         on_thread(self, "replicate a VM", work).await
+    }
+
+    /// A VM whose storage does not answer counts as changed.
+    pub(crate) async fn unchanged(self: &Arc<Self>, vms: Vec<VmId>) -> Vec<Current> {
+        let replication = Arc::clone(self);
+        let check = move || {
+            let each = vms.into_iter().map(|vm| replication.idle.check(&replication.host, vm));
+            each.flatten().collect()
+        };
+        self.host.client.storage.run(FINDS_WITHIN, check).await.unwrap_or_default()
+    }
+
+    pub(crate) async fn confirm(
+        &self,
+        source: String,
+        at_ms: u64,
+        points: Vec<Current>,
+    ) -> Vec<VmId> {
+        let host = Arc::clone(&self.host);
+        let confirm = move || {
+            let accepted = points.into_iter().filter(|it| idle::confirm(&host, &source, at_ms, it));
+            accepted.map(|it| it.vm).collect()
+        };
+        self.host.client.storage.run(calls::QUICK, confirm).await.unwrap_or_default()
     }
 
     pub(crate) async fn wind_down(self: &Arc<Self>) {

@@ -61,6 +61,8 @@ fn used_bytes(host: &Host, site: &str) -> u64 {
         files.extend(
             one.disk_files().flat_map(|it| [replica::delta_of(it), replica::backlog_of(it)]),
         );
+        let held = one.point.iter().flat_map(|point| &point.disks);
+        files.extend(held.map(|it| replica::kept_blocks_of(&it.path)));
         files.extend(one.owned.into_iter().chain(one.brought));
     }
     let histories = records.histories.vms().into_iter().map(|vm| records.histories.get(vm));

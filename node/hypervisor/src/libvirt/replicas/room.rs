@@ -1,12 +1,13 @@
 //! Makes room for a round by the bytes that it really writes.
 
-use std::{io, ops::Range, path::Path};
+use std::{io, path::Path};
+
+use lifeboat_replica::ranges::{length, overlap};
 
 use super::history::prune;
 use crate::{
     VmId,
     files::{
-        blocks::overlap,
         chain::{self, Layer},
         paths,
         status::{Filesystem, allocated_at},
@@ -112,10 +113,6 @@ impl Merge {
         };
         Ok(Self { growth: most.growth.saturating_sub(rewritten), undo: most.undo.min(undo) })
     }
-}
-
-fn length(ranges: &[Range<u64>]) -> u64 {
-    ranges.iter().map(|range| range.end - range.start).sum()
 }
 
 /// Makes room for the merge of these replicas, each with its format. False if the undo images do not fit too.

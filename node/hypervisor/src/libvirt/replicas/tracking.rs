@@ -1,7 +1,8 @@
 //! Decides whether a VM's images get dirty bitmaps, and removes those that have outlived their use.
 //!
 //! QEMU cannot revert to an internal snapshot of an image with a bitmap, and libvirt has ended the guest by the time
-//! that shows. A bitmap is trusted only within one QEMU process, so libvirt's hook removes it between two.
+//! that shows. A bitmap is trusted only within one QEMU process, so libvirt's hook removes it between two. Without that
+//! hook, and for an image that cannot store one, the bitmap is only in QEMU's memory.
 
 use std::{
     collections::BTreeSet,
@@ -20,10 +21,10 @@ use crate::{
             monitor,
             xml::{self, Query},
         },
-        disks::{bitmaps, overlay},
+        disks::{bitmaps, memory_bitmaps, overlay},
         host::{Host, describe},
-        needs::{Manifest, policy, references},
-        records::protection::{self, Protection, Shutdown},
+        needs::{Item, Manifest, policy, references},
+        records::protection::{self, Changes, Protection, Shutdown},
         support::now_ms,
     },
     preflight::Finding,
@@ -46,8 +47,29 @@ pub(crate) fn keep_through_shutdown(host: &Host, vm: VmId) -> io::Result<()> {
         .change(vm, |it| it.shutdown = Some(Shutdown { run, until_ms: now_ms() + SHUTDOWN_MS }))
 }
 
+/// Whether the VM's images may store bitmaps.
 pub(super) fn is_on(host: &Host, manifest: &Manifest) -> bool {
     policy::replication(manifest).track_changes.unwrap_or_else(|| has_hook(host))
+}
+
+/// Where to track the changes of a running guest's disk, whose image `stores` a bitmap or not.
+pub(super) fn choose(manifest: &Manifest, item: &Item, stores: bool) -> Changes {
+    // QEMU does not see another VM's writes, nor the SCSI commands that it passes through.
+    let is_plain = || {
+        let document = xml::parse(manifest.live_xml.as_deref()?).ok()?;
+        let mut disks = document.root_element().all("devices/disk").into_iter();
+        let disk = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref())?;
+        let is_whole = disk.first("source/slices").is_none();
+        Some(is_whole && !item.shareable && disk.attribute("device") != Some("lun"))
+    };
+    if stores {
+        Changes::InBitmap
+    } else if policy::replication(manifest).track_changes != Some(false) && is_plain() == Some(true)
+    {
+        Changes::InMemory
+    } else {
+        Changes::Unknown
+    }
 }
 
 fn has_hook(host: &Host) -> bool {
@@ -67,7 +89,7 @@ pub(super) fn warning(host: &Host, manifest: &Manifest) -> Option<Finding> {
             "install the hook and restart libvirt",
         ),
         None => (
-            "each round reads all of its data",
+            "a restart migration reads all of its data",
             "install the hook and restart libvirt, or, if the VM never reverts to internal snapshots, run `lifeboat policy VM --track-changes yes`",
         ),
     };
@@ -114,7 +136,10 @@ pub(crate) fn before_mirror(
     manifest: &Manifest,
 ) -> Result<(), Failure> {
     let Some(record) = host.records.protections.get(manifest.vm) else { return Ok(()) };
-    if record.bitmaps.is_empty() && manifest.checkpoints.is_empty() {
+    if record.bitmaps.is_empty()
+        && record.memory_bitmaps.is_none()
+        && manifest.checkpoints.is_empty()
+    {
         return Ok(());
     }
     let overlays = overlay::named_in(&domain.xml_desc(0)?)?;
@@ -131,6 +156,7 @@ pub(super) fn is_due(host: &Host, record: &Protection) -> bool {
     has_snapshot(record.images(true))
         || !record.lost_checkpoints.is_empty()
         || !spare(host, record).is_empty()
+        || record.has_spare_memory_bitmaps(run_of(host, record).as_deref())
         || closed(host, record).next().is_some()
 }
 
@@ -144,12 +170,16 @@ pub(super) fn clean_up(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result
         return Ok(());
     };
     let (spare, mut clean) = (spare(host, &record), BTreeSet::new());
+    let run = run_of(host, &record);
+    let drops_memory_bitmaps = record.has_spare_memory_bitmaps(run.as_deref());
+    if let Some(domain) = domain.filter(|_| drops_memory_bitmaps && record.memory_bitmaps == run) {
+        memory_bitmaps::Nodes::keeping(domain, &[])?;
+    }
     if let Some(domain) = domain {
         let (manifest, in_use) =
             (describe::manifest(host, domain, vm)?, bitmaps::foreign_checkpoints(domain)?);
         let lost = record.lost_checkpoints.difference(&in_use).cloned();
         // The hook has usually removed these, and libvirt would show a checkpoint for the attempt.
-        let run = protection::run_of(&host.config.run_directory, &record.name);
         let is_gone = |lineage| {
             record.is_of_earlier_run(lineage, run.as_deref())
                 && !bitmaps::may_be_stored(&manifest, lineage)
@@ -177,12 +207,17 @@ pub(super) fn clean_up(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result
         it.bitmaps.retain(|one| !spare.contains(one));
         it.tracked.retain(|path| !clean.contains(path));
         it.lost_checkpoints.clear();
+        it.memory_bitmaps.take_if(|_| drops_memory_bitmaps);
     })?)
+}
+
+fn run_of(host: &Host, record: &Protection) -> Option<String> {
+    protection::run_of(&host.config.run_directory, &record.name)
 }
 
 /// The lineages whose bitmaps to remove now.
 fn spare(host: &Host, record: &Protection) -> Vec<u64> {
-    let run = protection::run_of(&host.config.run_directory, &record.name);
+    let run = run_of(host, record);
     if awaits_start(host, record) { Vec::new() } else { record.spare_bitmaps(run.as_deref()) }
 }
 
@@ -198,9 +233,7 @@ fn closed<'a>(host: &Host, record: &'a Protection) -> impl Iterator<Item = &'a P
 /// Removing a bitmap locks the images of a shut-off VM, which could make its start fail. So it waits for that start,
 /// unless the bitmaps would stay for good or keep a snapshot from being reverted.
 fn awaits_start(host: &Host, record: &Protection) -> bool {
-    protection::run_of(&host.config.run_directory, &record.name).is_none()
-        && record.terms.is_some()
-        && !has_snapshot(record.images(false))
+    run_of(host, record).is_none() && record.terms.is_some() && !has_snapshot(record.images(false))
 }
 
 fn has_snapshot<'a>(mut images: impl Iterator<Item = &'a Path>) -> bool {

@@ -5,23 +5,24 @@ use std::{
     fs,
     hash::{BuildHasher, RandomState},
     io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
+use lifeboat_replica::{blocks, position::Position};
 use virt::connect::Connect;
 
 use super::{
+    cursors::{Cursors, Leg},
     history::{self, prune, seal},
     room::{self, Intake},
     round::{Holding, Part},
-    storage,
+    seed, storage,
 };
 use crate::{
     VmId,
     files::{
-        access, at, blocks,
+        access, at,
         chain::Layer,
         channel::FileChannel,
         export::{Export, Mode},
@@ -43,11 +44,10 @@ use crate::{
         needs::{
             self, Item, Manifest, Purpose, Role,
             placement::{Action, Placement},
-            survey,
         },
         records::{
             history::{Reason, log_deletion},
-            replica::{self, Commit, Held, Point, Replica},
+            replica::{self, Basis, Commit, Held, Point, Replica},
         },
         support::now_ms,
         transfer::{
@@ -156,77 +156,132 @@ impl Update<'_> {
         Ok(self.host.records.replicas.put(vm, &replica)?)
     }
 
-    /// Returns the lineage of the new recovery point.
-    fn receive(&self) -> Result<u64, Failure> {
-        let result = self.exchange();
+    /// Returns the lineage of the new recovery point, unless the round has paused.
+    fn receive(&self) -> Result<Option<u64>, Failure> {
+        let mut cursors = Cursors::new(self.host, self.manifest.vm);
+        let result = self.exchange(&mut cursors);
+        let Err(failure) = &result else { return result };
         let replica = self.host.records.replicas.get(self.manifest.vm).unwrap_or_default();
-        let is_local = result.is_err() && self.channel.is_intact();
-        if is_local && !replica.point.is_some_and(|point| point.merging) {
+        if self.channel.is_intact() && !replica.point.as_ref().is_some_and(|point| point.merging) {
             // They may be unreadable, or fill a disk that guests use.
             for disk in self.disks().into_values() {
                 durable::remove(&replica::delta_of(disk.file))?;
             }
+            if !matches!(failure, Failure::Io(it) if it.kind() == io::ErrorKind::StorageFull) {
+                self.note_corruption(replica)?;
+            }
+        }
+        if let Err(error) = cursors.close() {
+            tracing::debug!(vm = self.manifest.name, %error, "the next round repeats some of this one");
         }
         result
     }
 
-    fn exchange(&self) -> Result<u64, Failure> {
-        let (vm, disks, replicas) = (self.manifest.vm, self.disks(), &self.host.records.replicas);
-        let mut replica = replicas.get(vm).unwrap_or_default();
+    /// The next round then makes the replica anew.
+    fn note_corruption(&self, mut replica: Replica) -> io::Result<()> {
+        let Some(point) = replica.sound_point() else { return Ok(()) };
+        let is_corrupt = |held: &&Held| {
+            point.item(held).is_ok_and(|it| it.format == "qcow2") && image::is_corrupt(&held.file)
+        };
+        let Some(file) = point.disks.iter().find(is_corrupt).map(|it| it.file.clone()) else {
+            return Ok(());
+        };
+        replica.point.iter_mut().for_each(|point| point.corrupt = Some(file.clone()));
+        self.host.records.replicas.put(self.manifest.vm, &replica)
+    }
+
+    /// Prepares the disks' files. Gives what they hold, and the basis of each.
+    fn examine(
+        &self,
+        cursors: &mut Cursors<'_>,
+    ) -> Result<(Holding, BTreeMap<usize, Basis>), Failure> {
+        let vm = self.manifest.vm;
+        let replica = self.host.records.replicas.get(vm).unwrap_or_default();
         presence::require(self.host, vm, &replica)?;
         let damage = replica.damage(None);
         if let Some(damage) = &damage {
-            tracing::warn!(
-                "the replica of {} is compared in full: {damage} [replica-damaged]",
-                replica.name
-            );
+            if replica.cursors.is_empty() {
+                tracing::warn!(
+                    "the replica of {} is compared in full: {damage} [replica-damaged]",
+                    replica.name
+                );
+            }
             history::drop_dependants(self.host, vm, Reason::Lost(damage))?;
         }
-        // The disks that are part of the recovery point, and so are written through a delta.
-        let (mut held, mut intact) = (BTreeSet::new(), BTreeSet::new());
-        for (index, disk) in &disks {
-            let point = replica.point.as_ref();
+        // Read-only files that a round has replaced are put back unless it commits.
+        let can_resume = replica.replaced.is_empty();
+        let (mut bases, mut intact, mut positions) =
+            (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        let point = replica.point.as_ref();
+        for (index, disk) in &self.disks() {
             let old =
                 point.and_then(|it| Some((it, it.disks.iter().find(|it| it.file == disk.file)?)));
-            let exists =
-                self.prepare(disk, old.is_some() && damage.is_none()).map_err(at(disk.file))?;
+            let cursor = replica.cursors.get(disk.file).filter(|it| {
+                let basis = self.basis(&replica, disk, it.basis.is_delta);
+                can_resume && basis.is_ok_and(|basis| it.holds(disk.file, &basis))
+            });
+            let is_sound = old.is_some() && damage.is_none()
+                || cursor.is_some_and(|it| it.basis.is_delta || it.closed.is_some());
+            let exists = self.prepare(disk, is_sound).map_err(at(disk.file))?;
             crate::libvirt::confine::check_backing(
                 &self.decision.inspector,
                 disk.file,
                 &disk.item.format,
             )?;
-            if !exists {
-                continue;
-            }
-            let Some((point, old)) = old else { continue };
-            held.insert(*index);
-            let same_size = point.item(old)?.virtual_size() == disk.item.virtual_size();
-            if damage.is_none() && same_size && !replica.doubted.contains(disk.file) {
+            let (old, cursor) = (old.filter(|_| exists), cursor.filter(|_| exists));
+            // A disk that is part of the recovery point is written through a delta.
+            let is_delta = cursor.map_or(old.is_some(), |it| it.basis.is_delta);
+            bases.insert(*index, self.basis(&replica, disk, is_delta)?);
+            if let Some((point, old)) = old
+                && point.item(old)?.virtual_size() == disk.item.virtual_size()
+                && damage.is_none()
+                && !replica.doubted.contains(disk.file)
+            {
                 intact.insert(*index);
+                if replica::delta_of(disk.file).try_exists()? {
+                    positions.insert(*index, Position::at(point.lineage));
+                }
+            }
+            if let Some(cursor) = cursor {
+                positions.insert(*index, cursor.position);
+                cursors.keep(disk.file, cursor.clone());
             }
         }
-        let lineage = replica.point.as_ref().map(|point| point.lineage);
-        self.channel.send(&Holding {
-            lineage,
-            intact: intact.clone(),
+        cursors.store()?;
+        let holding = Holding {
+            lineage: point.map(|point| point.lineage),
+            intact,
             is_damaged: damage.is_some(),
             sequence: history::last_sequence(self.host, vm),
-        })?;
+            positions: can_resume.then_some(positions),
+        };
+        Ok((holding, bases))
+    }
 
-        let (mut current, mut state) = (intact.clone(), Vec::new());
-        let state_key = RandomState::new().hash_one(vm);
+    fn exchange(&self, cursors: &mut Cursors<'_>) -> Result<Option<u64>, Failure> {
+        let (vm, disks, replicas) = (self.manifest.vm, self.disks(), &self.host.records.replicas);
+        let (holding, bases) = self.examine(cursors)?;
+        self.channel.send(&holding)?;
+
+        // The disks of which the source need send only changes.
+        let tracked = holding.positions.iter().flatten().filter(|(_, it)| it.is_tracked());
+        let mut current = &holding.intact | &tracked.map(|(index, _)| *index).collect();
+        let (mut state, state_key) = (Vec::new(), RandomState::new().hash_one(vm));
         let commit = loop {
-            match self.channel.receive()? {
-                Part::Disk { index, whole, dirty_bytes } => {
-                    let disk = disks.get(&index).filter(|_| whole || intact.contains(&index));
-                    let disk = disk.ok_or_else(|| unexpected("a disk"))?;
+            let part = self.channel.receive()?;
+            let mut replica = replicas.get(vm).unwrap_or_default();
+            match part {
+                Part::Disk { index, whole, dirty_bytes, from, verifies } => {
+                    let disk = disks.get(&index).filter(|_| whole || current.contains(&index));
+                    let (disk, basis) = (disk.ok_or_else(|| unexpected("a disk"))?, &bases[&index]);
                     // Its delta may then hold blocks that no bitmap covers.
                     if whole && replica.doubted.insert(disk.file.to_owned()) {
                         replicas.put(vm, &replica)?;
                     }
                     let intake = Intake::new(self.host, vm, disk.file, dirty_bytes)?;
-                    self.receive_disk(disk, held.contains(&index), intake)
-                        .map_err(at(&disk.to.path))?;
+                    let kept_blocks = verifies.then(|| replica::kept_blocks_of(&disk.to.path));
+                    let leg = cursors.open(disk.file, basis, from, intake, kept_blocks)?;
+                    self.receive_disk(disk, basis.is_delta, leg).map_err(at(&disk.to.path))?;
                     current.insert(index);
                 }
                 Part::State { index, length } => {
@@ -236,6 +291,11 @@ impl Update<'_> {
                     state.push(self.receive_state(index, length, file)?);
                 }
                 Part::Commit(commit) => break *commit,
+                Part::Pause if self.manifest.is_round() => {
+                    cursors.close()?;
+                    return Ok(self.channel.send(&()).map(|()| None)?);
+                }
+                Part::Pause => return Err(unexpected("a pause").into()),
             }
         };
         let states = self
@@ -244,10 +304,10 @@ impl Update<'_> {
         if current.len() != disks.len() || state.len() != states.count() {
             return Err(unexpected("an incomplete round").into());
         }
-        let lineage = commit.lineage;
+        let (lineage, mut replica) = (commit.lineage, replicas.get(vm).unwrap_or_default());
         self.commit(&mut replica, commit, state)?;
         replica.release_brought(self.host, self.connection, vm)?;
-        Ok(self.channel.send(&()).map(|()| lineage)?)
+        Ok(self.channel.send(&()).map(|()| Some(lineage))?)
     }
 
     /// Makes sure that a disk has a replica file. False if that is new.
@@ -256,20 +316,10 @@ impl Update<'_> {
         if is_sound {
             return Ok(true);
         }
-        let is_usable = |path: &Path| {
-            // Under another name, it may hold writes that are nowhere else.
-            path.metadata().ok().filter(|it| it.nlink() == 1)?;
-            let own = survey::examine(path, item.header().is_some()).ok()?;
-            let plain = |header: &Qcow2| {
-                header.snapshots == 0 && header.data_file.is_none() && !header.encrypted
-            };
-            let same_format = own.header.as_ref().map_or(item.header().is_none(), plain);
-            (same_format && image::is_sound(path, &item.format)).then_some(())
-        };
         // Its delta was made for other contents.
         durable::remove(&replica::delta_of(file))?;
         durable::remove(&replica::backlog_of(file))?;
-        let exists = is_usable(file).is_some();
+        let exists = seed::is_usable(file, item);
         if !exists {
             if_present(fs::remove_file(file))?;
             staging::create_directory(
@@ -282,8 +332,7 @@ impl Update<'_> {
                 .as_ref()
                 .filter(|it| it.own && Stamp::read(&to.path).ok() == Some(it.stamp));
             let needs = self.host.records.replicas.get(self.manifest.vm).unwrap_or_default().needs;
-            if own.filter(|_| !needs.contains(&to.path)).and_then(|_| is_usable(&to.path)).is_some()
-            {
+            if own.is_some() && !needs.contains(&to.path) && seed::is_usable(&to.path, item) {
                 // What the VM left here is mostly what it has now.
                 paths::rename_new(&to.path, file)?;
             } else {
@@ -310,7 +359,7 @@ impl Update<'_> {
         &self,
         Disk { item, file, .. }: &Disk<'_>,
         is_held: bool,
-        mut intake: Intake<'_>,
+        mut leg: Leg<'_, '_>,
     ) -> io::Result<()> {
         let (size, delta) = (item.virtual_size().unwrap_or(0), replica::delta_of(file));
         let (target, format) =
@@ -329,7 +378,7 @@ impl Update<'_> {
             image::resize(file, format, size)?;
         }
         let mut export = Export::open(&self.host.nbd_sockets(), target, format, Mode::Write)?;
-        blocks::receive(self.channel, &mut export.nbd, &mut |bytes| intake.admit(bytes))
+        blocks::receive(self.channel, &mut export.nbd, &mut leg)
     }
 
     fn receive_state(&self, index: usize, length: u64, file: PathBuf) -> io::Result<Held> {
@@ -364,12 +413,7 @@ impl Update<'_> {
         if !has_room_for_history && history::minimum::applies(self.host) {
             return Err(room::no_space(files[0].0, "to keep the previous recovery point"));
         }
-        let mapping = &self.decision.rewrite.mapping;
-        let chains = disks.values().flat_map(|disk| self.manifest.backing_chain(disk.item));
-        let backings = chains.filter(|item| item.local().is_some()).map(|item| {
-            let path = mapping.path(item.path());
-            Stamp::read(&path).map_err(at(&path)).map(|stamp| (path, stamp))
-        });
+        let backings = disks.values().map(|disk| self.backings(disk.item));
         let held = |Disk { item, to, file }: &Disk<'_>| Held {
             name: item.name.clone(),
             path: to.path.clone(),
@@ -387,13 +431,15 @@ impl Update<'_> {
             described: commit.described,
             disks: disks.values().map(held).collect(),
             state,
-            backings: backings.collect::<io::Result<_>>()?,
+            backings: backings.collect::<io::Result<Vec<_>>>()?.concat(),
             shared: shared.map(|(_, item, _)| item.name.clone()).collect(),
             merging: true,
             instant_ms: commit.instant_ms,
             sequence: commit.sequence,
             running_ms: None,
             loaded: loaded.collect(),
+            confirmed_at_ms: None,
+            corrupt: None,
         };
         history::number(self.host, vm, replica, &mut point, commit.age_ms);
         point.disks.iter().chain(&point.state).try_for_each(|held| point.item(held).map(drop))?;
@@ -406,6 +452,7 @@ impl Update<'_> {
             }
         }
         (replica.point, replica.doubted) = (Some(point), BTreeSet::new());
+        replica.cursors.clear();
         replica.needed.extend(std::mem::replace(&mut replica.needs, self.needs().collect()));
         replica.needed.retain(|path| !replica.needs.contains(path) && path.exists());
         replica.note_directories();
@@ -416,6 +463,26 @@ impl Update<'_> {
             _ => storage::Next::Disks,
         };
         replica.merge(self.host, vm, next)
+    }
+
+    /// The backing images of a disk on this host, each with its stamp.
+    fn backings(&self, item: &Item) -> io::Result<Vec<(PathBuf, Stamp)>> {
+        let chain = self.manifest.backing_chain(item).filter(|item| item.local().is_some());
+        let paths = chain.map(|item| self.decision.rewrite.mapping.path(item.path()));
+        paths.map(|path| Stamp::read(&path).map_err(at(&path)).map(|it| (path, it))).collect()
+    }
+
+    fn basis(&self, replica: &Replica, disk: &Disk<'_>, is_delta: bool) -> io::Result<Basis> {
+        let own = is_delta.then(|| Stamp::read(disk.file)).transpose()?;
+        Ok(Basis {
+            lineage: replica.point.as_ref().map(|point| point.lineage),
+            size: disk.item.virtual_size().unwrap_or(0),
+            is_delta,
+            below: own
+                .into_iter()
+                .chain(self.backings(disk.item)?.into_iter().map(|it| it.1))
+                .collect(),
+        })
     }
 
     fn decided(&self) -> impl Iterator<Item = (usize, &Item, &Action)> {
@@ -460,13 +527,14 @@ pub(crate) fn obtain_all<'a>(
     }
     preserved?;
     update.announce()?;
+    seed::take_over(manifest, decision)?;
     let mut ready = receiver.obtain_files()?;
     if manifest.is_round() {
         let mut replica = host.records.replicas.get(manifest.vm).unwrap_or_default();
         replica.replace_files(host, manifest.vm, std::mem::take(&mut ready))?;
     }
     channel.send(&Request::Replicate)?;
-    Ok((ready, Some(update.receive()?)))
+    Ok((ready, update.receive()?))
 }
 
 /// Receives a round of its own. Nothing is reserved, and no file of the VM's own is put in place.

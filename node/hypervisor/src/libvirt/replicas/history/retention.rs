@@ -2,16 +2,18 @@
 //!
 //! Invariants:
 //! - points are ordered by their sequence, never by their times;
-//! - the wall clock says which points begin an hour or a day. It displaces one only if it has agreed with the
+//! - the wall clock says which points begin a period. It displaces one only if it has agreed with the
 //!   [running time](crate::libvirt::records::running_time) since. Otherwise the running time must prove its age.
 
 use std::collections::BTreeSet;
 
-use crate::points::{DAY_MS, HOUR_MS, Retention};
+use lifeboat_replica::calendar::Period;
+
+use crate::points::Retention;
 
 /// The two clocks agree while they differ by no more than this, as they do over a reboot.
 const TOLERANCE_MS: u64 = 300_000;
-/// How many more hourly, and more daily, points may stay than were asked for. libvirt allows chains of 200 images.
+/// How many more points of each kind of period may stay than were asked for. libvirt allows chains of 200 images.
 const SPARE: usize = 10;
 
 /// When a point was taken.
@@ -31,8 +33,9 @@ pub(super) fn select(
 ) -> BTreeSet<usize> {
     let timeline = Timeline::new(points, unknown_since_ms, now_ms);
     let mut kept = BTreeSet::from_iter((0..points.len()).rev().take(retention.recent.into()));
-    kept.extend(timeline.firsts(HOUR_MS, retention.hourly.into()));
-    kept.extend(timeline.firsts(DAY_MS, retention.daily.into()));
+    kept.extend(
+        retention.periods().into_iter().flat_map(|(unit, count)| timeline.firsts(unit, count)),
+    );
     kept
 }
 
@@ -76,8 +79,9 @@ impl<'a> Timeline<'a> {
 
     /// The first point of each of the last `count` periods, and those that are not proven to be older. A jump of the
     /// clock begins a period too.
-    fn firsts(&self, period_ms: u64, count: usize) -> Vec<usize> {
-        let period = |index: usize| self.points[index].time_ms / period_ms;
+    fn firsts(&self, unit: Period, count: usize) -> Vec<usize> {
+        let (period, period_ms) =
+            (|index: usize| unit.number(self.points[index].time_ms), unit.longest_ms());
         let mut firsts = Vec::<usize>::new();
         for index in 0..self.points.len() {
             // A clock that was set back or stands still would stretch a period.
@@ -109,6 +113,8 @@ mod tests {
     use super::*;
 
     const MINUTE: u64 = 60_000;
+    const HOUR_MS: u64 = 60 * MINUTE;
+    const DAY_MS: u64 = 24 * HOUR_MS;
     const YEAR: u64 = 365 * DAY_MS;
     const START: u64 = 50 * YEAR + 5 * MINUTE;
 
@@ -124,7 +130,7 @@ mod tests {
 
     impl Host {
         fn new(recent: u8, hourly: u8, daily: u8) -> Self {
-            let retention = Retention { recent, hourly, daily, space_bytes: None };
+            let retention = Retention { recent, hourly, daily, ..Retention::default() };
             Self { retention, points: Vec::new(), true_ms: START, running_ms: 0, offset_ms: 0 }
         }
 
@@ -156,6 +162,21 @@ mod tests {
             expected = host.retention.select(&expected);
             assert_eq!(host.times(), Vec::from_iter(expected.clone()));
         }
+    }
+
+    #[test]
+    fn weekly_and_monthly_points_are_the_first_of_their_periods() {
+        let mut host = Host::new(0, 0, 0);
+        (host.retention.weekly, host.retention.monthly) = (2, 3);
+        // From 21 December 2019 to Saturday, 18 April 2020.
+        (0..120).for_each(|_| drop(host.round(DAY_MS)));
+        let day = |time_ms| {
+            crate::libvirt::records::history::shown(time_ms).to_string()[5..10].to_owned()
+        };
+        assert_eq!(
+            Vec::from_iter(host.times().into_iter().map(day)),
+            ["02-01", "03-01", "04-01", "04-06", "04-13"]
+        );
     }
 
     #[test]

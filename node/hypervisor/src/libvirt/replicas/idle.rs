@@ -1,0 +1,175 @@
+//! Keeps the recovery point of an unchanged VM current, without a round and without asking libvirt.
+//!
+//! The source notes what the kernel says about each file before a capture. While that stays the same, nothing has been
+//! written since. A write that is still in a cache of the guest or of QEMU is not on the VM's own disk either.
+//!
+//! Invariant: whatever cannot be examined counts as changed.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
+
+use virt::{domain::Domain, sys};
+
+use crate::{
+    VmId,
+    files::status::{Filesystem, Stamp},
+    libvirt::{
+        activity::phase::Work,
+        api::domain::DEFINITIONS,
+        host::Host,
+        needs::Manifest,
+        records::replica::Replica,
+        support::{lock, now_ms},
+    },
+    preflight::{Assessment, Disposition},
+    replicas::Current,
+};
+
+/// A file that was written this recently could be written again without getting another time.
+const SETTLES_WITHIN_S: u64 = 2;
+/// The replica's host stores a confirmation once in this time. After its restart, the data seems that much older.
+const STORED_EVERY_MS: u64 = 60_000;
+/// In a block device's `stat`, from 0: completed writes, written sectors and discarded sectors. See the kernel's
+/// `Documentation/block/stat.rst`.
+const WRITE_COUNTERS: [usize; 3] = [4, 6, 13];
+
+/// What changes with each write.
+#[derive(PartialEq, Eq)]
+enum Sign {
+    Missing,
+    File(Stamp),
+    Device(u64, Vec<String>),
+}
+
+/// The signs of all that a recovery point holds.
+pub(super) struct Signs(Vec<(PathBuf, Sign)>);
+
+/// The lineage and the signs of each VM's last recovery point.
+#[derive(Default)]
+pub(super) struct Idle(Mutex<BTreeMap<VmId, (u64, Arc<Signs>)>>);
+
+impl Sign {
+    fn read(path: &Path) -> Option<Self> {
+        let metadata = match fs::metadata(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Some(Self::Missing),
+            metadata => metadata.ok()?,
+        };
+        if !metadata.file_type().is_block_device() {
+            return metadata.is_file().then(|| Self::File(Stamp::of(&metadata)));
+        }
+        let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
+        let read =
+            |name: &str| fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/{name}")).ok();
+        // A partition has no queue of its own.
+        read("queue/iostats").or_else(|| read("../queue/iostats")).filter(|it| it.trim() == "1")?;
+        let stat = read("stat")?;
+        let counters =
+            WRITE_COUNTERS.iter().map(|at| stat.split_whitespace().nth(*at).map(String::from));
+        Some(Self::Device(metadata.rdev(), counters.chain([read("size")]).collect::<Option<_>>()?))
+    }
+}
+
+impl Signs {
+    /// Call it before the capture. `None` if a write could go unnoticed.
+    pub(super) fn of_files(manifest: &Manifest, assessment: &Assessment) -> Option<Self> {
+        let decided = manifest.items.iter().zip(&assessment.files);
+        let held = decided.filter(|(_, file)| file.disposition != Disposition::Shared);
+        let signs = held.map(|(item, _)| {
+            let sign = Sign::read(item.path())?;
+            let is_certain = match &sign {
+                Sign::Missing => false,
+                // Another host may write to it while no guest here does.
+                Sign::Device(..) => item.changing && !item.shareable,
+                // A network file system may report a write late.
+                Sign::File(stamp) if item.writable => {
+                    !Filesystem::of(item.path()).ok()?.networked
+                        && has_settled(item.path(), *stamp)?
+                }
+                Sign::File(stamp) => item.local()?.stamp == *stamp,
+            };
+            is_certain.then(|| (item.path().to_owned(), sign))
+        });
+        signs.collect::<Option<_>>().map(Self)
+    }
+
+    /// Adds libvirt's files, which the round has changed itself. `None` if the VM is no longer as in the manifest.
+    pub(super) fn with_definitions(
+        mut self,
+        host: &Host,
+        domain: &Domain,
+        manifest: &Manifest,
+    ) -> Option<Self> {
+        let (name, stored) = (format!("{}.xml", manifest.name), Path::new(DEFINITIONS));
+        for directory in [&host.config.run_directory, stored, &stored.join("autostart")] {
+            let path = directory.join(&name);
+            self.0.push((path.clone(), Sign::read(&path)?));
+        }
+        let is_same = |text: &Option<String>, flags| {
+            text.as_ref().is_none_or(|text| domain.xml_desc(flags).is_ok_and(|now| now == *text))
+        };
+        let is_as_captured = domain.is_active().ok()? == manifest.run.is_some()
+            && is_same(&manifest.live_xml, 0)
+            && is_same(&manifest.persistent_xml, sys::VIR_DOMAIN_XML_INACTIVE);
+        is_as_captured.then_some(self)
+    }
+
+    fn hold(&self) -> bool {
+        self.0.iter().all(|(path, sign)| Sign::read(path).as_ref() == Some(sign))
+    }
+}
+
+fn has_settled(path: &Path, stamp: Stamp) -> Option<bool> {
+    let metadata = fs::metadata(path).ok().filter(|it| Stamp::of(it) == stamp)?;
+    Some(u64::try_from(metadata.mtime()).ok()?.abs_diff(now_ms() / 1000) > SETTLES_WITHIN_S)
+}
+
+impl Idle {
+    pub(super) fn note_point(&self, vm: VmId, lineage: u64, signs: Option<Signs>) {
+        let mut all = lock(&self.0);
+        all.remove(&vm);
+        all.extend(signs.map(|signs| (vm, (lineage, signs.into()))));
+    }
+
+    pub(super) fn forget(&self, vm: VmId) {
+        lock(&self.0).remove(&vm);
+    }
+
+    /// The VM's last recovery point, if nothing has changed since.
+    pub(super) fn check(&self, host: &Host, vm: VmId) -> Option<Current> {
+        let (lineage, signs) = lock(&self.0).get(&vm).cloned()?;
+        let is_current = !host.activity.is_migrating(vm) && signs.hold();
+        if !is_current {
+            lock(&self.0).retain(|other, (known, _)| (*other, *known) != (vm, lineage));
+        }
+        is_current.then_some(Current { vm, lineage })
+    }
+}
+
+/// Destination: notes that a point was current at `at_ms`. False unless the replica has that point, and is intact.
+pub(super) fn confirm(host: &Host, source: &str, at_ms: u64, current: &Current) -> bool {
+    let (replicas, vm) = (&host.records.replicas, current.vm);
+    let Ok(_turn) = host.activity.begin(vm, Work::CleanUp) else { return false };
+    let is_usable = |it: &Replica| {
+        it.source.as_ref().is_some_and(|terms| terms.host == source)
+            && !it.is_discarded
+            && it.promotion.is_none()
+            && it.sound_point().is_some_and(|it| it.lineage == current.lineage && !it.merging)
+    };
+    let Some(mut replica) =
+        replicas.get(vm).filter(|it| replicas.check(vm).is_ok() && is_usable(it))
+    else {
+        return false;
+    };
+    let (Some(point), at_ms) = (&mut replica.point, at_ms.min(now_ms())) else { return false };
+    let before_ms = point.confirmed_at_ms.replace(at_ms).unwrap_or(point.captured_at_ms);
+    if before_ms / STORED_EVERY_MS != at_ms / STORED_EVERY_MS {
+        return replicas.put(vm, &replica).is_ok();
+    }
+    replicas.amend(vm, |known| *known = replica);
+    true
+}
