@@ -28,7 +28,11 @@ start_daemon a1
 
 # A definition without its disk takes nothing from the VM's owner.
 on a1 rm "$IMAGES/db.qcow2"
-eventually expect_refusal 'db.qcow2 is missing here' lifeboat_at a1 unfence db --yes
+stop_daemon b1
+eventually misses a1 b1
+expect_refusal 'db.qcow2 is missing here' lifeboat_at a1 unfence db --yes --not-held
+start_daemon b1
+eventually is_current a1
 image a1 "$IMAGES/db.qcow2"
 
 # The evacuated VM does not wait for its lost source.
