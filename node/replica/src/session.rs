@@ -22,6 +22,8 @@ const FREEZE_PERIOD_MS: u64 = 300_000;
 const VERIFICATION_RATE: u64 = 16 << 20;
 /// A verification in the background takes at most one part in so many of the time.
 const VERIFICATION_DUTY: u32 = 20;
+/// After so many rounds that lose a disk's changes, a comparison that pauses would never end.
+const MOST_LOSSES: u32 = 2;
 /// More than a VM has disks.
 const MOST_BACKLOGS: usize = 256;
 /// The time left follows the rate of between one and two such periods.
@@ -82,6 +84,10 @@ pub struct Session {
     served: u64,
     restarts_verification: bool,
     awaits_verdict: bool,
+    /// Whether a round that verified has failed since the last recovery point.
+    has_failed_to_verify: bool,
+    /// The rounds in a row that could not read a disk's changes.
+    losses: u32,
     /// Whether another member of its group has asked for the next round.
     is_invited: bool,
     /// An interrupted round may end after the next has begun.
@@ -221,8 +227,11 @@ impl Session {
         // The record may have lost the request, as when the replica has moved to another host.
         self.restarts_verification |= self.awaits_verdict && !facts.verification.is_requested();
         let is_current = self.age(now_ms, facts).is_some_and(|age| age < facts.every);
-        let only_verifies = is_current && !self.wants_point();
-        let (verify_bytes, verify_within) = if self.restarts_verification {
+        let only_verifies = is_current && !self.wants_point() && !self.has_failed_to_verify;
+        let (verify_bytes, verify_within) = if self.has_failed_to_verify {
+            // A block that cannot be read must not stop the recovery points.
+            (0, Duration::ZERO)
+        } else if self.restarts_verification {
             (u64::MAX, SLICE)
         } else if self.is_requested() || self.is_invited {
             // The power may be about to fail.
@@ -239,7 +248,7 @@ impl Session {
             || !only_verifies && self.frozen_in_period != Some(now_ms / FREEZE_PERIOD_MS);
         let (earlier, backlogs) = self.behind.clone().unwrap_or_default();
         let task = Task {
-            may_pause: true,
+            may_pause: self.losses < MOST_LOSSES,
             only_verifies,
             skips_freeze: !freezes,
             restarts_verification: self.restarts_verification,
@@ -258,8 +267,11 @@ impl Session {
         self.running -= 1;
         if ticket.verifies {
             self.verified_at_ms = Some(now_ms);
+            self.has_failed_to_verify |= outcome.is_none();
         }
         let Some(outcome) = outcome else { return };
+        self.has_failed_to_verify &= !outcome.is_point;
+        self.losses = if outcome.has_lost_changes { self.losses.saturating_add(1) } else { 0 };
         self.due_since_ms = None;
         self.restarts_verification &= !self.is_latest(ticket);
         self.awaits_verdict &= outcome.verdict.is_none() || self.restarts_verification;

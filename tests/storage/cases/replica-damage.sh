@@ -24,6 +24,7 @@ rot 0
 expect_exit 1 lifeboat protect db --verify
 eventually protect db --verify
 expect_replica_equals a1 "$IMAGES/db.qcow2" b1
+doctor_says b1 db.qcow2.lifeboat-kept-
 
 echo "== a block that an evacuation then gives to the guest"
 rot "$(on b1 qemu-img map --output=json "$replica" | jq -e '.[] | select(.start == 8388608) | .offset')"

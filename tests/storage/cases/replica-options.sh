@@ -20,6 +20,9 @@ stop_daemon b1
 sed -i 's/^enforce = true/enforce = false/' "$(config b1)"
 sync_config b1
 start_daemon b1
+on b1 qemu-img create -q -f qcow2 -F qcow2 -b "$disk" "$IMAGES/clone.qcow2"
+eventually expect_refusal 'is the backing file of' lifeboat protect db --to B --every 1s --seed --wait
+on b1 rm "$IMAGES/clone.qcow2"
 eventually protect db --keep-weekly 4 --keep-monthly 6
 expect_below "MiB sent" "$(sent_mib)" 8
 expect_json protect '.replicas[0].keep | .weekly == 4 and .monthly == 6'

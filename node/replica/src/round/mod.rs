@@ -175,6 +175,7 @@ impl Round {
         let (size, is_tracked, mut from) = (disk.size(), disk.is_tracked(), start.position);
         if changes == Changes::Unknown {
             from = Position::default();
+            self.outcome.has_lost_changes |= start.since().is_some();
         } else if self.can_complete && from.rest.is_some() {
             // A capture gives the changes since only one earlier capture. The older one covers both parts.
             from.pass = None;

@@ -65,6 +65,8 @@ pub struct Outcome {
     pub verdict: Option<u64>,
     /// All changes that it found, if it could have made a recovery point but they were too many.
     pub backlog_bytes: Option<u64>,
+    /// Whether the changes of a tracked disk could not be read, so that its comparison began again.
+    pub has_lost_changes: bool,
     /// One for each disk.
     pub disks: Vec<DiskOutcome>,
 }

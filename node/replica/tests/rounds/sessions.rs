@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use lifeboat_replica::{
-    round::{Outcome, Task},
+    memory::GuestDisk,
+    position::Position,
+    round::{Outcome, Round, Start, Task},
     session::{Facts, Next, Session},
     verification::Verification,
 };
@@ -113,4 +115,36 @@ fn the_time_left_follows_the_recent_rate() {
         assert_eq!(session.time_left(second * 1000, left).is_some(), second >= 5);
     }
     assert_eq!(session.time_left(600_000, left), Some(Duration::from_secs(left / MIB)));
+}
+
+#[test]
+fn a_verification_that_keeps_failing_stops_no_recovery_point() {
+    let (mut session, mut verification) = (Session::default(), verified());
+    session.request(true);
+    verification.restart();
+    let facts = Facts::new(EVERY, Some(0), &verification);
+    for _ in 0..3 {
+        let (ticket, task) = session.begin_round(0, &facts, 1);
+        assert!(task.verify_bytes > 0);
+        session.end_round(0, ticket, None);
+        let task = round(&mut session, 0, &facts, true);
+        assert!(task.verify_bytes == 0 && !task.only_verifies);
+    }
+}
+
+#[test]
+fn a_disk_whose_changes_can_never_be_read_gets_one_long_round() {
+    let (mut session, verification) = (Session::default(), verified());
+    let (facts, mut guest) = (Facts::new(EVERY, Some(0), &verification), GuestDisk::new(64 * MIB));
+    let mut pauses = Vec::new();
+    for lineage in 1..=3 {
+        let (ticket, task) = session.begin_round(0, &facts, 1);
+        pauses.push(task.may_pause);
+        let starts = [Start::choose([Position::at(lineage)], &[lineage])];
+        let round =
+            Round::begin(lineage + 1, task, &starts, &mut [guest.capture(Some(lineage + 1))]);
+        guest.keep_bitmaps(|_| false);
+        session.end_round(0, ticket, Some(&round.unwrap().finish()));
+    }
+    assert_eq!(pauses, [true, true, false]);
 }

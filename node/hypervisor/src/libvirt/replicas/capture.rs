@@ -158,6 +158,8 @@ impl<'a> Capture<'a> {
             live.iter().map(|(item, _)| *item).filter(|it| tracks && bitmaps::can_track(it));
         let checkpoint = bitmaps::checkpoint(self.lineage, tracked.clone());
         let choose = |(item, _): &(&Item, _)| match item.changing {
+            // Without the identity of its QEMU, no later round could trust a bitmap.
+            true if run.is_none() => Changes::Unknown,
             true => tracking::choose(manifest, item, tracks && bitmaps::can_track(item)),
             false if item.is_device() => Changes::Unknown,
             false => Changes::None,

@@ -68,6 +68,15 @@ impl<'b> Cursors<'b> {
         self.all.insert(file.into(), cursor);
     }
 
+    /// Call it before a replica file is made anew, because the new one may get the same inode.
+    pub(super) fn forget(host: &Host, vm: VmId, file: &Path) -> io::Result<()> {
+        let mut replica = host.records.replicas.get(vm).unwrap_or_default();
+        match replica.cursors.remove(file) {
+            Some(_) => host.records.replicas.put(vm, &replica),
+            None => Ok(()),
+        }
+    }
+
     /// Leaves out the cursors from before a recovery point that the round has made.
     pub(super) fn store(&mut self) -> io::Result<()> {
         let replicas = &self.host.records.replicas;
@@ -107,6 +116,13 @@ impl<'b> Cursors<'b> {
             cursor.closed = Some(durable_stamp(&cursor.basis.target(file))?);
         }
         self.store()
+    }
+}
+
+impl Leg<'_, '_> {
+    /// Whether the source relies on blocks that were written earlier.
+    pub(super) fn is_continued(&self) -> bool {
+        self.cursors.all.contains_key(self.file)
     }
 }
 

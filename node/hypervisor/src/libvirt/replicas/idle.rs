@@ -15,6 +15,7 @@ use std::{
 
 use virt::{domain::Domain, sys};
 
+use super::tracking;
 use crate::{
     VmId,
     files::status::{Filesystem, Stamp},
@@ -84,7 +85,7 @@ impl Signs {
             let is_certain = match &sign {
                 Sign::Missing => false,
                 // Another host may write to it while no guest here does.
-                Sign::Device(..) => item.changing && !item.shareable,
+                Sign::Device(..) => item.changing && tracking::is_plain(manifest, item),
                 // A network file system may report a write late.
                 Sign::File(stamp) if item.writable => {
                     !Filesystem::of(item.path()).ok()?.networked

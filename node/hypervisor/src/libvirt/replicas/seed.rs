@@ -11,8 +11,10 @@ use std::{
 use crate::{
     files::{at, image, paths},
     libvirt::{
-        admission::Decision,
+        admission::{Decision, overlays_beside},
         api::failure::Failure,
+        disks::retired,
+        host::Host,
         needs::{Item, Manifest, survey},
         transfer::receiver::check_unchanged,
     },
@@ -31,7 +33,11 @@ pub(super) fn is_usable(path: &Path, item: &Item) -> bool {
 }
 
 /// Gives the carried copies the names of their replicas, if the operator has asked for that. Can be repeated.
-pub(super) fn take_over(manifest: &Manifest, decision: &Decision) -> Result<(), Failure> {
+pub(super) fn take_over(
+    host: &Host,
+    manifest: &Manifest,
+    decision: &Decision,
+) -> Result<(), Failure> {
     let terms = manifest.protection.as_ref().and_then(|it| it.terms.as_ref());
     if !manifest.is_round() || !terms.is_some_and(|it| it.has_seed) {
         return Ok(());
@@ -55,6 +61,16 @@ pub(super) fn take_over(manifest: &Manifest, decision: &Decision) -> Result<(), 
             // Another site must not have a file of this host overwritten.
             return refuse(format!(
                 "the replica's host is confined; rename {path} to {} there",
+                file.display()
+            ));
+        } else if let Some(overlay) = overlays_beside(&to.path.canonicalize()?).next() {
+            return refuse(format!(
+                "{path} is the backing file of {}; move both away and put the carried copy there",
+                overlay.display()
+            ));
+        } else if retired::exists(&host.config.definitions, manifest.vm) {
+            return refuse(format!(
+                "{path} may be a disk that was kept after a recovery; rename the carried copy to {}",
                 file.display()
             ));
         } else if !is_usable(&to.path, item) {

@@ -55,6 +55,10 @@ impl Sender<'_> {
         }
         let (record, mut task) = (protections.get(manifest.vm).unwrap_or_default(), task.clone());
         task.may_pause &= holding.positions.is_some();
+        // An earlier release would overwrite the blocks that differ without saving them.
+        if holding.positions.is_none() && !record.verification.is_requested() {
+            task.verify_bytes = 0;
+        }
         let earlier = task.earlier;
 
         let decided = || manifest.items.iter().zip(&assessment.files).enumerate();

@@ -52,19 +52,23 @@ pub(super) fn is_on(host: &Host, manifest: &Manifest) -> bool {
     policy::replication(manifest).track_changes.unwrap_or_else(|| has_hook(host))
 }
 
-/// Where to track the changes of a running guest's disk, whose image `stores` a bitmap or not.
-pub(super) fn choose(manifest: &Manifest, item: &Item, stores: bool) -> Changes {
-    // QEMU does not see another VM's writes, nor the SCSI commands that it passes through.
-    let is_plain = || {
+/// Whether all writes to a running guest's disk can be seen. Neither QEMU nor the kernel counts another host's writes,
+/// or the SCSI commands that QEMU passes through.
+pub(super) fn is_plain(manifest: &Manifest, item: &Item) -> bool {
+    let examine = || {
         let document = xml::parse(manifest.live_xml.as_deref()?).ok()?;
         let mut disks = document.root_element().all("devices/disk").into_iter();
         let disk = disks.find(|it| it.attribute_at("target", "dev") == item.target.as_deref())?;
-        let is_whole = disk.first("source/slices").is_none();
-        Some(is_whole && !item.shareable && disk.attribute("device") != Some("lun"))
+        Some(disk.first("source/slices").is_none() && disk.attribute("device") != Some("lun"))
     };
+    !item.shareable && examine() == Some(true)
+}
+
+/// Where to track the changes of a running guest's disk, whose image `stores` a bitmap or not.
+pub(super) fn choose(manifest: &Manifest, item: &Item, stores: bool) -> Changes {
     if stores {
         Changes::InBitmap
-    } else if policy::replication(manifest).track_changes != Some(false) && is_plain() == Some(true)
+    } else if policy::replication(manifest).track_changes != Some(false) && is_plain(manifest, item)
     {
         Changes::InMemory
     } else {

@@ -222,7 +222,7 @@ impl Update<'_> {
             });
             let is_sound = old.is_some() && damage.is_none()
                 || cursor.is_some_and(|it| it.basis.is_delta || it.closed.is_some());
-            let exists = self.prepare(disk, is_sound).map_err(at(disk.file))?;
+            let exists = self.prepare(disk, is_sound, old.is_some()).map_err(at(disk.file))?;
             crate::libvirt::confine::check_backing(
                 &self.decision.inspector,
                 disk.file,
@@ -311,7 +311,12 @@ impl Update<'_> {
     }
 
     /// Makes sure that a disk has a replica file. False if that is new.
-    fn prepare(&self, Disk { item, to, file }: &Disk<'_>, is_sound: bool) -> io::Result<bool> {
+    fn prepare(
+        &self,
+        Disk { item, to, file }: &Disk<'_>,
+        is_sound: bool,
+        is_in_point: bool,
+    ) -> io::Result<bool> {
         let local = item.local().ok_or_else(|| unexpected("a disk"))?;
         if is_sound {
             return Ok(true);
@@ -321,6 +326,11 @@ impl Update<'_> {
         durable::remove(&replica::backlog_of(file))?;
         let exists = seed::is_usable(file, item);
         if !exists {
+            Cursors::forget(self.host, self.manifest.vm, file)?;
+            // Its data may still be readable, and the source may die before it has sent the disk again.
+            if is_in_point && file.try_exists()? {
+                paths::rename_new(file, &paths::dated(&to.path, "kept"))?;
+            }
             if_present(fs::remove_file(file))?;
             staging::create_directory(
                 paths::directory(file),
@@ -370,6 +380,11 @@ impl Update<'_> {
             if !header.is_ok_and(|header| {
                 header.is_some_and(|it| it.virtual_size == size.next_multiple_of(512))
             }) {
+                if leg.is_continued() {
+                    return Err(io::Error::other(
+                        "the changes that were received earlier cannot be read; the next round sends them again",
+                    ));
+                }
                 image::create_overlay(&delta, size, &top.file, &top.format, true)?;
                 fs::File::open(paths::directory(&delta))?.sync_all()?;
             }
@@ -527,7 +542,7 @@ pub(crate) fn obtain_all<'a>(
     }
     preserved?;
     update.announce()?;
-    seed::take_over(manifest, decision)?;
+    seed::take_over(host, manifest, decision)?;
     let mut ready = receiver.obtain_files()?;
     if manifest.is_round() {
         let mut replica = host.records.replicas.get(manifest.vm).unwrap_or_default();
