@@ -20,6 +20,8 @@ const RULES: &[(&str, &str)] = &[
         "gate/",
         "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::remove_bitmaps lifeboat_hypervisor::libvirt::written_disks lifeboat_hypervisor::replicas::LocalDisk",
     ),
+    ("config/replication.rs", "lifeboat_replica::calendar"),
+    ("drivers/replicas/", "lifeboat_replica::round lifeboat_replica::session"),
     ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),
     ("cli/", "api control config render"),
