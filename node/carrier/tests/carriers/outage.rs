@@ -14,6 +14,8 @@ const BYTES: usize = 30_000_000;
 
 /// A world whose link is a relay, with a transfer of [`BYTES`] under way that takes about three seconds.
 async fn transferring(delay: Duration) -> (World, Relay, JoinHandle<()>) {
+    // Made in the transfer's task, they would hold up the relay, and a silent start ends the move.
+    let bytes = tokio::task::spawn_blocking(|| noise(5, BYTES)).await.expect("made");
     let mut world = World::new().await;
     let relay = Relay::with_delay(world.destination.address, delay).await;
     world.address = relay.address;
@@ -22,7 +24,6 @@ async fn transferring(delay: Duration) -> (World, Relay, JoinHandle<()>) {
     world.agree(MOVE, &["memory"], 1).await;
     let (near, far) = world.connect("memory", &memory).await;
     let transfer = tokio::spawn(async move {
-        let bytes = noise(5, BYTES);
         let (_, heard) = tokio::join!(say(near, &bytes), hear(far));
         assert!(heard == bytes, "the bytes are not intact");
     });
