@@ -3,7 +3,7 @@
 use alloc::{string::ToString, vec::Vec};
 use core::ops::Deref;
 
-use super::{Migrations, State};
+use super::{Migrations, State, results::UNKNOWN_EVACUATION};
 use crate::{
     arrivals::{Arrival, Room},
     compat::ownership::Leftover,
@@ -12,7 +12,7 @@ use crate::{
         step::{self, Ended},
     },
     effects::Effects,
-    ids::{EvacuationId, MoveId, NodeId, VmId},
+    ids::{MoveId, NodeId, VmId},
     journal::{Decided, DepartureRecord, Key},
     message::Direct,
     output::Output,
@@ -457,10 +457,7 @@ impl Migrations<'_, &mut State> {
         let site = self.local.directory.site_of(to);
         let link = site.and_then(|site| self.local.directory.route(self.local.site, site));
         let (Some(link), Some(vm)) = (link, self.host.vms().get(&id.vm)) else { return };
-        // The evacuation may have been cancelled since, or lost with all journals.
-        let latest = self.requests.evacuations().all().map(|known| known.record.id).max();
-        let evacuation =
-            self.requests.evacuation_for(now, vm, to).or(latest).unwrap_or(EvacuationId(0));
+        let evacuation = self.requests.evacuation_for(now, vm, to).unwrap_or(UNKNOWN_EVACUATION);
         let record = DepartureRecord {
             to,
             link,

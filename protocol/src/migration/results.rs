@@ -8,7 +8,7 @@ use crate::{
     arrivals::settled::Settled,
     codes::Code,
     compat::ownership::Leftover,
-    departures::{GivingUp, Remedy, step::Ended},
+    departures::{Departure, GivingUp, Remedy, step::Ended},
     effects::{Effects, Event},
     ids::{EvacuationId, NodeId, VmId},
     journal::{Decided, Key, Value},
@@ -30,6 +30,9 @@ pub(crate) const REFUSED_FOR: Duration = Duration::from_secs(5);
 
 /// The same if no data reached it and another host accepts the VM. A hang or a partition takes longer to repair.
 const STOOD_STILL_FOR: Duration = Duration::from_secs(60);
+
+/// Of a migration that was found without its journal, before this host had heard of the evacuations again.
+pub(super) const UNKNOWN_EVACUATION: EvacuationId = EvacuationId(0);
 
 /// How often a VM's migration has failed, and when to retry.
 #[derive(Debug, Clone, Default, Hash)]
@@ -80,6 +83,17 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         told.collect()
     }
 
+    /// The evacuation whose report has a departure.
+    fn evacuation_of(&self, now: Instant, one: &Departure) -> EvacuationId {
+        if one.evacuation != UNKNOWN_EVACUATION {
+            return one.evacuation;
+        }
+        // It may have been cancelled since, or lost with all journals.
+        let latest = self.requests.evacuations().all().max_by_key(|known| known.started_at);
+        let latest = latest.map_or(UNKNOWN_EVACUATION, |known| known.record.id);
+        self.requests.evacuation_for(now, &one.vm, one.to).unwrap_or(latest)
+    }
+
     fn outcome_of_arrival(&self, now: Instant, one: &Settled) -> Option<Outcome> {
         let age = self.requests.evacuations().get(one.evacuation)?.age(now);
         let after_start = |at: Instant| milliseconds(age.saturating_sub(now.since(at)));
@@ -119,7 +133,8 @@ impl Migrations<'_, &mut State> {
         match ended {
             Ended::No => {}
             Ended::Settled { downtime_ms, ago_ms } => {
-                let Some(departure) = self.state.departures.remove(vm) else { return };
+                let Some(mut departure) = self.state.departures.remove(vm) else { return };
+                departure.evacuation = self.evacuation_of(now, &departure);
                 fx.emit(Event::Left(vm));
                 if !departure.offline() && self.leftover(now, departure.id) == Leftover::Outdated {
                     fx.out(Output::Forget { id: departure.id });

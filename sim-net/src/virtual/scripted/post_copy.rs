@@ -86,6 +86,24 @@ fn daemons_die_and_the_link_is_cut_meanwhile_and_the_guest_lives() {
 }
 
 #[test]
+fn a_source_without_its_journal_reports_it_although_it_hears_late_of_the_evacuation() {
+    let mut world = ahead();
+    let (id, to) = (seen(&world, 1).id, receiver(&world));
+    world.cut(&[0], &[1, 2, 3]);
+    for host in [0, to] {
+        world.crash(host);
+        world.lose_journal(host);
+        world.start(host);
+    }
+    world.run_until(LIMIT, "the source finds it", |it| !it.node(0).departures().is_empty());
+    world.heal();
+    world.run_until(LIMIT, "all is closed", Cluster::settled);
+    world.run(Duration::from_secs(10));
+    let reported = Vec::from_iter(world.node(1).outcomes_view(id).iter().map(|it| it.vm));
+    assert_eq!(reported, world.vms);
+}
+
+#[test]
 fn nobody_gives_it_up_once_its_guest_has_gone_ahead() {
     let mut world = ahead();
     let id = seen(&world, 0).id;
