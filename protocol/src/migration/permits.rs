@@ -63,6 +63,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     /// Whether a guest that has just arrived may run, although the hypervisor has yet to list it so.
     pub(crate) fn is_resuming(&self) -> bool {
         let resumes = |one: &Arrival| match one.phase {
+            arrivals::Phase::Resuming { .. } if one.lost && one.guest_is_gone => false,
             arrivals::Phase::Resuming { .. } => one.boots || one.vm.state.resumes(),
             _ => one.phase == arrivals::Phase::Settled,
         };
