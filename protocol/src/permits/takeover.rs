@@ -121,20 +121,34 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     }
 
     /// A host that could start the VM after a boot, and would hear of a takeover from nobody.
-    fn uninformed(&self, vm: VmId, excused: &BTreeSet<NodeId>) -> Option<NodeId> {
+    fn uninformed(
+        &self,
+        vm: VmId,
+        excused: &BTreeSet<NodeId>,
+        taker: Option<Member>,
+    ) -> Option<NodeId> {
         let is_absent = |host: &NodeId| excused.contains(host) || !self.is_member(*host);
         let seated = self.record(vm).seated().map(|it| it.host);
         let has_witness =
             !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
         let unheard =
             seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness);
-        unheard.or_else(|| self.unconverted(vm).find(is_absent))
+        unheard.or(self.unconverted(vm).find(is_absent).filter(|_| !self.is_promised(vm, taker)))
     }
 
-    /// The hosts with a seat that may still follow release 0.2.0, which holds only a VM with a standby.
+    /// Whether release 0.2.0 asks the taker after a boot. It promises that only to a standby that the owner has
+    /// accepted. Without a `taker`, any standby may be one.
+    fn is_promised(&self, vm: VmId, taker: Option<Member>) -> bool {
+        let notes = self.notes(vm);
+        let Some(taker) = taker else { return notes.0.values().any(|it| it.is_standby) };
+        notes.of(taker).is_some_and(|it| it.is_standby)
+            && self.is(vm, Rules::has_ordinary_seat)
+            && !self.record(vm).is_newest(taker)
+    }
+
+    /// The hosts with a seat that may still follow release 0.2.0.
     fn unconverted(&self, vm: VmId) -> impl Iterator<Item = NodeId> {
-        let has_standby = self.notes(vm).0.values().any(|it| it.is_standby);
-        let released = self.record(vm).seated().filter(move |it| it.is_released() && !has_standby);
+        let released = self.record(vm).seated().filter(|it| it.is_released());
         released
             .map(|it| it.host)
             .filter(|it| !self.state.ledger.has_acknowledged(*it, self.local.me))
@@ -162,7 +176,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         if !silent.is_empty() {
             return Err(Refusal::Silent(silent));
         }
-        match self.uninformed(vm, &excused).filter(|_| !terms.is_not_held) {
+        match self.uninformed(vm, &excused, taker).filter(|_| !terms.is_not_held) {
             Some(host) => Err(Refusal::NotHeld(name(host))),
             None => Ok(()),
         }
