@@ -344,10 +344,12 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let mut marks = std::collections::BTreeSet::new();
     let overtaken_migrations =
         [734, 799, 1799, 2162, 3285, 3939, 4192, 5928, 8478, 14077, 22950, 28702, 81356, 137594];
-    let conversions_during_migrations =
-        [3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951, 256892, 260867, 430010];
+    let conversions_during_migrations = [
+        3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951, 256892, 260867, 430010,
+        452615, 481964, 509903,
+    ];
     let last_copies = [11030, 34569, 49456, 67901, 274622, 300363, 450763];
-    let starts_by_others = [2904, 4871, 9778, 11957, 18678, 23570, 70073, 247498, 277298];
+    let starts_by_others = [2904, 4871, 9778, 11957, 18678, 23570, 70073, 247498, 277298, 562145];
     let takeovers = [2885, 25170, 62403, 109738, 134103, 178864, 266139, 285041, 433118, 450492];
     let found = [
         &overtaken_migrations[..],

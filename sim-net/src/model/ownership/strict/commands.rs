@@ -3,6 +3,7 @@
 use lifeboat_protocol::{
     Input,
     command::Command as NodeCommand,
+    journal::{self, Key, Value},
     ownership::{Progress, RecoveryOrder, Refusal},
     vm::Copy,
 };
@@ -197,9 +198,16 @@ impl World {
     }
 
     fn note_start_of_arrival(&mut self, host: Name) {
-        let arrival = self[host].daemon.as_ref().and_then(|node| node.arrivals().get(VM));
-        if let Some(source) = arrival.map(|it| Name::of(it.id.source)) {
-            self.note_resume(source, host);
+        let stored = |(key, value): (&Vec<u8>, &Vec<u8>)| match journal::read(key, value) {
+            Ok((Key::Arrival(id), Value::Arrival(it))) if it.settled.is_none() => Some(id),
+            _ => None,
+        };
+        let arrival = match &self[host].daemon {
+            Some(node) => node.arrivals().get(VM).map(|it| it.id),
+            None => self[host].journal.iter().find_map(stored),
+        };
+        if let Some(id) = arrival {
+            self.note_resume(Name::of(id.source), host);
         }
     }
 
