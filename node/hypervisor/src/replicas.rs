@@ -365,6 +365,11 @@ pub trait Standby: Send + Sync {
         })
     }
 
+    /// Names a writable disk in a VM's definition whose file or storage pool this host lacks.
+    async fn missing_disk(&self, _vm: VmId) -> Result<Option<String>, HypervisorError> {
+        Ok(None)
+    }
+
     /// Reads a whole disk that no guest writes to. Dropping the future stops that.
     async fn contents(&self, _disk: LocalDisk) -> Result<Contents, HypervisorError> {
         Err(HypervisorError::Refused {

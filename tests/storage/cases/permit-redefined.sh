@@ -31,6 +31,13 @@ on a1 rm "$IMAGES/db.qcow2"
 stop_daemon b1
 eventually misses a1 b1
 expect_refusal 'db.qcow2 is missing here' lifeboat_at a1 unfence db --yes --not-held
+on a1 ln -s db.qcow2 "$IMAGES/db.qcow2"
+expect_refusal 'its disks cannot be checked' lifeboat_at a1 unfence db --yes --not-held
+on a1 rm "$IMAGES/db.qcow2"
+sed "s|disk type='file'|disk type='volume'|; s|source file='[^']*'|source pool='gone' volume='db'|" "$SHARED/db.xml" |
+    virsh_at a1 define /dev/stdin
+expect_refusal 'in the pool gone is missing here' lifeboat_at a1 unfence db --yes --not-held
+virsh_at a1 define "$SHARED/db.xml"
 start_daemon b1
 eventually is_current a1
 image a1 "$IMAGES/db.qcow2"

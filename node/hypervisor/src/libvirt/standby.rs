@@ -133,6 +133,10 @@ impl Standby for LibvirtHypervisor {
         self.replication.local_disks(vm, definition).await
     }
 
+    async fn missing_disk(&self, vm: VmId) -> Result<Option<String>, HypervisorError> {
+        self.replication.missing_disk(vm).await
+    }
+
     async fn contents(&self, disk: LocalDisk) -> Result<Contents, HypervisorError> {
         self.replication.contents(disk).await
     }

@@ -4,7 +4,6 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
     time::Duration,
 };
 
@@ -17,7 +16,7 @@ use lifeboat_protocol::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Service, files, reason};
+use super::{Service, reason};
 use crate::{
     drivers::{
         hypervisor::convert,
@@ -171,20 +170,17 @@ impl Service {
         Ok(checked)
     }
 
-    /// A definition that has outlived its disks must not displace the host that has them. A device may be activated
-    /// only when its VM starts.
+    /// A definition that has outlived its disks must not displace the host that has them.
     async fn require_disks(&self, vm: VmId) -> Result<(), String> {
-        let disks = self.driver().local_disks(convert::hypervisor_id(vm), None).await;
-        let mut paths = disks.unwrap_or_default().into_iter().map(|it| it.path);
-        let is_missing = |path: &PathBuf| {
-            !path.starts_with("/dev") && path.try_exists().is_ok_and(|exists| !exists)
-        };
-        match files::blocking(move || Ok(paths.find(is_missing))).await {
-            Ok(Some(path)) => Err(format!(
-                "its disk {} is missing here; mount or restore that, or run `lifeboat recover` if the VM's host is lost",
-                path.display()
+        match self.driver().missing_disk(convert::hypervisor_id(vm)).await {
+            Ok(None) => Ok(()),
+            Ok(Some(disk)) => Err(format!(
+                "its disk {disk} is missing here; mount or restore that, or run `lifeboat recover` if the VM's host is lost"
             )),
-            _ => Ok(()),
+            Err(error) => Err(format!(
+                "its disks cannot be checked ({}); repair that, and try again",
+                reason(error)
+            )),
         }
     }
 

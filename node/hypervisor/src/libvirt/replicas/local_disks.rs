@@ -7,9 +7,13 @@ use virt::connect::Connect;
 use super::{Replication, operations::on_thread};
 use crate::{
     HypervisorError, VmId,
-    files::contents,
+    files::{at, contents},
     libvirt::{
-        api::{calls, failure::Failure, xml},
+        api::{
+            calls,
+            failure::Failure,
+            xml::{self, Query},
+        },
         needs::{
             Role,
             pools::Pool,
@@ -54,7 +58,38 @@ fn list(
     images(&definition, &pools)?.into_iter().filter_map(disk).collect()
 }
 
+/// A device does not count, since it may be activated only when its VM starts.
+fn first_missing(definition: &str, pools: &[Pool]) -> Result<Option<String>, Failure> {
+    for (address, _) in images(definition, pools)? {
+        if let Address::Path(path) = address
+            && !path.starts_with("/dev")
+            && !path.try_exists().map_err(at(&path))?
+        {
+            return Ok(Some(path.display().to_string()));
+        }
+    }
+    let document = xml::parse(definition)?;
+    let disks = document.root_element().all("devices/disk");
+    Ok(disks.into_iter().filter(|it| it.first("readonly").is_none()).find_map(|disk| {
+        let pool = disk.attribute_at("source", "pool")?;
+        pools.iter().all(|it| it.name != pool).then(|| format!("in the pool {pool}"))
+    }))
+}
+
 impl Replication {
+    pub(crate) async fn missing_disk(
+        self: &Arc<Self>,
+        vm: VmId,
+    ) -> Result<Option<String>, HypervisorError> {
+        on_thread(self, "check a VM's disks", move |_, connection, _| {
+            let Some(text) = calls::about(connection, vm, |domain| Ok(domain.xml_desc(0)?))? else {
+                return Ok(None);
+            };
+            first_missing(&text, &Pool::if_named(connection, [text.as_str()].into_iter())?)
+        })
+        .await
+    }
+
     pub(crate) async fn local_disks(
         self: &Arc<Self>,
         vm: VmId,
