@@ -230,13 +230,16 @@ impl Cluster {
             let report = self.report(host, id)?;
             let arrived = report["arrived"].as_array().into_iter().flatten();
             let others = arrived.filter(|one| forgotten.iter().all(|name| one["name"] != *name));
-            let done = report["evacuation"]["state"] == "done"
-                && others.count() + forgotten.len() == self.guests;
-            Ok(done.then_some(report))
+            let names = Vec::from_iter(others.filter_map(|one| one["name"].as_str()));
+            let state = &report["evacuation"]["state"];
+            anyhow::ensure!(
+                state == "done" && names.len() + forgotten.len() == self.guests,
+                "it is {state}; of {} guests, {names:?} are reported and {forgotten:?} forgotten",
+                self.guests
+            );
+            Ok(Some(report))
         });
-        report.with_context(|| {
-            self.report(host, id).map_or_else(|e| e.to_string(), |report| format!("{report:#}"))
-        })
+        report.inspect_err(|_| println!("{}", self.report(host, id).unwrap_or_default()))
     }
 
     /// Ends an evacuation that is done, so that its site takes guests again.
