@@ -155,6 +155,9 @@ impl Permits<'_, &mut State> {
         }
         let Some((peer, purpose)) = wanted else { return };
         if !self.is(vm, |rules| rules.part() != Part::None) {
+            if self.may_start_unseen(vm) {
+                return;
+            }
             self.write_note(vm, fx, |_| ());
             let (seat, runs) = (self.number(vm), self.runs(vm));
             self.act(vm, fx, Rules::give_up);

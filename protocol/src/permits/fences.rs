@@ -36,6 +36,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.state.facts.closed.contains(&vm)
     }
 
+    /// Whether a start may have passed the gate unknown to this host, which then cannot say that it is not busy.
+    pub(super) fn may_start_unseen(&self, vm: VmId) -> bool {
+        self.record(vm).has_generation() && !self.is_closed(vm)
+    }
+
     /// Why the VM must not start here.
     pub(crate) fn fence(&self, vm: VmId) -> Option<Fence> {
         let (me, record, name) = (self.me(), self.record(vm), |host| self.host_name(vm, host));

@@ -85,7 +85,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         } else if self.runs(vm) || rules.is_some_and(|it| it.is_busy(false)) {
             Some(Objection::Holds)
         } else {
-            (self.record(vm).has_generation() && !self.is_closed(vm)).then_some(Objection::NotYet)
+            self.may_start_unseen(vm).then_some(Objection::NotYet)
         }
     }
 }
