@@ -212,9 +212,12 @@ impl Means {
         if !self.decider.with(move |node, _| node.may_boot(id)).await {
             return;
         }
-        let may_have_run = unseen_runs.is_some_and(|it| it.has_any(id));
+        let mut may_have_run = unseen_runs.is_some_and(|it| it.has_any(id));
         let booted = self.power(id.vm, PowerOrder::Start).await.map_err(|e| e.to_string());
-        unseen_runs.inspect(|it| it.note_own_boot(id));
+        if let Some(unseen_runs) = unseen_runs.filter(|_| booted.is_err()) {
+            unseen_runs.note_failed_boot(id).await;
+            may_have_run |= unseen_runs.has_any(id);
+        }
         if let Some((boots, _)) = self.boots.as_ref().filter(|_| booted.is_ok()) {
             boots.watch(there).await;
         }

@@ -25,10 +25,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{ANSWER_WITHIN, Decider, Request, ask, files, lock, unseen_runs::UnseenRuns};
+use super::{
+    ANSWER_WITHIN, Decider, Gatekeeper, Request, ask, files, lock, unseen_runs::UnseenRuns,
+};
 use crate::{
     drivers::{hypervisor::convert, requests::Client},
-    gate::Gate,
     legible,
     units::format_duration,
 };
@@ -75,7 +76,7 @@ impl Boots {
         hypervisor: Arc<dyn Hypervisor>,
         decider: Decider,
         notices: UnboundedSender<Notice>,
-        gate: Gate,
+        gatekeeper: Arc<Gatekeeper>,
     ) -> Arc<Self> {
         Arc::new(Self {
             hypervisor,
@@ -83,7 +84,7 @@ impl Boots {
             notices,
             watched: Mutex::default(),
             waiting: Mutex::default(),
-            unseen_runs: UnseenRuns::new(gate),
+            unseen_runs: UnseenRuns::new(gatekeeper),
         })
     }
 

@@ -123,6 +123,13 @@ impl Gatekeeper {
         Ok(Some(fences))
     }
 
+    /// Tells the protocol which starts are under way now.
+    pub(super) async fn report_starts(&self) {
+        let _written = self.written.lock().await;
+        let starting = self.gate.starting();
+        self.report(|facts| facts.starting = starting).await;
+    }
+
     /// The fences that the gate has.
     pub(crate) async fn fences(&self) -> Fences {
         self.written.lock().await.fences.clone().unwrap_or_default()

@@ -264,7 +264,7 @@ pub(crate) struct Service {
     hypervisor: Arc<dyn Hypervisor>,
     carrier: CarrierLink,
     decider: Decider,
-    gatekeeper: Gatekeeper,
+    gatekeeper: Arc<Gatekeeper>,
     boots: Arc<Boots>,
     meetings: Meetings,
     witness: Arc<Witness>,
@@ -302,11 +302,13 @@ impl Service {
     ) -> anyhow::Result<Option<Arc<Self>>> {
         let Some(driver) = hypervisor.standby() else { return Ok(None) };
         let gate = Gate::new(&config.state_dir, &config.run_dir);
+        let gatekeeper =
+            Arc::new(Gatekeeper::open(gate, decider.clone(), node, &driver.protected())?);
         Ok(Some(Arc::new(Self {
             hypervisor: Arc::clone(hypervisor),
             carrier,
-            gatekeeper: Gatekeeper::open(gate.clone(), decider.clone(), node, &driver.protected())?,
-            boots: Boots::new(Arc::clone(hypervisor), decider.clone(), notices.clone(), gate),
+            gatekeeper: Arc::clone(&gatekeeper),
+            boots: Boots::new(Arc::clone(hypervisor), decider.clone(), notices.clone(), gatekeeper),
             meetings: Meetings::default(),
             decider,
             witness: Arc::default(),

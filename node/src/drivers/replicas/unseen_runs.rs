@@ -1,36 +1,46 @@
 //! Notices that an administrator has started and stopped an arrived VM between two lists of the hypervisor.
 //! Its disks may then be newer than its source's, so it must not go back there.
 
-use std::{collections::BTreeMap, sync::Mutex, time::SystemTime};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex},
+    time::SystemTime,
+};
 
 use lifeboat_protocol::{MoveId, VmId};
 
-use super::lock;
-use crate::gate::Gate;
+use super::{Gatekeeper, lock};
 
 pub(crate) struct UnseenRuns {
-    gate: Gate,
+    gatekeeper: Arc<Gatekeeper>,
     /// The last stop before each VM's migration, or that of this daemon's last boot of it.
     known: Mutex<BTreeMap<VmId, (MoveId, Option<SystemTime>)>>,
 }
 
 impl UnseenRuns {
-    pub(super) fn new(gate: Gate) -> Self {
-        Self { gate, known: Mutex::default() }
+    pub(super) fn new(gatekeeper: Arc<Gatekeeper>) -> Self {
+        Self { gatekeeper, known: Mutex::default() }
     }
 
     /// Call it as soon as the VM may boot. Only the first call for a migration counts.
     pub(crate) fn watch(&self, id: MoveId) {
         if lock(&self.known).get(&id.vm).is_none_or(|(of, _)| *of != id) {
-            self.note_own_boot(id);
+            self.note_last_stop(id);
         }
     }
 
-    pub(crate) fn note_own_boot(&self, id: MoveId) {
-        lock(&self.known).insert(id.vm, (id, self.gate.stopped_at(id.vm)));
+    /// Returns once the protocol knows that this daemon's boot has ended. Until then, it takes the libvirt hook's mark of
+    /// that boot for an administrator's start.
+    pub(crate) async fn note_failed_boot(&self, id: MoveId) {
+        self.note_last_stop(id);
+        self.gatekeeper.report_starts().await;
+    }
+
+    fn note_last_stop(&self, id: MoveId) {
+        lock(&self.known).insert(id.vm, (id, self.gatekeeper.gate().stopped_at(id.vm)));
     }
 
     pub(crate) fn has_any(&self, id: MoveId) -> bool {
-        lock(&self.known).get(&id.vm) != Some(&(id, self.gate.stopped_at(id.vm)))
+        lock(&self.known).get(&id.vm) != Some(&(id, self.gatekeeper.gate().stopped_at(id.vm)))
     }
 }
