@@ -206,7 +206,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether the VM's files here may have writes that its owner lacks.
     pub(crate) fn may_have_diverged(&self, vm: VmId) -> bool {
-        self.stored(vm).is_some_and(|it| it.is_displaced)
+        // After a power cut the departure would be open again, and a takeover would count on these files.
+        let may_reopen = self.is_sent(vm) && !self.is_durable();
+        may_reopen
+            || self.stored(vm).is_some_and(|it| it.is_displaced)
             || self.is(vm, |rules| {
                 let is_in_use = rules.has_permit() && self.listed(vm).is_some();
                 rules.record().is_newest(self.me()) && !is_in_use
