@@ -26,7 +26,13 @@ impl<S: Deref<Target = State>> Manifests<'_, S> {
         order: &RecoveryOrder,
     ) -> Vec<(EvacuationId, u64)> {
         let all = self.requests.evacuations().all().filter(|known| self.awaits(known, order));
-        all.map(|known| (known.record.id, milliseconds(known.age(now)))).collect()
+        let mut ids = Set::from_iter(all.map(|known| known.record.id));
+        // Otherwise the evacuation that has brought a copy would report its recovery as an arrival.
+        let copy = self.migration.arrivals().get(order.vm).filter(|it| it.has_come());
+        let is_open = |id: &EvacuationId| !self.requests.outcomes().contains_key(&(*id, order.vm));
+        ids.extend(copy.map(|it| it.evacuation).filter(is_open));
+        let age = |id| self.requests.evacuations().get(id).map(|known| known.age(now));
+        ids.iter().map(|id| (*id, age(*id).map_or(0, milliseconds))).collect()
     }
 
     /// A cancelled evacuation awaits only the VMs that it left behind, and a finished one none.
