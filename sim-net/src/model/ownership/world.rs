@@ -274,6 +274,7 @@ impl World {
         for Change { key, value } in changes {
             let read = value.as_ref().map(|value| journal::read(&key, value));
             if is_ownership(&key) {
+                self.note_record_stored(host);
                 self.note_change();
                 self.log(|world| format!("  {host:?} stores {}", world.describe(host)));
             } else if matches!(read, Some(Ok((Key::Departure(_) | Key::Arrival(_), _)))) {

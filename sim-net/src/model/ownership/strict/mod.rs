@@ -88,6 +88,8 @@ pub(super) struct Host {
     committed_copy: Option<(Name, Writes)>,
     /// Whether an operator or a manager has ordered a takeover here.
     is_ordered: bool,
+    /// Whether the released rules have confirmed it as the owner in this boot. The specification calls that a permit.
+    is_confirmed: bool,
 }
 
 impl Host {
@@ -170,6 +172,13 @@ impl World {
         }
     }
 
+    pub(super) fn note_record_stored(&mut self, host: Name) {
+        let one = &self[host];
+        self[host].strict.is_confirmed = self.strict.is_some()
+            && one.asks(|node| !node.has_permits() && node.has_current_copy(VM))
+            && one.owners() == [host];
+    }
+
     pub(super) fn note_daemon_stopped(&mut self, host: Name) {
         let one = &mut self[host].strict;
         one.steps.clear();
@@ -183,6 +192,7 @@ impl World {
     pub(super) fn note_power_cut(&mut self, host: Name) {
         let one = &mut self[host].strict;
         (one.is_daemon_stopped, one.is_starting, one.has_start_mark) = Default::default();
+        one.is_confirmed = false;
         if let Some(strict) = &mut self.strict {
             strict.spec.power_cut(host);
             self.break_virsh_of(host);

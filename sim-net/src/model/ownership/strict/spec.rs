@@ -479,6 +479,7 @@ impl World {
     pub(super) fn is_in_use(&self, host: Name) -> bool {
         let is_busy = self.strict.as_ref().is_some_and(|it| it.spec.is_busy(host));
         is_busy
+            || self[host].strict.is_confirmed
             || self.holds_guest(host)
             || self[host].gate.published == Some(None) && self[host].domain.is_some()
     }
