@@ -44,8 +44,6 @@ pub(crate) enum Event {
         name: String,
         is_forced: bool,
     },
-    /// A committed VM is this host's again.
-    Returned(VmId),
     /// The ownership records have a new recovery.
     Recovered,
     /// A migration from this host is complete.

@@ -15,7 +15,7 @@ use super::{Migrations, State};
 use crate::{
     arrivals::{Arrival, Phase},
     departures::step::Ended,
-    effects::{Effects, Event},
+    effects::Effects,
     ids::{MoveId, NodeId, VmId},
     journal::{Decided, restart::Record},
     message::frame::{Declined, Frame},
@@ -66,7 +66,9 @@ impl Migrations<'_, &mut State> {
         fx: &mut Effects,
     ) {
         let source = self.cluster.membership().up_peer(now, id.source);
-        let can_return = source.is_some_and(|it| it.heartbeat.host.hypervisor_up)
+        // The rules of release 0.2.0 would let an administrator start the VM here while it goes back.
+        let can_return = self.ownership.boot().is_none()
+            && source.is_some_and(|it| it.heartbeat.host.hypervisor_up)
             && self.cluster.wire_version(id.source) >= Some(FIRST_WIRE_VERSION);
         let Some(arrival) = self.state.arrivals.by_id(id) else { return };
         if arrival.boot_refused(reason, fx) && can_return {
@@ -152,7 +154,6 @@ impl Migrations<'_, &mut State> {
         departure.decided = Decided::Open;
         departure.keep(now, fx);
         restarts.uncommit(vm, self.outbox.written() + 1, fx);
-        fx.emit(Event::Returned(vm));
         self.departure_ended(now, vm, Ended::Failed(reason), fx);
     }
 

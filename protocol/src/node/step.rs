@@ -167,7 +167,6 @@ impl Node {
                     self.inventory_mut().left_its_source(now, id);
                     self.ownership_mut().arrived(now, id, name, is_forced, fx);
                 }
-                Event::Returned(vm) => self.ownership_mut().returned(now, vm, fx),
                 Event::Recovered => self.index_recoveries(),
                 Event::Completed(evacuation, outcome) => {
                     self.requests.completed(evacuation, outcome)

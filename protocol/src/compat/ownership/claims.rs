@@ -91,13 +91,6 @@ impl Ownership<'_, &mut State> {
         self.update_witnesses(now, vm, fx);
     }
 
-    /// The destination has declined the commit, and the VM is defined here again.
-    pub(crate) fn returned(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
-        self.state.sent_unguarded.remove(&vm);
-        self.state.unlisted.remove(&vm);
-        self.change_claim(now, vm, fx, |claim| claim.holding = Holding::Here);
-    }
-
     /// The driver has undefined a displaced copy.
     pub(crate) fn retired(&mut self, vm: VmId) {
         if self.record(vm).is_displaced(self.local.me) {
