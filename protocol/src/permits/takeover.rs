@@ -133,7 +133,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             !self.state.facts.is_removed && self.witnesses(vm, excused).next().is_some();
         let unheard =
             seated.chain(excused.iter().copied()).find(is_absent).filter(|_| !has_witness);
-        unheard.or(self.unconverted(vm).find(is_absent).filter(|_| !self.is_promised(vm, taker)))
+        let starts_nothing = self.has_permit(vm) && self.runs(vm);
+        let is_safe = starts_nothing || self.is_promised(vm, taker);
+        unheard.or(self.unconverted(vm).find(is_absent).filter(|_| !is_safe))
     }
 
     /// Whether release 0.2.0 asks the taker after a boot. It promises that only to a standby that the owner has
