@@ -113,6 +113,8 @@ pub struct Arrival {
     pub(crate) boots: bool,
     /// When its boot was last ordered.
     booted_at: Option<Instant>,
+    /// Whether that order has had no answer yet.
+    pub(crate) is_booting: bool,
     /// Why its last boot failed.
     pub(crate) boot_failure: Option<String>,
     /// How often its boot was refused. `None` once its guest may have run here.

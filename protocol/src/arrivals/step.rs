@@ -76,6 +76,7 @@ impl Arrival {
             doubt: None,
             boots: false,
             booted_at: None,
+            is_booting: false,
             boot_failure: None,
             refusals: Some(0),
             is_declined: false,
@@ -177,6 +178,7 @@ impl Arrival {
     fn cannot_resume(&mut self, reason: String, fx: &mut Effects) {
         let text = Handover::CannotResume { vm: &self.vm.name, reason: &reason }.text();
         self.tell(fx, NoticeKind::Failed, text);
+        self.is_booting = false;
         self.boot_failure = Some(reason).filter(|_| self.boots);
     }
 
@@ -294,7 +296,7 @@ impl Arrival {
         if self.boots {
             self.phase = Phase::Resuming { asked_at: now };
             if self.booted_at.is_none_or(|at| now.since(at) >= BOOT_EVERY) {
-                self.booted_at = Some(now);
+                (self.booted_at, self.is_booting) = (Some(now), true);
                 fx.out_after_durable(Output::Resume { id: self.id });
             }
         } else if self.vm.state.resumes() {

@@ -64,7 +64,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
     pub(crate) fn is_resuming(&self) -> bool {
         let resumes = |one: &Arrival| match one.phase {
             arrivals::Phase::Resuming { .. } if one.lost && one.guest_is_gone => false,
-            arrivals::Phase::Resuming { .. } => one.boots || one.vm.state.resumes(),
+            arrivals::Phase::Resuming { .. } => one.is_booting || one.vm.state.resumes(),
             _ => one.phase == arrivals::Phase::Settled,
         };
         self.state.arrivals.all().any(resumes)
