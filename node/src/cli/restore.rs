@@ -145,7 +145,7 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
         .map(|id| format!(" of evacuation {id}"))
         .unwrap_or_default();
     lines.push(match plan.vms.len() {
-        0 => format!("No VM{of} has to return."),
+        0 => format!("No VM{of} has to return. To restore another evacuation, give its ID from `lifeboat status --all`."),
         count if checked.obstacles.is_empty() => format!("{}{of} will return.", vms(count)),
         count => format!("{}{of} should return, but see the problems above.", vms(count)),
     });

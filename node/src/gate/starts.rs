@@ -115,11 +115,15 @@ impl Gate {
         self.held().filter_map(fenced).collect()
     }
 
+    /// Why the VM of this name must not start. Changes nothing.
+    pub(crate) fn fence_by_name(&self, name: &str) -> io::Result<Option<Fence>> {
+        let refused = self.held().find(|domain| domain.name == name);
+        self.fence(&refused.unwrap_or_else(|| Domain { name: name.to_owned(), id: None }))
+    }
+
     /// The operator's override without a daemon. False, without a change, if nothing would stop the VM.
     pub(crate) fn release(&self, name: &str) -> io::Result<bool> {
-        let refused = self.held().find(|domain| domain.name == name);
-        let domain = refused.unwrap_or_else(|| Domain { name: name.to_owned(), id: None });
-        if !matches!(self.fence(&domain), Ok(None)) {
+        if !matches!(self.fence_by_name(name), Ok(None)) {
             self.marks.set(Mark::Released, name, "")?;
         }
         Ok(self.marks.has(Mark::Released, name))

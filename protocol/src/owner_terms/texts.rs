@@ -111,7 +111,9 @@ impl Fence {
                 "wait for that to end; `lifeboat status` shows it".into(),
             ),
             Self::Away(host) => (
-                format!("{vm} must not start here, because {host} has it, with newer disks"),
+                format!(
+                    "{vm} must not start here, because {host} has it, and the disks here may be outdated"
+                ),
                 format!(
                     "use it there; to bring it back, `virsh undefine` it here and migrate it, as `lifeboat restore` does, or run `lifeboat recover` if {host} is lost"
                 ),

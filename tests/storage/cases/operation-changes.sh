@@ -88,7 +88,7 @@ lose b1 c1
 expect_refusal '--without c1' recover_at b1 x2 --from A "${key[@]}"
 at_terminal b1 off recover x2 --from A "${key[@]}"
 expect_questions 1
-for text in 'No answer from: a1, c1.' 'has ended: a1' 'unfenced on: c1'; do expect_output "$text" cat "$WORK/screen"; done
+for text in 'No answer from: a1, c1.' 'has ended: a1' 'unfenced, on: c1'; do expect_output "$text" cat "$WORK/screen"; done
 owned_by b1 x2 b1
 
 echo "== unfence"

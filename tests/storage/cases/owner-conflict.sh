@@ -29,11 +29,13 @@ expect_kept() { # VM WINNER ITS_WRITE LOSER ITS_WRITE
     expect_runs_with "$2" "$1" "$3"
     expect_protected "$2" "$1" "$4" 9
     expect_write_kept "$4" "$1" "$5"
+    eventually says "$4" owners "all(.fenced[]; .name != \"$1\")"
     for host in a1 b1; do expect_starts $host "$1" 1; done
 }
 
 echo "== the original is kept"
 expect_conflict alpha
+expect_refusal 'lifeboat resolve' lifeboat_at b1 protect alpha --wait
 expect_refusal --yes lifeboat_at a1 resolve --keep b1 alpha
 lifeboat_at a1 resolve --keep a1 alpha --yes
 expect_kept alpha a1 1 b1 2

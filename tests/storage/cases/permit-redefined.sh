@@ -2,6 +2,7 @@
 # A manager defines and starts a VM again where it no longer is, as Nova's hard reboot does: after an evacuation, after a
 # recovery, as a transient domain, and while the daemon is stopped.
 . "$(dirname "$0")/../lib/case.sh"
+. "$(dirname "$0")/../lib/operations.sh"
 lab_up A=a1 B=b1
 join_cluster
 load_hooks
@@ -23,6 +24,7 @@ expect_refused_at_source() { # VM
 lifeboat_at a1 evacuate --from A --to B --vm db --yes
 expect_refused_at_source db
 stop_daemon a1
+expect_refusal 'those on b1 may be newer' at_terminal a1 n unfence db
 expect_refused_at_source db
 start_daemon a1
 

@@ -48,7 +48,7 @@ fn recover_asks_once_and_passes_on_exactly_what_it_has_asked() {
     let ended = mock.typing("recover --from a", "off\n");
     let claims = [
         "has ended: a1",
-        "unfenced on: c1",
+        "unfenced, on: c1",
         "on a1, which would not hold them after a boot: db Type",
     ];
     check(&ended, 0, &[&["No answer from: a1, c1."], &claims[..]].concat());

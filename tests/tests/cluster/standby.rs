@@ -238,7 +238,7 @@ fn the_gate_works_without_a_daemon_or_a_valid_configuration() {
 fn recover_names_each_confirmation_in_its_prompt() {
     let mock = recovering(&[("web", "planned")]);
     let ended = mock.typing("recover --from a --without c,d1 --not-held", "off\n");
-    check(&ended, 0, &["be unfenced on: c, d1", "may not hold the VMs"]);
+    check(&ended, 0, &["unfenced, on: c, d1", "may not hold the VMs"]);
     assert_eq!(mock.asked("without", json!(["c", "d1"])).len(), 2);
     assert_eq!(mock.asked("not_held", true).len(), 2);
 }

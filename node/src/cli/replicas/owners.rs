@@ -155,7 +155,10 @@ pub(super) async fn resolve(daemon: &Daemon, args: &ResolveArgs) -> Result<(), F
     if args.client.json {
         print_json(&done)?;
     } else {
-        print(&format!("{vm} stays on {}.", legible::name(&done.kept_on)))?;
+        print(&format!(
+            "{vm} stays on {}. If it is shut off there, start it with `virsh start`.",
+            legible::name(&done.kept_on)
+        ))?;
         if !done.retired_on.is_empty() {
             let retired = hosts(&done.retired_on);
             print(&format!(

@@ -298,7 +298,7 @@ fn question(plan: &Recoveries, needs: &Needs, args: &RecoverArgs) -> Question {
     let without = list(args.without.iter().chain(&needs.without));
     if !without.is_empty() {
         claims.push(format!(
-            "The VMs do not run, and will not be recovered or be unfenced on: {without}"
+            "The VMs do not run, and will not be recovered or unfenced, on: {without}"
         ));
     }
     if args.not_held {

@@ -37,7 +37,7 @@ On a terminal, it asks once for all that you must confirm, so --not-held is need
 Run it on the VM's host. The daemon then repeats a start that was held. Otherwise use `virsh start`.
 
 If no daemon answers, run it as root. It then releases the VM until the next boot, without asking any host, and \
-implies --not-held. --all then covers only the VMs whose start was refused since the boot.
+implies --not-held. --all then covers only the VMs whose start was held since the boot.
 
 Exit status:
   0  every VM is released; with --all, also if none is held
@@ -115,7 +115,7 @@ pub(super) async fn run(args: &UnfenceArgs, config: Option<&Path>) -> Result<(),
         print(match daemon {
             Some(_) => "No VM is held on this host.",
             None => {
-                "No daemon answers, and no start was refused since the boot. Name the VMs to release."
+                "No daemon answers, and no start was held since the boot. Name the VMs to release."
             }
         })?;
     } else {
@@ -148,7 +148,11 @@ async fn check(
     daemon: Option<&Daemon>,
     gate: &Gate,
 ) -> Result<Unfencing, Failure> {
-    let unchecked = |name: &String| Release { name: name.clone(), ..Release::default() };
+    let unchecked = |name: &String| Release {
+        name: name.clone(),
+        newer_on: daemon.is_none().then(|| newer_on(gate, name)).flatten(),
+        ..Release::default()
+    };
     let vms = match daemon {
         None if args.yes && !args.all => args.vms.iter().map(unchecked).collect(),
         Some(daemon) => {
@@ -176,6 +180,17 @@ async fn check(
         }
     };
     Ok(Unfencing { vms, silent: Vec::new() })
+}
+
+/// Without a daemon, nothing shows that the disks of a held or fenced VM are its newest.
+fn newer_on(gate: &Gate, vm: &str) -> Option<String> {
+    match gate.fence_by_name(vm) {
+        Ok(None) => None,
+        Ok(Some(Fence::Away(host) | Fence::Elsewhere(host) | Fence::HandedOver(host))) => {
+            Some(host)
+        }
+        _ => Some("another host".into()),
+    }
 }
 
 /// Whether the gate's files show that nothing keeps the VM of this name from starting.

@@ -44,7 +44,9 @@ pub(super) async fn list(service: &Service) -> Owners {
     let here = BTreeSet::from_iter(listed.iter().filter(|it| it.host == me).map(|it| it.vm.vm.id));
     // Every member has a fence for each VM that has a record, although only a few could start it.
     let mut fenced = service.gatekeeper().fences().await;
-    fenced.retain(|vm, (_, fence)| !matches!(fence, Fence::Away(_)) || here.contains(vm));
+    let has_left =
+        |fence: &Fence| has_permits && matches!(fence, Fence::Away(_) | Fence::Displaced);
+    fenced.retain(|vm, (_, fence)| !has_left(fence) || here.contains(vm));
 
     let mut unrecorded = BTreeMap::<_, OwnerInfo>::new();
     let recorded = BTreeSet::from_iter(views.iter().map(|view| view.vm));

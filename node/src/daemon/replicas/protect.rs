@@ -89,6 +89,9 @@ pub(super) async fn protect(
     }
     for vm in chosen.iter().filter(|vm| vm.is_named || !vm.is_pinned) {
         let stored = async {
+            if seen.owners.get(&vm.id).is_some_and(|it| it.is_in_conflict) {
+                return Err("it has several owners, and is not replicated until `lifeboat resolve` chooses one".into());
+            }
             let (terms, at_risk) = placing.terms(vm, request.every_s).await?;
             let terms = with_points(terms, &request, &group)?;
             let is_older =

@@ -16,6 +16,14 @@ const LAST_MS: u64 = 253_402_300_799_000;
 /// The host that lists the VM, and whether it runs there.
 pub(super) fn listed<'a>(seen: &'a Snapshot, step: &Step) -> Option<(&'a str, bool)> {
     let all = seen.vms.iter().filter(|it| it.heard && it.vm.vm.id == convert::vm_id(step.vm));
+    // A definition that the VM has left behind cannot start.
+    let owners = seen.owners.get(&step.vm).map_or(&[][..], |it| &it.owners);
+    let all = all.filter(|it| {
+        it.vm.vm.state != RunState::ShutOff
+            || it.host == step.target
+            || owners.is_empty()
+            || owners.iter().any(|(host, _)| *host == it.host)
+    });
     let all = all.map(|it| (&*it.host, it.vm.vm.state != RunState::ShutOff));
     all.max_by_key(|(host, runs)| (*runs, *host == step.target))
 }
