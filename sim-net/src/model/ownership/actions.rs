@@ -3,6 +3,7 @@
 use lifeboat_protocol::{
     EvacuationId, Input, SiteId,
     command::Command,
+    departures::Phase,
     ownership::{RecoveryOrder, Refusal},
     restart::Consent,
     vm::Copy,
@@ -289,6 +290,13 @@ impl World {
             || one.autostarts && one.gate.is_guarded && is_alone;
         let arrival = one.daemon.as_ref().and_then(|node| node.arrivals().get(VM));
         let source = arrival.filter(|it| it.committed).map(|it| Name::of(it.id.source));
+        // These rules may end a committed arrival before its boot. Its source still has the commit.
+        let has_committed = |other: &Name| {
+            let departure = self[*other].daemon.as_ref().and_then(|node| node.departures().get(VM));
+            departure.is_some_and(|it| it.to == host.id() && matches!(it.phase, Phase::Gone { .. }))
+        };
+        let is_recovered = one.view().is_some_and(|it| it.awaits_boot_from.is_some());
+        let source = source.or(self.others(host).find(has_committed).filter(|_| !is_recovered));
         require(one.is_shut_off() && (is_in_use || !one.gate.allows_start()))?;
         source.inspect(|source| self.note_resume(*source, host));
         self.start_through_hook(host);
