@@ -139,13 +139,19 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     }
 
     /// Whether release 0.2.0 asks the taker after a boot. It promises that only to a standby that the owner has
-    /// accepted. Without a `taker`, any standby may be one.
+    /// accepted, and the promise lasts until that standby's recovery has booted. Without a `taker`, any host may be one.
     fn is_promised(&self, vm: VmId, taker: Option<Member>) -> bool {
-        let notes = self.notes(vm);
-        let Some(taker) = taker else { return notes.0.values().any(|it| it.is_standby) };
-        notes.of(taker).is_some_and(|it| it.is_standby)
-            && self.is(vm, Rules::has_ordinary_seat)
-            && !self.record(vm).is_newest(taker)
+        let record = self.record(vm);
+        let is_promised = |it: Member| {
+            self.notes(vm).of(it).is_some_and(|note| match record.is_newest(it) {
+                true => record.sole_newest() == Some(it) && (note.awaits_boot || note.is_abandoned),
+                false => note.is_standby,
+            })
+        };
+        match taker {
+            Some(taker) => is_promised(taker) && self.is(vm, Rules::has_ordinary_seat),
+            None => record.seated().any(is_promised),
+        }
     }
 
     /// The hosts with a seat that may still follow release 0.2.0.
