@@ -155,16 +155,15 @@ pub(super) async fn resolve(daemon: &Daemon, args: &ResolveArgs) -> Result<(), F
     if args.client.json {
         print_json(&done)?;
     } else {
-        print(&format!(
-            "{vm} stays on {}. If it is shut off there, start it with `virsh start`.",
-            legible::name(&done.kept_on)
-        ))?;
+        let kept = legible::name(&done.kept_on);
+        print(&format!("{vm} stays on {kept}."))?;
         if !done.retired_on.is_empty() {
             let retired = hosts(&done.retired_on);
             print(&format!(
                 "It is powered off and undefined on {retired}. Its disks there are kept."
             ))?;
         }
+        print(&format!("If it is shut off on {kept}, start it there with `virsh start`."))?;
     }
     match done.pending_on.as_slice() {
         [] => Ok(()),
