@@ -79,7 +79,10 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             || arrival.boots && !self.permits.may_boot(arrival.id.vm)
         {
             let source = self.local.directory.name(source);
-            return Some(Handover::AwaitsPermit { source: &source }.text());
+            return Some(match self.permits.has_source_lost_permit(arrival.id.vm) {
+                true => Handover::PermitLost { source: &source }.text(),
+                false => Handover::AwaitsPermit { source: &source }.text(),
+            });
         }
         let up = self.cluster.membership().is_up(now, source);
         (arrival.wants_confirmation(now, up) && !self.permits.is_enabled()).then(|| {

@@ -484,7 +484,7 @@ impl Migrations<'_, &mut State> {
         let is_whole = copy == Copy::Paused || copy == Copy::ShutOff && has_disks;
         if given != id
             || !is_whole
-            || self.permits.is_enabled()
+            || !self.permits.has_adopted_copy(id.vm)
             || self.state.departures.get(id.vm).is_some()
         {
             return None;

@@ -326,6 +326,7 @@ impl Permits<'_, &mut State> {
     }
 
     pub(super) fn take_commit(&mut self, from: NodeId, vm: VmId, seat: Number) {
+        self.take_forgotten_commit(from, vm, seat);
         if let Some(wish) = self
             .state
             .wishes
@@ -360,7 +361,7 @@ impl Permits<'_, &mut State> {
                 .legs
                 .get(&vm)
                 .is_some_and(|leg| leg.stage.is_incoming() && leg.stage != Stage::Void);
-        let runs = self.runs(vm);
+        let runs = self.runs(vm) && !self.is_ahead(vm);
         self.state.wishes.remove(&vm);
         if !is_needed && self.act(vm, fx, |rules| rules.leave(runs)) {
             self.announce_departure(vm, fx);

@@ -73,6 +73,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             {
                 Fence::Displaced
             }
+            (false, Some(owner)) if owner.host == me.host && self.is_exposed(vm) => {
+                Fence::Held(Vec::new())
+            }
             (false, owner) => Fence::Away(name(owner?.host)),
         })
     }

@@ -9,7 +9,7 @@ use core::{ops::Deref, time::Duration};
 use super::{
     Permits, State,
     migrations::Stage,
-    record::{Fate, Member},
+    record::{Entry, Fate, Member, Number},
     rules::{Part, Rules},
 };
 use crate::{
@@ -34,6 +34,8 @@ pub(super) struct Listed {
     has_started: bool,
     /// Since when, and since which list, it is active without a permit.
     unpermitted: Option<(Instant, u64)>,
+    /// The host that has committed this guest to a journal which this host has lost.
+    pub(super) committed_by: Option<NodeId>,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
@@ -69,9 +71,19 @@ impl State {
             let is_active = vm.state != RunState::ShutOff;
             let was_inactive =
                 old.as_ref().is_none_or(|it| it.state == RunState::ShutOff || it.has_started);
+            let committed_by = old.as_ref().and_then(|it| it.committed_by).filter(|_| is_active);
             let unpermitted = old.and_then(|it| it.unpermitted).filter(|_| is_active);
             let has_started = lists > 0 && was_inactive && is_active && self.is_enabled();
-            (vm.id, Listed { name: vm.name.clone(), state: vm.state, has_started, unpermitted })
+            (
+                vm.id,
+                Listed {
+                    name: vm.name.clone(),
+                    state: vm.state,
+                    has_started,
+                    unpermitted,
+                    committed_by,
+                },
+            )
         });
         self.guests = Guests { all: all.collect(), lists: lists + 1 };
         self.reviewed_at = None;
@@ -105,6 +117,25 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let has_left =
             self.state.legs.get(&vm).is_some_and(|leg| leg.is_live && leg.stage == Stage::Gone);
         is_live || self.state.facts.starting.contains(&vm) && !has_left
+    }
+
+    pub(super) fn is_ahead(&self, vm: VmId) -> bool {
+        self.state.legs.get(&vm).is_some_and(|leg| leg.is_ahead)
+    }
+
+    /// The open seat of a journal that this host has lost, if another host has the VM. It may have expected the guest.
+    fn forgotten_seat(&self, vm: VmId) -> Option<Entry> {
+        let (me, record) = (self.me(), self.record(vm));
+        let lost = record.seated().filter(|it| it.host == me.host && *it != me).last()?;
+        let is_here = record.newest().any(|(it, its)| it.host == me.host && its.cause.is_some());
+        (!is_here).then(|| record.entry(lost))
+    }
+
+    /// The host that has given up its permit for that seat: by a commit, or before a post-copy migration.
+    fn forgotten_source(&self, vm: VmId) -> Option<NodeId> {
+        let entry = self.forgotten_seat(vm)?;
+        let admitted = entry.generation.filter(|_| entry.fate().is_none());
+        admitted.and_then(|it| Some(it.migration?.source)).or(self.listed(vm)?.committed_by)
     }
 
     /// Whether the VM is defined here, or comes back if its migration is rolled back.
@@ -153,11 +184,18 @@ impl Permits<'_, &mut State> {
         }
     }
 
+    pub(super) fn take_forgotten_commit(&mut self, from: NodeId, vm: VmId, seat: Number) {
+        if self.forgotten_seat(vm).is_some_and(|it| it.seat == seat) && self.is_active(vm) {
+            self.state.guests.all.entry(vm).and_modify(|it| it.committed_by = Some(from));
+        }
+    }
+
     pub(super) fn follow_guest(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
         let (is_permitted, lists) = (self.is(vm, Rules::has_permit), self.state.guests.lists);
         let is_unpermitted = !is_permitted
             && self.is_active(vm)
             && self.runs(vm)
+            && !self.is_ahead(vm)
             && self.record(vm).has_generation();
         let (mut has_started, mut stays) = (false, false);
         if let Some(listed) = self.state.guests.all.get_mut(&vm) {
@@ -236,6 +274,17 @@ impl Permits<'_, &mut State> {
             {
                 self.act(vm, fx, |rules| rules.give_up() | rules.keep_running());
             }
+            Part::None if let Some(source) = self.forgotten_source(vm) => {
+                let ends = [source, self.local.me];
+                self.adopt(
+                    vm,
+                    Cause::Migrated,
+                    |it| ends.contains(&it.host).then_some(Fate::Sent),
+                    fx,
+                );
+            }
+            // It is a migration's copy, which waits for its commit.
+            Part::None if !is_running && self.forgotten_seat(vm).is_some() => {}
             Part::None if !has_started && !stays => {}
             // Post-copy leaves a paused guest at its source until all memory has moved.
             Part::None if !is_running && self.running_on(now, vm).next().is_some() => {}

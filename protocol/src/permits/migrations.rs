@@ -30,6 +30,8 @@ pub(crate) struct Leg {
     /// Whether a guest is paused for the handover.
     pub(crate) is_live: bool,
     pub(crate) is_post_copy: bool,
+    /// Whether the guest has gone ahead in post-copy. What the hypervisor still lists here will never execute.
+    pub(crate) is_ahead: bool,
     /// Whether it is an arrival that an earlier daemon has begun.
     pub(crate) is_restored: bool,
 }
@@ -146,6 +148,18 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         !self.is_enabled() || is_taken && self.is_durable()
     }
 
+    /// Whether this host has taken the VM from a migration whose record it has lost.
+    pub(crate) fn has_adopted_copy(&self, vm: VmId) -> bool {
+        let is_adopted = self.listed(vm).is_some_and(|it| it.committed_by.is_some());
+        !self.is_enabled() || is_adopted && self.has_taken(vm)
+    }
+
+    /// Whether the source of this host's arrival has lost its journal, and with it the permit.
+    pub(crate) fn has_source_lost_permit(&self, vm: VmId) -> bool {
+        let source = self.stored(vm).and_then(|it| it.migration);
+        source.is_some_and(|(_, it, _)| self.notes(vm).is_replaced(it)) && !self.has_permit(vm)
+    }
+
     pub(crate) fn has_permit(&self, vm: VmId) -> bool {
         self.stored(vm).is_some_and(|it| it.rules.has_permit())
     }
@@ -201,7 +215,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     /// Whether the copy here is only what the VM has left behind.
     pub(crate) fn is_left_over(&self, vm: VmId) -> bool {
-        self.record(vm).has_generation() && !self.record(vm).is_newest(self.me())
+        let record = self.record(vm);
+        // The newest generation may be that of a journal which this host has lost.
+        record.has_generation() && record.newest().all(|(it, _)| it.host != self.local.me)
     }
 
     /// Whether the VM's files here may have writes that its owner lacks.

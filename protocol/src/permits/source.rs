@@ -360,7 +360,7 @@ impl Permits<'_, &mut State> {
             stored.rules.give_up();
             stored.handover = None;
         });
-        let has_stayed = runs && self.record(vm).is_newest(self.me());
+        let has_stayed = runs && !self.is_ahead(vm) && self.record(vm).is_newest(self.me());
         if has_stayed && handover.purpose.needs_admission() && !self.is(vm, Rules::has_permit) {
             let admitted = self.record(vm).newest().filter(|(_, it)| it.cause.is_none());
             let admitted = Vec::from_iter(admitted.map(|(it, _)| it));
