@@ -84,6 +84,9 @@ impl World {
             ..HostSample::default()
         };
         let mut list = one.hypervisor.list();
+        if self.has_gates {
+            super::gate::hide_incoming(&one.hypervisor, &mut list);
+        }
         list.iter_mut().for_each(|vm| vm.disk = self.listed_disk(vm));
         if let Some(node) = &mut self.hosts[host].daemon {
             node.set_consents(
@@ -121,6 +124,9 @@ impl World {
         let heard = self.tracer.is_some().then(|| heard(&input)).flatten();
         let began = self.clock_outside.as_ref().map(|clock| clock());
         node.handle(local, input);
+        if self.has_gates {
+            one.gate.follow(node, local);
+        }
         let deadline = node.next_deadline();
         if let Some((clock, began)) = self.clock_outside.as_ref().zip(began) {
             one.load.spent_ns += clock().saturating_sub(began);

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use lifeboat_protocol::{Input, Instant, LinkId, Node, NodeId, output::Notice};
 
 use super::{
-    carrier::Carrier, clock::Clock, hypervisor::Hypervisor, journal::Journal, world::Load,
+    carrier::Carrier, clock::Clock, gate::Gate, hypervisor::Hypervisor, journal::Journal,
+    world::Load,
 };
 
 /// One host.
@@ -25,6 +26,7 @@ pub(crate) struct Host {
     pub(crate) clock: Clock,
     pub(crate) hypervisor: Hypervisor,
     pub(crate) carrier: Carrier,
+    pub(crate) gate: Gate,
     pub(crate) journal: Journal,
     /// Until when the daemon stands still, and what waits for it.
     pub(crate) frozen_until: u64,

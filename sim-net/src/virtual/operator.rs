@@ -69,6 +69,9 @@ impl World {
         if self.operator.declares_dead() {
             self.declare_the_dead();
         }
+        if self.has_gates && self.is_all_reachable() {
+            self.take_over_waiting_vms();
+        }
         let every = self.operator.habits.errs_every.map(nanoseconds);
         if every.is_some_and(|every| self.now >= self.operator.erred_at + every) {
             self.declare_the_living();
@@ -140,10 +143,14 @@ impl World {
         }
     }
 
+    fn is_all_reachable(&self) -> bool {
+        let is_lossless = self.scenario.network.loss_permille == 0 || self.calm_since.is_some();
+        is_lossless && !self.network.has_cuts() && self.undisturbed_for(REACHABLE_AFTER)
+    }
+
     /// Picks the two ends of a migration, where the mistake would do harm, or any two hosts.
     fn declare_the_living(&mut self) {
-        let is_lossless = self.scenario.network.loss_permille == 0 || self.calm_since.is_some();
-        if !is_lossless || self.network.has_cuts() || !self.undisturbed_for(REACHABLE_AFTER) {
+        if !self.is_all_reachable() {
             return;
         }
         let mut pairs: Vec<_> = self.open_pairs().into_iter().collect();

@@ -75,7 +75,12 @@ impl World {
             (PowerOrder::Define, None) => {
                 if let Some(guest) = self.restarts.undefined.remove(&(host, vm)) {
                     self.mark("a restarted VM went back to its source");
-                    self.put(host, Guest { place: Place::ShutOff, ..guest });
+                    // After a confirmed loss of its destination, these disks are the newest that are left.
+                    let is_taken_over = self.has_gates
+                        && self.operator.declares_dead()
+                        && self.died_with_host.contains(&vm);
+                    let stamp = if is_taken_over { self.vms[&vm].stamp } else { guest.stamp };
+                    self.put(host, Guest { place: Place::ShutOff, stamp, ..guest });
                 }
             }
             _ => {}

@@ -5,6 +5,7 @@ mod control;
 mod control_traffic;
 mod declare_dead;
 mod examples;
+mod permits;
 mod post_copy;
 mod regressions;
 mod shut_off;

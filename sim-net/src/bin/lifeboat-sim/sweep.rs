@@ -44,6 +44,9 @@ pub(crate) struct Options {
     /// Has no effect.
     #[arg(long, value_parser = clap::value_parser!(u16).range(0..=256))]
     mesh: Option<u16>,
+    /// Let the daemons keep permits.
+    #[arg(long)]
+    permits: bool,
     /// Directory for failing scenarios.
     #[arg(long, default_value = "sweep-failures")]
     save: PathBuf,
@@ -63,6 +66,9 @@ pub(crate) struct ReplayOptions {
     /// Trace the daemons' inputs and outputs from this virtual time on.
     #[arg(long)]
     trace_from: Option<Span>,
+    /// As in `sweep`.
+    #[arg(long)]
+    permits: bool,
     /// As in `sweep`.
     #[arg(long, value_parser = clap::value_parser!(u16).range(0..=256))]
     mesh: Option<u16>,
@@ -184,6 +190,7 @@ fn work(options: &Options, next: &AtomicU64, stop: &AtomicBool, summary: &Mutex<
         let seed = options.from.wrapping_add(number);
         let mut world = draw_spec(seed);
         world.scenario.mesh = options.mesh.map(usize::from).or(world.scenario.mesh);
+        world.permits |= options.permits;
         let outcome = run_drawn(seed, &world);
         let failure = outcome.failure.as_ref();
         if failure.is_some() && !options.keep_going {
@@ -220,7 +227,8 @@ fn report(options: &Options, seed: u64, world: &Spec, failure: &Failure) -> Foun
     let saved = saved.and_then(|()| save(&file, world));
     let what = describe(failure);
     let mesh = options.mesh.map_or(String::new(), |mesh| format!(" --mesh {mesh}"));
-    let replay = format!("lifeboat-sim replay --seed {seed}{mesh}");
+    let permits = if options.permits { " --permits" } else { "" };
+    let replay = format!("lifeboat-sim replay --seed {seed}{mesh}{permits}");
     eprintln!("\rseed {seed}: {}: {what}\n  {replay}", failure.name());
     match saved {
         Ok(()) => eprintln!("  saved as {}", file.display()),
@@ -241,6 +249,7 @@ pub(crate) fn replay(options: &ReplayOptions) -> anyhow::Result<ExitCode> {
         (None, None) => anyhow::bail!("name a file or a seed"),
     };
     spec.scenario.mesh = options.mesh.map(usize::from).or(spec.scenario.mesh);
+    spec.permits |= options.permits;
     let mut world = World::from_spec(&spec).map_err(anyhow::Error::msg)?;
     if let Some(from) = options.trace_from {
         world.trace(from.0.as_millis() as u64, |line| println!("{}", printable(&line)));

@@ -21,7 +21,9 @@ impl Checks {
 
 impl World {
     pub(super) fn check_bounded_state(&mut self) {
-        let most = ENTRIES_BESIDES + ENTRIES_PER_VM * self.vms.len();
+        // With permits, a host stores each other host's member list.
+        let member_lists = if self.has_gates { self.hosts.len() } else { 0 };
+        let most = ENTRIES_BESIDES + member_lists + ENTRIES_PER_VM * self.vms.len();
         for index in 0..self.hosts.len() {
             let host = &self.hosts[index];
             let open = host

@@ -34,6 +34,9 @@ pub struct Spec {
     /// VMs that may be restarted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restart: Vec<Restart>,
+    /// Whether the daemons keep permits. Default: they keep no ownership records.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub permits: bool,
     /// What was left out of the inventory, for the user.
     #[serde(skip)]
     pub notes: Vec<String>,
@@ -49,10 +52,11 @@ struct Extra {
     protect: Vec<Protection>,
     replication_ceiling: Option<Rate>,
     restart: Vec<Restart>,
+    permits: bool,
 }
 
-const EXTRA_KEYS: [&str; 6] =
-    ["post_copy", "trigger", "operator", "protect", "replication_ceiling", "restart"];
+const EXTRA_KEYS: [&str; 7] =
+    ["post_copy", "trigger", "operator", "protect", "replication_ceiling", "restart", "permits"];
 
 impl From<Scenario> for Spec {
     fn from(scenario: Scenario) -> Self {
@@ -72,6 +76,7 @@ impl Spec {
         Ok(Self {
             scenario,
             post_copy: extra.post_copy,
+            permits: extra.permits,
             triggers: extra.trigger,
             operator: extra.operator,
             protect: extra.protect,

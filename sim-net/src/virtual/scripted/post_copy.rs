@@ -14,11 +14,14 @@ use std::time::Duration;
 
 /// A world with one VM that outruns every move, and whose policy allows post-copy alone.
 fn evacuated() -> Cluster {
-    let mut world = Cluster::new(&Setup::new(2, 2));
+    let mut world = Cluster::unstarted(&Setup::new(2, 2));
+    world.has_gates = true;
+    (0..4).for_each(|host| world.start(host));
     let vm = world.add_vm(0, 900 * MIB, 300_000_000);
     let policy = &mut world.hosts[0].hypervisor.guests.get_mut(&vm).expect("added").vm.policy;
     (policy.auto_converge, policy.post_copy) = (false, true);
     world.run(Duration::from_secs(10));
+    assert!(world.node(0).has_permits());
     world.evacuate(0);
     world
 }
@@ -101,6 +104,36 @@ fn a_source_without_its_journal_reports_it_although_it_hears_late_of_the_evacuat
     world.run(Duration::from_secs(10));
     let reported = Vec::from_iter(world.node(1).outcomes_view(id).iter().map(|it| it.vm));
     assert_eq!(reported, world.vms);
+}
+
+#[test]
+fn the_destination_becomes_the_only_owner_whichever_journals_are_lost() {
+    for (loses_source, loses_destination) in [(true, true), (true, false), (false, true)] {
+        for (is_source_first, later_s) in
+            [(true, 0), (true, 8), (true, 60), (false, 8), (false, 60)]
+        {
+            println!(
+                "lost {loses_source} {loses_destination}, first {is_source_first}, {later_s} s"
+            );
+            let mut world = ahead();
+            let to = receiver(&world);
+            for (host, loses) in [(0, loses_source), (to, loses_destination)] {
+                world.crash(host);
+                if loses {
+                    world.lose_journal(host);
+                }
+            }
+            let (first, second) = if is_source_first { (0, to) } else { (to, 0) };
+            world.start(first);
+            world.run(Duration::from_secs(later_s));
+            world.start(second);
+            finish(&mut world);
+            world.run(Duration::from_secs(20));
+            let owns = |host: &usize| world.node(*host).has_current_copy(world.vms[0]);
+            assert_eq!(Vec::from_iter((0..4).filter(owns)), [to]);
+            assert!(!told(&world, "[vm-conflict]"));
+        }
+    }
 }
 
 #[test]

@@ -139,6 +139,7 @@ impl World {
             compares_settings: true,
             #[cfg(test)]
             recorded: None,
+            has_gates: spec.permits,
             scenario: scenario.clone(),
             hosts,
         };
@@ -276,6 +277,7 @@ fn host(spec: &scenario::Host, sites: &[String], clock_starts: u64) -> Host {
         handled_at: 0,
         handled_here: 0,
         load: Load::default(),
+        gate: Default::default(),
     }
 }
 

@@ -157,6 +157,8 @@ pub struct World {
     /// Outputs other than unicast messages, with their hosts, if a test records them.
     #[cfg(test)]
     pub(super) recorded: Option<Vec<(usize, lifeboat_protocol::Output)>>,
+    /// Whether the daemons keep permits; see [`super::gate`].
+    pub(super) has_gates: bool,
 }
 
 /// From when on something is told, and to whom.

@@ -119,6 +119,9 @@ impl World {
         let mut node = make(&journal);
         self.checks.replayed(now, &one.name, &node, &journal, make);
         node.set_replication_ceiling(self.replicas.ceiling);
+        if self.has_gates {
+            one.gate.open(&mut node, one.clock.shows(now), &one.hypervisor);
+        }
         if self.scenario.hosts.len() > MOST_FULL_VIEWS {
             node.skip_cluster_view();
         } else if self.compares_settings {

@@ -1,0 +1,58 @@
+//! A **model** of an operator who follows the advice of daemons with permits, when a handover cannot end by itself.
+
+use lifeboat_protocol::{Input, MoveId, Node, ownership::RecoveryOrder};
+
+use super::{Place, SECOND, World};
+
+/// How long the operator tries `--declare-dead` alone.
+const DECLARES_FOR: u64 = 5 * SECOND;
+
+enum Takeover {
+    Unfence { is_not_held: bool },
+    Recover(RecoveryOrder),
+}
+
+impl World {
+    pub(super) fn take_over_waiting_vms(&mut self) {
+        for console in 0..self.hosts.len() {
+            let Some(node) = self.hosts[console].awake(self.now) else { continue };
+            for (id, takeover) in self.advised_takeovers(console, node) {
+                let now = self.hosts[console].local(self.now);
+                let Some(node) = self.hosts[console].daemon.as_mut() else { break };
+                let begun = match takeover {
+                    Takeover::Unfence { is_not_held: false } => node.unfence(now, id.vm),
+                    Takeover::Unfence { is_not_held: true } => node.unfence_not_held(now, id.vm),
+                    Takeover::Recover(order) => node.recover(now, order),
+                };
+                if begun.is_ok() {
+                    self.mark("an operator began a takeover");
+                }
+                self.input(console, Input::Wake);
+            }
+        }
+    }
+
+    fn advised_takeovers(&self, console: usize, node: &Node) -> Vec<(MoveId, Takeover)> {
+        let is_declared = |host| {
+            let from = self.operator.declares_from(self.index(host));
+            from.is_some_and(|from| self.now >= from + DECLARES_FOR)
+        };
+        let departures = node.departures().all().filter(|one| is_declared(one.to));
+        let departures = departures.map(|one| (one.id, Takeover::Unfence { is_not_held: true }));
+        let arrivals = node.arrivals().all().filter_map(|one| {
+            let (vm, source) = (one.id.vm, &self.hosts[self.index(one.id.source)]);
+            let is_forgotten = source.journal.was_lost
+                && source.awake(self.now).is_some_and(|it| it.departures().get(vm).is_none());
+            if one.committed && (is_forgotten || is_declared(source.id)) {
+                return Some((one.id, Takeover::Unfence { is_not_held: false }));
+            }
+            let is_whole = self.hosts[console].hypervisor.place(vm) == Some(Place::Arrived);
+            (is_whole && is_declared(source.id)).then(|| {
+                let mut order = RecoveryOrder::new(vm, &one.vm.name, &source.name);
+                order.without.extend(self.hosts.iter().filter(|it| !it.powered).map(|it| it.id));
+                (one.id, Takeover::Recover(order))
+            })
+        });
+        departures.chain(arrivals).collect()
+    }
+}

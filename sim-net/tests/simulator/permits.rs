@@ -1,0 +1,29 @@
+//! Scenarios of the sweep with daemons that keep permits.
+
+use lifeboat_sim_net::r#virtual::sweep::{draw_spec, run_spec};
+
+fn passes(seed: u64) {
+    let mut spec = draw_spec(seed);
+    spec.permits = true;
+    assert_eq!(run_spec(&spec).unwrap().failure, None, "seed {seed}");
+}
+
+#[test]
+fn a_destination_that_lost_its_journal_resumes_the_committed_copy() {
+    [110, 135, 367].into_iter().for_each(passes);
+}
+
+#[test]
+fn a_source_that_lost_its_journal_evacuates_its_shut_off_vms() {
+    [40, 101, 123, 213].into_iter().for_each(passes);
+}
+
+#[test]
+fn the_advised_takeover_ends_a_handover_that_cannot_end_by_itself() {
+    [61, 91, 349, 590, 783].into_iter().for_each(passes);
+}
+
+#[test]
+fn the_first_scenarios_pass() {
+    (1..30).for_each(passes);
+}
