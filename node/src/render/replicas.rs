@@ -41,6 +41,9 @@ impl Trouble {
         };
         let late = one.overdue.then(|| match one.age_s {
             Some(age) => format!("the recovery point is {} old", span(age)),
+            None if code == Some(Code::HostUnreachable.name()) => {
+                "no recovery point is known here".to_owned()
+            }
             None => "there is no recovery point yet".to_owned(),
         });
         let code = match (one.overdue, code) {

@@ -65,3 +65,11 @@ lifeboat_at a2 unfence db --yes 2>"$WORK/warning"
 expect_output 'those on a1 may be newer' cat "$WORK/warning"
 virsh_at a2 start db
 expect_protected a2 db b1 10
+
+echo "== its new host is lost before the next round, so the disk that it left behind is newer than the replica"
+lifeboat_at a2 protect db --pause
+on a2 cat "$WORK/backup" | on a1 dd of="$IMAGES/db.qcow2" status=none
+migrate a2 a1
+eventually owned_by b1 db a1
+lose b1 a1
+expect_output 'replica was made on a2' lifeboat_at b1 recover db --from a1 --dry-run

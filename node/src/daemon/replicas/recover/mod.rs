@@ -426,7 +426,22 @@ impl Recovery<'_> {
                 "it gets the name of its recovery point, {earlier}; `virsh domrename` changes that"
             )
         });
-        [drained, newer, namesake, renamed].into_iter().flatten().collect()
+        let left_behind = self.left_behind(vm, name).map(|host| {
+            problem!(
+                VmRecovered,
+                "its replica was made on {host}, before it moved to {}; if {host} still defines it, the disks there may be newer, and `lifeboat unfence` there uses them instead; after a recovery, undefine it there so that it can be protected again",
+                vm.source
+            )
+        });
+        [drained, newer, namesake, renamed, left_behind].into_iter().flatten().collect()
+    }
+
+    /// The reachable host that made the replica on `target`, if the VM has moved on since. No inventory lists the
+    /// definition that a live migration leaves there.
+    fn left_behind(&self, vm: &Lost, target: &str) -> Option<&String> {
+        let replica = self.reports.get(target)?.replicas.iter().find(|it| it.vm == vm.id)?;
+        let has_moved = replica.source != vm.source && !self.request.replace;
+        (has_moved && self.is_reachable(&replica.source)).then_some(&replica.source)
     }
 
     /// What another host has of the VM, and whether that leaves nothing to do.
