@@ -277,6 +277,9 @@ impl Permits<'_, &mut State> {
     }
 
     fn review(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        if self.has_unguarded_offer(vm) {
+            return;
+        }
         self.forget_closed_migration(vm, fx);
         self.follow_guest(now, vm, fx);
         self.advance_offer(now, vm, fx);

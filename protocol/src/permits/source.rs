@@ -69,6 +69,15 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.state.offers.contains_key(&vm) || self.state.legs.contains_key(&vm)
     }
 
+    /// Whether an earlier daemon has left an offer, and the gate may still be open. Ending it may drop the permit.
+    pub(super) fn has_unguarded_offer(&self, vm: VmId) -> bool {
+        let has_guest = || self.runs(vm) && self.is_active(vm);
+        self.stored(vm).and_then(|it| it.handover).is_some_and(|it| it.commits_early)
+            && self.state.offers.get(&vm).is_none_or(|it| it.is_restored)
+            && !has_guest()
+            && !self.is_closed(vm)
+    }
+
     /// Whether this host may begin the record of a VM that has none.
     fn may_found(&self, now: Instant, vm: VmId) -> bool {
         !self.record(vm).has_generation()
