@@ -54,7 +54,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
             return false;
         };
         if self.permits.is_enabled() {
-            return self.permits.has_moved_on(vm, departure.to);
+            return self.permits.has_moved_on(departure.id, departure.to);
         }
         // The times alone can mislead: a restarted host underestimates the ages of its evacuations.
         if !self.ownership.may_have_arrived(vm, departure.to) {

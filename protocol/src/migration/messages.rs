@@ -399,6 +399,9 @@ impl Migrations<'_, &mut State> {
                 || !copy.is_live() && copy != Copy::Incoming && self.permits.is_left_over(vm)
             {
                 Some(Answer::Has(Copy::Absent))
+            } else if self.permits.is_bypassed(id, self.local.me) {
+                // The record ends the source's migration.
+                None
             } else if copy == Copy::Running {
                 Some(Answer::Settled)
             } else {

@@ -178,15 +178,21 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.record(vm).entry(self.me()).fate() == Some(Fate::Sent)
     }
 
+    /// Whether the guest at `to` is no evidence that this migration has arrived. It may come from a replica.
+    pub(crate) fn is_bypassed(&self, id: MoveId, to: NodeId) -> bool {
+        self.record(id.vm).has_bypassed(id, to)
+    }
+
     /// Whether `to` has taken the VM from this host, and has handed it on.
-    pub(crate) fn has_moved_on(&self, vm: VmId, to: NodeId) -> bool {
+    pub(crate) fn has_moved_on(&self, id: MoveId, to: NodeId) -> bool {
+        let vm = id.vm;
         let moved_in = |it: &Entry| {
             let is_moved = matches!(it.fate(), Some(Fate::Sent | Fate::Moved));
             it.generation.filter(|_| is_moved).map(|it| it.epoch)
         };
         let mut theirs = self.record(vm).0.iter().filter(|(it, _)| it.host == to);
         let own = moved_in(&self.record(vm).entry(self.me()));
-        own.is_some() && theirs.any(|(_, it)| moved_in(it) > own)
+        own.is_some() && theirs.any(|(_, it)| moved_in(it) > own) && !self.is_bypassed(id, to)
     }
 
     /// Whether the VM's newest generation here rests on an operator's confirmation.
@@ -275,8 +281,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let is_over = self.is_overtaken(vm)
             || is_given_up && leg.stage != Stage::Sending
             || stored.migration.is_none() && is_taken;
-        let is_there = record.newest().any(|(it, _)| it.host == leg.peer && !self.is_gone(vm, it));
-        let is_peer_lost = own.fate().is_some() && !is_there && !self.has_moved_on(vm, leg.peer);
+        let is_there = record.newest().any(|(it, _)| it.host == leg.peer && !self.is_gone(vm, it))
+            && !self.is_bypassed(leg.id, leg.peer);
+        let is_peer_lost =
+            own.fate().is_some() && !is_there && !self.has_moved_on(leg.id, leg.peer);
         let is_defined_there =
             stored.notes.0.get(&leg.peer).is_some_and(|it| it.has_copy) && self.is_member(leg.peer);
         match (stored.rules.has_permit(), leg.stage) {

@@ -146,6 +146,22 @@ impl Record {
         all.next().filter(|_| all.next().is_none())
     }
 
+    /// Whether `to` last got the VM from another host, and a takeover may lie between that and this migration.
+    pub(super) fn has_bypassed(&self, id: MoveId, to: NodeId) -> bool {
+        let latest = |host: NodeId| {
+            let entries = self.0.iter().filter(|(member, _)| member.host == host);
+            entries.filter_map(|(_, it)| it.generation).max_by_key(|it| it.epoch)
+        };
+        let Some((sent, there)) = latest(id.source).zip(latest(to)) else { return false };
+        let is_later = |it: Generation| it.epoch > sent.epoch;
+        is_later(there)
+            && there.migration != Some(id)
+            && there.cause.is_some_and(|it| !it.is_forced())
+            && self.0.iter().any(|(member, it)| {
+                member.host != to && it.has_taken_over && it.generation.is_some_and(is_later)
+            })
+    }
+
     pub(super) fn epoch(&self) -> u64 {
         self.0.values().filter_map(|it| Some(it.generation?.epoch)).max().unwrap_or(0)
     }

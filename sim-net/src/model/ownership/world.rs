@@ -328,6 +328,9 @@ impl World {
                         && Code::of(&notice.text) == Some(Code::VmConflict);
                     self.log(|_| format!("  {host:?} logs: {}", notice.text));
                 }
+                Output::Notice(notice) if notice.kind == NoticeKind::Rejected => {
+                    self.log(|_| format!("  {host:?} logs: {}", notice.text));
+                }
                 other => self.execute(host, other),
             }
         }
