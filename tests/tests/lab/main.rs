@@ -10,7 +10,7 @@
 //! each hypervisor run, what did each guest see, what did the WAN carry. One lab serves all of
 //! them: the guests go from site A to site B, back, and so on. After a failure, the next scenario gets a new lab.
 //! The guests' disks are shared, locked images.
-//! `--full` repeats some scenarios in a second lab, in which the disks are copied.
+//! `--full` keeps all six guests in every scenario, and repeats some in a second lab, in which the disks are copied.
 
 mod bench;
 mod cluster;
@@ -67,8 +67,8 @@ fn run(wanted: &[String], full: bool) -> anyhow::Result<()> {
     };
     let (shared, copied) = (choose(scenarios::ALL, true), choose(scenarios::COPIED, full));
     anyhow::ensure!(shared.len() + copied.len() > 0, "no scenario's name starts with {wanted:?}");
-    let mut failed = run_in_turn(&shared, guests::SHARED_DISK)?;
-    failed.extend(run_in_turn(&copied, guests::LOCAL_DISK)?);
+    let mut failed = run_in_turn(&shared, guests::SHARED_DISK, full)?;
+    failed.extend(run_in_turn(&copied, guests::LOCAL_DISK, full)?);
     let passed = shared.len() + copied.len() - failed.len();
     println!("\nlab: {passed} passed, {} failed", failed.len());
     anyhow::ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
@@ -79,11 +79,15 @@ fn run(wanted: &[String], full: bool) -> anyhow::Result<()> {
 fn run_in_turn<'a>(
     scenarios: &[(&'a str, Scenario)],
     disk: &[&str],
+    keeps_all_guests: bool,
 ) -> anyhow::Result<Vec<&'a str>> {
     let mut failed = Vec::new();
     let mut reusable = None;
     for (name, scenario) in scenarios {
         let mut cluster = reusable.take().map_or_else(|| set_up(disk), Ok)?;
+        if !keeps_all_guests {
+            scenarios::end_spare_guests(&mut cluster, name)?;
+        }
         println!("\n== {name}");
         let started = Instant::now();
         let seen = panic::catch_unwind(panic::AssertUnwindSafe(|| scenario(&mut cluster)))

@@ -19,21 +19,21 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use crate::{PATIENCE, cluster::Cluster, guests, shares::Meter, verdict, wait::until};
+use crate::{GUESTS, PATIENCE, cluster::Cluster, guests, shares::Meter, verdict, wait::until};
 
 pub(crate) type Scenario = fn(&mut Cluster) -> anyhow::Result<()>;
 
-/// In the order in which they run.
+/// In the order in which they run. The first [`WITH_ALL_GUESTS`] need many switchovers, or a queue on both hosts.
 pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("undisturbed", undisturbed::undisturbed),
     ("initiator-killed", deaths::initiator_killed),
+    ("cut-while-paused", windows::cut_while_paused),
+    ("cut-at-the-handover", windows::cut_at_the_handover),
+    ("libvirtd-killed-at-the-handover", windows::libvirtd_killed_at_the_handover),
     ("destination-libvirtd-killed", deaths::destination_libvirtd_killed),
     ("source-libvirtd-killed", deaths::source_libvirtd_killed),
     ("source-daemon-restarted", deaths::source_daemon_restarted),
     ("link-cut", cuts::link_cut),
-    ("cut-while-paused", windows::cut_while_paused),
-    ("cut-at-the-handover", windows::cut_at_the_handover),
-    ("libvirtd-killed-at-the-handover", windows::libvirtd_killed_at_the_handover),
     ("source-carrier-killed", deaths::source_carrier_killed),
     ("destination-carrier-killed", deaths::destination_carrier_killed),
     ("aborted-and-started-again", aborted::aborted_and_started_again),
@@ -44,6 +44,10 @@ pub(crate) const ALL: &[(&str, Scenario)] = &[
     ("paused-and-shut-off", at_rest::paused_and_shut_off),
 ];
 
+const WITH_ALL_GUESTS: usize = 5;
+/// Enough for one guest that a fault hits, one beside it and one that waits.
+const FEW_GUESTS: usize = 3;
+
 /// Those that run again with disks that are copied.
 pub(crate) const COPIED: &[(&str, Scenario)] = &[
     ("copied-link-cut", cuts::link_cut),
@@ -53,6 +57,17 @@ pub(crate) const COPIED: &[(&str, Scenario)] = &[
     ("copied-destination-carrier-killed", deaths::destination_carrier_killed),
     ("copied-aborted-and-started-again", aborted::aborted_and_started_again),
 ];
+
+/// Ends the guests that this scenario and the later ones do not need. Emulating them takes most of the lab's time.
+pub(crate) fn end_spare_guests(cluster: &mut Cluster, scenario: &str) -> anyhow::Result<()> {
+    if ALL[WITH_ALL_GUESTS..].iter().any(|(name, _)| *name == scenario) {
+        let present = verdict::everywhere(cluster)?;
+        for name in GUESTS[FEW_GUESTS..].iter().filter(|name| present.contains_key(**name)) {
+            end_one(cluster, name)?;
+        }
+    }
+    Ok(())
+}
 
 /// Boots a guest at a host for one scenario, which ends it.
 fn boot_one_more(
