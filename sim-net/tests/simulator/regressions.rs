@@ -46,8 +46,14 @@ fn no_world_fails_again() {
     for (path, spec) in worlds("") {
         let outcome = sweep::run_spec(&spec).unwrap();
         assert_eq!(outcome.failure, None, "{}: {}", path.display(), spec.scenario.about);
-        let again = sweep::run_spec(&spec).unwrap();
-        assert_eq!(outcome.hash, again.hash, "{}: not the same twice", path.display());
+    }
+}
+
+#[test]
+fn every_world_runs_the_same_twice() {
+    for (path, spec) in worlds("") {
+        let hash = || sweep::run_spec(&spec).unwrap().hash;
+        assert_eq!(hash(), hash(), "{}", path.display());
     }
 }
 
