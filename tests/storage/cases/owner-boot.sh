@@ -48,7 +48,7 @@ echo "== with the link up, the hook needs no daemon"
 lab power-on a1
 eventually expect_state a1 lvm running
 libvirt_guests start
-expect_output 'running (restored)' virsh_at a1 domstate saved --reason
+eventually expect_output 'running (restored)' virsh_at a1 domstate saved --reason
 virsh_at a1 destroy lvm
 shut_down
 

@@ -18,14 +18,14 @@ move_and_cut() { # VM [options of evacuate]
 echo '== live'
 precious_vm a1 live
 move_and_cut live
-expect_only_at b1 live running
+eventually expect_only_at b1 live running
 expect_bootable b1 live 7
 
 echo '== by restart'
 precious_vm a1 restarted
 lifeboat policy restarted --restart always
 move_and_cut restarted --deadline 15s
-expect_only_at b1 restarted running
+eventually expect_only_at b1 restarted running
 expect_bootable b1 restarted 7
 
 echo '== shut off, with a snapshot'

@@ -68,7 +68,12 @@ copies() { # VM
     done
 }
 
+# libvirt lists a VM as paused while it starts, and starts VMs after a boot in the background.
+is_past_start() { [[ $(virsh_at "$1" domstate "$2" --reason 2>&1) != *'starting up'* ]]; } # HOST VM
+
 expect_only_at() { # HOST VM STATE
+    [[ $(copies "$2") != "$1 $3" ]] || return 0
+    is_past_start "$1" "$2" || eventually is_past_start "$1" "$2"
     expect_equal "copies of $2" "$(copies "$2")" "$1 $3"
 }
 

@@ -1,9 +1,9 @@
 # The steps of cases/random-owners.sh. `can_KIND` says whether a step applies, and `do_KIND` takes it.
 # Both get HOST OTHER_HOST VM THIRD_HOST. Lifeboat may refuse a command, unless the step says otherwise.
 
-# KIND:WEIGHT
+# KIND:WEIGHT. A kind that seldom applies needs a high weight.
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
-    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:4 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2)
+    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:24 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
