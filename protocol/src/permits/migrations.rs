@@ -338,7 +338,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             return Some(Order::AbandonArrival);
         }
         let has_no_source = stored.migration.is_some_and(|(_, source, _)| self.is_gone(vm, source));
-        if leg.stage == Stage::Declined && has_no_source && stored.rules.has_permit() {
+        // A migration that began before the conversion has no seat, so its generation cannot be overtaken.
+        let is_taken_unseated = stored.migration.is_none()
+            && matches!(leg.stage, Stage::Complete { .. })
+            && self.is_active(vm)
+            && self.has_taken_over(vm);
+        let is_due = leg.stage == Stage::Declined && has_no_source || is_taken_unseated;
+        if is_due && stored.rules.has_permit() {
             return Some(Order::CommitArrival);
         }
         if !self.is_overtaken(vm)

@@ -395,7 +395,13 @@ impl Permits<'_, &mut State> {
         if !self.has_copy(vm) && self.record(vm).entry(self.me()).generation.is_none() {
             return Err(Refusal::NotHere);
         }
-        self.fence(vm).ok_or(Refusal::NotFenced)?;
+        // A migration that began before the conversion may have no record, and so no fence.
+        let leg = self.state.legs.get(&vm);
+        let is_in_doubt =
+            leg.is_some_and(|it| it.stage == Stage::Gone && !self.is_up(now, it.peer));
+        if self.fence(vm).is_none() && !is_in_doubt {
+            return Err(Refusal::NotFenced);
+        }
         let name = |host| self.host_name(vm, host);
         // Before the source is gone, the disks here may be incomplete.
         if self.state.legs.get(&vm).is_some_and(|it| {

@@ -66,11 +66,12 @@ impl World {
     }
 
     pub(crate) fn let_operator_act(&mut self) {
-        if self.operator.declares_dead() {
-            self.declare_the_dead();
-        }
+        // A repeated declaration would make the daemon refuse the takeover that it has advised.
         if self.has_gates && self.is_all_reachable() {
             self.take_over_waiting_vms();
+        }
+        if self.operator.declares_dead() {
+            self.declare_the_dead();
         }
         let every = self.operator.habits.errs_every.map(nanoseconds);
         if every.is_some_and(|every| self.now >= self.operator.erred_at + every) {

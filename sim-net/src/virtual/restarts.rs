@@ -32,9 +32,7 @@ impl Restarts {
     }
 
     pub(super) fn note_undefined(&mut self, host: usize, guest: &Guest) {
-        if self.all.contains_key(&guest.vm.id) {
-            self.undefined.insert((host, guest.vm.id), guest.clone());
-        }
+        self.undefined.insert((host, guest.vm.id), guest.clone());
     }
 
     /// Whether the next boot of a VM at its destination fails.
@@ -57,7 +55,12 @@ impl World {
     pub(super) fn obey(&mut self, host: usize, vm: VmId, order: PowerOrder) {
         self.tell_tracer(host, || format!("orders {order:?} for {vm}"));
         let spec = self.restarts.all.get(&vm).filter(|it| it.when != Consent::Never);
-        let takes = nanoseconds(spec.expect("no guest is restarted without consent").shutdown);
+        // A VM that was shut off all along is defined again too, if its migration is taken back.
+        assert!(
+            spec.is_some() || order == PowerOrder::Define,
+            "no guest is restarted without consent"
+        );
+        let takes = spec.map_or(0, |it| nanoseconds(it.shutdown));
         let hypervisor = &self.hosts[host].hypervisor;
         match (order, hypervisor.place(vm)) {
             _ if !hypervisor.is_working(self.now) => {}

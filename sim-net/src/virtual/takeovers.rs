@@ -1,6 +1,9 @@
 //! A **model** of an operator who follows the advice of daemons with permits, when a handover cannot end by itself.
 
-use lifeboat_protocol::{Input, MoveId, Node, ownership::RecoveryOrder};
+use lifeboat_protocol::{
+    Input, Instant, MoveId, Node, VmId,
+    ownership::{Progress, RecoveryOrder, Refusal},
+};
 
 use super::{Place, SECOND, World};
 
@@ -12,6 +15,22 @@ enum Takeover {
     Recover(RecoveryOrder),
 }
 
+impl Takeover {
+    fn begin(&self, node: &mut Node, now: Instant, vm: VmId, insists: bool) -> Result<(), Refusal> {
+        match self {
+            Self::Unfence { is_not_held } if *is_not_held || insists => {
+                node.unfence_not_held(now, vm)
+            }
+            Self::Unfence { .. } => node.unfence(now, vm),
+            Self::Recover(order) => {
+                let mut order = order.clone();
+                order.is_not_held = insists;
+                node.recover(now, order)
+            }
+        }
+    }
+}
+
 impl World {
     pub(super) fn take_over_waiting_vms(&mut self) {
         for console in 0..self.hosts.len() {
@@ -19,13 +38,17 @@ impl World {
             for (id, takeover) in self.advised_takeovers(console, node) {
                 let now = self.hosts[console].local(self.now);
                 let Some(node) = self.hosts[console].daemon.as_mut() else { break };
-                let begun = match takeover {
-                    Takeover::Unfence { is_not_held: false } => node.unfence(now, id.vm),
-                    Takeover::Unfence { is_not_held: true } => node.unfence_not_held(now, id.vm),
-                    Takeover::Recover(order) => node.recover(now, order),
+                let was_refused =
+                    matches!(node.recovery_progress(id.vm), Progress::Refused(Refusal::NotHeld(_)));
+                let begun = match takeover.begin(node, now, id.vm, was_refused) {
+                    Err(Refusal::NotHeld(_)) => takeover.begin(node, now, id.vm, true),
+                    begun => begun,
                 };
-                if begun.is_ok() {
-                    self.mark("an operator began a takeover");
+                match begun {
+                    Ok(()) => self.mark("an operator began a takeover"),
+                    Err(why) => {
+                        self.tell_tracer(console, || format!("refuses to take {}: {why}", id.vm))
+                    }
                 }
                 self.input(console, Input::Wake);
             }

@@ -24,6 +24,16 @@ fn the_advised_takeover_ends_a_handover_that_cannot_end_by_itself() {
 }
 
 #[test]
+fn a_shut_off_vm_goes_back_to_its_source() {
+    [190_242, 190_461].into_iter().for_each(passes);
+}
+
+#[test]
+fn the_advised_takeover_ends_a_handover_that_began_before_the_conversion() {
+    [190_687, 190_855, 191_167].into_iter().for_each(passes);
+}
+
+#[test]
 fn the_first_scenarios_pass() {
     (1..30).for_each(passes);
 }

@@ -118,12 +118,17 @@ impl Service {
         self.flush_gate().await
     }
 
-    /// This host's VMs by name, with all that have a fence. The hypervisor does not list what a migration has left behind.
+    /// This host's VMs by name, with all that have a fence or are leaving. The hypervisor does not list what a migration
+    /// has left behind.
     async fn ids(&self) -> Result<BTreeMap<String, VmId>, RequestError> {
         let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
         let fenced = self.gatekeeper.fences().await.into_iter();
         let listed = vms.into_iter().map(|vm| (vm.name, convert::vm_id(vm.id)));
-        Ok(fenced.map(|(vm, (name, _))| (name, vm)).chain(listed).collect())
+        let leaving = |node: &mut Node, _| {
+            Vec::from_iter(node.departures().all().map(|it| (it.vm.name.clone(), it.id.vm)))
+        };
+        let leaving = self.decider.with(leaving).await.into_iter();
+        Ok(leaving.chain(fenced.map(|(vm, (name, _))| (name, vm))).chain(listed).collect())
     }
 
     /// What [`Self::unfence`] would do with these VMs, or with all that are held. Changes nothing.
