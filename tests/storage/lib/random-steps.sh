@@ -1,9 +1,9 @@
 # The steps of cases/random-owners.sh. `can_KIND` says whether a step applies, and `do_KIND` takes it.
 # Both get HOST OTHER_HOST VM THIRD_HOST. Lifeboat may refuse a command, unless the step says otherwise.
 
-# KIND:WEIGHT. A kind that seldom applies needs a high weight.
+# KIND:WEIGHT. Some kinds seldom apply, so a weight counts four times until the episode has drawn its kind.
 KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_migration:2 restart:3 virsh_migrate:2
-    recover:8 recover_again:4 cut_recovery:4 unfence:6 unfence_former:24 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2)
+    recover:8 recover_again:8 cut_recovery:4 unfence:6 unfence_former:6 remove:2 rejoin:6 drill:3 replace:4 restore:2 set:2)
 
 # isolated[HOST]: no packet reaches it.
 # excluded[HOST/VM]: the operator has confirmed not to recover or unfence the VM there.
@@ -11,7 +11,7 @@ KINDS=(power_cut:4 power_on:4 reboot:2 partition:2 reconnect:2 evacuate:2 cut_mi
 # interrupted[VM]: the host and the recovery point of a `recover --replace` that has failed.
 # migrated_to[VM]: where `virsh migrate` has last taken it. $WORK/VM.xml is its definition.
 # migrated_from[HOST/VM]: `virsh migrate` has undefined it there.
-declare -A migrated_to=() migrated_from=() interrupted=() isolated=() excluded=() home=() standbys=()
+declare -A drawn=() migrated_to=() migrated_from=() interrupted=() isolated=() excluded=() home=() standbys=()
 # The host that is removed now, and whether any was since the faults last healed.
 removed='' had_removal=''
 
@@ -43,7 +43,7 @@ operate() { # HOST ARGUMENTS...
 }
 
 random_step() { # LABEL
-    local entry kind order vm host other third i
+    local entry kind order vm host other third weight i
     local -a choices pool=()
     for entry in "${KINDS[@]}"; do
         kind=${entry%:*} choices=()
@@ -54,9 +54,12 @@ random_step() { # LABEL
             done
         done
         ((${#choices[@]})) || continue
-        for ((i = 0; i < ${entry#*:}; i++)); do pool+=("${choices[RANDOM % ${#choices[@]}]}"); done
+        weight=${entry#*:}
+        [[ -n ${drawn[$kind]:-} ]] || weight=$((weight * 4))
+        for ((i = 0; i < weight; i++)); do pool+=("${choices[RANDOM % ${#choices[@]}]}"); done
     done
     read -r kind host other vm third <<<"${pool[RANDOM % ${#pool[@]}]}"
+    drawn[$kind]=yes
     echo "== $(date +%T) $1: $kind $host $other $vm"
     "do_$kind" "$host" "$other" "$vm" "$third"
 }
