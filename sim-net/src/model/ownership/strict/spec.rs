@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use lifeboat_protocol::ownership::Fence;
 use lifeboat_protocol::ownership::trace::{Action, Member, Number, Record, Step};
 
 use super::super::{
@@ -478,7 +479,10 @@ impl World {
 
     pub(super) fn is_in_use(&self, host: Name) -> bool {
         let is_busy = self.strict.as_ref().is_some_and(|it| it.spec.is_busy(host));
+        let has_old_poll = self[host].asks(|node| !node.has_permits())
+            && matches!(self[host].gate.published, Some(Some(Fence::Held(_))));
         is_busy
+            || has_old_poll
             || self[host].strict.is_confirmed
             || self.holds_guest(host)
             || self[host].gate.published == Some(None) && self[host].domain.is_some()
