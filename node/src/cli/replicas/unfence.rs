@@ -30,7 +30,8 @@ Examples:
 
 After a boot, a VM is held until every host that could have taken it has answered. A VM that was taken is fenced. \
 This makes this host the owner of such a VM, so that it can start. It is refused while a reachable host owns or runs \
-the VM. Make sure first that no unreachable host does; otherwise the VM has two owners, and needs `lifeboat resolve`.
+the VM. Make sure first that no unreachable host with power runs it, holds it or is free to start it; otherwise the VM \
+has two owners, and needs `lifeboat resolve`.
 
 On a terminal, it asks once for all that you must confirm, so --not-held is needed only with --yes.
 
@@ -216,6 +217,10 @@ fn question(vms: &[Release], silent: Vec<String>, refusals: &[String], not_held:
         vec![format!("These VMs do not run, and are not being recovered, on {others}: {names}")];
     if not_held {
         claims.push(format!("Nothing will start them on {others}, even after a boot there"));
+    } else if !silent.is_empty() {
+        claims.push(format!(
+            "They are neither held nor free to start on {others}, unless that host is powered off"
+        ));
     }
     claims.extend(vms.iter().filter(|_| !not_held).filter_map(|it| {
         let host = it.not_held_by.as_ref()?;
