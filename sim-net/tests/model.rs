@@ -357,7 +357,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     ];
     let takeovers = [
         2885, 25170, 62403, 109738, 134103, 178864, 266139, 285041, 433118, 450492, 865361, 872970,
-        1202096, 1320291, 3495092,
+        1202096, 1320291, 3495092, 3686389,
     ];
     let found = [
         &overtaken_migrations[..],

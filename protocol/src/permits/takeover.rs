@@ -45,6 +45,8 @@ pub(super) struct Terms {
     without: BTreeSet<NodeId>,
     /// Nothing will start the VM on a host that does not know of this one.
     is_not_held: bool,
+    /// The VM runs on no other host, whether this one knows that host or not.
+    runs_nowhere: bool,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -80,6 +82,7 @@ impl Terms {
             lost: order.lost.clone(),
             without: order.without.clone(),
             is_not_held: order.is_not_held,
+            runs_nowhere: false,
         }
     }
 }
@@ -170,6 +173,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         terms: &Terms,
         taker: Option<Member>,
     ) -> Result<(), Refusal> {
+        // A removed host has nobody to ask, and the VM may have gone on to any member.
+        if self.state.facts.is_removed && !terms.runs_nowhere {
+            return Err(Refusal::Removed);
+        }
         let (excused, name) = (self.excused(now, terms), |host| self.host_name(vm, host));
         for host in self.holders(vm).filter(|it| Some(*it) != taker).map(|it| it.host) {
             match (terms.lost.contains(&host), excused.contains(&host) || !self.is_member(host)) {
@@ -195,9 +202,6 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         now: Instant,
         order: &RecoveryOrder,
     ) -> Result<(), Refusal> {
-        if self.state.facts.is_removed {
-            return Err(Refusal::Removed);
-        }
         self.check(now, order.vm, &Terms::of(order), None)
     }
 
@@ -421,7 +425,12 @@ impl Permits<'_, &mut State> {
         {
             return Err(Refusal::Elsewhere(name(host)));
         }
-        let terms = Terms { lost: holders().collect(), without: self.silent(now), is_not_held };
+        let terms = Terms {
+            lost: holders().collect(),
+            without: self.silent(now),
+            is_not_held,
+            runs_nowhere: true,
+        };
         self.begin_takeover(now, vm, Cause::Unfenced, terms).map(drop)
     }
 
