@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::{Node, departures::Departure};
+use lifeboat_protocol::{Node, departures::Departure, message::VmState};
 use sd_notify::NotifyState;
 use tokio::{process::Command, time::timeout};
 use tracing::{info, warn};
@@ -10,8 +10,8 @@ use tracing::{info, warn};
 use crate::drivers::clock;
 
 const SYSTEMD_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
-/// The time for the power rule to start its evacuation, and for the scheduler to begin restarts.
-const RESTARTS_BEGIN_WITHIN: Duration = Duration::from_secs(8);
+/// The time for the power rule to start its evacuation, and for the scheduler to choose restarts.
+const RESTARTS_CHOSEN_WITHIN: Duration = Duration::from_secs(8);
 /// What the daemon needs afterwards.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
@@ -33,6 +33,14 @@ pub(super) async fn is_under_way() -> bool {
     matches!(timeout(SYSTEMD_ANSWERS_WITHIN, state).await, Ok(Ok(it)) if it.stdout == b"stopping\n")
 }
 
+/// Whether a VM is chosen for a restart that has yet to begin. That waits for the destination's trial start, and for
+/// the end of a live attempt.
+fn awaits_restart(node: &Node) -> bool {
+    let now = clock::now();
+    let mut leaving = node.vms_view(now).into_iter().filter(|it| it.vm.state != VmState::Resting);
+    leaving.any(|it| node.is_withheld(now, it.vm.vm.id))
+}
+
 impl HostShutdown {
     pub(super) fn begin(longest: Duration) -> Self {
         info!(
@@ -50,7 +58,8 @@ impl HostShutdown {
             node.power_of(node.id()).on_battery || node.emptied_for(clock::now()).is_some();
         let waits = awaits_rounds
             || node.departures().all().any(Departure::is_restart)
-            || may_restart && self.began.elapsed() < RESTARTS_BEGIN_WITHIN;
+            || may_restart && self.began.elapsed() < RESTARTS_CHOSEN_WITHIN
+            || awaits_restart(node);
         let is_late = waits && self.began.elapsed() >= self.longest;
         if is_late {
             warn!(

@@ -1,8 +1,13 @@
 #!/bin/bash
 # An outage starts a round at once. A flicker starts no evacuation, a low battery does, and the host's shutdown waits
-# for the last changes.
+# for the last changes, also if the destination is slow to accept a restart.
 . "$(dirname "$0")/../lib/case.sh"
 FS=ext4 lab_up A=a1 B=b1
+hook=$(host_path b1 /etc/libvirt/hooks/qemu.d/slow)
+install -D /dev/stdin "$hook" <<HOOK
+#!/bin/sh
+[ "\$2" != prepare ] || ! rm "$SHARED/slow" 2>/dev/null || sleep 12
+HOOK
 load_hooks
 local_vm a1 db
 local_vm a1 stays
@@ -22,6 +27,7 @@ eventually says b1 status '.power.a1.on_battery == false'
 says a1 status '.evacuations == []'
 
 echo "== upsmon shuts the host down"
+touch "$SHARED/slow"
 ups 'OB LB' 0
 PATIENCE=30 eventually says a1 status '.evacuations != []'
 write_live a1 stays 7

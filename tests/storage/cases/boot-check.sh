@@ -48,7 +48,7 @@ eventually says a1 report 'tostring | contains("no licence for refused")'
 lifeboat report || true
 lifeboat cancel "$(jq -r .evacuation.id "$WORK/report.json")"
 eventually expect_only_at a1 refused running
-expect_no_output lifeboat-trial on b1 ls -A "$IMAGES"
+eventually expect_no_output lifeboat-trial on b1 ls -A "$IMAGES"
 eventually lifeboat protect refused --wait
 has_mark b1 "$(replica_file b1 refused.qcow2)" 7
 

@@ -38,7 +38,8 @@ has_mark_now a1 plain 7
 expect_equal "snapshots of plain" "$(virsh_at a1 snapshot-current plain --name)" before
 
 echo '== the replica and its points'
-expect_nothing on b1 find "$IMAGES" -name '*overlay*' -o -name kept.qcow2 -o -name plain.qcow2
+# The destination may still be discarding the live attempt that was cancelled.
+eventually expect_nothing on b1 find "$IMAGES" -name '*overlay*' -o -name kept.qcow2 -o -name plain.qcow2
 has_mark b1 "$(replica_file b1 kept.qcow2)" 8
 # A round may have followed its boot.
 (expect_marks b1 kept '7 8') 2>/dev/null || expect_marks b1 kept '7 8 8'
