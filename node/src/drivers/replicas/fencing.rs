@@ -10,6 +10,7 @@ use std::{
 use lifeboat_hypervisor::{HypervisorError, RunState};
 use lifeboat_protocol::{
     Node, VmId,
+    departures::Phase,
     output::NoticeKind,
     ownership::{Duty, Fence, Progress, Refusal},
     problem,
@@ -94,8 +95,7 @@ impl Service {
         self.flush_gate().await?;
         let vm = self.ids().await?.remove(name).ok_or_else(|| RequestError::failed(UNKNOWN))?;
         // This comes first, because the VM may start as soon as it is unfenced.
-        if self.gatekeeper.fences().await.get(&vm).is_some_and(|(_, it)| may_have_run_elsewhere(it))
-        {
+        if self.may_go_back(vm).await {
             self.require_disks(vm).await.map_err(RequestError::failed)?;
             let renewed = self.driver().renew_generation_id(convert::hypervisor_id(vm)).await;
             renewed.map_err(|error| RequestError::failed(reason(error)))?;
@@ -166,13 +166,24 @@ impl Service {
         let mut checked = Vec::from_iter(names.into_iter().map(check));
         for (name, result) in checked.iter_mut().filter(|(_, result)| result.is_ok()) {
             let vm = ids[name];
-            if fences.get(&vm).is_some_and(|(_, it)| may_have_run_elsewhere(it))
+            if self.may_go_back(vm).await
                 && let Err(why) = self.require_disks(vm).await
             {
                 *result = Err(why);
             }
         }
         Ok(checked)
+    }
+
+    /// Whether another host may have newer disks. A handover that began under the rules of release 0.2.0 has no fence.
+    async fn may_go_back(&self, vm: VmId) -> bool {
+        let is_committed = move |node: &mut Node, _| {
+            node.departures().get(vm).is_some_and(|it| matches!(it.phase, Phase::Gone { .. }))
+        };
+        match self.gatekeeper.fences().await.get(&vm) {
+            Some((_, fence)) => may_have_run_elsewhere(fence),
+            None => self.decider.with(is_committed).await,
+        }
     }
 
     /// A definition that has outlived its disks must not displace the host that has them.
