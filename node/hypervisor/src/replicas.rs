@@ -69,6 +69,9 @@ pub struct Terms {
     /// Whether the first round takes over the files that are at the paths of its disks on `host`.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub has_seed: bool,
+    /// The targets of the disks that are blank in its recovery points.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub excluded: BTreeSet<String>,
 }
 
 impl Terms {
@@ -82,6 +85,7 @@ impl Terms {
             together: BTreeSet::new(),
             is_paused: false,
             has_seed: false,
+            excluded: BTreeSet::new(),
         }
     }
 
@@ -164,6 +168,9 @@ pub struct Replica {
     pub quiesced: bool,
     /// What has happened to its files since, if anything.
     pub damage: Option<String>,
+    /// What would go wrong or be different in a recovery.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub warnings: Vec<Finding>,
 }
 
 /// What another host needs to start a VM. Holds its passwords.

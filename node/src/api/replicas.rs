@@ -81,12 +81,19 @@ pub(crate) struct Protect {
     /// The first round takes over the files that are at the paths of their disks on the replica's host.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) seed: bool,
+    /// The targets of the disks to leave out. Default: as before.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) excluded_disks: Option<Vec<String>>,
 }
 
 impl Protect {
     /// The request under the oldest name whose daemons ignore none of its keys.
     pub(crate) fn into_request(self) -> ReplicaRequest {
-        if self.paused.is_some() || self.seed || self.keep.weekly.or(self.keep.monthly).is_some() {
+        if self.paused.is_some()
+            || self.seed
+            || self.excluded_disks.is_some()
+            || self.keep.weekly.or(self.keep.monthly).is_some()
+        {
             ReplicaRequest::ProtectTerms(self)
         } else if self.together.is_some() || !self.keep.is_empty() {
             ReplicaRequest::ProtectPoints(self)
@@ -186,6 +193,12 @@ pub(crate) struct ReplicaInfo {
     /// Whether the operator has stopped its rounds.
     #[serde(default)]
     pub(crate) paused: bool,
+    /// The targets of the disks that are left out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) excluded_disks: Vec<String>,
+    /// What would go wrong or be different in a recovery.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

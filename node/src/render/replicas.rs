@@ -88,6 +88,10 @@ pub(crate) fn problems(all: &[ReplicaInfo]) -> impl Iterator<Item = String> {
     all.iter().filter_map(|one| Some(format!("{}: {}", title(one), Trouble::of(one)?)))
 }
 
+pub(crate) fn warnings(one: &ReplicaInfo) -> impl Iterator<Item = String> {
+    one.warnings.iter().map(|text| format!("warning: {}: {text}", title(one)))
+}
+
 pub(crate) fn evacuation_time(one: &EvacuationTime) -> String {
     let site = &one.site;
     let Some(duration) = one.duration_ms.map(time) else {

@@ -43,7 +43,6 @@ expect_blocked claim file-in-use
 expect_refusal seclabel:static lifeboat doctor
 expect_refusal qemu:commandline lifeboat recover --test arguments
 expect_refusal qemu:commandline lifeboat recover --replace --yes arguments
-expect_refusal qemu:commandline lifeboat protect arguments --wait
 expect_exit 1 lifeboat evacuate --from A --to B --restart always --yes
 lifeboat cancel
 expect_equal "the destination" "$(destination)" "$before"
@@ -51,6 +50,10 @@ expect_exit 1 on b1 test -e /run/has-run
 expect_starts a1 arguments 1
 expect_only_at a1 arguments running
 
+# Its data still gets there, and cannot be booted.
+protect arguments
+eventually replica_says arguments 'any(.[0].warnings[]; contains("qemu:commandline"))'
+expect_refusal qemu:commandline lifeboat recover --test arguments
 expect_refusal 'cannot be shared' lifeboat config set confine.features=qemu:commandline
 edit_config b1 's/^enforce = true/&\nfeatures = ["qemu:commandline"]/'
 says a1 doctor '[.. | objects | select(.code == "no-way-back")] | tostring | test("on a1 .*qemu:commandline")'

@@ -79,7 +79,7 @@ expect_equal "files at the replica's host" "$(on b1 find "$IMAGES" -type f ! -na
 
 echo "== an offline edit"
 virsh_at a1 destroy db
-expect_equal_after_round true
+expect_equal_after_round false
 expect_equal_after_round false
 scribble a1 "$disk"
 expect_equal_after_round true

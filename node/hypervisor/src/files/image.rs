@@ -194,7 +194,7 @@ pub(crate) fn is_corrupt(path: &Path) -> bool {
 
 /// Removes all dirty bitmaps of a qcow2 image, and adds an empty one that records writes from now on.
 pub(crate) fn reset_bitmaps(path: &Path, new: Option<&str>) -> io::Result<()> {
-    bitmaps(path)?.iter().try_for_each(|name| change_bitmap(path, "--remove", name))?;
+    remove_bitmaps(path, |_| true)?;
     new.map_or(Ok(()), |name| change_bitmap(path, "--add", name))
 }
 
@@ -208,6 +208,25 @@ pub(crate) fn remove_bitmaps(path: &Path, is_named: impl Fn(&str) -> bool) -> io
 
 /// The bitmaps that an image's file has. A QEMU stores new ones when it closes the image.
 pub(crate) fn stored_bitmaps(path: &Path) -> io::Result<Vec<String>> {
+    bitmaps(path, |_| true)
+}
+
+/// Those of them that have recorded all writes, and that their QEMU has closed in order.
+pub(crate) fn complete_bitmaps(path: &Path) -> io::Result<Vec<String>> {
+    bitmaps(path, |flags| *flags == serde_json::json!(["auto"]))
+}
+
+/// Adds a bitmap that is empty, or a copy of that in an `other` image. It is not complete unless this succeeds.
+pub(crate) fn add_bitmap(path: &Path, name: &str, other: Option<&Path>) -> io::Result<()> {
+    let Some(other) = other.map(Path::to_string_lossy) else {
+        return change_bitmap(path, "--add", name);
+    };
+    let steps = ["--add", "--disable", "--merge", name, "--enable"];
+    let options = ["bitmap", "-f", "qcow2", "-b", &other, "-F", "qcow2"];
+    run(&[&options[..], &steps].concat(), path, &[name]).map(drop)
+}
+
+fn bitmaps(path: &Path, has_flags: fn(&serde_json::Value) -> bool) -> io::Result<Vec<String>> {
     let file = File::open(path)?;
     // Saves starting `qemu-img` for most images.
     if Qcow2::read(&file)?.is_none()
@@ -216,7 +235,11 @@ pub(crate) fn stored_bitmaps(path: &Path) -> io::Result<Vec<String>> {
     {
         return Ok(Vec::new());
     }
-    bitmaps(path)
+    let info = run(&["info", "-f", "qcow2", "-U", "--output=json"], path, &[])?;
+    let info: serde_json::Value = serde_json::from_slice(&info)?;
+    let all = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();
+    let chosen = all.filter(|bitmap| has_flags(&bitmap["flags"]));
+    Ok(chosen.filter_map(|bitmap| bitmap["name"].as_str().map(String::from)).collect())
 }
 
 /// Copies what a guest sees of an image to a new one that needs no backing file.
@@ -265,13 +288,6 @@ pub(crate) fn protocol(path: &Path) -> &'static str {
 
 fn change_bitmap(path: &Path, operation: &str, name: &str) -> io::Result<()> {
     run(&["bitmap", "-f", "qcow2", operation], path, &[name]).map(drop)
-}
-
-fn bitmaps(path: &Path) -> io::Result<Vec<String>> {
-    let info = run(&["info", "-f", "qcow2", "-U", "--output=json"], path, &[])?;
-    let info: serde_json::Value = serde_json::from_slice(&info)?;
-    let all = info["format-specific"]["data"]["bitmaps"].as_array().into_iter().flatten();
-    Ok(all.filter_map(|bitmap| bitmap["name"].as_str().map(String::from)).collect())
 }
 
 pub(crate) fn has_qemu_img() -> bool {

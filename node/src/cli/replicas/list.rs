@@ -18,7 +18,7 @@ use crate::{
     legible,
     render::{
         problems::with_problems,
-        replicas::{evacuation_time, problems, replica_table},
+        replicas::{evacuation_time, problems, replica_table, warnings},
     },
 };
 
@@ -73,6 +73,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Fail
     if !problems.is_empty() {
         parts.push(format!("! {}", problems.join("\n! ")));
     }
+    parts.extend(all.replicas.iter().flat_map(warnings).reduce(|all, one| all + "\n" + &one));
     if !times.is_empty() {
         parts.push(times.iter().map(evacuation_time).collect::<Vec<_>>().join("\n"));
     }

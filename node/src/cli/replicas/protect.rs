@@ -18,7 +18,7 @@ use crate::{
     legible,
     problem::Problem,
     render::{
-        replicas::{span, title},
+        replicas::{span, title, warnings},
         words::{size, time},
     },
     units::{ByteSize, parse_duration},
@@ -86,6 +86,9 @@ pub(in crate::cli) struct ProtectArgs {
     /// Start from copies of the disks that you have put at their paths on the replica's host. They become the replica.
     #[arg(long)]
     seed: bool,
+    /// Leave out these disks, such as vdb,vdc, or `none`. A recovery puts blank ones in their place [default: as before].
+    #[arg(long, value_name = "TARGETS", value_delimiter = ',', value_parser = name)]
+    exclude_disks: Option<Vec<String>>,
     /// Stop replicating until --resume. The replica and its recovery points stay.
     #[arg(long, conflicts_with_all = ["resume", "wait", "verify"])]
     pause: bool,
@@ -148,6 +151,10 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
         together: args.together,
         paused: (args.pause || args.resume).then_some(args.pause),
         seed: args.seed,
+        excluded_disks: args
+            .exclude_disks
+            .clone()
+            .map(|it| if it == ["none"] { Vec::new() } else { it }),
     };
     let protect = protect.into_request();
     let mut changed: Changed = request(daemon, &protect).await?;
@@ -175,6 +182,9 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
             span(*every_s),
             retention(one)
         ))?;
+        if !one.excluded_disks.is_empty() {
+            say(&format!("Not replicated: {}.", one.excluded_disks.join(", ")))?;
+        }
     }
     changed.warnings.iter().for_each(|text| remark(&format!("warning: {text}")));
     if args.wait || args.verify {
@@ -190,6 +200,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
                 Ok(Err(problem)) => of_contents.push(problem),
                 Err(problem) => changed.failures.push(problem),
             }
+            warnings(&one).for_each(|text| remark(&text));
             changed.replicas.push(one);
         }
         // The last problem gives the command its code.

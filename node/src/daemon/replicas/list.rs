@@ -123,6 +123,8 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
             monthly: Some(terms.retention.monthly),
         },
         paused: terms.is_paused,
+        excluded_disks: terms.excluded.iter().map(|it| legible::name(it)).collect(),
+        warnings: held.flatten().map(warnings).unwrap_or_default(),
         together: !terms.together.is_empty(),
         ..ReplicaInfo::default()
     })
@@ -141,8 +143,13 @@ fn detached(host: &str, replica: &Replica) -> ReplicaInfo {
         overdue: age_s.is_some_and(|age| is_overdue(age, replica.every_s)),
         quiesced: replica.quiesced,
         problem: damage(replica),
+        warnings: warnings(replica),
         ..ReplicaInfo::default()
     }
+}
+
+fn warnings(replica: &Replica) -> Vec<String> {
+    replica.warnings.iter().map(|it| legible::name(&it.to_string())).collect()
 }
 
 fn damage(replica: &Replica) -> Option<String> {

@@ -74,7 +74,11 @@ pub(super) async fn protect(
         client,
         seen,
         allowed,
-        booked: Booked { has_seeds: request.seed, ..Booked::of(&reports) },
+        booked: Booked {
+            ignores_space: request.seed
+                || request.excluded_disks.as_ref().is_some_and(|it| !it.is_empty()),
+            ..Booked::of(&reports)
+        },
         reports: &reports,
     };
     let mut changed = Changed::default();
@@ -107,13 +111,15 @@ pub(super) async fn protect(
             }
             let is_released =
                 |host: &&String| reports.get(*host).is_some_and(|it| !it.knows_all_terms);
-            let is_new = terms.has_seed || terms.retention.weekly.max(terms.retention.monthly) > 0;
+            let is_new = terms.has_seed
+                || !terms.excluded.is_empty()
+                || terms.retention.weekly.max(terms.retention.monthly) > 0;
             let needed = [(&vm.host, is_new || terms.is_paused), (&terms.host, is_new)];
             if let Some(host) =
                 needed.into_iter().filter(|it| it.1).map(|it| it.0).find(is_released)
             {
                 return Err(format!(
-                    "{host} runs a release without --seed, --pause, --keep-weekly and --keep-monthly; upgrade it"
+                    "{host} runs a release without --seed, --pause, --exclude-disks, --keep-weekly and --keep-monthly; upgrade it"
                 ));
             }
             let terms = Some(terms);
@@ -172,11 +178,14 @@ fn note_at_risk(changed: &mut Changed, vm: &Known, at_risk: AtRisk) {
 
 fn with_points(
     mut terms: Terms,
-    Protect { keep, together, paused, seed, to, .. }: &Protect,
+    Protect { keep, together, paused, seed, to, excluded_disks, .. }: &Protect,
     group: &BTreeSet<VmId>,
 ) -> Result<Terms, String> {
     if let Some(together) = together {
         terms.together = group.iter().copied().filter(|_| *together).collect();
+    }
+    if let Some(targets) = excluded_disks {
+        terms.excluded = targets.iter().cloned().collect();
     }
     terms.is_paused = paused.unwrap_or(terms.is_paused);
     // Only naming the replica's host again takes back --seed.
@@ -374,8 +383,8 @@ struct Booked {
     memory: BTreeMap<String, u64>,
     /// By host and file system; only for the replicas of this request, which have not been written yet.
     disk: BTreeMap<(String, u64), u64>,
-    /// Whether those replicas start from copies that have their space already.
-    has_seeds: bool,
+    /// Whether those replicas need less space than their disks, so that only their first round can check it.
+    ignores_space: bool,
 }
 
 impl Booked {
@@ -398,7 +407,7 @@ impl Booked {
         let mut blockers = assessment.findings.iter().filter(|it| {
             it.blocks && !it.code.ends_with("-lost") && !assessment.migration_only.contains(it)
         });
-        let blocker = blockers.find(|it| !self.has_seeds || it.code != "no-space");
+        let blocker = blockers.find(|it| !self.ignores_space || it.code != "no-space");
         if let Some(blocker) = blocker {
             return Err(format!("{}; {}", blocker.problem, blocker.fix));
         }
@@ -406,7 +415,7 @@ impl Booked {
         for (filesystem, bytes) in assessment
             .files
             .iter()
-            .filter(|it| it.writable && !self.has_seeds)
+            .filter(|it| it.writable && !self.ignores_space)
             .filter_map(|it| Some((it.filesystem?, it.bytes)))
         {
             let booked = disk.entry((host.to_owned(), filesystem)).or_default();

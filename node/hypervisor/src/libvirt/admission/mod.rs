@@ -4,6 +4,7 @@
 
 mod allowed;
 pub(super) mod boot;
+mod boot_only;
 pub(super) mod confinement;
 mod devices;
 mod files;
@@ -63,6 +64,8 @@ pub(super) struct Decision {
     pub(super) inspector: Inspector,
     /// What would keep the VM from booting here, although it can arrive.
     boot: Vec<Finding>,
+    /// In a round: why this host would refuse the VM's definition, although it takes the data.
+    pub(super) unbootable: Vec<Finding>,
 }
 
 pub(super) fn decide(
@@ -70,6 +73,18 @@ pub(super) fn decide(
     connection: &Connect,
     manifest: &Manifest,
 ) -> Result<Decision, Failure> {
+    let mut decision = examine(host, connection, manifest)?;
+    if manifest.is_round() && !decision.assessment.passes() {
+        decision = boot_only::decide_data(host, connection, manifest)?.unwrap_or(decision);
+    } else if !decision.assessment.passes() {
+        decision.assessment.allows_restart |=
+            boot_only::allows_restart(host, connection, manifest)?;
+    }
+    host.assessed.note(manifest, &decision.assessment);
+    Ok(decision)
+}
+
+fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Decision, Failure> {
     let pools = Pool::all(connection)?;
     let arrivals = host.records.other_arrivals(manifest.vm);
     let mut findings = manifest.findings.clone();
@@ -102,6 +117,7 @@ pub(super) fn decide(
             directories: Vec::new(),
             inspector,
             boot: Vec::new(),
+            unbootable: Vec::new(),
         });
     }
     let allowed = Allowed::new(manifest, &pools, &settings.directories);
@@ -238,8 +254,16 @@ pub(super) fn decide(
     assessment.findings = distinct(findings);
     boot::rule_out_restart(&mut assessment, &boot);
     boot::rule_out_restart(&mut assessment, host.failed_boots.of(manifest.vm).as_slice());
-    host.assessed.note(manifest, &assessment);
-    Ok(Decision { assessment, actions, rewrite, mirrors_holes, directories, inspector, boot })
+    Ok(Decision {
+        assessment,
+        actions,
+        rewrite,
+        mirrors_holes,
+        directories,
+        inspector,
+        boot,
+        unbootable: Vec::new(),
+    })
 }
 
 fn distinct(mut findings: Vec<Finding>) -> Vec<Finding> {

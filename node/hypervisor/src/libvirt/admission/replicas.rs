@@ -61,10 +61,12 @@ pub(crate) fn use_replica(
         if item.writable && item.role == Role::Disk {
             let backing = item.backing.as_ref().map(|name| mapping.path(name.as_ref()));
             let file = replica::file_of(manifest.vm, &to.path, item, backing.as_deref());
-            let is_held = point.iter().flat_map(|point| &point.disks).any(|held| held.file == file);
+            let with_data = point.iter().filter(|it| !it.described.blank.contains(&item.name));
+            let is_held = with_data.flat_map(|point| &point.disks).any(|held| held.file == file);
             let has_seed = terms.as_ref().is_some_and(|it| it.has_seed) && manifest.is_round();
             let own = to.occupant.as_ref().filter(|it| it.own || has_seed).map_or(0, |it| it.bytes);
             to.bytes = match pending.get(&item.name) {
+                _ if manifest.is_blank(item) => 0,
                 Some(bytes) if is_held && file.exists() => to.bytes.min(*bytes),
                 _ => to.bytes.saturating_sub(allocated_at(&file).max(own)),
             }

@@ -107,6 +107,15 @@ fn pool_findings(directory: &Path, changes_owners: bool) -> Vec<Finding> {
                 ),
                 "check the guest's data and the storage of both hosts, and only then delete it",
             ));
+        } else if has(crate::libvirt::records::replica::EARLIER_BLOCKS) {
+            findings.push(Finding::warning(
+                "leftover-file",
+                format!(
+                    "{} has blocks from before a migration, which were overwritten before the VM's new disk could be verified",
+                    entry.path().display()
+                ),
+                "delete it once the guest's data has proved sound",
+            ));
         } else if has(".lifeboat-kept-") || has(".lifeboat-base-") {
             findings.push(Finding::warning(
                 "leftover-file",

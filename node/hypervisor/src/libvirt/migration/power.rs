@@ -1,6 +1,10 @@
 //! Stops and boots the guest of a restart migration.
 
-use std::{sync::Arc, thread};
+use std::{
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
 use virt::{connect::Connect, domain::Domain, sys};
 
@@ -11,7 +15,7 @@ use crate::{
         api::{
             calls::{self, SLOW, refused},
             failure::Failure,
-            link,
+            link, raw,
         },
         host::Host,
         records::arrival::Absence,
@@ -22,6 +26,22 @@ use crate::{
 };
 
 const SHUT_DOWN: &str = "shut a guest down";
+const WAKES_WITHIN: Duration = Duration::from_secs(3);
+const WAKE_POLL: Duration = Duration::from_millis(20);
+
+/// Wakes a guest that has suspended itself to memory. libvirt gives such a guest no overlay, and lists it as running
+/// after a migration.
+pub(super) fn wake(domain: &Domain) -> Result<(), Failure> {
+    let sleeps = || raw::state(domain).map(|(state, _)| state == sys::VIR_DOMAIN_PMSUSPENDED);
+    if sleeps()? {
+        domain.pm_wakeup(0)?;
+        let asked = Instant::now();
+        while sleeps()? && asked.elapsed() < WAKES_WITHIN {
+            thread::sleep(WAKE_POLL);
+        }
+    }
+    Ok(())
+}
 
 impl Migrations {
     pub(crate) async fn power(

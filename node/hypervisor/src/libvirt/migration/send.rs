@@ -9,7 +9,7 @@ use std::{
 use tokio::sync::oneshot;
 use virt::{connect::Connect, domain::Domain, sys};
 
-use super::{Migrations, call::StoragePlan};
+use super::{Migrations, call::StoragePlan, power};
 use crate::{
     MigrationOrder, VmId,
     files::{at, channel::FileChannel, sharing::Probes, store},
@@ -90,6 +90,9 @@ fn exchange(
         tracing::warn!(%vm, %failure, "cannot sync its files");
     }
     let _turn = handover::make_ready(&migrations.replication, vm, &domain, transfer)?;
+    if let Err(failure) = power::wake(&domain) {
+        tracing::warn!(%vm, %failure, "cannot wake the guest, so its disks are copied in full");
+    }
     let mut manifest = Manifest {
         copy_storage: order.copy_storage,
         ..describe::manifest(&migrations.host, &domain, vm)?

@@ -33,8 +33,9 @@ use crate::{
 };
 
 /// The parts of file names that mark data which is kept, other than replicas.
-const KEPT_MARKS: [&str; 5] = [
+const KEPT_MARKS: [&str; 6] = [
     ".lifeboat-kept-",
+    replica::EARLIER_BLOCKS,
     ".lifeboat-base-",
     ".lifeboat-incomplete-",
     ".lifeboat-moved",

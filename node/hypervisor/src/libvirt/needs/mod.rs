@@ -112,6 +112,17 @@ impl Manifest {
         self.purpose() == Some(Purpose::Round)
     }
 
+    /// Whether the item is a disk that this round takes for all zeros. A migration takes every disk as it is.
+    pub(crate) fn is_blank(&self, item: &Item) -> bool {
+        let terms = self.protection.as_ref().and_then(|it| it.terms.as_ref());
+        self.is_round()
+            && item.writable
+            && item.role == Role::Disk
+            && terms
+                .zip(item.target.as_ref())
+                .is_some_and(|(it, target)| it.excluded.contains(target))
+    }
+
     /// The images below an item, from the top.
     pub(crate) fn backing_chain<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = &'a Item> {
         let below =
@@ -165,6 +176,11 @@ pub(crate) struct Item {
 impl Item {
     pub(crate) fn path(&self) -> &Path {
         Path::new(&self.name)
+    }
+
+    /// Whether it is the medium of a CD-ROM drive.
+    pub(crate) fn is_in_drive(&self) -> bool {
+        self.role == Role::Media && self.target.is_some() && !self.writable
     }
 
     pub(crate) fn is_device(&self) -> bool {

@@ -66,7 +66,11 @@ impl StoragePolicy {
 
 /// The replication policy of a VM's first definition.
 pub(crate) fn replication(manifest: &Manifest) -> Replication {
-    Replication::read(attributes(manifest.definitions().next().unwrap_or_default())).0
+    replication_in(manifest.definitions().next().unwrap_or_default())
+}
+
+pub(crate) fn replication_in(definition: &str) -> Replication {
+    Replication::read(attributes(definition)).0
 }
 
 pub(crate) fn deduplicates(manifest: &Manifest) -> bool {

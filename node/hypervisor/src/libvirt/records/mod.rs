@@ -11,6 +11,7 @@ pub(super) mod history;
 pub(super) mod protection;
 pub(super) mod replica;
 pub(super) mod running_time;
+pub(super) mod saved_bitmaps;
 pub(super) mod test_copy;
 
 use std::{

@@ -14,9 +14,11 @@ use std::{
 use lifeboat_replica::verification::Verification;
 use serde::{Deserialize, Serialize};
 
+use super::saved_bitmaps::Directory;
 use crate::{
     VmId,
     files::{
+        paths,
         status::Stamp,
         store::{Fault, Store},
     },
@@ -61,6 +63,12 @@ pub(crate) struct Protection {
     pub(crate) memory_bitmaps: Option<String>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) verification: Verification,
+    /// The time of the last [saved bitmaps](super::saved_bitmaps) that this record has taken in.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) saved_at_ms: Option<u64>,
+    /// Whether its disks were a replica, and have not been verified against the disks that it migrated from.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) is_from_replica: bool,
 }
 
 /// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.
@@ -93,6 +101,9 @@ pub(crate) struct Mark {
     /// For a recovery point: an offset beyond which the disk had no data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) data_end: Option<u64>,
+    /// While the image has this stamp, its changes are in a [saved bitmap](super::saved_bitmaps).
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    saved: Option<Stamp>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -118,6 +129,9 @@ struct Shape {
     size: u64,
     snapshots: u64,
     backing: Vec<(String, Option<Stamp>)>,
+    /// Whether the capture took it for all zeros.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    is_blank: bool,
 }
 
 /// What is known to have changed on a disk since a capture.
@@ -128,20 +142,22 @@ pub(crate) enum Changes {
     InBitmap,
     /// The same for a bitmap that only QEMU has.
     InMemory,
+    /// The same for the saved bitmap of a shut-off VM.
+    Saved,
     Unknown,
 }
 
 impl Mark {
     /// `None` for a block device, whose stamp does not show writes.
     pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
-        item.local().filter(|local| local.kind == Kind::File)?;
+        item.local().filter(|local| local.kind == Kind::File || manifest.is_blank(item))?;
         Self::new(manifest, item, Since::Resting(item.local()?.stamp))
     }
 
     fn new(manifest: &Manifest, item: &Item, since: Since) -> Option<Self> {
         let data_bytes =
             item.local().map(|it| if it.header.is_some() { it.size } else { it.allocated });
-        Some(Self { shape: shape(manifest, item)?, since, data_bytes, data_end: None })
+        Some(Self { shape: shape(manifest, item)?, since, data_bytes, data_end: None, saved: None })
     }
 
     /// Whether the disk is deleted, or it or a backing image is another file now or has lost half of its data.
@@ -182,11 +198,41 @@ impl Mark {
         Self::new(manifest, item, since)
     }
 
-    /// A bitmap is trusted only within one QEMU process. Whatever else can change an image unrecorded, such as an
-    /// offline edit, a restored file or a reverted snapshot, ends that process.
+    /// Whether a QEMU of this boot of the host has had the bitmap in the image.
+    pub(crate) fn has_bitmap_of_boot(&self, boot: &str) -> bool {
+        matches!(&self.since, Since::Running { run, has_bitmap: true, .. } if run.starts_with(boot))
+    }
+
+    /// Whether an image with this stamp is as it was captured.
+    pub(crate) fn rests_at(&self, stamp: Stamp) -> bool {
+        !self.is_blank() && matches!(self.since, Since::Resting(then) if then == stamp)
+    }
+
+    pub(crate) fn is_blank(&self) -> bool {
+        self.shape.is_blank
+    }
+
+    pub(crate) fn note_saved(&mut self, stamp: Stamp) {
+        self.saved = Some(stamp);
+    }
+
+    /// Another QEMU process has started with a complete bitmap in the image.
+    pub(crate) fn continue_in(&mut self, run: &str, target: &str) {
+        let (run, target) = (run.into(), target.into());
+        self.since =
+            Since::Running { run, target, written: 0, has_bitmap: true, has_memory_bitmap: false };
+        self.saved = None;
+    }
+
+    /// A bitmap is trusted only within the QEMU process that the mark names. Whatever else can change an image
+    /// unrecorded, such as an offline edit, a restored file or a reverted snapshot, ends that process.
     pub(crate) fn changes(&self, manifest: &Manifest, item: &Item, run: Option<&str>) -> Changes {
         match &self.since {
             _ if shape(manifest, item).as_ref() != Some(&self.shape) => Changes::Unknown,
+            _ if self.is_blank() => Changes::None,
+            _ if !item.changing && item.local().is_some_and(|it| Some(it.stamp) == self.saved) => {
+                Changes::Saved
+            }
             Since::Resting(stamp)
                 if !item.changing && item.local().is_some_and(|local| local.stamp == *stamp) =>
             {
@@ -224,6 +270,7 @@ fn shape(manifest: &Manifest, item: &Item) -> Option<Shape> {
         size: item.virtual_size()?,
         snapshots: item.header().map_or(0, |header| header.snapshots),
         backing: manifest.backing_chain(item).map(stamp).collect(),
+        is_blank: manifest.is_blank(item),
     })
 }
 
@@ -233,19 +280,29 @@ pub(crate) fn run_of(run_directory: &Path, name: &str) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim())).ok()?;
     // The 22nd field; the second is a name in parentheses.
     let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
-    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-    Some(format!("{} {} {started}", boot.trim(), pid.trim()))
+    Some(format!("{} {} {started}", boot_id().ok()?, pid.trim()))
+}
+
+/// What each [`run_of`] of this boot begins with.
+pub(crate) fn boot_id() -> io::Result<String> {
+    Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().into())
 }
 
 /// The records of this host's VMs.
 pub(crate) struct Protections {
     records: Store<Protection>,
     writing: Mutex<()>,
+    state_dir: PathBuf,
 }
 
 impl Protections {
     pub(crate) fn open(directory: PathBuf) -> Self {
-        Self { records: Store::open(directory), writing: Mutex::default() }
+        let state_dir = paths::directory(&directory).to_owned();
+        Self { records: Store::open(directory), writing: Mutex::default(), state_dir }
+    }
+
+    pub(crate) fn saved_bitmaps(&self, vm: VmId) -> Directory {
+        Directory::of(&self.state_dir, vm)
     }
 
     pub(crate) fn get(&self, vm: VmId) -> Option<Protection> {
@@ -279,6 +336,10 @@ impl Protections {
             && record.memory_bitmaps.is_none()
             && record.pause.is_none()
             && !record.frozen;
+        if is_spent {
+            // They only take a little space.
+            let _ = self.saved_bitmaps(vm).remove();
+        }
         if is_spent { self.records.remove(vm) } else { self.records.put(vm, &record) }
     }
 }
@@ -296,7 +357,7 @@ impl Protection {
             self.obsolete.extend(host(&self.terms));
             self.obsolete.retain(|other| Some(other) != host(&terms).as_ref());
             (self.baselines, self.last) = (Vec::new(), None);
-            self.verification = Verification::default();
+            (self.verification, self.is_from_replica) = (Verification::default(), false);
         }
         self.terms = terms;
     }
@@ -319,6 +380,16 @@ impl Protection {
             && !self.baselines.iter().any(|one| one.disks.values().any(tracks))
     }
 
+    /// The lineages of the chosen marks of one disk.
+    pub(crate) fn lineages(
+        &self,
+        name: &str,
+        is_chosen: impl Fn(u64, &Mark) -> bool,
+    ) -> BTreeSet<u64> {
+        let marks = self.baselines.iter().filter_map(|it| Some((it.lineage, it.disks.get(name)?)));
+        marks.filter(|(lineage, mark)| is_chosen(*lineage, mark)).map(|it| it.0).collect()
+    }
+
     /// The images of its baselines.
     pub(crate) fn images(&self, only_tracked: bool) -> impl Iterator<Item = &Path> {
         let marks = self.baselines.iter().flat_map(|baseline| &baseline.disks);
@@ -332,7 +403,7 @@ impl Protection {
     /// Whether its replica may be the last copy of a disk.
     pub(crate) fn has_lost_disk(&self) -> bool {
         let mut marks = self.baselines.iter().take(1).flat_map(|baseline| &baseline.disks);
-        marks.any(|(name, mark)| mark.is_lost(name))
+        marks.any(|(name, mark)| !mark.is_blank() && mark.is_lost(name))
     }
 
     /// The disks of its baselines whose files are gone.
@@ -361,7 +432,8 @@ impl Protection {
         let is_untracked = |item: &&Item| {
             let mark = self.baselines.first().and_then(|it| it.disks.get(&item.name));
             let changes = mark.map(|it| it.changes(manifest, item, run.or(self.stopped_run())));
-            item.writable && !matches!(changes, Some(Changes::None | Changes::InBitmap))
+            item.writable
+                && !matches!(changes, Some(Changes::None | Changes::InBitmap | Changes::Saved))
         };
         let untracked = manifest.items.iter().filter(is_untracked);
         untracked.map(|item| (item.name.clone(), manifest.data_bytes(item))).collect()

@@ -31,6 +31,7 @@ use crate::{
         needs::{Item, Manifest},
         support::now_ms,
     },
+    preflight::Finding,
     replicas::{self, Definition, Summary},
 };
 
@@ -38,6 +39,8 @@ use crate::{
 pub(crate) const MARK: &str = ".lifeboat-replica-";
 /// Ends the name of the file with the blocks that verifications have overwritten.
 pub(crate) const KEPT_BLOCKS: &str = ".lifeboat-kept-blocks";
+/// The same, with a time, for a full comparison with a disk that has not been verified since a migration.
+pub(crate) const EARLIER_BLOCKS: &str = ".lifeboat-earlier-blocks-";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Replica {
@@ -72,6 +75,9 @@ pub(crate) struct Replica {
     /// How far the rounds since its recovery point have got, by replica file.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) cursors: BTreeMap<PathBuf, Cursor>,
+    /// The files of [`EARLIER_BLOCKS`] that may exist. They count towards its quota, and only an operator deletes them.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) earlier_blocks: BTreeSet<PathBuf>,
 }
 
 /// The position of one disk's copy, and what must be unchanged for it to hold.
@@ -161,6 +167,9 @@ pub(crate) struct Point {
     /// One of its images that has turned out to be corrupt, although its stamp is the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) corrupt: Option<PathBuf>,
+    /// Why this host would have refused the definition that the VM had then.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) unbootable: Vec<Finding>,
 }
 
 /// One item of a recovery point.
@@ -305,6 +314,9 @@ impl Replica {
             age_ms: point.map(Point::age_ms),
             quiesced: point.is_some_and(|point| point.quiesced),
             damage: self.damage(None),
+            warnings: point
+                .map(|it| [it.unbootable.clone(), it.described.warnings()].concat())
+                .unwrap_or_default(),
         }
     }
 }
@@ -339,9 +351,58 @@ pub(crate) struct Described {
     /// What the guest has reported, by MAC. Only in a recovery point of a VM with a readiness check.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) addresses: BTreeMap<String, BTreeSet<Address>>,
+    /// Whether the definition is that of an earlier point, since this host would refuse the VM's own.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) is_outdated: bool,
+    /// The disks that are left out of replication, and read as zeros.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) blank: BTreeSet<String>,
 }
 
 impl Described {
+    /// Takes an earlier definition, if that has the same files apart from its CD-ROMs.
+    pub(crate) fn fall_back_on(&mut self, earlier: &Self) {
+        let files = |it: &Self| {
+            let fixed = it.manifest.items.iter().filter(|item| !item.is_in_drive());
+            BTreeSet::from_iter(fixed.map(|it| {
+                (
+                    it.name.clone(),
+                    it.target.clone(),
+                    it.format.clone(),
+                    it.backing.clone(),
+                    it.writable,
+                )
+            }))
+        };
+        let fits = self.manifest.name == earlier.manifest.name && files(self) == files(earlier);
+        if fits && self.text() != earlier.text() {
+            let Manifest { items, persistent_xml, pools, .. } = earlier.manifest.clone();
+            self.manifest.items.retain(|item| !item.is_in_drive());
+            self.manifest.items.extend(items.into_iter().filter(Item::is_in_drive));
+            (self.manifest.persistent_xml, self.manifest.pools) = (persistent_xml, pools);
+            (self.summary.memory_bytes, self.is_outdated) = (earlier.summary.memory_bytes, true);
+        }
+    }
+
+    /// How a VM that is recovered from it differs from the original.
+    pub(crate) fn warnings(&self) -> Vec<Finding> {
+        let outdated = self.is_outdated.then(|| {
+            Finding::warning(
+                "definition-outdated",
+                "a recovery uses an earlier definition, because the replica's host refuses the latest one",
+                "check the VM's devices afterwards",
+            )
+        });
+        let blank = self.blank.iter().map(|name| {
+            Finding::warning(
+                "disk-blank",
+                format!("{name} is not replicated, so a recovery puts a blank disk in its place"),
+                "the guest must boot without its contents, and format it again",
+            )
+        });
+        outdated.into_iter().chain(blank).collect()
+    }
+
     pub(crate) fn text(&self) -> &str {
         self.manifest.persistent_xml.as_deref().unwrap_or_default()
     }

@@ -158,6 +158,7 @@ impl<'a> Capture<'a> {
             live.iter().map(|(item, _)| *item).filter(|it| tracks && bitmaps::can_track(it));
         let checkpoint = bitmaps::checkpoint(self.lineage, tracked.clone());
         let choose = |(item, _): &(&Item, _)| match item.changing {
+            _ if manifest.is_blank(item) => Changes::None,
             // Without the identity of its QEMU, no later round could trust a bitmap.
             true if run.is_none() => Changes::Unknown,
             true => tracking::choose(manifest, item, tracks && bitmaps::can_track(item)),
@@ -258,15 +259,15 @@ impl<'a> Capture<'a> {
     /// The disks that the guest writes to, each with the lineage whose bitmap tells its changes.
     fn live(&self) -> impl Iterator<Item = (&'a Item, Option<u64>)> {
         let disks = self.subject.disks.iter().zip(&self.changes);
-        disks.filter(|((item, _), _)| item.changing).map(|((item, since), changes)| {
-            (*item, since.filter(|_| *changes == Changes::InBitmap))
-        })
+        disks.filter(|((item, _), _)| item.changing && !self.subject.manifest.is_blank(item)).map(
+            |((item, since), changes)| (*item, since.filter(|_| *changes == Changes::InBitmap)),
+        )
     }
 
     fn marks(&self, run: Option<&str>) -> BTreeMap<String, Mark> {
         let Subject { domain, manifest, .. } = *self.subject;
         let mark = |((item, _), tracking): (&(&Item, _), &Changes)| {
-            let mark = if item.changing {
+            let mark = if item.changing && !manifest.is_blank(item) {
                 let written = domain::written(domain, item.target.as_deref()?);
                 Mark::running(manifest, item, run?, written, *tracking)
             } else {

@@ -51,6 +51,10 @@ impl<'a> Captured<'a> {
         self.capture.subject.disks[self.index].0
     }
 
+    fn is_blank(&self) -> bool {
+        self.capture.subject.manifest.is_blank(self.item())
+    }
+
     fn open(&self, bitmap: Option<&str>) -> io::Result<Reader> {
         let item = self.item();
         if let Some(backup) = self.capture.backup.as_ref().filter(|_| item.changing) {
@@ -67,6 +71,16 @@ impl<'a> Captured<'a> {
             return Err(io::Error::other(format!("{} was resized meanwhile", self.item().name)));
         }
         Ok(self.reader.insert(reader).nbd())
+    }
+
+    fn read_saved_bitmap(&self, since: u64) -> io::Result<Vec<Range<u64>>> {
+        let (host, vm) = (self.capture.subject.host, self.capture.subject.manifest.vm);
+        let (file, name) = (
+            host.records.protections.saved_bitmaps(vm).file(&self.item().name),
+            bitmaps::name(since),
+        );
+        let mode = Mode::Read(Context::Dirty(&name));
+        Export::open(&host.nbd_sockets(), &file, "qcow2", mode)?.nbd.all_flagged()
     }
 
     fn read_memory_bitmap(&self, since: u64) -> Result<Vec<Range<u64>>, Failure> {
@@ -91,10 +105,14 @@ impl Disk for Captured<'_> {
     }
 
     fn zeros(&mut self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
-        self.nbd()?.flagged(range)
+        if self.is_blank() { Ok(vec![range]) } else { self.nbd()?.flagged(range) }
     }
 
     fn read(&mut self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        if self.is_blank() {
+            bytes.fill(0);
+            return Ok(());
+        }
         self.nbd()?.read(offset, bytes)
     }
 }
@@ -109,6 +127,7 @@ impl CapturedDisk for Captured<'_> {
             Changes::None => return disks::Changes::None,
             Changes::Unknown => return disks::Changes::Unknown,
             Changes::InMemory => self.read_memory_bitmap(since),
+            Changes::Saved => self.read_saved_bitmap(since).map_err(Failure::from),
             Changes::InBitmap => {
                 let reader = self.open(Some(&bitmaps::name(since)));
                 reader.and_then(|mut it| it.nbd().all_flagged()).map_err(Failure::from)

@@ -38,7 +38,7 @@ pub(super) struct Leg<'a, 'b> {
     file: &'a Path,
     basis: &'a Basis,
     intake: Intake<'a>,
-    /// Where a verification saves what it overwrites.
+    /// Where to save what is overwritten.
     kept_blocks: Option<PathBuf>,
 }
 
@@ -134,6 +134,10 @@ impl Ledger for Leg<'_, '_> {
     /// It may be the VM's disk that is damaged, and the replica that has the last good copy.
     fn differs(&mut self, offset: u64, old: &[u8]) -> io::Result<()> {
         let Some(path) = &self.kept_blocks else { return Ok(()) };
+        // The file reads as zeros where it has nothing.
+        if old.iter().all(|byte| *byte == 0) && path.try_exists()? {
+            return Ok(());
+        }
         self.intake.admit(old.len() as u64)?;
         keep_block(path, offset, old).map_err(at(path))
     }

@@ -80,7 +80,14 @@ pub(super) fn describe(
         ..manifest
     };
     manifest.items.retain(|item| item.role != Role::SavedMemory);
-    Ok(Described { summary, manifest, networked, addresses: BTreeMap::new() })
+    Ok(Described {
+        summary,
+        manifest,
+        networked,
+        addresses: BTreeMap::new(),
+        is_outdated: false,
+        blank: BTreeSet::new(),
+    })
 }
 
 /// The definitions that were last read.

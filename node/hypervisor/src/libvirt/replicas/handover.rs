@@ -274,6 +274,7 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
         loaded: BTreeMap::new(),
         confirmed_at_ms: None,
         corrupt: None,
+        unbootable: Vec::new(),
     };
     replica.point = Some(point.clone());
     replica.note_directories();
@@ -339,7 +340,7 @@ pub(crate) fn arrived(
             record.obsolete.remove(&terms.host);
         }
         if let Some((baseline, memory_bitmaps)) = baseline {
-            record.memory_bitmaps = memory_bitmaps;
+            (record.memory_bitmaps, record.is_from_replica) = (memory_bitmaps, true);
             record.baselines = vec![baseline];
             record.tracked = record.images(true).map(Path::to_owned).collect();
             record.last = Some(Round { captured_at_ms: now_ms(), ..Round::default() });

@@ -79,7 +79,9 @@ impl Signs {
     /// Call it before the capture. `None` if a write could go unnoticed.
     pub(super) fn of_files(manifest: &Manifest, assessment: &Assessment) -> Option<Self> {
         let decided = manifest.items.iter().zip(&assessment.files);
-        let held = decided.filter(|(_, file)| file.disposition != Disposition::Shared);
+        let held = decided.filter(|(item, file)| {
+            file.disposition != Disposition::Shared && !manifest.is_blank(item)
+        });
         let signs = held.map(|(item, _)| {
             let sign = Sign::read(item.path())?;
             let is_certain = match &sign {

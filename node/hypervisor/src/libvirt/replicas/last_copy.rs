@@ -58,7 +58,8 @@ impl Replica {
             return Vec::new();
         };
         let suffix = format!(".lifeboat-kept-{}", point.captured_at_ms / 1000);
-        let lost = point.disks.iter().filter_map(|held| {
+        let with_data = point.disks.iter().filter(|it| !point.described.blank.contains(&it.name));
+        let lost = with_data.filter_map(|held| {
             let item = point
                 .item(held)
                 .ok()

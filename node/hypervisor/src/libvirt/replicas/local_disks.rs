@@ -1,8 +1,8 @@
 //! Finds and reads the disks of a VM that a copy to another host would have to include.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use virt::connect::Connect;
+use virt::{connect::Connect, domain::Domain};
 
 use super::{Replication, operations::on_thread};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
     files::{at, contents},
     libvirt::{
         api::{
-            calls,
+            calls, domain_xml,
             failure::Failure,
             xml::{self, Query},
         },
@@ -74,6 +74,23 @@ fn first_missing(definition: &str, pools: &[Pool]) -> Result<Option<String>, Fai
         let pool = disk.attribute_at("source", "pool")?;
         pools.iter().all(|it| it.name != pool).then(|| format!("in the pool {pool}"))
     }))
+}
+
+/// Fails unless the VM writes to each of these targets, and to another one.
+pub(super) fn check_excluded(domain: &Domain, excluded: &BTreeSet<String>) -> Result<(), Failure> {
+    let disks = domain_xml::describe(&domain.xml_desc(0)?).unwrap_or_default().disks;
+    let targets =
+        BTreeSet::from_iter(disks.into_iter().filter(|it| it.written).map(|it| it.target));
+    match excluded.difference(&targets).next() {
+        Some(target) => Err(Failure::Refused(format!(
+            "it writes to no disk {target}; name a target that `virsh domblklist` shows"
+        ))),
+        None if *excluded == targets => Err(Failure::Refused(
+            "that would leave out all of its disks; exclude fewer, or run `lifeboat unprotect`"
+                .into(),
+        )),
+        None => Ok(()),
+    }
 }
 
 impl Replication {

@@ -8,6 +8,7 @@ mod apparmor;
 mod backup;
 mod capture;
 pub(super) mod captured;
+mod cold_start;
 mod cursors;
 mod definitions;
 mod evidence;

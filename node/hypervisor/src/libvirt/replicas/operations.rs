@@ -15,7 +15,8 @@ use virt::connect::Connect;
 use super::{
     Replication, definitions,
     history::{media, prune, seal},
-    idle, promotion, recovery, retirement, round, start, storage, tracking, update, upkeep,
+    idle, local_disks, promotion, recovery, retirement, round, start, storage, tracking, update,
+    upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -69,43 +70,50 @@ impl Replication {
         vm: VmId,
         terms: Option<Terms>,
     ) -> Result<(), HypervisorError> {
-        let work =
-            move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
-                replication.host.records.check(vm)?;
-                let protections = &replication.host.records.protections;
-                let before = protections.get(vm).and_then(|record| record.terms);
-                let same_host =
-                    before.zip(terms.as_ref()).is_some_and(|(old, new)| old.host == new.host);
-                // A new interval does not interrupt a round.
-                let needs_turn = !same_host || replication.host.activity.is_migrating(vm);
-                let _turn = needs_turn
-                    .then(|| replication.host.activity.begin(vm, Work::Change))
-                    .transpose()?;
-                let domain = calls::find(connection, vm)?;
-                let name = domain.as_ref().map(virt::domain::Domain::name).transpose()?;
-                if terms.is_none() {
-                    // An overlay is looked for only while the VM has a record.
-                    upkeep::settle(replication, vm, domain.as_ref())?;
-                    if domain.as_ref().map(overlay::is_on).transpose()? == Some(true) {
-                        return Err(Failure::Refused(
-                            "it has a temporary overlay until it is resumed".into(),
-                        ));
-                    }
-                } else if name.is_none() {
-                    return Err(Failure::Refused("the VM is not on this host".into()));
+        let work = move |replication: &Arc<Replication>,
+                         connection: &Connect,
+                         _: &Arc<Interrupt>| {
+            replication.host.records.check(vm)?;
+            let protections = &replication.host.records.protections;
+            let before = protections.get(vm).and_then(|record| record.terms);
+            let same_host =
+                before.as_ref().zip(terms.as_ref()).is_some_and(|(old, new)| old.host == new.host);
+            // A new interval does not interrupt a round.
+            let needs_turn = !same_host || replication.host.activity.is_migrating(vm);
+            let _turn = needs_turn
+                .then(|| replication.host.activity.begin(vm, Work::Change))
+                .transpose()?;
+            let domain = calls::find(connection, vm)?;
+            let name = domain.as_ref().map(virt::domain::Domain::name).transpose()?;
+            let excluded = terms.as_ref().map(|it| &it.excluded).filter(|it| !it.is_empty());
+            if let Some((domain, excluded)) = domain.as_ref().zip(excluded)
+                && before.as_ref().is_none_or(|it| it.excluded != *excluded)
+            {
+                local_disks::check_excluded(domain, excluded)?;
+            }
+            if terms.is_none() {
+                // An overlay is looked for only while the VM has a record.
+                upkeep::settle(replication, vm, domain.as_ref())?;
+                if domain.as_ref().map(overlay::is_on).transpose()? == Some(true) {
+                    return Err(Failure::Refused(
+                        "it has a temporary overlay until it is resumed".into(),
+                    ));
                 }
-                protections.change(vm, |record| {
-                    record.name = name.unwrap_or_else(|| record.name.clone());
-                    record.set_terms(terms);
-                })?;
-                if !same_host {
-                    replication.host.estimates.set_pending(vm, None);
-                    replication.host.estimates.set_left(vm, None);
-                    replication.idle.forget(vm);
-                    upkeep::settle(replication, vm, domain.as_ref())?;
-                }
-                Ok(())
-            };
+            } else if name.is_none() {
+                return Err(Failure::Refused("the VM is not on this host".into()));
+            }
+            protections.change(vm, |record| {
+                record.name = name.unwrap_or_else(|| record.name.clone());
+                record.set_terms(terms);
+            })?;
+            if !same_host {
+                replication.host.estimates.set_pending(vm, None);
+                replication.host.estimates.set_left(vm, None);
+                replication.idle.forget(vm);
+                upkeep::settle(replication, vm, domain.as_ref())?;
+            }
+            Ok(())
+        };
         on_thread(self, "change a VM's protection", work).await
     }
 

@@ -63,7 +63,7 @@ fn used_bytes(host: &Host, site: &str) -> u64 {
         );
         let held = one.point.iter().flat_map(|point| &point.disks);
         files.extend(held.map(|it| replica::kept_blocks_of(&it.path)));
-        files.extend(one.owned.into_iter().chain(one.brought));
+        files.extend(one.owned.into_iter().chain(one.brought).chain(one.earlier_blocks));
     }
     let histories = records.histories.vms().into_iter().map(|vm| records.histories.get(vm));
     files.extend(

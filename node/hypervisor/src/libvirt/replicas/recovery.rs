@@ -228,6 +228,7 @@ fn plan(
     }
     findings.extend(files.lacking(kept.as_ref())?);
     findings.extend(ejected);
+    findings.extend(described.warnings());
     let is_shared =
         |item: &Item| item.writable && item.role == Role::Disk && files.held(item).is_none();
     if with_disks.is_some() && described.manifest.items.iter().any(is_shared) {

@@ -74,6 +74,9 @@ pub(super) enum Part {
         /// Whether all blocks should be equal.
         #[serde(default)]
         verifies: bool,
+        /// Whether a block that differs may be damaged on the VM's own disk, and not only newer there.
+        #[serde(default)]
+        is_unverified: bool,
     },
     /// So many bytes follow.
     State {

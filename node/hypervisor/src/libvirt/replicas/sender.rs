@@ -81,7 +81,9 @@ impl Sender<'_> {
             needed: positions.flat_map(|(_, it)| it.lineages()).chain(holding.lineage).collect(),
             may_freeze: !task.skips_freeze && !starts.iter().any(Start::is_resumed),
         };
-        let described = definitions::describe(host, domain, manifest.clone())?;
+        let mut described = definitions::describe(host, domain, manifest.clone())?;
+        let blank = disks.iter().filter(|item| manifest.is_blank(item));
+        described.blank = blank.map(|item| item.name.clone()).collect();
         let last =
             holding.sequence.max(record.sequence).max(history::last_sequence(host, manifest.vm));
 
@@ -115,6 +117,7 @@ impl Sender<'_> {
         protections.change(manifest.vm, |record| {
             record.name.clone_from(&manifest.name);
             record.verification.note(now_ms(), disks.iter().map(|it| &*it.name), &mut outcome);
+            record.is_from_replica &= !outcome.disks.iter().all(|it| it.is_verified);
             if let Some((commit, captured_at_ms)) = &point {
                 note_point(record, commit, *captured_at_ms, &disks, &outcome);
             }
@@ -137,7 +140,7 @@ impl Sender<'_> {
         let point = holding.lineage.filter(|_| holding.intact.contains(&index));
         let offered = stored.flatten().into_iter().chain(point.map(Position::at));
         let mut start = Start::choose(offered, &Vec::from_iter(known));
-        let size = item.virtual_size().unwrap_or(0);
+        let size = item.virtual_size().filter(|_| !manifest.is_blank(item)).unwrap_or(0);
         start.data_bytes =
             if item.is_device() { size } else { manifest.data_bytes(item).min(size) };
         start.verified = record.verification.cursor(&item.name);
@@ -163,6 +166,8 @@ impl Sender<'_> {
         let mut round = round::Round::begin(capture.lineage, task, starts, &mut disks)?;
         let is_long = starts.iter().any(|it| it.is_resumed() || it.since().is_none());
         estimates.set_left(vm, (is_round && is_long).then(|| round.left_bytes()));
+        let is_from_replica =
+            self.host.records.protections.get(vm).is_some_and(|it| it.is_from_replica);
         let began = Instant::now();
         while let Some(leg) = round.next_leg(began.elapsed()) {
             transfer.expect_files(leg.bytes);
@@ -172,6 +177,9 @@ impl Sender<'_> {
                 dirty_bytes: (leg.kind == Kind::Changes).then_some(leg.bytes),
                 from: leg.from,
                 verifies: leg.kind == Kind::Verification,
+                is_unverified: is_from_replica
+                    && leg.kind == Kind::Whole
+                    && !self.manifest.is_blank(capture.subject.disks[leg.disk].0),
             })?;
             let report = |step| {
                 let (step, bytes) = match step {

@@ -1,7 +1,7 @@
 //! Decides whether a VM's images get dirty bitmaps, and removes those that have outlived their use.
 //!
 //! QEMU cannot revert to an internal snapshot of an image with a bitmap, and libvirt has ended the guest by the time
-//! that shows. A bitmap is trusted only within one QEMU process, so libvirt's hook removes it between two. Without that
+//! that shows. So libvirt's hook [takes it out](super::cold_start) between two runs of QEMU. Without that
 //! hook, and for an image that cannot store one, the bitmap is only in QEMU's memory.
 
 use std::{
@@ -12,6 +12,7 @@ use std::{
 
 use virt::domain::Domain;
 
+use super::cold_start;
 use crate::{
     VmId,
     files::{access, image::Qcow2, status::Filesystem},
@@ -24,7 +25,10 @@ use crate::{
         disks::{bitmaps, memory_bitmaps, overlay},
         host::{Host, describe},
         needs::{Item, Manifest, policy, references},
-        records::protection::{self, Changes, Protection, Shutdown},
+        records::{
+            protection::{self, Changes, Protection, Shutdown},
+            saved_bitmaps::Directory,
+        },
         support::now_ms,
     },
     preflight::Finding,
@@ -104,8 +108,9 @@ pub(super) fn warning(host: &Host, manifest: &Manifest) -> Option<Finding> {
     ))
 }
 
-/// Removes Lifeboat's dirty bitmaps from the images of a VM whose QEMU has ended or is about to start. For libvirt's
-/// hook, which must not call libvirt. `definition` is the XML that the hook gets.
+/// Removes Lifeboat's dirty bitmaps from the images of a VM whose QEMU has ended or is about to start. Those that are
+/// complete are saved, and put back for the start. For libvirt's hook, which must not call libvirt. `definition` is the
+/// XML that the hook gets.
 ///
 /// # Errors
 /// The first image that keeps a bitmap. The others are still dealt with.
@@ -122,14 +127,28 @@ pub fn remove_bitmaps(state_dir: &Path, definition: &str, is_starting: bool) -> 
     if !is_starting && record.stopped_run().is_some() && !has_snapshot(record.images(false)) {
         return Ok(());
     }
-    let mut images = record.tracked;
+    let (directory, mut carried) =
+        (Directory::of(state_dir, vm), cold_start::disks(domain, &record));
+    if policy::replication_in(definition).track_changes == Some(false) {
+        carried.clear();
+    }
+    let mut images = record.tracked.clone();
+    let restored = directory.read().filter(|it| it.restored_in.is_some()).unwrap_or_default();
+    images.extend(restored.images.into_keys().map(PathBuf::from));
+    let saved = if is_starting { Ok(()) } else { cold_start::save(&directory, &record, &carried) };
     let disks = references::of_domain(domain, &[]);
     let qcow2 = disks
         .iter()
         .filter(|it| it.layers.first().is_some_and(|top| top.format.as_deref() == Some("qcow2")));
     images.extend(qcow2.filter_map(|it| it.written_path()).map(Path::to_owned));
     images.retain(|path| is_starting || !may_be_shared(path));
-    Vec::from_iter(images.iter().map(|path| bitmaps::strip(path).map(drop))).into_iter().collect()
+    let mut results = Vec::from_iter(images.iter().map(|path| bitmaps::strip(path).map(drop)));
+    results.push(if is_starting {
+        cold_start::restore(&directory, &record, &carried)
+    } else {
+        saved
+    });
+    results.into_iter().collect()
 }
 
 /// Keeps libvirt from migrating bitmaps with the mirrored disks. QEMU counts 16 KiB for each GiB of a disk against the
@@ -156,8 +175,9 @@ pub(crate) fn before_mirror(
 }
 
 /// Whether [`clean_up`] has anything to do.
-pub(super) fn is_due(host: &Host, record: &Protection) -> bool {
+pub(super) fn is_due(host: &Host, vm: VmId, record: &Protection) -> bool {
     has_snapshot(record.images(true))
+        || cold_start::news(host, vm, record).is_some()
         || !record.lost_checkpoints.is_empty()
         || !spare(host, record).is_empty()
         || record.has_spare_memory_bitmaps(run_of(host, record).as_deref())
@@ -167,10 +187,11 @@ pub(super) fn is_due(host: &Host, record: &Protection) -> bool {
 /// The caller has the VM's turn.
 pub(super) fn clean_up(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result<(), Failure> {
     let protections = &host.records.protections;
+    cold_start::take_in(host, vm)?;
     if has_snapshot(protections.get(vm).unwrap_or_default().images(true)) {
         protections.change(vm, Protection::stop_tracking)?;
     }
-    let Some(record) = protections.get(vm).filter(|record| is_due(host, record)) else {
+    let Some(record) = protections.get(vm).filter(|record| is_due(host, vm, record)) else {
         return Ok(());
     };
     let (spare, mut clean) = (spare(host, &record), BTreeSet::new());
@@ -179,9 +200,13 @@ pub(super) fn clean_up(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result
     if let Some(domain) = domain.filter(|_| drops_memory_bitmaps && record.memory_bitmaps == run) {
         memory_bitmaps::Nodes::keeping(domain, &[])?;
     }
+    // A QEMU that is starting has yet to open these.
+    let mut written = BTreeSet::new();
     if let Some(domain) = domain {
         let (manifest, in_use) =
             (describe::manifest(host, domain, vm)?, bitmaps::foreign_checkpoints(domain)?);
+        written
+            .extend(manifest.items.iter().filter(|it| it.changing).map(|it| it.path().to_owned()));
         let lost = record.lost_checkpoints.difference(&in_use).cloned();
         // The hook has usually removed these, and libvirt would show a checkpoint for the attempt.
         let is_gone = |lineage| {
@@ -203,7 +228,7 @@ pub(super) fn clean_up(host: &Host, vm: VmId, domain: Option<&Domain>) -> Result
             );
         }
     }
-    for path in closed(host, &record) {
+    for path in closed(host, &record).filter(|path| !written.contains(*path)) {
         let has_left = domain.is_none() && may_be_shared(path);
         clean.extend((has_left || bitmaps::strip(path)?).then(|| path.clone()));
     }

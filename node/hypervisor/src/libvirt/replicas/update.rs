@@ -271,7 +271,7 @@ impl Update<'_> {
             let part = self.channel.receive()?;
             let mut replica = replicas.get(vm).unwrap_or_default();
             match part {
-                Part::Disk { index, whole, dirty_bytes, from, verifies } => {
+                Part::Disk { index, whole, dirty_bytes, from, verifies, is_unverified } => {
                     let disk = disks.get(&index).filter(|_| whole || current.contains(&index));
                     let (disk, basis) = (disk.ok_or_else(|| unexpected("a disk"))?, &bases[&index]);
                     // Its delta may then hold blocks that no bitmap covers.
@@ -279,7 +279,10 @@ impl Update<'_> {
                         replicas.put(vm, &replica)?;
                     }
                     let intake = Intake::new(self.host, vm, disk.file, dirty_bytes)?;
-                    let kept_blocks = verifies.then(|| replica::kept_blocks_of(&disk.to.path));
+                    let kept_blocks = match is_unverified && basis.is_delta {
+                        true => Some(self.announce_earlier_blocks(&mut replica, disk)?),
+                        false => verifies.then(|| replica::kept_blocks_of(&disk.to.path)),
+                    };
                     let leg = cursors.open(disk.file, basis, from, intake, kept_blocks)?;
                     self.receive_disk(disk, basis.is_delta, leg).map_err(at(&disk.to.path))?;
                     current.insert(index);
@@ -308,6 +311,21 @@ impl Update<'_> {
         self.commit(&mut replica, commit, state)?;
         replica.release_brought(self.host, self.connection, vm)?;
         Ok(self.channel.send(&()).map(|()| Some(lineage))?)
+    }
+
+    /// The file for the blocks of the present point that a full comparison overwrites.
+    fn announce_earlier_blocks(
+        &self,
+        replica: &mut Replica,
+        disk: &Disk<'_>,
+    ) -> io::Result<PathBuf> {
+        let time_s = replica.point.as_ref().map_or(0, |it| it.captured_at_ms / 1000);
+        let file =
+            paths::sibling(&disk.to.path, "", &format!("{}{time_s}", replica::EARLIER_BLOCKS));
+        if replica.earlier_blocks.insert(file.clone()) {
+            self.host.records.replicas.put(self.manifest.vm, replica)?;
+        }
+        Ok(file)
     }
 
     /// Makes sure that a disk has a replica file. False if that is new.
@@ -455,7 +473,9 @@ impl Update<'_> {
             loaded: loaded.collect(),
             confirmed_at_ms: None,
             corrupt: None,
+            unbootable: self.decision.unbootable.clone(),
         };
+        self.keep_bootable(&mut point, replica.point.as_ref());
         history::number(self.host, vm, replica, &mut point, commit.age_ms);
         point.disks.iter().chain(&point.state).try_for_each(|held| point.item(held).map(drop))?;
         if has_room_for_history {
@@ -478,6 +498,23 @@ impl Update<'_> {
             _ => storage::Next::Disks,
         };
         replica.merge(self.host, vm, next)
+    }
+
+    /// Takes what this host has refused out of a new point's description.
+    fn keep_bootable(&self, point: &mut Point, earlier: Option<&Point>) {
+        if point.unbootable.is_empty() {
+            // Only the running guest has such a CD-ROM.
+            for (_, item, _) in self.decided().filter(|it| matches!(it.2, Action::Blocked)) {
+                point.described.manifest.items.retain(|it| it.name != item.name);
+            }
+        } else if let Some(earlier) = earlier {
+            point.described.fall_back_on(&earlier.described);
+        }
+        for finding in &point.unbootable {
+            if earlier.is_none_or(|it| !it.unbootable.contains(finding)) {
+                tracing::warn!("the disks of {} are replicated, but {finding}", self.manifest.name);
+            }
+        }
     }
 
     /// The backing images of a disk on this host, each with its stamp.

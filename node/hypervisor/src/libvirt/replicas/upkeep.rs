@@ -92,8 +92,8 @@ fn is_missing(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failu
 
 fn needs_settling(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
     let record = host.records.protections.get(vm).unwrap_or_default();
-    let has_work =
-        matches!(host.activity.phase(vm), Phase::Interrupted(_)) || tracking::is_due(host, &record);
+    let has_work = matches!(host.activity.phase(vm), Phase::Interrupted(_))
+        || tracking::is_due(host, vm, &record);
     let Some(domain) = calls::find(connection, vm)? else { return Ok(has_work) };
     if raw::busy(&domain)?.is_some() {
         return Ok(false);
@@ -143,7 +143,8 @@ pub(super) fn measure(host: &Host, vm: VmId, domain: &Domain) {
     let pending = confirmed.map(|baseline| {
         let since =
             |mark: &protection::Mark| mark.written_since(run.as_deref(), |it| written(domain, it));
-        baseline.disks.iter().map(|(name, mark)| (name.clone(), coarse(since(mark)))).collect()
+        let held = baseline.disks.iter().filter(|(_, mark)| !mark.is_blank());
+        held.map(|(name, mark)| (name.clone(), coarse(since(mark)))).collect()
     });
     host.estimates.set_pending(vm, pending);
 }
