@@ -170,7 +170,7 @@ pub struct Replica {
     pub damage: Option<String>,
     /// What would go wrong or be different in a recovery.
     #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub warnings: Vec<Finding>,
+    pub findings: Vec<Finding>,
 }
 
 /// What another host needs to start a VM. Holds its passwords.

@@ -196,7 +196,10 @@ pub(crate) struct ReplicaInfo {
     /// The targets of the disks that are left out.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) excluded_disks: Vec<String>,
-    /// What would go wrong or be different in a recovery.
+    /// Whether the replica's host refuses the definition of the latest point. `problem` says why.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) unbootable: bool,
+    /// What would be different in a recovery, and why.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }

@@ -51,8 +51,10 @@ expect_starts a1 arguments 1
 expect_only_at a1 arguments running
 
 # Its data still gets there, and cannot be booted.
-protect arguments
-eventually replica_says arguments 'any(.[0].warnings[]; contains("qemu:commandline"))'
+write_live a1 arguments 7
+eventually expect_refusal qemu:commandline lifeboat protect arguments --wait
+expect_no_output RECOVERABLE echo "$(lifeboat plan --from A --to B || true)"
+has_write b1 "$(replica_file b1 arguments.qcow2)" 7
 expect_refusal qemu:commandline lifeboat recover --test arguments
 expect_refusal 'cannot be shared' lifeboat config set confine.features=qemu:commandline
 edit_config b1 's/^enforce = true/&\nfeatures = ["qemu:commandline"]/'

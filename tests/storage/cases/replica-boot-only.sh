@@ -31,6 +31,11 @@ virsh_at a1 change-media db hda --eject --config
 round db 8 'length == 0'
 expect_exit 1 on b1 test -e $iso
 
+echo "== a CD-ROM from a pool that b1 lacks"
+pool a1 downloads "${iso%/*}"
+virsh_at a1 update-device db /dev/stdin --live <<<"<disk type='volume' device='cdrom'><source pool='downloads' volume='tools.iso'/><target dev='hda'/></disk>"
+round db 6 'length == 0'
+
 echo "== a device for the next boot"
 virsh_at a1 attach-interface db direct eth0 --config
 round db 9 'any(test("cannot boot.*interface:direct"))'

@@ -23,11 +23,15 @@ protect db --verify
 replica_says db '.[0].excluded_disks == ["vdb"]'
 
 echo "== it is taken in, and left out again"
-protect db --exclude-disks none
+lifeboat protect db --pause
+expect_refusal 'add --resume' lifeboat protect db --exclude-disks none
+protect db --exclude-disks none --resume
 expect_replica_equals a1 "$IMAGES/db-scratch.qcow2" b1
 write_live a1 db 7
 protect db --exclude-disks vdb
 expect_blank b1 "$(replica_file b1 db-scratch.qcow2)"
+lifeboat policy db --ready-timeout 1s
+expect_refusal disk-blank lifeboat recover --test db
 
 echo "== a migration"
 guest_io a1 web 1 'write -q -P 3 20M 1M' flush

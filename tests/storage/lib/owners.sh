@@ -97,7 +97,7 @@ expect_runs_with() { # HOST VM BYTE
 # The write is in an image that is no replica, so no round will overwrite it.
 expect_write_kept() { # HOST VM BYTE
     local file
-    for file in $(on "$1" find "$IMAGES" -name "*$2.qcow2*" ! -name '*.lifeboat-replica-*'); do
+    for file in $(on "$1" find "$IMAGES" -name "*$2.qcow2*" ! -name '*.lifeboat-replica-*' ! -name '*-blocks*'); do
         if has_write "$1" "$file" "$3"; then return; fi
     done
     fail "write $3 of $2 is in no image at $1: $(on "$1" ls -lA "$IMAGES")"

@@ -38,10 +38,11 @@ pub(in crate::cli) struct Overview {
     pub(in crate::cli) owners: Owners,
 }
 
-/// The age of each VM's newest recovery point, by its id.
+/// The age of each VM's newest recovery point that can boot, by its id.
 pub(in crate::cli) async fn replica_ages(daemon: &Daemon) -> BTreeMap<String, u64> {
     let listed = daemon.call::<Replicas>(&ReplicaRequest::Replicas { local: false }, PATIENT).await;
     let mut replicas = listed.unwrap_or_default().replicas;
+    replicas.retain(|one| !one.unbootable);
     replicas.sort_by_key(|one| std::cmp::Reverse(one.age_s));
     replicas.into_iter().filter_map(|one| Some((one.id, one.age_s?))).collect()
 }

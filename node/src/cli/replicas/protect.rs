@@ -90,7 +90,7 @@ pub(in crate::cli) struct ProtectArgs {
     #[arg(long, value_name = "TARGETS", value_delimiter = ',', value_parser = name)]
     exclude_disks: Option<Vec<String>>,
     /// Stop replicating until --resume. The replica and its recovery points stay.
-    #[arg(long, conflicts_with_all = ["resume", "wait", "verify"])]
+    #[arg(long, conflicts_with_all = ["resume", "wait", "verify", "exclude_disks"])]
     pause: bool,
     /// Continue after --pause.
     #[arg(long)]

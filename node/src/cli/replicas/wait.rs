@@ -74,7 +74,11 @@ impl Round {
 
 fn end_of(one: &ReplicaInfo) -> Option<Result<(), String>> {
     if !one.requested && one.age_s.is_some() {
-        return Some(Ok(()));
+        let refusal = one.problem.as_deref().filter(|_| one.unbootable);
+        return Some(
+            refusal
+                .map_or(Ok(()), |why| Err(format!("{} could not be recovered: {why}", one.name))),
+        );
     }
     if one.paused {
         let name = &one.name;

@@ -87,7 +87,7 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
         .problem
         .as_deref()
         .map(legible::name)
-        .or_else(|| damage(held.flatten()?).filter(|_| !status.is_requested));
+        .or_else(|| obstacle(held.flatten()?).filter(|_| !status.is_requested));
     Some(ReplicaInfo {
         id: protected.vm.to_string(),
         name: legible::name(&protected.name),
@@ -124,6 +124,7 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
         },
         paused: terms.is_paused,
         excluded_disks: terms.excluded.iter().map(|it| legible::name(it)).collect(),
+        unbootable: held.flatten().and_then(refusal).is_some(),
         warnings: held.flatten().map(warnings).unwrap_or_default(),
         together: !terms.together.is_empty(),
         ..ReplicaInfo::default()
@@ -142,14 +143,31 @@ fn detached(host: &str, replica: &Replica) -> ReplicaInfo {
         age_s,
         overdue: age_s.is_some_and(|age| is_overdue(age, replica.every_s)),
         quiesced: replica.quiesced,
-        problem: damage(replica),
+        problem: obstacle(replica),
+        unbootable: refusal(replica).is_some(),
         warnings: warnings(replica),
         ..ReplicaInfo::default()
     }
 }
 
 fn warnings(replica: &Replica) -> Vec<String> {
-    replica.warnings.iter().map(|it| legible::name(&it.to_string())).collect()
+    replica
+        .findings
+        .iter()
+        .filter(|it| !it.blocks)
+        .map(|it| legible::name(&it.to_string()))
+        .collect()
+}
+
+/// What would keep the VM from being recovered.
+fn obstacle(replica: &Replica) -> Option<String> {
+    damage(replica).or_else(|| refusal(replica))
+}
+
+fn refusal(replica: &Replica) -> Option<String> {
+    let finding = replica.findings.iter().find(|it| it.blocks)?;
+    let why = legible::name(&format!("{}; {}", finding.problem, finding.fix));
+    Some(problem!(RecoveryFailed, "its data is replicated, but {why}"))
 }
 
 fn damage(replica: &Replica) -> Option<String> {

@@ -184,10 +184,16 @@ fn with_points(
     if let Some(together) = together {
         terms.together = group.iter().copied().filter(|_| *together).collect();
     }
+    terms.is_paused = paused.unwrap_or(terms.is_paused);
     if let Some(targets) = excluded_disks {
+        // Only a round tells the replica's host, so a recovery would bring the earlier list back.
+        if terms.is_paused {
+            return Err(
+                "--exclude-disks needs a round, and its replication is paused; add --resume".into(),
+            );
+        }
         terms.excluded = targets.iter().cloned().collect();
     }
-    terms.is_paused = paused.unwrap_or(terms.is_paused);
     // Only naming the replica's host again takes back --seed.
     terms.has_seed = *seed || terms.has_seed && to.is_none();
     let kept = &mut terms.retention;

@@ -2,20 +2,14 @@
 //!
 //! A round stores a definition and never gives it to libvirt. A recovery and its test check it again before they do.
 
-use std::collections::BTreeSet;
-
 use virt::connect::Connect;
 
 use super::{Decision, boots_with_its_disks, examine};
 use crate::{
     libvirt::{
-        api::{failure::Failure, xml},
+        api::failure::Failure,
         host::Host,
-        needs::{
-            Item, Manifest,
-            placement::Action,
-            references::{self, Reference},
-        },
+        needs::{Item, Manifest, placement::Action},
     },
     preflight::{Disposition, FileDecision, Finding},
 };
@@ -26,27 +20,29 @@ pub(super) fn decide_data(
     connection: &Connect,
     manifest: &Manifest,
 ) -> Result<Option<Decision>, Failure> {
-    let examine_items = |items: Vec<Item>| {
-        let bare = Manifest { live_xml: None, persistent_xml: None, items, ..manifest.clone() };
+    let examine_items = |is_chosen: &dyn Fn(&Item) -> bool| {
+        let mut bare = Manifest { live_xml: None, persistent_xml: None, ..manifest.clone() };
+        bare.retain_items(is_chosen);
         examine(host, connection, &bare)
     };
-    let (mut taken, mut refused) = (Vec::new(), Vec::new());
-    for (index, item) in manifest.items.iter().enumerate() {
-        if item.is_in_drive() && !examine_items(vec![item.clone()])?.assessment.passes() {
+    let mut refused = Vec::new();
+    for (index, item) in manifest.items.iter().enumerate().filter(|(_, it)| it.is_in_drive()) {
+        if !examine_items(&|it| it.name == item.name)?.assessment.passes() {
             refused.push((index, item));
-        } else {
-            taken.push(item.clone());
         }
     }
-    let mut decision = examine_items(taken)?;
-    if !decision.assessment.passes() {
+    let mut decision = examine_items(&|item| refused.iter().all(|(_, it)| it.name != item.name))?;
+    // Items with the same name would leave the actions out of step with the manifest.
+    if !decision.assessment.passes()
+        || decision.actions.len() + refused.len() != manifest.items.len()
+    {
         return Ok(None);
     }
     for (index, item) in refused {
         decision.actions.insert(index, Action::Blocked);
         decision.assessment.files.insert(index, left_out(item));
     }
-    let findings = examine(host, connection, &at_next_boot(manifest)?)?.assessment.findings;
+    let findings = examine(host, connection, &at_next_boot(manifest))?.assessment.findings;
     let warning = |Finding { code, problem, fix, .. }| {
         Finding::warning(&code, format!("its present definition cannot boot there: {problem}"), fix)
     };
@@ -60,7 +56,7 @@ pub(super) fn allows_restart(
     connection: &Connect,
     manifest: &Manifest,
 ) -> Result<bool, Failure> {
-    let next = at_next_boot(manifest)?;
+    let next = at_next_boot(manifest);
     Ok(manifest.run.is_some()
         && next.items.len() < manifest.items.len()
         && manifest.snapshots.is_none()
@@ -68,15 +64,11 @@ pub(super) fn allows_restart(
         && examine(host, connection, &next)?.assessment.allows_restart)
 }
 
-fn at_next_boot(manifest: &Manifest) -> Result<Manifest, Failure> {
-    let mut next = manifest.clone();
-    if let Some(text) = &manifest.persistent_xml {
-        let named = references::of_domain(xml::parse(text)?.root_element(), &manifest.pools);
-        let named = BTreeSet::from_iter(named.iter().filter_map(Reference::name));
-        next.items.retain(|item| !item.is_in_drive() || named.contains(&item.name));
-        next.live_xml = None;
-    }
-    Ok(next)
+fn at_next_boot(manifest: &Manifest) -> Manifest {
+    let (mut next, unneeded) = (manifest.clone(), manifest.live_only_media());
+    next.retain_items(|item| !unneeded.contains(&item.name));
+    next.live_xml.take_if(|_| manifest.persistent_xml.is_some());
+    next
 }
 
 fn left_out(item: &Item) -> FileDecision {

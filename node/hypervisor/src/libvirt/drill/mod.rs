@@ -56,8 +56,9 @@ pub(super) fn plan(
     kept: Option<Definition>,
 ) -> Result<TestPlan, Failure> {
     let text = adapted(host, connection, selected, kept)?;
-    let Blueprint { name, warnings, .. } = Blueprint::new(&text, selected)?;
+    let Blueprint { name, mut warnings, .. } = Blueprint::new(&text, selected)?;
     let point = &selected.point;
+    warnings.extend(point.described.warnings().iter().map(ToString::to_string));
     Ok(TestPlan {
         copy: name,
         data_age_ms: point.age_ms(),

@@ -123,6 +123,25 @@ impl Manifest {
                 .is_some_and(|(it, target)| it.excluded.contains(target))
     }
 
+    /// Also removes the pools that only the other items are in.
+    pub(crate) fn retain_items(&mut self, stays: impl Fn(&Item) -> bool) {
+        let removed = Vec::from_iter(self.items.extract_if(.., |item| !stays(item)));
+        self.pools.retain(|pool| {
+            let has =
+                |item: &Item| pool.directory.as_ref().is_some_and(|it| item.path().starts_with(it));
+            self.items.iter().any(has) || !removed.iter().any(has)
+        });
+    }
+
+    /// The names of the CD-ROMs that the next boot does not need.
+    pub(crate) fn live_only_media(&self) -> BTreeSet<String> {
+        let document = self.persistent_xml.as_deref().map(super::api::xml::parse);
+        let Some(Ok(document)) = document else { return BTreeSet::new() };
+        let named = references::of_domain(document.root_element(), &self.pools);
+        let media = self.items.iter().filter(|it| it.is_in_drive()).map(|it| it.name.clone());
+        media.filter(|name| named.iter().all(|it| it.name().as_ref() != Some(name))).collect()
+    }
+
     /// The images below an item, from the top.
     pub(crate) fn backing_chain<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = &'a Item> {
         let below =

@@ -66,9 +66,9 @@ pub(crate) struct Protection {
     /// The time of the last [saved bitmaps](super::saved_bitmaps) that this record has taken in.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) saved_at_ms: Option<u64>,
-    /// Whether its disks were a replica, and have not been verified against the disks that it migrated from.
+    /// The disks that were a replica, and have not been verified against those that the VM migrated from.
     #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub(crate) is_from_replica: bool,
+    pub(crate) unverified: BTreeSet<PathBuf>,
 }
 
 /// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.
@@ -150,8 +150,13 @@ pub(crate) enum Changes {
 impl Mark {
     /// `None` for a block device, whose stamp does not show writes.
     pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
-        item.local().filter(|local| local.kind == Kind::File || manifest.is_blank(item))?;
-        Self::new(manifest, item, Since::Resting(item.local()?.stamp))
+        let is_blank = manifest.is_blank(item);
+        let mut stamp = item.local().filter(|local| local.kind == Kind::File || is_blank)?.stamp;
+        if is_blank {
+            // No file has this stamp, so nothing takes the replica for equal, not even release 0.2.0.
+            stamp.size = u64::MAX;
+        }
+        Self::new(manifest, item, Since::Resting(stamp))
     }
 
     fn new(manifest: &Manifest, item: &Item, since: Since) -> Option<Self> {
@@ -198,14 +203,17 @@ impl Mark {
         Self::new(manifest, item, since)
     }
 
-    /// Whether a QEMU of this boot of the host has had the bitmap in the image.
-    pub(crate) fn has_bitmap_of_boot(&self, boot: &str) -> bool {
-        matches!(&self.since, Since::Running { run, has_bitmap: true, .. } if run.starts_with(boot))
+    /// The QEMU process that has had the bitmap in the image.
+    pub(crate) fn bitmap_run(&self) -> Option<&str> {
+        match &self.since {
+            Since::Running { run, has_bitmap: true, .. } => Some(run),
+            _ => None,
+        }
     }
 
     /// Whether an image with this stamp is as it was captured.
     pub(crate) fn rests_at(&self, stamp: Stamp) -> bool {
-        !self.is_blank() && matches!(self.since, Since::Resting(then) if then == stamp)
+        matches!(self.since, Since::Resting(then) if then == stamp)
     }
 
     pub(crate) fn is_blank(&self) -> bool {
@@ -357,7 +365,7 @@ impl Protection {
             self.obsolete.extend(host(&self.terms));
             self.obsolete.retain(|other| Some(other) != host(&terms).as_ref());
             (self.baselines, self.last) = (Vec::new(), None);
-            (self.verification, self.is_from_replica) = (Verification::default(), false);
+            (self.verification, self.unverified) = Default::default();
         }
         self.terms = terms;
     }

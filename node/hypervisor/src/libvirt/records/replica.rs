@@ -267,6 +267,18 @@ impl Point {
         item.ok_or_else(|| io::Error::other(format!("the definition does not have {}", held.name)))
     }
 
+    /// Whether this host had accepted its definition, as far as is known.
+    pub(crate) fn can_boot(&self) -> bool {
+        self.unbootable.is_empty() || self.described.is_outdated
+    }
+
+    /// What would keep a recovery from it from working, or be different afterwards.
+    fn findings(&self) -> Vec<Finding> {
+        let refusals = self.unbootable.iter().cloned();
+        let refusals = refusals.map(|it| Finding { blocks: !self.can_boot(), ..it });
+        refusals.chain(self.described.warnings()).collect()
+    }
+
     /// What identifies it.
     pub(crate) fn time_ms(&self) -> u64 {
         self.instant_ms.unwrap_or(self.captured_at_ms)
@@ -314,9 +326,7 @@ impl Replica {
             age_ms: point.map(Point::age_ms),
             quiesced: point.is_some_and(|point| point.quiesced),
             damage: self.damage(None),
-            warnings: point
-                .map(|it| [it.unbootable.clone(), it.described.warnings()].concat())
-                .unwrap_or_default(),
+            findings: point.map(Point::findings).unwrap_or_default(),
         }
     }
 }

@@ -11,6 +11,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
+    os::unix::fs::MetadataExt,
     path::Path,
     time::UNIX_EPOCH,
 };
@@ -59,7 +60,9 @@ pub(super) fn disks<'a>(domain: Node<'a, 'a>, record: &Protection) -> Vec<Disk> 
                 Some(volume) => path.ends_with(volume),
                 None => node.attribute_at("source", "file").map(Path::new) == Some(path),
             })?;
-        let is_local = path.is_file() && !Filesystem::of(path).ok()?.networked;
+        // Under another name it may be a recovery point, whose stamp must stay.
+        path.metadata().ok().filter(|it| it.is_file() && it.nlink() == 1)?;
+        let is_local = !Filesystem::of(path).ok()?.networked;
         let header = Qcow2::read(&access::open(path).ok()?).ok()??;
         (is_local && header.snapshots == 0 && !overlay::is_open(path).ok()?).then_some(Disk {
             name: path.to_str()?.into(),
@@ -83,8 +86,12 @@ pub(super) fn save(directory: &Directory, record: &Protection, disks: &[Disk]) -
             before.images.get(name).filter(|_| before.restored_in.as_ref() == Some(&boot));
         let complete = image::complete_bitmaps(path)?;
         let lineages = record.lineages(name, |lineage, mark| {
+            // A restart migration leaves its bitmap in the image, which may have been edited since.
+            let is_left =
+                record.shutdown.as_ref().is_some_and(|it| Some(&*it.run) == mark.bitmap_run());
             complete.contains(&bitmaps::name(lineage))
-                && (mark.has_bitmap_of_boot(&boot)
+                && !is_left
+                && (mark.bitmap_run().is_some_and(|run| run.starts_with(&boot))
                     || restored.is_some_and(|it| it.lineages.contains(&lineage)))
         });
         let copy = || {

@@ -319,6 +319,7 @@ pub(crate) fn arrived(
         && (point.is_some() || host.records.protections.get(vm).is_none())
     {
         let point = point.filter(|point| Some(point.lineage) == *lineage);
+        let unverified = point.iter().flat_map(|it| &it.disks).map(|it| it.path.clone()).collect();
         // Only the replica of a running guest has got a bitmap.
         let has_bitmaps = arrival.was_active() != Some(false);
         let baseline =
@@ -335,12 +336,13 @@ pub(crate) fn arrived(
         if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings().site) {
             record.set_terms(Some(protection.reversed.clone()));
         }
+        record.unverified = unverified;
         record.obsolete.remove(&host.settings().host);
         if let Some(terms) = protection.terms.as_ref().filter(|_| protection.is_last_copy) {
             record.obsolete.remove(&terms.host);
         }
         if let Some((baseline, memory_bitmaps)) = baseline {
-            (record.memory_bitmaps, record.is_from_replica) = (memory_bitmaps, true);
+            record.memory_bitmaps = memory_bitmaps;
             record.baselines = vec![baseline];
             record.tracked = record.images(true).map(Path::to_owned).collect();
             record.last = Some(Round { captured_at_ms: now_ms(), ..Round::default() });

@@ -83,7 +83,7 @@ pub(super) fn check_excluded(domain: &Domain, excluded: &BTreeSet<String>) -> Re
         BTreeSet::from_iter(disks.into_iter().filter(|it| it.written).map(|it| it.target));
     match excluded.difference(&targets).next() {
         Some(target) => Err(Failure::Refused(format!(
-            "it writes to no disk {target}; name a target that `virsh domblklist` shows"
+            "it writes to no disk {target}; name the target of a writable disk from `virsh domblklist`"
         ))),
         None if *excluded == targets => Err(Failure::Refused(
             "that would leave out all of its disks; exclude fewer, or run `lifeboat unprotect`"

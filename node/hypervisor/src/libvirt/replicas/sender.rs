@@ -117,7 +117,9 @@ impl Sender<'_> {
         protections.change(manifest.vm, |record| {
             record.name.clone_from(&manifest.name);
             record.verification.note(now_ms(), disks.iter().map(|it| &*it.name), &mut outcome);
-            record.is_from_replica &= !outcome.disks.iter().all(|it| it.is_verified);
+            for (item, _) in disks.iter().zip(&outcome.disks).filter(|(_, it)| it.is_verified) {
+                record.unverified.retain(|path| item.local().is_none_or(|it| it.resolved != *path));
+            }
             if let Some((commit, captured_at_ms)) = &point {
                 note_point(record, commit, *captured_at_ms, &disks, &outcome);
             }
@@ -166,8 +168,11 @@ impl Sender<'_> {
         let mut round = round::Round::begin(capture.lineage, task, starts, &mut disks)?;
         let is_long = starts.iter().any(|it| it.is_resumed() || it.since().is_none());
         estimates.set_left(vm, (is_round && is_long).then(|| round.left_bytes()));
-        let is_from_replica =
-            self.host.records.protections.get(vm).is_some_and(|it| it.is_from_replica);
+        let unverified = self.host.records.protections.get(vm).unwrap_or_default().unverified;
+        let is_unverified = |item: &Item| {
+            !self.manifest.is_blank(item)
+                && item.local().is_some_and(|it| unverified.contains(&it.resolved))
+        };
         let began = Instant::now();
         while let Some(leg) = round.next_leg(began.elapsed()) {
             transfer.expect_files(leg.bytes);
@@ -177,9 +182,8 @@ impl Sender<'_> {
                 dirty_bytes: (leg.kind == Kind::Changes).then_some(leg.bytes),
                 from: leg.from,
                 verifies: leg.kind == Kind::Verification,
-                is_unverified: is_from_replica
-                    && leg.kind == Kind::Whole
-                    && !self.manifest.is_blank(capture.subject.disks[leg.disk].0),
+                is_unverified: leg.kind == Kind::Whole
+                    && is_unverified(capture.subject.disks[leg.disk].0),
             })?;
             let report = |step| {
                 let (step, bytes) = match step {

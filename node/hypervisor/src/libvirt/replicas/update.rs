@@ -502,12 +502,15 @@ impl Update<'_> {
 
     /// Takes what this host has refused out of a new point's description.
     fn keep_bootable(&self, point: &mut Point, earlier: Option<&Point>) {
-        if point.unbootable.is_empty() {
-            // Only the running guest has such a CD-ROM.
-            for (_, item, _) in self.decided().filter(|it| matches!(it.2, Action::Blocked)) {
-                point.described.manifest.items.retain(|it| it.name != item.name);
-            }
-        } else if let Some(earlier) = earlier {
+        let unneeded = self.manifest.live_only_media();
+        let is_left_out = |name: &String| {
+            self.decided().any(|(_, item, it)| item.name == *name && matches!(it, Action::Blocked))
+        };
+        point
+            .described
+            .manifest
+            .retain_items(|it| !(unneeded.contains(&it.name) && is_left_out(&it.name)));
+        if let Some(earlier) = earlier.filter(|it| it.can_boot() && !point.can_boot()) {
             point.described.fall_back_on(&earlier.described);
         }
         for finding in &point.unbootable {
