@@ -16,7 +16,7 @@ eventually is_current a1
 lifeboat policy blank --ready-timeout 3s
 protect_once a1 B blank
 protect db web --to B --every 1h --together
-expect_equal "times of the group's points" "$(latest_point a1 db)" "$(latest_point a1 web)"
+eventually have_one_instant a1 db web
 start_client a1 11
 
 before=$(checksum b1 "$(replica_file b1 db.qcow2)")

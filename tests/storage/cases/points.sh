@@ -60,7 +60,7 @@ expect_points c1 log
 
 echo "== a group"
 protect db log --together
-expect_equal "times of the group's points" "$(latest_point a1 db)" "$(latest_point a1 log)"
+eventually have_one_instant a1 db log
 all_run_at a1 db log
 
 echo "== a migration to the replica's host"

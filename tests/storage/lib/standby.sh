@@ -105,6 +105,7 @@ points_of() { lifeboat_at "$1" points "$2" --json | jq -r '.points[].time'; } # 
 points_at() { lifeboat_at "$1" points "$2" --json | jq -er --arg host "$1" '.points[] | select(.host == $host) | .time'; } # HOST VM: those that it keeps
 exported() { lifeboat_at "$1" export "${@:2}" --json | jq -er '.files[0]'; } # HOST VM [options]: the first disk's file
 latest_point() { points_of "$@" | tail -n 1; } # AT VM
+have_one_instant() { expect_equal "times of the group's points" "$(latest_point "$1" "$2")" "$(latest_point "$1" "$3")"; } # AT VM VM
 
 # The checksum of a point of a VM's first disk.
 point_contents() { # HOST VM TIME

@@ -14,7 +14,7 @@ use lifeboat_hypervisor::{VmId, points::Barrier};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{mpsc, oneshot},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{ANSWER_WITHIN, Decider, Request, ask, files, lock};
@@ -22,6 +22,8 @@ use crate::drivers::{hypervisor::convert, requests::Client};
 
 /// Each has a request open at one host, which serves 16 of a peer at once.
 pub(crate) const MOST_MEMBERS: usize = 12;
+/// A member ignores an invitation during a round, which may be one that does not come to this meeting.
+const INVITES_EVERY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -101,7 +103,8 @@ pub(super) fn barrier<'a>(
         let listed = listed
             .map(|it| (convert::hypervisor_id(it.vm.vm.id), it.host))
             .filter(|(id, _)| group.contains(id));
-        let answers = listed.map(|(vm, host)| {
+        let listed = Vec::from_iter(listed);
+        let join = |(vm, host): (VmId, String)| {
             let request = Request::Join { vm, group: group.clone(), invites };
             async move {
                 Some(
@@ -111,15 +114,25 @@ pub(super) fn barrier<'a>(
                         .then_some((vm, host)),
                 )
             }
-        });
-        let answers: Vec<_> = join_all(answers).await.into_iter().collect::<Option<_>>()?;
+        };
+        let invite = || join_all(listed.clone().into_iter().map(join));
+        let answers: Vec<_> = invite().await.into_iter().collect::<Option<_>>()?;
         let (members, hosts): (BTreeSet<VmId>, BTreeSet<String>) =
             answers.into_iter().flatten().unzip();
         let mut instant_ms = None;
         for step in [Step::Ready, Step::Paused] {
             let (tell, request) =
                 (arrivals.recv().await?, Request::Meet { vm, members: members.clone(), step });
-            instant_ms = ask(client, hosts.first()?, request, step.patience()).await.ok()?;
+            let remind = async {
+                loop {
+                    sleep(INVITES_EVERY).await;
+                    invite().await;
+                }
+            };
+            instant_ms = tokio::select! {
+                answer = ask(client, hosts.first()?, request, step.patience()) => answer.ok()?,
+                never = remind, if invites && step == Step::Ready => never,
+            };
             tell.send(instant_ms?).ok()?;
         }
         instant_ms
