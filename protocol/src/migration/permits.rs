@@ -88,6 +88,7 @@ impl<S: Deref<Target = State>> Migrations<'_, S> {
         match (self.permits.is_newest_here(id.vm), self.permits.has_permit(id.vm)) {
             (true, true) => Leftover::Last,
             (true, false) => Leftover::Unknown,
+            (false, _) if self.permits.may_become_newest(id.vm) => Leftover::Unknown,
             (false, _) => self.ownership.leftover(now, id),
         }
     }

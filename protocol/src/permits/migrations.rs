@@ -215,6 +215,11 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 && stored.recovering.is_none()
     }
 
+    /// Whether the copy here may be about to get the permit, so that it must stay as it is.
+    pub(crate) fn may_become_newest(&self, vm: VmId) -> bool {
+        self.is_starting(vm) || self.is(vm, |it| matches!(it.part(), Part::Reserved { .. }))
+    }
+
     pub(crate) fn is_newest_here(&self, vm: VmId) -> bool {
         self.record(vm).is_newest(self.me())
     }
