@@ -77,7 +77,7 @@ fn end_of(one: &ReplicaInfo) -> Option<Result<(), String>> {
         let refusal = one.problem.as_deref().filter(|_| one.unbootable);
         return Some(
             refusal
-                .map_or(Ok(()), |why| Err(format!("{} could not be recovered: {why}", one.name))),
+                .map_or(Ok(()), |why| Err(format!("a recovery of {} would fail: {why}", one.name))),
         );
     }
     if one.paused {
