@@ -40,6 +40,14 @@ pub(crate) fn not_taken_over(vm: &str, why: &Refusal) -> String {
     Code::VmFenced.tag(format_args!("{vm} is not taken over: {why}"))
 }
 
+pub(crate) fn not_booted(vm: &str, source: &str) -> String {
+    Code::ArrivedShutOff.tag(format_args!(
+        "{vm} is taken over and stays shut off, because it had gone back to {source}, whose disks may be newer; \
+         to boot the copy here, run `virsh start {}`",
+        argument(vm)
+    ))
+}
+
 /// A VM's name as the last argument of a command that is safe to paste into a shell.
 fn argument(vm: &str) -> String {
     let dashes = if vm.starts_with('-') { "-- " } else { "" };

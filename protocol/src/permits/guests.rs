@@ -15,13 +15,16 @@ use super::{
 use crate::{
     effects::Effects,
     ids::{NodeId, VmId},
+    output::Output,
     owner_terms::{Cause, Duty},
     time::Instant,
-    vm::{RunState, Vm},
+    vm::{Copy, RunState, Vm},
 };
 
 /// How long the source of a migration may still list a guest that has left.
 const LEAVES_WITHIN: Duration = Duration::from_secs(5);
+/// How long a migration that the journal has lost may take to complete. It gets no more bandwidth.
+const COMPLETES_WITHIN: Duration = Duration::from_secs(10);
 /// Lists of the hypervisor after which one is certainly newer than an event. The first may have been under way.
 pub(super) const FRESH_AFTER_LISTS: u64 = 2;
 
@@ -36,6 +39,8 @@ pub(super) struct Listed {
     unpermitted: Option<(Instant, u64)>,
     /// The host that has committed this guest to a journal which this host has lost.
     pub(super) committed_by: Option<NodeId>,
+    /// Whether this daemon has seen that no migration is taking the VM away.
+    is_resting: bool,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
@@ -72,6 +77,7 @@ impl State {
             let was_inactive =
                 old.as_ref().is_none_or(|it| it.state == RunState::ShutOff || it.has_started);
             let committed_by = old.as_ref().and_then(|it| it.committed_by).filter(|_| is_active);
+            let is_resting = old.as_ref().is_some_and(|it| it.is_resting);
             let unpermitted = old.and_then(|it| it.unpermitted).filter(|_| is_active);
             let has_started = lists > 0 && was_inactive && is_active && self.is_enabled();
             (
@@ -82,6 +88,7 @@ impl State {
                     has_started,
                     unpermitted,
                     committed_by,
+                    is_resting,
                 },
             )
         });
@@ -121,6 +128,13 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
 
     pub(super) fn is_ahead(&self, vm: VmId) -> bool {
         self.state.legs.get(&vm).is_some_and(|leg| leg.is_ahead)
+    }
+
+    /// Whether a migration that the journal has lost may still complete. A new permit here would void its copy.
+    pub(super) fn may_be_leaving(&self, vm: VmId) -> bool {
+        self.is_exposed(vm)
+            && !self.state.legs.contains_key(&vm)
+            && self.listed(vm).is_some_and(|it| !it.is_resting)
     }
 
     /// The open seat of a journal that this host has lost, if another host has the VM. It may have expected the guest.
@@ -190,7 +204,19 @@ impl Permits<'_, &mut State> {
         }
     }
 
+    pub(super) fn note_outgoing(&mut self, now: Instant, vm: VmId, copy: Copy, outgoing: bool) {
+        let is_resting = !outgoing && matches!(copy, Copy::Running | Copy::Paused | Copy::ShutOff);
+        let is_stalled = now.since(self.local.started_at) >= COMPLETES_WITHIN;
+        if (is_resting || is_stalled) && self.may_be_leaving(vm) {
+            self.state.guests.all.entry(vm).and_modify(|it| it.is_resting = true);
+            self.state.reviewed_at = None;
+        }
+    }
+
     pub(super) fn follow_guest(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        if self.may_be_leaving(vm) {
+            fx.out(Output::Look { vm });
+        }
         let (is_permitted, lists) = (self.is(vm, Rules::has_permit), self.state.guests.lists);
         let is_unpermitted = !is_permitted
             && self.is_active(vm)
@@ -285,7 +311,7 @@ impl Permits<'_, &mut State> {
             }
             // It is a migration's copy, which waits for its commit.
             Part::None if !is_running && self.forgotten_seat(vm).is_some() => {}
-            Part::None if !has_started && !stays => {}
+            Part::None if !has_started && !stays || self.may_be_leaving(vm) => {}
             // Post-copy leaves a paused guest at its source until all memory has moved.
             Part::None if !is_running && self.running_on(now, vm).next().is_some() => {}
             Part::None => {

@@ -8,7 +8,7 @@ use core::ops::Deref;
 
 use super::{
     Permits, State,
-    frame::Purpose,
+    frame::{Objection, Purpose},
     ledger::Stored,
     record::{Entry, Fate, Generation},
     rules::Part,
@@ -16,7 +16,7 @@ use super::{
 use crate::{
     effects::Effects,
     ids::{MoveId, NodeId, VmId},
-    owner_terms::{Cause, Order, Refusal},
+    owner_terms::{Cause, Order, Refusal, texts},
     time::Instant,
     vm::RunState,
 };
@@ -315,8 +315,10 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     fn is_never_seated(&self, vm: VmId, leg: &Leg, stored: &Stored) -> bool {
         let (record, wish) = (stored.rules.record(), self.state.wishes.get(&vm));
         let is_removed = !self.is_member(leg.peer);
+        // A source that only waits for an acknowledgement still wants the migration.
+        let objection = wish.filter(|it| it.to == leg.peer).and_then(|it| it.objection);
         let is_refused =
-            is_removed || wish.is_some_and(|it| it.to == leg.peer && it.objection.is_some());
+            is_removed || objection.is_some_and(|it| !matches!(it, Objection::Unacknowledged(_)));
         let has_gone_on = record.newest().any(|(it, generation)| {
             it.host != leg.peer || is_refused && generation.cause.is_some_and(Cause::is_forced)
         }) && !record.is_newest(self.me());
@@ -431,6 +433,11 @@ impl Permits<'_, &mut State> {
             && self.state.legs.get(&vm).is_some_and(|leg| leg.stage.is_incoming());
         if !self.record(vm).is_newest(self.me()) && !is_empty {
             self.change(vm, fx, |stored| stored.is_displaced = true);
+        }
+        let declined = self.state.legs.get(&vm).filter(|leg| leg.stage == Stage::Declined);
+        if let Some(leg) = declined.filter(|_| self.has_permit(vm) && !self.is_taking_over(vm)) {
+            let text = texts::not_booted(&self.name(vm), &self.host_name(vm, leg.peer));
+            texts::alarm(vm, text, fx);
         }
     }
 }

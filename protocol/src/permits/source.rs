@@ -250,6 +250,7 @@ impl Permits<'_, &mut State> {
             offer.has_stayed = is_here && now.since(offer.since) >= BEGINS_WITHIN;
         }
         self.note_incoming(now, vm, copy);
+        self.note_outgoing(now, vm, copy, outgoing);
     }
 
     /// Takes a record from a host that may be the destination of this one's last handover.

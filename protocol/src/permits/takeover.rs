@@ -294,7 +294,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
             });
             is_latest && rivals().all(|it| notes.of(it).is_some_and(|note| note.is_abandoned))
         } else {
-            self.is_exposed(vm) && rivals().all(|it| it.host == me.host)
+            self.is_exposed(vm) && !self.may_be_leaving(vm) && rivals().all(|it| it.host == me.host)
         };
         // A removed host cannot be asked, so only an operator may start the VM without it.
         let has_all = self.is_active(vm) || record.seated().all(|it| self.is_member(it.host));

@@ -160,6 +160,7 @@ impl World {
     pub(crate) fn notice(&mut self, host: usize, notice: Notice) {
         self.check_duplicate_alarm(host, &notice);
         self.checks.note_refusal(host, &notice);
+        self.operator.read(host, &notice);
         let mark = match notice.kind {
             NoticeKind::Rejected => "a message or command was refused",
             NoticeKind::Failed => "a move failed",

@@ -4,7 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_protocol::{Input, command::Command, vm::Vm};
+use lifeboat_protocol::{
+    Input, VmId,
+    codes::Code,
+    command::Command,
+    output::{Notice, NoticeKind},
+    vm::Vm,
+};
 
 use super::{Place, SECOND, World, hypervisor::Guest, nanoseconds, scenario};
 use crate::random::SplitMix;
@@ -20,6 +26,8 @@ pub(crate) struct Operator {
     off_since: BTreeMap<usize, u64>,
     /// The VMs whose outdated copies it has destroyed, by host, until it boots them.
     destroyed: Vec<(usize, Vm)>,
+    /// The hosts and VMs for which an alarm has advised `virsh start`.
+    pub(super) advised_boots: BTreeSet<(usize, VmId)>,
     erred_at: u64,
     random: SplitMix,
 }
@@ -27,7 +35,14 @@ pub(crate) struct Operator {
 impl Operator {
     pub(crate) fn new(habits: scenario::Operator, seed: u64) -> Self {
         let random = SplitMix::named(seed, "operator");
-        Self { habits, off_since: BTreeMap::new(), destroyed: Vec::new(), erred_at: 0, random }
+        let (off_since, destroyed, advised_boots) = Default::default();
+        Self { habits, off_since, destroyed, advised_boots, erred_at: 0, random }
+    }
+
+    pub(crate) fn read(&mut self, host: usize, notice: &Notice) {
+        let advises_boot = notice.kind == NoticeKind::Alarm
+            && Code::of(&notice.text) == Some(Code::ArrivedShutOff);
+        self.advised_boots.extend(notice.vm.filter(|_| advises_boot).map(|vm| (host, vm)));
     }
 
     /// Whether hosts without power are declared dead, sooner or later.
@@ -69,6 +84,7 @@ impl World {
         // A repeated declaration would make the daemon refuse the takeover that it has advised.
         if self.has_gates && self.is_all_reachable() {
             self.take_over_waiting_vms();
+            self.boot_advised_vms();
         }
         if self.operator.declares_dead() {
             self.declare_the_dead();

@@ -55,6 +55,25 @@ impl World {
         }
     }
 
+    /// Boots the VMs that a takeover has left shut off, where an alarm has advised that.
+    pub(super) fn boot_advised_vms(&mut self) {
+        for (host, vm) in self.operator.advised_boots.clone() {
+            let Some(node) = self.hosts[host].awake(self.now) else { continue };
+            if !node.may_start(self.hosts[host].local(self.now), vm) {
+                continue;
+            }
+            self.operator.advised_boots.remove(&(host, vm));
+            let guest = self.hosts[host].hypervisor.guests.get_mut(&vm);
+            let Some(guest) = guest.filter(|it| it.place == Place::ShutOff) else { continue };
+            // After a confirmed loss of its source, these disks are the newest that are left.
+            if self.died_with_host.contains(&vm) {
+                guest.stamp = self.vms[&vm].stamp;
+            }
+            self.mark("an operator booted a VM that was taken over");
+            self.boot_guest(host, vm);
+        }
+    }
+
     fn advised_takeovers(&self, console: usize, node: &Node) -> Vec<(MoveId, Takeover)> {
         let is_declared = |host| {
             let from = self.operator.declares_from(self.index(host));
