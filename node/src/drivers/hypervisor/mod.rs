@@ -13,7 +13,7 @@ mod watch;
 use std::sync::Arc;
 
 use lifeboat_hypervisor::{Hypervisor, HypervisorEvent};
-use lifeboat_protocol::{Incarnation, Input, Node, VmId, restart::Consent};
+use lifeboat_protocol::{Incarnation, Input, Node, VmId, ownership::Progress, restart::Consent};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{
@@ -130,9 +130,11 @@ impl HypervisorDriver {
     pub(crate) fn clean_up(&mut self, node: &Node) {
         let Some(preflight) = self.hypervisor.preflight() else { return };
         for vm in preflight.unconcluded().into_iter().map(convert::vm_id) {
+            // A recovery makes this host the owner before it has any files, and then waits for this.
+            let is_awaited = || node.recovery_progress(vm) == Progress::Define;
             if node.departures().get(vm).is_none()
                 && node.arrivals().get(vm).is_none()
-                && !node.may_have_diverged(vm)
+                && (!node.may_have_diverged(vm) || is_awaited())
                 && let Some(ticket) = self.cleanups.admit(vm)
             {
                 self.queues.submit(vm, Task::Conclude(ticket));
