@@ -19,6 +19,19 @@ pub fn overlap(mut one: &[Range<u64>], mut other: &[Range<u64>]) -> Vec<Range<u6
     both
 }
 
+/// The parts that are in any of these ranges, which may overlap and be in any order.
+pub fn union(mut ranges: Vec<Range<u64>>) -> Vec<Range<u64>> {
+    ranges.sort_by_key(|it| it.start);
+    ranges.dedup_by(|next, last| {
+        let is_joined = next.start <= last.end;
+        if is_joined {
+            last.end = last.end.max(next.end);
+        }
+        is_joined
+    });
+    ranges
+}
+
 /// The parts of the `ranges` that lie within `all`.
 pub fn within(ranges: &[Range<u64>], all: Range<u64>) -> Vec<Range<u64>> {
     overlap(&ranges[ranges.partition_point(|it| it.end <= all.start)..], &[all])

@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - a file is recorded before it is created, and until its deletion is durable;
-//! - points are ordered by their place in the record, never by their times;
+//! - points depend on each other in the order of the record, never by their times;
 //! - undo images that lead to the replica count only while that has the point which `leads_to` names.
 
 use std::{
@@ -176,6 +176,10 @@ impl History {
         let last = self.points.last().map(|it| it.time_ms);
         if !latest.is_some_and(|it| [Some(self.leads_to), last].contains(&Some(it.time_ms()))) {
             self.points.truncate(self.independent());
+        } else if latest.is_some_and(|it| it.time_ms() == self.leads_to) {
+            // The replica has gone back to one of them, which no other needs any more.
+            let dependants = self.independent()..;
+            self.points.extract_if(dependants, |it| it.time_ms == self.leads_to).for_each(drop);
         }
     }
 
@@ -189,6 +193,8 @@ pub(crate) struct Selected {
     pub(crate) point: Point,
     pub(crate) chains: Vec<Vec<Layer>>,
     pub(crate) is_latest: bool,
+    /// Whether its chains end in the replica.
+    pub(crate) needs_replica: bool,
     /// As in [`Earlier`].
     pub(crate) renamed: BTreeMap<PathBuf, PathBuf>,
 }
@@ -200,7 +206,9 @@ impl Selected {
         history.fit(latest);
         let fitting = history.points.iter().enumerate().filter(|(_, it)| it.time_ms <= at_ms);
         let rank = |time_ms: u64| if at_ms == u64::MAX { 0 } else { time_ms };
-        let earlier = fitting.max_by_key(|(_, it)| rank(it.time_ms));
+        let is_numbered = history.points.iter().all(|it| it.sequence.is_some());
+        let earlier =
+            fitting.max_by_key(|(_, it)| (rank(it.time_ms), it.sequence.filter(|_| is_numbered)));
         let wins = |it: &&Point| {
             it.time_ms() <= at_ms
                 && Some(rank(it.time_ms())) >= earlier.map(|(_, it)| rank(it.time_ms))
@@ -239,7 +247,8 @@ impl Selected {
             chains.push(chain);
         }
         let renamed = later.first().map(|it| it.renamed.clone()).unwrap_or_default();
-        let selected = Self { point, chains, is_latest: later.is_empty(), renamed };
+        let needs_replica = later.iter().all(|it| it.form == Form::Undo);
+        let selected = Self { point, chains, is_latest: later.is_empty(), needs_replica, renamed };
         selected.stamps().map(|_| selected)
     }
 

@@ -7,7 +7,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     definitions,
     evidence::{self, CODE, Files},
-    history::{media, reading},
+    history::{media, reading, rewind},
     promotion, update,
 };
 use crate::{
@@ -101,7 +101,7 @@ pub(crate) fn check_at(
     let mut basis = Basis { is_chosen: true, replaces, ..Basis::latest(host, vm) };
     if !selected.is_latest {
         reading::check_room(&selected)?;
-        basis.replica = reading::as_replica(host, vm, &selected.point)?;
+        basis.replica = rewind::as_replica(host, vm, &selected)?;
     }
     Ok(plan(host, connection, vm, kept, basis)?.prospect)
 }
@@ -290,7 +290,7 @@ pub(super) fn recover(
             ));
         }
         if !selected.is_latest {
-            reading::rewind(host, vm, &selected)?;
+            rewind::run(host, vm, &selected)?;
         }
     }
     let _alone = host.records.admit_alone();

@@ -1,13 +1,15 @@
 //! Adds points to a VM's [history](crate::libvirt::records::history).
 //!
 //! `retention` and `minimum` say which stay, and `media` keeps their read-only files.
-//! `prune` removes them, `seal` makes them independent of the replica, and `reading` gives access to one.
+//! `prune` removes them, `seal` makes them independent of the replica, `reading` gives access to one, and `rewind` makes
+//! one the replica's own.
 
 pub(crate) mod media;
 pub(crate) mod minimum;
 pub(crate) mod prune;
 pub(crate) mod reading;
 mod retention;
+pub(crate) mod rewind;
 pub(crate) mod seal;
 
 use std::{

@@ -53,19 +53,7 @@ pub(crate) fn by_retention(host: &Host, vm: VmId) -> io::Result<()> {
             older = Some(point);
             continue;
         }
-        for (disk, undo) in dependant.iter().flat_map(|it| &it.images) {
-            let layer = Layer::qcow2(
-                point
-                    .images
-                    .get(disk)
-                    .ok_or_else(|| io::Error::other("its history lacks a disk"))?,
-            );
-            chain::copy_up(
-                &host.nbd_sockets(),
-                &[Layer::qcow2(undo), layer.clone()],
-                &layer.present()?,
-            )?;
-        }
+        dependant.map(|it| absorb(host, it, point)).transpose()?;
         remove(host, vm, point, Reason::Retention)?;
     }
     while may_drop_oldest(host, vm)
@@ -76,6 +64,27 @@ pub(crate) fn by_retention(host: &Host, vm: VmId) -> io::Result<()> {
         drop_oldest(host, vm, Reason::KeepSpace)?;
     }
     histories.sweep(vm)
+}
+
+/// Makes the point before an undo image read the same without that.
+pub(super) fn bypass(host: &Host, vm: VmId, time_ms: u64) -> io::Result<()> {
+    let points = host.records.histories.get(vm).points;
+    let pair = points.windows(2).find(|it| it[0].form == Form::Undo && it[1].time_ms == time_ms);
+    pair.map_or(Ok(()), |it| absorb(host, &it[0], &it[1]))
+}
+
+fn absorb(host: &Host, dependant: &Earlier, point: &Earlier) -> io::Result<()> {
+    for (disk, undo) in &dependant.images {
+        let image =
+            point.images.get(disk).ok_or_else(|| io::Error::other("its history lacks a disk"))?;
+        let layer = Layer::qcow2(image);
+        chain::copy_up(
+            &host.nbd_sockets(),
+            &[Layer::qcow2(undo), layer.clone()],
+            &layer.present()?,
+        )?;
+    }
+    Ok(())
 }
 
 fn selected(history: &History, now_ms: u64) -> BTreeSet<u64> {

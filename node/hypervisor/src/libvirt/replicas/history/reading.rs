@@ -2,20 +2,18 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    hash::{BuildHasher, RandomState},
     io,
     path::PathBuf,
-    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
-use super::{super::storage, drop_dependants, link, media, seal};
+use super::media;
 use crate::{
     VmId,
     files::{
         chain, paths,
-        status::{self, Filesystem, Stamp, allocated_at},
+        status::{self, Filesystem, allocated_at},
     },
     libvirt::{
         activity::{Turn, phase::Work},
@@ -23,10 +21,9 @@ use crate::{
         disks::overlay::is_open,
         durable,
         host::Host,
-        needs::{Backend, Role, rewrite},
         records::{
-            history::{Form, Reason, Selected},
-            replica::{Held, MARK, Point, Replica, backlog_of},
+            history::{Form, Selected},
+            replica::{Point, backlog_of},
         },
         support::now_ms,
     },
@@ -73,7 +70,13 @@ pub(crate) fn list(host: &Host, vm: VmId) -> Vec<PointInfo> {
         is_next_usable = it.has_images() && (it.form != Form::Undo || is_next_usable);
         is_next_usable && Some(it.time_ms) != latest.map(Point::time_ms)
     });
-    let earlier = Vec::from_iter(usable).into_iter().rev().map(|it| PointInfo {
+    let mut earlier = Vec::from_iter(usable);
+    earlier.reverse();
+    // A point that a recovery has gone back to has moved to the end.
+    if earlier.iter().all(|it| it.sequence.is_some()) {
+        earlier.sort_by_key(|it| it.sequence);
+    }
+    let earlier = earlier.into_iter().map(|it| PointInfo {
         sequence: it.sequence,
         time_ms: it.time_ms,
         quiesced: it.quiesced,
@@ -182,61 +185,5 @@ pub(crate) fn check_room(Selected { point, .. }: &Selected) -> Result<(), Failur
             )));
         }
     }
-    Ok(())
-}
-
-/// The replica as [`rewind`] makes it, but without files. Its disks have no backing images.
-pub(crate) fn as_replica(host: &Host, vm: VmId, point: &Point) -> Result<Replica, Failure> {
-    let (mut point, history) = (point.clone(), host.records.histories.get(vm));
-    let (lineage, mut text) = (RandomState::new().hash_one(vm), point.described.text().to_owned());
-    let items = &mut point.described.manifest.items;
-    for held in &mut point.disks {
-        let Some(item) = items.iter_mut().find(|it| it.name == held.name) else { continue };
-        (item.backing, item.backing_in_header) = (None, false);
-        if let Backend::Local(local) = &mut item.backend
-            && let Some(header) = &mut local.header
-        {
-            (header.backing_file, header.backing_format) = (None, None);
-        }
-        let target = item.target.clone();
-        text = rewrite::drop_backing_images(&text, target.as_deref().unwrap_or_default())?;
-        items.retain(|it| it.writable || it.role != Role::Disk || it.target != target);
-        (held.file, held.stamp) =
-            (paths::sibling(&held.path, ".", &format!("{MARK}{:012x}", lineage >> 16)), None);
-    }
-    for (index, held) in point.state.iter_mut().enumerate() {
-        (held.file, held.stamp) = (storage::state_file(host, vm, lineage, index), None);
-    }
-    (point.described.manifest.persistent_xml, point.lineage, point.backings) =
-        (Some(text), lineage, Vec::new());
-    let new = || Replica { name: history.name, source: history.source, ..Replica::default() };
-    let mut replica = host.records.replicas.get(vm).unwrap_or_else(new);
-    replica.needs.extend(point.loaded.values().cloned());
-    Ok(Replica { point: Some(point), is_discarded: false, ..replica })
-}
-
-/// Makes a copy of an earlier point the replica's own. The point that this had joins the history. The caller has the turn.
-pub(crate) fn rewind(host: &Arc<Host>, vm: VmId, selected: &Selected) -> Result<(), Failure> {
-    let mut replica = as_replica(host, vm, &selected.point)?;
-    let present = host.records.replicas.get(vm).and_then(|it| it.point);
-    let Some(mut point) = std::mem::replace(&mut replica.point, present) else { return Ok(()) };
-    replica.owned.extend(point.disks.iter().chain(&point.state).map(|it| it.file.clone()));
-    host.records.replicas.put(vm, &replica)?;
-    for (held, layers) in point.disks.iter().zip(&selected.chains) {
-        chain::flatten(layers, &held.file, &point.item(held)?.format)?;
-    }
-    for (Held { file, stamp, .. }, stored) in point.state.iter_mut().zip(&selected.point.state) {
-        link(&stored.file, file)?;
-        *stamp = Some(Stamp::read(file)?);
-    }
-    // The chosen point needs no replica, and its files are here.
-    if let Some(damage) = replica.damage(None) {
-        drop_dependants(host, vm, Reason::Lost(&damage))?;
-    }
-    seal::begin(host, vm, &replica)?;
-    replica.point = Some(Point { merging: true, ..point });
-    host.records.replicas.put(vm, &replica)?;
-    replica.merge(host, vm, storage::Next::Disks)?;
-    seal::soon(host, vm);
     Ok(())
 }

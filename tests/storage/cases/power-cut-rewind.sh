@@ -1,0 +1,53 @@
+#!/bin/bash
+# A replica's host loses power just before a sync of a recovery from an earlier point. The VM then boots from that point,
+# and every other point is what it was.
+#
+# SYNCS lists the syncs to cut at, by number from the first of the replica's files, or is "all". The default is every third.
+. "$(dirname "$0")/../lib/case.sh"
+. "$lib/points.sh"
+lab_up A=a1 B=b1
+needs_real_power_cuts
+load_hooks
+use_tripwire
+join_cluster
+
+# Gives the VM four points, and prints the time of the second. Its guest keeps running until it is replaced.
+prepare() { # VM
+    local byte
+    {
+        tiny_vm a1 "$1"
+        eventually lists a1 "$1" a1
+        for byte in 1 2 3 4; do eventually marked_point a1 "$1" $byte --to B --every 1h --keep-recent 9; done
+    } >&2
+    points_at b1 "$1" | sed -n 2p
+}
+
+expect_recovered() { # VM
+    eventually expect_only_at b1 "$1" running
+    eventually has_no_overlay b1 "$1"
+    has_mark b1 "$(disk_of b1 "$1")" 2
+    expect_marks b1 "$1" '1 2 3 4'
+}
+
+time=$(prepare v0)
+arm b1 1000
+lifeboat recover v0 --replace --at "$time" --yes
+syncs b1 | cat -n
+read -r first last < <(syncs b1 | awk '/lifeboat-replica/ && !first { first = NR } /lifeboat-replica/ { last = NR } END { print first, last }')
+expect_recovered v0
+[[ ${SYNCS:-} != all ]] || SYNCS=$(seq $((last - first + 2)))
+
+for step in ${SYNCS:-$(seq 1 3 $((last - first + 2)))}; do
+    time=$(prepare "v$step")
+    arm b1 $((first - 1 + step))
+    lab spawn a1 "recover-$step" -- "$LB" recover "v$step" --replace --at "$time" --yes
+    eventually tripped b1
+    blackout b1
+    echo "== sync $step: $(tripped b1)"
+    disarm b1
+    boot_host b1
+    all_ready
+    eventually test -e "$(host_path a1 "/spawn/recover-$step.exit")"
+    [[ $(state b1 "v$step") == running ]] || eventually lifeboat recover "v$step" --replace --at "$time" --yes
+    expect_recovered "v$step"
+done
