@@ -30,6 +30,8 @@ use crate::{
 const HOLD_PARTIAL_PAGE: Duration = Duration::from_millis(2);
 /// Shorter bursts do not wait for replies: they are writes that a guest may be waiting for.
 const LONG_BURST: usize = 128 * 1024;
+/// A block counts as at least this part of its largest size, which limits how long one channel keeps the thread.
+const SMALLEST_PART: usize = 32;
 /// Hashing must be this many times as fast as the share.
 const HASH_HEADROOM: u64 = 3;
 const FIRST_GUESS_BYTES_PER_SEC: u64 = 1_000_000_000;
@@ -78,6 +80,7 @@ struct Sender<'a> {
 
 impl Sender<'_> {
     async fn run(mut self) -> Outcome {
+        let mut turn_bytes = 0;
         loop {
             if let Err(error) = self.take_replies() {
                 warn!(move_id = %self.mv.id, %error, "the peer violated the protocol");
@@ -96,10 +99,13 @@ impl Sender<'_> {
                 // Reading without waiting does not yield by itself.
                 consume_budget().await;
             } else if allowed.may_queue && self.backlog.has_ready() {
-                if self.send_block().is_none() {
-                    return Outcome::Broken;
+                let Some(wire_bytes) = self.send_block() else { return Outcome::Broken };
+                // Channels share the link by what they put on it, so one that compresses well sends more blocks.
+                turn_bytes += wire_bytes.max(allowed.block_bytes / SMALLEST_PART);
+                if turn_bytes > allowed.block_bytes / 2 {
+                    turn_bytes = 0;
+                    yield_now().await;
                 }
-                yield_now().await;
             } else if let Some(outcome) = self.ended.filter(|_| self.is_drained()) {
                 return self.finish(outcome);
             } else if may_read {
@@ -240,18 +246,19 @@ impl Sender<'_> {
         }
     }
 
-    /// Queues the next ready block; `None` if the substream is gone.
-    fn send_block(&mut self) -> Option<()> {
+    /// Queues the next ready block, and gives the length of its frame; `None` if the substream is gone.
+    fn send_block(&mut self) -> Option<usize> {
         let block = self.backlog.pop()?;
         let (raw_len, saved) = (block.bytes.len(), block.saved_bytes());
         let frame = self.encode(&block);
+        let wire_bytes = frame.len();
         self.mv.counters.deduplicated.fetch_add(saved as u64, Relaxed);
         let mut core = self.mv.core();
         core.substreams.get(&self.number)?;
         core.outbound.push(frame, raw_len + saved, false);
         drop(core);
         self.mv.link.wake();
-        Some(())
+        Some(wire_bytes)
     }
 
     /// The frame of a block, compressed where that pays. That takes under a millisecond, which on a busy host is less

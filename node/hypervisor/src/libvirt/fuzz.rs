@@ -24,7 +24,7 @@ use crate::files::{
     copy,
     export::{Export, Mode},
     image::Qcow2,
-    instant::Patch,
+    instant::{self, Patch},
     save,
 };
 
@@ -86,8 +86,10 @@ pub(crate) fn file_transfer(bytes: &[u8]) -> io::Result<()> {
         b'c' => copy::receive(&channel, &in_memory(&[1; 100]), 100).map(drop),
         b'i' => {
             let patch: Patch = channel.receive()?;
-            patch.apply(&vec![0; patch.check()?], &mut Vec::new());
-            Ok(())
+            let copies = [instant::Copy::beside(&std::env::temp_dir().join("overlay"))?];
+            patch.check(copies.len())?;
+            patch.receive(&copies, |bytes| channel.receive_bytes(bytes))?;
+            patch.apply(&copies)
         }
         b'r' => {
             let (directory, file) = (std::env::temp_dir(), in_memory(&[1; 8192]));

@@ -14,7 +14,7 @@ use rustix::{net::sockopt::socket_peercred, process::geteuid};
 use super::interrupt::Interrupt;
 use crate::{
     VmId,
-    files::{channel::FileChannel, if_present},
+    files::{channel::FileChannel, if_present, instant},
     libvirt::{
         api::failure::Failure,
         records::arrival::Absence,
@@ -31,12 +31,11 @@ pub(crate) struct Incoming {
 }
 
 /// What a migrating guest has written since its replica's recovery point.
-#[derive(Default)]
 pub(crate) struct Interim {
     /// Unix time.
     pub(crate) at_ms: u64,
-    /// In the order of their disks' names.
-    pub(crate) overlays: Vec<Vec<u8>>,
+    /// In the order of their disks' names. They change only while the VM's thread works.
+    pub(crate) overlays: Arc<[instant::Copy]>,
 }
 
 struct Session {
@@ -80,8 +79,8 @@ impl Incoming {
         lock(&self.interims).get(&vm).map(|it| now_ms().saturating_sub(it.at_ms))
     }
 
-    pub(crate) fn change_interim(&self, vm: VmId, change: impl FnOnce(&mut Interim)) {
-        change(lock(&self.interims).entry(vm).or_default());
+    pub(crate) fn set_interim(&self, vm: VmId, interim: Interim) {
+        lock(&self.interims).insert(vm, interim);
     }
 
     pub(crate) fn take_interim(&self, vm: VmId) -> Option<Interim> {

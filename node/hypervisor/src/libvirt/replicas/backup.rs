@@ -38,7 +38,7 @@ const SOCKET: &str = "lifeboat.sock";
 const BITMAP_SOCKET: &str = "lifeboat-bitmaps.sock";
 const EXPORTED_BITMAP: &str = "lifeboat-export";
 /// More than a guest writes between two looks and while the job ends.
-const SPARE_BYTES: u64 = 256 << 20;
+pub(super) const SPARE_BYTES: u64 = 256 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
 const END_POLL: Duration = Duration::from_millis(20);
 const ENDS_WITHIN: Duration = Duration::from_secs(15);

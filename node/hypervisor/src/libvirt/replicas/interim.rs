@@ -7,26 +7,30 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::Path,
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
+use super::{backup, history::prune, room, storage};
 use crate::{
     VmId,
     files::{
         at,
         channel::FileChannel,
-        freeze,
+        freeze, if_present,
         image::{self, Qcow2},
-        instant::{Follower, Patch},
-        paths, store,
+        instant::{Copy, Follower, Patch},
+        paths,
+        status::Filesystem,
     },
     libvirt::{
         activity::{incoming::Interim, outgoing::Transfer},
         api::process,
         disks::overlay,
+        durable,
         host::Host,
         records::{
             arrival::Arrival,
@@ -38,7 +42,7 @@ use crate::{
 
 const EVERY: Duration = Duration::from_secs(5);
 const TRY_FOR: Duration = Duration::from_secs(1);
-/// The pause after a point is at least this multiple of the time that it took.
+/// The pause after a point is at least this multiple of the time that its capture took, and as long as it took to send.
 const PAUSE_FACTOR: u32 = 4;
 const POLL: Duration = Duration::from_millis(100);
 
@@ -50,7 +54,8 @@ pub(crate) fn send(
     transfer: &Transfer,
     channel: &FileChannel,
 ) -> io::Result<()> {
-    let mut follower = Follower::open(disks.iter().map(|it| overlay::path(Path::new(it))))?;
+    let overlays = disks.iter().map(|it| overlay::path(Path::new(it)));
+    let mut follower = Follower::open(overlays, backup::SPARE_BYTES)?;
     let terms = host.records.protections.get(vm).and_then(|it| it.terms);
     let interval = terms.map_or(EVERY, |it| Duration::from_secs(it.every_s));
     let (mut last, mut due) = (Instant::now(), Instant::now() + EVERY);
@@ -64,41 +69,65 @@ pub(crate) fn send(
         if captured.is_none() && last.elapsed() + EVERY >= interval {
             (captured, last) = (capture_frozen(host, vm, &mut follower)?, began);
         }
-        if let Some((patch, data)) = captured {
+        let capture_time = began.elapsed();
+        if let Some(patch) = captured {
             channel.send(&patch)?;
-            channel.send_bytes(&data)?;
+            follower.send(&patch, |bytes| channel.send_bytes(bytes))?;
             channel.receive::<()>()?;
             last = began;
         }
-        due = Instant::now() + EVERY.max(began.elapsed() * PAUSE_FACTOR);
+        let send_time = began.elapsed() - capture_time;
+        due = Instant::now() + EVERY.max(capture_time * PAUSE_FACTOR).max(send_time);
     }
     Ok(())
 }
 
 /// Makes a gap in the guest's writes, within its downtime limit. libvirt could pause it now, but not resume it.
-fn capture_frozen(
-    host: &Host,
-    vm: VmId,
-    follower: &mut Follower,
-) -> io::Result<Option<(Patch, Vec<u8>)>> {
+fn capture_frozen(host: &Host, vm: VmId, follower: &mut Follower) -> io::Result<Option<Patch>> {
     let Some(listed) = host.listed.vm(vm) else { return Ok(None) };
     let longest = Duration::from_millis(listed.policy.max_downtime_ms).min(TRY_FOR);
+    if !follower.captures_within(longest) {
+        return Ok(None);
+    }
     let (qemu, _) = process::open(&host.config.run_directory, &listed.name, vm)?;
     freeze::during(qemu, longest, || follower.capture(longest))?
 }
 
 /// Destination: returns when the channel is closed.
 pub(crate) fn receive(host: &Host, vm: VmId, channel: &FileChannel) -> io::Result<()> {
-    while let Ok(patch) = channel.receive::<Patch>() {
-        let (at_ms, mut data) = (now_ms(), vec![0; patch.check()?]);
-        channel.receive_bytes(&mut data)?;
-        host.activity.incoming.change_interim(vm, |interim| {
-            interim.at_ms = at_ms;
-            patch.apply(&data, &mut interim.overlays);
-        });
+    let Ok(mut patch) = channel.receive::<Patch>() else { return Ok(()) };
+    let point = host.records.replicas.get(vm).and_then(|it| it.point);
+    let disks = point.as_ref().map(in_order).unwrap_or_default();
+    let copies = disks.iter().map(|held| Copy::beside(&held.file));
+    let overlays = copies.collect::<io::Result<Arc<[Copy]>>>()?;
+    loop {
+        let (at_ms, bytes) = (now_ms(), patch.check(overlays.len())?);
+        disks.iter().try_for_each(|held| check_room(host, &held.file, bytes))?;
+        patch.receive(&overlays, |bytes| channel.receive_bytes(bytes))?;
+        patch.apply(&overlays).inspect_err(|_| drop(host.activity.incoming.take_interim(vm)))?;
+        host.activity.incoming.set_interim(vm, Interim { at_ms, overlays: Arc::clone(&overlays) });
         channel.send(&())?;
+        let Ok(next) = channel.receive() else { return Ok(()) };
+        patch = next;
     }
-    Ok(())
+}
+
+/// As the source lists them.
+fn in_order(point: &Point) -> Vec<&Held> {
+    let mut disks = Vec::from_iter(&point.disks);
+    disks.sort_by_key(|held| &held.name);
+    disks
+}
+
+/// A patch is stored twice for a moment, and the migration itself writes the same blocks. Migrations go first.
+fn check_room(host: &Host, replica: &Path, patch_bytes: u64) -> io::Result<()> {
+    let Filesystem { id, free_bytes, .. } = Filesystem::of(replica)?;
+    let needed =
+        3 * patch_bytes + room::reserved(host, storage::NO_VM, id) + prune::reserve(replica)?;
+    match free_bytes >= needed {
+        true => Ok(()),
+        false => Err(room::no_space(replica, "for a recovery point beside the migration")),
+    }
 }
 
 /// Destination, after the rollback of an arrival: makes this the replica's recovery point.
@@ -123,15 +152,20 @@ pub(crate) fn commit(
         .clone()
         .filter(fits)
         .ok_or_else(|| io::Error::other("the replica has changed or is in use"))?;
-    let mut disks = Vec::from_iter(&point.disks);
-    disks.sort_by_key(|held| &held.name);
-    for (held, overlay) in disks.into_iter().zip(&interim.overlays) {
+    for (held, overlay) in in_order(&point).into_iter().zip(interim.overlays.iter()) {
         let partial = paths::partial(&held.file);
         write_overlay(&partial, overlay, held, &point.item(held)?.format)
             .inspect_err(|_| drop(fs::remove_file(&partial)))
             .map_err(at(&partial))?;
         fs::rename(&partial, replica::delta_of(&held.file))?;
         fs::File::open(paths::directory(&held.file))?.sync_all()?;
+    }
+    let files = point.disks.iter().map(|held| Ok((&*held.file, &*point.item(held)?.format)));
+    let files = files.collect::<io::Result<Vec<_>>>()?;
+    if let Err(error) = room::for_merge(host, &files, super::history::is_wanted(host, vm, &replica))
+    {
+        files.iter().try_for_each(|(file, _)| durable::remove(&replica::delta_of(file)))?;
+        return Err(error);
     }
     (point.captured_at_ms, point.quiesced, point.merging) = (interim.at_ms, false, true);
     (point.instant_ms, point.confirmed_at_ms) = (None, None);
@@ -145,13 +179,15 @@ pub(crate) fn commit(
     }
     (replica.point, replica.cursors) = (Some(point), Default::default());
     host.records.replicas.put(vm, &replica)?;
-    replica.merge(host, vm, super::storage::Next::Replica)
+    replica.merge(host, vm, storage::Next::Replica)
 }
 
-fn write_overlay(file: &Path, content: &[u8], base: &Held, format: &str) -> io::Result<()> {
+fn write_overlay(file: &Path, content: &Copy, base: &Held, format: &str) -> io::Result<()> {
     let unsound = || io::Error::other("it is no sound overlay");
-    store::write_private(file, content)?;
-    let open = fs::File::open(file)?;
+    if_present(fs::remove_file(file))?;
+    let open =
+        fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(file)?;
+    content.write_to(&open)?;
     Qcow2::read(&open)?.filter(|it| it.data_file.is_none()).ok_or_else(unsound)?;
     image::set_backing(file, &base.file.to_string_lossy(), format)?;
     if image::is_sound(file, "qcow2") { open.sync_all() } else { Err(unsound()) }

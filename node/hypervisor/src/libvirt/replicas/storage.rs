@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// libvirt gives no domain the nil UUID.
-const NO_VM: VmId = VmId([0; 16]);
+pub(super) const NO_VM: VmId = VmId([0; 16]);
 
 /// What a replica's files become after a merge.
 #[derive(Clone, Copy, PartialEq, Eq)]
