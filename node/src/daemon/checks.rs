@@ -213,7 +213,7 @@ impl Checks {
                 // Nobody listens once the daemon is stopping.
                 let _ = answer.send(departure.and_then(Attempt::of));
             }
-            Finished::Link(inquiry) => self.links.apply(node, inquiry),
+            Finished::Link(inquiry) => self.links.apply(node, &self.client, inquiry),
             Finished::Survey(survey, Purpose::Doctor, responder) => {
                 let is_direct = self.client.config().hypervisor.direct;
                 finish(responder, &survey.into_diagnosis(node, is_direct))

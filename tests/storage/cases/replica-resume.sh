@@ -8,6 +8,7 @@ image a1 "$IMAGES/db.qcow2" 384M 380
 boot a1 db --disk "$IMAGES/db.qcow2"
 tiny_vm a1 web
 join_cluster
+lifeboat config set replication.ceiling=48Mbit/s
 eventually lists a1 web a1
 protect web --to B --every 5s
 

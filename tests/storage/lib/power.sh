@@ -103,7 +103,7 @@ thin_link() { # RATE
     eventually measures_link
 }
 
-# A replication round refuses the measurement, and `doctor` may fail for other findings.
+# `doctor` may fail for other findings.
 measures_link() {
     lifeboat doctor --measure --json >"$WORK/doctor.json" || true
     jq -se '.[0].links[0].measurement.bytes_per_sec > 0' "$WORK/doctor.json" || fail "$(<"$WORK/doctor.json")"

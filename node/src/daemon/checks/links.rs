@@ -1,19 +1,26 @@
-//! The links' capacities in the daemon: measures one on request, and keeps the estimates in `state_dir`.
+//! The links' capacities in the daemon: measures one on request or for replication, and keeps the estimates in `state_dir`.
 
+mod need;
 pub(super) mod store;
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use lifeboat_protocol::{
-    LinkId, Node, SiteId, codes::Code, evacuation::State, membership::Liveness, units::BytesPerSec,
+    LinkId, Node, SiteId,
+    codes::Code,
+    evacuation::State,
+    membership::Liveness,
+    message::{HeldBack, VmState},
+    units::BytesPerSec,
+    view::LinkView,
 };
 use tokio::{
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
-    time::{Interval, MissedTickBehavior, interval},
+    time::{Instant, Interval, MissedTickBehavior, interval},
 };
-use tracing::info;
+use tracing::{debug, info};
 
-use self::store::Store;
+use self::{need::Need, store::Store};
 use crate::{
     api::checks::{LinkMeasurement, MeasureLink},
     config::Config,
@@ -35,6 +42,7 @@ pub(super) struct Links {
     /// `None` with direct migration: nothing would correct a remembered estimate there.
     store: Option<Store>,
     ticks: Interval,
+    need: Need,
 }
 
 impl Links {
@@ -44,7 +52,9 @@ impl Links {
         let mut ticks = interval(SAVE_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let store = (!config.hypervisor.direct).then(|| Store::open(config, node));
-        Self { measurer: Arc::new(Measurer::new(carrier, inquire)), inquiries, store, ticks }
+        let (measurer, need) =
+            (Arc::new(Measurer::new(carrier, inquire)), Need::new(Instant::now()));
+        Self { measurer, inquiries, store, ticks, need }
     }
 
     pub(super) fn measurer(&self) -> Arc<Measurer> {
@@ -59,10 +69,19 @@ impl Links {
         }
     }
 
-    pub(super) fn apply(&mut self, node: &mut Node, inquiry: Option<Inquiry>) {
+    pub(super) fn apply(
+        &mut self,
+        node: &mut Node,
+        client: &Arc<Client>,
+        inquiry: Option<Inquiry>,
+    ) {
         // Nobody listens to an answer if the measurement has ended meanwhile.
         match (inquiry, &mut self.store) {
             (Some(Inquiry::IsEvacuating(answer)), _) => _ = answer.send(is_evacuating(node)),
+            (Some(Inquiry::Replicated(link, answer)), _) => {
+                let view = node.links_view(clock::now()).into_iter().find(|it| it.name == link);
+                _ = answer.send(view.map(|it| it.arrived).unwrap_or_default());
+            }
             (Some(Inquiry::Adopt(result, answer)), Some(store)) => {
                 let Measurement { link, bytes_per_sec, round_trip_us } = result;
                 let id = LinkId::of(&link);
@@ -73,9 +92,13 @@ impl Links {
                 let round_trip = Duration::from_micros(round_trip_us);
                 node.link_measured(clock::now(), id, BytesPerSec(bytes_per_sec), round_trip);
                 store.save(node, answer);
+                self.need.note_measurement(Instant::now(), id);
             }
             (Some(Inquiry::Adopt(_, answer)), None) => _ = answer.send(Err(direct())),
-            (None, Some(store)) => store.save_if_changed(node),
+            (None, Some(store)) => {
+                store.save_if_changed(node);
+                self.measure_for_rounds(node, client);
+            }
             (None, None) => {}
         }
     }
@@ -95,25 +118,9 @@ impl Links {
         request: &MeasureLink,
         responder: Responder,
     ) {
-        let route = if self.store.is_some() { route(node, request) } else { Err(direct()) };
-        let others = node.nodes_view(clock::now()).into_iter();
-        let others = others.filter(|host| host.id != node.id() && is_reachable(host.liveness));
-        let others: Vec<String> = others.map(|host| host.name).collect();
-        let measurer = self.measurer();
+        let measurement = self.prepare(node, request);
         tokio::spawn(async move {
-            let measured = async {
-                let route = route?;
-                let result = measurer.measure(&client, &route, responder.gone()).await?;
-                let not_stored = measurer.announce(&client, &result, &others).await;
-                Ok::<_, RequestError>(LinkMeasurement {
-                    from: client.config().name.clone(),
-                    to: route.to,
-                    bytes_per_sec: result.bytes_per_sec,
-                    round_trip_us: result.round_trip_us,
-                    at_ceiling: route.ceiling == Some(BytesPerSec(result.bytes_per_sec)),
-                    not_stored: not_stored.into_iter().collect(),
-                })
-            };
+            let measured = async { measurement?.run(&client, responder.gone()).await };
             // A client that has gone needs no answer.
             let _ = match measured.await {
                 Ok(measurement) => responder.finish(&measurement).await,
@@ -121,6 +128,81 @@ impl Links {
             };
         });
     }
+
+    fn measure_for_rounds(&mut self, node: &Node, client: &Arc<Client>) {
+        if node.rounds(clock::now()).is_empty() {
+            return;
+        }
+        let (me, now) = (node.directory().name(node.id()), Instant::now());
+        for link in node.links_view(clock::now()) {
+            let own = link.senders.iter().find(|(host, ..)| *host == me);
+            let is_limited = match own.map(|(.., held_back)| held_back) {
+                Some(HeldBack::Link) => true,
+                Some(HeldBack::Tokens) => node.ceiling_of(link.id) != Some(link.capacity),
+                _ => false,
+            };
+            if !is_limited || !self.need.note_held_back(now, link.id, link.is_guess) {
+                continue;
+            }
+            self.need.note_measurement(now, link.id);
+            if has_lower_ceiling(&client.config(), &link) {
+                continue;
+            }
+            let request = MeasureLink { link: link.name, to: Vec::new() };
+            let (measurement, client) = (self.prepare(node, &request), Arc::clone(client));
+            tokio::spawn(async move {
+                if let Err(why) = async { measurement?.run(&client, pending()).await }.await {
+                    debug!(link = request.link, %why, "cannot measure a link for replication");
+                }
+            });
+        }
+    }
+
+    fn prepare(&self, node: &Node, request: &MeasureLink) -> Result<Prepared, RequestError> {
+        let route = if self.store.is_some() { route(node, request) } else { Err(direct()) }?;
+        let others = node.nodes_view(clock::now()).into_iter();
+        let others = others.filter(|host| host.id != node.id() && is_reachable(host.liveness));
+        Ok(Prepared {
+            measurer: self.measurer(),
+            route,
+            others: others.map(|host| host.name).collect(),
+        })
+    }
+}
+
+/// A measurement that can begin.
+struct Prepared {
+    measurer: Arc<Measurer>,
+    route: Route,
+    /// The hosts that get the result.
+    others: Vec<String>,
+}
+
+impl Prepared {
+    async fn run(
+        self,
+        client: &Client,
+        cancelled: impl Future<Output = ()>,
+    ) -> Result<LinkMeasurement, RequestError> {
+        let Self { measurer, route, others } = self;
+        let result = measurer.measure(client, &route, cancelled).await?;
+        let not_stored = measurer.announce(client, &result, &others).await;
+        Ok(LinkMeasurement {
+            from: client.config().name.clone(),
+            to: route.to,
+            bytes_per_sec: result.bytes_per_sec,
+            round_trip_us: result.round_trip_us,
+            at_ceiling: route.ceiling == Some(BytesPerSec(result.bytes_per_sec)),
+            not_stored: not_stored.into_iter().collect(),
+        })
+    }
+}
+
+/// Whether the operator's ceiling for replication applies, whatever a measurement would find above it.
+fn has_lower_ceiling(config: &Config, link: &LinkView) -> bool {
+    let settings = config.replication().unwrap_or_default();
+    let ceiling = clock::local_time().map_or(settings.ceiling, |it| settings.ceiling_at(it));
+    ceiling.is_some_and(|it| it.bytes_per_sec() <= link.usable.0)
 }
 
 /// Chooses the reachable destination with the fastest interface. All sources choose the same, so it can refuse a second
@@ -162,7 +244,9 @@ fn is_evacuating(node: &Node) -> bool {
     let now = clock::now();
     let mut senders = node.links_view(now).into_iter().flat_map(|link| link.senders);
     let mut evacuations = node.evacuations_view(now).into_iter();
+    // Rounds have tokens too, and a migration can outlast its cancelled evacuation.
     senders.any(|(_, tokens, ..)| tokens > 0)
+        && node.vms_view(now).iter().any(|it| it.heard && it.vm.state == VmState::Moving)
         || evacuations.any(|one| one.state == State::Active && one.vms_left > 0)
 }
 

@@ -1,6 +1,7 @@
-//! Measures a link on request: one host sends random data to another for a few seconds, as an ordinary carrier move.
+//! Measures a link: one host sends random data to another for a few seconds, as an ordinary carrier move.
 //!
-//! The move has a share of its own, outside the link's tokens. So it never runs beside an evacuation.
+//! The move has a share of its own, outside the link's tokens. So it never runs beside an evacuation. What
+//! replication sends meanwhile is added to the result.
 //!
 //! Invariants:
 //! - the share never exceeds the link's ceiling, and expires within a second unless this daemon renews it;
@@ -13,7 +14,7 @@ mod source;
 use std::time::Duration;
 
 use lifeboat_carrier::{Channel, MoveState, MoveStatus};
-use lifeboat_protocol::codes::Code;
+use lifeboat_protocol::{codes::Code, units::BytesPerSec};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc::UnboundedSender, oneshot};
@@ -62,6 +63,8 @@ struct Count {
 pub(crate) enum Inquiry {
     /// Whether any VM is migrating or about to.
     IsEvacuating(oneshot::Sender<bool>),
+    /// The rate at which rounds arrive over the link of this name.
+    Replicated(String, oneshot::Sender<BytesPerSec>),
     /// Answered once the result is in use and stored.
     Adopt(Measurement, oneshot::Sender<Result<(), RequestError>>),
 }
@@ -119,7 +122,7 @@ impl Measurer {
             false => Ok(()),
             true => Err(RequestError::refused(
                 Code::RequestRefused,
-                "an evacuation is moving VMs, or a replication round is using a link; try again afterwards",
+                "an evacuation is moving VMs; try again afterwards",
             )),
         }
     }

@@ -14,8 +14,8 @@ use tokio::{
 };
 
 use super::{
-    Count, LONGEST, Measurement, Measurer, Request, SERVICE, SHARE, busy, carrier_failed, channel,
-    interrupted,
+    Count, Inquiry, LONGEST, Measurement, Measurer, Request, SERVICE, SHARE, busy, carrier_failed,
+    channel, interrupted,
 };
 use crate::{
     config::Config,
@@ -156,8 +156,25 @@ impl Run<'_> {
     /// The rate at which data arrives once TCP has had the time to find it.
     async fn count(&self, round_trip: Duration) -> Result<BytesPerSec, RequestError> {
         let phase = (round_trip * PHASE_ROUND_TRIPS).clamp(SHORTEST_PHASE, LONGEST_PHASE);
-        let rate = rate_between(self.count_after(phase).await?, self.count_after(phase).await?);
-        if rate.0 == 0 { Err(interrupted()) } else { Ok(rate) }
+        let first = self.count_after(phase).await?;
+        let (last, replicated) = tokio::try_join!(self.count_after(phase), self.replicated(phase))?;
+        let rate = rate_between(first, last).0;
+        if rate == 0 {
+            Err(interrupted())
+        } else {
+            Ok(BytesPerSec(rate.saturating_add(replicated)))
+        }
+    }
+
+    /// The mean rate of the link's rounds, in bytes a second.
+    async fn replicated(&self, phase: Duration) -> Result<u64, RequestError> {
+        let (samples, mut mean) = (phase.div_duration_f32(TICK) as u64, 0);
+        for _ in 0..samples {
+            sleep(TICK).await;
+            let inquiry = |answer| Inquiry::Replicated(self.route.link.clone(), answer);
+            mean += self.measurer.inquire(inquiry).await?.0 / samples;
+        }
+        Ok(mean)
     }
 
     async fn count_after(&self, phase: Duration) -> Result<Count, RequestError> {
