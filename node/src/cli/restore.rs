@@ -147,7 +147,7 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
     lines.push(match plan.vms.len() {
         0 => format!("No VM{of} has to return. To restore another evacuation, give its ID from `lifeboat status --all`."),
         count if checked.obstacles.is_empty() => format!("{}{of} will return.", vms(count)),
-        count => format!("{}{of} should return, but see the problems above.", vms(count)),
+        count => format!("{}{of} should return, but see the problems above. If an original host cannot take a VM, another host of its site does.", vms(count)),
     });
     if !checked.restarted.is_empty() {
         lines.push(format!("Restarted, as their policies say: {}.", checked.restarted.join(", ")));

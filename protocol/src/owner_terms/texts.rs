@@ -172,7 +172,10 @@ impl fmt::Display for Refusal {
                 )
             }
             Self::Migrating(host) => {
-                write!(f, "{host} has an unfinished migration of it; see `lifeboat status` there")
+                write!(
+                    f,
+                    "{host} has an unfinished migration of it; wait for that, or see `lifeboat status` there"
+                )
             }
             Self::NotHeld(host) => write!(
                 f,

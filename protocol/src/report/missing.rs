@@ -95,14 +95,11 @@ impl Report<'_> {
         let of_it =
             self.requests.outcomes().iter().filter(|((evacuation, _), _)| *evacuation == mover);
         let ended = of_it.map(|(_, outcome)| outcome).filter(|outcome| outcome.ended);
-        let stays = ended.filter(|outcome| {
-            !self.runs_away_from(outcome) && !self.is_on_its_way(now, outcome.vm)
+        let now_at = ended.filter_map(|outcome| {
+            let (_, last) = self.requests.last_migration(mover, outcome.vm)?;
+            Some(Outcome { to: last.to.clone(), ..outcome.clone() })
         });
-        let last = stays.filter_map(|outcome| {
-            Some((outcome, self.requests.last_migration(mover, outcome.vm)?))
-        });
-        last.map(|(outcome, (_, last))| Outcome { to: last.to.clone(), ..outcome.clone() })
-            .collect()
+        now_at.filter(|it| !self.runs_away_from(it) && !self.is_on_its_way(now, it.vm)).collect()
     }
 
     /// Whether a reachable host reports a VM as one end of an unfinished migration. A copy may then wait to be resumed,
@@ -119,9 +116,10 @@ impl Report<'_> {
             || heard.any(|(_, known)| known.vms().any(&is_open))
     }
 
-    /// Its source's inventory may predate the VM's stop.
+    /// Its source's inventory may predate the VM's stop, unless the VM has returned there.
     fn runs_away_from(&self, outcome: &Outcome) -> bool {
-        let left = |node| self.local.directory.name(node) == outcome.from;
+        let left =
+            |node| self.local.directory.name(node) == outcome.from && outcome.to != outcome.from;
         let says = |(node, known): (_, &KnownInventory)| {
             known.running.contains(&outcome.vm) && !left(node)
         };

@@ -52,6 +52,29 @@ fn it_is_named_where_it_arrives_shut_off_until_somebody_starts_it() {
 }
 
 #[test]
+fn it_is_no_longer_named_once_it_runs_on_its_source_again() {
+    let mut world = under_way();
+    let (vm, first) = (world.vms[0], seen(&world, 0).id);
+    world.kill_process(0, vm);
+    check_named(&mut world);
+    world.command(0, Command::Cancel { id: first, abort: false });
+    // The only host left to take it is the one that it ended on.
+    world.crash(1);
+    world.run(Duration::from_secs(5));
+    world.evacuate_back(0, first);
+    world.run_until(LIMIT, "it is back", |world| world.places(vm) == [(0, Place::ShutOff)]);
+    world.run(Duration::from_secs(5));
+    let named = |world: &Cluster, host| {
+        let all = world.node(host).evacuations_view(world.local(host));
+        all.iter().map(|it| it.ended.len()).sum::<usize>()
+    };
+    assert_eq!([0, 2].map(|host| named(&world, host)), [1, 1]);
+    world.turn(0, vm, Place::ShutOff, Place::Running);
+    world.run(Duration::from_secs(5));
+    assert_eq!([0, 2].map(|host| named(&world, host)), [0, 0]);
+}
+
+#[test]
 fn one_that_dies_with_its_hypervisor_while_it_waits_for_its_turn_is_named() {
     let mut world = held_up();
     let vm = world.vms[0];
