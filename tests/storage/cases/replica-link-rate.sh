@@ -17,3 +17,9 @@ lifeboat protect vm-a1 vm-a2 --to B --every 1h
 eventually link_says '.capacity_assumed | not'
 link_says '.capacity_bytes_per_sec * 8 / 1e6 | . > 22 and . < 36'
 eventually link_says '.arrived_bytes_per_sec * 8 / 1e6 | . > 10 and . < 19'
+
+echo "== the measurement does not count itself as a round"
+lifeboat protect vm-a1 vm-a2 --pause
+eventually link_says '.arrived_bytes_per_sec == 0'
+eventually measures_link
+link_says '.capacity_bytes_per_sec * 8 / 1e6 | . > 22 and . < 36'

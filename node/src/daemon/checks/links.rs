@@ -80,7 +80,9 @@ impl Links {
             (Some(Inquiry::IsEvacuating(answer)), _) => _ = answer.send(is_evacuating(node)),
             (Some(Inquiry::Replicated(link, answer)), _) => {
                 let view = node.links_view(clock::now()).into_iter().find(|it| it.name == link);
-                _ = answer.send(view.map(|it| it.arrived).unwrap_or_default());
+                // The receivers count the measurement itself too.
+                let sent = view.into_iter().flat_map(|it| it.senders).map(|(_, _, sent, _)| sent.0);
+                _ = answer.send(BytesPerSec(sent.fold(0, u64::saturating_add)));
             }
             (Some(Inquiry::Adopt(result, answer)), Some(store)) => {
                 let Measurement { link, bytes_per_sec, round_trip_us } = result;

@@ -63,7 +63,7 @@ struct Count {
 pub(crate) enum Inquiry {
     /// Whether any VM is migrating or about to.
     IsEvacuating(oneshot::Sender<bool>),
-    /// The rate at which rounds arrive over the link of this name.
+    /// The rate at which rounds are sent over the link of this name.
     Replicated(String, oneshot::Sender<BytesPerSec>),
     /// Answered once the result is in use and stored.
     Adopt(Measurement, oneshot::Sender<Result<(), RequestError>>),
