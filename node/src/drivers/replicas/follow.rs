@@ -1,18 +1,59 @@
-//! Passes a VM's protection on to an owner that did not get it by a migration.
+//! Passes a VM's protection on to an owner that did not get it by a migration, and ends what that has replaced.
+
+use std::time::Duration;
 
 use lifeboat_hypervisor::{
     VmId,
-    replicas::{Protected, Terms},
+    replicas::{Protected, Replica, Terms},
 };
 use lifeboat_protocol::{output::NoticeKind, ownership::Cause, problem};
 
-use super::{Request, Service, WORK_WITHIN, ask};
+use tokio::time::sleep;
+
+use super::{ANSWER_WITHIN, Report, Request, Service, WORK_WITHIN, ask};
 use crate::drivers::{
     hypervisor::convert,
     requests::{Client, RequestError},
 };
 
+/// Time between two searches for replicas that another has replaced.
+const SUPERSEDED_EVERY: Duration = Duration::from_secs(15);
+
 impl Service {
+    /// A VM that was recovered on a third host gets a new replica, and its new owner does not know of the one here.
+    pub(super) async fn delete_superseded_replicas(&self, client: &Client) {
+        loop {
+            sleep(SUPERSEDED_EVERY).await;
+            for replica in self.driver().replicas().await.unwrap_or_default() {
+                if !self.is_superseded(client, &replica).await {
+                    continue;
+                }
+                self.witness.withdraw(replica.vm);
+                if let Err(error) = self.driver().delete_replica(replica.vm).await {
+                    tracing::debug!(vm = replica.name, %error, "cannot delete a superseded replica yet");
+                }
+            }
+        }
+    }
+
+    /// Whether the VM has another owner than the replica's source, and a recovery point on another host.
+    async fn is_superseded(&self, client: &Client, replica: &Replica) -> bool {
+        let (id, me) = (convert::vm_id(replica.vm), client.config().name.clone());
+        let view = self.decider.with(move |node, _| node.owner_view(id)).await;
+        let owners = view.map(|view| view.owners).unwrap_or_default();
+        let [(owner, _)] = &owners[..] else { return false };
+        if [&replica.source, &me].contains(&owner) || !self.is_reachable(owner) {
+            return false;
+        }
+        let report = ask::<Report>(client, owner, Request::Report, ANSWER_WITHIN).await;
+        report.unwrap_or_default().protected.iter().map(|it| &it.protected).any(|it| {
+            it.vm == replica.vm
+                && it.last.is_some()
+                && !it.is_missing
+                && it.terms.as_ref().is_some_and(|terms| terms.host != me)
+        })
+    }
+
     /// Gives up the protection of a VM that has left by `virsh migrate`, or that lost a conflict.
     pub(super) async fn follow_owner(
         &self,

@@ -339,6 +339,7 @@ impl Service {
                 this.export(&client),
                 points::give_way(this.hypervisor.points(), &this.decider),
                 this.tend_protections(&client),
+                this.delete_superseded_replicas(&client),
                 compat::recovery::import(&client, &this.decider, &this.claims, reachable),
             );
         });
@@ -410,7 +411,7 @@ impl Service {
             }
             Request::Accept { vm, .. } if !self.stand_by(vm, &from).await => {
                 return Err(RequestError::failed(format!(
-                    "{} cannot confirm that {from} is its only owner; see `lifeboat owners`",
+                    "{} cannot confirm that {from} is its only owner; wait a minute if a migration of it has just failed, or see `lifeboat owners`",
                     config.name
                 )));
             }

@@ -411,10 +411,11 @@ impl Replication {
 /// The caller has the VM's turn.
 fn delete_replica(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
     promotion::settle(host, connection, vm)?;
-    host.records.replicas.get(vm).unwrap_or_default().refuse_if_used(host, connection)?;
+    let replica = host.records.replicas.get(vm).unwrap_or_default();
+    replica.refuse_if_used(host, connection)?;
     if super::history::minimum::applies(host) {
         storage::try_keep_points(host, vm, None)?;
-    } else if !host.records.histories.get(vm).points.is_empty() {
+    } else if super::history::is_wanted(host, vm, &replica) {
         storage::keep_points(host, vm, None);
     }
     // A VM that lives here needs the read-only files.

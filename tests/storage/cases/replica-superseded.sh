@@ -1,0 +1,22 @@
+#!/bin/bash
+# A VM goes back to a recovery point on a host that is not its replica's. The replica that this leaves behind is deleted,
+# and its recovery point stays.
+. "$(dirname "$0")/../lib/case.sh"
+. "$lib/points.sh"
+lab_up A=a1 B=b1 C=c1
+load_hooks
+tiny_vm a1 db
+join_cluster
+eventually lists a1 db a1
+marked_point a1 db 1 --to B --every 1h --keep-recent 3
+first=$(latest_point a1 db)
+marked_point a1 db 2
+mark a1 db 3
+protect db --to C
+eventually expect_marks b1 db '1 2'
+
+eventually lifeboat recover db --replace --at "$first" --yes
+has_mark b1 "$(disk_of b1 db)" 1
+eventually replica_says db 'map([.host, .replica_host]) == [["b1", "a1"]]'
+eventually says a1 owners '.vms[] | select(.name == "db") | .standbys == ["a1"]'
+eventually expect_marks c1 db 3
