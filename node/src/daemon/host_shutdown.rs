@@ -1,8 +1,11 @@
 //! Delays the shutdown of a host until its VMs' last disk changes have left. A restart of the daemon does not wait.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
-use lifeboat_protocol::{Node, departures::Departure, message::VmState};
+use lifeboat_protocol::{Node, departures::Departure, ids::VmId, message::VmState};
 use sd_notify::NotifyState;
 use tokio::{process::Command, time::timeout};
 use tracing::{info, warn};
@@ -18,6 +21,8 @@ const STOPS_WITHIN: Duration = Duration::from_secs(30);
 pub(super) struct HostShutdown {
     began: Instant,
     longest: Duration,
+    /// The VMs that have been chosen for a restart at any time during the shutdown.
+    chosen: BTreeSet<VmId>,
 }
 
 /// Whether systemd runs this daemon, and is shutting the host down.
@@ -33,12 +38,13 @@ pub(super) async fn is_under_way() -> bool {
     matches!(timeout(SYSTEMD_ANSWERS_WITHIN, state).await, Ok(Ok(it)) if it.stdout == b"stopping\n")
 }
 
-/// Whether a VM is chosen for a restart that has yet to begin. That waits for the destination's trial start, and for
-/// the end of a live attempt.
-fn awaits_restart(node: &Node) -> bool {
-    let now = clock::now();
-    let mut leaving = node.vms_view(now).into_iter().filter(|it| it.vm.state != VmState::Resting);
-    leaving.any(|it| node.is_withheld(now, it.vm.vm.id))
+/// The VMs that an evacuation has yet to take off this host.
+fn leaving(node: &Node) -> Vec<VmId> {
+    let host = node.directory().name(node.id());
+    let own = node.vms_view(clock::now()).into_iter().filter(|it| it.host == host);
+    own.filter(|it| !matches!(it.vm.state, VmState::Resting | VmState::Arriving))
+        .map(|it| it.vm.vm.id)
+        .collect()
 }
 
 impl HostShutdown {
@@ -50,16 +56,24 @@ impl HostShutdown {
         let extension = u32::try_from((longest + STOPS_WITHIN).as_micros()).unwrap_or(u32::MAX);
         // Without systemd there is nobody to tell.
         let _ = sd_notify::notify(&[NotifyState::ExtendTimeoutUsec(extension)]);
-        Self { began: Instant::now(), longest }
+        Self { began: Instant::now(), longest, chosen: BTreeSet::new() }
     }
 
-    pub(super) fn may_go_on(&self, node: &Node, awaits_rounds: bool) -> bool {
+    /// Whether a VM that was chosen for a restart is still here. The choice itself can lapse for a while, for example
+    /// when the destination refuses a trial start until an abandoned attempt has ended.
+    fn awaits_restart(&mut self, node: &Node) -> bool {
+        let leaving = leaving(node);
+        self.chosen.extend(leaving.iter().filter(|vm| node.is_withheld(clock::now(), **vm)));
+        leaving.iter().any(|vm| self.chosen.contains(vm))
+    }
+
+    pub(super) fn may_go_on(&mut self, node: &Node, awaits_rounds: bool) -> bool {
         let may_restart =
             node.power_of(node.id()).on_battery || node.emptied_for(clock::now()).is_some();
-        let waits = awaits_rounds
+        let waits = self.awaits_restart(node)
+            || awaits_rounds
             || node.departures().all().any(Departure::is_restart)
-            || may_restart && self.began.elapsed() < RESTARTS_CHOSEN_WITHIN
-            || awaits_restart(node);
+            || may_restart && self.began.elapsed() < RESTARTS_CHOSEN_WITHIN;
         let is_late = waits && self.began.elapsed() >= self.longest;
         if is_late {
             warn!(
