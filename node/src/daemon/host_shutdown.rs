@@ -60,7 +60,7 @@ impl HostShutdown {
     }
 
     /// Whether a VM that was chosen for a restart is still here. The choice itself can lapse for a while, for example
-    /// when the destination refuses a trial start until an abandoned attempt has ended.
+    /// when the destination refuses a start for a moment.
     fn awaits_restart(&mut self, node: &Node) -> bool {
         let leaving = leaving(node);
         self.chosen.extend(leaving.iter().filter(|vm| node.is_withheld(clock::now(), **vm)));

@@ -21,7 +21,7 @@ const AWAY: Duration = Duration::from_secs(6);
 pub(super) fn outrun(cluster: &mut Cluster) -> anyhow::Result<()> {
     let home = cluster.lab.hosts_of(&cluster.home);
     for (name, allowed, at, _) in GUESTS {
-        // At full throttle, a guest on a fast processor still writes in one time slice what the link carries in 300 ms.
+        // At full throttle, a guest on a fast processor can still write in one pass what the link carries in 300 ms.
         let downtime_ms = if allowed == "--auto-converge" { "600" } else { "300" };
         let mut options = vec!["--dirty", "40MB/s", "--max-downtime-escalated-ms", downtime_ms];
         for (_, one, _, _) in GUESTS {
