@@ -16,5 +16,6 @@ pub mod position;
 pub mod ranges;
 pub mod round;
 pub mod session;
+pub mod simulation;
 pub mod suite;
 pub mod verification;

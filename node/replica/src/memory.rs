@@ -60,17 +60,30 @@ impl Image {
         self.runs(range).map(|(range, _)| range).collect()
     }
 
-    /// Makes a range equal to another image's. Returns the bytes that differed.
-    pub fn copy_from(&mut self, other: &Self, range: Range<u64>) -> u64 {
+    /// The runs of another image, zeros too, that this one differs from within a range. Each has its word, and the bytes
+    /// that differ.
+    fn differences(&self, other: &Self, range: Range<u64>) -> Vec<(Range<u64>, u64, u64)> {
         let zeros = between(&other.data(range.clone()), range.clone());
-        let mut differed = 0;
-        for (part, word) in other.runs(range).chain(zeros.into_iter().map(|it| (it, 0))) {
+        let parts = other.runs(range).chain(zeros.into_iter().map(|it| (it, 0)));
+        let compared = parts.map(|(part, word)| {
             let counted = self.runs(part.clone()).filter(|(_, own)| word == 0 || *own == word);
             let bytes: u64 = counted.map(|(it, _)| it.end - it.start).sum();
             let bytes = if word == 0 { bytes } else { part.end - part.start - bytes };
-            if bytes > 0 {
-                self.fill(part, word);
-            }
+            (part, word, bytes)
+        });
+        compared.filter(|(_, _, bytes)| *bytes > 0).collect()
+    }
+
+    /// The bytes within a range that differ from another image's.
+    pub fn differing_bytes(&self, other: &Self, range: Range<u64>) -> u64 {
+        self.differences(other, range).iter().map(|(_, _, bytes)| bytes).sum()
+    }
+
+    /// Makes a range equal to another image's. Returns the bytes that differed.
+    pub fn copy_from(&mut self, other: &Self, range: Range<u64>) -> u64 {
+        let mut differed = 0;
+        for (part, word, bytes) in self.differences(other, range) {
+            self.fill(part, word);
             differed += bytes;
         }
         differed

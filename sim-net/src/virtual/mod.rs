@@ -32,6 +32,7 @@ mod moves;
 mod network;
 mod operator;
 mod post_copy;
+mod replica;
 mod replicas;
 pub mod report;
 mod restarts;

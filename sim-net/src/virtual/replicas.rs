@@ -1,9 +1,7 @@
-//! A **model** of protected VMs, and of the daemon's part in replicating them.
+//! A **model** of the daemon's part in replicating protected VMs.
 //!
-//! A replica is the number of bytes that it lacks. A round sends those that it lacked at the start, over the modelled link
-//! and shares its host's grant with the migrations. An interrupted round keeps what it has sent.
-
-use std::time::Duration;
+//! A round sends over the modelled link, and shares its host's grant with the migrations. What it sends, and when it is due,
+//! is in `replica`.
 
 use lifeboat_protocol::{
     Input, NodeId, VmId, replication::Job, sorted::Set, units::BytesPerSec, vm::Vm,
@@ -12,44 +10,9 @@ use lifeboat_protocol::{
 use super::{
     SECOND, World,
     moves::{Demand, STEP},
-    nanoseconds,
+    replica::Replica,
     scenario::Protection,
 };
-
-/// What every round, and every migration to a replica, sends at least.
-const METADATA_BYTES: f64 = 4096.0;
-
-/// One protected VM.
-#[derive(Debug, Clone)]
-pub(crate) struct Replica {
-    pub(crate) vm: VmId,
-    /// The host that runs the VM, and the one that holds the replica.
-    pub(crate) source: usize,
-    pub(crate) at: usize,
-    /// When the next round is due, or since when.
-    pub(crate) due_at: u64,
-    /// The daemon's life that runs a round now.
-    pub(crate) running: Option<u64>,
-    /// When the last complete round began.
-    pub(crate) recovery_point: Option<u64>,
-    /// Rounds that were started. Each would freeze the guest.
-    pub(crate) starts: u64,
-    pub(crate) disk: f64,
-    /// Bytes that it lacks of the disk as that was at `captured_at`.
-    lacks: f64,
-    captured_at: u64,
-    every: u64,
-    /// Bytes per second.
-    changes: f64,
-}
-
-impl Replica {
-    /// Bytes that it lacks of the disk as that is now.
-    fn delta(&self, now: u64) -> f64 {
-        let changed = self.changes * (now - self.captured_at) as f64 / SECOND as f64;
-        (self.lacks + changed).min(self.disk).max(METADATA_BYTES)
-    }
-}
 
 /// All protected VMs.
 #[derive(Debug, Default)]
@@ -67,7 +30,7 @@ impl Replicas {
     }
 
     pub(crate) fn are_running(&self) -> bool {
-        self.all.iter().any(|one| one.running.is_some())
+        self.all.iter().any(|one| one.is_running())
     }
 }
 
@@ -75,23 +38,16 @@ impl World {
     pub(crate) fn protect(&mut self, spec: &Protection) {
         let tracked = self.vms.values().find(|one| one.spec.name == spec.vm);
         let tracked = tracked.expect("the scenario was checked");
-        let (disk, every) = (tracked.spec.disk.0 as f64, nanoseconds(spec.every));
-        let source = self.index(NodeId::of(&tracked.spec.host));
-        self.replicas.sources.insert(source);
-        self.replicas.all.push(Replica {
-            vm: tracked.id,
-            source,
-            at: self.index(NodeId::of(&spec.to)),
-            due_at: self.now + if spec.seeded { every } else { 0 },
-            running: None,
-            recovery_point: spec.seeded.then_some(self.now),
-            starts: 0,
-            disk,
-            lacks: if spec.seeded { 0.0 } else { disk },
-            captured_at: self.now,
-            every,
-            changes: spec.changes.bytes_per_sec() as f64,
-        });
+        let (source, at) = (NodeId::of(&tracked.spec.host), NodeId::of(&spec.to));
+        let hosts = (self.index(source), self.index(at));
+        self.replicas.sources.insert(hosts.0);
+        self.replicas.all.push(Replica::new(
+            tracked.id,
+            tracked.spec.disk.0,
+            hosts,
+            spec,
+            self.now,
+        ));
     }
 
     /// Bytes that a migration to a host must send once.
@@ -121,7 +77,7 @@ impl World {
         let migrations =
             self.moves.iter().filter(|it| it.from == host && it.link == link && it.flows());
         let all = migrations.map(|it| f64::from(it.weight)).sum::<f64>() + weight * rounds as f64;
-        own.map(|it| (rate * weight / all).min(it.lacks * (SECOND / STEP) as f64)).sum()
+        own.map(|it| (rate * weight / all).min(it.lacks() * (SECOND / STEP) as f64)).sum()
     }
 
     /// What every daemon does four times a second.
@@ -146,31 +102,31 @@ impl World {
         let Replica { vm, source, at, .. } = self.replicas.all[index];
         let Some(home) = self.home(vm).filter(|home| *home != source) else { return };
         self.replicas.sources.insert(home);
-        let one = &mut self.replicas.all[index];
-        (one.source, one.running, one.due_at) = (home, None, self.now);
-        if self.hosts[home].site == self.hosts[at].site {
-            (one.at, one.lacks, one.captured_at) = (source, 0.0, self.now);
-        }
+        let reverses = self.hosts[home].site == self.hosts[at].site;
+        self.replicas.all[index].move_to(home, reverses, self.now);
     }
 
-    /// Ends a round that is complete, or has lost a daemon or its hypervisor.
+    /// Ends a round that is complete or has paused, or has lost a daemon or its hypervisor.
     fn end_round(&mut self, index: usize) {
         let one = &mut self.replicas.all[index];
-        let Some(life) = one.running else { return };
         let source = &self.hosts[one.source];
-        if source.daemon.is_none() || source.life != life {
-            one.running = None;
-        } else if source.hypervisor.down || self.hosts[one.at].daemon.is_none() {
+        one.follow_daemon(source.daemon.as_ref().map(|_| source.life), self.now);
+        if !self.hosts[one.at].powered {
+            one.cut_power();
+        }
+        if !one.is_running() {
+            return;
+        }
+        if source.hypervisor.down || self.hosts[one.at].daemon.is_none() {
             self.report_round(index, false);
-        } else if one.lacks < 1.0 && source.awake(self.now).is_some() {
-            (one.recovery_point, one.due_at) = (Some(one.captured_at), self.now + one.every);
+        } else if source.awake(self.now).is_some() && one.try_to_finish(self.now) {
             self.report_round(index, true);
         }
     }
 
     fn report_round(&mut self, index: usize, succeeded: bool) {
         let one = &mut self.replicas.all[index];
-        one.running = None;
+        one.interrupt(self.now);
         let host = &mut self.hosts[one.source];
         let local = host.local(self.now);
         if let Some(node) = &mut host.daemon {
@@ -187,24 +143,26 @@ impl World {
     pub(crate) fn break_rounds(&mut self, host: usize) {
         for index in 0..self.replicas.all.len() {
             let one = &self.replicas.all[index];
-            if one.running.is_some() && (one.source == host || one.at == host) {
+            if one.is_running() && (one.source == host || one.at == host) {
                 self.report_round(index, false);
             }
         }
     }
 
     fn drive_rounds(&mut self, host: usize) {
-        let (now, local, life) =
-            (self.now, self.hosts[host].local(self.now), self.hosts[host].life);
-        let job = |one: &Replica| {
-            let [due_in, overdue] =
-                [one.due_at.saturating_sub(now), now.saturating_sub(one.due_at)];
-            Job::new(one.vm, self.hosts[one.at].id, Duration::from_nanos(due_in))
-                .overdue_by(Duration::from_nanos(overdue))
-        };
-        let own = self.replicas.all.iter().filter(|one| one.source == host);
-        let jobs: Vec<Job> =
-            own.filter(|one| self.link_of(host, one.at).is_some()).map(job).collect();
+        let (now, local) = (self.now, self.hosts[host].local(self.now));
+        let mut jobs = Vec::new();
+        for index in 0..self.replicas.all.len() {
+            let Replica { vm, source, at, .. } = self.replicas.all[index];
+            if source == host && self.link_of(host, at).is_some() {
+                let ends = [host, at].map(|it| &self.hosts[it]);
+                let answers = self.path(host, at)
+                    && self.path(at, host)
+                    && ends.iter().all(|it| it.daemon.is_some() && it.awake(now).is_some());
+                let [due_in, overdue] = self.replicas.all[index].poll(now, answers);
+                jobs.push(Job::new(vm, self.hosts[at].id, due_in).overdue_by(overdue));
+            }
+        }
         let one = &mut self.hosts[host];
         let Some(node) = one.daemon.as_mut().filter(|_| now >= one.frozen_until) else { return };
         node.replicate(local, jobs);
@@ -213,19 +171,20 @@ impl World {
         }
         let listed = self.hosts[host].daemon.iter().flat_map(|node| node.rounds(local));
         let listed: Vec<VmId> = listed.map(|round| round.vm).collect();
-        for one in self.replicas.all.iter_mut().filter(|one| one.source == host) {
+        let mut own = Vec::from_iter(self.replicas.all.iter_mut().filter(|one| one.source == host));
+        let verifying = own.iter().filter(|one| one.is_to_be_verified(now)).count();
+        for one in &mut own {
             if !listed.contains(&one.vm) {
-                one.running = None;
-            } else if one.running.replace(life).is_none() {
-                (one.lacks, one.captured_at) = (one.delta(now), now);
-                one.starts += 1;
+                one.interrupt(now);
+            } else if !one.is_running() {
+                one.begin_round(now, verifying);
             }
         }
     }
 
     /// Whether a round sends over a link now.
     pub(crate) fn replicates_over(&self, one: &Replica, link: usize) -> bool {
-        one.running.is_some()
+        one.is_running()
             && self.link_of(one.source, one.at) == Some(link)
             && self.path(one.source, one.at)
             && self.hosts[one.source].awake(self.now).is_some()
@@ -246,7 +205,7 @@ impl World {
             let rounds = flowing.iter().filter(|(_, other)| other.source == one.source).count();
             let part = (granted.min(host.nic) - taken).max(0.0) / rounds as f64;
             let reach = f64::from(line.streams(1, part)) * line.stream_rate();
-            let rate = part.min(reach).min(one.lacks / seconds);
+            let rate = part.min(reach).min(one.lacks() / seconds);
             if own.count() == 0 {
                 let meter = host.carrier.meters.entry(line.id).or_default();
                 meter.wanted = true;
@@ -262,8 +221,8 @@ impl World {
         let line = &mut self.links[link];
         for demand in demands.iter().filter(|demand| demand.rate > 0.0) {
             let one = &mut self.replicas.all[demand.index];
-            let bytes = (demand.rate * STEP as f64 / SECOND as f64).min(one.lacks);
-            one.lacks -= bytes;
+            let bytes = (demand.rate * STEP as f64 / SECOND as f64).min(one.lacks());
+            one.carry(bytes, self.now);
             line.replicated += bytes;
             line.on_its_way.push_back((self.now + line.rtt / 2, one.at, bytes));
             self.hosts[one.source].carrier.meters.entry(line.id).or_default().sent += bytes;

@@ -6,7 +6,6 @@ mod exchange;
 mod passes;
 mod sessions;
 mod site;
-mod vm;
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;

@@ -5,9 +5,10 @@ use std::time::Duration;
 use lifeboat_replica::{
     round::{HOLD, Outcome, SLICE, Task},
     session::{Facts, Session},
+    simulation::Vm,
 };
 
-use crate::{GIB, MIB, vm::Vm};
+use crate::{GIB, MIB};
 
 const RATE: u64 = 10 * MIB;
 

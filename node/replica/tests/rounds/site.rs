@@ -6,12 +6,10 @@ use lifeboat_replica::{
     disks::{Disk, WritableDisk},
     round::{HOLD, SLICE},
     session::{Facts, Next, Session, Ticket},
+    simulation::{Run, Vm},
 };
 
-use crate::{
-    GIB, MIB,
-    vm::{Run, Vm},
-};
+use crate::{GIB, MIB};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;

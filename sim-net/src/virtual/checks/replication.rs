@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use lifeboat_protocol::{Node, VmId, departures::Departure};
 
 use super::{Check, World};
-use crate::r#virtual::{SECOND, replicas::Replica};
+use crate::r#virtual::{SECOND, replica::Replica};
 
 /// Time after a fault that is not judged.
 const RECOVERY: u64 = 10 * SECOND;

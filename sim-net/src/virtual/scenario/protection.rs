@@ -17,7 +17,7 @@ pub struct Protection {
     pub vm: String,
     /// The host of its replica.
     pub to: String,
-    /// Time from the end of a round to the next. Default 5m.
+    /// Time between two recovery points. Default 5m.
     #[serde(default = "five_minutes")]
     pub every: Span,
     /// How fast its disk changes. Default: not at all.

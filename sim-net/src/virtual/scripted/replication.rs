@@ -12,7 +12,7 @@ use super::{
     cluster::{Cluster, Setup},
     finish, warm,
 };
-use crate::r#virtual::{checks::Check, replicas::Replica, scenario::Protection};
+use crate::r#virtual::{checks::Check, replica::Replica, scenario::Protection};
 
 /// More than any test can send.
 const HUGE: u64 = 1 << 40;
@@ -122,7 +122,7 @@ fn an_evacuation_gets_the_link_as_soon_as_without_replication() {
     assert!(world.home(world.vms[0]) >= Some(2));
     world.run(seconds(1));
     assert!(part_of(&mut world, USABLE) > 0.9);
-    assert_eq!(replica(&world, world.vms[1]).starts, 1);
+    assert_eq!(replica(&world, world.vms[1]).interruptions, 0);
 }
 
 #[test]
@@ -186,11 +186,11 @@ fn a_round_outlasts_the_loss_of_all_stewards_but_not_of_its_replica_host() {
     let ranked = world.directory.stewards(SiteId::of("there"), 4);
     let ranked: Vec<usize> = ranked.iter().map(|node| world.index(*node)).collect();
     let vm = protected(&mut world, 0, ranked[3], HUGE, false);
-    world.run_until(LIMIT, "it seeds", |world| replica(world, vm).starts == 1);
+    world.run_until(LIMIT, "it seeds", |world| replica(world, vm).is_running());
     ranked[..3].iter().for_each(|steward| world.kill_host(*steward));
     world.run(seconds(30));
     assert!(part_of(&mut world, USABLE / 2.0) > 0.7);
-    assert_eq!(replica(&world, vm).starts, 1);
+    assert_eq!(replica(&world, vm).interruptions, 0);
     world.cut(&[0], &[ranked[3]]);
     world.run_until(seconds(15), "it stops", |world| rounds(world, 0).is_empty());
 }
