@@ -4,14 +4,8 @@
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1,a2 B=b1,b2
 load_hooks
-for host in "${HOSTS[@]}"; do
-    bridge "$host" br0
-    on "$host" ip address add 192.168.77.1/24 dev br0
-done
-sql() { on "$1" psql -XqAt -v ON_ERROR_STOP=1 'postgresql://nobody@192.168.77.2/postgres?connect_timeout=5' "${@:2}"; }
-"$(dirname "$0")/../../lab/service/install" postgres "$SERVICE"
-on a1 qemu-img convert -O qcow2 "$SERVICE/postgres.raw" "$IMAGES/db.qcow2"
-service_vm a1 db postgres 512 "$IMAGES/db.qcow2" '' "<interface type='bridge'><source bridge='br0'/><model type='virtio'/></interface>"
+for host in "${HOSTS[@]}"; do database_network "$host"; done
+postgres_vm a1 db
 for vm in app1 app2; do counter_vm a2 $vm 160; done
 eventually sql a1 -c 'create table orders (id serial, note text)'
 join_cluster

@@ -108,3 +108,22 @@ measures_link() {
     lifeboat doctor --measure --json >"$WORK/doctor.json" || true
     jq -se '.[0].links[0].measurement.bytes_per_sec > 0' "$WORK/doctor.json" || fail "$(<"$WORK/doctor.json")"
 }
+
+# Gives a host the network of the PostgreSQL guest.
+database_network() { # HOST
+    bridge "$1" br0
+    on "$1" ip address add 192.168.77.1/24 dev br0
+}
+
+DATABASE='postgresql://nobody@192.168.77.2/postgres?connect_timeout=5'
+sql() { on "$1" psql -XqAt -v ON_ERROR_STOP=1 "$DATABASE" "${@:2}"; } # HOST [arguments of psql]
+
+# A PostgreSQL guest with the disk $IMAGES/NAME.qcow2. Its host must have the database network.
+postgres_vm() { # HOST NAME [DEVICE_XML]
+    "${lib:?}/../../lab/service/install" postgres "$SERVICE"
+    cp --sparse=always "$SERVICE/postgres.raw" "$WORK/postgres.raw"
+    resize2fs -f "$WORK/postgres.raw" 1G >&2
+    on "$1" qemu-img convert -O qcow2 "$WORK/postgres.raw" "$IMAGES/$2.qcow2"
+    service_vm "$1" "$2" postgres 512 "$IMAGES/$2.qcow2" '' "<interface type='bridge'><source bridge='br0'/><model type='virtio'/></interface>${3:-}"
+    eventually sql "$1" -c 'select 1'
+}

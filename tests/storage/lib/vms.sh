@@ -105,3 +105,10 @@ device() { # NAME HOST...
 }
 
 genid() { virsh_at "$1" qemu-monitor-command "$2" '{"execute":"query-vm-generation-id"}' | jq -er .return.guid; } # HOST VM
+
+# A qcow2 image that is full of data that can be neither compressed nor deduplicated. This is faster than `image`.
+large_image() { # HOST FILE MIB
+    { openssl enc -aes-128-ctr -pbkdf2 -pass "pass:$SRANDOM" -in /dev/zero 2>/dev/null || true; } | head -c "$3M" >"$WORK/data"
+    on "$1" qemu-img convert -t none -f raw -O qcow2 "$WORK/data" "$2"
+    rm "$WORK/data"
+}
