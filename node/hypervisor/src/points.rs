@@ -112,6 +112,9 @@ pub struct PointInfo {
     /// Higher for each later point of the VM, also on another host. `None` if release 0.2.0 stored or lists it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
+    /// The disks that were left out of replication, and read as zeros.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub blank_disks: BTreeSet<String>,
 }
 
 /// What a test recovery would boot.

@@ -328,6 +328,12 @@ pub trait Standby: Send + Sync {
     /// Destination: deletes a replica, if there is one.
     async fn delete_replica(&self, vm: VmId) -> Result<(), HypervisorError>;
 
+    /// The same because a replica on another host has taken its place. A disk that may have the last good copy of a block
+    /// is kept.
+    async fn delete_replaced_replica(&self, vm: VmId) -> Result<(), HypervisorError> {
+        self.delete_replica(vm).await
+    }
+
     /// Every domain of this host, with its definition unless that cannot be read now.
     async fn definitions(&self) -> Result<Vec<(VmId, Option<Definition>)>, HypervisorError>;
 

@@ -1,5 +1,7 @@
 //! Control requests about recovery points, test recoveries and guests' services.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::operations::Launch;
@@ -42,6 +44,9 @@ pub(crate) struct Point {
     /// Whether its group was paused for it.
     pub(crate) together: bool,
     pub(crate) bytes: u64,
+    /// The disks that were left out of replication, and read as zeros.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) blank_disks: BTreeSet<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -50,6 +55,9 @@ pub(crate) struct Exported {
     pub(crate) host: Option<String>,
     pub(crate) time_ms: Option<u64>,
     pub(crate) files: Vec<std::path::PathBuf>,
+    /// As in [`Point`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) blank_disks: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -66,6 +66,20 @@ check_a_point() {
     echo test_copy >>"$EFFECTS"
 }
 
+# A change of the protection, which the next round must undo.
+change_protection() {
+    local data
+    data=$(virsh_at "$here" domblklist kept | awk '$1 == "sda" { print $2 }')
+    if [[ -n $data ]]; then
+        lifeboat_at "$here" protect kept --exclude-disks sda --wait
+        expect_equal "blank replica" "$(contents "$there" "$(replica_file "$there" "${data##*/}")")" "$(head -c 2M /dev/zero | md5sum)"
+        echo blank_disk >>"$EFFECTS"
+    fi
+    lifeboat_at "$here" protect kept --pause
+    administer write
+    lifeboat_at "$here" protect kept --exclude-disks none --resume
+}
+
 is_idle() { expect_nothing find "$LIFEBOAT_LAB_DIR"/hosts/*/var/lib/lifeboat -regex '.*/\(incoming\|outgoing\)/.*\.json'; }
 
 move() {
@@ -119,6 +133,7 @@ episode() { # SEED
             move
             expect_twins
         elif ((RANDOM % 2)); then
+            ((RANDOM % 4)) || change_protection
             round
         fi
     done
@@ -127,5 +142,5 @@ episode() { # SEED
 for seed in "${seeds[@]}"; do (episode "$seed"); done
 sort "$EFFECTS" | uniq -c
 if ((${#seeds[@]} * STEPS >= 300)); then
-    for kind in "${KINDS[@]}" earlier_point test_copy; do grep -qx "$kind" "$EFFECTS" || fail "no step of the kind $kind succeeded"; done
+    for kind in "${KINDS[@]}" earlier_point test_copy blank_disk; do grep -qx "$kind" "$EFFECTS" || fail "no step of the kind $kind succeeded"; done
 fi

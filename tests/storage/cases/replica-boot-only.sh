@@ -36,6 +36,17 @@ pool a1 downloads "${iso%/*}"
 virsh_at a1 update-device db /dev/stdin --live <<<"<disk type='volume' device='cdrom'><source pool='downloads' volume='tools.iso'/><target dev='hda'/></disk>"
 round db 6 'length == 0'
 
+echo "== an earlier definition that b1 no longer accepts"
+for host in a1 b1; do bridge $host br7; done
+virsh_at a1 attach-interface db bridge br7 --config
+round db 4 'length == 0'
+on b1 ip link delete br7
+virsh_at a1 attach-interface db direct eth0 --config
+expect_refusal recovery-failed lifeboat protect db --wait
+virsh_at a1 detach-interface db direct --config
+virsh_at a1 detach-interface db bridge --config
+round db 5 'length == 0'
+
 echo "== a device for the next boot"
 virsh_at a1 attach-interface db direct eth0 --config
 round db 9 'any(test("cannot boot.*interface:direct"))'

@@ -32,6 +32,10 @@ protect db --exclude-disks vdb
 expect_blank b1 "$(replica_file b1 db-scratch.qcow2)"
 lifeboat policy db --ready-timeout 1s
 expect_refusal disk-blank lifeboat recover --test db
+expect_output '1 blank disk' lifeboat points db
+lifeboat export db 2>"$WORK/warnings"
+expect_output 'db-scratch.qcow2 was left out' cat "$WORK/warnings"
+replica_says db '.[0].pending_bytes < 4 * 1048576'
 
 echo "== a migration"
 guest_io a1 web 1 'write -q -P 3 20M 1M' flush

@@ -1,6 +1,7 @@
 #!/bin/bash
 # Protects, evacuates, restores and recovers a guest that writes and verifies two disks, under random faults. Each
-# cycle has five, and ends with the VM at the other site.
+# cycle has five, and ends with the VM at the other site. Every second cycle keeps earlier points, whose copy takes a while,
+# and recovers from one of them.
 #   SEED     repeats the faults of an earlier run (default: from the clock)
 #   CYCLES   default 6
 . "$(dirname "$0")/../lib/case.sh"
@@ -11,6 +12,7 @@ echo "seed $SEED"
 lab_up A=a1 B=b1
 needs_real_power_cuts
 load_hooks
+wrap_qemu_img "[[ \$* != convert*.whole-* ]] || sleep 4"
 image a1 "$IMAGES/db.qcow2" 32M 8
 image a1 "$IMAGES/log.raw" 32M 8
 KNOBS=lifeboat.write_kib_s=64 boot_guest a1 db 2 --disk "$IMAGES/db.qcow2" --disk "$IMAGES/log.raw"
@@ -71,12 +73,14 @@ migrate() { # COMMAND...
 
 # Follows the runbook, whatever the source's death has interrupted.
 rescue() {
+    local -a point=()
+    ((cycle % 2)) || point=(--at "$(points_at "$there" db | tail -n 2 | head -n 1)")
     case $(state "$there" db) in
         running) ;;
         paused) lifeboat_at "$there" cancel --declare-dead "$here" --whole-site --yes && false ;;
         *)
             guest_says db '.corrupt + .panics + .both == 0' && forget_consoles db &&
-                lifeboat_at "$there" recover --from "$here" db --source-is-off && touch "$WORK/recovered"
+                lifeboat_at "$there" recover --from "$here" db --source-is-off "${point[@]}" && touch "$WORK/recovered"
             ;;
     esac
 }
@@ -85,6 +89,7 @@ protect db --to B --every 1s
 for ((cycle = 1; cycle <= ${CYCLES:-6}; cycle++)); do
     echo "== cycle $cycle, from $here"
     evacuation=(evacuate --from "$(tr ab AB <<<"${here:0:1}")" --to "$(tr ab AB <<<"${there:0:1}")")
+    eventually lifeboat_at "$here" protect db --keep-recent $((cycle % 2 ? 0 : 3))
     for _ in 1 2; do disturb daemon carrier libvirtd link power full; done
     expect_sound
     migrate "${evacuation[@]}"
@@ -93,6 +98,7 @@ for ((cycle = 1; cycle <= ${CYCLES:-6}; cycle++)); do
 
     oldest=$(last_write db vdb)
     eventually protect db
+    ((cycle % 2)) || eventually protect db
     if ((RANDOM % 2)); then eventually lifeboat_at "$here" "${evacuation[@]}" --yes --detach; fi
     wait_up_to 7
     echo "fault $((++faults)): power at $here, $(date +%T.%N)"

@@ -96,3 +96,11 @@ has_mark() { on "$1" qemu-io -r -U -c "read -q -P $3 8M 1M" "$2"; }    # HOST FI
 
 # The file that a VM's first disk writes to.
 disk_of() { active_disk "$@" | grep .; } # HOST VM
+
+# Daemons that start from now on run this shell code before qemu-img, with its arguments.
+wrap_qemu_img() { # CODE
+    export PROGRAMS=$SHARED/programs
+    mkdir -p "$PROGRAMS"
+    printf '#!/bin/bash\n%s\nexec %s "$@"\n' "$1" "$(command -v qemu-img)" >"$PROGRAMS/qemu-img"
+    chmod +x "$PROGRAMS/qemu-img"
+}

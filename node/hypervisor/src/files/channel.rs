@@ -1,12 +1,14 @@
 //! Framing on the `files` channel: a 4-byte length, then JSON that holds a message or the peer's error.
+//!
+//! An empty frame says that the peer's work on its answer has progressed.
 
 use std::{
     collections::VecDeque,
     io::{self, Read, Write},
     os::unix::net::UnixStream,
     sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -29,6 +31,8 @@ pub(crate) struct FileChannel {
     closed: AtomicBool,
     peer_failed: AtomicBool,
     pipelines: AtomicBool,
+    /// The bytes of the empty frames that have arrived.
+    progress_bytes: Arc<AtomicU64>,
     /// What has arrived while this end was sending.
     inbox: Mutex<VecDeque<u8>>,
     /// The data that may still arrive, and the reason to give beyond it.
@@ -42,9 +46,21 @@ impl FileChannel {
             closed: AtomicBool::default(),
             peer_failed: AtomicBool::default(),
             pipelines: AtomicBool::default(),
+            progress_bytes: Arc::default(),
             inbox: Mutex::default(),
             limit: Mutex::default(),
         }
+    }
+
+    /// Adds the bytes of the peer's [reports](Self::report_progress) to a counter.
+    pub(crate) fn counting_progress(self, progress_bytes: Arc<AtomicU64>) -> Self {
+        Self { progress_bytes, ..self }
+    }
+
+    /// Only while the peer waits for a message, and only if it knows empty frames.
+    pub(crate) fn report_progress(&self) {
+        // The next message reports a lost connection.
+        let _ = (&self.stream).write_all(&[0; 4]);
     }
 
     /// Whether the peer takes further requests before its answers have been read.
@@ -135,6 +151,10 @@ impl FileChannel {
     pub(crate) fn receive<T: DeserializeOwned>(&self) -> io::Result<T> {
         let mut length = [0; 4];
         self.read(&mut length)?;
+        while length == [0; 4] {
+            self.progress_bytes.fetch_add(4, Relaxed);
+            self.read(&mut length)?;
+        }
         let length = u32::from_be_bytes(length);
         if length > LONGEST_MESSAGE {
             return Err(io::Error::new(

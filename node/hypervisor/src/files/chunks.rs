@@ -9,7 +9,7 @@ use rustix::{
 
 use super::digests::Digest;
 
-pub(super) const CHUNK_BYTES: u64 = 1 << 20;
+pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 /// The unit in which file systems keep holes.
 pub(super) const BLOCK_BYTES: usize = 4096;
 
@@ -38,8 +38,8 @@ pub(super) fn read(file: &File, size: u64, index: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The numbers of the chunks that are not wholly in a hole.
-pub(super) fn allocated(file: &File, size: u64) -> impl Iterator<Item = u64> {
+/// The numbers of the chunks from the `first` on that are not wholly in a hole.
+pub(super) fn allocated(file: &File, size: u64, first: u64) -> impl Iterator<Item = u64> {
     let from = move |index: u64| {
         let index = match seek(file, SeekFrom::Data(index * CHUNK_BYTES)) {
             Ok(offset) => offset / CHUNK_BYTES,
@@ -49,17 +49,18 @@ pub(super) fn allocated(file: &File, size: u64) -> impl Iterator<Item = u64> {
         };
         (index * CHUNK_BYTES < size).then_some(index)
     };
-    std::iter::successors(from(0), move |index| from(index + 1))
+    std::iter::successors(from(first), move |index| from(index + 1))
 }
 
-/// Hashes a whole file, and shows each hash to `each` as soon as it is known.
-pub(super) fn hash_all(
+/// Hashes a file from its `first` chunk on, and shows each hash to `each` as soon as it is known.
+pub(super) fn hash_from(
     file: &File,
     size: u64,
+    first: u64,
     mut each: impl FnMut(u64, blake3::Hash) -> io::Result<()>,
 ) -> io::Result<Hashes> {
     let mut hashes = Hashes::new();
-    for index in allocated(file, size) {
+    for index in allocated(file, size, first) {
         let bytes = read(file, size, index)?;
         if !is_zero(&bytes) {
             each(index, *hashes.entry(index).or_insert(blake3::hash(&bytes)))?;

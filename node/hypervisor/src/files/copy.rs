@@ -2,22 +2,25 @@
 //!
 //! The receiver first lists the hashes of the chunks that it has, so an interrupted copy resumes, even if either
 //! side changed in between. The sender transmits the chunks that differ and then the checksum of the whole.
+//! With a [`Cursor`], all of that concerns only the chunks from the cursor on.
 
-use std::{collections::BTreeSet, fs::File, io, os::unix::fs::FileExt};
+use std::{collections::BTreeSet, fs::File, io, os::unix::fs::FileExt, time::Instant};
 
 use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use super::chunks::CHUNK_BYTES;
 use super::{
     channel::FileChannel,
-    chunks::{self, BLOCK_BYTES, CHUNK_BYTES, Hashes},
+    chunks::{self, BLOCK_BYTES, Hashes},
+    cursor::Cursor,
     digests::Digest,
 };
 
 /// Progress is reported this often, so that it shows at the smallest share too.
 const STEP_BYTES: usize = 32 * 1024;
-/// Chunks between two flushes, which keeps the last flush short.
-const FLUSH_EVERY: u64 = 256;
+/// Chunks between two flushes, which keeps the last flush short. A power cut loses at most so many.
+const FLUSH_EVERY: u64 = 96;
 
 #[derive(Serialize, Deserialize)]
 enum Update {
@@ -25,6 +28,8 @@ enum Update {
     Data(u64),
     Zero(u64),
     End(Digest),
+    /// The receiver stores its cursor, answers, and ends the exchange.
+    Pause,
 }
 
 /// Bytes that the sender has dealt with.
@@ -37,13 +42,18 @@ pub(crate) enum Step {
     Compared,
 }
 
-/// Sends the first `size` bytes of a file, and returns their checksum.
+/// Sends a file of `size` bytes from its `first` chunk on, and returns the checksum of that part. `None` if it has paused.
 pub(crate) fn send(
     channel: &FileChannel,
     file: &File,
     size: u64,
+    first: u64,
+    pause_at: Option<Instant>,
     mut report: impl FnMut(Step),
-) -> io::Result<Digest> {
+) -> io::Result<Option<Digest>> {
+    if first > size.div_ceil(CHUNK_BYTES) {
+        return Err(io::Error::other("the destination's cursor is beyond the end of the file"));
+    }
     let (mut hashes, mut outdated) = (Hashes::new(), BTreeSet::new());
     while let Some((index, theirs)) = channel.receive::<Option<(u64, Digest)>>()? {
         let bytes = chunks::read(file, size, index)?;
@@ -56,7 +66,7 @@ pub(crate) fn send(
             report(Step::Compared);
         }
     }
-    for index in chunks::allocated(file, size) {
+    for index in chunks::allocated(file, size, first) {
         if hashes.contains_key(&index) {
             continue;
         }
@@ -67,51 +77,106 @@ pub(crate) fn send(
             continue;
         }
         outdated.remove(&index);
+        // A cursor relies on this order.
+        outdated
+            .extract_if(..index, |_| true)
+            .try_for_each(|it| channel.send(&Update::Zero(it)))?;
         hashes.insert(index, blake3::hash(&bytes));
         channel.send(&Update::Data(index))?;
         for piece in bytes.chunks(STEP_BYTES) {
             channel.send_bytes(piece)?;
             report(Step::Sent(piece.len() as u64));
         }
+        if pause_at.is_some_and(|at| Instant::now() >= at) {
+            return channel.send(&Update::Pause).and_then(|()| channel.receive()).map(|()| None);
+        }
     }
     outdated.into_iter().try_for_each(|index| channel.send(&Update::Zero(index)))?;
     let digest = chunks::digest(size, &hashes);
     channel.send(&Update::End(digest.clone()))?;
-    Ok(digest)
+    Ok(Some(digest))
 }
 
-/// Makes a file of `size` bytes equal to the sender's, durably, and returns the verified checksum.
-pub(crate) fn receive(channel: &FileChannel, file: &File, size: u64) -> io::Result<Digest> {
-    let mut hashes = chunks::hash_all(file, size, |index, hash| {
+/// Makes a file of `size` bytes equal to the sender's, durably, and returns its checksum. A pause is an error.
+pub(crate) fn receive(
+    channel: &FileChannel,
+    file: &File,
+    size: u64,
+    cursor: Option<Cursor<'_>>,
+) -> io::Result<Digest> {
+    let first = cursor.as_ref().map_or(0, Cursor::next_chunk);
+    let hashes = chunks::hash_from(file, size, first, |index, hash| {
         channel.send(&Some((index, Digest::from(hash))))
     })?;
     channel.send(&None::<()>)?;
-    let mut written: u64 = 0;
-    loop {
-        let (index, has_data) = match channel.receive()? {
-            Update::Data(index) => (index, true),
-            Update::Zero(index) => (index, false),
-            Update::End(digest) if digest == chunks::digest(size, &hashes) => {
-                return file.sync_all().map(|()| digest);
-            }
-            Update::End(_) => return Err(io::Error::other("the copy does not match its checksum")),
-        };
-        let mut bytes = vec![0; chunks::length(size, index)?];
-        let offset = index * CHUNK_BYTES;
-        let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        if hashes.remove(&index).is_some()
-            && fallocate(file, hole, offset, bytes.len() as u64).is_err()
-        {
-            file.write_all_at(&bytes, offset)?;
+    let mut copy = Copy { file, size, hashes, cursor, next_chunk: first };
+    match copy.follow_updates(channel) {
+        Ok(Some(digest)) if digest == chunks::digest(size, &copy.hashes) => {
+            copy.cursor.map(|it| it.finish(&mut copy.hashes)).transpose()?;
+            file.sync_all().map(|()| chunks::digest(size, &copy.hashes))
         }
-        if has_data {
-            channel.receive_bytes(&mut bytes)?;
-            write_sparsely(file, &bytes, offset)?;
-            hashes.insert(index, blake3::hash(&bytes));
-            written += 1;
-            if written.is_multiple_of(FLUSH_EVERY) {
-                file.sync_data()?;
+        Ok(Some(_)) => {
+            // This voids the cursor.
+            copy.cursor.map(|_| file.set_len(size)).transpose()?;
+            Err(io::Error::other("the copy does not match its checksum"))
+        }
+        Ok(None) => {
+            copy.flush().and_then(|()| channel.send(&()))?;
+            Err(io::Error::other("the copy continues in the next round"))
+        }
+        // After a failure of this host's storage, nothing more is known to be durable.
+        Err(error) if channel.is_intact() => Err(error),
+        Err(error) => copy.flush().and(Err(error)),
+    }
+}
+
+struct Copy<'a> {
+    file: &'a File,
+    size: u64,
+    hashes: Hashes,
+    cursor: Option<Cursor<'a>>,
+    /// The chunk after the last that has arrived.
+    next_chunk: u64,
+}
+
+impl Copy<'_> {
+    /// Returns the sender's checksum, unless it has paused.
+    fn follow_updates(&mut self, channel: &FileChannel) -> io::Result<Option<Digest>> {
+        let mut written: u64 = 0;
+        loop {
+            let (index, has_data) = match channel.receive()? {
+                Update::Data(index) => (index, true),
+                Update::Zero(index) => (index, false),
+                Update::End(digest) => return Ok(Some(digest)),
+                Update::Pause => return Ok(None),
+            };
+            let mut bytes = vec![0; chunks::length(self.size, index)?];
+            if self.cursor.is_some() && index < self.next_chunk {
+                return Err(io::Error::other("the source sent a chunk out of order"));
             }
+            let offset = index * CHUNK_BYTES;
+            let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            if self.hashes.remove(&index).is_some()
+                && fallocate(self.file, hole, offset, bytes.len() as u64).is_err()
+            {
+                self.file.write_all_at(&bytes, offset)?;
+            }
+            if has_data {
+                channel.receive_bytes(&mut bytes)?;
+                write_sparsely(self.file, &bytes, offset)?;
+                self.hashes.insert(index, blake3::hash(&bytes));
+                (self.next_chunk, written) = (index + 1, written + 1);
+                if written.is_multiple_of(FLUSH_EVERY) {
+                    self.flush()?;
+                }
+            }
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match &mut self.cursor {
+            Some(cursor) => cursor.advance(self.next_chunk, &self.hashes),
+            None => self.file.sync_data(),
         }
     }
 }
@@ -158,8 +223,8 @@ mod tests {
     fn copy(from: &File, to: &File) -> u64 {
         let ((near, far), mut sent) = (channels(), 0);
         thread::scope(|scope| {
-            scope.spawn(move || receive(&far, to, SIZE).unwrap());
-            send(&near, from, SIZE, |step| {
+            scope.spawn(move || receive(&far, to, SIZE, None).unwrap());
+            send(&near, from, SIZE, 0, None, |step| {
                 if let Step::Sent(bytes) = step {
                     sent += bytes
                 }
@@ -190,6 +255,31 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_that_pauses_after_each_chunk_reads_none_twice() {
+        let from = file(&[(MIB, 3 * MIB, 1), (5 * MIB, 10, 2), (8 * MIB, 100, 3)]);
+        let (to, mut read) = (file(&[(0, 1, 9)]), 0);
+        let digest = loop {
+            let ((near, far), cursor) = (channels(), Cursor::open(&to, SIZE, b"v1").unwrap());
+            let first = cursor.next_chunk();
+            let received = thread::scope(|scope| {
+                let receiving = scope.spawn(|| receive(&far, &to, SIZE, Some(cursor)));
+                let count = |step| match step {
+                    Step::Sent(bytes) | Step::Skipped(bytes) => read += bytes,
+                    Step::Compared => {}
+                };
+                send(&near, &from, SIZE, first, Some(Instant::now()), count).unwrap();
+                receiving.join().unwrap()
+            });
+            if let Ok(digest) = received {
+                break digest;
+            }
+        };
+        let whole = chunks::hash_from(&from, SIZE, 0, |_, _| Ok(())).unwrap();
+        assert_eq!((read, digest), (4 * MIB + 100, chunks::digest(SIZE, &whole)));
+        assert_eq!((copy(&from, &to), to.metadata().unwrap().len()), (0, SIZE));
+    }
+
+    #[test]
     fn a_wrong_checksum_or_chunk_number_is_refused() {
         for (update, reason) in [
             (Update::End(blake3::hash(b"other").into()), "checksum"),
@@ -198,7 +288,9 @@ mod tests {
         ] {
             let (near, far) = channels();
             near.send(&update).unwrap();
-            assert!(receive(&far, &file(&[]), SIZE).unwrap_err().to_string().contains(reason));
+            assert!(
+                receive(&far, &file(&[]), SIZE, None).unwrap_err().to_string().contains(reason)
+            );
         }
     }
 
@@ -207,7 +299,7 @@ mod tests {
         let (near, far) = channels();
         far.send(&None::<()>).unwrap();
         far.fail("No space left on device");
-        let error = send(&near, &file(&[(0, SIZE, 1)]), SIZE, |_| ()).unwrap_err();
+        let error = send(&near, &file(&[(0, SIZE, 1)]), SIZE, 0, None, |_| ()).unwrap_err();
         assert_eq!(error.to_string(), "No space left on device");
     }
 }

@@ -53,7 +53,7 @@ impl Digests {
                 thread::Builder::new().name("checksum".into()).spawn(move || {
                     result.get_or_init(|| {
                         let size = status::length(&file)?;
-                        Ok(chunks::digest(size, &chunks::hash_all(&file, size, |_, _| Ok(()))?))
+                        Ok(chunks::digest(size, &chunks::hash_from(&file, size, 0, |_, _| Ok(()))?))
                     });
                     drop(running);
                 })?;

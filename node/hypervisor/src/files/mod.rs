@@ -3,11 +3,13 @@
 //! Everything here blocks for as long as the storage does, so it runs on threads that nothing else waits for.
 
 pub(crate) mod access;
+pub(crate) mod activity;
 pub(crate) mod chain;
 pub(crate) mod channel;
 mod chunks;
 pub(crate) mod contents;
 pub(crate) mod copy;
+pub(crate) mod cursor;
 pub(crate) mod digests;
 pub(crate) mod export;
 pub(crate) mod freeze;

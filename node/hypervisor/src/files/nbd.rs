@@ -54,24 +54,29 @@ pub(crate) enum Context<'a> {
     Zeros,
     /// Ranges that are set in this dirty bitmap.
     Dirty(&'a str),
+    /// Ranges in which the top image hides its backing images.
+    Top,
 }
 
 pub(crate) struct Nbd {
     stream: BufReader<UnixStream>,
     size: u64,
-    /// The context's bit in a block status.
-    flag: u32,
+    /// Whether the context applies to a block status.
+    applies: fn(u32) -> bool,
 }
 
 impl Nbd {
     pub(crate) fn open(stream: UnixStream, export: &str, context: Context<'_>) -> io::Result<Self> {
-        let (query, flag) = match context {
-            Context::Zeros => ("base:allocation".to_owned(), 0b10),
-            Context::Dirty(bitmap) => (format!("qemu:dirty-bitmap:{bitmap}"), 0b01),
+        let (query, applies): (String, fn(u32) -> bool) = match context {
+            Context::Zeros => ("base:allocation".into(), |flags| flags & 0b10 != 0),
+            Context::Dirty(name) => {
+                (format!("qemu:dirty-bitmap:{name}"), |flags| flags & 0b01 != 0)
+            }
+            Context::Top => ("qemu:allocation-depth".into(), |depth| depth == 1),
         };
         stream.set_read_timeout(Some(ANSWERS_WITHIN))?;
         stream.set_write_timeout(Some(ANSWERS_WITHIN))?;
-        let mut nbd = Self { stream: BufReader::new(stream), size: 0, flag };
+        let mut nbd = Self { stream: BufReader::new(stream), size: 0, applies };
         if (nbd.number::<8>()?, nbd.number::<8>()?) != (SERVER_MAGIC, OPTION_MAGIC) {
             return Err(invalid("an unknown greeting"));
         }
@@ -132,7 +137,7 @@ impl Nbd {
 
     /// The parts of a range to which the context applies, in order and without neighbours.
     pub(crate) fn flagged(&mut self, range: Range<u64>) -> io::Result<Vec<Range<u64>>> {
-        let (mut found, mut at, flag) = (Vec::<Range<u64>>::new(), range.start, self.flag);
+        let (mut found, mut at, applies) = (Vec::<Range<u64>>::new(), range.start, self.applies);
         while at < range.end {
             let before = at;
             self.request(CMD_BLOCK_STATUS, at, (range.end - at).min(LONGEST_RANGE), &[])?;
@@ -143,7 +148,7 @@ impl Nbd {
                     let extent = u64::from_be_bytes(*extent);
                     let end = range.end.min(at + (extent >> 32));
                     match found.last_mut() {
-                        _ if extent as u32 & flag == 0 || end == at => {}
+                        _ if !applies(extent as u32) || end == at => {}
                         Some(last) if last.end == at => last.end = end,
                         _ => found.push(at..end),
                     }

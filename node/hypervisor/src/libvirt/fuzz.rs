@@ -83,7 +83,7 @@ pub(crate) fn file_transfer(bytes: &[u8]) -> io::Result<()> {
     thread::spawn(move || io::copy(&mut peer, &mut io::sink()));
     let channel = FileChannel::new(own);
     match kind {
-        b'c' => copy::receive(&channel, &in_memory(&[1; 100]), 100).map(drop),
+        b'c' => copy::receive(&channel, &in_memory(&[1; 100]), 100, None).map(drop),
         b'i' => {
             let patch: Patch = channel.receive()?;
             let copies = [instant::Copy::beside(&std::env::temp_dir().join("overlay"))?];

@@ -90,7 +90,11 @@ impl Standby for LibvirtHypervisor {
     }
 
     async fn delete_replica(&self, vm: VmId) -> Result<(), HypervisorError> {
-        self.replication.delete_replica(vm).await
+        self.replication.delete_replica(vm, false).await
+    }
+
+    async fn delete_replaced_replica(&self, vm: VmId) -> Result<(), HypervisorError> {
+        self.replication.delete_replica(vm, true).await
     }
 
     async fn definitions(&self) -> Result<Vec<(VmId, Option<Definition>)>, HypervisorError> {

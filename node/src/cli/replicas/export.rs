@@ -19,7 +19,7 @@ use crate::{
         args::{ClientArgs, values::name},
         connect::Daemon,
         failure::Failure,
-        output::{print, print_json},
+        output::{print, print_json, remark},
     },
     legible,
     render::replicas::instant,
@@ -73,6 +73,12 @@ pub(super) async fn run(args: &ExportArgs, config: Option<&Path>) -> Result<(), 
         Some(file) => Exported { files: vec![of_kept(file, args)?], ..Exported::default() },
         None => of_point(&Daemon::find(&args.client, config)?, args).await?,
     };
+    for disk in &exported.blank_disks {
+        let disk = legible::name(disk);
+        remark(&format!(
+            "warning: {disk} was left out of replication, so its image is blank [disk-blank]"
+        ));
+    }
     if args.client.json {
         return print_json(&exported);
     }

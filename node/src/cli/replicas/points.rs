@@ -144,7 +144,11 @@ pub(super) async fn run(daemon: &Daemon, args: &PointsArgs) -> Result<(), Failur
             instant(one.time_ms),
             age,
             size(one.bytes),
-            consistency.into(),
+            match one.blank_disks.len() {
+                0 => consistency.into(),
+                1 => format!("{consistency}; 1 blank disk"),
+                count => format!("{consistency}; {count} blank disks"),
+            },
         ]));
     }
     print(&if all.points.is_empty() {

@@ -163,7 +163,7 @@ pub(super) async fn list(
 ) -> Result<Points, Refusal> {
     let ((reports, unreachable), mut points) = (survey(client, seen).await, Vec::new());
     for (vm, name) in named(seen, &reports, words)? {
-        for (host, PointInfo { time_ms, quiesced, together, bytes, .. }) in
+        for (host, PointInfo { time_ms, quiesced, together, bytes, blank_disks, .. }) in
             of_vm(client, &reports, vm).await.map_err(Refusal::NotNow)?
         {
             points.push(Point {
@@ -174,6 +174,7 @@ pub(super) async fn list(
                 quiesced,
                 together,
                 bytes,
+                blank_disks,
             });
         }
     }
@@ -197,6 +198,9 @@ pub(super) async fn export(
             "that point is on {host}; run this command there, or leave out --output"
         )));
     }
+    let all: Vec<PointInfo> = ask(client, host, Request::List { vm }).await.map_err(refused)?;
+    let chosen = all.into_iter().rfind(|it| at_ms.is_none() || it.time_ms == time_ms);
+    let blank_disks = chosen.map(|it| it.blank_disks).unwrap_or_default();
     let files: Vec<_> = ask(client, host, Request::Export { vm, at_ms: at_ms.unwrap_or(u64::MAX) })
         .await
         .map_err(refused)?;
@@ -205,7 +209,7 @@ pub(super) async fn export(
             "its replica has no disk; copy its disks from their shared storage".into(),
         ));
     }
-    Ok(Exported { host: Some(host.into()), time_ms: Some(time_ms), files })
+    Ok(Exported { host: Some(host.into()), time_ms: Some(time_ms), files, blank_disks })
 }
 
 #[cfg(test)]

@@ -266,9 +266,14 @@ async fn remove(
     let holders = reports.iter().filter(|(_, it)| it.replicas.iter().any(|it| it.vm == vm.id));
     let mut is_deleted = false;
     for (host, _) in holders {
-        ask::<()>(client, host, Request::DeleteReplica { vm: vm.id }, WORK_WITHIN)
-            .await
-            .map_err(|error| unfinished(error.to_string()))?;
+        ask::<()>(
+            client,
+            host,
+            Request::DeleteReplica { vm: vm.id, is_replaced: false },
+            WORK_WITHIN,
+        )
+        .await
+        .map_err(|error| unfinished(error.to_string()))?;
         left.remove(host);
         is_deleted = true;
     }

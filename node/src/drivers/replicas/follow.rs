@@ -29,7 +29,7 @@ impl Service {
                     continue;
                 }
                 self.witness.withdraw(replica.vm);
-                if let Err(error) = self.driver().delete_replica(replica.vm).await {
+                if let Err(error) = self.driver().delete_replaced_replica(replica.vm).await {
                     tracing::debug!(vm = replica.name, %error, "cannot delete a superseded replica yet");
                 }
             }

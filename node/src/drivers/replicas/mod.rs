@@ -104,6 +104,9 @@ pub(crate) enum Request {
     },
     DeleteReplica {
         vm: VmId,
+        /// Whether the VM has another replica instead.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_replaced: bool,
     },
     /// To a keeper: all VMs of the sender, each with its definition's digest if known. Response: those it lacks.
     Index(BTreeMap<VmId, Option<String>>),
@@ -421,9 +424,12 @@ impl Service {
             Request::Clock => json!(files::now_ms()),
             Request::Confirm { at_ms, points } => json!(self.confirm(from, at_ms, points).await),
             Request::Warnings { vm } => json!(self.driver().warnings(vm).await?),
-            Request::DeleteReplica { vm } => {
+            Request::DeleteReplica { vm, is_replaced } => {
                 self.witness.withdraw(vm);
-                json!(self.driver().delete_replica(vm).await?)
+                json!(match is_replaced {
+                    true => self.driver().delete_replaced_replica(vm).await?,
+                    false => self.driver().delete_replica(vm).await?,
+                })
             }
             Request::Index(index) => {
                 json!(self.store_sent(from, move |host| kept.index(host, &index)).await?)
@@ -548,7 +554,8 @@ impl Service {
             return;
         }
         for host in &protected.obsolete {
-            let request = Request::DeleteReplica { vm: protected.vm };
+            let request =
+                Request::DeleteReplica { vm: protected.vm, is_replaced: protected.terms.is_some() };
             let is_gone = client.config().node(host).is_none()
                 || (self.is_reachable(host) || *host == client.config().name)
                     && ask::<()>(client, host, request, WORK_WITHIN).await.is_ok();

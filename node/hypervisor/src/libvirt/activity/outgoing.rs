@@ -5,7 +5,10 @@ use std::{
     io,
     os::unix::net::UnixStream,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Instant,
 };
 
@@ -57,6 +60,8 @@ struct State {
     /// Whether file data flows, as opposed to waiting for the destination.
     copying: bool,
     sent_bytes: u64,
+    /// What the destination has sent to show that its own work progresses.
+    progress_bytes: Arc<AtomicU64>,
     file_bytes_left: u64,
     mirror_bytes: u64,
     memory_bytes: u64,
@@ -170,7 +175,9 @@ impl Transfer {
 
     pub(crate) fn connect(&self, socket: &Path) -> io::Result<FileChannel> {
         let stream = UnixStream::connect(socket)?;
-        self.interrupt.watch(&stream).map(|()| FileChannel::new(stream))
+        self.interrupt.watch(&stream)?;
+        Ok(FileChannel::new(stream)
+            .counting_progress(Arc::clone(&lock(&self.state).progress_bytes)))
     }
 
     pub(crate) fn disconnect(&self) {
@@ -217,9 +224,9 @@ impl Transfer {
             job.disk_remaining.min(state.mirror_bytes)
         };
         let memory = if job.memory_total == 0 { state.memory_bytes } else { job.memory_remaining };
-        let (sent, remaining) = (state.sent_bytes + of_job.sent, files + disks + memory);
-        let whole =
-            Progress { sent, remaining, total: state.sent_bytes + files + of_job.total, ..of_job };
+        let exchanged = state.sent_bytes + state.progress_bytes.load(Relaxed);
+        let (sent, remaining) = (exchanged + of_job.sent, files + disks + memory);
+        let whole = Progress { sent, remaining, total: exchanged + files + of_job.total, ..of_job };
         match of_job.sent {
             0 => Progress { remaining: remaining.max(1), pass: state.copying.into(), ..whole },
             _ => whole,

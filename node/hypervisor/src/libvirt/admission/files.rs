@@ -159,7 +159,11 @@ impl Destination<'_> {
                 Some(Origin::CopyOf { digest, .. }) => Some(digest.clone()),
                 _ => self.digests.get(&resolved).map_err(&unreadable)?,
             };
-            match digest.zip(theirs.digest.as_ref()) {
+            // The source need not read all of a file again that is still as its replica got it.
+            let is_as_copied = self.earlier.files.contains(&resolved)
+                && matches!(&origin, Some(Origin::CopyOf { source, .. }) if *source == theirs.stamp);
+            let their_digest = theirs.digest.clone().or(digest.clone().filter(|_| is_as_copied));
+            match digest.zip(their_digest.as_ref()) {
                 None => return Ok(Action::Comparing),
                 Some((own_digest, their_digest)) if own_digest == *their_digest => {
                     return self

@@ -103,14 +103,16 @@ pub(crate) fn commit_top(domain: &Domain, target: &str) -> Result<(), Error> {
     })
 }
 
-/// Whether libvirt knows of a block job on a disk. After a crash, its XML may still show one that it has dropped.
-pub(crate) fn has_block_job(domain: &Domain, target: &str) -> Result<bool, Error> {
-    let (target, mut info) = (CString::new(target)?, std::mem::MaybeUninit::uninit());
+/// The bytes that a disk's block job has left, if libvirt knows of one. After a crash, its XML may still show one that
+/// it has dropped.
+pub(crate) fn block_job_left(domain: &Domain, target: &str) -> Result<Option<u64>, Error> {
+    let target = CString::new(target)?;
+    // SAFETY: the structure has only integers.
+    let mut info: sys::virDomainBlockJobInfo = unsafe { std::mem::zeroed() };
     // SAFETY: the domain and the text outlive the call, which only writes to `info`.
-    let found = unsafe {
-        sys::virDomainGetBlockJobInfo(domain.as_ptr(), target.as_ptr(), info.as_mut_ptr(), 0)
-    };
-    checked(found).map(|()| found > 0)
+    let found =
+        unsafe { sys::virDomainGetBlockJobInfo(domain.as_ptr(), target.as_ptr(), &mut info, 0) };
+    checked(found).map(|()| (found > 0).then(|| info.end.saturating_sub(info.cur)))
 }
 
 /// Ends a commit job: from now on the guest writes to the image below.

@@ -13,7 +13,8 @@ use super::failure::Failure;
 
 const JOB: &str = "lifeboat-merge";
 const POLL: Duration = Duration::from_millis(50);
-const READY_WITHIN: Duration = Duration::from_secs(300);
+/// How long a block job may get no closer to its end.
+const STALLS_AFTER: Duration = Duration::from_secs(300);
 
 /// Has QEMU close an overlay, if it has it open. False if the guest or a job uses it.
 pub(crate) fn close(domain: &Domain, overlay: &Path) -> Result<bool, Failure> {
@@ -42,13 +43,13 @@ pub(crate) fn commit_until_ready(
         let commit = json!({ "job-id": JOB, "device": node(overlay)?, "base-node": node(image)? });
         execute(domain, "block-commit", commit)?;
     }
-    await_ready(|| is_ready(domain))
+    await_ready(|| is_ready(domain), || bytes_left(domain))
 }
 
 /// Ends that job. Unless it fails, the guest then writes to the image.
 pub(crate) fn complete(domain: &Domain) -> Result<(), Failure> {
     execute(domain, "job-complete", json!({ "id": JOB }))?;
-    await_ready(|| Ok(Some(is_ready(domain)?.is_none())))
+    await_ready(|| Ok(Some(is_ready(domain)?.is_none())), || Ok(None))
 }
 
 /// Removes all dirty bitmaps of one image. libvirt could remove them only from a whole chain.
@@ -70,17 +71,32 @@ pub(crate) fn remove_bitmaps(domain: &Domain, image: &Path) -> Result<(), Failur
 /// Polls a block job, which goes on if this gives up. `is_ready` gives `None` once the job is gone.
 pub(crate) fn await_ready(
     is_ready: impl Fn() -> Result<Option<bool>, Failure>,
+    bytes_left: impl Fn() -> Result<Option<u64>, Failure>,
 ) -> Result<(), Failure> {
-    let asked = Instant::now();
+    let mut progress = Progress { at: Instant::now(), least_bytes: u64::MAX };
     loop {
         match is_ready()? {
             Some(true) => return Ok(()),
-            Some(false) if asked.elapsed() < READY_WITHIN => thread::sleep(POLL),
-            Some(false) => {
-                return Err(Failure::Refused("its block job has not finished yet".into()));
-            }
+            Some(false) if progress.goes_on(Instant::now(), bytes_left()?) => thread::sleep(POLL),
+            Some(false) => return Err(Failure::Refused("its block job makes no progress".into())),
             None => return Err(Failure::Refused("its block job ended early".into())),
         }
+    }
+}
+
+/// When a block job was closest to its end.
+struct Progress {
+    at: Instant,
+    least_bytes: u64,
+}
+
+impl Progress {
+    fn goes_on(&mut self, now: Instant, bytes_left: Option<u64>) -> bool {
+        // QEMU gives no bytes while it still maps the image.
+        if let Some(least_bytes) = bytes_left.filter(|it| (1..self.least_bytes).contains(it)) {
+            *self = Self { at: now, least_bytes };
+        }
+        now - self.at < STALLS_AFTER
     }
 }
 
@@ -113,8 +129,17 @@ pub(crate) fn attach(
 
 /// `None` without a job.
 fn is_ready(domain: &Domain) -> Result<Option<bool>, Failure> {
-    let jobs = execute(domain, "query-jobs", json!({}))?;
-    Ok(items(&jobs).find(|job| job["id"] == JOB).map(|job| job["status"] == "ready"))
+    Ok(job(domain)?.map(|job| job["status"] == "ready"))
+}
+
+fn bytes_left(domain: &Domain) -> Result<Option<u64>, Failure> {
+    let left =
+        |job: Value| job["total-progress"].as_u64()?.checked_sub(job["current-progress"].as_u64()?);
+    Ok(job(domain)?.and_then(left))
+}
+
+fn job(domain: &Domain) -> Result<Option<Value>, Failure> {
+    Ok(items(&execute(domain, "query-jobs", json!({}))?).find(|job| job["id"] == JOB).cloned())
 }
 
 pub(crate) fn nodes(domain: &Domain) -> Result<Value, Failure> {
@@ -147,4 +172,18 @@ pub(crate) fn execute(domain: &Domain, command: &str, arguments: Value) -> Resul
         let reason = reply["error"]["desc"].as_str().unwrap_or(&text);
         Failure::Monitor { command: command.into(), reason: reason.into() }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_job_is_awaited_for_as_long_as_it_gets_closer() {
+        let began = Instant::now();
+        let mut progress = Progress { at: began, least_bytes: u64::MAX };
+        let steps = [(1, 0), (200, 90), (400, 80), (600, 70), (800, 75), (901, 70)];
+        let goes_on = |(s, left)| progress.goes_on(began + Duration::from_secs(s), Some(left));
+        assert_eq!(steps.map(goes_on), [true, true, true, true, true, false]);
+    }
 }

@@ -32,7 +32,7 @@ pub(crate) fn is_ours(name: &str) -> bool {
 /// Whether to give an image a bitmap. QEMU refuses to revert to an internal snapshot of an image that has one.
 pub(crate) fn can_track(item: &Item) -> bool {
     let has_no_snapshots = item.header().is_some_and(|header| header.snapshots == 0);
-    item.changing && item.target.is_some() && has_no_snapshots
+    item.changing && item.target.is_some() && item.overlay.is_none() && has_no_snapshots
 }
 
 /// A checkpoint that covers these disks and no others. `None` without any.

@@ -8,10 +8,11 @@ use std::{ops::Range, os::unix::net::UnixStream, path::Path};
 use serde_json::{Value, json};
 use virt::domain::Domain;
 
-use super::bitmaps;
+use super::{bitmaps, overlay::Overlay};
 use crate::{
     files::{
         at,
+        chain::Layer,
         nbd::{Context, Nbd},
         removal,
     },
@@ -53,28 +54,33 @@ impl Nodes {
         Ok(Self(nodes))
     }
 
-    /// The node that reads as the guest sees the image.
-    fn of(&self, item: &Item) -> Result<&Value, Failure> {
-        let names = monitor::nodes_of(&self.0, item.path());
+    /// The node that reads as the guest sees an image of a disk.
+    fn of(&self, item: &Item, image: &Layer) -> Result<&Value, Failure> {
+        let names = monitor::nodes_of(&self.0, &image.file);
         let top =
             names.first().and_then(|name| items(&self.0).find(|it| it["node-name"] == **name));
         // A second disk or a job may have opened the same file.
         let is_right = |node: &&Value| {
-            names.len() <= 1 + usize::from(node["drv"] == *item.format)
-                && (node["drv"] == *item.format || item.format == "raw")
+            names.len() <= 1 + usize::from(node["drv"] == *image.format)
+                && (node["drv"] == *image.format || image.format == "raw")
                 && node["image"]["virtual-size"].as_u64() == item.virtual_size()
         };
         let missing = || Failure::Refused(format!("QEMU has no single node for {}", item.name));
         Ok(&top.filter(is_right).ok_or_else(missing)?["node-name"])
     }
 
-    /// Begins the bitmap of a capture.
+    /// Begins the bitmap of a capture. A disk with an overlay gets a second one below, which outlasts the merge.
     pub(crate) fn add(&self, domain: &Domain, item: &Item, lineage: u64) -> Result<(), Failure> {
-        let arguments = json!({ "node": self.of(item)?, "name": name(lineage) });
-        execute(domain, "block-dirty-bitmap-add", arguments).map(drop)
+        let own = Layer { file: item.path().into(), format: item.format.clone() };
+        for image in [own].into_iter().chain(item.overlay.as_ref().map(|_| item.top())) {
+            let arguments = json!({ "node": self.of(item, &image)?, "name": name(lineage) });
+            execute(domain, "block-dirty-bitmap-add", arguments)?;
+        }
+        Ok(())
     }
 
-    /// What is set in a lineage's bitmap. QEMU's NBD server must listen at `socket`. The export ends with that server.
+    /// What the guest has written since a capture. QEMU's NBD server must listen at `socket`. The export ends with that
+    /// server.
     pub(crate) fn read(
         &self,
         domain: &Domain,
@@ -82,25 +88,49 @@ impl Nodes {
         lineage: u64,
         socket: &Path,
     ) -> Result<Vec<Range<u64>>, Failure> {
-        // QEMU exports only a bitmap that no longer records.
-        let (node, copy) = (self.of(item)?, name(lineage) + "-copy");
+        let (node, copy) = (self.of(item, &item.top())?, name(lineage) + "-copy");
         let export = format!("lifeboat-{}", item.target.as_deref().unwrap_or_default());
-        for (command, arguments) in [
-            ("block-dirty-bitmap-add", json!({ "node": node, "name": copy, "disabled": true })),
-            (
-                "block-dirty-bitmap-merge",
-                json!({ "node": node, "target": copy, "bitmaps": [name(lineage)] }),
-            ),
-            (
-                "block-export-add",
-                json!({ "type": "nbd", "id": export, "name": export, "node-name": node, "bitmaps": [copy] }),
-            ),
-        ] {
-            execute(domain, command, arguments)?;
-        }
+        let mut options = json!({ "type": "nbd", "id": export, "name": export, "node-name": node });
+        let context = if item.overlay.as_ref().is_some_and(|it| it.since == Some(lineage)) {
+            options["allocation-depth"] = true.into();
+            Context::Top
+        } else {
+            // QEMU exports only a bitmap that no longer records.
+            let added = json!({ "node": node, "name": copy, "disabled": true });
+            execute(domain, "block-dirty-bitmap-add", added)?;
+            let merged = json!({ "node": node, "target": copy, "bitmaps": [name(lineage)] });
+            execute(domain, "block-dirty-bitmap-merge", merged)?;
+            options["bitmaps"] = json!([copy]);
+            Context::Dirty(&copy)
+        };
+        execute(domain, "block-export-add", options)?;
         let stream = UnixStream::connect(socket).map_err(at(socket))?;
-        Ok(Nbd::open(stream, &export, Context::Dirty(&copy))?.all_flagged()?)
+        Ok(Nbd::open(stream, &export, context)?.all_flagged()?)
     }
+}
+
+/// Adds an overlay's bitmaps to those of the image below. A merge need not write zeros where that image has them, so it
+/// may not mark all changes by itself. The guest must not write meanwhile.
+pub(crate) fn hand_down(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
+    let nodes = monitor::nodes(domain)?;
+    let bitmaps_of = |image: &Path| {
+        let names = monitor::nodes_of(&nodes, image);
+        let own = items(&nodes).filter(move |it| names.contains(&&it["node-name"]));
+        let all = own
+            .flat_map(|it| items(&it["dirty-bitmaps"]).map(|one| (&it["node-name"], &one["name"])));
+        Vec::from_iter(all.filter(|(_, name)| {
+            name.as_str().is_some_and(|it| bitmaps::is_ours(it) && it.ends_with(MARK))
+        }))
+    };
+    let below = bitmaps_of(&overlay.image());
+    for (top, name) in bitmaps_of(&overlay.file) {
+        if let Some((node, _)) = below.iter().find(|(_, other)| *other == name) {
+            let arguments =
+                json!({ "node": node, "target": name, "bitmaps": [{ "node": top, "name": name }] });
+            execute(domain, "block-dirty-bitmap-merge", arguments)?;
+        }
+    }
+    Ok(())
 }
 
 /// Starts QEMU's NBD server, unless that listens at `socket` already. libvirt can start no backup until it is stopped.

@@ -103,8 +103,8 @@ pub(crate) fn create_offline(domain: &Domain, item: &Item) -> Result<(), Failure
 
 /// Makes `file` an empty image on top of an item, with the same owner.
 pub(crate) fn create_image(item: &Item, file: &Path) -> io::Result<()> {
-    let size = item.virtual_size().unwrap_or(0);
-    image::create_overlay(file, size, item.path(), &item.format, false)?;
+    let (size, below) = (item.virtual_size().unwrap_or(0), item.top());
+    image::create_overlay(file, size, &below.file, &below.format, false)?;
     let open = fs::File::open(file)?;
     Access::of(&access::open(item.path())?.metadata()?).apply(&open, None)?;
     open.sync_all()?;

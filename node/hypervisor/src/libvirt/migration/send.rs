@@ -125,7 +125,8 @@ fn exchange(
     let Sent { manifest, assessment, handover, .. } = &mut sent;
     let sender =
         Sender { host: &migrations.host, domain: &domain, manifest, channel: &channel, transfer };
-    serve(&migrations.host, manifest, &channel, transfer, || {
+    // Nothing pauses without a time.
+    let _ = serve(&migrations.host, manifest, &channel, transfer, None, || {
         sender.hand_over(&migrations.replication, assessment).map(|done| *handover = Some(done))
     })?;
     // Under `cache='unsafe'`, old data of a shared disk may still be only in this host's memory.

@@ -120,10 +120,10 @@ impl Estimates {
         self.table().entry(vm).or_default().left = bytes;
     }
 
-    /// What the present or next round has left to do.
-    pub(crate) fn left_in_round(&self, vm: VmId) -> Option<u64> {
+    /// What the present or next round has left to do. `is_blank` tells the disks that it leaves out.
+    pub(crate) fn left_in_round(&self, vm: VmId, is_blank: impl Fn(&str) -> bool) -> Option<u64> {
         let (done, left) = self.table().get(&vm).map(|it| (it.done, it.left))?;
-        left.or_else(|| Some(self.bytes(vm)?.saturating_sub(done)))
+        left.or_else(|| Some(self.bytes_without(vm, is_blank)?.saturating_sub(done)))
     }
 
     pub(crate) fn compared(&self, vm: VmId) -> Vec<String> {
@@ -132,6 +132,10 @@ impl Estimates {
 
     /// `None` until the VM has been measured.
     pub(crate) fn bytes(&self, vm: VmId) -> Option<u64> {
+        self.bytes_without(vm, |_| false)
+    }
+
+    fn bytes_without(&self, vm: VmId, is_left_out: impl Fn(&str) -> bool) -> Option<u64> {
         let table = self.table();
         let Estimate { items, answers, pending, lacks_replica, .. } = table.get(&vm)?;
         let copied =
@@ -140,6 +144,7 @@ impl Estimates {
             |name| pending.get(name).filter(|_| !lacks_replica).map_or(u64::MAX, |it| *it);
         Some(
             copied
+                .filter(|(name, _, _)| !is_left_out(name))
                 .map(|(name, bytes, _)| lacking(name).max(SMALLEST_DELTA).min(*bytes))
                 .fold(0, u64::saturating_add),
         )

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     VmId,
-    files::{access::Access, digests::Digest, image::Qcow2, status::Stamp},
+    files::{access::Access, chain::Layer, digests::Digest, image::Qcow2, status::Stamp},
     preflight::{Finding, Mapping},
     replicas::Terms,
 };
@@ -190,9 +190,34 @@ pub(crate) struct Item {
     /// What the VM's policy says about it.
     pub(crate) declared: Option<Declared>,
     pub(crate) backend: Backend,
+    /// In a round, at the source: the temporary overlay that has the guest's writes.
+    #[serde(skip)]
+    pub(crate) overlay: Option<Cover>,
+}
+
+/// A temporary overlay that a round looks through.
+#[derive(Debug, Clone)]
+pub(crate) struct Cover {
+    pub(crate) file: PathBuf,
+    pub(crate) stamp: Stamp,
+    /// The lineage of the recovery point that the image below equals.
+    pub(crate) since: Option<u64>,
 }
 
 impl Item {
+    /// The image that reads as the guest sees the disk.
+    pub(crate) fn top(&self) -> Layer {
+        match &self.overlay {
+            Some(overlay) => Layer::qcow2(&overlay.file),
+            None => Layer { file: self.path().into(), format: self.format.clone() },
+        }
+    }
+
+    /// The stamp of that image.
+    pub(crate) fn top_stamp(&self) -> Option<Stamp> {
+        self.overlay.as_ref().map(|it| it.stamp).or(self.local().map(|it| it.stamp))
+    }
+
     pub(crate) fn path(&self) -> &Path {
         Path::new(&self.name)
     }

@@ -92,6 +92,7 @@ impl Survey {
                 self.add_chain(&Reference { target: reference.target.clone(), ..data }, running);
             }
             self.insert(Item {
+                overlay: None,
                 name,
                 role: reference.role,
                 target: reference.target.clone(),

@@ -84,6 +84,9 @@ pub(crate) struct Earlier {
     /// The present names of its read-only files that newer ones have replaced, by their paths.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) renamed: BTreeMap<PathBuf, PathBuf>,
+    /// As in its description.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) blank: BTreeSet<String>,
 }
 
 /// Why a point is deleted.

@@ -66,9 +66,6 @@ pub(crate) struct Protection {
     /// The time of the last [saved bitmaps](super::saved_bitmaps) that this record has taken in.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) saved_at_ms: Option<u64>,
-    /// The disks that were a replica, and have not been verified against those that the VM migrated from.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub(crate) unverified: BTreeSet<PathBuf>,
 }
 
 /// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.
@@ -151,7 +148,9 @@ impl Mark {
     /// `None` for a block device, whose stamp does not show writes.
     pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
         let is_blank = manifest.is_blank(item);
-        let mut stamp = item.local().filter(|local| local.kind == Kind::File || is_blank)?.stamp;
+        let mut stamp = item
+            .top_stamp()
+            .filter(|_| is_blank || item.local().is_some_and(|it| it.kind == Kind::File))?;
         if is_blank {
             // No file has this stamp, so nothing takes the replica for equal, not even release 0.2.0.
             stamp.size = u64::MAX;
@@ -238,13 +237,17 @@ impl Mark {
         match &self.since {
             _ if shape(manifest, item).as_ref() != Some(&self.shape) => Changes::Unknown,
             _ if self.is_blank() => Changes::None,
-            _ if !item.changing && item.local().is_some_and(|it| Some(it.stamp) == self.saved) => {
-                Changes::Saved
-            }
-            Since::Resting(stamp)
-                if !item.changing && item.local().is_some_and(|local| local.stamp == *stamp) =>
-            {
+            _ if !item.changing && item.top_stamp() == self.saved => Changes::Saved,
+            Since::Resting(stamp) if !item.changing && item.top_stamp() == Some(*stamp) => {
                 Changes::None
+            }
+            // The image's own bitmap lacks what is in the overlay, which only QEMU can tell.
+            Since::Running { run: then, has_bitmap: true, .. } if item.overlay.is_some() => {
+                if item.changing && run == Some(then) {
+                    Changes::InMemory
+                } else {
+                    Changes::Unknown
+                }
             }
             Since::Running { run: then, has_bitmap: true, .. }
                 if (item.changing || manifest.run.is_none()) && run == Some(then) =>
@@ -365,7 +368,7 @@ impl Protection {
             self.obsolete.extend(host(&self.terms));
             self.obsolete.retain(|other| Some(other) != host(&terms).as_ref());
             (self.baselines, self.last) = (Vec::new(), None);
-            (self.verification, self.unverified) = Default::default();
+            self.verification = Verification::default();
         }
         self.terms = terms;
     }
@@ -412,6 +415,11 @@ impl Protection {
     pub(crate) fn has_lost_disk(&self) -> bool {
         let mut marks = self.baselines.iter().take(1).flat_map(|baseline| &baseline.disks);
         marks.any(|(name, mark)| !mark.is_blank() && mark.is_lost(name))
+    }
+
+    /// Whether the last capture took a disk for all zeros.
+    pub(crate) fn is_blank(&self, name: &str) -> bool {
+        self.baselines.last().and_then(|it| it.disks.get(name)).is_some_and(Mark::is_blank)
     }
 
     /// The disks of its baselines whose files are gone.

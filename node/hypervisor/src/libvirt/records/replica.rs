@@ -78,6 +78,9 @@ pub(crate) struct Replica {
     /// The files of [`EARLIER_BLOCKS`] that may exist. They count towards its quota, and only an operator deletes them.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) earlier_blocks: BTreeSet<PathBuf>,
+    /// The disks that the VM left here and that have not been compared in full since, each with the path that it had.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) originals: BTreeMap<PathBuf, PathBuf>,
 }
 
 /// The position of one disk's copy, and what must be unchanged for it to hold.
@@ -167,7 +170,8 @@ pub(crate) struct Point {
     /// One of its images that has turned out to be corrupt, although its stamp is the same.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) corrupt: Option<PathBuf>,
-    /// Why this host would have refused the definition that the VM had then.
+    /// Why this host would have refused the definition that the VM had then. Those that block concern the earlier
+    /// definition that stands in for it.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) unbootable: Vec<Finding>,
 }
@@ -269,7 +273,8 @@ impl Point {
 
     /// Whether this host had accepted its definition, as far as is known.
     pub(crate) fn can_boot(&self) -> bool {
-        self.unbootable.is_empty() || self.described.is_outdated
+        self.unbootable.is_empty()
+            || self.described.is_outdated && self.unbootable.iter().all(|it| !it.blocks)
     }
 
     /// What would keep a recovery from it from working, or be different afterwards.

@@ -294,7 +294,7 @@ impl<'a> Capture<'a> {
             return Err(Failure::Changed("its state".into()));
         }
         for (item, _) in self.subject.disks.iter().filter(|(item, _)| !item.changing) {
-            if item.local().map(|local| local.stamp) != Some(Stamp::read(item.path())?) {
+            if item.top_stamp() != Some(Stamp::read(&item.top().file)?) {
                 return Err(Failure::Refused(format!("{} changed while it was read", item.name)));
             }
         }

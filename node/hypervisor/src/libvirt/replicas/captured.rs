@@ -62,7 +62,7 @@ impl<'a> Captured<'a> {
         }
         let mode = Mode::Read(bitmap.map_or(Context::Zeros, Context::Dirty));
         let sockets = self.capture.subject.host.nbd_sockets();
-        Export::open(&sockets, item.path(), &item.format, mode).map(Reader::File)
+        Export::open_chain(&sockets, &[item.top()], mode).map(Reader::File)
     }
 
     fn nbd(&mut self) -> io::Result<&mut Nbd> {

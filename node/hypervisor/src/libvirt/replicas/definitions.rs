@@ -8,7 +8,7 @@ use std::{
 
 use virt::domain::Domain;
 
-use super::Replication;
+use super::{Replication, overlaid};
 use crate::{
     HypervisorError, RunState, VmId,
     files::status::Filesystem,
@@ -38,7 +38,7 @@ pub(super) fn describe(
     domain: &Domain,
     manifest: Manifest,
 ) -> Result<Described, Failure> {
-    let text = definition_of(domain)?;
+    let text = overlaid::as_merged(&manifest, definition_of(domain)?)?;
     let text = if domain.autostart()? { autostart::marked(&text) } else { text };
     let is_networked = |item: &&Item| {
         item.local().is_some_and(|it| Filesystem::of(&it.resolved).is_ok_and(|it| it.networked))

@@ -236,6 +236,7 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
         source: Some(handover.terms.clone()),
         owned: disks.iter().chain(&state).map(|held| held.file.clone()).collect(),
         needs,
+        originals: disks.iter().map(|held| (held.file.clone(), held.path.clone())).collect(),
         ..Replica::default()
     };
     host.records.replicas.put(vm, &replica)?;
@@ -319,7 +320,6 @@ pub(crate) fn arrived(
         && (point.is_some() || host.records.protections.get(vm).is_none())
     {
         let point = point.filter(|point| Some(point.lineage) == *lineage);
-        let unverified = point.iter().flat_map(|it| &it.disks).map(|it| it.path.clone()).collect();
         // Only the replica of a running guest has got a bitmap.
         let has_bitmaps = arrival.was_active() != Some(false);
         let baseline =
@@ -336,7 +336,6 @@ pub(crate) fn arrived(
         if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings().site) {
             record.set_terms(Some(protection.reversed.clone()));
         }
-        record.unverified = unverified;
         record.obsolete.remove(&host.settings().host);
         if let Some(terms) = protection.terms.as_ref().filter(|_| protection.is_last_copy) {
             record.obsolete.remove(&terms.host);

@@ -1,11 +1,13 @@
-//! Keeps the recovery point of an unchanged VM current, without a round and without asking libvirt.
+//! Keeps the recovery point of an unchanged VM current, without a round.
 //!
 //! The source notes what the kernel says about each file before a capture. While that stays the same, nothing has been
 //! written since. A write that is still in a cache of the guest or of QEMU is not on the VM's own disk either.
+//! A network file system may report a write late, so for a disk there QEMU's write counter must be the same too.
 //!
 //! Invariant: whatever cannot be examined counts as changed.
 
 use std::{
+    cell::LazyCell,
     collections::BTreeMap,
     fs, io,
     os::unix::fs::{FileTypeExt, MetadataExt},
@@ -21,7 +23,11 @@ use crate::{
     files::status::{Filesystem, Stamp},
     libvirt::{
         activity::phase::Work,
-        api::domain::DEFINITIONS,
+        api::{
+            calls,
+            domain::{DEFINITIONS, refuse_if_it_hangs},
+            link,
+        },
         host::Host,
         needs::Manifest,
         records::replica::Replica,
@@ -48,7 +54,11 @@ enum Sign {
 }
 
 /// The signs of all that a recovery point holds.
-pub(super) struct Signs(Vec<(PathBuf, Sign)>);
+pub(super) struct Signs {
+    files: Vec<(PathBuf, Sign)>,
+    /// The write requests that QEMU has completed, by target.
+    writes: Vec<(String, i64)>,
+}
 
 /// The lineage and the signs of each VM's last recovery point.
 #[derive(Default)]
@@ -61,7 +71,7 @@ impl Sign {
             metadata => metadata.ok()?,
         };
         if !metadata.file_type().is_block_device() {
-            return metadata.is_file().then(|| Self::File(Stamp::of(&metadata)));
+            return metadata.is_file().then(|| Stamp::read(path).ok().map(Self::File))?;
         }
         let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
         let read =
@@ -77,27 +87,36 @@ impl Sign {
 
 impl Signs {
     /// Call it before the capture. `None` if a write could go unnoticed.
-    pub(super) fn of_files(manifest: &Manifest, assessment: &Assessment) -> Option<Self> {
+    pub(super) fn of_files(
+        domain: &Domain,
+        manifest: &Manifest,
+        assessment: &Assessment,
+    ) -> Option<Self> {
         let decided = manifest.items.iter().zip(&assessment.files);
         let held = decided.filter(|(item, file)| {
             file.disposition != Disposition::Shared && !manifest.is_blank(item)
         });
+        let mut writes = Vec::new();
         let signs = held.map(|(item, _)| {
             let sign = Sign::read(item.path())?;
             let is_certain = match &sign {
                 Sign::Missing => false,
+                _ if item.overlay.is_some() => false,
                 // Another host may write to it while no guest here does.
                 Sign::Device(..) => item.changing && tracking::is_plain(manifest, item),
-                // A network file system may report a write late.
                 Sign::File(stamp) if item.writable => {
-                    !Filesystem::of(item.path()).ok()?.networked
-                        && has_settled(item.path(), *stamp)?
+                    if item.changing && Filesystem::of(item.path()).ok()?.networked {
+                        let target =
+                            item.target.clone().filter(|_| tracking::is_plain(manifest, item))?;
+                        writes.push((target.clone(), write_requests(domain, &target)?));
+                    }
+                    has_settled(item.path(), *stamp)?
                 }
                 Sign::File(stamp) => item.local()?.stamp == *stamp,
             };
             is_certain.then(|| (item.path().to_owned(), sign))
         });
-        signs.collect::<Option<_>>().map(Self)
+        Some(Self { files: signs.collect::<Option<_>>()?, writes })
     }
 
     /// Adds libvirt's files, which the round has changed itself. `None` if the VM is no longer as in the manifest.
@@ -110,7 +129,7 @@ impl Signs {
         let (name, stored) = (format!("{}.xml", manifest.name), Path::new(DEFINITIONS));
         for directory in [&host.config.run_directory, stored, &stored.join("autostart")] {
             let path = directory.join(&name);
-            self.0.push((path.clone(), Sign::read(&path)?));
+            self.files.push((path.clone(), Sign::read(&path)?));
         }
         let is_same = |text: &Option<String>, flags| {
             text.as_ref().is_none_or(|text| domain.xml_desc(flags).is_ok_and(|now| now == *text))
@@ -121,9 +140,21 @@ impl Signs {
         is_as_captured.then_some(self)
     }
 
-    fn hold(&self) -> bool {
-        self.0.iter().all(|(path, sign)| Sign::read(path).as_ref() == Some(sign))
+    fn hold(&self, find: impl Fn() -> Option<Domain>) -> bool {
+        let has_not_written = |domain: Domain| {
+            refuse_if_it_hangs(&domain).is_ok()
+                && self
+                    .writes
+                    .iter()
+                    .all(|(target, then)| write_requests(&domain, target) == Some(*then))
+        };
+        self.files.iter().all(|(path, sign)| Sign::read(path).as_ref() == Some(sign))
+            && (self.writes.is_empty() || find().is_some_and(has_not_written))
     }
+}
+
+fn write_requests(domain: &Domain, target: &str) -> Option<i64> {
+    domain.block_stats(target).ok().map(|it| it.wr_req).filter(|it| *it >= 0)
 }
 
 fn has_settled(path: &Path, stamp: Stamp) -> Option<bool> {
@@ -142,14 +173,19 @@ impl Idle {
         lock(&self.0).remove(&vm);
     }
 
-    /// The VM's last recovery point, if nothing has changed since.
-    pub(super) fn check(&self, host: &Host, vm: VmId) -> Option<Current> {
-        let (lineage, signs) = lock(&self.0).get(&vm).cloned()?;
-        let is_current = !host.activity.is_migrating(vm) && signs.hold();
-        if !is_current {
-            lock(&self.0).retain(|other, (known, _)| (*other, *known) != (vm, lineage));
-        }
-        is_current.then_some(Current { vm, lineage })
+    /// The last recovery points of those VMs that have not changed since.
+    pub(super) fn check(&self, host: &Host, vms: Vec<VmId>) -> Vec<Current> {
+        let connection = LazyCell::new(|| link::open(&host.config.uri).ok());
+        let check = |vm| {
+            let (lineage, signs) = lock(&self.0).get(&vm).cloned()?;
+            let find = || calls::find((*connection).as_ref()?, vm).ok()?;
+            let is_current = !host.activity.is_migrating(vm) && signs.hold(find);
+            if !is_current {
+                lock(&self.0).retain(|other, (known, _)| (*other, *known) != (vm, lineage));
+            }
+            is_current.then_some(Current { vm, lineage })
+        };
+        vms.into_iter().filter_map(check).collect()
     }
 }
 

@@ -20,7 +20,10 @@ use crate::{
             jobs, monitor,
             xml::{self, Query},
         },
-        disks::overlay::{self, Overlay},
+        disks::{
+            memory_bitmaps,
+            overlay::{self, Overlay},
+        },
         durable,
         host::describe,
         needs::{self, rewrite},
@@ -75,8 +78,11 @@ fn switch(
 ) -> Result<(), Failure> {
     // Under `cache='unsafe'`, QEMU flushes nothing. This keeps the sync in the pause short.
     durable::sync(&overlay.image())?;
-    let switched =
-        pause::begin(&replication.host, vm, domain, Some(overlay)).and_then(|()| complete());
+    let record = replication.host.records.protections.get(vm).unwrap_or_default();
+    let switched = pause::begin(&replication.host, vm, domain, Some(overlay)).and_then(|()| {
+        record.memory_bitmaps.map(|_| memory_bitmaps::hand_down(domain, overlay)).transpose()?;
+        complete()
+    });
     finish_switch(replication, vm, Some(domain))?;
     switched
 }
@@ -130,7 +136,7 @@ fn return_to_overlay(
     domain: &Domain,
     overlay: &Overlay,
 ) -> Result<bool, Failure> {
-    if jobs::has_block_job(domain, &overlay.target)? {
+    if jobs::block_job_left(domain, &overlay.target)?.is_some() {
         return Ok(false);
     }
     let (live, file) = (domain.xml_desc(0)?, &overlay.file);
@@ -214,10 +220,10 @@ fn commit_until_ready(domain: &Domain, overlay: &Overlay) -> Result<(), Failure>
     if is_ready()?.is_none() {
         apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), &overlay.image())?;
         jobs::commit_top(domain, target)?;
-    } else if !jobs::has_block_job(domain, target)? {
+    } else if jobs::block_job_left(domain, target)?.is_none() {
         return Err(Failure::Refused("libvirt has lost a block job in a crash, and starts no other; migrate the VM, or run `virsh managedsave` and `virsh start`".into()));
     }
-    monitor::await_ready(is_ready)
+    monitor::await_ready(is_ready, || Ok(jobs::block_job_left(domain, target)?))
 }
 
 fn merge_shut_off(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {

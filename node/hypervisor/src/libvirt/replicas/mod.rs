@@ -20,6 +20,8 @@ mod last_copy;
 pub(super) mod local_disks;
 mod merge;
 pub(super) mod operations;
+mod originals;
+mod overlaid;
 pub(super) mod pause;
 mod promotion;
 pub(super) mod quota;

@@ -15,8 +15,8 @@ use virt::connect::Connect;
 use super::{
     Replication, definitions,
     history::{media, prune, seal},
-    idle, local_disks, promotion, recovery, retirement, round, start, storage, tracking, update,
-    upkeep,
+    idle, local_disks, originals, promotion, recovery, retirement, round, start, storage, tracking,
+    update, upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -48,9 +48,9 @@ const WIND_DOWN_POLL: Duration = Duration::from_millis(20);
 impl Replication {
     pub(crate) fn protected(&self) -> Vec<Protected> {
         let protected = |vm| {
-            let protection::Protection { name, terms, obsolete, last, verification, .. } =
-                self.host.records.protections.get(vm)?;
-            let pending_bytes = self.host.estimates.left_in_round(vm);
+            let record = self.host.records.protections.get(vm)?;
+            let pending_bytes = self.host.estimates.left_in_round(vm, |name| record.is_blank(name));
+            let protection::Protection { name, terms, obsolete, last, verification, .. } = record;
             Some(Protected {
                 vm,
                 name,
@@ -96,7 +96,7 @@ impl Replication {
                 upkeep::settle(replication, vm, domain.as_ref())?;
                 if domain.as_ref().map(overlay::is_on).transpose()? == Some(true) {
                     return Err(Failure::Refused(
-                        "it has a temporary overlay until it is resumed".into(),
+                        "it has a temporary overlay until it is resumed and its recovery points have been copied; try again then".into(),
                     ));
                 }
             } else if name.is_none() {
@@ -204,10 +204,7 @@ impl Replication {
     /// A VM whose storage does not answer counts as changed.
     pub(crate) async fn unchanged(self: &Arc<Self>, vms: Vec<VmId>) -> Vec<Current> {
         let replication = Arc::clone(self);
-        let check = move || {
-            let each = vms.into_iter().map(|vm| replication.idle.check(&replication.host, vm));
-            each.flatten().collect()
-        };
+        let check = move || replication.idle.check(&replication.host, vms);
         self.host.client.storage.run(FINDS_WITHIN, check).await.unwrap_or_default()
     }
 
@@ -284,7 +281,12 @@ impl Replication {
         list.await.map_err(|_| refused(what, "their storage does not answer"))
     }
 
-    pub(crate) async fn delete_replica(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
+    /// `is_replaced`: another replica takes its place, and no operator has given it up.
+    pub(crate) async fn delete_replica(
+        self: &Arc<Self>,
+        vm: VmId,
+        is_replaced: bool,
+    ) -> Result<(), HypervisorError> {
         let work =
             move |replication: &Arc<Replication>, connection: &Connect, _: &Arc<Interrupt>| {
                 replication.host.records.check(vm)?;
@@ -292,6 +294,9 @@ impl Replication {
                     return Ok(());
                 }
                 let _turn = replication.host.activity.begin(vm, Work::Change)?;
+                if !is_replaced {
+                    originals::give_up(&replication.host, vm, |_| true)?;
+                }
                 delete_replica(&replication.host, connection, vm)
             };
         on_thread(self, "delete a replica", work).await

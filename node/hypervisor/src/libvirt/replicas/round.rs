@@ -22,12 +22,12 @@ use std::{
 
 use lifeboat_replica::{
     position::Position,
-    round::{Outcome, Task},
+    round::{Outcome, SLICE, Task},
 };
 use serde::{Deserialize, Serialize};
 use virt::connect::Connect;
 
-use super::{Replication, capture::Hold, history::seal, idle::Signs, sender::Sender, upkeep};
+use super::{Replication, capture::Hold, idle::Signs, overlaid, sender::Sender, upkeep};
 use crate::{
     VmId,
     files::{channel::FileChannel, sharing::Probes},
@@ -74,9 +74,6 @@ pub(super) enum Part {
         /// Whether all blocks should be equal.
         #[serde(default)]
         verifies: bool,
-        /// Whether a block that differs may be damaged on the VM's own disk, and not only newer there.
-        #[serde(default)]
-        is_unverified: bool,
     },
     /// So many bytes follow.
     State {
@@ -85,6 +82,8 @@ pub(super) enum Part {
     },
     Commit(Box<Commit>),
     Pause,
+    /// A verification has got through this disk. Only for a host that has offered positions.
+    Verified(usize),
 }
 
 /// A round of its own, outside a migration.
@@ -105,10 +104,10 @@ pub(super) fn run(
             "the VM is no longer on this host, so its replica may be the last copy; `lifeboat recover` boots that, and `lifeboat unprotect` deletes it".into(),
         )
     })?;
-    seal::wait(&replication.host, vm, || interrupt.check())?;
     upkeep::settle(replication, vm, Some(&domain))?;
     let mut manifest = describe::manifest(&replication.host, &domain, vm)?;
     narrow_to_round(&replication.host, &mut manifest)?;
+    overlaid::look_through(&replication.host, &mut manifest)?;
 
     let channel = FileChannel::new(stream);
     let probes =
@@ -116,7 +115,7 @@ pub(super) fn run(
     let assessment = sender::offer(&replication.host, &channel, &mut manifest)?.assessment;
     drop(probes);
     let (transfer, mut sent) = (Transfer::for_round(interrupt), None);
-    let (host, signs) = (&*replication.host, Signs::of_files(&manifest, &assessment));
+    let (host, signs) = (&*replication.host, Signs::of_files(&domain, &manifest, &assessment));
     let replicate = || {
         let sender = Sender {
             host,
@@ -129,7 +128,13 @@ pub(super) fn run(
         sent = Some(sender.send(&assessment, hold, task)?);
         Ok(())
     };
-    sender::serve(host, &manifest, &channel, &transfer, replicate)?;
+    let pause_at = task.may_pause.then(|| Instant::now() + SLICE);
+    if sender::serve(host, &manifest, &channel, &transfer, pause_at, replicate)?.is_break() {
+        let mut outcome = Outcome::default();
+        (outcome.is_behind, outcome.totals) = (true, task.earlier);
+        outcome.totals.duration_ms += milliseconds(began.elapsed());
+        return Ok(outcome);
+    }
     let (mut outcome, commit) = sent.ok_or_else(|| {
         Failure::Refused("the replica's host runs an older lifeboat; upgrade it".into())
     })?;

@@ -117,9 +117,6 @@ impl Sender<'_> {
         protections.change(manifest.vm, |record| {
             record.name.clone_from(&manifest.name);
             record.verification.note(now_ms(), disks.iter().map(|it| &*it.name), &mut outcome);
-            for (item, _) in disks.iter().zip(&outcome.disks).filter(|(_, it)| it.is_verified) {
-                record.unverified.retain(|path| item.local().is_none_or(|it| it.resolved != *path));
-            }
             if let Some((commit, captured_at_ms)) = &point {
                 note_point(record, commit, *captured_at_ms, &disks, &outcome);
             }
@@ -165,14 +162,10 @@ impl Sender<'_> {
     ) -> Result<Outcome, Failure> {
         let (transfer, estimates, vm) = (self.transfer, &self.host.estimates, self.manifest.vm);
         let (mut disks, is_round) = (Captured::all(capture), self.manifest.is_round());
+        let verifies = task.verify_bytes > 0;
         let mut round = round::Round::begin(capture.lineage, task, starts, &mut disks)?;
         let is_long = starts.iter().any(|it| it.is_resumed() || it.since().is_none());
         estimates.set_left(vm, (is_round && is_long).then(|| round.left_bytes()));
-        let unverified = self.host.records.protections.get(vm).unwrap_or_default().unverified;
-        let is_unverified = |item: &Item| {
-            !self.manifest.is_blank(item)
-                && item.local().is_some_and(|it| unverified.contains(&it.resolved))
-        };
         let began = Instant::now();
         while let Some(leg) = round.next_leg(began.elapsed()) {
             transfer.expect_files(leg.bytes);
@@ -182,8 +175,6 @@ impl Sender<'_> {
                 dirty_bytes: (leg.kind == Kind::Changes).then_some(leg.bytes),
                 from: leg.from,
                 verifies: leg.kind == Kind::Verification,
-                is_unverified: leg.kind == Kind::Whole
-                    && is_unverified(capture.subject.disks[leg.disk].0),
             })?;
             let report = |step| {
                 let (step, bytes) = match step {
@@ -199,7 +190,13 @@ impl Sender<'_> {
             let (disk, resumes) = (&mut disks[leg.disk], holding.positions.is_some());
             blocks::send(self.channel, &mut round, disk, resumes, || began.elapsed(), report)?;
         }
-        Ok(round.finish())
+        let outcome = round.finish();
+        for (index, found) in indices.iter().zip(&outcome.disks) {
+            if verifies && found.is_verified && holding.positions.is_some() {
+                self.channel.send(&Part::Verified(*index))?;
+            }
+        }
+        Ok(outcome)
     }
 
     fn commit(&self, capture: &Capture<'_>, mut described: Described, sequence: u64) -> Commit {

@@ -138,6 +138,7 @@ impl Replica {
     }
 
     fn remove_files(&mut self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+        self.keep_originals(kept)?;
         let with_companions =
             |file: &PathBuf| [delta_of(file), backlog_of(file), paths::partial(file), file.clone()];
         removal::remove_all(self.owned.difference(kept).flat_map(with_companions))?;

@@ -7,6 +7,7 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use lifeboat_replica::{blocks, position::Position};
@@ -14,7 +15,9 @@ use virt::connect::Connect;
 
 use super::{
     cursors::{Cursors, Leg},
+    evidence,
     history::{self, prune, seal},
+    originals,
     room::{self, Intake},
     round::{Holding, Part},
     seed, storage,
@@ -22,18 +25,23 @@ use super::{
 use crate::{
     VmId,
     files::{
-        access, at,
+        access, activity, at,
         chain::Layer,
         channel::FileChannel,
         export::{Export, Mode},
         if_present,
         image::{self, Qcow2},
         paths,
-        status::Stamp,
+        status::{Stamp, allocated_at},
         store,
     },
     libvirt::{
-        admission::{Decision, presence, replicas::LARGEST_STATE},
+        admission::{
+            Decision,
+            boot::{self, Circumstances},
+            presence,
+            replicas::LARGEST_STATE,
+        },
         api::{failure::Failure, owner::Owner},
         disks::{
             retired,
@@ -55,7 +63,10 @@ use crate::{
             receiver::{Ready, Receiver},
         },
     },
+    preflight::Finding,
 };
+
+const REPORTS_EVERY: Duration = Duration::from_secs(1);
 
 struct Update<'a> {
     host: &'a Arc<Host>,
@@ -65,6 +76,8 @@ struct Update<'a> {
     decision: &'a Decision,
     /// The user and group that QEMU runs as.
     qemu: Option<(u32, u32)>,
+    /// Whether the source gives up unless it hears of progress.
+    reports_progress: bool,
 }
 
 /// A disk that goes to the replica.
@@ -75,6 +88,16 @@ struct Disk<'a> {
 }
 
 impl Update<'_> {
+    /// Runs work whose time grows with the disks. It must send nothing.
+    fn reporting<T>(&self, work: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+        if !self.reports_progress {
+            return work();
+        }
+        let (channel, disks) = (self.channel, self.disks().into_values());
+        let paths = Vec::from_iter(disks.map(|it| it.to.path.clone()));
+        activity::watch(&paths, REPORTS_EVERY, || channel.report_progress(), work)?
+    }
+
     /// Completes the present recovery point, and saves what only that has.
     fn preserve_point(&self) -> Result<(), Failure> {
         let vm = self.manifest.vm;
@@ -132,7 +155,7 @@ impl Update<'_> {
             let Some(id) = to.filesystem.map(|it| it.id) else { continue };
             let bytes =
                 needed.entry(id).or_insert_with(|| room::reserved(self.host, self.manifest.vm, id));
-            *bytes += to.bytes;
+            *bytes += to.bytes.saturating_sub(allocated_at(&paths::partial(&to.path)));
             prune::make_room(self.host, &to.path, *bytes)?;
         }
         Ok(())
@@ -260,7 +283,7 @@ impl Update<'_> {
 
     fn exchange(&self, cursors: &mut Cursors<'_>) -> Result<Option<u64>, Failure> {
         let (vm, disks, replicas) = (self.manifest.vm, self.disks(), &self.host.records.replicas);
-        let (holding, bases) = self.examine(cursors)?;
+        let (holding, bases) = self.reporting(|| self.examine(cursors))?;
         self.channel.send(&holding)?;
 
         // The disks of which the source need send only changes.
@@ -271,7 +294,7 @@ impl Update<'_> {
             let part = self.channel.receive()?;
             let mut replica = replicas.get(vm).unwrap_or_default();
             match part {
-                Part::Disk { index, whole, dirty_bytes, from, verifies, is_unverified } => {
+                Part::Disk { index, whole, dirty_bytes, from, verifies } => {
                     let disk = disks.get(&index).filter(|_| whole || current.contains(&index));
                     let (disk, basis) = (disk.ok_or_else(|| unexpected("a disk"))?, &bases[&index]);
                     // Its delta may then hold blocks that no bitmap covers.
@@ -279,7 +302,10 @@ impl Update<'_> {
                         replicas.put(vm, &replica)?;
                     }
                     let intake = Intake::new(self.host, vm, disk.file, dirty_bytes)?;
-                    let kept_blocks = match is_unverified && basis.is_delta {
+                    // Damage on the VM's own disk cannot be told from new writes.
+                    let is_original = replica.originals.contains_key(disk.file)
+                        && !self.manifest.is_blank(disk.item);
+                    let kept_blocks = match whole && is_original && basis.is_delta {
                         true => Some(self.announce_earlier_blocks(&mut replica, disk)?),
                         false => verifies.then(|| replica::kept_blocks_of(&disk.to.path)),
                     };
@@ -292,6 +318,10 @@ impl Update<'_> {
                     replica.owned.insert(file.clone());
                     replicas.put(vm, &replica)?;
                     state.push(self.receive_state(index, length, file)?);
+                }
+                Part::Verified(index) => {
+                    let disk = disks.get(&index).ok_or_else(|| unexpected("a verification"))?;
+                    originals::give_up(self.host, vm, |file| file == disk.file)?;
                 }
                 Part::Commit(commit) => break *commit,
                 Part::Pause if self.manifest.is_round() => {
@@ -308,7 +338,7 @@ impl Update<'_> {
             return Err(unexpected("an incomplete round").into());
         }
         let (lineage, mut replica) = (commit.lineage, replicas.get(vm).unwrap_or_default());
-        self.commit(&mut replica, commit, state)?;
+        self.reporting(|| Ok(self.commit(&mut replica, commit, state)?))?;
         replica.release_brought(self.host, self.connection, vm)?;
         Ok(self.channel.send(&()).map(|()| Some(lineage))?)
     }
@@ -486,6 +516,10 @@ impl Update<'_> {
                 log_deletion(vm, &replica.name, old.time_ms(), Reason::NoSpace);
             }
         }
+        // What their full comparison has overwritten is saved.
+        replica.originals.retain(|file, _| {
+            !replica.doubted.contains(file) || disks.values().all(|it| it.file != file)
+        });
         (replica.point, replica.doubted) = (Some(point), BTreeSet::new());
         replica.cursors.clear();
         replica.needed.extend(std::mem::replace(&mut replica.needs, self.needs().collect()));
@@ -510,14 +544,42 @@ impl Update<'_> {
             .described
             .manifest
             .retain_items(|it| !(unneeded.contains(&it.name) && is_left_out(&it.name)));
-        if let Some(earlier) = earlier.filter(|it| it.can_boot() && !point.can_boot()) {
+        let was_accepted = |it: &&Point| it.can_boot() || it.described.is_outdated;
+        if let Some(earlier) = earlier.filter(was_accepted).filter(|_| !point.can_boot()) {
             point.described.fall_back_on(&earlier.described);
+        }
+        if point.described.is_outdated {
+            point.unbootable.extend(self.refusals(&point.described.manifest));
         }
         for finding in &point.unbootable {
             if earlier.is_none_or(|it| !it.unbootable.contains(finding)) {
                 tracing::warn!("the disks of {} are replicated, but {finding}", self.manifest.name);
             }
         }
+    }
+
+    /// Why this host no longer accepts an earlier definition.
+    fn refusals(&self, manifest: &Manifest) -> Vec<Finding> {
+        let circumstances = Circumstances { boots: false, goes_back: false };
+        let findings = boot::recovered(self.host, self.connection, manifest, circumstances)
+            .map_or_else(
+                |failure| {
+                    vec![Finding::blocker(
+                        evidence::CODE,
+                        failure.to_string(),
+                        "run `lifeboat doctor` there",
+                    )]
+                },
+                |it| it.findings,
+            );
+        let blocker = |Finding { code, problem, fix, .. }| {
+            Finding::blocker(
+                &code,
+                format!("its earlier definition cannot boot there either: {problem}"),
+                fix,
+            )
+        };
+        findings.into_iter().filter(|it| it.blocks).map(blocker).collect()
     }
 
     /// The backing images of a disk on this host, each with its stamp.
@@ -567,12 +629,14 @@ fn unexpected(what: &str) -> io::Error {
 pub(crate) fn obtain_all<'a>(
     receiver: &'a Receiver<'_>,
 ) -> Result<(Vec<Ready<'a>>, Option<u64>), Failure> {
-    let Receiver { host, connection, channel, manifest, decision, qemu } = receiver;
-    let update = Update { host, connection, channel, manifest, decision, qemu: *qemu };
+    let Receiver { host, connection, channel, manifest, decision, qemu, is_resumable } = receiver;
+    let reports_progress = *is_resumable && !manifest.is_round();
+    let update =
+        Update { host, connection, channel, manifest, decision, qemu: *qemu, reports_progress };
     if let Err(failure) = update.make_room() {
         tracing::warn!(vm = manifest.name, %failure, "cannot remove test copies or earlier recovery points");
     }
-    let preserved = update.preserve_point();
+    let preserved = update.reporting(|| update.preserve_point());
     if !manifest.is_round() && !decision.assessment.uses_replica() {
         if let Err(failure) = preserved {
             tracing::warn!(vm = manifest.name, %failure, "cannot examine the replica; a full copy does not need it");

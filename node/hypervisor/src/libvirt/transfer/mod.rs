@@ -41,6 +41,9 @@ enum Offer {
         manifest: Manifest,
         #[serde(default)]
         exposure: Option<Exposure>,
+        /// Whether the source knows [`Request::Continue`] and reports of progress.
+        #[serde(default)]
+        is_resumable: bool,
     },
 }
 
@@ -69,6 +72,13 @@ pub(crate) enum Request {
     /// Sent only to a source whose manifest has a protection.
     Replicate,
     Done,
+    /// As `Send`, for a file whose copy has a cursor.
+    Continue {
+        index: usize,
+        first_chunk: u64,
+        /// Whether a round may end before the file does.
+        may_pause: bool,
+    },
 }
 
 /// Already rewritten for the destination.

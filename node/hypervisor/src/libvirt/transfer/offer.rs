@@ -16,16 +16,17 @@ use crate::{
     preflight::Disposition,
 };
 
-/// Accepts an offer or fails. For a migration, it reserves the paths and the space first.
+/// Accepts an offer or fails. For a migration, it reserves the paths and the space first. Also gives the offer's
+/// `is_resumable`.
 pub(super) fn accept(
     host: &Host,
     connection: &Connect,
     vm: VmId,
     channel: &FileChannel,
     is_round: bool,
-) -> Result<(Manifest, Decision), Failure> {
+) -> Result<(Manifest, Decision, bool), Failure> {
     loop {
-        let Offer::V1 { manifest, exposure } = channel.receive()?;
+        let Offer::V1 { manifest, exposure, is_resumable } = channel.receive()?;
         if manifest.vm != vm || manifest.is_round() != is_round {
             return Err(Failure::Refused(
                 "the offer is for another VM than the reservation".into(),
@@ -58,6 +59,6 @@ pub(super) fn accept(
             mirrors_holes: decision.mirrors_holes,
             pipelines: true,
         })))?;
-        return Ok((manifest, decision));
+        return Ok((manifest, decision, is_resumable));
     }
 }

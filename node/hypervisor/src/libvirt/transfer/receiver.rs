@@ -17,6 +17,7 @@ use crate::{
         access, at,
         channel::FileChannel,
         copy,
+        cursor::Cursor,
         digests::Digest,
         if_present,
         image::Qcow2,
@@ -30,7 +31,7 @@ use crate::{
         disks::staging::{self, Staged},
         host::Host,
         needs::{
-            Item, Local, Manifest,
+            Item, Kind, Local, Manifest,
             placement::{Occupant, Placement},
         },
     },
@@ -44,6 +45,8 @@ pub(crate) struct Receiver<'a> {
     pub(crate) decision: Decision,
     /// The user and group that QEMU runs as.
     pub(crate) qemu: Option<(u32, u32)>,
+    /// As in the offer.
+    pub(crate) is_resumable: bool,
 }
 
 /// A file that is ready to be renamed into place.
@@ -77,9 +80,10 @@ impl<'a> Receiver<'a> {
         is_round: bool,
     ) -> Result<Self, Failure> {
         let connection = link::open(&host.config.uri)?;
-        let (manifest, decision) = offer::accept(host, &connection, vm, channel, is_round)?;
+        let (manifest, decision, is_resumable) =
+            offer::accept(host, &connection, vm, channel, is_round)?;
         let qemu = qemu.map(|owner| (owner.user, owner.group));
-        Ok(Self { host, channel, connection, manifest, decision, qemu })
+        Ok(Self { host, channel, connection, manifest, decision, qemu, is_resumable })
     }
 
     /// Copies the files that no replica holds.
@@ -136,7 +140,7 @@ impl<'a> Receiver<'a> {
             let device =
                 File::options().read(true).write(true).custom_flags(libc::O_EXCL).open(&to.path)?;
             if !item.needs_mirror() {
-                self.fetch(index, &device, local.size)?;
+                self.fetch(&Request::Send(index), &device, local.size, None)?;
             }
             return Ok(None);
         }
@@ -159,8 +163,18 @@ impl<'a> Receiver<'a> {
             staged.make_empty(item, local.size)?;
             None
         } else {
-            staged.file.set_len(local.size)?;
-            let digest = self.fetch(index, &staged.file, local.size)?;
+            let is_at_rest = local.kind == Kind::File && !item.changing && !local.has_writer;
+            let digest = if self.is_resumable && is_at_rest {
+                let source = serde_json::to_vec(&(&local.resolved, local.stamp))?;
+                let cursor = Cursor::open(&staged.file, local.size, &source)?;
+                // Any other file is put in place only with the round's recovery point.
+                let (first_chunk, may_pause) = (cursor.next_chunk(), is_common);
+                let request = Request::Continue { index, first_chunk, may_pause };
+                self.fetch(&request, &staged.file, local.size, Some(cursor))?
+            } else {
+                staged.file.set_len(local.size)?;
+                self.fetch(&Request::Send(index), &staged.file, local.size, None)?
+            };
             let names = |it: &Qcow2| {
                 (it.backing_file.clone(), it.backing_format.clone(), it.data_file.clone())
             };
@@ -186,9 +200,15 @@ impl<'a> Receiver<'a> {
         if is_common { self.rename_into_place(ready).map(|()| None) } else { Ok(Some(ready)) }
     }
 
-    fn fetch(&self, index: usize, file: &File, size: u64) -> io::Result<Digest> {
-        self.channel.send(&Request::Send(index))?;
-        let digest = copy::receive(self.channel, file, size)?;
+    fn fetch(
+        &self,
+        request: &Request,
+        file: &File,
+        size: u64,
+        cursor: Option<Cursor<'_>>,
+    ) -> io::Result<Digest> {
+        self.channel.send(request)?;
+        let digest = copy::receive(self.channel, file, size, cursor)?;
         // The source confirms that the file did not change meanwhile.
         self.channel.receive::<()>().map(|()| digest)
     }

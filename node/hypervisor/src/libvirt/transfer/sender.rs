@@ -1,13 +1,18 @@
 //! The source's side of the exchange, as migrations and rounds share it.
 
-use std::{io, thread, time::Duration};
+use std::{
+    io,
+    ops::ControlFlow,
+    thread,
+    time::{Duration, Instant},
+};
 
 use super::{Acceptance, Answer, Offer, Request};
 use crate::{
     files::{
         access, at,
         channel::FileChannel,
-        copy::{self, Step},
+        copy::{self, CHUNK_BYTES, Step},
         status::Stamp,
     },
     libvirt::{
@@ -29,7 +34,11 @@ pub(crate) fn offer(
     let exposure =
         (!manifest.is_round()).then(|| describe::exposure(host, manifest)).transpose()?;
     loop {
-        channel.send(&Offer::V1 { manifest: manifest.clone(), exposure: exposure.clone() })?;
+        channel.send(&Offer::V1 {
+            manifest: manifest.clone(),
+            exposure: exposure.clone(),
+            is_resumable: true,
+        })?;
         match channel.receive()? {
             Answer::Accept(accepted) if accepted.assessment.files.len() == manifest.items.len() => {
                 channel.set_pipelines(accepted.pipelines);
@@ -50,33 +59,55 @@ pub(crate) fn offer(
     }
 }
 
-/// Sends the files that the destination asks for, and calls `replicate` if it asks for a round.
+/// Sends the files that the destination asks for, and calls `replicate` if it asks for a round. Breaks off if a file
+/// that can be continued is still being sent at `pause_at`.
 pub(crate) fn serve(
     host: &Host,
     manifest: &Manifest,
     channel: &FileChannel,
     transfer: &Transfer,
+    pause_at: Option<Instant>,
     mut replicate: impl FnMut() -> Result<(), Failure>,
-) -> Result<(), Failure> {
+) -> Result<ControlFlow<()>, Failure> {
     let local = |index: usize| {
         let local = manifest.items.get(index).and_then(Item::local);
         local.ok_or_else(|| io::Error::other("the destination asked for an unknown file"))
     };
+    let send = |index: usize, first_chunk: u64, pause_at: Option<Instant>| {
+        let Local { resolved, size, stamp, .. } = local(index)?;
+        let file = access::open(resolved).map_err(at(resolved))?;
+        if manifest.is_round() {
+            host.estimates.set_left(manifest.vm, Some(left_in_round(manifest, index, first_chunk)));
+        }
+        let report = |step| {
+            transfer.advance(step);
+            if let Step::Sent(bytes) | Step::Skipped(bytes) = step
+                && manifest.is_round()
+            {
+                host.estimates.count_down(manifest.vm, bytes);
+            }
+        };
+        let digest = copy::send(channel, &file, *size, first_chunk, pause_at, report)?;
+        let is_unchanged = Stamp::of(&file.metadata()?) == *stamp;
+        if !is_unchanged && !manifest.items[index].changing {
+            return Err(Failure::Changed(resolved.display().to_string()));
+        }
+        let Some(digest) = digest else { return Ok(ControlFlow::Break(())) };
+        if is_unchanged && first_chunk == 0 {
+            host.digests.remember(resolved, *stamp, digest);
+        }
+        Ok(ControlFlow::Continue(channel.send(&())?))
+    };
     loop {
         transfer.wait_for_destination();
         match channel.receive()? {
-            Request::Done => return Ok(()),
+            Request::Done => return Ok(ControlFlow::Continue(())),
             Request::Replicate => replicate()?,
-            Request::Send(index) => {
-                let Local { resolved, size, stamp, .. } = local(index)?;
-                let file = access::open(resolved).map_err(at(resolved))?;
-                let digest = copy::send(channel, &file, *size, |step| transfer.advance(step))?;
-                if Stamp::of(&file.metadata()?) == *stamp {
-                    host.digests.remember(resolved, *stamp, digest);
-                } else if !manifest.items[index].changing {
-                    return Err(Failure::Changed(resolved.display().to_string()));
+            Request::Send(index) => drop(send(index, 0, None)?),
+            Request::Continue { index, first_chunk, may_pause } => {
+                if send(index, first_chunk, pause_at.filter(|_| may_pause))?.is_break() {
+                    return Ok(ControlFlow::Break(()));
                 }
-                channel.send(&())?;
             }
             Request::Verify(index, theirs) => {
                 let Local { resolved, allocated, .. } = local(index)?;
@@ -94,4 +125,18 @@ pub(crate) fn serve(
             }
         }
     }
+}
+
+/// An estimate: the rest of one file, and then the disks, which are compared with all their backing images.
+fn left_in_round(manifest: &Manifest, index: usize, first_chunk: u64) -> u64 {
+    let rest = |it: &Local| {
+        it.allocated.min(it.size.saturating_sub(first_chunk.saturating_mul(CHUNK_BYTES)))
+    };
+    let name = &manifest.items[index].name;
+    let above = manifest
+        .items
+        .iter()
+        .filter(|item| item.writable && manifest.backing_chain(item).any(|it| it.name == *name));
+    manifest.items[index].local().map_or(0, rest)
+        + above.map(|it| manifest.data_bytes(it)).sum::<u64>()
 }

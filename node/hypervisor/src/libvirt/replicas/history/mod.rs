@@ -159,6 +159,7 @@ fn describe(host: &Host, vm: VmId, point: &Point, form: Form) -> io::Result<Earl
         running_ms: point.running_ms,
         replaced_ms: Some(host.records.histories.now_ms()),
         renamed: BTreeMap::new(),
+        blank: point.described.blank.clone(),
     };
     host.records.histories.change(vm, |history| history.owned.extend(earlier.files().cloned()))?;
     let mut point = point.clone();

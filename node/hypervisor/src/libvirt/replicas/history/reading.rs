@@ -82,12 +82,14 @@ pub(crate) fn list(host: &Host, vm: VmId) -> Vec<PointInfo> {
         quiesced: it.quiesced,
         together: it.together,
         bytes: it.bytes(),
+        blank_disks: it.blank.clone(),
     });
     let latest = latest.map(|it| PointInfo {
         sequence: it.sequence,
         time_ms: it.time_ms(),
         quiesced: it.quiesced,
         together: it.instant_ms.is_some(),
+        blank_disks: it.described.blank.clone(),
         bytes: it
             .disks
             .iter()
