@@ -1,6 +1,6 @@
 #!/bin/bash
 # A recovery from an earlier point boots on the replica's own file, without a copy. All other points stay what they were,
-# and the operator can choose again.
+# and the operator can choose again, also without a copy.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 load_hooks
@@ -48,7 +48,19 @@ lifeboat recover db --replace --at "${times[1]}" --yes
 expect_equal "the disks' inodes" "$(on b1 stat -c %i "${disks[@]/#/$IMAGES/}")" "$inodes"
 expect_runs_from 1
 expect_points
+# The disk that a1 has kept is of another size.
+eventually lifeboat protect db --wait
 
-echo "== the operator chooses again"
-lifeboat recover db --replace --at "${times[4]}" --yes
-expect_runs_from 4
+echo "== the operator chooses again, once in the middle of a round"
+lab wan set --rate 1mbit
+head -c 3M /dev/urandom >"$SHARED/noise"
+guest_io b1 db 1 "write -q -s $SHARED/noise 0 3M"
+lifeboat protect db --every 1s
+eventually on b1 test -e "$IMAGES/log.raw.lifeboat-scratch.qcow2"
+for index in 4 0 4 5; do
+    inodes=$(on b1 find "$IMAGES" -name '*.whole-*' -printf '%i\n')
+    lifeboat recover db --replace --at "${times[index]}" --yes
+    for disk in "${disks[@]}"; do grep -x "$(on b1 stat -c %i "$IMAGES/$disk")" <<<"$inodes"; done
+    expect_runs_from "$index"
+done
+expect_points

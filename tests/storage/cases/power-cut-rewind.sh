@@ -3,6 +3,7 @@
 # and every other point is what it was.
 #
 # SYNCS lists the syncs to cut at, by number from the first of the replica's files, or is "all". The default is every third.
+# With AGAIN=yes, the VM has already been recovered on that host, so its points are built on a whole image.
 . "$(dirname "$0")/../lib/case.sh"
 . "$lib/points.sh"
 lab_up A=a1 B=b1
@@ -18,6 +19,10 @@ prepare() { # VM
         tiny_vm a1 "$1"
         eventually lists a1 "$1" a1
         for byte in 1 2 3 4; do eventually marked_point a1 "$1" $byte --to B --every 1h --keep-recent 9; done
+        if [[ ${AGAIN:-} ]]; then
+            lifeboat recover "$1" --replace --at "$(points_at b1 "$1" | sed -n 3p)" --yes
+            eventually has_no_overlay b1 "$1"
+        fi
     } >&2
     points_at b1 "$1" | sed -n 2p
 }

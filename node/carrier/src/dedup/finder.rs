@@ -49,6 +49,10 @@ impl Finder {
                 body.before = PAGE;
             } else if body.after > 0 {
                 body.before = std::mem::take(&mut body.after);
+            } else if self.header.is_empty()
+                && let skipped @ 1.. = self.format.skippable(rest)
+            {
+                found.scanned += skipped;
             } else {
                 found.zero_bytes = found.zero_bytes.saturating_add(self.seek(*first));
                 found.scanned += 1;

@@ -64,6 +64,14 @@ impl Format {
         }
     }
 
+    /// How many of the first bytes cannot begin a header. The blocks of a replication round are all between records.
+    pub(super) fn skippable(&self, bytes: &[u8]) -> usize {
+        match self {
+            Self::Files => bytes.iter().position(|byte| *byte == b'{').unwrap_or(bytes.len()),
+            _ => 0,
+        }
+    }
+
     /// Whether more pages may follow that are worth offering.
     pub(super) fn has_pages(&self) -> bool {
         match self {

@@ -87,6 +87,8 @@ pub(super) struct Earlier {
     pub(super) neighbours: BTreeSet<VmId>,
     /// The VMs whose first round has not completed. The files that they need may still be on their way.
     pub(super) seeding: BTreeSet<VmId>,
+    /// Whether the VM was recovered elsewhere, and this host has kept its disks.
+    pub(super) has_kept_disks: bool,
 }
 
 impl Earlier {
@@ -98,7 +100,10 @@ impl Earlier {
                 && host.listed.vm(*other).is_none()
         };
         let seeding = replicas.vms().into_iter().filter(is_seeding).collect();
-        let Some(own) = replicas.get(vm) else { return Self { seeding, ..Self::default() } };
+        let has_kept_disks = retired::exists(&host.config.definitions, vm);
+        let Some(own) = replicas.get(vm) else {
+            return Self { seeding, has_kept_disks, ..Self::default() };
+        };
         let from = own.source.map(|terms| terms.host);
         let is_neighbour = |other: &VmId| {
             source(*other) == from
@@ -107,6 +112,7 @@ impl Earlier {
         };
         Self {
             seeding,
+            has_kept_disks,
             files: &own.needs | &own.needed,
             neighbours: replicas.vms().into_iter().filter(is_neighbour).collect(),
         }

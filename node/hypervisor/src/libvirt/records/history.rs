@@ -84,6 +84,9 @@ pub(crate) struct Earlier {
     /// The present names of its read-only files that newer ones have replaced, by their paths.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) renamed: BTreeMap<PathBuf, PathBuf>,
+    /// Whether its whole images have the formats of their disks. Otherwise they are qcow2.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub(crate) has_disk_formats: bool,
     /// As in its description.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) blank: BTreeSet<String>,
@@ -130,7 +133,7 @@ pub(crate) enum Form {
     Undo,
     /// Further names of the replica's files, which must not change until they are copied.
     Linked,
-    /// qcow2 images without a backing file.
+    /// Images without a backing file.
     Whole,
 }
 
@@ -234,12 +237,13 @@ impl Selected {
                         "its recovery points are still being copied after its last move; try again shortly",
                     ));
                 }
-                chain.push(Layer::qcow2(
-                    one.images
-                        .get(&held.file)
-                        .ok_or_else(|| io::Error::other("its history lacks a disk"))?,
-                ));
+                let file = one.images.get(&held.file).cloned();
+                let file = file.ok_or_else(|| io::Error::other("its history lacks a disk"))?;
                 is_whole = one.form == Form::Whole;
+                chain.push(match is_whole && one.has_disk_formats {
+                    true => Layer { file, format: point.item(held)?.format.clone() },
+                    false => Layer::qcow2(&file),
+                });
                 if is_whole {
                     break;
                 }

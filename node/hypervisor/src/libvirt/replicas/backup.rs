@@ -37,6 +37,8 @@ const SOCKET: &str = "lifeboat.sock";
 /// Of the NBD server that serves bitmaps while there is no job.
 const BITMAP_SOCKET: &str = "lifeboat-bitmaps.sock";
 const EXPORTED_BITMAP: &str = "lifeboat-export";
+/// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
+pub(super) const SCRATCH: &str = ".lifeboat-scratch.qcow2";
 /// More than a guest writes between two looks and while the job ends.
 pub(super) const SPARE_BYTES: u64 = 256 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
@@ -53,9 +55,8 @@ pub(super) struct Backup {
     _watching: mpsc::Sender<()>,
 }
 
-/// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
 pub(super) fn scratch(item: &Item) -> PathBuf {
-    paths::sibling(&item.file_path(), "", ".lifeboat-scratch.qcow2")
+    paths::sibling(&item.file_path(), "", SCRATCH)
 }
 
 pub(super) fn has_space(files: &[PathBuf]) -> bool {

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, path::Path};
 
+use super::backup;
 use crate::{
     files::{
         access, paths, sharing,
@@ -94,10 +95,14 @@ impl Files<'_> {
     pub(super) fn check_overlays(&self, item: &Item, path: &Path) -> Option<Finding> {
         item.local().filter(|_| item.writable)?;
         let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
-        // A file that a replica replaces is kept together with its temporary overlay.
+        // A file that a replica replaces is kept together with its temporary overlay. A round of the instance that it
+        // replaces ends before that.
         let is_replaced = self.held(item).is_some();
-        let is_left =
-            |it: &Path| overlay::is_leftover(it, &resolved) || overlay::is_outdated(it, &resolved);
+        let is_left = |it: &Path| {
+            overlay::is_leftover(it, &resolved)
+                || overlay::is_outdated(it, &resolved)
+                || it.to_string_lossy().ends_with(backup::SCRATCH)
+        };
         let image =
             admission::overlays_beside(&resolved).find(|it| !(is_replaced && is_left(it)))?;
         Some(admission::in_use(path, &format!("the image {}", image.display())))

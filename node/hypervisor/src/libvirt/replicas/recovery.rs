@@ -7,7 +7,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     definitions,
     evidence::{self, CODE, Files},
-    history::{media, reading, rewind},
+    history::{media, reading, reopen, rewind},
     promotion, update,
 };
 use crate::{
@@ -289,6 +289,8 @@ pub(super) fn recover(
                 "that recovery point has just been removed; see `lifeboat points`".into(),
             ));
         }
+        reopen::run(host, vm, &selected)?;
+        let selected = reading::select(host, vm, at_ms)?;
         if !selected.is_latest {
             rewind::run(host, vm, &selected)?;
         }

@@ -36,7 +36,7 @@ fn of_recovery(entry: &Entry) -> String {
         (_, Stage::Waiting) => "queued".into(),
         (_, Stage::Stopping) => format!("powering off on {from}"),
         (_, Stage::Stopped) => format!("undefined on {from}, and queued"),
-        (_, Stage::Booting) if is_chosen => format!("copying its recovery point on {to}"),
+        (_, Stage::Booting) if is_chosen => format!("preparing its recovery point on {to}"),
         (_, Stage::Booting) => format!("recovering on {to}"),
         (_, Stage::Booted) => format!("booted on {to}, and awaiting its check"),
     }

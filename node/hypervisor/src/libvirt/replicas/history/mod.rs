@@ -1,13 +1,14 @@
 //! Adds points to a VM's [history](crate::libvirt::records::history).
 //!
 //! `retention` and `minimum` say which stay, and `media` keeps their read-only files.
-//! `prune` removes them, `seal` makes them independent of the replica, `reading` gives access to one, and `rewind` makes
-//! one the replica's own.
+//! `prune` removes them, `seal` makes them independent of the replica, `reading` gives access to one, and `reopen` and
+//! `rewind` make one the replica's own.
 
 pub(crate) mod media;
 pub(crate) mod minimum;
 pub(crate) mod prune;
 pub(crate) mod reading;
+pub(crate) mod reopen;
 mod retention;
 pub(crate) mod rewind;
 pub(crate) mod seal;
@@ -159,6 +160,7 @@ fn describe(host: &Host, vm: VmId, point: &Point, form: Form) -> io::Result<Earl
         running_ms: point.running_ms,
         replaced_ms: Some(host.records.histories.now_ms()),
         renamed: BTreeMap::new(),
+        has_disk_formats: false,
         blank: point.described.blank.clone(),
     };
     host.records.histories.change(vm, |history| history.owned.extend(earlier.files().cloned()))?;

@@ -1,7 +1,7 @@
 //! Makes an earlier point the replica's own, for a recovery. The point that the replica had joins the history.
 //!
 //! If the point is built on the replica, this is a round whose delta has the point's blocks. The work then follows the
-//! changes since that point. Any other point is copied in full.
+//! changes since that point. Any other point is copied in full, unless it can be [reopened](super::reopen) first.
 
 use std::{
     collections::BTreeSet,
@@ -52,7 +52,8 @@ pub(crate) fn as_replica(host: &Host, vm: VmId, selected: &Selected) -> Result<R
     let mut replica = host.records.replicas.get(vm).unwrap_or_else(new);
     let mut point = Point { lineage: RandomState::new().hash_one(vm), ..selected.point.clone() };
     if !is_in_place(&replica, selected) {
-        describe_as_copy(&mut point)?;
+        let key = point.lineage;
+        describe_as_copy(&mut point, key)?;
     }
     point.disks.iter_mut().for_each(|held| held.stamp = None);
     for (index, held) in point.state.iter_mut().enumerate() {
@@ -62,8 +63,8 @@ pub(crate) fn as_replica(host: &Host, vm: VmId, selected: &Selected) -> Result<R
     Ok(Replica { point: Some(point), is_discarded: false, ..replica })
 }
 
-/// Gives its disks new files, without backing images.
-fn describe_as_copy(point: &mut Point) -> Result<(), Failure> {
+/// Gives its disks new files, which are named by the `key`, without backing images.
+pub(super) fn describe_as_copy(point: &mut Point, key: u64) -> Result<(), Failure> {
     let mut text = point.described.text().to_owned();
     let items = &mut point.described.manifest.items;
     for held in &mut point.disks {
@@ -77,7 +78,7 @@ fn describe_as_copy(point: &mut Point) -> Result<(), Failure> {
         let target = item.target.clone();
         text = rewrite::drop_backing_images(&text, target.as_deref().unwrap_or_default())?;
         items.retain(|it| it.writable || it.role != Role::Disk || it.target != target);
-        held.file = paths::sibling(&held.path, ".", &format!("{MARK}{:012x}", point.lineage >> 16));
+        held.file = paths::sibling(&held.path, ".", &format!("{MARK}{:012x}", key >> 16));
     }
     (point.described.manifest.persistent_xml, point.backings) = (Some(text), Vec::new());
     Ok(())
@@ -86,20 +87,13 @@ fn describe_as_copy(point: &mut Point) -> Result<(), Failure> {
 /// The caller has the turn, and has merged the replica's backlogs.
 pub(crate) fn run(host: &Arc<Host>, vm: VmId, selected: &Selected) -> Result<(), Failure> {
     let mut replica = as_replica(host, vm, selected)?;
-    let present = host.records.replicas.get(vm).and_then(|it| it.point);
-    let Some(mut point) = std::mem::replace(&mut replica.point, present) else { return Ok(()) };
-    let is_in_place = is_in_place(&replica, selected);
-    replica.owned.extend(point.disks.iter().chain(&point.state).map(|it| it.file.clone()));
+    let is_in_place = host.records.replicas.get(vm).is_some_and(|it| is_in_place(&it, selected));
     if is_in_place {
         // A delta that a crash leaves behind has blocks that no bitmap covers.
-        replica.doubted.extend(point.disks.iter().map(|it| it.file.clone()));
+        replica.doubted.extend(selected.point.disks.iter().map(|it| it.file.clone()));
         replica.cursors.clear();
     }
-    host.records.replicas.put(vm, &replica)?;
-    for (Held { file, stamp, .. }, stored) in point.state.iter_mut().zip(&selected.point.state) {
-        link(&stored.file, file)?;
-        *stamp = Some(Stamp::read(file)?);
-    }
+    let Some(point) = stage(host, vm, &mut replica, selected)? else { return Ok(()) };
     if !is_in_place {
         copy(host, vm, &replica, &point, selected)?;
     } else if let Err(error) = write_deltas(host, vm, &replica, &point, selected) {
@@ -112,6 +106,24 @@ pub(crate) fn run(host: &Arc<Host>, vm: VmId, selected: &Selected) -> Result<(),
     replica.merge(host, vm, storage::Next::Disks)?;
     seal::soon(host, vm);
     Ok(())
+}
+
+/// Takes the new point out of what [`as_replica`] has given, records its files, and makes those of its device state.
+pub(super) fn stage(
+    host: &Host,
+    vm: VmId,
+    replica: &mut Replica,
+    selected: &Selected,
+) -> io::Result<Option<Point>> {
+    let present = host.records.replicas.get(vm).and_then(|it| it.point);
+    let Some(mut point) = std::mem::replace(&mut replica.point, present) else { return Ok(None) };
+    replica.owned.extend(point.disks.iter().chain(&point.state).map(|it| it.file.clone()));
+    host.records.replicas.put(vm, replica)?;
+    for (Held { file, stamp, .. }, stored) in point.state.iter_mut().zip(&selected.point.state) {
+        link(&stored.file, file)?;
+        *stamp = Some(Stamp::read(file)?);
+    }
+    Ok(Some(point))
 }
 
 /// Also saves the blocks that they will overwrite. Every point reads the same at every step.
@@ -157,7 +169,11 @@ fn copy(
     for (held, layers) in point.disks.iter().zip(&selected.chains) {
         chain::flatten(layers, &held.file, &point.item(held)?.format)?;
     }
-    // The chosen point needs no replica, and its files are here.
+    keep_present(host, vm, replica)
+}
+
+/// Call it before other files take the place of the replica's.
+pub(super) fn keep_present(host: &Host, vm: VmId, replica: &Replica) -> io::Result<()> {
     if let Some(damage) = replica.damage(None) {
         drop_dependants(host, vm, Reason::Lost(&damage))?;
     }

@@ -33,7 +33,7 @@ use crate::{
 const POLL: Duration = Duration::from_millis(50);
 /// A copy may fail by chance, as when its process is ended with the daemon.
 const TRIES: u32 = 3;
-const SEAL: &str = "copy a VM's recovery points";
+pub(super) const SEAL: &str = "copy a VM's recovery points";
 
 /// Call it before the replica's files change or go. They must have no backlog. Can be repeated.
 pub(crate) fn begin(host: &Host, vm: VmId, replica: &Replica) -> io::Result<()> {
@@ -195,6 +195,7 @@ fn finish(host: &Host, vm: VmId) -> io::Result<()> {
         } else {
             let point = &mut history.points[index];
             (point.form, point.images, is_kept) = (Form::Whole, whole.images.clone(), true);
+            point.has_disk_formats = true;
         }
     })?;
     whole.images.values().filter(|_| !is_kept).try_for_each(|file| durable::remove(file))
@@ -214,7 +215,7 @@ fn copy(host: &Host, linked: &Earlier, whole: &Earlier) -> io::Result<()> {
         if Filesystem::of(copy)?.free_bytes < bytes {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        chain::flatten(&[layer], copy, "qcow2")?;
+        chain::flatten(std::slice::from_ref(&layer), copy, &layer.format)?;
         let backings = point.backings.iter().map(|(path, stamp)| (path, Some(*stamp)));
         if let Some((changed, _)) = backings
             .chain([(file, held.stamp)])
