@@ -2,7 +2,7 @@
 # A replica's host loses power just before a sync of a recovery from an earlier point. The VM then boots from that point,
 # and every other point is what it was.
 #
-# SYNCS lists the syncs to cut at, by number from the first of the replica's files, or is "all". The default is every third.
+# SYNCS lists the syncs to cut at, by number from the first of the replica's record or files, or is "all". The default is every third.
 # With AGAIN=yes, the VM has already been recovered on that host, so its points are built on a whole image.
 . "$(dirname "$0")/../lib/case.sh"
 . "$lib/points.sh"
@@ -38,7 +38,7 @@ time=$(prepare v0)
 arm b1 1000
 lifeboat recover v0 --replace --at "$time" --yes
 syncs b1 | cat -n
-read -r first last < <(syncs b1 | awk '/lifeboat-replica/ && !first { first = NR } /lifeboat-replica/ { last = NR } END { print first, last }')
+read -r first last < <(syncs b1 | awk '/lifeboat[-\/]replica/ && !first { first = NR } /lifeboat-replica/ { last = NR } END { print first, last }')
 expect_recovered v0
 [[ ${SYNCS:-} != all ]] || SYNCS=$(seq $((last - first + 2)))
 
