@@ -18,7 +18,7 @@ daemon_read_mib() {
 
 lifeboat protect db --to B --every 1h
 eventually has 250
-eventually replica_says db '.[0] | .time_left_s > 5 and .pending_bytes < 800 * 1048576'
+eventually replica_says db '.[0] | .time_left_s > 5 and .pending_bytes < 300 * 1048576'
 lab wan cut
 eventually is_lost a1 b1
 lab wan heal

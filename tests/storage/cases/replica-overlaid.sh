@@ -56,6 +56,15 @@ eventually lifeboat_at a1 protect db --wait
 change a1 'write -q -P 6 8M 1M'
 round a1 b1 false
 
+echo "== a migration is blocked with its reason, and stops no round"
+is_blocked() { grep points-copying <<<"$(lifeboat_at a1 plan --from A --to B 2>&1 || true)"; }
+eventually is_blocked
+expect_refusal points-copying lifeboat_at a1 evacuate --from A --to B --deadline 10s --yes
+expect_refusal 'stays protected' lifeboat_at a1 unprotect db --yes
+change a1 'write -q -P 8 8M 1M'
+round a1 b1 false
+for id in $(lifeboat_at a1 status --json | jq -r '.evacuations[] | select(.state != "cancelled") | .id'); do lifeboat_at a1 cancel "$id"; done
+
 echo "== the VM is shut off on its overlays, and their host is lost"
 change a1 'write -q -P 7 8M 1M'
 virsh_at a1 destroy db

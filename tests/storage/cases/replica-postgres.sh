@@ -60,7 +60,7 @@ IFS='|' read -r last count <"$WORK/found"
 expect_equal "orders up to the last" "$count" "$last"
 expect_equal "totals of pgbench" "$(sql b1 -c 'select count(distinct sum) from (select sum(abalance) from pgbench_accounts
     union all select sum(tbalance) from pgbench_tellers union all select sum(delta) from pgbench_history) as sums')" 1
-on b1 qemu-img compare -U "$(host_path a1 "$IMAGES/data.qcow2")" "$IMAGES/data.qcow2"
+qemu-img compare -U "$(host_path a1 "$IMAGES/data.qcow2")" "$(host_path b1 "$IMAGES/data.qcow2")"
 
 read -r acknowledged ended_ms < <(tail -n 1 "$WORK/acknowledged")
 kept_ms=$(awk -v last="$last" '$1 <= last { at = $2 } END { print at }' "$WORK/acknowledged")

@@ -121,7 +121,7 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
         });
     }
     let allowed = Allowed::new(manifest, &pools, &settings.directories);
-    let earlier = Earlier::of(host, manifest.vm);
+    let earlier = Earlier::of(host, manifest.vm, &pools);
     let destination = Destination {
         earlier: &earlier,
         manifest,

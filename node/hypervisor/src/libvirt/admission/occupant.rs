@@ -35,12 +35,12 @@ pub(super) fn check(
     let is_abandoned = matches!(origin, Some(Origin::Pending { vm, .. }) if *vm == manifest.vm);
     let shape =
         |local: &Local| local.header.as_ref().map(|header| header.virtual_size).ok_or(local.size);
-    // An earlier recovery point may have another size than the disk that was kept.
-    let resembles = item.writable
-        && own.kind == Kind::File
-        && (item.role != Role::Disk
-            || shape(own) == shape(theirs)
-            || destination.earlier.has_kept_disks);
+    // The VM's disk may have another size since, or have become a backing image. An overlay would not follow such an image.
+    let is_kept_disk = destination.earlier.kept_disks.contains(&own.resolved)
+        && (item.writable || !overlay::path(&own.resolved).exists());
+    let resembles = own.kind == Kind::File
+        && (is_kept_disk
+            || item.writable && (item.role != Role::Disk || shape(own) == shape(theirs)));
     // On a network file system an unknown file may belong to a shut-off VM of another host.
     if !(is_own || is_earlier || is_abandoned || resembles && !filesystem.networked) {
         let problem = format!("the destination has a different file at {path}");

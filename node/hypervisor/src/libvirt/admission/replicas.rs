@@ -9,7 +9,9 @@ use crate::{
     libvirt::{
         disks::{overlay, retired},
         host::Host,
-        needs::{self, Item, Kind, Manifest, Purpose, Role, Travelling, placement::Action},
+        needs::{
+            self, Item, Kind, Manifest, Purpose, Role, Travelling, placement::Action, pools::Pool,
+        },
         records::replica,
     },
     preflight::{Finding, Mapping},
@@ -87,12 +89,12 @@ pub(super) struct Earlier {
     pub(super) neighbours: BTreeSet<VmId>,
     /// The VMs whose first round has not completed. The files that they need may still be on their way.
     pub(super) seeding: BTreeSet<VmId>,
-    /// Whether the VM was recovered elsewhere, and this host has kept its disks.
-    pub(super) has_kept_disks: bool,
+    /// The disks that this host has kept when the VM was recovered elsewhere.
+    pub(super) kept_disks: BTreeSet<PathBuf>,
 }
 
 impl Earlier {
-    pub(super) fn of(host: &Host, vm: VmId) -> Self {
+    pub(super) fn of(host: &Host, vm: VmId, pools: &[Pool]) -> Self {
         let replicas = &host.records.replicas;
         let source = |vm: VmId| Some(replicas.get(vm)?.source?.host);
         let is_seeding = |other: &VmId| {
@@ -100,9 +102,9 @@ impl Earlier {
                 && host.listed.vm(*other).is_none()
         };
         let seeding = replicas.vms().into_iter().filter(is_seeding).collect();
-        let has_kept_disks = retired::exists(&host.config.definitions, vm);
+        let kept_disks = retired::disks(&host.config.definitions, vm, pools);
         let Some(own) = replicas.get(vm) else {
-            return Self { seeding, has_kept_disks, ..Self::default() };
+            return Self { seeding, kept_disks, ..Self::default() };
         };
         let from = own.source.map(|terms| terms.host);
         let is_neighbour = |other: &VmId| {
@@ -112,7 +114,7 @@ impl Earlier {
         };
         Self {
             seeding,
-            has_kept_disks,
+            kept_disks,
             files: &own.needs | &own.needed,
             neighbours: replicas.vms().into_iter().filter(is_neighbour).collect(),
         }

@@ -1,19 +1,20 @@
 //! The saved definitions of instances that were undefined because another host owns their VM.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
 };
 
 use virt::domain::Domain;
 
+use super::overlay;
 use crate::{
     VmId,
     files::{if_present, store::write_private},
     libvirt::{
-        api::{domain::definition_of, failure::Failure, snapshots},
-        needs::rewrite::Rewrite,
+        api::{domain::definition_of, failure::Failure, snapshots, xml},
+        needs::{pools::Pool, references, rewrite::Rewrite},
     },
 };
 
@@ -28,6 +29,17 @@ pub(crate) fn save(directory: &Path, vm: VmId, domain: &Domain) -> Result<(), Fa
 
 pub(crate) fn exists(directory: &Path, vm: VmId) -> bool {
     files(directory, vm).take(1).any(|file| file.exists())
+}
+
+/// The paths of the disks that the instance wrote to. Empty without a readable definition.
+pub(crate) fn disks(directory: &Path, vm: VmId, pools: &[Pool]) -> BTreeSet<PathBuf> {
+    let text =
+        files(directory, vm).next().and_then(|it| fs::read_to_string(it).ok()).unwrap_or_default();
+    let Ok(document) = xml::parse(&text) else { return BTreeSet::new() };
+    let named = references::of_domain(document.root_element(), pools);
+    let written = named.iter().filter_map(|it| it.written_path()?.to_str());
+    let images = written.map(|it| it.strip_suffix(overlay::SUFFIX).unwrap_or(it));
+    images.filter_map(|it| Path::new(it).canonicalize().ok()).collect()
 }
 
 /// The VM has returned and taken the paths of its kept disks. Their definition must not name its live ones.

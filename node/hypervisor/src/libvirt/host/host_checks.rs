@@ -18,6 +18,7 @@ use crate::{
             xml::{self, Query},
         },
         config::LibvirtConfig,
+        disks::overlay,
         needs::pools::Pool,
     },
     preflight::Finding,
@@ -124,6 +125,12 @@ fn pool_findings(directory: &Path, changes_owners: bool) -> Vec<Finding> {
                     entry.path().display()
                 ),
                 "copy out what you need, and only then delete it",
+            ));
+        } else if has(overlay::SUFFIX) && !overlay::is_open(&entry.path()).unwrap_or(true) {
+            findings.push(Finding::warning(
+                "leftover-file",
+                format!("{} has the last writes to the image below it, and no guest runs on it", entry.path().display()),
+                "never delete it alone; it is merged if a VM of this host has it, and otherwise part of a kept disk",
             ));
         } else if has(".lifeboat-part") || has(".lifeboat-incomplete-") {
             let problem = format!("a migration has left {}", entry.path().display());

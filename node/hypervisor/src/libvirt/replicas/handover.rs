@@ -78,7 +78,13 @@ pub(crate) fn make_ready(
     let turn = replication.host.activity.begin_while(vm, Work::Migration, &Arc::default(), waits);
     transfer.check()?;
     let turn = Some(turn?);
-    seal::wait(&replication.host, vm, || transfer.check())?;
+    let goes_on = || {
+        transfer.check().and_then(|()| {
+            seal::obstacle(&replication.host, vm)
+                .map_or(Ok(()), |it| Err(io::Error::other(it.to_string())))
+        })
+    };
+    seal::wait(&replication.host, vm, goes_on)?;
     if let Err(failure) = upkeep::settle(replication, vm, Some(domain)) {
         tracing::warn!(%vm, %failure, "cannot clean up after replication before the migration");
         overlay::refuse_if_lost(domain)?;

@@ -21,7 +21,7 @@ pub(super) mod local_disks;
 mod merge;
 pub(super) mod operations;
 mod originals;
-mod overlaid;
+pub(super) mod overlaid;
 pub(super) mod pause;
 mod promotion;
 pub(super) mod quota;

@@ -78,6 +78,12 @@ impl Replication {
             let before = protections.get(vm).and_then(|record| record.terms);
             let same_host =
                 before.as_ref().zip(terms.as_ref()).is_some_and(|(old, new)| old.host == new.host);
+            let has_point = protections.get(vm).is_some_and(|it| it.last.is_some());
+            if same_host && has_point && terms.as_ref().is_some_and(|it| it.has_seed) {
+                return Err(Failure::Refused(
+                    "the VM has a replica there already; leave out --seed, or run `lifeboat unprotect` first".into(),
+                ));
+            }
             // A new interval does not interrupt a round.
             let needs_turn = !same_host || replication.host.activity.is_migrating(vm);
             let _turn = needs_turn
@@ -95,9 +101,10 @@ impl Replication {
                 // An overlay is looked for only while the VM has a record.
                 upkeep::settle(replication, vm, domain.as_ref())?;
                 if domain.as_ref().map(overlay::is_on).transpose()? == Some(true) {
-                    return Err(Failure::Refused(
-                        "it has a temporary overlay until it is resumed and its recovery points have been copied; try again then".into(),
-                    ));
+                    return Err(Failure::Refused(match seal::is_pending(&replication.host, vm) {
+                        true => "its earlier recovery points are still being copied off its disks, so it stays protected; try again when `lifeboat doctor` no longer reports that".into(),
+                        false => "it has a temporary overlay until it is resumed".into(),
+                    }));
                 }
             } else if name.is_none() {
                 return Err(Failure::Refused("the VM is not on this host".into()));

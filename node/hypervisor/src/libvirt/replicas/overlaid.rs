@@ -3,6 +3,7 @@
 //!
 //! The round describes the VM as it will be after the merge, so the replica's host never learns of the overlay.
 
+use super::history::seal;
 use crate::libvirt::{
     api::failure::Failure,
     disks::overlay,
@@ -32,6 +33,15 @@ pub(super) fn look_through(host: &Host, manifest: &mut Manifest) -> Result<(), F
     let (live, persistent) = (manifest.live_xml.take(), manifest.persistent_xml.take());
     manifest.live_xml = live.map(|text| as_merged(manifest, text)).transpose()?;
     manifest.persistent_xml = persistent.map(|text| as_merged(manifest, text)).transpose()?;
+    Ok(())
+}
+
+/// For a forecast: a migration begins only after the copy of the points and the merge.
+pub(crate) fn anticipate(host: &Host, manifest: &mut Manifest) -> Result<(), Failure> {
+    if seal::is_pending(host, manifest.vm) {
+        look_through(host, manifest)?;
+        manifest.findings.extend(seal::obstacle(host, manifest.vm));
+    }
     Ok(())
 }
 

@@ -16,6 +16,7 @@ use crate::{
     },
     libvirt::{
         admission::presence,
+        disks::retired,
         durable,
         host::Host,
         records::replica::{Replacement, Replica},
@@ -59,7 +60,7 @@ impl Replica {
     }
 
     /// The round has committed. Can be repeated; the caller stores the record.
-    pub(super) fn keep_replacements(&mut self, host: &Host) -> io::Result<()> {
+    pub(super) fn keep_replacements(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
         for (path, Replacement { aside, is_own, new_origin, .. }) in mem::take(&mut self.replaced) {
             set_origin(host, &path, &path, new_origin)?;
             if aside.try_exists()? {
@@ -68,7 +69,9 @@ impl Replica {
             if is_own {
                 durable::remove(&aside)?;
             } else if aside.try_exists()? {
-                paths::rename_new(&aside, &dated(&path, "kept"))?;
+                let kept = dated(&path, "kept");
+                paths::rename_new(&aside, &kept)?;
+                retired::follow_renames(&host.config.definitions, vm, [(path, kept)].into());
             }
         }
         Ok(())

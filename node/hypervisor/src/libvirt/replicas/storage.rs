@@ -98,7 +98,7 @@ impl Replica {
         point.disks.iter_mut().zip(stamps).for_each(|(held, stamp)| held.stamp = Some(stamp));
         point.merging = false;
         let kept = point.disks.iter().chain(&point.state).map(|held| held.file.clone()).collect();
-        self.keep_replacements(host)?;
+        self.keep_replacements(host, vm)?;
         self.remove_files(&kept)?;
         host.records.replicas.put(vm, self)
     }

@@ -127,7 +127,7 @@ pub(crate) fn serve(
     }
 }
 
-/// An estimate: the rest of one file, and then the disks, which are compared with all their backing images.
+/// An estimate: the rest of one file, and then the disks on top of it.
 fn left_in_round(manifest: &Manifest, index: usize, first_chunk: u64) -> u64 {
     let rest = |it: &Local| {
         it.allocated.min(it.size.saturating_sub(first_chunk.saturating_mul(CHUNK_BYTES)))
@@ -138,5 +138,5 @@ fn left_in_round(manifest: &Manifest, index: usize, first_chunk: u64) -> u64 {
         .iter()
         .filter(|item| item.writable && manifest.backing_chain(item).any(|it| it.name == *name));
     manifest.items[index].local().map_or(0, rest)
-        + above.map(|it| manifest.data_bytes(it)).sum::<u64>()
+        + above.filter_map(|it| Some(it.local()?.allocated)).sum::<u64>()
 }

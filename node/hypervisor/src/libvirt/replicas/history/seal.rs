@@ -28,8 +28,10 @@ use crate::{
         },
         support::now_ms,
     },
+    preflight::Finding,
 };
 
+const AWAITED_FOR_MS: u64 = 20_000;
 const POLL: Duration = Duration::from_millis(50);
 /// A copy may fail by chance, as when its process is ended with the daemon.
 const TRIES: u32 = 3;
@@ -102,6 +104,21 @@ pub(crate) fn detach(
 
 pub(crate) fn is_pending(host: &Host, vm: VmId) -> bool {
     host.records.histories.is_readable(vm) && host.records.histories.get(vm).linked().is_some()
+}
+
+/// Why a VM of this host cannot migrate, if the copy takes longer than a migration should wait. Its rounds stop meanwhile.
+pub(crate) fn obstacle(host: &Host, vm: VmId) -> Option<Finding> {
+    let histories = &host.records.histories;
+    let is_brief = |since_ms: u64| histories.now_ms().saturating_sub(since_ms) < AWAITED_FOR_MS;
+    (is_pending(host, vm) && !histories.get(vm).detached_running_ms.is_some_and(is_brief)).then(
+        || {
+            Finding::blocker(
+                "points-copying",
+                "its earlier recovery points on this host are still being copied off its disks",
+                "wait until that is complete; its replication goes on meanwhile",
+            )
+        },
+    )
 }
 
 /// Starts the copy, if one is due.
