@@ -72,7 +72,7 @@ change_protection() {
     data=$(virsh_at "$here" domblklist kept | awk '$1 == "sda" { print $2 }')
     if [[ -n $data ]]; then
         lifeboat_at "$here" protect kept --exclude-disks sda --wait
-        expect_equal "blank replica" "$(contents "$there" "$(replica_file "$there" "${data##*/}")")" "$(head -c 2M /dev/zero | md5sum)"
+        expect_equal "blank replica" "$(replica_contents "$there" "${data##*/}")" "$(head -c 2M /dev/zero | md5sum)"
         echo blank_disk >>"$EFFECTS"
     fi
     lifeboat_at "$here" protect kept --pause

@@ -25,13 +25,18 @@ contents() { # HOST FILE
     on "$1" qemu-img convert -U -O raw "$2" "$SHARED/contents" && md5sum <"$SHARED/contents"
 }
 
+replica_contents() { # HOST NAME_OF_IMAGE
+    local replica
+    replica=$(replica_file "$1" "$2")
+    # Rounds go there while a test copy reads the replica.
+    if on "$1" test -e "$replica.backlog"; then replica+=.backlog; fi
+    contents "$1" "$replica"
+}
+
 expect_replica_equals() { # HOST FILE REPLICA_HOST
     local disk replica
     disk=$(contents "$1" "$2")
-    replica=$(replica_file "$3" "${2##*/}")
-    # Rounds go there while a test copy reads the replica.
-    if on "$3" test -e "$replica.backlog"; then replica+=.backlog; fi
-    replica=$(contents "$3" "$replica")
+    replica=$(replica_contents "$3" "${2##*/}")
     expect_equal "replica of $2" "$replica" "$disk"
 }
 
