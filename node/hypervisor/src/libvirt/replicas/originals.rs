@@ -21,7 +21,10 @@ impl Replica {
             let Some(stamp) = if_present(Stamp::read(file))? else { continue };
             let kept = paths::sibling(path, "", &format!(".lifeboat-kept-{}", modified_s(file)?));
             // The VM may have returned to it.
-            if [path, &kept].iter().all(|it| Stamp::read(it).ok() != Some(stamp)) {
+            if [path, &kept]
+                .iter()
+                .all(|it| !Stamp::read(it).is_ok_and(|it| it.inode == stamp.inode))
+            {
                 let kept = if kept.exists() { paths::dated(path, "kept") } else { kept };
                 fs::hard_link(file, &kept).map_err(at(&kept))?;
                 durable::sync(paths::directory(&kept))?;
