@@ -34,6 +34,7 @@ const NAMED: usize = 3;
 struct Round {
     /// As last reported, or as it was when the round ended.
     info: ReplicaInfo,
+    requested_at: Instant,
     reported_at: Instant,
     /// When the replica's host was last not said to be unreachable.
     reachable_at: Instant,
@@ -42,14 +43,18 @@ struct Round {
 
 impl Round {
     fn new(info: ReplicaInfo, now: Instant) -> Self {
-        Self { info, reported_at: now, reachable_at: now, end: None }
+        Self { info, requested_at: now, reported_at: now, reachable_at: now, end: None }
     }
 
     /// `listed`: the replicas, or why they are unknown.
     fn update(&mut self, now: Instant, listed: Result<&[ReplicaInfo], &str>) {
-        // Only the source knows whether the round is complete.
-        let by_source =
-            |one: &&ReplicaInfo| one.id == self.info.id && one.state != ReplicaState::Detached;
+        // Only the source knows whether the round is complete. A former one may still list the VM, with an older point.
+        let is_newer = |age_s: u64| age_s < (now - self.requested_at).as_secs();
+        let by_source = |one: &&ReplicaInfo| {
+            one.id == self.info.id
+                && one.state != ReplicaState::Detached
+                && (one.host == self.info.host || one.age_s.is_some_and(is_newer))
+        };
         if let Some(one) = listed.unwrap_or_default().iter().find(by_source) {
             (self.info, self.reported_at, self.end) = (one.clone(), now, end_of(one));
             if one.problem.as_deref().and_then(messages::code) != Some(Code::HostUnreachable) {
@@ -150,6 +155,18 @@ mod tests {
         assert_eq!(round.end, None);
         round.update(start + UNREACHABLE_AT_MOST, Ok(&listed));
         assert!(round.end.unwrap().unwrap_err().contains("b1 is unreachable"));
+    }
+
+    #[test]
+    fn the_report_of_another_host_counts_only_with_a_point_from_after_the_request() {
+        let own = ReplicaInfo { host: "a2".into(), requested: true, ..ReplicaInfo::default() };
+        let other = ReplicaInfo { host: "a1".into(), age_s: Some(4), ..ReplicaInfo::default() };
+        let (start, listed) = (Instant::now(), [other, own.clone()]);
+        let mut round = Round::new(own, start);
+        round.update(start + Duration::from_secs(4), Ok(&listed));
+        assert_eq!(round.end, None);
+        round.update(start + Duration::from_secs(5), Ok(&listed));
+        assert_eq!(round.end, Some(Ok(())));
     }
 
     #[test]
