@@ -59,6 +59,7 @@ round a1 b1 false
 echo "== a migration is blocked with its reason, and stops no round"
 is_blocked() { grep points-copying <<<"$(lifeboat_at a1 plan --from A --to B 2>&1 || true)"; }
 eventually is_blocked
+eventually doctor_says a1 points-copying
 expect_refusal points-copying lifeboat_at a1 evacuate --from A --to B --deadline 10s --yes
 expect_refusal 'stays protected' lifeboat_at a1 unprotect db --yes
 change a1 'write -q -P 8 8M 1M'

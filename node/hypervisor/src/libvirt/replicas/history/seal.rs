@@ -31,6 +31,7 @@ use crate::{
     preflight::Finding,
 };
 
+/// How long after its start a migration waits for the copy.
 const AWAITED_FOR_MS: u64 = 20_000;
 const POLL: Duration = Duration::from_millis(50);
 /// A copy may fail by chance, as when its process is ended with the daemon.
@@ -106,7 +107,7 @@ pub(crate) fn is_pending(host: &Host, vm: VmId) -> bool {
     host.records.histories.is_readable(vm) && host.records.histories.get(vm).linked().is_some()
 }
 
-/// Why a VM of this host cannot migrate, if the copy takes longer than a migration should wait. Its rounds stop meanwhile.
+/// Why a VM of this host cannot migrate, once the copy has gone on for a while. A migration that waited would stop its rounds.
 pub(crate) fn obstacle(host: &Host, vm: VmId) -> Option<Finding> {
     let histories = &host.records.histories;
     let is_brief = |since_ms: u64| histories.now_ms().saturating_sub(since_ms) < AWAITED_FOR_MS;
