@@ -11,6 +11,7 @@
 pub mod blocks;
 pub mod calendar;
 pub mod disks;
+pub mod live;
 pub mod memory;
 pub mod position;
 pub mod ranges;

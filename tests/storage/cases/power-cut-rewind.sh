@@ -3,13 +3,15 @@
 # and every other point is what it was.
 #
 # SYNCS lists the syncs to cut at, by number from the first of the replica's record or files, or is "all". The default is every third.
-# With AGAIN=yes, the VM has already been recovered on that host, so its points are built on a whole image.
+# With AGAIN=yes, the VM has already been recovered on that host, so its points are built on a whole image. With
+# AGAIN=soon, that is not complete yet, so it boots on an overlay.
 . "$(dirname "$0")/../lib/case.sh"
 . "$lib/points.sh"
 lab_up A=a1 B=b1
 needs_real_power_cuts
 load_hooks
 use_tripwire
+wrap_qemu_img "while [[ \$* == convert*.whole-* && -e $SHARED/slow ]]; do sleep 0.1; done"
 join_cluster
 
 # Gives the VM four points, and prints the time of the second. Its guest keeps running until it is replaced.
@@ -20,8 +22,9 @@ prepare() { # VM
         eventually lists a1 "$1" a1
         for byte in 1 2 3 4; do eventually marked_point a1 "$1" $byte --to B --every 1h --keep-recent 9; done
         if [[ ${AGAIN:-} ]]; then
+            [[ $AGAIN != soon ]] || touch "$SHARED/slow"
             lifeboat recover "$1" --replace --at "$(points_at b1 "$1" | sed -n 3p)" --yes
-            eventually has_no_overlay b1 "$1"
+            [[ $AGAIN == soon ]] || eventually has_no_overlay b1 "$1"
         fi
     } >&2
     points_at b1 "$1" | sed -n 2p
@@ -29,9 +32,11 @@ prepare() { # VM
 
 expect_recovered() { # VM
     eventually expect_only_at b1 "$1" running
+    rm -f "$SHARED/slow"
     eventually has_no_overlay b1 "$1"
     has_mark b1 "$(disk_of b1 "$1")" 2
     expect_marks b1 "$1" '1 2 3 4'
+    [[ ${AGAIN:-} != soon ]] || has_mark b1 "$(on b1 find "$IMAGES" -name "$1.*overlay.qcow2.lifeboat-kept-*")" 3
 }
 
 time=$(prepare v0)

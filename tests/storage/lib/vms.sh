@@ -50,9 +50,9 @@ boot() {
 }
 
 # A VM that runs the lab's guest, which writes and verifies its first DISKS virtio disks.
-# KNOBS adds to its kernel command line, and MEMORY sets its size in MiB.
+# KNOBS comes first on its kernel command line, and MEMORY sets its size in MiB.
 define_guest() { # HOST NAME DISKS [options of virt-install]
-    local knobs="lifeboat.fill_kib=1024 lifeboat.beat_ms=200 lifeboat.pass_ms=1000 lifeboat.disks=$3 ${KNOBS:-}"
+    local knobs="${KNOBS:+$KNOBS }lifeboat.fill_kib=1024 lifeboat.beat_ms=200 lifeboat.pass_ms=1000 lifeboat.disks=$3"
     define "$1" "$2" --memory "${MEMORY:-96}" --controller usb,model=none \
         --boot "kernel=$GUEST/vmlinuz,initrd=$GUEST/initrd,kernel_args=console=ttyS0 quiet $knobs" \
         --serial "file,path=/var/log/libvirt/console/$2.log" --xml ./devices/serial/source/@append=on "${@:4}"

@@ -30,7 +30,8 @@ impl Layer {
     }
 
     fn options(&self) -> Value {
-        json!({ "driver": self.format, "file": { "driver": "file", "filename": self.file } })
+        let file = json!({ "driver": "file", "filename": self.file, "locking": "off" });
+        json!({ "driver": self.format, "file": file })
     }
 
     /// The name by which QEMU opens it without any backing image.
@@ -40,11 +41,6 @@ impl Layer {
             options["backing"] = Value::Null;
         }
         format!("json:{options}").into()
-    }
-
-    /// Copies it without its backing images, snapshots and bitmaps.
-    pub(crate) fn copy_alone(&self, copy: &Path) -> io::Result<()> {
-        convert(&self.alone(), copy, &self.format)
     }
 
     /// The ranges in which a qcow2 image hides those below it.

@@ -11,21 +11,24 @@ use std::{
 
 use lifeboat_replica::{
     blocks::{self, Ledger},
+    live::Layer,
     position::Position,
 };
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{
+    compat::overlay_files::instant,
     confine::{filter, permit::Permit, rpc},
     needs::{references, rewrite::Rewrite},
+    replicas::interim::Message,
 };
 use crate::files::{
     channel::FileChannel,
     copy,
     export::{Export, Mode},
     image::Qcow2,
-    instant::{self, Patch},
     save,
+    scratch::ScratchFile,
 };
 
 static PERMIT: LazyLock<Permit> = LazyLock::new(|| {
@@ -85,11 +88,21 @@ pub(crate) fn file_transfer(bytes: &[u8]) -> io::Result<()> {
     match kind {
         b'c' => copy::receive(&channel, &in_memory(&[1; 100]), 100, None).map(drop),
         b'i' => {
-            let patch: Patch = channel.receive()?;
-            let copies = [instant::Copy::beside(&std::env::temp_dir().join("overlay"))?];
-            patch.check(copies.len())?;
-            patch.receive(&copies, |bytes| channel.receive_bytes(bytes))?;
-            patch.apply(&copies)
+            let overlay = std::env::temp_dir().join("overlay");
+            match channel.receive()? {
+                Message::Probe => Ok(()),
+                Message::Changes(all) => all.iter().try_for_each(|extents| {
+                    let mut layer = Layer::new(ScratchFile::beside(&overlay, 0)?, 1 << 20);
+                    extents.check(layer.size())?;
+                    layer.receive(extents, |bytes| channel.receive_bytes(bytes))
+                }),
+                Message::Files(patch) => {
+                    let copies = [instant::Copy::beside(&overlay)?];
+                    patch.check(copies.len())?;
+                    patch.receive(&copies, |bytes| channel.receive_bytes(bytes))?;
+                    patch.apply(&copies)
+                }
+            }
         }
         b'r' => {
             let (directory, file) = (std::env::temp_dir(), in_memory(&[1; 8192]));

@@ -102,7 +102,7 @@ impl Points for LibvirtHypervisor {
         at_ms: u64,
     ) -> Result<Option<TestPlan>, HypervisorError> {
         let work = move |host: &Host, connection: &Connect| {
-            let mut selected = reading::select(host, vm, at_ms)?;
+            let mut selected = reading::select_to_read(host, vm, at_ms)?;
             if selected.chains.is_empty() {
                 return Ok(None);
             }

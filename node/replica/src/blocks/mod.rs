@@ -11,6 +11,7 @@
 //!
 //! A batch costs one round trip, so several are open at a time.
 
+mod guess;
 mod receive;
 mod send;
 
@@ -19,6 +20,7 @@ use std::{io, ops::Range};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 pub use self::{
+    guess::Guessing,
     receive::{Ledger, receive},
     send::{Step, send},
 };

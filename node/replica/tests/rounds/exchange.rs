@@ -10,8 +10,8 @@ use std::{
 };
 
 use lifeboat_replica::{
-    blocks::{self, Channel, Ledger, Step},
-    disks::Disk,
+    blocks::{self, Channel, Guessing, Ledger, Step},
+    disks::{Disk, WritableDisk},
     memory::{Cached, GuestDisk},
     position::Position,
     round::{Round, Start, Task},
@@ -109,7 +109,7 @@ struct Sent {
 /// Runs a round from a position. The peer `is_current`, or of a release that neither pipelines nor stores positions.
 fn copy(
     guest: &mut GuestDisk,
-    to: &mut Cached,
+    to: &mut (impl WritableDisk + Send),
     from: Position,
     is_current: bool,
     cut_after: u64,
@@ -179,6 +179,31 @@ fn a_copy_continues_from_its_last_position_after_a_link_cut_or_a_power_cut() {
         to.cut_power(0..0);
         assert!(to.contents == *guest.contents());
     }
+}
+
+#[test]
+fn a_guess_spares_the_link_and_is_corrected_across_an_interruption() {
+    let (mut guest, mut to) = (GuestDisk::new(SIZE), Cached::new(SIZE));
+    let mut guess = Cached::new(190 * MIB);
+    guest.write(0..192 * MIB, 1);
+    guess.contents.fill(0..190 * MIB, 1);
+    guess.contents.fill(100 * MIB..102 * MIB, 2);
+    guest.write(MIB..3 * MIB, 0);
+    let mut run = |from, cut_after| {
+        let mut taken_bytes = 0;
+        let admit = |bytes| {
+            taken_bytes += bytes;
+            Ok(())
+        };
+        let mut to = Guessing::new(&mut to, &mut guess, admit);
+        (copy(&mut guest, &mut to, from, true, cut_after), taken_bytes)
+    };
+    let (cut, _) = run(Position::default(), MIB);
+    assert_eq!(cut.changed_bytes, None);
+    let (rest, taken_bytes) = run(cut.notes.positions.last().unwrap().0, u64::MAX);
+    assert_eq!((rest.sent_bytes, rest.changed_bytes), (4 * MIB, Some(4 * MIB)));
+    assert!((1..100 * MIB).contains(&taken_bytes), "{taken_bytes}");
+    assert!(to.contents == *guest.contents());
 }
 
 #[test]

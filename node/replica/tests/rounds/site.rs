@@ -9,7 +9,7 @@ use lifeboat_replica::{
     simulation::{Run, Vm},
 };
 
-use crate::{GIB, MIB};
+use crate::{GIB, MIB, Random};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -17,16 +17,6 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 const SETUP_MS: u64 = 500;
 /// The places on a disk that its guest writes to.
 const PLACES: u64 = 32;
-
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, limit: u64) -> u64 {
-        self.0 =
-            self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 16) % limit
-    }
-}
 
 struct Guest {
     vm: Vm,

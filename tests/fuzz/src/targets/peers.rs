@@ -113,6 +113,7 @@ fn transfers() -> Vec<Vec<u8>> {
         ]
         .concat(),
         [vec![b'i'], frame(json!([[2, [0, 1]]]))].concat(),
+        [vec![b'i'], frame(json!({"Changes": [{"zeros": [[0, 4]], "data": [[1, 2]]}]}))].concat(),
         [
             vec![b'r'],
             frame(json!({"Zeros": [4096, 4096]})),

@@ -14,10 +14,11 @@ use rustix::{net::sockopt::socket_peercred, process::geteuid};
 use super::interrupt::Interrupt;
 use crate::{
     VmId,
-    files::{channel::FileChannel, if_present, instant},
+    files::{channel::FileChannel, if_present},
     libvirt::{
         api::failure::Failure,
         records::arrival::Absence,
+        replicas::interim::Received,
         support::{lock, now_ms},
     },
 };
@@ -34,8 +35,8 @@ pub(crate) struct Incoming {
 pub(crate) struct Interim {
     /// Unix time.
     pub(crate) at_ms: u64,
-    /// In the order of their disks' names. They change only while the VM's thread works.
-    pub(crate) overlays: Arc<[instant::Copy]>,
+    /// It changes only while the VM's thread works.
+    pub(crate) received: Arc<Mutex<Received>>,
 }
 
 struct Session {

@@ -6,8 +6,8 @@ use std::{
     os::unix::net::UnixStream,
     path::Path,
     sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Instant,
 };
@@ -40,6 +40,14 @@ pub(crate) struct Transfer {
     pub(crate) synchronous: bool,
     interrupt: Arc<Interrupt>,
     state: Mutex<State>,
+    post_copy: PostCopy,
+}
+
+/// Keeps a switch to post-copy from finding a mirror paused.
+#[derive(Default)]
+struct PostCopy {
+    is_wanted: AtomicBool,
+    delayed: Mutex<()>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -78,8 +86,7 @@ impl Outgoing {
         }
         self.forget_completion(vm);
         let synchronous = lock(&self.fast_writers).contains(&vm);
-        let transfer =
-            Transfer { shut_off, synchronous, interrupt: Arc::default(), state: Mutex::default() };
+        let transfer = Transfer { shut_off, synchronous, ..Transfer::for_round(&Arc::default()) };
         Some(Arc::clone(transfers.entry(vm).or_insert(Arc::new(transfer))))
     }
 
@@ -143,8 +150,24 @@ impl Outgoing {
 impl Transfer {
     /// For a replication round, which libvirt does not follow up.
     pub(crate) fn for_round(interrupt: &Arc<Interrupt>) -> Self {
-        let interrupt = Arc::clone(interrupt);
-        Self { shut_off: false, synchronous: false, interrupt, state: Mutex::default() }
+        let (interrupt, state, post_copy) =
+            (Arc::clone(interrupt), Mutex::default(), PostCopy::default());
+        Self { shut_off: false, synchronous: false, interrupt, state, post_copy }
+    }
+
+    /// Let go of it as soon as [`Self::wants_post_copy`].
+    pub(crate) fn delay_post_copy(&self) -> MutexGuard<'_, ()> {
+        lock(&self.post_copy.delayed)
+    }
+
+    pub(crate) fn wants_post_copy(&self) -> bool {
+        self.post_copy.is_wanted.load(Relaxed)
+    }
+
+    /// Returns when nothing delays it any longer.
+    pub(crate) fn announce_post_copy(&self) {
+        self.post_copy.is_wanted.store(true, Relaxed);
+        drop(self.delay_post_copy());
     }
 
     pub(crate) fn stage(&self) -> Stage {

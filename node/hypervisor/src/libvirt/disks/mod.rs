@@ -2,7 +2,9 @@
 
 pub(super) mod bitmaps;
 pub(super) mod memory_bitmaps;
+pub(super) mod mirrors;
 pub(super) mod overlay;
 pub(super) mod retired;
 pub(super) mod staging;
 pub(super) mod teardown;
+pub(super) mod throttle;

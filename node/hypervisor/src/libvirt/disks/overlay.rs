@@ -45,9 +45,13 @@ pub(crate) struct Overlay {
 impl Overlay {
     /// The image below.
     pub(crate) fn image(&self) -> PathBuf {
-        let file = self.file.to_string_lossy();
-        file.strip_suffix(SUFFIX).unwrap_or(&file).into()
+        image_below(&self.file)
     }
+}
+
+pub(crate) fn image_below(overlay: &Path) -> PathBuf {
+    let file = overlay.to_string_lossy();
+    file.strip_suffix(SUFFIX).unwrap_or(&file).into()
 }
 
 pub(crate) fn path(image: &Path) -> PathBuf {
@@ -178,6 +182,19 @@ pub(crate) fn keep_with_image(
         true => set_aside(&unmerged),
         false => Ok(()),
     }
+}
+
+/// Makes an overlay that is backed by `from` name `to` instead. Leaves any other file alone.
+pub(crate) fn follow_rename(file: &Path, from: &Path, to: &Path) -> io::Result<()> {
+    let header = if_present(access::open(file))?.and_then(|it| image::Qcow2::read(&it).ok()?);
+    let is_on_it = |it: &image::Qcow2| {
+        let named = it.backing_path(file);
+        named.is_some_and(|it| it == from || it.canonicalize().is_ok_and(|it| it == from))
+    };
+    let Some(header) = header.filter(is_on_it) else { return Ok(()) };
+    let format = header.backing_format.as_deref().unwrap_or("raw");
+    image::set_backing(file, &to.to_string_lossy(), format).map_err(at(file))?;
+    fs::File::open(file)?.sync_all()
 }
 
 /// Whether a process, such as QEMU, has the file open as an image.

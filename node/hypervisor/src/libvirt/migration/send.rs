@@ -22,6 +22,7 @@ use crate::{
             link,
             snapshots::{self, Snapshot},
         },
+        compat::overlay_files,
         disks::overlay,
         durable,
         host::{Host, describe},
@@ -50,19 +51,24 @@ pub(crate) async fn run(
         (Arc::clone(migrations), order.clone(), Arc::clone(transfer));
     let (sender, receiver) = oneshot::channel();
     let work = move || {
-        let (result, channel) = match exchange(&migrations, &order, &socket, &transfer) {
-            Ok((sent, plan, channel)) => {
-                let disks =
-                    sent.handover.as_ref().filter(|_| !order.shut_off).map(|it| it.disks.clone());
-                (Ok((sent, plan)), disks.zip(Some(channel)))
+        let (result, onward) = match exchange(&migrations, &order, &socket, &transfer) {
+            Ok((sent, plan, channel, takes_changes)) => {
+                let disks = sent.handover.as_ref().filter(|_| !order.shut_off).map(|it| &it.disks);
+                let overlays = disks
+                    .map(|it| Vec::from_iter(it.iter().map(|it| overlay::path(Path::new(it)))));
+                (Ok((sent, plan)), overlays.map(|it| (it, channel, takes_changes)))
             }
             Err(failure) => (Err(failure), None),
         };
         // Nobody waits if the driver was dropped.
         let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
-        if let Some((disks, channel)) = channel
-            && let Err(error) =
-                interim::send(&migrations.host, order.vm, &disks, &transfer, &channel)
+        let (host, vm, transfer) = (&*migrations.host, order.vm, &*transfer);
+        if let Some((overlays, channel, takes_changes)) = &onward
+            && let migration = (interim::Migration { host, vm, overlays, transfer, channel })
+            && let Err(error) = match takes_changes {
+                true => migration.send_changes(),
+                false => overlay_files::send(&migration).map_err(Failure::from),
+            }
             && channel.is_intact()
         {
             tracing::warn!(vm = %order.vm, %error, "no further recovery point until this migration ends");
@@ -76,12 +82,13 @@ pub(crate) async fn run(
     receiver.await.map_err(|error| error.to_string())?.map_err(|failure| failure.to_string())
 }
 
+/// Also gives the [`Acceptance`]'s `takes_changes`.
 fn exchange(
     migrations: &Migrations,
     order: &MigrationOrder,
     socket: &Path,
     transfer: &Transfer,
-) -> Result<(Sent, StoragePlan, FileChannel), Failure> {
+) -> Result<(Sent, StoragePlan, FileChannel, bool), Failure> {
     let (vm, connection) = (order.vm, link::open(&migrations.host.config.uri)?);
     let domain = find(&connection, vm)?;
     let boots = lock(&migrations.restarting).remove(&vm) && order.shut_off;
@@ -107,7 +114,7 @@ fn exchange(
     let probes =
         describe::add_evidence(&migrations.host, &domain, &mut manifest, &Probes::default())?;
     let channel = transfer.connect(socket).map_err(at(socket))?;
-    let Acceptance { assessment, rewrite, mirrors_holes, .. } =
+    let Acceptance { assessment, rewrite, mirrors_holes, takes_changes, .. } =
         offer(&migrations.host, &channel, &mut manifest)?;
     drop(probes);
     migrations.host.estimates.learn(vm, std::slice::from_ref(&assessment));
@@ -148,7 +155,7 @@ fn exchange(
     })?;
     channel.receive::<()>()?;
     if order.shut_off {
-        return Ok((sent, StoragePlan::default(), channel));
+        return Ok((sent, StoragePlan::default(), channel, takes_changes));
     }
     durable::detach_snapshots(&domain)?;
     let plan = sent.plan(&domain, definition.as_deref(), transfer.synchronous, mirrors_holes)?;
@@ -157,7 +164,7 @@ fn exchange(
     {
         tracing::warn!(%vm, %failure, "dirty bitmaps migrate with the disks, which may keep a large one from converging");
     }
-    Ok((sent, plan, channel))
+    Ok((sent, plan, channel, takes_changes))
 }
 
 impl Sent {

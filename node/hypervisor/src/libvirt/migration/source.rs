@@ -290,7 +290,9 @@ pub(super) async fn start_post_copy(host: &Arc<Host>, vm: VmId) -> Result<(), Hy
     if !host.activity.moves.goes_ahead(vm) {
         return Err(refused(GO_AHEAD, "it has no outgoing migration"));
     }
-    let go = host.client.ask_qemu(vm, GO_AHEAD, QUICK, |domain| {
+    let transfer = host.activity.outgoing.get(vm);
+    let go = host.client.ask_qemu(vm, GO_AHEAD, QUICK, move |domain| {
+        transfer.iter().for_each(|it| it.announce_post_copy());
         let (state, reason) = raw::state(domain)?;
         if state::is_half(state, reason) { Ok(()) } else { Ok(raw::start_post_copy(domain)?) }
     });

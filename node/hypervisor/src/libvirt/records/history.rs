@@ -60,6 +60,9 @@ pub(crate) struct History {
     /// The read-only files that only earlier points need, each with the times of those points.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) media: BTreeMap<PathBuf, BTreeSet<u64>>,
+    /// The files that must be copied before the VM's overlays are merged, each with the inode that it shares with a disk.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) shared: BTreeMap<PathBuf, u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -160,6 +163,17 @@ impl Earlier {
         self.images.values().all(|file| file.exists())
     }
 
+    /// For a linked point, whose images a guest may have written to.
+    fn check_unchanged(&self) -> io::Result<()> {
+        for held in self.read()?.disks {
+            let file = self.images.get(&held.file).unwrap_or(&held.file);
+            if Some(Stamp::read(file).map_err(at(file))?) != held.stamp {
+                return Err(io::Error::other(format!("{} was changed", file.display())));
+            }
+        }
+        Ok(())
+    }
+
     pub(crate) fn read(&self) -> io::Result<Point> {
         lifeboat_store::read(&self.description)?
             .ok_or_else(|| at(&self.description)(io::ErrorKind::NotFound.into()))
@@ -192,6 +206,10 @@ impl History {
     pub(crate) fn linked(&self) -> Option<&Earlier> {
         self.points.iter().find(|it| it.form == Form::Linked)
     }
+
+    pub(crate) fn linked_images(&self) -> impl Iterator<Item = &PathBuf> {
+        self.points.iter().filter(|it| it.form == Form::Linked).flat_map(|it| it.images.values())
+    }
 }
 
 /// A recovery point with the images of each of its disks.
@@ -199,8 +217,8 @@ pub(crate) struct Selected {
     pub(crate) point: Point,
     pub(crate) chains: Vec<Vec<Layer>>,
     pub(crate) is_latest: bool,
-    /// Whether its chains end in the replica.
-    pub(crate) needs_replica: bool,
+    /// The kind of the images that its chains end in. `None` for the replica.
+    pub(crate) base: Option<Form>,
     /// As in [`Earlier`].
     pub(crate) renamed: BTreeMap<PathBuf, PathBuf>,
 }
@@ -228,34 +246,27 @@ impl Selected {
                 ));
             }
         };
+        let base = later.iter().position(|it| it.form != Form::Undo);
+        let (undone, base) = (&later[..base.unwrap_or(later.len())], base.map(|it| &later[it]));
+        base.filter(|it| it.form == Form::Linked).map(Earlier::check_unchanged).transpose()?;
         let mut chains = Vec::new();
         for held in &point.disks {
-            let (mut chain, mut is_whole) = (Vec::new(), false);
-            for one in later {
-                if one.form == Form::Linked {
-                    return Err(io::Error::other(
-                        "its recovery points are still being copied after its last move; try again shortly",
-                    ));
-                }
+            let format = &point.item(held)?.format;
+            let layer = |one: &Earlier| {
                 let file = one.images.get(&held.file).cloned();
                 let file = file.ok_or_else(|| io::Error::other("its history lacks a disk"))?;
-                is_whole = one.form == Form::Whole;
-                chain.push(match is_whole && one.has_disk_formats {
-                    true => Layer { file, format: point.item(held)?.format.clone() },
+                Ok(match one.form == Form::Linked || one.has_disk_formats {
+                    true => Layer { file, format: format.clone() },
                     false => Layer::qcow2(&file),
-                });
-                if is_whole {
-                    break;
-                }
-            }
-            if !is_whole {
-                chain.push(held.top(&point.item(held)?.format));
-            }
+                })
+            };
+            let mut chain = undone.iter().chain(base).map(layer).collect::<io::Result<Vec<_>>>()?;
+            chain.extend(base.is_none().then(|| held.top(format)));
             chains.push(chain);
         }
         let renamed = later.first().map(|it| it.renamed.clone()).unwrap_or_default();
-        let needs_replica = later.iter().all(|it| it.form == Form::Undo);
-        let selected = Self { point, chains, is_latest: later.is_empty(), needs_replica, renamed };
+        let base = base.map(|it| it.form.clone());
+        let selected = Self { point, chains, is_latest: later.is_empty(), base, renamed };
         selected.stamps().map(|_| selected)
     }
 
@@ -345,7 +356,8 @@ impl Histories {
         let Some(history) = self.records.get(vm) else { return Ok(()) };
         let owned = needed(&history);
         removal::remove_all(history.owned.difference(&owned))?;
-        match (owned.is_empty() && history.media.is_empty(), history.tested_at_ms) {
+        let is_empty = owned.is_empty() && history.media.is_empty() && history.shared.is_empty();
+        match (is_empty, history.tested_at_ms) {
             (true, None) => self.records.remove(vm),
             _ if owned == history.owned => Ok(()),
             _ => self.records.put(vm, &History { owned, ..history }),

@@ -340,6 +340,17 @@ impl Replica {
 pub(crate) struct Promotion {
     /// The new name of each file that is in the way, by its path.
     pub(crate) asides: BTreeMap<PathBuf, PathBuf>,
+    /// What the VM gets instead of the replica's own point.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) layered: Option<Box<Layered>>,
+}
+
+/// An earlier point whose disks are images of a later one, with overlays.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Layered {
+    pub(crate) point: Point,
+    /// One for each of its disks.
+    pub(crate) overlays: Vec<Held>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -36,11 +36,13 @@ const DOMAIN_DIRECTORIES: &str = "/var/lib/libvirt/qemu";
 const SOCKET: &str = "lifeboat.sock";
 /// Of the NBD server that serves bitmaps while there is no job.
 const BITMAP_SOCKET: &str = "lifeboat-bitmaps.sock";
+/// Of the one that serves a migrating guest's disks.
+const INTERIM_SOCKET: &str = "lifeboat-interim.sock";
 const EXPORTED_BITMAP: &str = "lifeboat-export";
 /// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
 pub(super) const SCRATCH: &str = ".lifeboat-scratch.qcow2";
 /// More than a guest writes between two looks and while the job ends.
-pub(super) const SPARE_BYTES: u64 = 256 << 20;
+pub(crate) const SPARE_BYTES: u64 = 256 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
 const END_POLL: Duration = Duration::from_millis(20);
 const ENDS_WITHIN: Duration = Duration::from_secs(15);
@@ -137,6 +139,10 @@ pub(super) fn end(domain: Option<&Domain>, scratch: &[PathBuf]) -> Result<(), Fa
 /// [`end`] stops a server that listens there.
 pub(super) fn bitmap_socket(domain: &Domain) -> Result<PathBuf, Failure> {
     Ok(directory(domain)?.join(BITMAP_SOCKET))
+}
+
+pub(super) fn interim_socket(domain: &Domain) -> Result<PathBuf, Failure> {
+    Ok(directory(domain)?.join(INTERIM_SOCKET))
 }
 
 fn directory(domain: &Domain) -> Result<PathBuf, Failure> {

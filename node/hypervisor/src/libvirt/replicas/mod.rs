@@ -5,7 +5,7 @@
 
 mod agent;
 mod apparmor;
-mod backup;
+pub(super) mod backup;
 mod capture;
 pub(super) mod captured;
 mod cold_start;

@@ -5,16 +5,20 @@
 //! - Defining the VM commits it. After a crash or an error, [`settle`] finishes it if the VM is defined, and undoes it
 //!   otherwise. Both can be repeated.
 
-use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt};
+use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{history::seal, storage};
+use super::{
+    history::{rewind, seal, sharing},
+    storage,
+};
 use crate::{
     VmId,
     files::{
         at, if_present, image,
         paths::{self, dated},
+        removal,
         status::Stamp,
     },
     libvirt::{
@@ -24,61 +28,77 @@ use crate::{
         disks::{overlay, retired, staging},
         durable,
         host::Host,
-        records::replica::{Point, Promotion, Replica},
+        records::replica::{Held, Layered, Point, Promotion, Replica},
     },
 };
 
 impl Promotion {
-    fn plan(point: &Point) -> io::Result<Self> {
+    fn plan(point: &Point, layered: Option<&Layered>) -> io::Result<Self> {
+        let mut this = Self { asides: BTreeMap::new(), layered: layered.cloned().map(Box::new) };
+        let files = point.disks.iter().chain(&point.state).chain(this.overlays());
         let mut asides = BTreeMap::new();
-        for held in point.disks.iter().chain(&point.state) {
-            if held.path.try_exists()? && !held.is_in_place() {
+        for held in files {
+            // A replaced instance may have left the very image that a layered point is built on.
+            if held.path.try_exists()? && (layered.is_some() || !held.is_in_place()) {
                 asides.insert(held.path.clone(), dated(&held.path, "kept"));
             }
         }
-        Ok(Self { asides })
+        this.asides = asides;
+        Ok(this)
+    }
+
+    fn overlays(&self) -> &[Held] {
+        self.layered.as_ref().map_or(&[], |it| &it.overlays)
+    }
+
+    /// The point that the VM gets.
+    fn point<'a>(&'a self, replica: &'a Replica) -> Option<&'a Point> {
+        self.layered.as_ref().map(|it| &it.point).or(replica.point.as_ref())
+    }
+
+    /// Each overlay that is in the way together with its disk: its path and new name, and those of the disk.
+    fn pairs<'a>(&'a self, point: &'a Point) -> impl Iterator<Item = [(&'a Held, &'a Path); 2]> {
+        let with_aside = |held: &'a Held| Some((held, &**self.asides.get(&held.path)?));
+        let pairs = self.overlays().iter().zip(&point.disks);
+        pairs.filter_map(move |(overlay, disk)| Some([with_aside(overlay)?, with_aside(disk)?]))
     }
 
     fn place(&self, point: &Point, qemu: Option<(u32, u32)>) -> io::Result<()> {
-        let disks = point.disks.iter().map(|it| (it, true));
-        for (held, is_disk) in disks.chain(point.state.iter().map(|it| (it, false))) {
-            let local = point
-                .item(held)?
-                .local()
-                .ok_or_else(|| io::Error::other("a held file is not local"))?;
-            let (path, directory) = (&held.path, paths::directory(&held.path));
-            staging::create_directory(directory, Some(&local.directory_access), qemu)?;
-            if let Some(aside) = self.asides.get(path) {
-                overlay::keep_with_image(path, admission::overlays_beside(path))?;
-                paths::rename_new(path, aside)?;
-            }
-            if !is_disk {
-                let partial = paths::partial(path);
-                if_present(fs::remove_file(&partial))?;
-                fs::copy(&held.file, &partial).map_err(at(path))?;
-                fs::File::open(&partial)?.sync_all()?;
-                paths::rename_new(&partial, path)?;
-            } else if !held.is_in_place() {
-                fs::hard_link(&held.file, path).map_err(at(path))?;
-            }
-            let file = fs::File::open(path)?;
-            local.access.apply(&file, qemu)?;
-            file.sync_all()?;
-            fs::File::open(directory)?.sync_all()?;
+        for [(overlay, _), (disk, aside)] in self.pairs(point) {
+            overlay::follow_rename(&overlay.path, &disk.path, aside)?;
         }
-        Ok(())
+        for Held { path, .. } in self.overlays() {
+            self.asides.get(path).map(|aside| paths::rename_new(path, aside)).transpose()?;
+        }
+        let disks = point.disks.iter().map(|it| (it, true));
+        let others = point.state.iter().map(|it| (it, false));
+        for (held, is_disk) in disks.chain(others) {
+            if let Some(aside) = self.asides.get(&held.path) {
+                overlay::keep_with_image(&held.path, admission::overlays_beside(&held.path))?;
+                paths::rename_new(&held.path, aside)?;
+            }
+            put_in_place(point, held, is_disk, qemu)?;
+        }
+        self.overlays().iter().try_for_each(|held| put_in_place(point, held, true, qemu))
     }
 
     /// A file that a guest has written to stays.
     fn undo(&self, point: &Point) -> io::Result<()> {
-        for held in &point.disks {
-            if held.is_in_place() && Stamp::read(&held.path).ok() == held.stamp {
-                durable::remove(&held.path)?;
+        let was_free = |held: &Held| self.asides.get(&held.path).is_none_or(|it| it.exists());
+        let is_unchanged = |held: &Held| Stamp::read(&held.path).ok() == held.stamp;
+        for (index, held) in point.disks.iter().enumerate() {
+            let overlay = self.overlays().get(index).filter(|it| it.is_in_place());
+            if overlay.is_none_or(is_unchanged) {
+                overlay.map(|it| durable::remove(&it.path)).transpose()?;
+                if held.is_in_place() && was_free(held) && is_unchanged(held) {
+                    durable::remove(&held.path)?;
+                }
             }
         }
         for held in &point.state {
-            let was_free = self.asides.get(&held.path).is_none_or(|aside| aside.exists());
-            if was_free && if_present(fs::read(&held.path))? == if_present(fs::read(&held.file))? {
+            if was_free(held)
+                && if_present(fs::read(&held.path))? == if_present(fs::read(&held.file))?
+            {
                 durable::remove(&held.path)?;
             }
         }
@@ -87,22 +107,62 @@ impl Promotion {
                 paths::rename_new(aside, path)?;
             }
         }
-        Ok(())
+        for [(overlay, _), (disk, aside)] in self.pairs(point).filter(|it| !it[1].1.exists()) {
+            overlay::follow_rename(&overlay.path, aside, &disk.path)?;
+        }
+        let made = self.layered.iter().flat_map(|it| it.point.disks.iter().chain(&it.overlays));
+        removal::remove_all(made.map(|held| &held.file))
     }
 }
 
-/// Puts the files of the VM's replica in place, if it has one. The caller has the VM's turn.
+fn put_in_place(
+    point: &Point,
+    held: &Held,
+    is_disk: bool,
+    qemu: Option<(u32, u32)>,
+) -> io::Result<()> {
+    let local = point.item(held)?.local();
+    let local = local.ok_or_else(|| io::Error::other("a held file is not local"))?;
+    let (path, directory) = (&held.path, paths::directory(&held.path));
+    staging::create_directory(directory, Some(&local.directory_access), qemu)?;
+    if !is_disk {
+        let partial = paths::partial(path);
+        if_present(fs::remove_file(&partial))?;
+        fs::copy(&held.file, &partial).map_err(at(path))?;
+        fs::File::open(&partial)?.sync_all()?;
+        paths::rename_new(&partial, path)?;
+    } else if !held.is_in_place() {
+        fs::hard_link(&held.file, path).map_err(at(path))?;
+    }
+    let file = fs::File::open(path)?;
+    local.access.apply(&file, qemu)?;
+    file.sync_all()?;
+    fs::File::open(directory)?.sync_all()
+}
+
+/// Records a layered point before its files are made, so that [`settle`] removes them. The caller has the VM's turn.
+pub(super) fn announce(host: &Host, vm: VmId, layered: &Layered) -> io::Result<Promotion> {
+    let mut replica = rewind::recorded(host, vm);
+    let promotion = Promotion::plan(&layered.point, Some(layered))?;
+    replica.owned.extend(layered.point.disks.iter().map(|held| held.file.clone()));
+    replica.promotion = Some(promotion.clone());
+    host.records.replicas.put(vm, &replica).map(|()| promotion)
+}
+
+/// Puts the files of a `layered` point in place, or else those of the VM's replica, if it has one. The caller has the
+/// VM's turn.
 pub(super) fn begin(
     host: &Host,
     vm: VmId,
-    replica: &Replica,
+    layered: Option<&Layered>,
     qemu: Option<(u32, u32)>,
 ) -> Result<(), Failure> {
-    if !host.records.replicas.contains(vm) {
-        return Ok(());
+    if let Some(layered) = layered {
+        return Ok(announce(host, vm, layered)?.place(&layered.point, qemu)?);
     }
+    let Some(replica) = host.records.replicas.get(vm) else { return Ok(()) };
     let point = replica.point.as_ref();
-    let promotion = point.map(Promotion::plan).transpose()?.unwrap_or_default();
+    let promotion = point.map(|it| Promotion::plan(it, None)).transpose()?.unwrap_or_default();
     let record = Replica { promotion: Some(promotion.clone()), ..replica.clone() };
     host.records.replicas.put(vm, &record)?;
     Ok(point.map_or(Ok(()), |point| promotion.place(point, qemu))?)
@@ -121,8 +181,14 @@ pub(super) fn settle(host: &Host, connection: &Connect, vm: VmId) -> Result<(), 
     }
     if let Some(promotion) = replica.promotion.take() {
         replica.refuse_if_used(host, connection)?;
-        replica.point.as_ref().map(|point| promotion.undo(point)).transpose()?;
-        host.records.replicas.put(vm, &replica)?;
+        promotion.point(&replica).map(|point| promotion.undo(point)).transpose()?;
+        for held in promotion.layered.iter().flat_map(|it| &it.point.disks) {
+            replica.owned.remove(&held.file);
+        }
+        match promotion.layered.is_some() && replica.point.is_none() && replica.owned.is_empty() {
+            true => host.records.replicas.remove(vm)?,
+            false => host.records.replicas.put(vm, &replica)?,
+        }
     }
     Ok(())
 }
@@ -155,9 +221,13 @@ pub(super) fn maintain(host: &Host, connection: &Connect) {
 
 fn finish(host: &Host, vm: VmId, domain: &Domain, replica: Replica) -> Result<(), Failure> {
     durable::sync_definitions()?;
+    let Promotion { asides, layered } = replica.promotion.clone().unwrap_or_default();
+    if let Some(layered) = layered {
+        rewind::keep_present(host, vm, &replica)?;
+        sharing::note(host, vm, &replica, &layered.point)?;
+    }
     keep_unplaced(&replica)?;
-    let renamed = replica.promotion.clone().unwrap_or_default().asides;
-    retired::follow_renames(&host.config.definitions, vm, renamed);
+    retired::follow_renames(&host.config.definitions, vm, asides);
     if let Some(terms) = replica.source {
         let name = domain.name()?;
         host.records.protections.change(vm, |record| {
@@ -193,8 +263,6 @@ fn keep_unplaced(replica: &Replica) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::libvirt::records::replica::{self, tests::stored_in};
 
@@ -212,7 +280,7 @@ mod tests {
             let point = stored_in(top.path()).point.unwrap();
             let held = &point.disks[0];
             fs::write(&held.path, "old").unwrap();
-            let promotion = Promotion::plan(&point).unwrap();
+            let promotion = Promotion::plan(&point, None).unwrap();
             match steps {
                 0 => {}
                 1 => fs::rename(&held.path, &promotion.asides[&held.path]).unwrap(),
@@ -227,10 +295,44 @@ mod tests {
     }
 
     #[test]
+    fn a_layered_point_is_undone_and_leaves_a_replaced_instance_its_overlay() {
+        let backing = |file: &Path| {
+            let header = image::Qcow2::read(&fs::File::open(file).unwrap()).unwrap().unwrap();
+            header.backing_path(file).unwrap()
+        };
+        for is_placed in [false, true] {
+            let top = tempfile::tempdir().unwrap();
+            let point = stored_in(top.path()).point.unwrap();
+            let (disk, path) = (&point.disks[0], overlay::path(&point.disks[0].path));
+            fs::hard_link(&disk.file, &disk.path).unwrap();
+            let file = replica::delta_of(&disk.file);
+            for name in [&path, &file] {
+                image::create_overlay(name, 512, &disk.path, "raw", false).unwrap();
+            }
+            let (old, stamp) = (Stamp::read(&path).unwrap().inode, Stamp::read(&file).ok());
+            let overlays = vec![Held { path: path.clone(), file, stamp, ..disk.clone() }];
+            let layered = Layered { point: point.clone(), overlays };
+            let promotion = Promotion::plan(&point, Some(&layered)).unwrap();
+            if is_placed {
+                promotion.place(&point, None).unwrap();
+                assert_eq!(backing(&promotion.asides[&path]), promotion.asides[&disk.path]);
+                assert!(disk.is_in_place() && layered.overlays[0].is_in_place());
+            }
+            promotion.undo(&point).and_then(|()| promotion.undo(&point)).unwrap();
+            assert_eq!(
+                (Stamp::read(&path).unwrap().inode, backing(&path)),
+                (old, disk.path.clone())
+            );
+            assert_eq!(fs::read_to_string(&disk.path).unwrap(), "replica");
+            assert_eq!(fs::read_dir(&top).unwrap().count(), 2);
+        }
+    }
+
+    #[test]
     fn a_disk_that_was_written_to_is_not_taken_back() {
         let top = tempfile::tempdir().unwrap();
         let point = stored_in(top.path()).point.unwrap();
-        let promotion = Promotion::plan(&point).unwrap();
+        let promotion = Promotion::plan(&point, None).unwrap();
         promotion.place(&point, None).unwrap();
         fs::write(&point.disks[0].path, "written since").unwrap();
         promotion.undo(&point).unwrap();

@@ -7,7 +7,7 @@ use virt::{connect::Connect, domain::Domain};
 use super::{
     definitions,
     evidence::{self, CODE, Files},
-    history::{media, reading, reopen, rewind},
+    history::{layered, media, reading, reopen, rewind},
     promotion, update,
 };
 use crate::{
@@ -30,7 +30,8 @@ use crate::{
         needs::{Item, Role, policy, pools::Pool, rewrite},
         records::{
             arrival::Arrival,
-            replica::{Described, Point, Replica},
+            history::Selected,
+            replica::{Described, Layered, Point, Replica},
         },
     },
     preflight::Finding,
@@ -279,6 +280,7 @@ pub(super) fn recover(
         replica.rebase(host, vm)?;
         replica.take_back(host, vm)?;
     }
+    let mut basis = Basis { is_chosen: at_ms.is_some(), ..Basis::latest(host, vm) };
     if let Some(at_ms) = at_ms {
         Failure::unless_clear(
             check_at(host, connection, vm, kept.clone(), at_ms, false)?.findings,
@@ -291,29 +293,55 @@ pub(super) fn recover(
         }
         reopen::run(host, vm, &selected)?;
         let selected = reading::select(host, vm, at_ms)?;
+        if let Some(replica) = layered::as_replica(host, vm, &selected)? {
+            let basis = Basis { replica, ..basis };
+            let defined = define_layered(host, connection, vm, kept, basis, &selected, qemu);
+            promotion::try_settle(host, connection, vm);
+            return defined;
+        }
         if !selected.is_latest {
             rewind::run(host, vm, &selected)?;
         }
+        basis.replica = Basis::latest(host, vm).replica;
     }
     let _alone = host.records.admit_alone();
-    let plan = plan(
-        host,
-        connection,
-        vm,
-        kept,
-        Basis { is_chosen: at_ms.is_some(), ..Basis::latest(host, vm) },
-    )?;
+    let plan = plan(host, connection, vm, kept, basis)?;
     Failure::unless_clear(plan.prospect.findings.clone())?;
     let defined =
-        promotion::begin(host, vm, &plan.replica, qemu).and_then(|()| define(&plan, connection));
+        promotion::begin(host, vm, None, qemu).and_then(|()| define(&plan, connection, None));
     // Without an answer from libvirt, the VM may be defined all the same.
     promotion::try_settle(host, connection, vm);
     defined.map(|()| plan.prospect)
 }
 
+/// The promotion must be settled afterwards.
+fn define_layered(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    kept: Option<Definition>,
+    basis: Basis,
+    selected: &Selected,
+    qemu: Option<(u32, u32)>,
+) -> Result<Prospect, Failure> {
+    let Some(point) = basis.replica.point.clone() else { return Err(Failure::Gone) };
+    let manifest = &point.described.manifest;
+    let pools = Pool::if_named(connection, manifest.definitions())?;
+    let mapping = admission::mapping(host, manifest, &pools, &mut Vec::new());
+    let mut layered = Layered::plan(point, &mapping)?;
+    promotion::announce(host, vm, &layered)?;
+    layered.build(host, selected)?;
+    let _alone = host.records.admit_alone();
+    let plan = plan(host, connection, vm, kept, basis)?;
+    Failure::unless_clear(plan.prospect.findings.clone())?;
+    promotion::begin(host, vm, Some(&layered), qemu)?;
+    define(&plan, connection, Some(&layered)).map(|()| plan.prospect)
+}
+
 fn define(
     Plan { described, replica, machine, .. }: &Plan,
     connection: &Connect,
+    layered: Option<&Layered>,
 ) -> Result<(), Failure> {
     let decision = &machine.decision;
     for directory in &decision.directories {
@@ -330,6 +358,9 @@ fn define(
         }
     }
     decision.inspector.admit(&text)?;
+    if let Some(layered) = layered {
+        text = layered.add_to(text)?;
+    }
     admission::confinement::admit_save(
         &decision.inspector,
         &described.manifest.name,

@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_replica::{blocks, position::Position};
+use lifeboat_replica::{
+    blocks::{self, Guessing},
+    position::Position,
+};
 use virt::connect::Connect;
 
 use super::{
@@ -26,11 +29,11 @@ use crate::{
     VmId,
     files::{
         access, activity, at,
-        chain::Layer,
         channel::FileChannel,
         export::{Export, Mode},
         if_present,
         image::{self, Qcow2},
+        nbd::Context,
         paths,
         status::{Stamp, allocated_at},
         store,
@@ -310,7 +313,8 @@ impl Update<'_> {
                         false => verifies.then(|| replica::kept_blocks_of(&disk.to.path)),
                     };
                     let leg = cursors.open(disk.file, basis, from, intake, kept_blocks)?;
-                    self.receive_disk(disk, basis.is_delta, leg).map_err(at(&disk.to.path))?;
+                    self.receive_disk(disk, basis.is_delta, whole, leg)
+                        .map_err(at(&disk.to.path))?;
                     current.insert(index);
                 }
                 Part::State { index, length } => {
@@ -395,13 +399,7 @@ impl Update<'_> {
                 paths::rename_new(&to.path, file)?;
             } else {
                 let staged = Staged::open(file, self.channel)?;
-                // So is a disk that was kept after a recovery. That stays as it is.
-                let is_kept = to.occupant.is_some()
-                    && retired::exists(&self.host.config.definitions, self.manifest.vm);
-                let kept = Layer { file: to.path.clone(), format: item.format.clone() };
-                if !is_kept || kept.copy_alone(&staged.path).is_err() {
-                    staged.make_empty(item, local.size)?;
-                }
+                staged.make_empty(item, local.size)?;
                 paths::rename_new(&staged.path, file)?;
             }
         }
@@ -415,8 +413,9 @@ impl Update<'_> {
 
     fn receive_disk(
         &self,
-        Disk { item, file, .. }: &Disk<'_>,
+        Disk { item, to, file }: &Disk<'_>,
         is_held: bool,
+        whole: bool,
         mut leg: Leg<'_, '_>,
     ) -> io::Result<()> {
         let (size, delta) = (item.virtual_size().unwrap_or(0), replica::delta_of(file));
@@ -441,7 +440,22 @@ impl Update<'_> {
             image::resize(file, format, size)?;
         }
         let mut export = Export::open(&self.host.nbd_sockets(), target, format, Mode::Write)?;
-        blocks::receive(self.channel, &mut export.nbd, &mut leg)
+        let vm = self.manifest.vm;
+        // A disk that was kept after a recovery is mostly what the VM has now. It stays as it is.
+        let is_kept = to.occupant.is_some() && retired::exists(&self.host.config.definitions, vm);
+        let inspector = &self.decision.inspector;
+        let is_guess = whole
+            && !is_held
+            && is_kept
+            && crate::libvirt::confine::check_backing(inspector, &to.path, format).is_ok();
+        let mode = Mode::Read(Context::Zeros);
+        let kept = is_guess.then(|| Export::open(&self.host.nbd_sockets(), &to.path, format, mode));
+        let Some(Ok(mut kept)) = kept else {
+            return blocks::receive(self.channel, &mut export.nbd, &mut leg);
+        };
+        let mut intake = Intake::new(self.host, vm, file, None)?;
+        let mut disk = Guessing::new(&mut export.nbd, &mut kept.nbd, |bytes| intake.admit(bytes));
+        blocks::receive(self.channel, &mut disk, &mut leg)
     }
 
     fn receive_state(&self, index: usize, length: u64, file: PathBuf) -> io::Result<Held> {

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{Replication, agent, capture, history::seal, merge, tracking};
+use super::{Replication, agent, capture, history::seal, interim, merge, tracking};
 use crate::{
     VmId,
     libvirt::{
@@ -30,6 +30,7 @@ pub(super) fn settle(
     domain: Option<&Domain>,
 ) -> Result<(), Failure> {
     domain.map(refuse_if_it_hangs).transpose()?;
+    domain.map(|domain| interim::clean_up(&replication.host, vm, domain)).transpose()?;
     merge::finish_switch(replication, vm, domain)?;
     capture::release(&replication.host, domain, vm)?;
     replication.host.records.check(vm)?;
@@ -50,6 +51,9 @@ pub(super) fn run(replication: &Arc<Replication>, connection: &Connect) {
     for vm in replication.host.records.protections.vms() {
         agent::thaw_soon(&replication.host, vm);
         if replication.host.activity.is_migrating(vm) {
+            if let Ok(Some(domain)) = calls::find(connection, vm) {
+                interim::let_go_soon(&replication.host, vm, &domain);
+            }
             continue;
         }
         match needs_settling(&replication.host, connection, vm) {

@@ -11,7 +11,7 @@
 //!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM,
 //!                                 and before that tries the start of one that is to boot
 //!                          <-     ()
-//!   Patch, repeatedly      ->     keeps an interim recovery point, if a replica is used
+//!   Changes, repeatedly    ->     keeps an interim recovery point, if a replica is used
 //!                          <-     ()
 //! ```
 //!
@@ -61,6 +61,9 @@ pub(super) struct Acceptance {
     pub(crate) mirrors_holes: bool,
     #[serde(default)]
     pipelines: bool,
+    /// Whether the destination knows [`Message`](super::replicas::interim::Message).
+    #[serde(default)]
+    pub(crate) takes_changes: bool,
 }
 
 /// Items are given by their index in the manifest.

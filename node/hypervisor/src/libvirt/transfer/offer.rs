@@ -58,6 +58,7 @@ pub(super) fn accept(
             rewrite: decision.rewrite.clone(),
             mirrors_holes: decision.mirrors_holes,
             pipelines: true,
+            takes_changes: true,
         })))?;
         return Ok((manifest, decision, is_resumable));
     }

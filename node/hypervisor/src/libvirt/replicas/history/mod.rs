@@ -2,8 +2,9 @@
 //!
 //! `retention` and `minimum` say which stay, and `media` keeps their read-only files.
 //! `prune` removes them, `seal` makes them independent of the replica, `reading` gives access to one, and `reopen` and
-//! `rewind` make one the replica's own.
+//! `rewind` make one the replica's own. Where they cannot, `layered` boots it on overlays, and `sharing` follows that up.
 
+pub(crate) mod layered;
 pub(crate) mod media;
 pub(crate) mod minimum;
 pub(crate) mod prune;
@@ -12,6 +13,7 @@ pub(crate) mod reopen;
 mod retention;
 pub(crate) mod rewind;
 pub(crate) mod seal;
+pub(crate) mod sharing;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -132,7 +132,19 @@ pub(crate) fn open(host: &Host, vm: VmId, at_ms: u64) -> Result<(Turn, Selected)
         replica.merge_backlogs(host, vm)?;
         replica.rebase(host, vm)?;
     }
-    Ok((turn, select(host, vm, at_ms)?))
+    Ok((turn, select_to_read(host, vm, at_ms)?))
+}
+
+/// For a test or an export. It would keep the VM's overlays from being merged into images that it shares.
+pub(crate) fn select_to_read(host: &Host, vm: VmId, at_ms: u64) -> Result<Selected, Failure> {
+    let (selected, shared) = (select(host, vm, at_ms)?, host.records.histories.get(vm).shared);
+    if selected.base == Some(Form::Linked)
+        || selected.chains.iter().flatten().any(|it| shared.contains_key(&it.file))
+    {
+        let text = "its recovery points are still being copied after its last move; try again when that is complete";
+        return Err(Failure::Refused(text.into()));
+    }
+    Ok(selected)
 }
 
 pub(crate) fn export(host: &Host, vm: VmId, at_ms: u64) -> Result<Vec<PathBuf>, Failure> {

@@ -28,7 +28,8 @@ pub(crate) fn run(host: &Arc<Host>, vm: VmId, chosen: &Selected) -> Result<(), F
     // A copy in the background must not see the steps in between.
     let Ok(no_copy) = host.client.open_question(vm, SEAL) else { return Ok(()) };
     let history = histories.get(vm);
-    let Some(range) = sharing_an_image(&history, chosen_ms).filter(|_| !chosen.is_latest) else {
+    let is_free = !chosen.is_latest && history.shared.is_empty();
+    let Some(range) = sharing_an_image(&history, chosen_ms).filter(|_| is_free) else {
         return Ok(());
     };
     let group = &history.points[range];

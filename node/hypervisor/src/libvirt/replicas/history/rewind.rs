@@ -1,12 +1,14 @@
 //! Makes an earlier point the replica's own, for a recovery. The point that the replica had joins the history.
 //!
 //! If the point is built on the replica, this is a round whose delta has the point's blocks. The work then follows the
-//! changes since that point. Any other point is copied in full, unless it can be [reopened](super::reopen) first.
+//! changes since that point. Any other point is copied in full, unless it can be [reopened](super::reopen) first or
+//! [layered](super::layered) instead.
 
 use std::{
     collections::BTreeSet,
     hash::{BuildHasher, RandomState},
     io,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -36,20 +38,31 @@ use crate::{
 };
 
 /// Whether the replica's own files can become the point's.
-fn is_in_place(replica: &Replica, Selected { point, needs_replica, .. }: &Selected) -> bool {
+pub(super) fn is_in_place(replica: &Replica, Selected { point, base, .. }: &Selected) -> bool {
     let files = |it: &Point| BTreeSet::from_iter(it.disks.iter().map(|held| held.file.clone()));
-    *needs_replica
+    base.is_none()
         && !replica.is_promoted()
         && replica
             .sound_point()
             .is_some_and(|it| files(it) == files(point) && it.backings == point.backings)
 }
 
+/// The VM's replica, or an empty one if it has only earlier points here.
+pub(crate) fn recorded(host: &Host, vm: VmId) -> Replica {
+    host.records.replicas.get(vm).unwrap_or_else(|| {
+        let history = host.records.histories.get(vm);
+        Replica { name: history.name, source: history.source, ..Replica::default() }
+    })
+}
+
+/// A new replica file for the disk that will be at `path`.
+pub(super) fn file_of(path: &Path, key: u64) -> PathBuf {
+    paths::sibling(path, ".", &format!("{MARK}{:012x}", key >> 16))
+}
+
 /// The replica as [`run`] makes it, but without files.
 pub(crate) fn as_replica(host: &Host, vm: VmId, selected: &Selected) -> Result<Replica, Failure> {
-    let history = host.records.histories.get(vm);
-    let new = || Replica { name: history.name, source: history.source, ..Replica::default() };
-    let mut replica = host.records.replicas.get(vm).unwrap_or_else(new);
+    let mut replica = recorded(host, vm);
     let mut point = Point { lineage: RandomState::new().hash_one(vm), ..selected.point.clone() };
     if !is_in_place(&replica, selected) {
         let key = point.lineage;
@@ -78,7 +91,7 @@ pub(super) fn describe_as_copy(point: &mut Point, key: u64) -> Result<(), Failur
         let target = item.target.clone();
         text = rewrite::drop_backing_images(&text, target.as_deref().unwrap_or_default())?;
         items.retain(|it| it.writable || it.role != Role::Disk || it.target != target);
-        held.file = paths::sibling(&held.path, ".", &format!("{MARK}{:012x}", key >> 16));
+        held.file = file_of(&held.path, key);
     }
     (point.described.manifest.persistent_xml, point.backings) = (Some(text), Vec::new());
     Ok(())
@@ -173,7 +186,7 @@ fn copy(
 }
 
 /// Call it before other files take the place of the replica's.
-pub(super) fn keep_present(host: &Host, vm: VmId, replica: &Replica) -> io::Result<()> {
+pub(crate) fn keep_present(host: &Host, vm: VmId, replica: &Replica) -> io::Result<()> {
     if let Some(damage) = replica.damage(None) {
         drop_dependants(host, vm, Reason::Lost(&damage))?;
     }

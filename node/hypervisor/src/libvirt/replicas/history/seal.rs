@@ -7,7 +7,7 @@ use std::{io, path::Path, sync::Arc, thread, time::Duration};
 
 use virt::domain::Domain;
 
-use super::{describe, image_of, link, prune, to_keep};
+use super::{describe, image_of, link, prune, sharing, to_keep};
 use crate::{
     VmId,
     files::{
@@ -89,12 +89,7 @@ pub(crate) fn detach(
         return Ok(());
     }
     let history = host.records.histories.get(vm);
-    let linked = history
-        .points
-        .iter()
-        .filter(|it| it.form == Form::Linked)
-        .flat_map(|it| it.images.values());
-    let stamps = Vec::from_iter(linked.filter_map(|file| Stamp::read(file).ok()));
+    let stamps = Vec::from_iter(history.linked_images().filter_map(|file| Stamp::read(file).ok()));
     for item in host::describe::manifest(host, domain, vm)?.items {
         if item.writable && item.local().is_some_and(|local| stamps.contains(&local.stamp)) {
             overlay::create_offline(domain, &item)?;
@@ -104,7 +99,9 @@ pub(crate) fn detach(
 }
 
 pub(crate) fn is_pending(host: &Host, vm: VmId) -> bool {
-    host.records.histories.is_readable(vm) && host.records.histories.get(vm).linked().is_some()
+    let history = host.records.histories.get(vm);
+    host.records.histories.is_readable(vm)
+        && (history.linked().is_some() || !history.shared.is_empty())
 }
 
 /// Why a VM of this host cannot migrate, once the copy has gone on for a while. A migration that waited would stop its rounds.
@@ -174,7 +171,9 @@ fn check_readable(linked: &Earlier) -> io::Result<()> {
 }
 
 fn finish(host: &Host, vm: VmId) -> io::Result<()> {
-    let Some(linked) = host.records.histories.get(vm).linked().cloned() else { return Ok(()) };
+    let Some(linked) = host.records.histories.get(vm).linked().cloned() else {
+        return sharing::end_one(host, vm);
+    };
     let mut whole = Earlier { form: Form::Whole, ..linked.clone() };
     whole
         .images

@@ -8,24 +8,22 @@ use std::{
     collections::BTreeSet,
     fs::File,
     hash::{BuildHasher, RandomState},
-    io::{self, Read},
-    mem,
+    io, mem,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
-use rustix::{
-    fs::{OFlags, SeekFrom, fcntl_setfl, seek},
-    io::Errno,
-};
+use rustix::fs::{OFlags, fcntl_setfl};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use super::{
+use crate::files::{
     access, at,
     chunks::BLOCK_BYTES,
     paths,
+    scratch::unnamed_beside,
+    sparse,
     status::{Filesystem, Stamp},
 };
 
@@ -66,11 +64,6 @@ pub(crate) struct Copy {
 
 fn offset(block: u64) -> u64 {
     block * BLOCK_BYTES as u64
-}
-
-fn unnamed_beside(path: &Path) -> io::Result<File> {
-    let directory = paths::directory(path);
-    tempfile::tempfile_in(directory).map_err(at(directory))
 }
 
 impl Follower {
@@ -198,18 +191,8 @@ impl Copy {
     }
 
     /// Copies it to an empty file. Holes stay holes.
-    pub(crate) fn write_to(&self, mut file: &File) -> io::Result<()> {
-        let mut end = 0;
-        loop {
-            let start = match seek(&self.file, SeekFrom::Data(end)) {
-                Err(Errno::NXIO) => return file.set_len(self.file.metadata()?.len()),
-                start => start?,
-            };
-            end = seek(&self.file, SeekFrom::Hole(start))?;
-            seek(&self.file, SeekFrom::Start(start))?;
-            seek(file, SeekFrom::Start(start))?;
-            io::copy(&mut (&self.file).take(end - start), &mut file)?;
-        }
+    pub(crate) fn write_to(&self, file: &File) -> io::Result<()> {
+        sparse::copy(&self.file, file)
     }
 }
 
@@ -259,7 +242,7 @@ impl Patch {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::VecDeque, thread};
+    use std::{collections::VecDeque, io::Read, thread};
 
     use super::*;
 

@@ -1,0 +1,101 @@
+#!/bin/bash
+# A guest that never stops writing keeps getting recovery points in a long live migration, however much it has written.
+# A cut link does not stall it, and its I/O limits are as before afterwards.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1 B=b1
+load_hooks
+on a1 qemu-img create -q -f qcow2 "$IMAGES/db.qcow2" 4T
+image a1 "$IMAGES/log.raw" 8M 0
+KNOBS='lifeboat.fill_kib=200000 lifeboat.pass_ms=10000 lifeboat.write_kib_s=80' MEMORY=320 \
+    boot_guest a1 db 2 --disk "$IMAGES/db.qcow2" --disk "$IMAGES/log.raw,iotune.total_iops_sec=900,iotune.read_bytes_sec=90000000"
+join_cluster
+protect db --to B --every 5s
+limits() { virsh_at "$1" 'blkdeviotune db vda; blkdeviotune db vdb'; } # HOST
+defined_limits=$(limits a1)
+set_rate() { lifeboat config set "link.A.B.ceiling=$1Mbit/s" "link.B.A.ceiling=$1Mbit/s"; } # MBIT_PER_SECOND
+sends_memory() { virsh_at "$1" domjobinfo db | grep 'Memory processed:.*MiB'; }            # HOST
+qmp() { virsh_at a1 qemu-monitor-command db "$1"; }
+
+keep_writing() { # HOST
+    local script
+    script=$(for _ in {1..200}; do guest_commands db 0 'aio_write -q -P 9 16M 4k' | sed -n 1p; done)
+    while [[ -e $WORK/busy ]]; do virsh_at "$1" "${script//$'\n'/;}" >/dev/null 2>&1 || sleep 0.1; done
+}
+begin() { # HOST
+    set_rate 16
+    start_evacuation
+    eventually sends_memory "$1"
+    touch "$WORK/busy"
+    keep_writing "$1" &
+}
+rest() { rm "$WORK/busy" && wait "$!"; }
+# A point is dated by its arrival, a moment after its capture.
+has_point_after() { replica_says db ".[0].age_s + 3 < $((SECONDS - $1))"; } # SECONDS
+await_point() { eventually has_point_after "$SECONDS"; }
+
+echo "== a cut link, an interrupted capture, and a cancelled migration"
+begin a1
+await_point
+eventually expect_output 999999999 limits a1
+lab wan cut
+sleep 6
+for _ in 1 2 3; do
+    writes=$(lab check db | jq .disk_writes)
+    PATIENCE=3 eventually guest_says db ".disk_writes > $writes + 10"
+done
+lab wan heal
+eventually sends_memory a1
+await_point
+rest
+mirror=$(qmp '{"execute":"query-jobs"}' | jq -e '.return[0].id')
+qmp "{\"execute\":\"job-pause\",\"arguments\":{\"id\":$mirror}}"
+qmp '{"execute":"block_set_io_throttle","arguments":{"id":"/machine/peripheral/virtio-disk1/virtio-backend",
+    "bps":0,"bps_rd":0,"bps_wr":0,"iops":0,"iops_rd":0,"iops_wr":1}}'
+stop_daemon a1
+start_daemon a1
+goes_on() {
+    qmp '{"execute":"query-block-jobs"}' | jq -e '.return | length == 2 and all(.paused | not)' &&
+        qmp '{"execute":"query-block"}' | jq -e 'all(.return[]; .inserted.iops_wr != 1)'
+}
+eventually goes_on
+lifeboat cancel "$(lifeboat status --json | jq -er '.evacuations[0].id')"
+virsh_at a1 domjobabort db
+eventually has_no_overlay a1 db
+expect_equal "I/O limits" "$(limits a1)" "$defined_limits"
+set_rate 400
+eventually protect db --verify
+expect_round '.repaired_bytes == 0'
+
+echo "== a migration that completes"
+eventually is_ready b1
+begin a1
+await_point
+await_point
+rest
+set_rate 400
+eventually lists b1 db b1
+expect_guest_well db 1
+eventually has_no_overlay b1 db
+expect_equal "I/O limits" "$(limits b1)" "$defined_limits"
+lifeboat report --json >"$WORK/report.json"
+expect_json report '.arrived[0].attempts == 1'
+
+echo "== a source that loses power"
+turn_around
+eventually protect db
+begin b1
+guest_io b1 db 0 'write -q -P 1 1G 700M' 'write -q -z 1100M 100M'
+await_point
+mark b1 db 7
+await_point
+sends_memory b1
+lose a1 b1
+rest
+# The lab would count the lost writes as corruption.
+guest_says db '.corrupt + .panics + .both == 0'
+forget_consoles db
+recover_at a1 --from B
+expect_guest_well db 1
+disk=$(disk_of a1 db)
+has_mark a1 "$disk" 7
+on a1 qemu-io -r -U -c 'read -q -P 1 1G 76M' -c 'read -q -P 0 1100M 100M' -c 'read -q -P 1 1200M 524M' "$disk"
