@@ -43,7 +43,8 @@ time=$(prepare v0)
 arm b1 1000
 lifeboat recover v0 --replace --at "$time" --yes
 syncs b1 | cat -n
-read -r first last < <(syncs b1 | awk '/lifeboat[-\/]replica/ && !first { first = NR } /lifeboat-replica/ { last = NR } END { print first, last }')
+[[ ${AGAIN:-} == soon ]] && ends=lifeboat/replicas || ends=lifeboat-replica
+read -r first last < <(syncs b1 | awk -v ends=$ends '/lifeboat[-\/]replica/ && !first { first = NR } $0 ~ ends { last = NR } END { print first, last }')
 expect_recovered v0
 [[ ${SYNCS:-} != all ]] || SYNCS=$(seq $((last - first + 2)))
 

@@ -1,5 +1,7 @@
-//! [Interim recovery points](crate::libvirt::replicas::interim) with a host of release 0.2.0, which exchanges copies of
-//! the overlays' files. Each point reads them twice, so the guest must pause its writes or be stopped for that long.
+//! [Interim recovery points](crate::libvirt::replicas::interim) with a host of release 0.2.0, or a QEMU before 7.1.
+//!
+//! They are copies of the overlays' files. Each point reads those twice, so the guest must pause its writes or be stopped
+//! for that long.
 
 mod freeze;
 pub(crate) mod instant;

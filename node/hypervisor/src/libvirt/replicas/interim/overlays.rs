@@ -221,6 +221,12 @@ impl RunningDisks for Overlays<'_> {
     }
 }
 
+/// Whether the guest's QEMU can export a bitmap that still records.
+pub(super) fn is_possible(domain: &Domain) -> Result<bool, Failure> {
+    let version = &execute(domain, "query-version", json!({}))?["qemu"];
+    Ok((version["major"].as_u64(), version["minor"].as_u64()) >= (Some(7), Some(1)))
+}
+
 /// The socket of a domain that may have leftovers of [`Overlays`].
 pub(super) fn leftover_socket(domain: &Domain) -> Option<PathBuf> {
     backup::interim_socket(domain).ok().filter(|it| it.exists())

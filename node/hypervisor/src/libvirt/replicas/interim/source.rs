@@ -21,6 +21,7 @@ use crate::{
     libvirt::{
         activity::outgoing::Transfer,
         api::{calls, failure::Failure, link},
+        compat::overlay_files,
         disks::mirrors,
         host::Host,
     },
@@ -79,6 +80,9 @@ impl Migration<'_> {
     }
 
     fn follow(&self, domain: &Domain, mut last: Instant) -> Result<(), Failure> {
+        if !overlays::is_possible(domain)? {
+            return Ok(overlay_files::send(self)?);
+        }
         let Self { host, vm, channel, .. } = *self;
         let (mut following, mut due, interval) = (None, Instant::now(), self.interval());
         while self.lasts_until(due) {
