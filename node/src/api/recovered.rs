@@ -68,10 +68,7 @@ impl Recovered {
             Some(age) => format!("from data that was {age} old, without any later writes"),
             None => "from shared storage".to_owned(),
         };
-        problem!(
-            VmRecovered,
-            "{name} was recovered on {to} after the loss of {from}, {disks}; check the guest"
-        )
+        problem!(VmRecovered, "{name} of {from} was recovered on {to}, {disks}; check the guest")
     }
 }
 

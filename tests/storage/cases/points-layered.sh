@@ -70,6 +70,7 @@ touch "$SHARED/slow"
 go_back 1
 go_back 3
 go_back 0
+expect_refusal 'Failed to get "write" lock' virsh_at b1 blockcommit db vda --active --pivot
 expect_refusal 'still being copied' lifeboat_at b1 export db --at "${times[2]}"
 
 echo "== rounds go on meanwhile"

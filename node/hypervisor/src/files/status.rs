@@ -31,6 +31,8 @@ const NETWORK_FILESYSTEMS: [u32; 11] = [
 ];
 /// QEMU locks this byte of an image for as long as it may write to it (`block/file-posix.c`).
 const QEMU_WRITE_LOCK: i64 = 101;
+/// QEMU does not begin to write to an image while this byte is locked.
+const QEMU_NO_WRITER_LOCK: i64 = 201;
 
 /// Changes whenever a file is written or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,6 +43,11 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
+    /// Whether it is this version of the file, or a copy that has kept its time.
+    pub(crate) fn is_version(self, other: Self) -> bool {
+        Self { inode: other.inode, ..self } == other
+    }
+
     pub(crate) fn of(metadata: &Metadata) -> Self {
         let modified = (metadata.mtime(), metadata.mtime_nsec());
         Self { inode: metadata.ino(), size: metadata.len(), modified }
@@ -69,7 +76,12 @@ pub(crate) fn has_writer(file: &File) -> bool {
 
 /// Whether a QEMU on any host has the image open.
 pub(crate) fn has_user(file: &File) -> bool {
-    is_locked(file, 0, 0)
+    is_locked(file, 0, QEMU_NO_WRITER_LOCK) || is_locked(file, QEMU_NO_WRITER_LOCK + 1, 0)
+}
+
+/// Keeps QEMU and its tools from writing to an image, until the file is closed. It does not count as used for that.
+pub(crate) fn forbid_writers(path: &Path) -> io::Result<File> {
+    share_lock(path, QEMU_NO_WRITER_LOCK)
 }
 
 /// Locks the first byte, which QEMU never does, until the file is closed. False if somebody else has.
@@ -82,11 +94,12 @@ pub(crate) fn try_lock(file: &File) -> io::Result<bool> {
 
 /// Has the file count as used until it is closed, without keeping anybody from writing to it.
 pub(crate) fn mark_used(path: &Path) -> io::Result<File> {
-    let file = access::open(path)?;
-    fcntl(
-        &file,
-        FcntlArg::F_OFD_SETLK(&libc::flock { l_type: libc::F_RDLCK as i16, ..exclusive(1, 1) }),
-    )?;
+    share_lock(path, 1)
+}
+
+fn share_lock(path: &Path, byte: i64) -> io::Result<File> {
+    let (file, l_type) = (access::open(path)?, libc::F_RDLCK as i16);
+    fcntl(&file, FcntlArg::F_OFD_SETLK(&libc::flock { l_type, ..exclusive(byte, 1) }))?;
     Ok(file)
 }
 

@@ -44,7 +44,7 @@ impl Preflight for LibvirtHypervisor {
                     "this host runs any definition that a member sends, so a member's key amounts to root here",
                     "allow what doctor reports under this code, set enforce = true in [confine], and reload",
                 );
-                let mut findings = host_checks::run(&host.config, connection)?;
+                let mut findings = host_checks::run(host, connection)?;
                 findings.extend((!host.settings().confinement.enforce).then_some(unconfined));
                 Ok(findings)
             });

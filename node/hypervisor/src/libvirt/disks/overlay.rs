@@ -25,6 +25,7 @@ use crate::{
         api::{
             domain::definition_of,
             failure::Failure,
+            snapshots::{self, Snapshot},
             xml::{self, Query},
         },
         durable,
@@ -200,6 +201,21 @@ pub(crate) fn follow_rename(file: &Path, from: &Path, to: &Path) -> io::Result<(
 /// Whether a process, such as QEMU, has the file open as an image.
 pub(crate) fn is_open(file: &Path) -> io::Result<bool> {
     Ok(if_present(access::open(file))?.is_some_and(|open| status::has_user(&open)))
+}
+
+/// An overlay that a snapshot needs. It is not merged until that snapshot is deleted.
+pub(crate) fn in_snapshot(domain: &Domain) -> Result<Option<PathBuf>, Failure> {
+    let overlays = named_in(&domain.xml_desc(0)?)?;
+    let snapshots = if overlays.is_empty() { Vec::new() } else { snapshots::read(domain)? };
+    for Overlay { file, .. } in overlays {
+        let header = if_present(access::open(&file))?.map(|it| image::Qcow2::read(&it));
+        let has_internal = header.transpose()?.flatten().is_some_and(|it| it.snapshots > 0);
+        let is_named = |it: &Snapshot| it.xml.contains(&*escape(file.to_string_lossy()));
+        if has_internal || snapshots.iter().any(is_named) {
+            return Ok(Some(file));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether a domain has an overlay.

@@ -12,13 +12,14 @@ use virt::connect::Connect;
 use crate::{
     files::{image, status::Filesystem},
     libvirt::{
+        admission::overlays_beside,
         api::{
             failure::Failure,
             sockets,
             xml::{self, Query},
         },
-        config::LibvirtConfig,
         disks::overlay,
+        host::Host,
         needs::pools::Pool,
     },
     preflight::Finding,
@@ -29,8 +30,8 @@ const OLDEST_LIBVIRT: u32 = 8_000_000;
 /// The link outage that a migration should survive, in seconds.
 const WANTED_KEEPALIVE: i64 = 120;
 
-pub(crate) fn run(config: &LibvirtConfig, connection: &Connect) -> Result<Vec<Finding>, Failure> {
-    let mut findings = Vec::new();
+pub(crate) fn run(host: &Host, connection: &Connect) -> Result<Vec<Finding>, Failure> {
+    let (config, mut findings) = (&host.config, Vec::new());
     let socket = sockets::daemon_socket(&config.socket);
     if let Err(error) = UnixStream::connect(&socket) {
         let problem =
@@ -71,7 +72,7 @@ pub(crate) fn run(config: &LibvirtConfig, connection: &Connect) -> Result<Vec<Fi
     let directories = BTreeSet::from_iter(pools.filter_map(|pool| pool.directory));
     let linked = BTreeSet::from_iter(directories.iter().flat_map(|it| linked_directories(it)));
     for directory in directories.union(&linked) {
-        findings.extend(pool_findings(directory, changes_owners));
+        findings.extend(pool_findings(host, directory, changes_owners));
     }
     findings.extend(security_driver(connection)?);
     Ok(findings)
@@ -87,7 +88,15 @@ fn linked_directories(directory: &Path) -> impl Iterator<Item = PathBuf> + use<>
     targets.filter(move |it| Some(it) != own.as_ref())
 }
 
-fn pool_findings(directory: &Path, changes_owners: bool) -> Vec<Finding> {
+fn pool_findings(host: &Host, directory: &Path, changes_owners: bool) -> Vec<Finding> {
+    // An external snapshot can make an overlay a backing image.
+    let is_unused = |file: &Path| {
+        let replicas = &host.records.replicas;
+        let needs = |vm| replicas.get(vm).is_some_and(|it| it.needs.contains(file));
+        !overlay::is_open(file).unwrap_or(true)
+            && !replicas.vms().into_iter().any(needs)
+            && overlays_beside(file).next().is_none()
+    };
     let mut findings = Vec::new();
     if changes_owners && Filesystem::of(directory).is_ok_and(|filesystem| filesystem.networked) {
         findings.push(Finding::warning(
@@ -126,7 +135,7 @@ fn pool_findings(directory: &Path, changes_owners: bool) -> Vec<Finding> {
                 ),
                 "copy out what you need, and only then delete it",
             ));
-        } else if has(overlay::SUFFIX) && !overlay::is_open(&entry.path()).unwrap_or(true) {
+        } else if name.to_string_lossy().ends_with(overlay::SUFFIX) && is_unused(&entry.path()) {
             findings.push(Finding::warning(
                 "leftover-file",
                 format!("{} has the last writes to the image below it, and no guest runs on it", entry.path().display()),

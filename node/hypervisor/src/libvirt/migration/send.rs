@@ -187,7 +187,9 @@ impl Sent {
     pub(crate) fn check_current(&self, host: &Host, connection: &Connect) -> Result<(), Failure> {
         let (then, domain) = (&self.manifest, find(connection, self.manifest.vm)?);
         let mut now = describe::manifest(host, &domain, then.vm)?;
-        now.items.retain(|item| self.handover.is_none() || !item.name.ends_with(overlay::SUFFIX));
+        // An external snapshot may have left an earlier overlay within a chain.
+        let is_new_overlay = |item: &Item| item.writable && item.name.ends_with(overlay::SUFFIX);
+        now.items.retain(|item| self.handover.is_none() || !is_new_overlay(item));
         let storage = |manifest: &Manifest| {
             Vec::from_iter(manifest.items.iter().map(|item| {
                 (

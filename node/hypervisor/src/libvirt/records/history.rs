@@ -10,7 +10,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, io,
+    fmt,
+    fs::File,
+    io,
     path::PathBuf,
     sync::Mutex,
     time::{Duration, UNIX_EPOCH},
@@ -28,7 +30,7 @@ use crate::{
         at,
         chain::Layer,
         removal,
-        status::{Stamp, allocated_at},
+        status::{self, Stamp, allocated_at},
         store::Store,
     },
     libvirt::support::lock,
@@ -60,9 +62,9 @@ pub(crate) struct History {
     /// The read-only files that only earlier points need, each with the times of those points.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) media: BTreeMap<PathBuf, BTreeSet<u64>>,
-    /// The files that must be copied before the VM's overlays are merged, each with the inode that it shares with a disk.
+    /// The files that must be copied before the VM's overlays are merged, because they are further names of its disks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) shared: BTreeMap<PathBuf, u64>,
+    pub(crate) shared: BTreeMap<PathBuf, Stamp>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -203,6 +205,12 @@ impl History {
         }
     }
 
+    /// Removes the point at an index, which is no undo image, and those that are built on it.
+    pub(crate) fn drop_base(&mut self, index: usize) {
+        let other = self.points[..index].iter().rposition(|it| it.form != Form::Undo);
+        self.points.drain(other.map_or(0, |at| at + 1)..=index);
+    }
+
     pub(crate) fn linked(&self) -> Option<&Earlier> {
         self.points.iter().find(|it| it.form == Form::Linked)
     }
@@ -264,6 +272,12 @@ impl Selected {
             chain.extend(base.is_none().then(|| held.top(format)));
             chains.push(chain);
         }
+        for Layer { file, .. } in chains.iter().flatten() {
+            let stamps = Stamp::read(file).ok().zip(history.shared.get(file));
+            if stamps.is_some_and(|(now, then)| !now.is_version(*then)) {
+                return Err(io::Error::other(format!("{} was changed", file.display())));
+            }
+        }
         let renamed = later.first().map(|it| it.renamed.clone()).unwrap_or_default();
         let base = base.map(|it| it.form.clone());
         let selected = Self { point, chains, is_latest: later.is_empty(), base, renamed };
@@ -279,6 +293,8 @@ pub(crate) struct Histories {
     pub(super) records: Store<History>,
     pub(crate) running_time: RunningTime,
     writing: Mutex<()>,
+    /// By inode.
+    write_bans: Mutex<BTreeMap<(VmId, u64), File>>,
 }
 
 impl Histories {
@@ -294,7 +310,19 @@ impl Histories {
         let latest = replicas.vms().into_iter().map(|vm| replicas.get(vm)?.point?.running_ms);
         let running_time =
             RunningTime::open(file, stored.chain(latest).flatten().max().unwrap_or(0));
-        Self { records, running_time, writing: Mutex::default() }
+        Self { records, running_time, writing: Mutex::default(), write_bans: Mutex::default() }
+    }
+
+    /// Keeps an administrator's block commit from writing to the VM's shared files, and lets it write to all others.
+    pub(crate) fn guard_shared(&self, vm: VmId) {
+        let (mut bans, shared) = (lock(&self.write_bans), self.get(vm).shared);
+        bans.retain(|(of, inode), _| *of != vm || shared.values().any(|it| it.inode == *inode));
+        for (file, stamp) in shared {
+            // The copy finds out if one has changed all the same.
+            if !bans.contains_key(&(vm, stamp.inode)) && Stamp::read(&file).ok() == Some(stamp) {
+                bans.extend(status::forbid_writers(&file).ok().map(|it| ((vm, stamp.inode), it)));
+            }
+        }
     }
 
     /// The running time.
@@ -341,6 +369,7 @@ impl Histories {
         history.first_seen_ms.get_or_insert_with(|| self.now_ms());
         change(&mut history);
         self.records.put(vm, &history)?;
+        self.guard_shared(vm);
         let is_removed = |old: &&Earlier| history.points.iter().all(|it| it.time_ms != old.time_ms);
         for (point, reason) in
             before.points.iter().filter(is_removed).filter_map(|it| Some((it, reason?)))

@@ -28,6 +28,7 @@ use crate::{
         host::describe,
         needs::{self, rewrite},
     },
+    preflight::Finding,
 };
 
 /// Merges all of a domain's overlays, and gives it its own chains back.
@@ -41,6 +42,9 @@ pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Resul
     }
     overlay::refuse_if_lost(domain)?;
     for overlay in overlay::named_in(&domain.xml_desc(0)?)? {
+        if let Some(Finding { problem, fix, .. }) = obstacle(domain)? {
+            return Err(Failure::Refused(format!("{problem}; {fix}")));
+        }
         if domain.is_active()? {
             commit_until_ready(domain, &overlay)?;
             switch(replication, vm, domain, &overlay, || {
@@ -56,6 +60,17 @@ pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Resul
         durable::remove(file)?;
     }
     Ok(())
+}
+
+/// Why a domain's overlays stay. A merge would destroy the snapshot.
+pub(super) fn obstacle(domain: &Domain) -> Result<Option<Finding>, Failure> {
+    Ok(overlay::in_snapshot(domain)?.map(|file| {
+        let problem = format!(
+            "a snapshot needs the temporary overlay {}, so that is not merged, and a migration copies the disks in full",
+            file.display()
+        );
+        Finding::warning("overlay-in-snapshot", problem, "delete the snapshot when you no longer need it")
+    }))
 }
 
 /// Merges the overlay of an image whose VM has left.

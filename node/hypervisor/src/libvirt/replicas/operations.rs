@@ -15,8 +15,8 @@ use virt::connect::Connect;
 use super::{
     Replication, definitions,
     history::{media, prune, seal},
-    idle, local_disks, originals, promotion, recovery, retirement, round, start, storage, tracking,
-    update, upkeep,
+    idle, local_disks, merge, originals, promotion, recovery, retirement, round, start, storage,
+    tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, VmId,
@@ -100,6 +100,11 @@ impl Replication {
             if terms.is_none() {
                 // An overlay is looked for only while the VM has a record.
                 upkeep::settle(replication, vm, domain.as_ref())?;
+                if let Some(Some(Finding { problem, fix, .. })) =
+                    domain.as_ref().map(merge::obstacle).transpose()?
+                {
+                    return Err(Failure::Refused(format!("{problem}; {fix}")));
+                }
                 if domain.as_ref().map(overlay::is_on).transpose()? == Some(true) {
                     return Err(Failure::Refused(match seal::is_pending(&replication.host, vm) {
                         true => "its earlier recovery points are still being copied off its disks, so it stays protected; try again when `lifeboat doctor` no longer reports that".into(),
@@ -147,6 +152,7 @@ impl Replication {
             let mut all = manifest.findings.clone();
             all.retain(|it| !it.blocks && !it.code.ends_with("-lost"));
             all.extend(tracking::warning(host, &manifest));
+            all.extend(merge::obstacle(&domain)?);
             Ok(all)
         };
         self.host.client.on_storage_once(&self.host, vm, "check a VM's protection", work).await

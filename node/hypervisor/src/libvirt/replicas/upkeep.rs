@@ -42,6 +42,9 @@ pub(super) fn settle(
         seal::soon(&replication.host, vm);
         return Ok(());
     }
+    if domain.map(merge::obstacle).transpose()?.flatten().is_some() {
+        return Ok(());
+    }
     domain.map(|domain| merge::all(replication, vm, domain)).transpose()?;
     tracking::clean_up(&replication.host, vm, domain)
 }

@@ -112,7 +112,7 @@ pub(crate) fn obstacle(host: &Host, vm: VmId) -> Option<Finding> {
         || {
             Finding::blocker(
                 "points-copying",
-                "its earlier recovery points on this host are still being copied off its disks",
+                "its earlier recovery points are still being copied off its disks",
                 "wait until that is complete; its replication goes on meanwhile",
             )
         },
@@ -121,6 +121,7 @@ pub(crate) fn obstacle(host: &Host, vm: VmId) -> Option<Finding> {
 
 /// Starts the copy, if one is due.
 pub(crate) fn soon(host: &Arc<Host>, vm: VmId) {
+    host.records.histories.guard_shared(vm);
     let Some(Ok(question)) = is_pending(host, vm).then(|| host.client.open_question(vm, SEAL))
     else {
         return;
@@ -204,11 +205,7 @@ fn finish(host: &Host, vm: VmId) -> io::Result<()> {
             return;
         };
         if copied.is_err() {
-            let first = history.points[..index]
-                .iter()
-                .rposition(|it| it.form != Form::Undo)
-                .map_or(0, |at| at + 1);
-            history.points.drain(first..=index);
+            history.drop_base(index);
         } else {
             let point = &mut history.points[index];
             (point.form, point.images, is_kept) = (Form::Whole, whole.images.clone(), true);

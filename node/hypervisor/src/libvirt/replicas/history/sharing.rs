@@ -16,12 +16,15 @@ use crate::{
     files::{
         access::Access,
         at, if_present, paths, sparse,
-        status::{Filesystem, allocated_at},
+        status::{Filesystem, Stamp, allocated_at},
     },
     libvirt::{
         durable,
         host::Host,
-        records::replica::{MARK, Point, Replica},
+        records::{
+            history::{Earlier, Reason},
+            replica::{MARK, Point, Replica},
+        },
     },
 };
 
@@ -35,13 +38,13 @@ pub(crate) fn note(host: &Host, vm: VmId, replica: &Replica, point: &Point) -> i
     let linked = history.linked_images().collect::<BTreeSet<_>>();
     let mut shared = BTreeMap::new();
     for disk in &point.disks {
-        let Some(inode) = inode_of(&disk.path) else { continue };
+        let Some(stamp) = disk.stamp else { continue };
         let directory = paths::directory(&disk.path);
         for entry in fs::read_dir(directory).map_err(at(directory))? {
             let file = entry?.path();
             let goes = replica.owned.contains(&file) || linked.contains(&file);
-            if file != disk.path && !goes && inode_of(&file) == Some(inode) {
-                shared.insert(file, inode);
+            if file != disk.path && !goes && inode_of(&file) == Some(stamp.inode) {
+                shared.insert(file, stamp);
             }
         }
     }
@@ -51,16 +54,16 @@ pub(crate) fn note(host: &Host, vm: VmId, replica: &Replica, point: &Point) -> i
 /// Ends the sharing of one file, and of the names of its kind that it has.
 pub(super) fn end_one(host: &Host, vm: VmId) -> io::Result<()> {
     let shared = host.records.histories.get(vm).shared;
-    let Some((first, inode)) = shared.first_key_value() else { return Ok(()) };
+    let Some((first, stamp)) = shared.first_key_value() else { return Ok(()) };
     // An operator may write to a kept disk.
     let is_point = |file: &Path| file.to_string_lossy().contains(MARK);
-    let is_alike = |file: &&PathBuf| shared[*file] == *inode && is_point(file) == is_point(first);
+    let is_alike = |file: &&PathBuf| shared[*file] == *stamp && is_point(file) == is_point(first);
     let names = Vec::from_iter(shared.keys().filter(is_alike));
     // Its storage may not be mounted.
     if_present(fs::read_dir(paths::directory(first)))?.and_then(|mut it| it.next()).ok_or_else(
         || at(first)(io::Error::other("its directory is missing or empty; mount that storage")),
     )??;
-    let present = Vec::from_iter(names.iter().filter(|it| inode_of(it) == Some(*inode)));
+    let present = Vec::from_iter(names.iter().filter(|it| inode_of(it) == Some(stamp.inode)));
     let copy = paths::partial(first);
     durable::remove(&copy)?;
     if let Some(file) = present.first()
@@ -68,14 +71,22 @@ pub(super) fn end_one(host: &Host, vm: VmId) -> io::Result<()> {
     {
         write_copy(host, file, &copy).inspect_err(|_| drop(fs::remove_file(&copy)))?;
         let next = paths::partial(&copy);
-        for name in present.iter().filter(|it| inode_of(it) == Some(*inode)) {
+        for name in present.iter().filter(|it| inode_of(it) == Some(stamp.inode)) {
             super::link(&copy, &next)?;
             fs::rename(&next, name).map_err(at(name))?;
         }
         durable::remove(&copy)?;
     }
-    host.records.histories.change(vm, |history| {
-        history.shared.retain(|file, it| it != inode || !names.contains(&file))
+    let is_changed = |it: &&&PathBuf| Stamp::read(it).is_ok_and(|it| !it.is_version(*stamp));
+    let changed = Vec::from_iter(names.iter().filter(is_changed).copied());
+    for file in changed.iter().filter(|it| !is_point(it)) {
+        tracing::warn!(%vm, "the kept disk {} was changed together with the VM's own", file.display());
+    }
+    let why = format!("{} was changed", first.display());
+    host.records.histories.remove(vm, Reason::Lost(&why), |history| {
+        history.shared.retain(|file, it| it != stamp || !names.contains(&file));
+        let is_lost = |it: &Earlier| it.images.values().any(|file| changed.contains(&file));
+        history.points.iter().position(is_lost).into_iter().for_each(|it| history.drop_base(it));
     })
 }
 

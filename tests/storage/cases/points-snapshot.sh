@@ -1,0 +1,51 @@
+#!/bin/bash
+# A snapshot of a VM that has a temporary overlay stays usable, and the VM still replicates and migrates.
+. "$(dirname "$0")/../lib/case.sh"
+. "$lib/points.sh"
+lab_up A=a1 B=b1
+load_hooks
+wrap_qemu_img "while [[ \$* == convert*.whole-* && -e $SHARED/slow && \$HOSTNAME == b1 ]]; do sleep 0.1; done"
+join_cluster
+
+snapshot_on_overlay() { # VM [options of snapshot-create-as]
+    local byte
+    local_vm a1 "$1"
+    eventually lists a1 "$1" a1
+    for byte in 1 2; do marked_point a1 "$1" $byte --to B --every 1h --keep-recent 9; done
+    touch "$SHARED/slow"
+    lifeboat recover "$1" --replace --at "$(points_at b1 "$1" | sed -n 1p)" --yes
+    mark b1 "$1" 3
+    virsh_at b1 snapshot-create-as "$1" first "${@:2}"
+    mark b1 "$1" 4
+    rm "$SHARED/slow"
+    eventually expect_nothing on b1 find "$IMAGES" -name '*.linked-*'
+    eventually lifeboat_at b1 protect "$1" --wait
+}
+go_home() { # VM MARK
+    lifeboat_at b1 evacuate --from b1 --to A --vm "$1" --deadline 2m --yes
+    lifeboat_at b1 cancel "$(lifeboat_at b1 report --json | jq -r .evacuation.id)"
+    eventually has_no_overlay a1 "$1"
+    has_mark_now a1 "$@"
+}
+
+echo "== an internal snapshot"
+snapshot_on_overlay db
+eventually doctor_says b1 overlay-in-snapshot
+expect_refusal 'delete the snapshot' lifeboat_at b1 unprotect db --yes
+virsh_at b1 snapshot-revert db first
+has_mark_now b1 db 3
+eventually lifeboat_at b1 protect db --wait
+has_mark a1 "$(replica_file a1 db.qcow2)" 3
+virsh_at b1 snapshot-delete db first
+eventually has_no_overlay b1 db
+has_mark_now b1 db 3
+
+echo "== a migration that may lose it"
+snapshot_on_overlay mail
+policy b1 mail "<policy accept-loss='snapshots'/>"
+go_home mail 4
+
+echo "== an external snapshot"
+snapshot_on_overlay web --disk-only
+expect_exit 1 doctor_says a1 'web.qcow2.lifeboat-overlay.qcow2 has the last writes'
+go_home web 4
