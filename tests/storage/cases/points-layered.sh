@@ -6,7 +6,7 @@
 . "$lib/points.sh"
 lab_up A=a1 B=b1
 load_hooks
-# A slow copy has its image open.
+# A slow copy has its image open. A recovery that waited for one would never end.
 wrap_qemu_img "while [[ \$* == convert*lifeboat-replica-* && -e $SHARED/slow && \$HOSTNAME == b1 ]]; do timeout 1 $(command -v qemu-img) convert -r 4k \"\${@:2}\"; done"
 image a1 "$IMAGES/base.qcow2" 16M
 overlay a1 "$IMAGES/db.qcow2" "$IMAGES/base.qcow2"
@@ -15,7 +15,7 @@ image a1 "$IMAGES/new.qcow2" 16M
 boot a1 db --disk "$IMAGES/db.qcow2" --disk "$IMAGES/log.raw"
 join_cluster
 eventually is_current a1
-times=() was=() replaced=()
+times=() states=() replaced=()
 
 change() { # HOST COMMAND
     local disk
@@ -26,37 +26,40 @@ digests() { # HOST FILE...
     for file in "${@:2}"; do contents "$1" "$file"; done | cut -d' ' -f1 | xargs
 }
 disks_of() { virsh_at "$1" domblklist db | grep -o "$IMAGES/.*"; } # HOST
-present() {                                                        # HOST
+digests_of_disks() {                                               # HOST
     local -a files
     mapfile -t files < <(disks_of "$1")
     digests "$1" "${files[@]}"
 }
+# An overlay may be merged meanwhile.
+present() { eventually digests_of_disks "$1" && cat "$WORK/polled"; } # HOST
 point() { # COMMAND
     change a1 "$1"
     protect db --to B --every 1h --keep-recent 9
-    times+=("$(latest_point a1 db)") was+=("$(present a1)")
+    times+=("$(latest_point a1 db)") states+=("$(present a1)")
 }
 go_back() { # INDEX
     lifeboat recover db --replace --at "${times[$1]}" --yes
     expect_only_at b1 db running
-    expect_output lifeboat-overlay disk_of b1 db
-    expect_equal "the disks" "$(present b1)" "${was[$1]}"
+    expect_equal "the disks" "$(present b1)" "${states[$1]}"
     change b1 "write -q -P $((20 + ${#replaced[@]})) 9M 2M"
     replaced+=("$(present b1)")
 }
 expect_all_kept() {
-    local index file files kept
+    local index digest file files kept
     rm -f "$SHARED/slow"
     eventually has_no_overlay b1 db
     expect_equal "the merged disks" "$(present b1)" "${replaced[-1]}"
     expect_nothing on b1 find "$IMAGES" -links +1 '(' -name db.qcow2 -o -name log.raw -o -name '*.whole-*' ')'
     for index in "${!times[@]}"; do
         mapfile -t files < <(lifeboat_at b1 export db --at "${times[index]}" --json | jq -r '.files[]')
-        expect_equal "point $index" "$(digests b1 "${files[@]}")" "${was[index]}"
+        expect_equal "point $index" "$(digests b1 "${files[@]}")" "${states[index]}"
         on b1 rm "${files[@]}"
     done
     kept=$(for file in $(on b1 find "$IMAGES" -name '*.lifeboat-kept-[0-9]*' -o -name 'new.*'); do contents b1 "$file"; done)
-    for index in ${replaced[*]::${#replaced[@]}-1}; do grep -q "^$index " <<<"$kept" || fail "a replaced disk was not kept"; done
+    for digest in $(xargs <<<"${replaced[*]::${#replaced[@]}-1}"); do
+        grep -q "^$digest " <<<"$kept" || fail "a replaced disk was not kept"
+    done
 }
 
 point 'write -q -P 1 1M 70k'
@@ -70,7 +73,7 @@ touch "$SHARED/slow"
 go_back 1
 go_back 3
 go_back 0
-expect_refusal 'Failed to get "write" lock' virsh_at b1 blockcommit db vda --active --pivot
+eventually expect_refusal 'Failed to get "write" lock' virsh_at b1 blockcommit db vdb --active --pivot
 expect_refusal 'still being copied' lifeboat_at b1 export db --at "${times[2]}"
 
 echo "== rounds go on meanwhile"

@@ -1,6 +1,7 @@
 #!/bin/bash
 # A snapshot of a VM that has a temporary overlay stays usable, and the VM still replicates and migrates.
 . "$(dirname "$0")/../lib/case.sh"
+. "$(dirname "$0")/../lib/durability.sh"
 . "$lib/points.sh"
 lab_up A=a1 B=b1
 load_hooks
@@ -46,6 +47,6 @@ policy b1 mail "<policy accept-loss='snapshots'/>"
 go_home mail 4
 
 echo "== an external snapshot"
-snapshot_on_overlay web --disk-only
+snapshot_on_overlay web --disk-only --diskspec "vda,file=$IMAGES/web-top.qcow2"
 expect_exit 1 doctor_says a1 'web.qcow2.lifeboat-overlay.qcow2 has the last writes'
 go_home web 4

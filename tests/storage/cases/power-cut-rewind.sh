@@ -44,7 +44,7 @@ arm b1 1000
 lifeboat recover v0 --replace --at "$time" --yes
 syncs b1 | cat -n
 [[ ${AGAIN:-} == soon ]] && ends=lifeboat/replicas || ends=lifeboat-replica
-read -r first last < <(syncs b1 | awk -v ends=$ends '/lifeboat[-\/]replica/ && !first { first = NR } $0 ~ ends { last = NR } END { print first, last }')
+read -r first last < <(syncs b1 | awk -v ends="$ends" '/lifeboat[-\/]replica/ && !first { first = NR } $0 ~ ends { last = NR } END { print first, last }')
 expect_recovered v0
 [[ ${SYNCS:-} != all ]] || SYNCS=$(seq $((last - first + 2)))
 

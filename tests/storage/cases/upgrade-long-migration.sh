@@ -1,7 +1,7 @@
 #!/bin/bash
 # A recovery point stays current during a long live migration between this release and OLD, in both directions.
 . "$(dirname "$0")/../lib/case.sh"
-. "$lib/releases.sh"
+. "$(dirname "$0")/../lib/releases.sh"
 
 episode() { # SOURCE_BINARY DESTINATION_BINARY
     local pid address marked

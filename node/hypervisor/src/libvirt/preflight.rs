@@ -77,7 +77,7 @@ impl Preflight for LibvirtHypervisor {
                 let Some(domain) = calls::find(connection, vm)? else { return Ok(None) };
                 refuse_if_it_hangs(&domain)?;
                 let mut manifest = describe::manifest(host, &domain, vm)?;
-                super::replicas::overlaid::anticipate(host, &mut manifest)?;
+                super::replicas::overlaid::anticipate(host, &domain, &mut manifest)?;
                 describe::disregard_merges(&mut manifest);
                 host.estimates.measure(&manifest);
                 let probes = describe::add_evidence(host, &domain, &mut manifest, &probes)?;

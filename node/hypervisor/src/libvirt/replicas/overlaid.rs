@@ -3,7 +3,9 @@
 //!
 //! The round describes the VM as it will be after the merge, so the replica's host never learns of the overlay.
 
-use super::history::seal;
+use virt::domain::Domain;
+
+use super::{history::seal, merge};
 use crate::libvirt::{
     api::failure::Failure,
     disks::overlay,
@@ -37,7 +39,12 @@ pub(super) fn look_through(host: &Host, manifest: &mut Manifest) -> Result<(), F
 }
 
 /// For a forecast: a migration begins only after the copy of the points and the merge.
-pub(crate) fn anticipate(host: &Host, manifest: &mut Manifest) -> Result<(), Failure> {
+pub(crate) fn anticipate(
+    host: &Host,
+    domain: &Domain,
+    manifest: &mut Manifest,
+) -> Result<(), Failure> {
+    manifest.findings.extend(merge::obstacle(domain)?);
     if seal::is_pending(host, manifest.vm) {
         look_through(host, manifest)?;
         manifest.findings.extend(seal::obstacle(host, manifest.vm));
