@@ -11,7 +11,7 @@ use super::digests::Digest;
 
 pub(crate) const CHUNK_BYTES: u64 = 1 << 20;
 /// The unit in which file systems keep holes.
-pub(crate) const BLOCK_BYTES: usize = 4096;
+pub(super) const BLOCK_BYTES: usize = 4096;
 
 /// The hash of every chunk that holds data, by number.
 pub(super) type Hashes = BTreeMap<u64, blake3::Hash>;

@@ -17,7 +17,6 @@ use lifeboat_replica::{
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::{
-    compat::overlay_files::instant,
     confine::{filter, permit::Permit, rpc},
     needs::{references, rewrite::Rewrite},
     replicas::interim::Message,
@@ -27,7 +26,7 @@ use crate::files::{
     copy,
     export::{Export, Mode},
     image::Qcow2,
-    save,
+    instant, save,
     scratch::ScratchFile,
 };
 

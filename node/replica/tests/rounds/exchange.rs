@@ -198,11 +198,12 @@ fn a_guess_spares_the_link_and_is_corrected_across_an_interruption() {
         let mut to = Guessing::new(&mut to, &mut guess, admit);
         (copy(&mut guest, &mut to, from, true, cut_after), taken_bytes)
     };
-    let (cut, _) = run(Position::default(), MIB);
+    let (cut, first_bytes) = run(Position::default(), MIB);
     assert_eq!(cut.changed_bytes, None);
-    let (rest, taken_bytes) = run(cut.notes.positions.last().unwrap().0, u64::MAX);
+    let (rest, later_bytes) = run(cut.notes.positions.last().unwrap().0, u64::MAX);
     assert_eq!((rest.sent_bytes, rest.changed_bytes), (4 * MIB, Some(4 * MIB)));
-    assert!((1..100 * MIB).contains(&taken_bytes), "{taken_bytes}");
+    assert_eq!(first_bytes + later_bytes, 188 * MIB, "all that the guest has not trimmed, once");
+    assert!(rest.read_chunks < 100, "{}", rest.read_chunks);
     assert!(to.contents == *guest.contents());
 }
 

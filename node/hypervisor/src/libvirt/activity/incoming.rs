@@ -9,16 +9,16 @@ use std::{
     thread,
 };
 
+use lifeboat_replica::live::Layer;
 use rustix::{net::sockopt::socket_peercred, process::geteuid};
 
 use super::interrupt::Interrupt;
 use crate::{
     VmId,
-    files::{channel::FileChannel, if_present},
+    files::{channel::FileChannel, if_present, instant::Copy, scratch::ScratchFile},
     libvirt::{
         api::failure::Failure,
         records::arrival::Absence,
-        replicas::interim::Received,
         support::{lock, now_ms},
     },
 };
@@ -37,6 +37,21 @@ pub(crate) struct Interim {
     pub(crate) at_ms: u64,
     /// It changes only while the VM's thread works.
     pub(crate) received: Arc<Mutex<Received>>,
+}
+
+/// One for each disk, in the order of their names.
+pub(crate) enum Received {
+    Changes(Vec<Layer<ScratchFile>>),
+    Files(Vec<Copy>),
+}
+
+impl Received {
+    pub(crate) fn disks(&self) -> usize {
+        match self {
+            Self::Changes(layers) => layers.len(),
+            Self::Files(copies) => copies.len(),
+        }
+    }
 }
 
 struct Session {

@@ -1,8 +1,7 @@
-//! Keeps programs and hosts of earlier releases working with this driver.
+//! Keeps programs and hosts of release 0.1.0 working with this driver.
 
 pub(super) mod definition;
 mod disk_files;
-pub(super) mod overlay_files;
 pub(super) mod porter;
 
 use crate::{MigrationOrder, libvirt::api::sockets};

@@ -2,7 +2,6 @@
 
 pub(super) mod bitmaps;
 pub(super) mod memory_bitmaps;
-pub(super) mod mirrors;
 pub(super) mod overlay;
 pub(super) mod retired;
 pub(super) mod staging;

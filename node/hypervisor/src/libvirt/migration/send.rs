@@ -22,7 +22,6 @@ use crate::{
             link,
             snapshots::{self, Snapshot},
         },
-        compat::overlay_files,
         disks::overlay,
         durable,
         host::{Host, describe},
@@ -67,7 +66,7 @@ pub(crate) async fn run(
             && let migration = (interim::Migration { host, vm, overlays, transfer, channel })
             && let Err(error) = match takes_changes {
                 true => migration.send_changes(),
-                false => overlay_files::send(&migration).map_err(Failure::from),
+                false => interim::overlay_files::send(&migration).map_err(Failure::from),
             }
             && channel.is_intact()
         {

@@ -42,7 +42,7 @@ const EXPORTED_BITMAP: &str = "lifeboat-export";
 /// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
 pub(super) const SCRATCH: &str = ".lifeboat-scratch.qcow2";
 /// More than a guest writes between two looks and while the job ends.
-pub(crate) const SPARE_BYTES: u64 = 256 << 20;
+pub(super) const SPARE_BYTES: u64 = 256 << 20;
 const SPACE_POLL: Duration = Duration::from_millis(100);
 const END_POLL: Duration = Duration::from_millis(20);
 const ENDS_WITHIN: Duration = Duration::from_secs(15);

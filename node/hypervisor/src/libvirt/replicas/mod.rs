@@ -5,7 +5,7 @@
 
 mod agent;
 mod apparmor;
-pub(super) mod backup;
+mod backup;
 mod capture;
 pub(super) mod captured;
 mod cold_start;

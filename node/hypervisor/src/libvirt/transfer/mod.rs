@@ -61,7 +61,7 @@ pub(super) struct Acceptance {
     pub(crate) mirrors_holes: bool,
     #[serde(default)]
     pipelines: bool,
-    /// Whether the destination knows [`Message`](super::replicas::interim::Message).
+    /// Whether the destination knows the messages of `replicas::interim`.
     #[serde(default)]
     pub(crate) takes_changes: bool,
 }

@@ -6,6 +6,8 @@
 //!
 //! This file is the destination's end.
 
+mod mirrors;
+pub(crate) mod overlay_files;
 mod overlays;
 mod source;
 
@@ -28,16 +30,14 @@ use crate::{
         at,
         channel::FileChannel,
         export::{Export, Mode},
-        if_present, image, paths,
+        if_present, image,
+        instant::{Copy, Patch},
+        paths,
         scratch::ScratchFile,
         status::Filesystem,
     },
     libvirt::{
-        activity::incoming::Interim,
-        compat::overlay_files::{
-            self,
-            instant::{Copy, Patch},
-        },
+        activity::incoming::{Interim, Received},
         durable,
         host::Host,
         records::{
@@ -63,21 +63,6 @@ pub(crate) enum Message {
 #[derive(Serialize, Deserialize)]
 enum Piece {
     Data(u64),
-}
-
-/// One for each disk, in the order of their names.
-pub(crate) enum Received {
-    Changes(Vec<Layer<ScratchFile>>),
-    Files(Vec<Copy>),
-}
-
-impl Received {
-    fn disks(&self) -> usize {
-        match self {
-            Self::Changes(layers) => layers.len(),
-            Self::Files(copies) => copies.len(),
-        }
-    }
 }
 
 /// Returns when the channel is closed.

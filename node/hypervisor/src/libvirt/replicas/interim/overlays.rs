@@ -17,7 +17,7 @@ use lifeboat_replica::live::{BLOCK_BYTES, RunningDisks, Written};
 use serde_json::{Value, json};
 use virt::domain::Domain;
 
-use super::super::backup;
+use super::{super::backup, mirrors};
 use crate::{
     files::{
         at,
@@ -29,7 +29,7 @@ use crate::{
             failure::Failure,
             monitor::{self, execute, items},
         },
-        disks::{memory_bitmaps, mirrors, throttle::Throttles},
+        disks::{memory_bitmaps, throttle::Throttles},
     },
 };
 

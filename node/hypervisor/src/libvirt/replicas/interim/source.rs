@@ -12,7 +12,7 @@ use virt::domain::Domain;
 
 use super::{
     super::backup,
-    Message, Piece,
+    Message, Piece, mirrors, overlay_files,
     overlays::{self, Overlays},
 };
 use crate::{
@@ -21,8 +21,6 @@ use crate::{
     libvirt::{
         activity::outgoing::Transfer,
         api::{calls, failure::Failure, link},
-        compat::overlay_files,
-        disks::mirrors,
         host::Host,
     },
 };

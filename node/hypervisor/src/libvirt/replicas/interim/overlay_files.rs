@@ -1,10 +1,7 @@
-//! [Interim recovery points](crate::libvirt::replicas::interim) with a host of release 0.2.0, or a QEMU before 7.1.
+//! Interim recovery points with a host of release 0.2.0, or a QEMU before 7.1.
 //!
 //! They are copies of the overlays' files. Each point reads those twice, so the guest must pause its writes or be stopped
 //! for that long.
-
-mod freeze;
-pub(crate) mod instant;
 
 use std::{
     fs, io,
@@ -13,13 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use self::instant::{Copy, Follower, Patch};
+use super::{super::backup::SPARE_BYTES, Migration};
 use crate::{
-    files::image::{self, Qcow2},
-    libvirt::{
-        api::process,
-        replicas::{backup::SPARE_BYTES, interim::Migration},
+    files::{
+        freeze,
+        image::{self, Qcow2},
+        instant::{Copy, Follower, Patch},
     },
+    libvirt::api::process,
 };
 
 const EVERY: Duration = Duration::from_secs(5);
@@ -66,7 +64,7 @@ fn capture_frozen(
 }
 
 /// Destination: makes `file` an overlay of `base`, from the copy.
-pub(crate) fn write(file: &Path, content: &Copy, base: &Path, format: &str) -> io::Result<()> {
+pub(super) fn write(file: &Path, content: &Copy, base: &Path, format: &str) -> io::Result<()> {
     let unsound = || io::Error::other("it is no sound overlay");
     let open =
         fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(file)?;

@@ -24,7 +24,7 @@ const POLL: Duration = Duration::from_millis(10);
 const MARGIN_MS: u64 = 1000;
 
 /// Runs `work` while no mirror has a request in flight. `None` if the migration has not begun, or is near its end.
-pub(crate) fn paused<T>(
+pub(super) fn paused<T>(
     domain: &Domain,
     transfer: &Transfer,
     work: impl FnOnce() -> Result<T, Failure>,
@@ -53,7 +53,7 @@ fn pause(domain: &Domain, transfer: &Transfer) -> Result<bool, Failure> {
 }
 
 /// Can be repeated.
-pub(crate) fn resume(domain: &Domain) -> Result<(), Failure> {
+pub(super) fn resume(domain: &Domain) -> Result<(), Failure> {
     for mirror in list(domain)? {
         // QEMU refuses it for one that is not paused, and does not show whether one is about to be.
         match execute(domain, "job-resume", json!({ "id": mirror["id"] })) {
@@ -74,7 +74,7 @@ fn is_at_rest(mirror: &Value) -> bool {
 }
 
 /// Whether the migration is under way, and will be for a while.
-pub(crate) fn is_far_from_end(domain: &Domain, transfer: &Transfer) -> Result<bool, Failure> {
+pub(super) fn is_far_from_end(domain: &Domain, transfer: &Transfer) -> Result<bool, Failure> {
     if transfer.check().is_err() || transfer.wants_post_copy() {
         return Ok(false);
     }

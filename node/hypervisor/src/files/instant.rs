@@ -18,7 +18,7 @@ use rustix::fs::{OFlags, fcntl_setfl};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::files::{
+use super::{
     access, at,
     chunks::BLOCK_BYTES,
     paths,
