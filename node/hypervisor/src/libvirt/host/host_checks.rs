@@ -12,7 +12,6 @@ use virt::connect::Connect;
 use crate::{
     files::{image, status::Filesystem},
     libvirt::{
-        admission::overlays_beside,
         api::{
             failure::Failure,
             sockets,
@@ -89,13 +88,11 @@ fn linked_directories(directory: &Path) -> impl Iterator<Item = PathBuf> + use<>
 }
 
 fn pool_findings(host: &Host, directory: &Path, changes_owners: bool) -> Vec<Finding> {
-    // An external snapshot can make an overlay a backing image.
+    // An external snapshot can make an overlay the backing image of a replica.
     let is_unused = |file: &Path| {
         let replicas = &host.records.replicas;
         let needs = |vm| replicas.get(vm).is_some_and(|it| it.needs.contains(file));
-        !overlay::is_open(file).unwrap_or(true)
-            && !replicas.vms().into_iter().any(needs)
-            && overlays_beside(file).next().is_none()
+        !overlay::is_open(file).unwrap_or(true) && !replicas.vms().into_iter().any(needs)
     };
     let mut findings = Vec::new();
     if changes_owners && Filesystem::of(directory).is_ok_and(|filesystem| filesystem.networked) {
