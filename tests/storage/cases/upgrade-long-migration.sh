@@ -4,7 +4,7 @@
 . "$(dirname "$0")/../lib/releases.sh"
 
 episode() { # SOURCE_BINARY DESTINATION_BINARY
-    local pid address marked
+    local marked
     lab_up A=a1 B=b1
     load_hooks
     install_release a1 "$1"
@@ -12,9 +12,7 @@ episode() { # SOURCE_BINARY DESTINATION_BINARY
     image a1 "$IMAGES/db.qcow2" 32M 1
     boot a1 db --disk "$IMAGES/db.qcow2" --memory 160
     # Random memory makes the migration last two minutes.
-    pid=$(on a1 cat /run/libvirt/qemu/db.pid)
-    address=$(virsh_at a1 qemu-monitor-command db --hmp gpa2hva 0x1000000 | grep -o '0x[0-9a-f]*' | tail -n 1)
-    on a1 dd if=/dev/urandom of="/proc/$pid/mem" bs=1M count=120 seek=$((address)) oflag=seek_bytes conv=notrunc status=none
+    randomise_memory a1 db 120
     configure 8
     start_lifeboat
     eventually is_current a1

@@ -49,6 +49,14 @@ boot() {
     virsh_at "$1" start "$2"
 }
 
+# Fills a running VM's memory from 16 MiB on with data that neither compresses nor repeats.
+randomise_memory() { # HOST VM MIB
+    local pid address
+    pid=$(on "$1" cat "/run/libvirt/qemu/$2.pid")
+    address=$(virsh_at "$1" qemu-monitor-command "$2" --hmp gpa2hva 0x1000000 | grep -o '0x[0-9a-f]*' | tail -n 1)
+    on "$1" dd if=/dev/urandom of="/proc/$pid/mem" bs=1M count="$3" seek=$((address)) oflag=seek_bytes conv=notrunc status=none
+}
+
 # A VM that runs the lab's guest, which writes and verifies its first DISKS virtio disks.
 # KNOBS comes first on its kernel command line, and MEMORY sets its size in MiB.
 define_guest() { # HOST NAME DISKS [options of virt-install]
