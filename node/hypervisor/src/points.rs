@@ -3,13 +3,9 @@
 //! A point is known by its Unix time in milliseconds. An `at_ms` selects the one with the highest time that is no
 //! later, and `u64::MAX` the latest. A clock can be wrong, so times do not give the order of points.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    os::unix::net::UnixStream,
-    path::PathBuf,
-};
+use std::{collections::BTreeSet, os::unix::net::UnixStream, path::PathBuf};
 
-use lifeboat_replica::calendar::Period;
+pub use lifeboat_replica::retention::Retention;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -17,66 +13,6 @@ use crate::{
     guests::Service,
     replicas::{Definition, Prospect, Round},
 };
-
-/// Which recovery points a replica keeps beside its latest.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Retention {
-    /// So many of the newest.
-    pub recent: u8,
-    /// The first of each of so many hours that have any.
-    pub hourly: u8,
-    /// The same for days, in UTC.
-    pub daily: u8,
-    /// The most space that they take together. The oldest go first.
-    pub space_bytes: Option<u64>,
-    /// The first of each of so many weeks, which begin on Mondays.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub weekly: u8,
-    /// The same for months.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
-    pub monthly: u8,
-}
-
-impl Retention {
-    /// The most for [`Self::count`]. libvirt allows chains of 200 images.
-    pub const MOST: usize = 150;
-
-    /// The most points that it keeps.
-    pub fn count(self) -> usize {
-        usize::from(self.recent) + self.periods().iter().map(|it| it.1).sum::<usize>()
-    }
-
-    /// Each kind of period, with the number of them whose first point it keeps.
-    pub(crate) fn periods(self) -> [(Period, usize); 4] {
-        [
-            (Period::Hour, self.hourly),
-            (Period::Day, self.daily),
-            (Period::Week, self.weekly),
-            (Period::Month, self.monthly),
-        ]
-        .map(|(period, count)| (period, count.into()))
-    }
-
-    /// Those of the points that stay, if there is space and their times are right.
-    pub fn select(self, times_ms: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let firsts = |(period, count): (Period, usize)| {
-            let mut by_period = BTreeMap::new();
-            times_ms
-                .iter()
-                .for_each(|time| _ = by_period.entry(period.number(*time)).or_insert(*time));
-            by_period.into_values().rev().take(count)
-        };
-        let recent = times_ms.iter().copied().rev().take(self.recent.into());
-        self.periods().into_iter().flat_map(firsts).chain(recent).collect()
-    }
-
-    /// How long the points stay on a host that no longer has their replica.
-    pub fn span_ms(self) -> u64 {
-        let spans = self.periods().map(|(period, count)| period.longest_ms() * count as u64);
-        spans.into_iter().fold(Period::Day.longest_ms(), u64::max)
-    }
-}
 
 /// A VM's recovery points on this host, in brief.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -226,24 +162,4 @@ pub trait Points: Send + Sync {
 
     /// The VMs that have a copy.
     fn tested(&self) -> Vec<VmId>;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pruning_after_each_round_keeps_the_first_point_of_each_period() {
-        let retention = Retention { recent: 2, hourly: 3, daily: 2, ..Retention::default() };
-        let mut kept = BTreeSet::new();
-        for minute in (5..=3 * 1440 + 245).step_by(20) {
-            kept.insert(minute * 60_000);
-            kept = retention.select(&kept);
-        }
-        assert_eq!(
-            Vec::from_iter(kept.iter().map(|ms| ms / 60_000)),
-            [2885, 4325, 4445, 4505, 4545, 4565]
-        );
-        assert!(Retention::default().select(&kept).is_empty());
-    }
 }

@@ -1,4 +1,4 @@
-//! One protected VM. It runs the product's [`Session`] and rounds on a disk in memory, which checks each recovery point.
+//! One protected VM. It runs the product's [`Session`] and rounds on a disk and a replica in memory, which checks each recovery point.
 //!
 //! The guest rewrites its disk in a circle. Reading takes no time, and a batch counts only once the link has carried all of it.
 
@@ -17,6 +17,7 @@ use super::{SECOND, nanoseconds, scenario::Protection};
 const METADATA_BYTES: f64 = 4096.0;
 /// The unit of a disk in memory.
 const WORD_BYTES: u64 = 8;
+const IN_MEMORY: &str = "a replica in memory has room, and loses power only between calls";
 
 #[derive(Debug)]
 pub(crate) struct Replica {
@@ -139,8 +140,10 @@ impl Replica {
         self.write_until(now);
         let facts = Facts::new(self.every, self.stored.point_ms, &self.stored.verification);
         let (ticket, task) = self.session.begin_round(ms(now), &facts, verifying);
-        let mut run = self.stored.begin(ms(now), task);
-        let owed = Some(self.stored.next_bytes(&mut run).unwrap_or(0) as f64 + METADATA_BYTES);
+        let mut run = self.stored.begin(ms(now), task).expect(IN_MEMORY);
+        let owed = Some(
+            self.stored.next_bytes(&mut run).expect(IN_MEMORY).unwrap_or(0) as f64 + METADATA_BYTES,
+        );
         self.lacks = self.stored.differing_bytes() as f64 + METADATA_BYTES;
         self.round = Some(Round { run, ticket, owed });
     }
@@ -151,8 +154,8 @@ impl Replica {
         run.elapsed = Duration::from_nanos(now - self.captured_at);
         (self.lacks, *owed) = ((self.lacks - bytes).max(0.0), owed.map(|it| it - bytes));
         while let Some(rest) = owed.filter(|it| *it < 1.0) {
-            self.stored.deliver(run);
-            *owed = self.stored.next_bytes(run).map(|next| rest + next as f64);
+            self.stored.deliver(run).expect(IN_MEMORY);
+            *owed = self.stored.next_bytes(run).expect(IN_MEMORY).map(|next| rest + next as f64);
         }
     }
 
@@ -161,7 +164,7 @@ impl Replica {
         let Some(Round { run, ticket, .. }) = self.round.take_if(|it| it.owed.is_none()) else {
             return false;
         };
-        let outcome = self.stored.finish(run);
+        let outcome = self.stored.finish(run).expect(IN_MEMORY);
         self.session.end_round(ms(now), ticket, Some(&outcome));
         if outcome.is_point {
             self.recovery_point = Some(self.captured_at);
@@ -173,7 +176,7 @@ impl Replica {
     /// Does nothing without a round.
     pub(crate) fn interrupt(&mut self, now: u64) {
         if let Some(Round { ticket, .. }) = self.round.take() {
-            self.stored.cut_link();
+            self.stored.cut_link().expect(IN_MEMORY);
             self.session.end_round(ms(now), ticket, None);
             self.lacks = self.stored.differing_bytes() as f64;
             self.interruptions += 1;
@@ -211,7 +214,7 @@ impl Replica {
 
     fn seed(&mut self, now: u64) {
         self.write_until(now);
-        self.stored.seed(ms(now));
+        self.stored.seed(ms(now)).expect(IN_MEMORY);
         self.lacks = 0.0;
     }
 

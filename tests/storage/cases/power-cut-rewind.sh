@@ -3,8 +3,8 @@
 # and every other point is what it was.
 #
 # SYNCS lists the syncs to cut at, by number from the first of the replica's record or files, or is "all". The default is every third.
-# With AGAIN=yes, the VM has already been recovered on that host, so its points are built on a whole image. With
-# AGAIN=soon, that is not complete yet, so it boots on an overlay.
+# With AGAIN=yes, the VM has already been recovered on that host, so it boots on an overlay of a whole image. With
+# AGAIN=soon, that image is not complete yet.
 . "$(dirname "$0")/../lib/case.sh"
 . "$lib/points.sh"
 lab_up A=a1 B=b1
@@ -43,7 +43,7 @@ time=$(prepare v0)
 arm b1 1000
 lifeboat recover v0 --replace --at "$time" --yes
 syncs b1 | cat -n
-[[ ${AGAIN:-} == soon ]] && ends=lifeboat/replicas || ends=lifeboat-replica
+[[ ${AGAIN:-} ]] && ends=lifeboat/replicas || ends=lifeboat-replica
 read -r first last < <(syncs b1 | awk -v ends="$ends" '/lifeboat[-\/]replica/ && !first { first = NR } $0 ~ ends { last = NR } END { print first, last }')
 expect_recovered v0
 [[ ${SYNCS:-} != all ]] || SYNCS=$(seq $((last - first + 2)))

@@ -1,6 +1,6 @@
 #!/bin/bash
 # A guest that never stops writing keeps getting recovery points in a long live migration, however much it has written.
-# A cut link does not stall it, and its I/O limits are as before afterwards.
+# They go on after a restart of either daemon. A cut link does not stall it, and its I/O limits are as before afterwards.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1 B=b1
 load_hooks
@@ -58,6 +58,7 @@ goes_on() {
         qmp '{"execute":"query-block"}' | jq -e 'all(.return[]; .inserted.iops_wr != 1)'
 }
 eventually goes_on
+await_point
 lifeboat cancel "$(lifeboat status --json | jq -er '.evacuations[0].id')"
 virsh_at a1 domjobabort db
 eventually has_no_overlay a1 db
@@ -70,6 +71,8 @@ echo "== a migration that completes"
 eventually is_ready b1
 begin a1
 await_point
+stop_daemon b1
+start_daemon b1
 await_point
 rest
 set_rate 400
@@ -86,6 +89,11 @@ eventually protect db
 begin b1
 guest_io b1 db 0 'write -q -P 1 1G 700M' 'write -q -z 1100M 100M'
 await_point
+for host in a1 b1; do
+    stop_daemon $host
+    start_daemon $host
+    await_point
+done
 mark b1 db 7
 await_point
 sends_memory b1

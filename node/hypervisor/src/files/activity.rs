@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use super::{paths, status::Stamp};
+use super::{
+    paths,
+    status::{Stamp, stamp_of},
+};
 
 /// Runs `work`. After each interval in which one of Lifeboat's files for these disks was written to, another thread
 /// calls `report`.
@@ -39,7 +42,7 @@ fn stamps_beside(disk: &Path) -> impl Iterator<Item = Stamp> {
     let part = format!("{}.lifeboat-", disk.file_name().unwrap_or_default().display());
     let entries = paths::directory(disk).read_dir().into_iter().flatten().flatten();
     let own = entries.filter(move |it| it.file_name().to_string_lossy().contains(&part));
-    own.filter_map(|it| Some(Stamp::of(&it.metadata().ok()?)))
+    own.filter_map(|it| Some(stamp_of(&it.metadata().ok()?)))
 }
 
 #[cfg(test)]

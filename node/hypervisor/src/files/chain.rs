@@ -9,6 +9,7 @@ use std::{
 };
 
 use lifeboat_replica::ranges::between;
+pub(crate) use lifeboat_replica::storage::Layer;
 use serde_json::{Value, json};
 
 use super::{
@@ -18,46 +19,34 @@ use super::{
     image,
 };
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Layer {
-    pub(crate) file: PathBuf,
-    pub(crate) format: String,
+fn options(layer: &Layer) -> Value {
+    let file = json!({ "driver": "file", "filename": layer.file, "locking": "off" });
+    json!({ "driver": layer.format, "file": file })
 }
 
-impl Layer {
-    pub(crate) fn qcow2(file: &Path) -> Self {
-        Self { file: file.into(), format: "qcow2".into() }
+/// The name by which QEMU opens an image without any backing image.
+fn alone(layer: &Layer) -> PathBuf {
+    let mut options = options(layer);
+    if layer.format == "qcow2" {
+        options["backing"] = Value::Null;
     }
+    format!("json:{options}").into()
+}
 
-    fn options(&self) -> Value {
-        let file = json!({ "driver": "file", "filename": self.file, "locking": "off" });
-        json!({ "driver": self.format, "file": file })
-    }
+/// The ranges in which a qcow2 image hides those below it.
+pub(super) fn present(overlay: &Path) -> io::Result<Vec<Range<u64>>> {
+    map(&alone(&Layer::qcow2(overlay)), |it| it.present)
+}
 
-    /// The name by which QEMU opens it without any backing image.
-    fn alone(&self) -> PathBuf {
-        let mut options = self.options();
-        if self.format == "qcow2" {
-            options["backing"] = Value::Null;
-        }
-        format!("json:{options}").into()
+/// The most that [`flatten`] writes for an image and its backing images as qcow2.
+pub(super) fn flattened_bytes(image: &Layer) -> io::Result<u64> {
+    #[derive(serde::Deserialize)]
+    struct Measure {
+        required: u64,
     }
-
-    /// The ranges in which a qcow2 image hides those below it.
-    pub(crate) fn present(&self) -> io::Result<Vec<Range<u64>>> {
-        map(&self.alone(), |it| it.present)
-    }
-
-    /// The most that [`flatten`] writes for it and its backing images as qcow2.
-    pub(crate) fn flattened_bytes(&self) -> io::Result<u64> {
-        #[derive(serde::Deserialize)]
-        struct Measure {
-            required: u64,
-        }
-        let arguments = ["measure", "-U", "--output=json", "-O", "qcow2"];
-        let output = image::run(&arguments, &name(std::slice::from_ref(self)), &[])?;
-        Ok(serde_json::from_slice::<Measure>(&output)?.required)
-    }
+    let arguments = ["measure", "-U", "--output=json", "-O", "qcow2"];
+    let output = image::run(&arguments, &name(std::slice::from_ref(image)), &[])?;
+    Ok(serde_json::from_slice::<Measure>(&output)?.required)
 }
 
 #[derive(serde::Deserialize)]
@@ -79,14 +68,14 @@ fn map(name: &Path, filter: impl Fn(&Extent) -> bool) -> io::Result<Vec<Range<u6
 
 /// The ranges in which an image or its backing images have data. With `in_place`, those that a write to the image
 /// needs no new space for.
-pub(crate) fn data(image: &Layer, in_place: bool) -> io::Result<Vec<Range<u64>>> {
-    let name = if in_place { image.alone() } else { name(std::slice::from_ref(image)) };
+pub(super) fn data(image: &Layer, in_place: bool) -> io::Result<Vec<Range<u64>>> {
+    let name = if in_place { alone(image) } else { name(std::slice::from_ref(image)) };
     map(&name, |it| it.data && !it.zero && !(in_place && it.compressed))
 }
 
 /// The name by which QEMU opens a chain.
 fn name(chain: &[Layer]) -> PathBuf {
-    let nested = chain.iter().rev().map(Layer::options).reduce(|below, mut above| {
+    let nested = chain.iter().rev().map(options).reduce(|below, mut above| {
         above["backing"] = below;
         above
     });
@@ -122,7 +111,7 @@ fn create(file: &Path) -> io::Result<File> {
 }
 
 /// Makes the top of a chain independent of the rest in these ranges, durably. It reads the same at every step.
-pub(crate) fn copy_up(sockets: &Path, chain: &[Layer], ranges: &[Range<u64>]) -> io::Result<()> {
+pub(super) fn copy_up(sockets: &Path, chain: &[Layer], ranges: &[Range<u64>]) -> io::Result<()> {
     let mut export = Export::open_chain(sockets, chain, Mode::Write)?;
     let (disk, mut bytes) = (&mut export.nbd, Vec::new());
     let pieces = |range: Range<u64>, step: u64| {

@@ -62,7 +62,7 @@ mod tests {
         }
         let original = of("disk", "raw");
 
-        let raw = chain::Layer { file: path("disk"), format: "raw".into() };
+        let raw = chain::Layer::new(&path("disk"), "raw");
         chain::flatten(&[raw], &path("copy"), "qcow2").unwrap();
         assert_eq!(of("copy", "qcow2"), original);
         image::resize(&path("copy"), "qcow2", 9 << 20).unwrap();

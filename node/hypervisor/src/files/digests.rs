@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     access, chunks,
-    status::{self, Stamp},
+    status::{self, Stamp, stamp_of},
 };
 
 /// Long enough for a kernel or a seed image, so that small files are compared at once.
@@ -38,7 +38,7 @@ impl Digests {
     /// The checksum of a regular file; `None` while it is being computed.
     pub(crate) fn get(&self, path: &Path) -> io::Result<Option<Digest>> {
         let file = access::open(path)?;
-        let stamp = Stamp::of(&file.metadata()?);
+        let stamp = stamp_of(&file.metadata()?);
         let mut table = self.table();
         let computation = match table.get(path) {
             Some((known, computation)) if *known == stamp => {

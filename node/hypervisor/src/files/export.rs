@@ -46,7 +46,7 @@ impl Export {
         format: &str,
         mode: Mode<'_>,
     ) -> io::Result<Self> {
-        Self::open_chain(sockets, &[Layer { file: image.into(), format: format.into() }], mode)
+        Self::open_chain(sockets, &[Layer::new(image, format)], mode)
     }
 
     pub(crate) fn open_chain(sockets: &Path, chain: &[Layer], mode: Mode<'_>) -> io::Result<Self> {
@@ -55,7 +55,7 @@ impl Export {
         let socket =
             sockets.join(format!("{}-{}", std::process::id(), OPENED.fetch_add(1, Relaxed)));
         super::if_present(fs::remove_file(&socket))?;
-        let layers = chain.iter().enumerate().map(|(depth, Layer { file, format })| {
+        let layers = chain.iter().enumerate().map(|(depth, Layer { file, format, .. })| {
             let (key, driver) = ("backing.".repeat(depth), image::protocol(file));
             let file = file.to_string_lossy().replace(',', ",,");
             format!("{key}driver={format},{key}file.driver={driver},{key}file.filename={file}")

@@ -24,7 +24,7 @@ use super::{
     paths,
     scratch::unnamed_beside,
     sparse,
-    status::{Filesystem, Stamp},
+    status::{Filesystem, Stamp, stamp_of},
 };
 
 const READ_BYTES: usize = 1 << 20;
@@ -114,7 +114,7 @@ impl Follower {
     }
 
     fn stamps(&self) -> io::Result<Vec<Stamp>> {
-        self.files.iter().map(|it| Ok(Stamp::of(&it.file.metadata()?))).collect()
+        self.files.iter().map(|it| Ok(stamp_of(&it.file.metadata()?))).collect()
     }
 
     /// Gives the data of the last capture's patch, in pieces.

@@ -15,6 +15,7 @@ pub(crate) mod export;
 pub(crate) mod freeze;
 pub(crate) mod image;
 pub(crate) mod instant;
+pub(crate) mod local;
 pub(crate) mod nbd;
 pub(crate) mod paths;
 pub(crate) mod provenance;
@@ -26,17 +27,4 @@ pub(crate) mod sparse;
 pub(crate) mod status;
 pub(crate) mod store;
 
-use std::{io, path::Path};
-
-/// Adds the path to an error's message.
-pub(crate) fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
-/// Turns "no such file" into `None`, and keeps every other error.
-pub(crate) fn if_present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
-    }
-}
+pub(crate) use lifeboat_replica::storage::{at, if_present};

@@ -1,12 +1,12 @@
 //! Resolves the paths that peers name, and renames files without ever replacing one.
 
 use std::{
-    ffi::OsString,
     fs::{self, File},
     io,
     path::{Component, Path, PathBuf},
 };
 
+pub(crate) use lifeboat_replica::names::{directory, partial, sibling};
 use rustix::{
     fs::{CWD, RenameFlags, renameat_with},
     io::Errno,
@@ -55,27 +55,10 @@ pub(crate) fn normalize(path: &Path) -> PathBuf {
     plain
 }
 
-/// The directory that holds a file.
-pub(crate) fn directory(path: &Path) -> &Path {
-    path.parent().unwrap_or(path)
-}
-
-/// A file beside `path`, with more text before and after the name.
-pub(crate) fn sibling(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
-    let mut name = OsString::from(prefix);
-    name.extend([path.file_name().unwrap_or_default(), suffix.as_ref()]);
-    path.with_file_name(name)
-}
-
 /// Whether a file has one of the hidden names of replicas, recovery points, probes and partial copies.
 pub(crate) fn is_reserved(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     name.starts_with('.') && name.contains(".lifeboat-")
-}
-
-/// Where a file is written until it is complete.
-pub(crate) fn partial(path: &Path) -> PathBuf {
-    sibling(path, ".", ".lifeboat-part")
 }
 
 /// Renames a file durably. Fails if `to` exists.
@@ -91,8 +74,8 @@ pub(crate) fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
 
 /// `PATH.lifeboat-LABEL-TIME`.
 pub(crate) fn dated(path: &Path, label: &str) -> PathBuf {
-    let seconds = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    sibling(path, "", &format!(".lifeboat-{label}-{seconds}"))
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    lifeboat_replica::names::dated(path, label, now.as_secs() * 1000)
 }
 
 /// Whether a file is an unfinished copy, or the version that a round is replacing.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     digests::Digest,
     paths,
-    status::{Filesystem, Stamp},
+    status::{Filesystem, Stamp, stamp_at},
 };
 use crate::VmId;
 
@@ -52,7 +52,7 @@ impl Provenance {
     pub(crate) fn get(&self, path: &Path) -> Result<Option<Origin>, Error> {
         let file = self.record_path(path).map_err(|error| Error::reading(path, error))?;
         let Some(record) = lifeboat_store::read::<Record>(&file)? else { return Ok(None) };
-        let Ok(stamp) = Stamp::read(path) else { return Ok(None) };
+        let Ok(stamp) = stamp_at(path) else { return Ok(None) };
         let is_pending =
             matches!(record.origin, Origin::Pending { .. }) && stamp.inode == record.stamp.inode;
         Ok((is_pending || stamp == record.stamp).then_some(record.origin))
@@ -105,7 +105,7 @@ mod tests {
             let (origins, disk) =
                 (Provenance::new(top.path().join("origins")), top.path().join("disk"));
             fs::write(&disk, "").unwrap();
-            let set = || origins.set(&disk, Stamp::read(&disk).unwrap(), origin.clone());
+            let set = || origins.set(&disk, stamp_at(&disk).unwrap(), origin.clone());
             set().unwrap();
             let path = origins.record_path(&disk).unwrap();
             let sound = fs::read_to_string(&path).unwrap();

@@ -7,11 +7,11 @@ use std::{
     path::Path,
 };
 
+pub(crate) use lifeboat_replica::storage::Stamp;
 use nix::{
     errno::Errno,
     fcntl::{FcntlArg, fcntl},
 };
-use serde::{Deserialize, Serialize};
 
 use super::access;
 
@@ -34,29 +34,13 @@ const QEMU_WRITE_LOCK: i64 = 101;
 /// QEMU does not begin to write to an image while this byte is locked.
 const QEMU_NO_WRITER_LOCK: i64 = 201;
 
-/// Changes whenever a file is written or replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stamp {
-    pub(crate) inode: u64,
-    pub(crate) size: u64,
-    modified: (i64, i64),
+pub(crate) fn stamp_of(metadata: &Metadata) -> Stamp {
+    Stamp::new(metadata.ino(), metadata.len(), (metadata.mtime(), metadata.mtime_nsec()))
 }
 
-impl Stamp {
-    /// Whether it is this version of the file, or a copy that has kept its time.
-    pub(crate) fn is_version(self, other: Self) -> bool {
-        Self { inode: other.inode, ..self } == other
-    }
-
-    pub(crate) fn of(metadata: &Metadata) -> Self {
-        let modified = (metadata.mtime(), metadata.mtime_nsec());
-        Self { inode: metadata.ino(), size: metadata.len(), modified }
-    }
-
-    /// Opens the file, since NFS may answer from its cache otherwise.
-    pub(crate) fn read(path: &Path) -> io::Result<Self> {
-        Ok(Self::of(&access::open(path)?.metadata()?))
-    }
+/// Opens the file, since NFS may answer from its cache otherwise.
+pub(crate) fn stamp_at(path: &Path) -> io::Result<Stamp> {
+    Ok(stamp_of(&access::open(path)?.metadata()?))
 }
 
 /// The length of a file or block device.

@@ -12,12 +12,7 @@ use crate::{
         api::failure::Failure,
         drill,
         host::Host,
-        records::history::Reason,
-        replicas::{
-            history::{media, prune, reading},
-            operations::on_thread,
-            recovery, storage,
-        },
+        replicas::{media, operations::on_thread, reading, recovery, storage},
     },
     points::{Barrier, Holding, PointInfo, Points, TestPlan, TestState},
     replicas::{Definition, Prospect, Round},
@@ -52,7 +47,7 @@ impl Points for LibvirtHypervisor {
     async fn delete(&self, vm: VmId) -> Result<(), HypervisorError> {
         let work = move |host: &Host, connection: &Connect| {
             let _turn = host.activity.begin(vm, Work::Change)?;
-            prune::all(host, vm, Reason::Unprotected)?;
+            host.target(vm).remove_history()?;
             storage::forget_discarded(host, vm)?;
             media::release(host, connection, vm)
         };

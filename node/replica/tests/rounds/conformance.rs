@@ -1,12 +1,13 @@
-//! The disks in memory pass the suite that QEMU's pass.
+//! The disks and the storage in memory pass the suite that QEMU's pass.
 
-use std::ops::Range;
+use std::{io, ops::Range, path::PathBuf};
 
 use lifeboat_replica::{
     disks::CapturedDisk,
-    memory::{Cached, GuestDisk},
+    memory::{Cached, GuestDisk, Image, Storage},
     position::Lineage,
-    suite::{self, Guest, SIZE},
+    storage::{Files, Images, Layer},
+    suite::{self, Bench, Guest, SIZE},
 };
 
 struct InMemory(GuestDisk, Lineage);
@@ -41,4 +42,39 @@ fn a_copy_in_memory_conforms() {
         disk.cut_power(0..0);
         disk
     });
+}
+
+struct Stored(Storage);
+
+impl Bench for Stored {
+    fn files(&self) -> &impl Files {
+        &self.0
+    }
+
+    fn images(&self) -> &impl Images {
+        &self.0
+    }
+
+    fn directory(&self) -> PathBuf {
+        "/images".into()
+    }
+
+    fn create_blank(&self, image: &Layer, size: u64) -> io::Result<()> {
+        self.0.create_blank(image, size)
+    }
+
+    fn write(&self, image: &Layer, range: Range<u64>, byte: u8) -> io::Result<()> {
+        let mut from = Image::new(range.end);
+        from.fill(range.clone(), suite::word(byte));
+        self.0.put(&image.file, &from, range)
+    }
+
+    fn read(&self, chain: &[Layer]) -> io::Result<Image> {
+        self.0.view(chain, 0..u64::MAX)
+    }
+}
+
+#[test]
+fn a_storage_in_memory_conforms() {
+    suite::check_storage(&Stored(Storage::default())).unwrap();
 }

@@ -5,6 +5,7 @@ mod conformance;
 mod exchange;
 mod live;
 mod passes;
+mod points;
 mod sessions;
 mod site;
 

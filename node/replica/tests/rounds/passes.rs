@@ -20,7 +20,7 @@ fn full(sizes: &[u64]) -> Vm {
 
 fn copied(sizes: &[u64]) -> Vm {
     let mut vm = full(sizes);
-    assert!(vm.run(Task::complete(false), RATE).0.is_point);
+    assert!(vm.run(Task::complete(false), RATE).unwrap().0.is_point);
     vm.read_bytes = 0;
     vm
 }
@@ -39,7 +39,7 @@ fn until_point(vm: &mut Vm, rate: u64, mut write: impl FnMut(&mut Vm, u64)) -> V
         assert!(all.len() < 10_000, "it never makes a recovery point");
         write(vm, all.len() as u64 + 2);
         let (ticket, task) = session.begin_round(0, &Facts::new(HOLD, None, &vm.verification), 1);
-        let (outcome, duration) = vm.run(task, rate);
+        let (outcome, duration) = vm.run(task, rate).unwrap();
         session.end_round(0, ticket, Some(&outcome));
         all.push(duration);
     }
@@ -103,19 +103,19 @@ fn a_disk_without_tracking_is_read_only_in_the_round_that_makes_the_point() {
 #[test]
 fn a_migration_completes_a_first_copy_without_reading_it_again() {
     let mut vm = full(&[GIB]);
-    assert!(vm.run(pausing(), RATE).0.is_behind);
+    assert!(vm.run(pausing(), RATE).unwrap().0.is_behind);
     vm.disks[0].guest.write(0..MIB, 2);
-    assert!(vm.run(Task::complete(false), RATE).0.is_point);
+    assert!(vm.run(Task::complete(false), RATE).unwrap().0.is_point);
     assert_eq!(vm.read_bytes, GIB + MIB);
 }
 
 #[test]
 fn a_lost_bitmap_restarts_the_pass_and_sends_nothing_twice() {
     let mut vm = full(&[GIB]);
-    let sent = vm.run(pausing(), RATE).0.totals.sent_bytes;
+    let sent = vm.run(pausing(), RATE).unwrap().0.totals.sent_bytes;
     vm.disks[0].guest.write(0..MIB, 2);
     vm.disks[0].guest.keep_bitmaps(|_| false);
-    assert_eq!(vm.run(Task::complete(false), RATE).0.totals.sent_bytes, GIB - sent + MIB);
+    assert_eq!(vm.run(Task::complete(false), RATE).unwrap().0.totals.sent_bytes, GIB - sent + MIB);
 }
 
 #[test]
@@ -124,19 +124,18 @@ fn trimmed_ranges_are_not_read_and_a_lost_end_is_noticed() {
     vm.disks[0].guest.write(MIB..100 * MIB, 0);
     vm.disks[0].guest.cut_off(500 * MIB);
     vm.disks[0].guest.write(GIB - MIB..GIB, 2);
-    assert!(vm.run(pausing(), RATE).0.is_point);
+    assert!(vm.run(pausing(), RATE).unwrap().0.is_point);
     assert_eq!(vm.read_bytes, MIB);
 }
 
 #[test]
 fn a_verification_continues_from_its_cursor_and_makes_a_point_only_for_a_repair() {
     let mut vm = copied(&[8 * GIB]);
-    vm.disks[0].copy.contents.fill(4 * GIB..4 * GIB + 4096, 5);
-    vm.disks[0].is_rotten = true;
+    vm.rot(0, 4 * GIB..4 * GIB + 4096, 5);
     vm.verification.restart();
     let mut task = pausing();
     (task.only_verifies, task.verify_bytes, task.verify_within) = (true, u64::MAX, SLICE);
-    let outcomes = [(); 3].map(|()| vm.run(task.clone(), RATE).0);
+    let outcomes = [(); 3].map(|()| vm.run(task.clone(), RATE).unwrap().0);
     let brief = |it: Outcome| (it.is_point, it.is_behind, it.repaired_bytes, it.verdict);
     assert_eq!(
         outcomes.map(brief),

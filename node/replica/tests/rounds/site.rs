@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use lifeboat_replica::{
-    disks::{Disk, WritableDisk},
+    disks::Disk,
     round::{HOLD, SLICE},
     session::{Facts, Next, Session, Ticket},
     simulation::{Run, Vm},
@@ -113,7 +113,7 @@ impl Site {
                 if kind == 0 {
                     vm.cut_power(self.random.below(17))
                 } else {
-                    vm.cut_link()
+                    vm.cut_link().unwrap()
                 }
                 session.end_round(now_ms, ticket, None);
             }
@@ -155,7 +155,7 @@ impl Site {
         let Guest { vm, session, every, .. } = &mut self.guests[index];
         let facts = Facts::new(*every, vm.point_ms, &vm.verification);
         let (ticket, task) = session.begin_round(now_ms, &facts, verifying);
-        let (at_ms, run) = (now_ms + SETUP_MS, Some(vm.begin(now_ms, task)));
+        let (at_ms, run) = (now_ms + SETUP_MS, Some(vm.begin(now_ms, task).unwrap()));
         self.lanes[lane] = Lane { at_ms, began_ms: at_ms, of: Some((index, ticket)), run };
     }
 
@@ -163,7 +163,7 @@ impl Site {
         let lane = &mut self.lanes[lane];
         let (index, ticket) = lane.of.unwrap();
         let guest = &mut self.guests[index];
-        if let Some(outcome) = guest.vm.step(&mut lane.run, self.rate) {
+        if let Some(outcome) = guest.vm.step(&mut lane.run, self.rate).unwrap() {
             guest.session.end_round(lane.at_ms, ticket, Some(&outcome));
             guest.first_point_ms = guest.first_point_ms.or(guest.vm.point_ms);
             if outcome.is_point {
@@ -204,7 +204,11 @@ fn a_month_with_fifty_vms_of_up_to_four_tebibytes_and_hourly_cuts() {
         _ => vec![(8 << (index % 5)) * GIB],
     });
     let mut site = Site::new(1, sizes, 50 * MIB);
+    for Guest { vm, .. } in &mut site.guests {
+        (vm.retention.recent, vm.retention.daily, vm.retention.weekly) = (1, 2, 2);
+    }
     site.run(30 * DAY_MS, HOUR_MS, |_, _| {});
+    assert!(site.guests.iter().all(|it| it.vm.check_points().len() >= 4));
     let first_points = Vec::from_iter(site.guests.iter().map(|it| it.first_point_ms.unwrap()));
     let Site { longest_round, worst_age, most_repeated_bytes, .. } = site;
     println!(
@@ -231,16 +235,13 @@ fn no_seed_of_cuts_restarts_resizes_and_rot_gives_a_wrong_point() {
         site.run(8 * HOUR_MS, 120_000, |vm, random| {
             let index = random.below(vm.disks.len() as u64) as usize;
             let disk = &mut vm.disks[index];
-            let (size, at) = (disk.copy.size(), disk.copy.size() / 64 * random.below(64));
+            let size = disk.guest.contents().size();
+            let at = size / 64 * random.below(64);
             match random.below(24) {
                 0 => disk.guest.keep_bitmaps(|_| false),
                 1 | 2 => disk.guest.cut_off(at),
                 3..6 => disk.guest.write(at..size, 2 + random.below(1000)),
-                6 if seed % 2 == 0 => {
-                    disk.copy.contents.fill(at..at + 4096, u64::MAX);
-                    disk.copy.flush().unwrap();
-                    disk.is_rotten = true;
-                }
+                6 if seed % 2 == 0 => vm.rot(index, at..at + 4096, u64::MAX),
                 _ => {}
             }
         });

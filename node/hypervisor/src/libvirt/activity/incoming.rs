@@ -3,7 +3,11 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    os::unix::{fs::PermissionsExt, net::UnixListener},
+    net::Shutdown,
+    os::unix::{
+        fs::PermissionsExt,
+        net::{UnixListener, UnixStream},
+    },
     path::{Path, PathBuf},
     sync::{Arc, Mutex, OnceLock},
     thread,
@@ -103,17 +107,38 @@ impl Incoming {
         lock(&self.interims).remove(&vm)
     }
 
-    /// Serves the first connection to `socket` on a new thread.
+    /// Serves the connections to `socket` on a new thread. `receive` learns whether each is the transfer's first.
     pub(crate) fn listen(
         &self,
-
         vm: VmId,
         socket: &Path,
-        receive: impl FnOnce(&FileChannel) -> Result<(), Failure> + Send + 'static,
+        receive: impl Fn(&FileChannel, bool) -> Result<(), Failure> + Send + 'static,
     ) -> io::Result<()> {
         self.take_interim(vm);
         fs::create_dir_all(&self.begun)?;
         fs::write(self.begun.join(vm.to_string()), "")?;
+        self.serve(vm, socket, receive)
+    }
+
+    /// The same for the later connections of a transfer that an earlier daemon has begun. Does nothing if it has a thread.
+    pub(crate) fn resume(
+        &self,
+        vm: VmId,
+        socket: &Path,
+        receive: impl Fn(&FileChannel) -> Result<(), Failure> + Send + 'static,
+    ) -> io::Result<()> {
+        if lock(&self.sessions).contains_key(&vm) {
+            return Ok(());
+        }
+        self.serve(vm, socket, move |channel, _| receive(channel))
+    }
+
+    fn serve(
+        &self,
+        vm: VmId,
+        socket: &Path,
+        receive: impl Fn(&FileChannel, bool) -> Result<(), Failure> + Send + 'static,
+    ) -> io::Result<()> {
         if_present(fs::remove_file(socket))?;
         let listener = UnixListener::bind(socket)?;
         fs::set_permissions(socket, fs::Permissions::from_mode(0o600))?;
@@ -126,19 +151,22 @@ impl Incoming {
         session.interrupt.watch(&listener)?;
         lock(&self.sessions).insert(vm, Arc::clone(&session));
         let serve = move || {
-            let mut streams = listener.incoming().map_while(Result::ok);
-            let stream = streams
-                .find(|stream| socket_peercred(stream).is_ok_and(|peer| peer.uid == geteuid()));
-            let _working = lock(&session.working);
-            if let Some(stream) = stream
-                && session.interrupt.watch(&stream).is_ok()
-            {
-                session.connected.get_or_init(|| ());
-                let channel = FileChannel::new(stream);
-                if let Err(failure) = receive(&channel) {
+            let is_own =
+                |stream: &UnixStream| socket_peercred(stream).is_ok_and(|it| it.uid == geteuid());
+            for stream in listener.incoming().map_while(Result::ok).filter(is_own) {
+                let _working = lock(&session.working);
+                let Ok(handle) = session.interrupt.watch(&stream).and_then(|()| stream.try_clone())
+                else {
+                    break;
+                };
+                let (is_first, channel) =
+                    (session.connected.set(()).is_ok(), FileChannel::new(stream));
+                if let Err(failure) = receive(&channel, is_first) {
                     tracing::info!(%vm, %failure, "an incoming transfer ended");
                     channel.fail(&failure.to_string());
                 }
+                // The peer may have closed it first.
+                let _ = handle.shutdown(Shutdown::Both);
             }
             session.interrupt.close_sockets();
         };

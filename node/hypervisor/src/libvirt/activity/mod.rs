@@ -7,7 +7,8 @@ mod leases;
 pub(super) mod moves;
 pub(super) mod outgoing;
 pub(super) mod phase;
-pub(super) mod unresumed;
+pub(super) mod resumable;
+mod unresumed;
 
 use std::{
     collections::BTreeMap,
@@ -23,6 +24,7 @@ use self::{
     moves::Moves,
     outgoing::Outgoing,
     phase::{Facts, Phase, Step, Verdict, Work},
+    resumable::Resumable,
     unresumed::Unresumed,
 };
 use crate::{
@@ -39,6 +41,7 @@ pub(crate) struct Activity {
     pub(crate) moves: Moves,
     pub(crate) outgoing: Outgoing,
     pub(crate) incoming: Incoming,
+    pub(crate) resumable: Resumable,
     pub(crate) unresumed: Unresumed,
     records: Arc<Records>,
     turns: Turns,
@@ -57,6 +60,7 @@ impl Activity {
             moves: Moves::default(),
             outgoing: Outgoing::default(),
             incoming: Incoming::new(run_directory),
+            resumable: Resumable(run_directory.join("lifeboat-resumable")),
             unresumed: Unresumed::new(run_directory.join("lifeboat-unresumed")),
             records,
             turns: Turns::default(),

@@ -28,6 +28,8 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Outgoing {
     transfers: Mutex<BTreeMap<VmId, Arc<Transfer>>>,
+    /// For the recovery points of migrations that an earlier daemon has begun. They know nothing of their progress.
+    adopted: Mutex<BTreeMap<VmId, Arc<Transfer>>>,
     /// VMs whose disk mirrors did not keep up in an earlier attempt.
     fast_writers: Mutex<BTreeSet<VmId>>,
     /// VMs whose live migration succeeded, and that have not been started here since.
@@ -102,6 +104,22 @@ impl Outgoing {
 
     pub(crate) fn get(&self, vm: VmId) -> Option<Arc<Transfer>> {
         lock(&self.transfers).get(&vm).cloned()
+    }
+
+    /// The same, or else the one that stands in for it.
+    pub(crate) fn followed(&self, vm: VmId) -> Option<Arc<Transfer>> {
+        self.get(vm).or_else(|| lock(&self.adopted).get(&vm).cloned())
+    }
+
+    /// Makes such a stand-in.
+    pub(crate) fn adopt(&self, vm: VmId) -> Arc<Transfer> {
+        let transfer = Arc::new(Transfer::for_round(&Arc::default()));
+        lock(&self.adopted).insert(vm, Arc::clone(&transfer));
+        transfer
+    }
+
+    pub(crate) fn end_adopted(&self, vm: VmId) {
+        lock(&self.adopted).remove(&vm).iter().for_each(|it| it.cancel("the migration has ended"));
     }
 
     /// The transfer, while libvirt has no job for it.

@@ -8,7 +8,7 @@ use crate::{
         digests::Digests,
         provenance::{Origin, Provenance},
         sharing::Probes,
-        status::Stamp,
+        status::stamp_at,
     },
     libvirt::needs::{
         Backend, Declared, Item,
@@ -188,7 +188,7 @@ fn only_the_unchanged_earlier_copy_of_the_same_vm_is_replaced() {
         (Origin::Pending { vm: VM, attempt: 1 }, "file-kept"),
         (Origin::LeftBy(VM), "replace"),
     ] {
-        hosts.provenance.set(&top, Stamp::read(&top).unwrap(), origin).unwrap();
+        hosts.provenance.set(&top, stamp_at(&top).unwrap(), origin).unwrap();
         assert_eq!(hosts.decide()[0], expected);
     }
     hosts.used("b/top", false);
@@ -203,7 +203,7 @@ fn stored_records_that_are_unreadable_keep_an_earlier_copy() {
     let hosts = Hosts { has_hidden_uses: true, ..Hosts::new() };
     let top = hosts.path("b/top");
     fs::write(&top, "earlier").unwrap();
-    hosts.provenance.set(&top, Stamp::read(&top).unwrap(), Origin::LeftBy(VM)).unwrap();
+    hosts.provenance.set(&top, stamp_at(&top).unwrap(), Origin::LeftBy(VM)).unwrap();
     assert_eq!(hosts.decide()[0], "file-kept");
     fs::write(&lifeboat_store::list(&hosts.path("origins")).unwrap()[0], "{").unwrap();
     assert_eq!(hosts.decide(), ["record-unreadable", "copy"]);
@@ -228,7 +228,7 @@ fn the_backing_file_of_a_detached_image_stays() {
     hosts.qemu_img("create -q -f qcow2 -F qcow2 -b top b/detached");
     assert_eq!(hosts.decide()[0], "file-in-use");
     let top = hosts.path("b/top");
-    hosts.provenance.set(&top, Stamp::read(&top).unwrap(), Origin::LeftBy(VM)).unwrap();
+    hosts.provenance.set(&top, stamp_at(&top).unwrap(), Origin::LeftBy(VM)).unwrap();
     assert_eq!(hosts.decide()[0], "file-in-use");
 }
 

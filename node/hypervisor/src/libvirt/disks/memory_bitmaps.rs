@@ -70,9 +70,12 @@ impl Nodes {
     }
 
     /// Begins the bitmap of a capture. A disk with an overlay gets a second one below, which outlasts the merge.
+    /// QEMU cannot merge bitmaps of different sizes, so a resized disk is compared in full after that.
     pub(crate) fn add(&self, domain: &Domain, item: &Item, lineage: u64) -> Result<(), Failure> {
-        let own = Layer { file: item.path().into(), format: item.format.clone() };
-        for image in [own].into_iter().chain(item.overlay.as_ref().map(|_| item.top())) {
+        let below = item.overlay.as_ref().filter(|it| !it.is_resized);
+        for image in
+            below.map(|_| Layer::new(item.path(), &item.format)).into_iter().chain([item.top()])
+        {
             let arguments = json!({ "node": self.of(item, &image)?, "name": name(lineage) });
             execute(domain, "block-dirty-bitmap-add", arguments)?;
         }

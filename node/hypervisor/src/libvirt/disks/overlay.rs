@@ -200,7 +200,7 @@ pub(crate) fn follow_rename(file: &Path, from: &Path, to: &Path) -> io::Result<(
 
 /// Whether a process, such as QEMU, has the file open as an image.
 pub(crate) fn is_open(file: &Path) -> io::Result<bool> {
-    Ok(if_present(access::open(file))?.is_some_and(|open| status::has_user(&open)))
+    lifeboat_replica::storage::Files::is_open(&crate::files::local::LocalFiles, file)
 }
 
 /// An overlay that a snapshot needs. It is not merged until that snapshot is deleted.

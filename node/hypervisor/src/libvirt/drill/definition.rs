@@ -237,7 +237,7 @@ impl<'a> Blueprint<'a> {
             return is_harmless.then(|| source_text(node).to_owned());
         };
         let file = paths::sibling(&held.file, "", ".test.qcow2");
-        let below = chain.iter().rev().fold(String::new(), |below, Layer { file, format }| {
+        let below = chain.iter().rev().fold(String::new(), |below, Layer { file, format, .. }| {
             format!("<backingStore type='file'><format type='{}'/><source file='{}'/>{below}</backingStore>", escape(format), quoted(file))
         });
         let text = format!(
@@ -259,7 +259,13 @@ mod tests {
     #[test]
     fn a_copy_names_nothing_that_production_uses() {
         let top = tempfile::tempdir().unwrap();
-        let selected = Selected::of(&stored_in(top.path()), Default::default(), u64::MAX).unwrap();
+        let selected = Selected::of(
+            &crate::files::local::LocalFiles,
+            &stored_in(top.path()),
+            Default::default(),
+            u64::MAX,
+        )
+        .unwrap();
         let text = "<domain type='kvm' xmlns:q='q'><name>PROD</name><metadata>PROD</metadata><os><nvram>/PROD</nvram></os>
             <memoryBacking>PROD</memoryBacking><q:commandline>PROD</q:commandline><devices>
             <disk><source file='/PROD'/><target dev='vda'/></disk><disk><source name='PROD'/><target dev='vdb'/></disk>

@@ -61,7 +61,7 @@ pub(super) fn plan(
     warnings.extend(point.described.warnings().iter().map(ToString::to_string));
     Ok(TestPlan {
         copy: name,
-        data_age_ms: point.age_ms(),
+        data_age_ms: point.age_ms(now_ms()),
         memory_bytes: point.described.summary.memory_bytes,
         service: policy::service(&text),
         warnings,
@@ -206,7 +206,7 @@ pub(super) fn check(host: &Host, connection: &Connect, vm: VmId) -> Result<TestS
         None => Err("it has not written to a disk, and no guest agent answers".into()),
     };
     if passed.is_ok() {
-        host.records.histories.change(vm, |history| history.tested_at_ms = Some(now_ms()))?;
+        host.records.histories.note_test(vm)?;
     }
     Ok(passed.map_or_else(TestState::NotYet, TestState::Passed))
 }

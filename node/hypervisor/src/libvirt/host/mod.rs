@@ -21,11 +21,12 @@ use std::{
 
 use self::listed::Listed;
 use crate::{
-    files::digests::Digests,
+    files::{digests::Digests, local::QemuImages},
     libvirt::{
         activity::Activity,
         api::{client::Client, events::Subscribers, owner},
         config::LibvirtConfig,
+        disks::bitmaps,
         durable::TpmWrites,
         needs::estimates::Estimates,
         records::Records,
@@ -39,6 +40,7 @@ pub(crate) struct Host {
     pub(crate) emulators: emulators::Emulators,
     pub(crate) client: Arc<Client>,
     pub(crate) records: Arc<Records>,
+    pub(crate) images: QemuImages,
     pub(crate) at_risk: at_risk::AtRisk,
     pub(crate) activity: Activity,
     pub(crate) digests: Digests,
@@ -60,6 +62,10 @@ impl Host {
         Arc::new(Self {
             client: Client::new(config.uri.clone()),
             activity: Activity::new(Arc::clone(&records), &config.run_directory),
+            images: QemuImages {
+                sockets: config.run_directory.join("lifeboat-nbd"),
+                bitmap_name: bitmaps::name,
+            },
             at_risk: at_risk::AtRisk::open(config.definitions.with_file_name("at-risk")),
             digests: Digests::default(),
             estimates: Estimates::default(),
@@ -88,6 +94,6 @@ impl Host {
 
     /// The directory for the sockets of `qemu-nbd`.
     pub(crate) fn nbd_sockets(&self) -> PathBuf {
-        self.config.run_directory.join("lifeboat-nbd")
+        self.images.sockets.clone()
     }
 }

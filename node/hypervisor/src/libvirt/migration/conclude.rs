@@ -7,7 +7,7 @@ use virt::{connect::Connect, domain::Domain, sys};
 use super::{Migrations, trial};
 use crate::{
     Copy, HypervisorError, VmId,
-    files::{if_present, paths, provenance::Origin, status::Stamp},
+    files::{if_present, paths, provenance::Origin, status::stamp_at},
     libvirt::{
         api::{
             calls::{self, refused},
@@ -124,7 +124,7 @@ fn departure(
         None => {
             handover::departed(host, connection, vm, record.handover.as_ref())?;
             for path in record.files.iter().filter(|path| path.exists()) {
-                let noted = Stamp::read(path)
+                let noted = stamp_at(path)
                     .and_then(|stamp| host.records.provenance.set(path, stamp, Origin::LeftBy(vm)));
                 if let Err(error) = noted {
                     tracing::info!(%error, "{} will count as unknown if its VM returns", path.display());

@@ -28,6 +28,7 @@ use crate::{
         durable,
         host::autostart,
         records::arrival::Absence,
+        replicas::interim,
     },
 };
 
@@ -60,9 +61,12 @@ impl Migrations {
         let prepare = move |migrations: &Arc<Migrations>, _: &Connect| {
             let listen = |socket: std::path::PathBuf| {
                 let (host, channels) = (Arc::downgrade(&migrations.host), channels.clone());
-                migrations.host.activity.incoming.listen(vm, &socket, move |channel| {
-                    host.upgrade()
-                        .map_or(Ok(()), |host| receive::run(&host, vm, channel, &channels, owner))
+                migrations.host.activity.resumable.set(vm, None)?;
+                migrations.host.activity.incoming.listen(vm, &socket, move |channel, is_first| {
+                    host.upgrade().map_or(Ok(()), |host| match is_first {
+                        true => receive::run(&host, vm, channel, &channels, owner),
+                        false => interim::receive_again(&host, vm, channel),
+                    })
                 })
             };
             sockets::prepare_for_qemu(&channels, owner)

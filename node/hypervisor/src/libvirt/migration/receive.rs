@@ -7,11 +7,11 @@ use virt::sys;
 use super::trial;
 use crate::{
     Channel, VmId,
-    files::{at, channel::FileChannel, image, paths, status::Stamp},
+    files::{at, channel::FileChannel, image, paths, status::stamp_at},
     libvirt::{
         activity::phase::Work,
         admission::{self, confinement},
-        api::{calls, client::DEFINE, domain_xml, failure::Failure, owner::Owner},
+        api::{calls, client::DEFINE, domain_xml, failure::Failure, owner::Owner, sockets},
         confine::{Inspector, permit::Permit},
         disks::{
             overlay,
@@ -46,6 +46,9 @@ pub(super) fn run(
     update::settle_replacements(host, vm)?;
     Receiver::accept(host, vm, channel, qemu, false)?.receive(channels)?;
     drop(turn);
+    if host.records.replicas.contains(vm) {
+        host.activity.resumable.set(vm, sockets::files(channels).as_deref())?;
+    }
     Ok(interim::receive(host, vm, channel)?)
 }
 
@@ -163,7 +166,7 @@ impl Receiver<'_> {
             record.note_placed(
                 path,
                 Placed {
-                    stamp: Stamp::read(&staged.path)?,
+                    stamp: stamp_at(&staged.path)?,
                     origin: origin.clone(),
                     aside,
                     earlier_copy,

@@ -52,9 +52,8 @@ pub(crate) async fn run(
     let work = move || {
         let (result, onward) = match exchange(&migrations, &order, &socket, &transfer) {
             Ok((sent, plan, channel, takes_changes)) => {
-                let disks = sent.handover.as_ref().filter(|_| !order.shut_off).map(|it| &it.disks);
-                let overlays = disks
-                    .map(|it| Vec::from_iter(it.iter().map(|it| overlay::path(Path::new(it)))));
+                let overlays =
+                    sent.handover.as_ref().filter(|_| !order.shut_off).map(|it| it.overlays());
                 (Ok((sent, plan)), overlays.map(|it| (it, channel, takes_changes)))
             }
             Err(failure) => (Err(failure), None),
@@ -62,15 +61,9 @@ pub(crate) async fn run(
         // Nobody waits if the driver was dropped.
         let _ = sender.send(transfer.check().map_err(Failure::from).and(result));
         let (host, vm, transfer) = (&*migrations.host, order.vm, &*transfer);
-        if let Some((overlays, channel, takes_changes)) = &onward
-            && let migration = (interim::Migration { host, vm, overlays, transfer, channel })
-            && let Err(error) = match takes_changes {
-                true => migration.send_changes(),
-                false => interim::overlay_files::send(&migration).map_err(Failure::from),
-            }
-            && channel.is_intact()
-        {
-            tracing::warn!(vm = %order.vm, %error, "no further recovery point until this migration ends");
+        if let Some((overlays, channel, takes_changes)) = &onward {
+            let socket = takes_changes.then_some(&*socket);
+            interim::send(interim::Migration { host, vm, overlays, transfer, channel }, socket);
         }
         transfer.disconnect();
     };
@@ -90,6 +83,7 @@ fn exchange(
 ) -> Result<(Sent, StoragePlan, FileChannel, bool), Failure> {
     let (vm, connection) = (order.vm, link::open(&migrations.host.config.uri)?);
     let domain = find(&connection, vm)?;
+    migrations.host.activity.resumable.set(vm, None)?;
     let boots = lock(&migrations.restarting).remove(&vm) && order.shut_off;
     // This copy is the VM until the handover. Storage that fails is one more reason to leave.
     if let Some(Err(failure)) = order.shut_off.then(|| durable::sync_vm(&domain)) {

@@ -36,7 +36,7 @@ use crate::{
         compat::{self, porter},
         host::{Host, autostart, metadata},
         records::arrival::Absence,
-        replicas::{handover, pause},
+        replicas::{handover, interim, pause},
     },
 };
 
@@ -290,7 +290,7 @@ pub(super) async fn start_post_copy(host: &Arc<Host>, vm: VmId) -> Result<(), Hy
     if !host.activity.moves.goes_ahead(vm) {
         return Err(refused(GO_AHEAD, "it has no outgoing migration"));
     }
-    let transfer = host.activity.outgoing.get(vm);
+    let transfer = host.activity.outgoing.followed(vm);
     let go = host.client.ask_qemu(vm, GO_AHEAD, QUICK, move |domain| {
         transfer.iter().for_each(|it| it.announce_post_copy());
         let (state, reason) = raw::state(domain)?;
@@ -341,7 +341,10 @@ async fn adopt_later(migrations: Weak<Migrations>, vm: VmId) {
 async fn adopt_one(migrations: &Arc<Migrations>, vm: VmId, side: Option<Side>) {
     match side {
         None => {}
-        Some(Side::Destination) => migrations.host.activity.moves.arriving(vm),
+        Some(Side::Destination) => {
+            migrations.host.activity.moves.arriving(vm);
+            interim::listen_again(&migrations.host, vm);
+        }
         Some(Side::Source) => {
             let Some(attempt) = migrations.host.activity.moves.leave(vm) else { return };
             tracing::info!(%vm, "adopted a migration in progress");
@@ -353,6 +356,7 @@ async fn adopt_one(migrations: &Arc<Migrations>, vm: VmId, side: Option<Side>) {
                 }
                 watch_process(&migrations.host, vm, attempt, &name);
             }
+            interim::send_again(&migrations.host, vm);
             migrations.host.client.runtime.spawn(wait_for_job(
                 Arc::downgrade(migrations),
                 vm,
@@ -373,6 +377,7 @@ async fn wait_for_job(migrations: Weak<Migrations>, vm: VmId, attempt: Attempt) 
                 Copy::Running => Err("the guest resumed at the source".to_owned()),
                 _ => Ok(()),
             };
+            migrations.host.activity.outgoing.end_adopted(vm);
             return over(migrations, vm, attempt, result).await;
         }
         drop(migrations);

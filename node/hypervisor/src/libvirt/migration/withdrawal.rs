@@ -27,7 +27,7 @@ use crate::{
         host::{Host, autostart},
         needs::{self, pools::Pool, references},
         records::{arrival::Absence, replica},
-        replicas::{history::media, withdrawal},
+        replicas::{media, withdrawal},
     },
     withdrawal::Withdrawal,
 };

@@ -202,6 +202,8 @@ pub(crate) struct Cover {
     pub(crate) stamp: Stamp,
     /// The lineage of the recovery point that the image below equals.
     pub(crate) since: Option<u64>,
+    /// Whether that image has another size.
+    pub(crate) is_resized: bool,
 }
 
 impl Item {
@@ -209,7 +211,7 @@ impl Item {
     pub(crate) fn top(&self) -> Layer {
         match &self.overlay {
             Some(overlay) => Layer::qcow2(&overlay.file),
-            None => Layer { file: self.path().into(), format: self.format.clone() },
+            None => Layer::new(self.path(), &self.format),
         }
     }
 

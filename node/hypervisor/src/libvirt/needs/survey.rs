@@ -17,7 +17,7 @@ use crate::files::{
     access::{self, Access},
     image::Qcow2,
     paths, sharing,
-    status::{self, Stamp},
+    status::{self, stamp_of},
 };
 
 /// libvirt's own limit.
@@ -231,7 +231,7 @@ fn examine_at(path: &Path, resolved: PathBuf, may_be_qcow2: bool) -> io::Result<
     Ok(Local {
         kind,
         identity: sharing::identity(&metadata)?,
-        stamp: Stamp::of(&metadata),
+        stamp: stamp_of(&metadata),
         size,
         allocated: if kind == Kind::File { status::allocated(&metadata) } else { size },
         has_writer: status::has_writer(&file),

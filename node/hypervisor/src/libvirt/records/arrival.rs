@@ -20,7 +20,7 @@ use crate::{
         at,
         paths::{self, dated},
         provenance::{Origin, Provenance},
-        status::{Stamp, allocated_at},
+        status::{Stamp, allocated_at, stamp_at},
     },
     libvirt::{
         api::snapshots::Snapshot,
@@ -172,7 +172,7 @@ impl Arrival {
 
     /// Makes an empty overlay one of this attempt's files.
     pub(crate) fn add_overlay(&mut self, path: &Path, provenance: &Provenance) -> io::Result<()> {
-        let stamp = Stamp::read(path)?;
+        let stamp = stamp_at(path)?;
         let placed =
             Placed { stamp, origin: None, aside: None, earlier_copy: None, is_link: false };
         self.claims.push(Claim {
@@ -248,7 +248,7 @@ impl Arrival {
     pub(crate) fn roll_back(&self, provenance: &Provenance, absence: Absence) -> io::Result<()> {
         for (path, placed) in self.placed() {
             if provenance.get(path)? == Some(self.pending()) {
-                let is_unchanged = Stamp::read(path)? == placed.stamp;
+                let is_unchanged = stamp_at(path)? == placed.stamp;
                 let has_no_writes = match absence {
                     Absence::KeptBySource => true,
                     Absence::KeptAfterBoot => is_unchanged && placed.origin.is_some(),
@@ -316,7 +316,7 @@ mod tests {
         fs::write(&path, "new").unwrap();
         fs::write(&aside, "old").unwrap();
         let (stamp, earlier) =
-            (Stamp::read(&path).unwrap(), Stamp::read(&aside).ok().filter(|_| aside_is_own));
+            (stamp_at(&path).unwrap(), stamp_at(&aside).ok().filter(|_| aside_is_own));
         let stored = serde_json::json!({
             "vm": "11111111-1111-1111-1111-111111111111", "name": "web", "attempt": 7, "snapshots": [],
             "claims": [{"path": path, "writable": true, "space": [1, 10], "placed":

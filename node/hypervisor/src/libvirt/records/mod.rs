@@ -16,11 +16,11 @@ pub(super) mod test_copy;
 
 use std::{
     collections::BTreeSet,
-    os::unix::fs::MetadataExt,
     path::Path,
     sync::{Mutex, MutexGuard},
 };
 
+use lifeboat_replica::target;
 use lifeboat_store::Error;
 
 use self::{
@@ -29,7 +29,7 @@ use self::{
 };
 use crate::{
     VmId,
-    files::{provenance::Provenance, status::allocated, store::Store},
+    files::{local::LocalFiles, provenance::Provenance, store::Store},
     libvirt::{
         api::failure::Failure,
         needs::residents::Use,
@@ -172,7 +172,7 @@ impl Records {
                 "point-in-future",
                 format!(
                     "the recovery point {} of {name} on {} is dated in the future, so a clock is or was wrong",
-                    history::shown(newest),
+                    target::shown(newest),
                     self.host
                 ),
                 "check the clocks, and choose points by their order in `lifeboat points`, not by their age",
@@ -226,11 +226,8 @@ impl Records {
             .into_iter()
             .filter_map(|vm| self.copies.get(vm))
             .flat_map(|it| it.files);
-        let files = points
-            .flat_map(|it| it.images.into_values())
-            .chain(copies)
-            .filter_map(|file| file.metadata().ok());
-        files.filter(|it| it.dev() == filesystem && it.nlink() == 1).map(|it| allocated(&it)).sum()
+        let files = points.flat_map(|it| it.images.into_values()).chain(copies);
+        target::exclusive_bytes(&LocalFiles, files, filesystem)
     }
 
     /// Whether a VM is known to write only to copies on this host.

@@ -19,7 +19,7 @@ use crate::{
     VmId,
     files::{
         paths,
-        status::Stamp,
+        status::{Stamp, stamp_at},
         store::{Fault, Store},
     },
     libvirt::{
@@ -168,7 +168,7 @@ impl Mark {
     fn is_lost(&self, name: &str) -> bool {
         // Deleting a snapshot commits the top image into one below it.
         let is_written = |(name, then): &(String, Option<Stamp>)| {
-            Stamp::read(Path::new(name)).is_ok_and(|now| Some(now) != *then)
+            stamp_at(Path::new(name)).is_ok_and(|now| Some(now) != *then)
         };
         if !Path::new(name).exists() && !self.shape.backing.iter().any(is_written) {
             return true;

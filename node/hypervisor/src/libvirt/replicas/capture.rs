@@ -17,7 +17,7 @@ use super::{
     pause, tracking,
 };
 use crate::{
-    files::{access, at, status::Stamp},
+    files::{access, at, status::stamp_at},
     libvirt::{
         activity::interrupt::Interrupt,
         api::{domain, failure::Failure, jobs::Checkpoint, raw},
@@ -294,7 +294,7 @@ impl<'a> Capture<'a> {
             return Err(Failure::Changed("its state".into()));
         }
         for (item, _) in self.subject.disks.iter().filter(|(item, _)| !item.changing) {
-            if item.top_stamp() != Some(Stamp::read(&item.top().file)?) {
+            if item.top_stamp() != Some(stamp_at(&item.top().file)?) {
                 return Err(Failure::Refused(format!("{} changed while it was read", item.name)));
             }
         }

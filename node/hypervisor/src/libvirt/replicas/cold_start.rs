@@ -18,14 +18,16 @@ use std::{
 
 use roxmltree::Node;
 
-use super::storage::durable_stamp;
+use lifeboat_replica::storage::Files;
+
 use crate::{
     VmId,
     files::{
         access, chain,
         image::{self, Qcow2},
+        local::LocalFiles,
         paths,
-        status::{Filesystem, Stamp},
+        status::{Filesystem, stamp_at},
     },
     libvirt::{
         api::xml::Query,
@@ -104,7 +106,7 @@ pub(super) fn save(directory: &Directory, record: &Protection, disks: &[Disk]) -
         };
         let is_copied = !lineages.is_empty() && copy().is_ok();
         if bitmaps::strip(path)? && is_copied {
-            let image = Image { target: target.clone(), stamp: durable_stamp(path)?, lineages };
+            let image = Image { target: target.clone(), stamp: LocalFiles.sync(path)?, lineages };
             images.insert(name.clone(), image);
         }
     }
@@ -120,7 +122,7 @@ pub(super) fn restore(
     let before = directory.read().filter(|it| it.restored_in.is_none()).unwrap_or_default();
     let restore_disk = |Disk { name, target, .. }: &Disk| {
         let (path, file) = (Path::new(name), directory.file(name));
-        let stamp = Stamp::read(path).ok()?;
+        let stamp = stamp_at(path).ok()?;
         let saved = before.images.get(name).filter(|it| it.stamp == stamp);
         let is_saved = |lineage: u64| saved.is_some_and(|it| it.lineages.contains(&lineage));
         let lineages = record.lineages(name, |it, mark| is_saved(it) || mark.rests_at(stamp));

@@ -72,7 +72,7 @@ impl Files<'_> {
                 if is_top && seen.insert(item.name.clone()) {
                     let fix = match self.held(item) {
                         Some(held) => format!(
-                            "its replica is kept as {}; attach it with `virsh attach-disk`",
+                            "its replica is kept as {}; attach it with `virsh attach-disk` once that file exists",
                             held.path.display()
                         ),
                         None => {

@@ -8,21 +8,20 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_replica::round::Task;
+use lifeboat_replica::{round::Task, storage::Files, target::ReplicaHost};
 use rustix::fs::MetadataExt;
 use virt::{connect::Connect, domain::Domain};
 
 use super::{
     Replication,
     capture::{self, Hold},
-    history::{self, seal},
-    merge, pause,
+    merge, pause, seal,
     sender::Sender,
     storage, tracking, upkeep,
 };
 use crate::{
     VmId,
-    files::{at, if_present, image, paths, status::Stamp, store},
+    files::{at, image, local::LocalFiles, paths, status::stamp_at, store},
     libvirt::{
         activity::{Turn, outgoing::Transfer, phase::Work},
         admission,
@@ -203,7 +202,7 @@ fn keep_as_replica(host: &Host, vm: VmId, handover: &Handover) -> Result<(), Fai
         }
     };
     for Held { path, stamp, .. } in &point.disks {
-        if Stamp::read(path).ok() == *stamp {
+        if stamp_at(path).ok() == *stamp {
             durable::remove(path)?;
         }
     }
@@ -217,34 +216,23 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
     let resolved = |item: &Item| paths::resolve(item.path()).map_err(at(item.path()));
     let (mut disks, mut state, mut needs) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (index, item) in manifest.items.iter().enumerate() {
-        let held = |file| {
-            Ok::<_, io::Error>(Held {
-                name: item.name.clone(),
-                path: resolved(item)?,
-                file,
-                stamp: None,
-            })
-        };
+        let held = |file: PathBuf| io::Result::Ok(Held::new(&item.name, &resolved(item)?, &file));
         if handover.disks.contains(&item.name) {
             let backing = item.backing.as_deref().map(Path::new);
             disks.push(held(replica::file_of(vm, &resolved(item)?, item, backing))?);
         } else if shared.contains(&item.name) {
             continue;
         } else if needs::is_state(item) {
-            state.push(held(storage::state_file(host, vm, commit.lineage, index))?);
+            state.push(held(host.target(vm).state_file(commit.lineage, index))?);
         } else if !item.writable {
             needs.insert(resolved(item)?);
         }
     }
-    let mut replica = Replica {
-        name: manifest.name.clone(),
-        memory_bytes: commit.described.summary.memory_bytes,
-        source: Some(handover.terms.clone()),
-        owned: disks.iter().chain(&state).map(|held| held.file.clone()).collect(),
-        needs,
-        originals: disks.iter().map(|held| (held.file.clone(), held.path.clone())).collect(),
-        ..Replica::default()
-    };
+    let mut replica = Replica::default();
+    (replica.name, replica.source) = (manifest.name.clone(), Some(handover.terms.clone()));
+    (replica.memory_bytes, replica.needs) = (commit.described.summary.memory_bytes, needs);
+    replica.owned = disks.iter().chain(&state).map(|held| held.file.clone()).collect();
+    replica.originals = disks.iter().map(|held| (held.file.clone(), held.path.clone())).collect();
     host.records.replicas.put(vm, &replica)?;
     let mut backings = Vec::new();
     for (item, held) in
@@ -253,45 +241,30 @@ fn adopt_files(host: &Host, vm: VmId, handover: &Handover) -> io::Result<Point> 
         if item.header().is_some() {
             image::reset_bitmaps(&held.path, None)?;
         }
-        if_present(fs::remove_file(&held.file))?;
-        fs::hard_link(&held.path, &held.file).map_err(at(&held.path))?;
-        fs::File::open(paths::directory(&held.file))?.sync_all()?;
-        held.stamp = Some(Stamp::read(&held.file)?);
+        LocalFiles.link(&held.path, &held.file)?;
+        held.stamp = Some(stamp_at(&held.file)?);
         let chain = manifest.backing_chain(item).filter_map(|it| Some((it.path(), it.local()?)));
         backings.extend(chain.map(|(path, local)| (PathBuf::from(path), local.stamp)));
     }
     for held in &mut state {
         store::write_private(&held.file, &fs::read(&held.path).map_err(at(&held.path))?)?;
-        held.stamp = Some(Stamp::read(&held.file)?);
+        held.stamp = Some(stamp_at(&held.file)?);
     }
     // The disks hold the guest's writes up to its switchover. The destination's bitmaps cover those too.
-    let point = Point {
-        lineage: commit.lineage,
-        captured_at_ms: handover.completed_at_ms.unwrap_or(0),
-        quiesced: false,
-        described: commit.described.clone(),
-        disks,
-        state,
-        backings,
-        shared: shared.clone(),
-        merging: false,
-        instant_ms: None,
-        sequence: commit.sequence,
-        running_ms: Some(host.records.histories.now_ms()),
-        loaded: BTreeMap::new(),
-        confirmed_at_ms: None,
-        corrupt: None,
-        unbootable: Vec::new(),
-    };
+    let captured_at_ms = handover.completed_at_ms.unwrap_or(0);
+    let mut point = Point::new(commit.lineage, captured_at_ms, commit.described.clone());
+    (point.disks, point.state, point.backings, point.shared) =
+        (disks, state, backings, shared.clone());
+    (point.sequence, point.running_ms) = (commit.sequence, Some(host.running_ms()));
     replica.point = Some(point.clone());
-    replica.note_directories();
+    replica.note_directories(&LocalFiles);
     host.records.replicas.put(vm, &replica).map(|()| point)
 }
 
 /// Destination: keeps a guest that is about to boot from writing to a replica that earlier recovery points need. The
 /// overlays become part of the arrival. Can be repeated.
 pub(crate) fn shield_replica(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Failure> {
-    let replica = host.records.replicas.get(vm).filter(|it| history::is_wanted(host, vm, it));
+    let replica = host.records.replicas.get(vm).filter(|it| host.target(vm).keeps_points(it));
     let (Some(point), Some(mut arrival)) =
         (replica.and_then(|it| it.point), host.records.arrivals.get(vm))
     else {
@@ -302,7 +275,7 @@ pub(crate) fn shield_replica(host: &Host, vm: VmId, domain: &Domain) -> Result<(
     }
     for item in describe::manifest(host, domain, vm)?.items.iter().filter(|it| it.writable) {
         let is_replica = |held: &Held| {
-            held.is_in_place() && item.local().is_some_and(|it| it.resolved == held.path)
+            held.is_in_place(&LocalFiles) && item.local().is_some_and(|it| it.resolved == held.path)
         };
         if point.disks.iter().any(is_replica) {
             overlay::create_offline(domain, item)?;
@@ -336,7 +309,7 @@ pub(crate) fn arrived(
             obsolete: protection.obsolete.clone(),
             bitmaps: protection.bitmaps.iter().chain(lineage).copied().collect(),
             frozen: protection.frozen,
-            sequence: history::last_sequence(host, vm),
+            sequence: host.target(vm).last_sequence(),
             ..Protection::default()
         };
         if record.terms.as_ref().is_some_and(|terms| terms.site == host.settings().site) {

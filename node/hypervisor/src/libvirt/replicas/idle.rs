@@ -20,7 +20,7 @@ use virt::{domain::Domain, sys};
 use super::tracking;
 use crate::{
     VmId,
-    files::status::{Filesystem, Stamp},
+    files::status::{Filesystem, Stamp, stamp_at, stamp_of},
     libvirt::{
         activity::phase::Work,
         api::{
@@ -71,7 +71,7 @@ impl Sign {
             metadata => metadata.ok()?,
         };
         if !metadata.file_type().is_block_device() {
-            return metadata.is_file().then(|| Stamp::read(path).ok().map(Self::File))?;
+            return metadata.is_file().then(|| stamp_at(path).ok().map(Self::File))?;
         }
         let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
         let read =
@@ -158,7 +158,7 @@ fn write_requests(domain: &Domain, target: &str) -> Option<i64> {
 }
 
 fn has_settled(path: &Path, stamp: Stamp) -> Option<bool> {
-    let metadata = fs::metadata(path).ok().filter(|it| Stamp::of(it) == stamp)?;
+    let metadata = fs::metadata(path).ok().filter(|it| stamp_of(it) == stamp)?;
     Some(u64::try_from(metadata.mtime()).ok()?.abs_diff(now_ms() / 1000) > SETTLES_WITHIN_S)
 }
 
@@ -197,7 +197,9 @@ pub(super) fn confirm(host: &Host, source: &str, at_ms: u64, current: &Current) 
         it.source.as_ref().is_some_and(|terms| terms.host == source)
             && !it.is_discarded
             && it.promotion.is_none()
-            && it.sound_point().is_some_and(|it| it.lineage == current.lineage && !it.merging)
+            && it
+                .sound_point(&crate::files::local::LocalFiles)
+                .is_some_and(|it| it.lineage == current.lineage && !it.merging)
     };
     let Some(mut replica) =
         replicas.get(vm).filter(|it| replicas.check(vm).is_ok() && is_usable(it))

@@ -3,71 +3,66 @@
 use std::{fs, io, path::PathBuf};
 
 use crate::{
-    files::{at, image, paths, status::Stamp},
+    files::{at, image, local::LocalFiles, paths, status::stamp_at},
     libvirt::{
         needs::{Item, Kind, Manifest},
         records::replica::{Held, Replica, delta_of},
     },
 };
 
-impl Replica {
-    /// Copies them, so that the replica may change.
-    pub(super) fn keep_lost_disks(&self, manifest: &Manifest) -> io::Result<()> {
-        for (held, item, kept) in self.lost_disks(manifest) {
-            // A link from an earlier attempt would change with the replica.
-            if kept.try_exists()? && Stamp::read(&kept)? != Stamp::read(&held.file)? {
-                continue;
-            }
-            let partial = paths::partial(&kept);
-            image::flatten(&held.file, &item.format, &partial)
-                .inspect_err(|_| drop(fs::remove_file(&partial)))
-                .map_err(at(&kept))?;
-            fs::rename(&partial, &kept)?;
-            fs::File::open(paths::directory(&kept))?.sync_all()?;
-            tracing::warn!(
-                "{} of {} was deleted or replaced; its last recovery point is kept as {}",
-                held.name,
-                self.name,
-                kept.display()
-            );
+/// Copies such disks, so that the replica may change.
+pub(super) fn keep(replica: &Replica, manifest: &Manifest) -> io::Result<()> {
+    for (held, item, kept) in lost_disks(replica, manifest) {
+        // A link from an earlier attempt would change with the replica.
+        if kept.try_exists()? && stamp_at(&kept)? != stamp_at(&held.file)? {
+            continue;
         }
-        Ok(())
+        let partial = paths::partial(&kept);
+        image::flatten(&held.file, &item.format, &partial)
+            .inspect_err(|_| drop(fs::remove_file(&partial)))
+            .map_err(at(&kept))?;
+        fs::rename(&partial, &kept)?;
+        fs::File::open(paths::directory(&kept))?.sync_all()?;
+        tracing::warn!(
+            "{} of {} was deleted or replaced; its last recovery point is kept as {}",
+            held.name,
+            replica.name,
+            kept.display()
+        );
     }
+    Ok(())
+}
 
-    /// Gives their files a second name, which takes no space, so that the replica may be deleted.
-    pub(super) fn link_lost_disks(&self, manifest: &Manifest) -> io::Result<()> {
-        for (held, _, kept) in self.lost_disks(manifest) {
-            for (file, name) in [(delta_of(&held.file), delta_of(&kept)), (held.file.clone(), kept)]
-            {
-                if file.try_exists()? && !name.try_exists()? {
-                    fs::hard_link(&file, &name).map_err(at(&name))?;
-                    fs::File::open(paths::directory(&name))?.sync_all()?;
-                }
+/// Gives their files a second name, which takes no space, so that the replica may be deleted.
+pub(super) fn link(replica: &Replica, manifest: &Manifest) -> io::Result<()> {
+    for (held, _, kept) in lost_disks(replica, manifest) {
+        for (file, name) in [(delta_of(&held.file), delta_of(&kept)), (held.file.clone(), kept)] {
+            if file.try_exists()? && !name.try_exists()? {
+                fs::hard_link(&file, &name).map_err(at(&name))?;
+                fs::File::open(paths::directory(&name))?.sync_all()?;
             }
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    pub(super) fn has_lost_disks(&self, manifest: &Manifest) -> bool {
-        !self.lost_disks(manifest).is_empty()
-    }
+pub(super) fn is_due(replica: &Replica, manifest: &Manifest) -> bool {
+    !lost_disks(replica, manifest).is_empty()
+}
 
-    /// With the name under which each is kept.
-    fn lost_disks(&self, manifest: &Manifest) -> Vec<(&Held, &Item, PathBuf)> {
-        let Some(point) = self.sound_point() else {
-            return Vec::new();
-        };
-        let suffix = format!(".lifeboat-kept-{}", point.captured_at_ms / 1000);
-        let with_data = point.disks.iter().filter(|it| !point.described.blank.contains(&it.name));
-        let lost = with_data.filter_map(|held| {
-            let item = point
-                .item(held)
-                .ok()
-                .filter(|it| is_lost(it, &point.described.manifest, manifest))?;
-            Some((held, item, paths::sibling(&held.path, "", &suffix)))
-        });
-        lost.collect()
-    }
+/// With the name under which each is kept.
+fn lost_disks<'a>(replica: &'a Replica, manifest: &Manifest) -> Vec<(&'a Held, &'a Item, PathBuf)> {
+    let Some(point) = replica.sound_point(&LocalFiles) else {
+        return Vec::new();
+    };
+    let suffix = format!(".lifeboat-kept-{}", point.captured_at_ms / 1000);
+    let with_data = point.disks.iter().filter(|it| !point.described.blank.contains(&it.name));
+    let lost = with_data.filter_map(|held| {
+        let item =
+            point.item(held).ok().filter(|it| is_lost(it, &point.described.manifest, manifest))?;
+        Some((held, item, paths::sibling(&held.path, "", &suffix)))
+    });
+    lost.collect()
 }
 
 /// Whether the source may no longer have what a disk of the recovery point holds.
@@ -104,11 +99,14 @@ mod tests {
         let mut now = replica.point.as_ref().unwrap().described.manifest.clone();
         let Backend::Local(local) = &mut now.items[0].backend else { panic!("the disk is a file") };
         local.stamp.inode += 1;
-        let (held, _, kept) = replica.lost_disks(&now).remove(0);
+        let (held, _, kept) = lost_disks(&replica, &now).remove(0);
 
-        replica.link_lost_disks(&now).unwrap();
-        assert_eq!((replica.damage(None), fs::read(&kept).unwrap()), (None, b"replica".into()));
-        replica.keep_lost_disks(&now).unwrap();
+        link(&replica, &now).unwrap();
+        assert_eq!(
+            (replica.damage(&LocalFiles, &[]), fs::read(&kept).unwrap()),
+            (None, b"replica".into())
+        );
+        keep(&replica, &now).unwrap();
         fs::write(&held.file, "changed").unwrap();
         assert!(fs::read(&kept).unwrap().starts_with(b"replica"));
     }

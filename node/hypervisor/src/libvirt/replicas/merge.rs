@@ -7,17 +7,21 @@
 use std::{fs, io, path::Path};
 
 use quick_xml::escape::escape;
-use virt::domain::Domain;
+use virt::{domain::Domain, sys};
 
 use super::{Replication, apparmor, pause};
 use crate::{
     VmId,
-    files::{access, at, if_present, image, paths},
+    files::{
+        access, at, if_present,
+        image::{self, Qcow2},
+        paths,
+    },
     libvirt::{
         api::{
             domain::definition_of,
             failure::Failure,
-            jobs, monitor,
+            jobs, monitor, raw,
             xml::{self, Query},
         },
         disks::{
@@ -26,7 +30,7 @@ use crate::{
         },
         durable,
         host::describe,
-        needs::{self, rewrite},
+        needs::{self, rewrite, survey},
     },
     preflight::Finding,
 };
@@ -133,6 +137,9 @@ pub(super) fn finish_switch(
     }
     // While it is open, its blocks are not freed. That can take long, and waits until the guest runs.
     let _open = if_present(access::open(file)).map_err(at(file))?;
+    if let Err(failure) = shrink(domain, &overlay) {
+        tracing::warn!(%vm, %failure, "the disk {} stays larger than it was", overlay.target);
+    }
     // QEMU has left the overlay, so that has to go even if this fails.
     let synced = durable::sync(&overlay.image());
     // Either step keeps a boot off the overlay. The second also covers a managed save.
@@ -142,6 +149,26 @@ pub(super) fn finish_switch(
         pause::end(replication, vm, Some(domain))?;
     }
     dropped.and(removed.and(synced).map_err(Failure::from))
+}
+
+/// The size of an overlay, if the image below is larger. A merge only grows that.
+fn smaller_size(overlay: &Overlay) -> io::Result<Option<(u64, String)>> {
+    let header = if_present(access::open(&overlay.file))?.map(|it| Qcow2::read(&it)).transpose()?;
+    let Some(Qcow2 { virtual_size, backing_format: Some(format), .. }) = header.flatten() else {
+        return Ok(None);
+    };
+    let below = survey::examine(&overlay.image(), format == "qcow2")?;
+    let is_larger = below.header.map_or(below.size, |it| it.virtual_size) > virtual_size;
+    Ok(is_larger.then_some((virtual_size, format)))
+}
+
+/// Gives a guest that has left an overlay the size that it had there, unless it may have used the rest since.
+fn shrink(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
+    let Some((size, _)) = smaller_size(overlay)? else { return Ok(()) };
+    if raw::state(domain)?.0 != sys::VIR_DOMAIN_PAUSED {
+        return Err(Failure::Refused("somebody has resumed the guest".into()));
+    }
+    Ok(domain.block_resize(&overlay.target, size, sys::VIR_DOMAIN_BLOCK_RESIZE_BYTES)?)
 }
 
 /// If libvirt has missed that QEMU left an overlay, gives QEMU a new one, so that libvirt is right again.
@@ -248,6 +275,10 @@ fn merge_shut_off(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {
     let before = definition_of(domain)?;
     let after = rewrite::drop_top_image(&before, &overlay.target)?;
     image::commit(&overlay.file)?;
+    if let Some((size, format)) = smaller_size(overlay)? {
+        image::resize(&overlay.image(), &format, size)
+            .and_then(|()| durable::sync(&overlay.image()))?;
+    }
     let connection = domain.connect()?;
     durable::define(&connection, &after)?;
     // Started in between, it writes to the overlay.

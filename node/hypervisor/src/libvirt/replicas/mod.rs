@@ -1,39 +1,43 @@
 //! Replicas: rounds, their use in a migration, and recovery.
 //!
-//! [`lifeboat_replica`] decides what a round reads and sends. At the source, `capture` holds a VM still and `sender`
-//! sends it. At the destination, `update` receives and `storage` merges. `handover` ties both to a migration. `operations` has the entry points.
+//! [`lifeboat_replica`] decides what a round reads and sends, and keeps the replica's files through `target`. At the source,
+//! `capture` holds a VM still and `sender` sends it. At the destination, `update` and `reception` receive it. `handover`
+//! ties both to a migration. `operations` has the entry points.
 
 mod agent;
 mod apparmor;
 mod backup;
+mod bootable;
 mod capture;
 pub(super) mod captured;
 mod cold_start;
-mod cursors;
 mod definitions;
 mod evidence;
 pub(super) mod handover;
-pub(super) mod history;
 mod idle;
 pub(super) mod interim;
 mod last_copy;
+mod layered;
 pub(super) mod local_disks;
+pub(super) mod media;
 mod merge;
 pub(super) mod operations;
-mod originals;
 pub(super) mod overlaid;
 pub(super) mod pause;
 mod promotion;
 pub(super) mod quota;
+pub(super) mod reading;
+mod reception;
 pub(super) mod recovery;
 mod replacement;
 mod retirement;
-mod room;
 pub(super) mod round;
+mod seal;
 mod seed;
 pub(super) mod sender;
 pub(super) mod start;
 pub(super) mod storage;
+mod target;
 pub(super) mod tracking;
 pub(super) mod update;
 pub(super) mod upkeep;

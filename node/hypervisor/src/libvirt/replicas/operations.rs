@@ -8,19 +8,20 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lifeboat_replica::round::{Outcome, Task};
+use lifeboat_replica::{
+    round::{Outcome, Task},
+    target::ReplicaHost,
+};
 use tokio::sync::oneshot;
 use virt::connect::Connect;
 
 use super::{
-    Replication, definitions,
-    history::{media, prune, seal},
-    idle, local_disks, merge, originals, promotion, recovery, retirement, round, start, storage,
-    tracking, update, upkeep,
+    Replication, definitions, idle, local_disks, media, merge, promotion, recovery, retirement,
+    round, seal, start, storage, tracking, update, upkeep,
 };
 use crate::{
     HypervisorError, VmId,
-    files::channel::FileChannel,
+    files::{channel::FileChannel, local::LocalFiles},
     libvirt::{
         activity::{interrupt::Interrupt, phase::Work},
         admission::presence,
@@ -33,7 +34,7 @@ use crate::{
         disks::overlay,
         drill,
         host::{Host, describe, started},
-        records::protection,
+        records::{protection, replica},
         support::lock,
     },
     points::Barrier,
@@ -279,11 +280,11 @@ impl Replication {
             vms.retain(|vm| {
                 replication.host.listed.vm(*vm).is_none()
                     || replication.host.activity.is_migrating(*vm)
-                    || !replicas.get(*vm).is_some_and(|it| it.is_promoted())
+                    || !replicas.get(*vm).is_some_and(|it| it.is_promoted(&LocalFiles))
             });
             let report = |vm| match replicas.check(vm) {
                 Ok(()) => {
-                    let stored = replicas.get(vm)?.report(vm);
+                    let stored = replica::report(vm, &replicas.get(vm)?);
                     let interim = replication.host.activity.incoming.interim_age_ms(vm);
                     Some(Replica { age_ms: interim.or(stored.age_ms), ..stored })
                 }
@@ -308,7 +309,7 @@ impl Replication {
                 }
                 let _turn = replication.host.activity.begin(vm, Work::Change)?;
                 if !is_replaced {
-                    originals::give_up(&replication.host, vm, |_| true)?;
+                    replication.host.target(vm).give_up_originals(|_| true)?;
                 }
                 delete_replica(&replication.host, connection, vm)
             };
@@ -430,10 +431,10 @@ impl Replication {
 fn delete_replica(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
     promotion::settle(host, connection, vm)?;
     let replica = host.records.replicas.get(vm).unwrap_or_default();
-    replica.refuse_if_used(host, connection)?;
-    if super::history::minimum::applies(host) {
+    storage::refuse_if_used(host, connection, &replica)?;
+    if host.target(vm).has_minimum() {
         storage::try_keep_points(host, vm, None)?;
-    } else if super::history::is_wanted(host, vm, &replica) {
+    } else if host.target(vm).keeps_points(&replica) {
         storage::keep_points(host, vm, None);
     }
     // A VM that lives here needs the read-only files.
@@ -467,19 +468,18 @@ fn maintain_points(host: &Arc<Host>, connection: &Connect) -> Result<(), Failure
         }
     }
     histories.iter().for_each(|vm| seal::soon(host, *vm));
+    histories.iter().for_each(|vm| seal::convert_soon(host, *vm));
     drill::end_abandoned(host, connection)?;
     host.records.replicas.vms().into_iter().for_each(|vm| storage::merge_backlogs_soon(host, vm));
-    for file in host
-        .records
-        .copies
-        .vms()
-        .into_iter()
-        .filter_map(|vm| host.records.copies.get(vm))
-        .flat_map(|it| it.files)
-    {
-        prune::make_room(host, &file, 0)?;
+    for (vm, files) in host.test_copies() {
+        files.iter().try_for_each(|file| host.target(vm).make_room(file, 0))?;
     }
-    Ok(histories.into_iter().try_for_each(|vm| prune::expire(host, vm))?)
+    for vm in histories.into_iter().filter(|vm| host.target(*vm).is_expiry_due()) {
+        if let Ok(_turn) = host.activity.begin(vm, Work::CleanUp) {
+            host.target(vm).expire()?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs work without a deadline, on a thread and a connection of its own. Dropping the future interrupts it.

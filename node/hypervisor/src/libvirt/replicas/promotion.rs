@@ -5,21 +5,19 @@
 //! - Defining the VM commits it. After a crash or an error, [`settle`] finishes it if the VM is defined, and undoes it
 //!   otherwise. Both can be repeated.
 
-use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt, path::Path};
+use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{
-    history::{rewind, seal, sharing},
-    storage,
-};
+use super::{seal, storage};
 use crate::{
     VmId,
     files::{
         at, if_present, image,
+        local::LocalFiles,
         paths::{self, dated},
         removal,
-        status::Stamp,
+        status::stamp_at,
     },
     libvirt::{
         activity::phase::Work,
@@ -32,87 +30,81 @@ use crate::{
     },
 };
 
-impl Promotion {
-    fn plan(point: &Point, layered: Option<&Layered>) -> io::Result<Self> {
-        let mut this = Self { asides: BTreeMap::new(), layered: layered.cloned().map(Box::new) };
-        let files = point.disks.iter().chain(&point.state).chain(this.overlays());
-        let mut asides = BTreeMap::new();
-        for held in files {
-            // A replaced instance may have left the very image that a layered point is built on.
-            if held.path.try_exists()? && (layered.is_some() || !held.is_in_place()) {
-                asides.insert(held.path.clone(), dated(&held.path, "kept"));
-            }
+fn plan(point: &Point, layered: Option<&Layered>) -> io::Result<Promotion> {
+    let mut promotion = Promotion::default();
+    promotion.layered = layered.cloned().map(Box::new);
+    let others = layered.into_iter().flat_map(|it| it.overlays.iter().chain(&it.unattached));
+    for held in point.disks.iter().chain(&point.state).chain(others) {
+        // A replaced instance may have left the very image that a layered point is built on.
+        if held.path.try_exists()? && (layered.is_some() || !held.is_in_place(&LocalFiles)) {
+            promotion.asides.insert(held.path.clone(), dated(&held.path, "kept"));
         }
-        this.asides = asides;
-        Ok(this)
     }
+    Ok(promotion)
+}
 
-    fn overlays(&self) -> &[Held] {
-        self.layered.as_ref().map_or(&[], |it| &it.overlays)
+fn overlays(promotion: &Promotion) -> &[Held] {
+    promotion.layered.as_ref().map_or(&[], |it| &it.overlays)
+}
+
+/// Each overlay that is in the way together with its disk: its path and new name, and those of the disk.
+fn pairs<'a>(
+    promotion: &'a Promotion,
+    point: &'a Point,
+) -> impl Iterator<Item = [(&'a Held, &'a Path); 2]> {
+    let with_aside = |held: &'a Held| Some((held, &**promotion.asides.get(&held.path)?));
+    let pairs = overlays(promotion).iter().zip(&point.disks);
+    pairs.filter_map(move |(overlay, disk)| Some([with_aside(overlay)?, with_aside(disk)?]))
+}
+
+fn place(promotion: &Promotion, point: &Point, qemu: Option<(u32, u32)>) -> io::Result<()> {
+    for [(overlay, _), (disk, aside)] in pairs(promotion, point) {
+        overlay::follow_rename(&overlay.path, &disk.path, aside)?;
     }
-
-    /// The point that the VM gets.
-    fn point<'a>(&'a self, replica: &'a Replica) -> Option<&'a Point> {
-        self.layered.as_ref().map(|it| &it.point).or(replica.point.as_ref())
+    for Held { path, .. } in overlays(promotion) {
+        promotion.asides.get(path).map(|aside| paths::rename_new(path, aside)).transpose()?;
     }
-
-    /// Each overlay that is in the way together with its disk: its path and new name, and those of the disk.
-    fn pairs<'a>(&'a self, point: &'a Point) -> impl Iterator<Item = [(&'a Held, &'a Path); 2]> {
-        let with_aside = |held: &'a Held| Some((held, &**self.asides.get(&held.path)?));
-        let pairs = self.overlays().iter().zip(&point.disks);
-        pairs.filter_map(move |(overlay, disk)| Some([with_aside(overlay)?, with_aside(disk)?]))
+    let set_aside = |Held { path, .. }: &Held| {
+        let Some(aside) = promotion.asides.get(path) else { return Ok(()) };
+        overlay::keep_with_image(path, admission::overlays_beside(path))?;
+        paths::rename_new(path, aside)
+    };
+    promotion.layered.iter().flat_map(|it| &it.unattached).try_for_each(set_aside)?;
+    let disks = point.disks.iter().map(|it| (it, true));
+    for (held, is_disk) in disks.chain(point.state.iter().map(|it| (it, false))) {
+        set_aside(held).and_then(|()| put_in_place(point, held, is_disk, qemu))?;
     }
+    overlays(promotion).iter().try_for_each(|held| put_in_place(point, held, true, qemu))
+}
 
-    fn place(&self, point: &Point, qemu: Option<(u32, u32)>) -> io::Result<()> {
-        for [(overlay, _), (disk, aside)] in self.pairs(point) {
-            overlay::follow_rename(&overlay.path, &disk.path, aside)?;
-        }
-        for Held { path, .. } in self.overlays() {
-            self.asides.get(path).map(|aside| paths::rename_new(path, aside)).transpose()?;
-        }
-        let disks = point.disks.iter().map(|it| (it, true));
-        let others = point.state.iter().map(|it| (it, false));
-        for (held, is_disk) in disks.chain(others) {
-            if let Some(aside) = self.asides.get(&held.path) {
-                overlay::keep_with_image(&held.path, admission::overlays_beside(&held.path))?;
-                paths::rename_new(&held.path, aside)?;
-            }
-            put_in_place(point, held, is_disk, qemu)?;
-        }
-        self.overlays().iter().try_for_each(|held| put_in_place(point, held, true, qemu))
-    }
-
-    /// A file that a guest has written to stays.
-    fn undo(&self, point: &Point) -> io::Result<()> {
-        let was_free = |held: &Held| self.asides.get(&held.path).is_none_or(|it| it.exists());
-        let is_unchanged = |held: &Held| Stamp::read(&held.path).ok() == held.stamp;
-        for (index, held) in point.disks.iter().enumerate() {
-            let overlay = self.overlays().get(index).filter(|it| it.is_in_place());
-            if overlay.is_none_or(is_unchanged) {
-                overlay.map(|it| durable::remove(&it.path)).transpose()?;
-                if held.is_in_place() && was_free(held) && is_unchanged(held) {
-                    durable::remove(&held.path)?;
-                }
-            }
-        }
-        for held in &point.state {
-            if was_free(held)
-                && if_present(fs::read(&held.path))? == if_present(fs::read(&held.file))?
-            {
+/// A file that a guest has written to stays.
+fn undo(promotion: &Promotion, point: &Point) -> io::Result<()> {
+    let was_free = |held: &Held| promotion.asides.get(&held.path).is_none_or(|it| it.exists());
+    let is_unchanged = |held: &Held| stamp_at(&held.path).ok() == held.stamp;
+    for (index, held) in point.disks.iter().enumerate() {
+        let overlay = overlays(promotion).get(index).filter(|it| it.is_in_place(&LocalFiles));
+        if overlay.is_none_or(is_unchanged) {
+            overlay.map(|it| durable::remove(&it.path)).transpose()?;
+            if held.is_in_place(&LocalFiles) && was_free(held) && is_unchanged(held) {
                 durable::remove(&held.path)?;
             }
         }
-        for (path, aside) in &self.asides {
-            if aside.try_exists()? && !path.try_exists()? {
-                paths::rename_new(aside, path)?;
-            }
-        }
-        for [(overlay, _), (disk, aside)] in self.pairs(point).filter(|it| !it[1].1.exists()) {
-            overlay::follow_rename(&overlay.path, aside, &disk.path)?;
-        }
-        let made = self.layered.iter().flat_map(|it| it.point.disks.iter().chain(&it.overlays));
-        removal::remove_all(made.map(|held| &held.file))
     }
+    for held in &point.state {
+        if was_free(held) && if_present(fs::read(&held.path))? == if_present(fs::read(&held.file))?
+        {
+            durable::remove(&held.path)?;
+        }
+    }
+    for (path, aside) in &promotion.asides {
+        if aside.try_exists()? && !path.try_exists()? {
+            paths::rename_new(aside, path)?;
+        }
+    }
+    for [(overlay, _), (disk, aside)] in pairs(promotion, point).filter(|it| !it[1].1.exists()) {
+        overlay::follow_rename(&overlay.path, aside, &disk.path)?;
+    }
+    removal::remove_all(promotion.layered.iter().flat_map(|it| it.files()))
 }
 
 fn put_in_place(
@@ -131,7 +123,7 @@ fn put_in_place(
         fs::copy(&held.file, &partial).map_err(at(path))?;
         fs::File::open(&partial)?.sync_all()?;
         paths::rename_new(&partial, path)?;
-    } else if !held.is_in_place() {
+    } else if !held.is_in_place(&LocalFiles) {
         fs::hard_link(&held.file, path).map_err(at(path))?;
     }
     let file = fs::File::open(path)?;
@@ -142,8 +134,8 @@ fn put_in_place(
 
 /// Records a layered point before its files are made, so that [`settle`] removes them. The caller has the VM's turn.
 pub(super) fn announce(host: &Host, vm: VmId, layered: &Layered) -> io::Result<Promotion> {
-    let mut replica = rewind::recorded(host, vm);
-    let promotion = Promotion::plan(&layered.point, Some(layered))?;
+    let mut replica = host.target(vm).recorded();
+    let promotion = plan(&layered.point, Some(layered))?;
     replica.owned.extend(layered.point.disks.iter().map(|held| held.file.clone()));
     replica.promotion = Some(promotion.clone());
     host.records.replicas.put(vm, &replica).map(|()| promotion)
@@ -158,19 +150,19 @@ pub(super) fn begin(
     qemu: Option<(u32, u32)>,
 ) -> Result<(), Failure> {
     if let Some(layered) = layered {
-        return Ok(announce(host, vm, layered)?.place(&layered.point, qemu)?);
+        return Ok(place(&announce(host, vm, layered)?, &layered.point, qemu)?);
     }
-    let Some(replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
     let point = replica.point.as_ref();
-    let promotion = point.map(|it| Promotion::plan(it, None)).transpose()?.unwrap_or_default();
-    let record = Replica { promotion: Some(promotion.clone()), ..replica.clone() };
-    host.records.replicas.put(vm, &record)?;
-    Ok(point.map_or(Ok(()), |point| promotion.place(point, qemu))?)
+    let promotion = point.map(|it| plan(it, None)).transpose()?.unwrap_or_default();
+    replica.promotion = Some(promotion.clone());
+    host.records.replicas.put(vm, &replica)?;
+    Ok(point.map_or(Ok(()), |point| place(&promotion, point, qemu))?)
 }
 
 /// Finishes or undoes a promotion, if there is one. The caller has the VM's turn.
 pub(super) fn settle(host: &Host, connection: &Connect, vm: VmId) -> Result<(), Failure> {
-    let replica = host.records.replicas.get(vm).filter(Replica::is_promoted);
+    let replica = host.records.replicas.get(vm).filter(|it| it.is_promoted(&LocalFiles));
     // A migration puts the replica in place too, and concludes that itself.
     let Some(mut replica) = replica.filter(|_| !host.activity.is_migrating(vm)) else {
         return Ok(());
@@ -180,8 +172,9 @@ pub(super) fn settle(host: &Host, connection: &Connect, vm: VmId) -> Result<(), 
         return finish(host, vm, &domain, replica);
     }
     if let Some(promotion) = replica.promotion.take() {
-        replica.refuse_if_used(host, connection)?;
-        promotion.point(&replica).map(|point| promotion.undo(point)).transpose()?;
+        storage::refuse_if_used(host, connection, &replica)?;
+        let point = promotion.layered.as_ref().map(|it| &it.point).or(replica.point.as_ref());
+        point.map(|point| undo(&promotion, point)).transpose()?;
         for held in promotion.layered.iter().flat_map(|it| &it.point.disks) {
             replica.owned.remove(&held.file);
         }
@@ -221,10 +214,9 @@ pub(super) fn maintain(host: &Host, connection: &Connect) {
 
 fn finish(host: &Host, vm: VmId, domain: &Domain, replica: Replica) -> Result<(), Failure> {
     durable::sync_definitions()?;
-    let Promotion { asides, layered } = replica.promotion.clone().unwrap_or_default();
+    let Promotion { asides, layered, .. } = replica.promotion.clone().unwrap_or_default();
     if let Some(layered) = layered {
-        rewind::keep_present(host, vm, &replica)?;
-        sharing::note(host, vm, &replica, &layered.point)?;
+        host.target(vm).note_layered(&replica, &layered)?;
     }
     keep_unplaced(&replica)?;
     retired::follow_renames(&host.config.definitions, vm, asides);
@@ -280,17 +272,17 @@ mod tests {
             let point = stored_in(top.path()).point.unwrap();
             let held = &point.disks[0];
             fs::write(&held.path, "old").unwrap();
-            let promotion = Promotion::plan(&point, None).unwrap();
+            let promotion = plan(&point, None).unwrap();
             match steps {
                 0 => {}
                 1 => fs::rename(&held.path, &promotion.asides[&held.path]).unwrap(),
-                _ => promotion.place(&point, None).unwrap(),
+                _ => place(&promotion, &point, None).unwrap(),
             }
-            assert_eq!(held.is_in_place(), steps == 2);
-            promotion.undo(&point).and_then(|()| promotion.undo(&point)).unwrap();
+            assert_eq!(held.is_in_place(&LocalFiles), steps == 2);
+            undo(&promotion, &point).and_then(|()| undo(&promotion, &point)).unwrap();
             assert_eq!(fs::read_to_string(&held.path).unwrap(), "old");
             assert_eq!(contents(top.path()), ["old", "replica"]);
-            assert_eq!(point.damage(&[]), None);
+            assert_eq!(point.damage(&LocalFiles, &[]), None);
         }
     }
 
@@ -309,20 +301,19 @@ mod tests {
             for name in [&path, &file] {
                 image::create_overlay(name, 512, &disk.path, "raw", false).unwrap();
             }
-            let (old, stamp) = (Stamp::read(&path).unwrap().inode, Stamp::read(&file).ok());
-            let overlays = vec![Held { path: path.clone(), file, stamp, ..disk.clone() }];
-            let layered = Layered { point: point.clone(), overlays };
-            let promotion = Promotion::plan(&point, Some(&layered)).unwrap();
+            let old = stamp_at(&path).unwrap().inode;
+            let mut layered = Layered::plan(point.clone(), |_| Some(path.clone()));
+            layered.overlays[0].stamp = stamp_at(&file).ok();
+            let promotion = plan(&point, Some(&layered)).unwrap();
             if is_placed {
-                promotion.place(&point, None).unwrap();
+                place(&promotion, &point, None).unwrap();
                 assert_eq!(backing(&promotion.asides[&path]), promotion.asides[&disk.path]);
-                assert!(disk.is_in_place() && layered.overlays[0].is_in_place());
+                assert!(
+                    disk.is_in_place(&LocalFiles) && layered.overlays[0].is_in_place(&LocalFiles)
+                );
             }
-            promotion.undo(&point).and_then(|()| promotion.undo(&point)).unwrap();
-            assert_eq!(
-                (Stamp::read(&path).unwrap().inode, backing(&path)),
-                (old, disk.path.clone())
-            );
+            undo(&promotion, &point).and_then(|()| undo(&promotion, &point)).unwrap();
+            assert_eq!((stamp_at(&path).unwrap().inode, backing(&path)), (old, disk.path.clone()));
             assert_eq!(fs::read_to_string(&disk.path).unwrap(), "replica");
             assert_eq!(fs::read_dir(&top).unwrap().count(), 2);
         }
@@ -332,11 +323,13 @@ mod tests {
     fn a_disk_that_was_written_to_is_not_taken_back() {
         let top = tempfile::tempdir().unwrap();
         let point = stored_in(top.path()).point.unwrap();
-        let promotion = Promotion::plan(&point, None).unwrap();
-        promotion.place(&point, None).unwrap();
+        let promotion = plan(&point, None).unwrap();
+        place(&promotion, &point, None).unwrap();
         fs::write(&point.disks[0].path, "written since").unwrap();
-        promotion.undo(&point).unwrap();
-        assert!(point.disks[0].is_in_place() && point.damage(&[]).is_some());
+        undo(&promotion, &point).unwrap();
+        assert!(
+            point.disks[0].is_in_place(&LocalFiles) && point.damage(&LocalFiles, &[]).is_some()
+        );
     }
 
     #[test]
@@ -346,7 +339,7 @@ mod tests {
         let extra = top.path().join(format!(".extra{}0", replica::MARK));
         fs::write(&extra, "extra").unwrap();
         replica.owned.insert(extra);
-        Promotion::default().place(replica.point.as_ref().unwrap(), None).unwrap();
+        place(&Promotion::default(), replica.point.as_ref().unwrap(), None).unwrap();
         keep_unplaced(&replica).unwrap();
         for file in &replica.owned {
             if_present(fs::remove_file(file)).unwrap();

@@ -5,7 +5,6 @@ use std::{
     path::PathBuf,
 };
 
-use super::history::prune;
 use crate::{
     files::status::allocated_at,
     libvirt::{api::failure::Failure, host::Host, records::replica, transfer::receiver::Receiver},
@@ -18,7 +17,7 @@ pub(super) fn apply(receiver: &Receiver<'_>, site: &str) -> Result<(), Failure> 
     let (host, vm) = (receiver.host, receiver.manifest.vm);
     let Some(quota) = host.settings().confinement.quotas.get(site).copied() else { return Ok(()) };
     // Points that have expired would otherwise go only after a round that they keep from fitting.
-    prune::by_retention(host, vm)?;
+    host.target(vm).prune()?;
     let used = used_bytes(host, site);
     let refusal = Finding::blocker(
         "quota-exceeded",

@@ -1,18 +1,21 @@
 //! Defines a lost host's VM here, from its replica or on shared storage.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+};
 
 use virt::{connect::Connect, domain::Domain};
 
 use super::{
     definitions,
     evidence::{self, CODE, Files},
-    history::{layered, media, reading, reopen, rewind},
-    promotion, update,
+    layered, media, promotion, reading, replacement, seal, storage, update,
 };
 use crate::{
     Copy, VmId,
-    files::at,
+    files::{at, local::LocalFiles},
     libvirt::{
         activity::phase::Work,
         admission::{
@@ -24,7 +27,7 @@ use crate::{
             domain::{copy_here, definition_of},
             failure::Failure,
         },
-        disks::staging,
+        disks::{overlay, staging},
         drill, durable,
         host::{Host, describe},
         needs::{Item, Role, policy, pools::Pool, rewrite},
@@ -33,6 +36,7 @@ use crate::{
             history::Selected,
             replica::{Described, Layered, Point, Replica},
         },
+        support::now_ms,
     },
     preflight::Finding,
     replicas::{Definition, Prospect, Unfinished},
@@ -102,7 +106,7 @@ pub(crate) fn check_at(
     let mut basis = Basis { is_chosen: true, replaces, ..Basis::latest(host, vm) };
     if !selected.is_latest {
         reading::check_room(&selected)?;
-        basis.replica = rewind::as_replica(host, vm, &selected)?;
+        basis.replica = host.target(vm).rewound(&selected, random_key(vm))?;
     }
     Ok(plan(host, connection, vm, kept, basis)?.prospect)
 }
@@ -205,7 +209,9 @@ fn plan(
         findings.push(Finding::blocker(CODE, "the host has the VM, or part of its migration", fix));
     }
     let arrival = migration.and_then(|_| host.records.arrivals.get(vm));
-    if let Some(damage) = replica.damage(arrival.as_ref()) {
+    if let Some(damage) =
+        replica.damage(&LocalFiles, &Vec::from_iter(arrival.iter().flat_map(Arrival::asides)))
+    {
         let problem = format!("its replica is no longer a recovery point: {damage}");
         findings.push(Finding::blocker(
             "replica-damaged",
@@ -215,7 +221,7 @@ fn plan(
     }
     let mut uses = admission::uses(host, connection, vm, &Pool::all(connection)?)?;
     uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
-    findings.extend(replica.check_unused(&uses));
+    findings.extend(storage::check_unused(&replica, &uses));
 
     let files = Files { described: &described, replica: &replica, arrival: arrival.as_ref() };
     for item in &described.manifest.items {
@@ -239,7 +245,7 @@ fn plan(
     let interim_age_ms = migration.and_then(|_| host.activity.incoming.interim_age_ms(vm));
     let prospect = Prospect {
         summary: described.summary.clone(),
-        data_age_ms: interim_age_ms.or(with_disks.map(Point::age_ms)),
+        data_age_ms: interim_age_ms.or(with_disks.map(|it| it.age_ms(now_ms()))),
         quiesced: interim_age_ms.is_none() && with_disks.is_some_and(|point| point.quiesced),
         findings,
         migration,
@@ -276,9 +282,9 @@ pub(super) fn recover(
             let _turn = host.activity.begin(other, Work::Recovery)?;
             update::settle_replacements(host, other)?;
         }
-        replica.resume_merge(host, vm)?;
-        replica.rebase(host, vm)?;
-        replica.take_back(host, vm)?;
+        host.target(vm).resume_merge(&mut replica)?;
+        replacement::rebase(host, vm, &mut replica)?;
+        host.target(vm).take_back(&mut replica)?;
     }
     let mut basis = Basis { is_chosen: at_ms.is_some(), ..Basis::latest(host, vm) };
     if let Some(at_ms) = at_ms {
@@ -291,16 +297,15 @@ pub(super) fn recover(
                 "that recovery point has just been removed; see `lifeboat points`".into(),
             ));
         }
-        reopen::run(host, vm, &selected)?;
-        let selected = reading::select(host, vm, at_ms)?;
-        if let Some(replica) = layered::as_replica(host, vm, &selected)? {
+        if let Some(replica) = host.target(vm).layered(&selected, random_key(vm))? {
             let basis = Basis { replica, ..basis };
             let defined = define_layered(host, connection, vm, kept, basis, &selected, qemu);
             promotion::try_settle(host, connection, vm);
             return defined;
         }
         if !selected.is_latest {
-            rewind::run(host, vm, &selected)?;
+            host.target(vm).rewind(&selected, random_key(vm))?;
+            seal::soon(host, vm);
         }
         basis.replica = Basis::latest(host, vm).replica;
     }
@@ -314,6 +319,10 @@ pub(super) fn recover(
     defined.map(|()| plan.prospect)
 }
 
+fn random_key(vm: VmId) -> u64 {
+    RandomState::new().hash_one(vm)
+}
+
 /// The promotion must be settled afterwards.
 fn define_layered(
     host: &Host,
@@ -324,13 +333,13 @@ fn define_layered(
     selected: &Selected,
     qemu: Option<(u32, u32)>,
 ) -> Result<Prospect, Failure> {
-    let Some(point) = basis.replica.point.clone() else { return Err(Failure::Gone) };
+    let Some(point) = &basis.replica.point else { return Err(Failure::Gone) };
     let manifest = &point.described.manifest;
     let pools = Pool::if_named(connection, manifest.definitions())?;
     let mapping = admission::mapping(host, manifest, &pools, &mut Vec::new());
-    let mut layered = Layered::plan(point, &mapping)?;
+    let mut layered = layered::plan(point, &mapping)?;
     promotion::announce(host, vm, &layered)?;
-    layered.build(host, selected)?;
+    host.target(vm).build(&mut layered, selected, |it| overlay::image_below(&it.path))?;
     let _alone = host.records.admit_alone();
     let plan = plan(host, connection, vm, kept, basis)?;
     Failure::unless_clear(plan.prospect.findings.clone())?;
@@ -359,7 +368,7 @@ fn define(
     }
     decision.inspector.admit(&text)?;
     if let Some(layered) = layered {
-        text = layered.add_to(text)?;
+        text = layered::add_to(layered, text)?;
     }
     admission::confinement::admit_save(
         &decision.inspector,

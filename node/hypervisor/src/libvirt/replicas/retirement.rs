@@ -48,7 +48,12 @@ pub(super) fn retire(
     replication.host.activity.incoming.stop(vm);
     let (_turn, domain) = take_inactive(&replication.host, connection, vm, Work::Retirement)?;
     if replication.host.records.arrivals.contains(vm)
-        && replication.host.records.replicas.get(vm).is_some_and(|it| it.is_promoted())
+        && replication
+            .host
+            .records
+            .replicas
+            .get(vm)
+            .is_some_and(|it| it.is_promoted(&crate::files::local::LocalFiles))
     {
         // The disks keep their other names, and no round changes them below their overlays.
         storage::keep_points(&replication.host, vm, None);

@@ -13,16 +13,11 @@
 //!
 //! It follows the same offer and file copies that open a migration, and a migration runs it too.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    os::unix::net::UnixStream,
-    sync::Arc,
-    time::Instant,
-};
+use std::{os::unix::net::UnixStream, sync::Arc, time::Instant};
 
 use lifeboat_replica::{
-    position::Position,
     round::{Outcome, SLICE, Task},
+    target::Leg,
 };
 use serde::{Deserialize, Serialize};
 use virt::connect::Connect;
@@ -45,36 +40,9 @@ use crate::{
 
 /// Items are given by their index in the manifest.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Holding {
-    pub(super) lineage: Option<u64>,
-    /// The disks that are exactly as at that recovery point.
-    pub(super) intact: BTreeSet<usize>,
-    /// Whether something other than Lifeboat has changed the replica.
-    pub(super) is_damaged: bool,
-    /// The highest of its points.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) sequence: Option<u64>,
-    /// Of the disks that rounds have written to since that point. `None` if this round must not pause.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) positions: Option<BTreeMap<usize, Position>>,
-}
-
-#[derive(Serialize, Deserialize)]
 pub(super) enum Part {
-    /// Blocks follow: of a range that is compared in full, or of what has changed.
-    Disk {
-        index: usize,
-        whole: bool,
-        /// The data that its dirty bitmap marks.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        dirty_bytes: Option<u64>,
-        /// The position that the source relies on.
-        #[serde(default)]
-        from: Position,
-        /// Whether all blocks should be equal.
-        #[serde(default)]
-        verifies: bool,
-    },
+    /// Its blocks follow.
+    Disk(Leg),
     /// So many bytes follow.
     State {
         index: usize,

@@ -4,16 +4,16 @@ use std::time::Instant;
 
 use lifeboat_replica::{
     blocks,
-    position::Position,
     round::{self, Kind, Outcome, Start, Task},
+    target::{Holding, Leg},
 };
 use virt::domain::Domain;
 
 use super::{
     capture::{self, Capture, Hold, Subject},
     captured::Captured,
-    definitions, history,
-    round::{Holding, Part},
+    definitions,
+    round::Part,
 };
 use crate::{
     files::{channel::FileChannel, copy::Step},
@@ -85,7 +85,7 @@ impl Sender<'_> {
         let blank = disks.iter().filter(|item| manifest.is_blank(item));
         described.blank = blank.map(|item| item.name.clone()).collect();
         let last =
-            holding.sequence.max(record.sequence).max(history::last_sequence(host, manifest.vm));
+            holding.sequence.max(record.sequence).max(host.target(manifest.vm).last_sequence());
 
         let sent = Capture::take(&subject, hold).and_then(|capture| {
             let outcome = self.send_disks(&capture, &holding, task, &starts, &indices)?;
@@ -135,19 +135,15 @@ impl Sender<'_> {
                 .map(|it| it.data_end)
         };
         let known = record.baselines.iter().filter(|it| mark(it).is_some()).map(|it| it.lineage);
-        let stored = holding.positions.as_ref().map(|all| all.get(&index).copied());
-        let point = holding.lineage.filter(|_| holding.intact.contains(&index));
-        let offered = stored.flatten().into_iter().chain(point.map(Position::at));
-        let mut start = Start::choose(offered, &Vec::from_iter(known));
+        let mut start = Start::choose(holding.offered(index), &Vec::from_iter(known));
         let size = item.virtual_size().filter(|_| !manifest.is_blank(item)).unwrap_or(0);
         start.data_bytes =
             if item.is_device() { size } else { manifest.data_bytes(item).min(size) };
         start.verified = record.verification.cursor(&item.name);
         // A round since the recovery point may have written beyond the end of its data.
-        if stored == Some(None) {
-            let baseline = record.baselines.iter().find(|it| Some(it.lineage) == point);
-            start.copy_end = baseline.and_then(mark).flatten();
-        }
+        let baseline =
+            record.baselines.iter().find(|it| Some(it.lineage) == holding.untouched(index));
+        start.copy_end = baseline.and_then(mark).flatten();
         start
     }
 
@@ -169,13 +165,7 @@ impl Sender<'_> {
         let began = Instant::now();
         while let Some(leg) = round.next_leg(began.elapsed()) {
             transfer.expect_files(leg.bytes);
-            self.channel.send(&Part::Disk {
-                index: indices[leg.disk],
-                whole: leg.kind == Kind::Whole,
-                dirty_bytes: (leg.kind == Kind::Changes).then_some(leg.bytes),
-                from: leg.from,
-                verifies: leg.kind == Kind::Verification,
-            })?;
+            self.channel.send(&Part::Disk(Leg::of(indices[leg.disk], &leg)))?;
             let report = |step| {
                 let (step, bytes) = match step {
                     blocks::Step::Sent(bytes) => (Step::Sent(bytes), bytes),

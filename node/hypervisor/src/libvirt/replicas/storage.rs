@@ -1,39 +1,23 @@
-//! Merges and deletes the files of the replicas on this host.
+//! Deletes replicas and the read-only files that they have brought, unless a VM uses them.
 
-use std::{
-    collections::BTreeSet,
-    fs, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    thread,
-};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::history::{media, seal};
+use super::{media, seal};
 use crate::{
     VmId,
-    files::{
-        access, at,
-        chain::Layer,
-        image::{self, Qcow2},
-        paths,
-        provenance::Origin,
-        removal, sharing,
-        status::{Filesystem, Stamp},
-    },
+    files::{paths, provenance::Origin, removal, sharing, status::Filesystem},
     libvirt::{
         activity::phase::Work,
         admission::{self, presence},
         api::{calls, failure::Failure},
-        disks::{bitmaps, overlay::is_open},
-        drill, durable,
+        disks::overlay::is_open,
         host::Host,
-        needs::{Item, pools::Pool, residents::Use},
+        needs::{pools::Pool, residents::Use},
         records::{
             arrival::Arrival,
-            history::{Reason, log_deletion},
-            replica::{Held, Replica, backlog_of, delta_of},
+            replica::{self, Replica, backlog_of},
         },
     },
     preflight::Finding,
@@ -43,125 +27,42 @@ use crate::{
 /// libvirt gives no domain the nil UUID.
 pub(super) const NO_VM: VmId = VmId([0; 16]);
 
-/// What a replica's files become after a merge.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
-    /// A file that something reads stays as it is, under a backlog.
-    Replica,
-    /// The VM's disks, so they must be complete by themselves.
-    Disks,
-    /// The same for a running guest. Each qcow2 image gets an empty bitmap of the point.
-    TrackedDisks,
+/// A blocker if one of a replica's files is a VM's disk, under any name.
+pub(super) fn check_unused(replica: &Replica, uses: &[Use]) -> Option<Finding> {
+    replica.disk_files().find_map(|file| {
+        let identity = sharing::identity(&file.metadata().ok()?).ok()?;
+        let user = uses.iter().find(|it| it.identity.as_ref() == Some(&identity))?;
+        Some(admission::in_use(file, &format!("VM {}", user.vm_name)))
+    })
 }
 
-impl Replica {
-    /// A blocker if one of its files is a VM's disk, under any name.
-    pub(crate) fn check_unused(&self, uses: &[Use]) -> Option<Finding> {
-        self.disk_files().find_map(|file| {
-            let identity = sharing::identity(&file.metadata().ok()?).ok()?;
-            let user = uses.iter().find(|it| it.identity.as_ref() == Some(&identity))?;
-            Some(admission::in_use(file, &format!("VM {}", user.vm_name)))
-        })
+/// Fails if one of them is a disk of any VM of this host, the replica's own included.
+pub(super) fn refuse_if_used(
+    host: &Host,
+    connection: &Connect,
+    replica: &Replica,
+) -> Result<(), Failure> {
+    if replica.disk_files().next().is_none() {
+        return Ok(());
     }
+    let uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
+    Failure::unless_clear(check_unused(replica, &uses))
+}
 
-    /// Fails if one of its files is a disk of any VM of this host, its own included.
-    pub(super) fn refuse_if_used(&self, host: &Host, connection: &Connect) -> Result<(), Failure> {
-        if self.disk_files().next().is_none() {
-            return Ok(());
-        }
-
-        let uses = admission::uses(host, connection, NO_VM, &Pool::all(connection)?)?;
-        Failure::unless_clear(self.check_unused(&uses))
+/// Deletes the read-only files that a replica has brought and no longer needs, unless something else may use them.
+pub(super) fn release_brought(
+    host: &Host,
+    connection: &Connect,
+    vm: VmId,
+    replica: &mut Replica,
+) -> Result<(), Failure> {
+    let spare: Vec<PathBuf> = replica.brought.difference(&replica.needs).cloned().collect();
+    if spare.is_empty() || host.records.hide_uses() {
+        return Ok(());
     }
-
-    /// Merges the deltas of a new recovery point.
-    pub(super) fn merge(&mut self, host: &Host, vm: VmId, next: Next) -> io::Result<()> {
-        let Some(point) = self.point.as_mut().filter(|point| point.merging) else { return Ok(()) };
-        let mut stamps = Vec::new();
-        for held in &point.disks {
-            let (item, delta) = (point.item(held)?, delta_of(&held.file));
-            let (top, is_read) =
-                (held.top(&item.format), next == Next::Replica && is_open(&held.file)?);
-            if is_read && top.file == held.file && delta.try_exists()? {
-                attach(&delta, &top)?;
-                paths::rename_new(&delta, &backlog_of(&held.file))?;
-            }
-            merge_down(&delta, &top, item)?;
-            if !is_read {
-                merge_backlog(held, item)?;
-            }
-            if next == Next::TrackedDisks && item.header().is_some() {
-                image::reset_bitmaps(&held.file, Some(&bitmaps::name(point.lineage)))?;
-            }
-            stamps.push(durable_stamp(&held.file)?);
-        }
-        point.disks.iter_mut().zip(stamps).for_each(|(held, stamp)| held.stamp = Some(stamp));
-        point.merging = false;
-        let kept = point.disks.iter().chain(&point.state).map(|held| held.file.clone()).collect();
-        self.keep_replacements(host, vm)?;
-        self.remove_files(&kept)?;
-        host.records.replicas.put(vm, self)
-    }
-
-    /// Ends its test copy, and makes its files the recovery point by themselves.
-    pub(super) fn take_back(&mut self, host: &Host, vm: VmId) -> Result<(), Failure> {
-        drill::end(host, vm)?;
-        Ok(self.merge_backlogs(host, vm)?)
-    }
-
-    /// The recovery point reads the same at every step.
-    pub(super) fn merge_backlogs(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
-        let is_due = |held: &Held| held.stamp.is_none() || backlog_of(&held.file).exists();
-        let Some(mut point) =
-            self.sound_point().filter(|it| !it.merging && it.disks.iter().any(is_due)).cloned()
-        else {
-            return Ok(());
-        };
-        point.disks.iter_mut().for_each(|held| held.stamp = None);
-        self.point = Some(point.clone());
-        host.records.replicas.put(vm, self)?;
-        point.disks.iter().try_for_each(|held| merge_backlog(held, point.item(held)?))?;
-        for held in &mut point.disks {
-            held.stamp = Some(durable_stamp(&held.file)?);
-        }
-        self.point = Some(point);
-        host.records.replicas.put(vm, self)
-    }
-
-    /// Completes or undoes a round that a crash has interrupted. Nothing vouches for the files meanwhile.
-    pub(super) fn resume_merge(&mut self, host: &Host, vm: VmId) -> io::Result<()> {
-        if let Some(point) = self.point.as_ref().filter(|point| point.merging) {
-            self.doubted.extend(point.disks.iter().map(|held| held.file.clone()));
-        }
-        self.merge(host, vm, Next::Replica)?;
-        self.undo_replacements(host, vm)
-    }
-
-    fn remove_files(&mut self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
-        self.keep_originals(kept)?;
-        let with_companions =
-            |file: &PathBuf| [delta_of(file), backlog_of(file), paths::partial(file), file.clone()];
-        removal::remove_all(self.owned.difference(kept).flat_map(with_companions))?;
-        self.owned.retain(|file| kept.contains(file));
-        self.doubted.retain(|file| kept.contains(file));
-        Ok(())
-    }
-
-    /// Deletes the read-only files that it brought and no longer needs, unless something else may use them.
-    pub(super) fn release_brought(
-        &mut self,
-        host: &Host,
-        connection: &Connect,
-        vm: VmId,
-    ) -> Result<(), Failure> {
-        let spare: Vec<PathBuf> = self.brought.difference(&self.needs).cloned().collect();
-        if spare.is_empty() || host.records.hide_uses() {
-            return Ok(());
-        }
-        release(host, connection, vm, spare)?;
-        self.brought.retain(|path| self.needs.contains(path));
-        Ok(host.records.replicas.put(vm, self)?)
-    }
+    release(host, connection, vm, spare)?;
+    replica.brought.retain(|path| replica.needs.contains(path));
+    Ok(host.records.replicas.put(vm, replica)?)
 }
 
 /// Deletes those of a VM's `spare` read-only files that nothing else may use. Earlier points keep what they need.
@@ -193,14 +94,6 @@ pub(super) fn release(
     Ok(())
 }
 
-/// QEMU's own flush leaves out the modification time, so a power cut could make the file count as changed.
-pub(super) fn durable_stamp(file: &Path) -> io::Result<Stamp> {
-    fs::File::open(file)
-        .and_then(|it| it.sync_all())
-        .and_then(|()| Stamp::read(file))
-        .map_err(at(file))
-}
-
 /// Merges a replica's backlogs once nothing reads it, on a thread of its own.
 pub(super) fn merge_backlogs_soon(host: &Arc<Host>, vm: VmId) {
     let due = || {
@@ -213,39 +106,11 @@ pub(super) fn merge_backlogs_soon(host: &Arc<Host>, vm: VmId) {
     let (Some(mut replica), host) = (due(), Arc::clone(host)) else { return };
     // The next upkeep tries again, and the next round reports what goes wrong.
     let _ = thread::Builder::new().name("merge-backlog".into()).spawn(move || {
-        if let Err(error) = replica.merge_backlogs(&host, vm) {
+        if let Err(error) = host.target(vm).merge_backlogs(&mut replica) {
             tracing::debug!(%vm, %error, "cannot merge the backlog of a replica");
         }
         drop(turn);
     });
-}
-
-/// Makes an overlay's header name the image below it, which changes when a backlog comes or goes.
-pub(super) fn attach(overlay: &Path, below: &Layer) -> io::Result<()> {
-    let named = Qcow2::read(&access::open(overlay)?)?.and_then(|it| it.backing_path(overlay));
-    if named.as_ref() == Some(&below.file) {
-        Ok(())
-    } else {
-        image::set_backing(overlay, &below.file.to_string_lossy(), &below.format)
-    }
-}
-
-/// Does nothing without the overlay.
-fn merge_down(overlay: &Path, below: &Layer, item: &Item) -> io::Result<()> {
-    if overlay.try_exists()? {
-        attach(overlay, below).and_then(|()| image::commit(overlay)).map_err(at(&below.file))?;
-        image::resize(&below.file, &below.format, item.virtual_size().unwrap_or(0))?;
-        durable::remove(overlay)?;
-    }
-    Ok(())
-}
-
-fn merge_backlog(held: &Held, item: &Item) -> io::Result<()> {
-    merge_down(
-        &backlog_of(&held.file),
-        &Layer { file: held.file.clone(), format: item.format.clone() },
-        item,
-    )
 }
 
 /// Keeps the earlier recovery points of a replica that is about to be deleted. `domain` has taken its files over.
@@ -270,14 +135,9 @@ pub(super) fn try_keep_points(
     if presence::check(host, vm, &replica).is_some() {
         return Ok(());
     }
-    replica.resume_merge(host, vm)?;
-    replica.take_back(host, vm)?;
+    host.target(vm).resume_merge(&mut replica)?;
+    host.target(vm).take_back(&mut replica)?;
     seal::detach(host, vm, &replica, domain)
-}
-
-/// Where a recovery point keeps an item of device state.
-pub(super) fn state_file(host: &Host, vm: VmId, key: u64, index: usize) -> PathBuf {
-    host.config.definitions.with_file_name("replicas").join(format!("{vm}.{key:016x}.{index}"))
 }
 
 /// Stands for a replica whose record cannot be read. It has no recovery point.
@@ -286,23 +146,22 @@ pub(super) fn report_unreadable(
     vm: VmId,
     error: &lifeboat_store::Error,
 ) -> replicas::Replica {
-    let known = host.records.replicas.get(vm);
-    let known = known.unwrap_or_else(|| Replica { name: vm.to_string(), ..Replica::default() });
-    replicas::Replica {
-        damage: Some(error.to_string()),
-        ..Replica { point: None, ..known }.report(vm)
-    }
+    let mut known = host.target(vm).replica();
+    known.point = None;
+    let name = if known.name.is_empty() { vm.to_string() } else { known.name.clone() };
+    replicas::Replica { name, damage: Some(error.to_string()), ..replica::report(vm, &known) }
 }
 
 /// Deletes a replica. A disk that the VM has taken over keeps its other name. With a connection, the read-only
 /// files that it brought go too. One whose files may come back is only marked, and deleted when they do.
 pub(super) fn delete(host: &Host, vm: VmId, connection: Option<&Connect>) -> Result<(), Failure> {
-    let Some(replica) = host.records.replicas.get(vm) else { return Ok(()) };
+    let Some(mut replica) = host.records.replicas.get(vm) else { return Ok(()) };
     let Some(Finding { problem, .. }) = presence::check(host, vm, &replica) else {
         return delete_files(host, vm, replica, connection);
     };
     tracing::warn!("{problem}; it is deleted when it can be read again [replica-missing]");
-    Ok(host.records.replicas.put(vm, &Replica { is_discarded: true, ..replica })?)
+    replica.is_discarded = true;
+    Ok(host.records.replicas.put(vm, &replica)?)
 }
 
 /// The operator gives up a replica that [`delete`] has only marked. The caller has the VM's turn.
@@ -323,35 +182,44 @@ fn delete_files(
     mut replica: Replica,
     connection: Option<&Connect>,
 ) -> Result<(), Failure> {
-    drill::end(host, vm)?;
-    replica.undo_replacements(host, vm)?;
-    for Held { path, stamp, .. } in replica.point.iter().flat_map(|point| &point.disks) {
-        // An aborted migration may have left the replica this further name.
-        if stamp.is_some() && Stamp::read(&paths::partial(path)).ok() == *stamp {
-            durable::remove(&paths::partial(path))?;
-        }
-    }
-    let earlier = host.records.histories.get(vm).points;
-    let is_kept = replica.is_promoted();
-    let deleted = replica.point.take().map(|it| it.time_ms());
-    replica.needs.clear();
-    host.records.replicas.put(vm, &replica)?;
-    if let Some(time_ms) =
-        deleted.filter(|at| !is_kept && earlier.iter().all(|it| it.time_ms != *at))
-    {
-        log_deletion(vm, &replica.name, time_ms, Reason::Unneeded);
-    }
-    replica.remove_files(&BTreeSet::new())?;
+    host.target(vm).clear(&mut replica)?;
     match connection {
-        Some(connection) if !seal::is_pending(host, vm) => {
-            replica.release_brought(host, connection, vm)?
+        Some(connection) if !host.target(vm).is_copy_pending() => {
+            release_brought(host, connection, vm, &mut replica)?
         }
         // Earlier recovery points need those files until they have been copied. A VM that lives here keeps them.
         Some(connection) if calls::find(connection, vm)?.is_none() => {
             let brought = replica.brought.into_iter().map(|file| (file, BTreeSet::new()));
-            host.records.histories.change(vm, |history| history.media.extend(brought))?;
+            host.target(vm).change(|history| history.media.extend(brought))?;
         }
         _ => {}
     }
     Ok(host.records.replicas.remove(vm)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::libvirt::records::replica::tests::stored_in;
+
+    #[test]
+    fn a_replica_is_in_use_under_any_name() {
+        let top = tempfile::tempdir().unwrap();
+        let replica = stored_in(top.path());
+        let file = &replica.point.as_ref().unwrap().disks[0].file;
+        let (link, copy) = (top.path().join("link"), top.path().join("copy"));
+        fs::hard_link(file, &link).and_then(|()| fs::copy(file, &copy)).unwrap();
+        let blocks = |path: PathBuf| {
+            let identity = sharing::identity(&path.metadata().unwrap()).ok();
+            let (vm, vm_name) = (VmId([2; 16]), "other".into());
+            check_unused(
+                &replica,
+                &[Use { vm, vm_name, path, identity, writes: true, unreadable: false }],
+            )
+            .is_some()
+        };
+        assert_eq!([link, copy].map(blocks), [true, false]);
+    }
 }

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{Replication, agent, capture, history::seal, interim, merge, tracking};
+use super::{Replication, agent, capture, interim, merge, seal, tracking};
 use crate::{
     VmId,
     libvirt::{

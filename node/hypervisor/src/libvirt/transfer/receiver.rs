@@ -23,7 +23,7 @@ use crate::{
         image::Qcow2,
         paths,
         provenance::Origin,
-        status::{self, Stamp},
+        status::{self, stamp_at, stamp_of},
     },
     libvirt::{
         admission::Decision,
@@ -215,11 +215,7 @@ impl<'a> Receiver<'a> {
 
     pub(crate) fn rename_into_place(&self, ready: Ready<'_>) -> io::Result<()> {
         if let Some(origin) = ready.origin {
-            self.host.records.provenance.set(
-                &ready.path,
-                Stamp::read(&ready.staged.path)?,
-                origin,
-            )?;
+            self.host.records.provenance.set(&ready.path, stamp_at(&ready.staged.path)?, origin)?;
         }
         paths::rename_new(&ready.staged.path, &ready.path)
     }
@@ -227,7 +223,7 @@ impl<'a> Receiver<'a> {
 
 pub(crate) fn check_unchanged(path: &Path, occupant: &Occupant) -> io::Result<()> {
     match if_present(access::open(path))? {
-        Some(file) if Stamp::of(&file.metadata()?) != occupant.stamp || status::has_user(&file) => {
+        Some(file) if stamp_of(&file.metadata()?) != occupant.stamp || status::has_user(&file) => {
             Err(at(path)(io::Error::other("it was changed or opened during the migration")))
         }
         _ => Ok(()),

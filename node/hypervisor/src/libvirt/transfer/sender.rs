@@ -13,7 +13,7 @@ use crate::{
         access, at,
         channel::FileChannel,
         copy::{self, CHUNK_BYTES, Step},
-        status::Stamp,
+        status::stamp_of,
     },
     libvirt::{
         activity::outgoing::Transfer,
@@ -88,7 +88,7 @@ pub(crate) fn serve(
             }
         };
         let digest = copy::send(channel, &file, *size, first_chunk, pause_at, report)?;
-        let is_unchanged = Stamp::of(&file.metadata()?) == *stamp;
+        let is_unchanged = stamp_of(&file.metadata()?) == *stamp;
         if !is_unchanged && !manifest.items[index].changing {
             return Err(Failure::Changed(resolved.display().to_string()));
         }

@@ -7,7 +7,7 @@
 //! This file is the destination's end.
 
 mod mirrors;
-pub(crate) mod overlay_files;
+mod overlay_files;
 mod overlays;
 mod source;
 
@@ -18,12 +18,16 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use lifeboat_replica::live::{Extents, Layer};
+use lifeboat_replica::{
+    live::{Extents, Layer},
+    storage::Files,
+    target::{self, ReplicaHost},
+};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::source::Migration;
+pub(crate) use self::source::{Migration, send, send_again};
 pub(super) use self::source::{clean_up, let_go_soon};
-use super::{history::prune, room, storage};
+use super::storage;
 use crate::{
     VmId,
     files::{
@@ -32,13 +36,13 @@ use crate::{
         export::{Export, Mode},
         if_present, image,
         instant::{Copy, Patch},
+        local::LocalFiles,
         paths,
         scratch::ScratchFile,
-        status::Filesystem,
     },
     libvirt::{
         activity::incoming::{Interim, Received},
-        durable,
+        api::failure::Failure,
         host::Host,
         records::{
             arrival::Arrival,
@@ -116,6 +120,26 @@ pub(crate) fn receive(host: &Host, vm: VmId, channel: &FileChannel) -> io::Resul
     }
 }
 
+/// The same for a source that has lost its connection. It sends everything anew.
+pub(crate) fn receive_again(host: &Host, vm: VmId, channel: &FileChannel) -> Result<(), Failure> {
+    match host.activity.resumable.socket(vm) {
+        Some(_) => Ok(receive(host, vm, channel)?),
+        None => Err(Failure::Refused("the VM's transfer has ended".into())),
+    }
+}
+
+/// For an incoming migration that an earlier daemon may have begun.
+pub(crate) fn listen_again(host: &Arc<Host>, vm: VmId) {
+    let socket = host.activity.resumable.socket(vm).filter(|_| host.records.arrivals.contains(vm));
+    let weak = Arc::downgrade(host);
+    let receive = move |channel: &FileChannel| {
+        weak.upgrade().map_or(Ok(()), |host| receive_again(&host, vm, channel))
+    };
+    if let Some(Err(error)) = socket.map(|it| host.activity.incoming.resume(vm, &it, receive)) {
+        tracing::warn!(%vm, %error, "no further recovery point until this migration ends");
+    }
+}
+
 /// As the source lists them.
 fn in_order(point: &Point) -> Vec<&Held> {
     let mut disks = Vec::from_iter(&point.disks);
@@ -125,11 +149,12 @@ fn in_order(point: &Point) -> Vec<&Held> {
 
 /// Changes are stored twice for a moment, and the migration itself writes the same blocks. Migrations go first.
 fn check_room(host: &Host, replica: &Path, bytes: u64) -> io::Result<()> {
-    let Filesystem { id, free_bytes, .. } = Filesystem::of(replica)?;
-    let needed = 3 * bytes + room::reserved(host, storage::NO_VM, id) + prune::reserve(replica)?;
-    match free_bytes >= needed {
+    let space = LocalFiles.space(replica)?;
+    let needed =
+        3 * bytes + host.reserved(storage::NO_VM, space.filesystem) + target::reserve(space);
+    match space.free_bytes >= needed {
         true => Ok(()),
-        false => Err(room::no_space(replica, "for a recovery point beside the migration")),
+        false => Err(target::no_space(replica, "for a recovery point beside the migration")),
     }
 }
 
@@ -142,48 +167,26 @@ pub(crate) fn commit(
 ) -> io::Result<()> {
     let received = lock(&interim.received);
     let lineage = arrival.inherited.as_ref().and_then(|it| it.lineage);
-    let mut replica =
-        host.records.replicas.get(vm).filter(|it| it.damage(None).is_none()).unwrap_or_default();
+    let replica = host.target(vm).replica();
     // A rollback that keeps the files of an arrival leaves the replica their base.
     let is_alone = |held: &Held| held.file.metadata().is_ok_and(|it| it.nlink() == 1);
-    let fits = |it: &Point| {
+    let fits = |it: &&Point| {
         Some(it.lineage) == lineage
             && it.disks.len() == received.disks()
             && it.disks.iter().all(is_alone)
     };
-    let mut point = replica
-        .point
-        .clone()
+    let point = replica
+        .sound_point(&LocalFiles)
         .filter(fits)
         .ok_or_else(|| io::Error::other("the replica has changed or is in use"))?;
-    for (index, held) in in_order(&point).into_iter().enumerate() {
+    for (index, held) in in_order(point).into_iter().enumerate() {
         let partial = paths::partial(&held.file);
         write_delta(host, &partial, &received, index, held, &point.item(held)?.format)
             .inspect_err(|_| drop(fs::remove_file(&partial)))
             .map_err(at(&partial))?;
-        fs::rename(&partial, replica::delta_of(&held.file))?;
-        fs::File::open(paths::directory(&held.file))?.sync_all()?;
+        LocalFiles.replace(&partial, &replica::delta_of(&held.file))?;
     }
-    let files = point.disks.iter().map(|held| Ok((&*held.file, &*point.item(held)?.format)));
-    let files = files.collect::<io::Result<Vec<_>>>()?;
-    if let Err(error) = room::for_merge(host, &files, super::history::is_wanted(host, vm, &replica))
-    {
-        files.iter().try_for_each(|(file, _)| durable::remove(&replica::delta_of(file)))?;
-        return Err(error);
-    }
-    (point.captured_at_ms, point.quiesced, point.merging) = (interim.at_ms, false, true);
-    (point.instant_ms, point.confirmed_at_ms) = (None, None);
-    super::history::number(host, vm, &replica, &mut point, 0);
-    point.disks.iter_mut().for_each(|held| held.stamp = None);
-    if let Err(error) = super::history::save(host, vm, &replica, &point) {
-        if super::history::minimum::applies(host) {
-            return Err(error);
-        }
-        tracing::warn!(%vm, %error, "cannot keep the earlier recovery points");
-    }
-    (replica.point, replica.cursors) = (Some(point), Default::default());
-    host.records.replicas.put(vm, &replica)?;
-    replica.merge(host, vm, storage::Next::Replica)
+    host.target(vm).commit_interim(interim.at_ms)
 }
 
 fn write_delta(

@@ -26,7 +26,7 @@ const TRY_FOR: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 4;
 
 /// Source: returns when the migration has ended.
-pub(crate) fn send(migration: &Migration<'_>) -> io::Result<()> {
+pub(super) fn send(migration: &Migration<'_>) -> io::Result<()> {
     let mut follower = Follower::open(migration.overlays.iter().cloned(), SPARE_BYTES)?;
     let (channel, interval) = (migration.channel, migration.interval());
     let (mut last, mut due) = (Instant::now(), Instant::now() + EVERY);

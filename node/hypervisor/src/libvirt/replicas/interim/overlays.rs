@@ -98,6 +98,12 @@ impl<'a> Overlays<'a> {
     }
 
     fn export(&mut self) -> Result<(), Failure> {
+        // A connection that was lost may have left its exports.
+        let exports = execute(self.domain, "query-block-exports", json!({}))?;
+        let left =
+            items(&exports).filter_map(|it| it["id"].as_str()).filter(|it| it.starts_with(PREFIX));
+        self.remove_exports(&Vec::from_iter(left.map(String::from)))?;
+        remove_bitmaps(self.domain)?;
         self.add_bitmaps(WITNESS, COARSEST_BYTES)?;
         self.add_exports("", |_| ("allocation-depth", true.into()))?;
         self.begin_period().map(drop)
@@ -156,8 +162,13 @@ impl<'a> Overlays<'a> {
     fn change_period(&mut self) -> Result<Written, Failure> {
         let (suffix, name) = names_of(self.period);
         let written = flagged(&mut self.begin_period()?)?;
-        let (exports, asked) = (self.exports(&suffix), Instant::now());
-        for id in &exports {
+        self.remove_exports(&self.exports(&suffix))?;
+        self.on_bitmaps("block-dirty-bitmap-remove", &name).map(|()| written)
+    }
+
+    fn remove_exports(&self, exports: &[String]) -> Result<(), Failure> {
+        let asked = Instant::now();
+        for id in exports {
             execute(self.domain, "block-export-del", json!({ "id": id, "mode": "hard" }))?;
         }
         let is_ending = |it: &Value| exports.iter().any(|id| it["id"] == **id);
@@ -167,7 +178,7 @@ impl<'a> Overlays<'a> {
             }
             thread::sleep(POLL);
         }
-        self.on_bitmaps("block-dirty-bitmap-remove", &name).map(|()| written)
+        Ok(())
     }
 }
 
@@ -247,6 +258,11 @@ pub(super) fn close(domain: &Domain, socket: &Path) -> Result<(), Failure> {
     mirrors::resume(domain)?;
     // Bitmaps that a crash leaves from here on go with their overlays.
     memory_bitmaps::stop_server(domain, socket)?;
+    remove_bitmaps(domain)?;
+    Ok(crate::files::removal::remove_all([socket])?)
+}
+
+fn remove_bitmaps(domain: &Domain) -> Result<(), Failure> {
     let nodes = monitor::nodes(domain)?;
     for node in items(&nodes) {
         let names = items(&node["dirty-bitmaps"]).filter_map(|it| it["name"].as_str());
@@ -255,5 +271,5 @@ pub(super) fn close(domain: &Domain, socket: &Path) -> Result<(), Failure> {
             execute(domain, "block-dirty-bitmap-remove", arguments)?;
         }
     }
-    Ok(crate::files::removal::remove_all([socket])?)
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Sends a migrating guest's changes, and cleans up after that.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     thread,
     time::{Duration, Instant},
@@ -43,11 +43,55 @@ pub(crate) struct Migration<'a> {
     pub(crate) channel: &'a FileChannel,
 }
 
+/// Returns when the migration has ended. A destination that knows [`Message::Changes`] can be reached again at `socket`.
+pub(crate) fn send(migration: Migration<'_>, socket: Option<&Path>) {
+    let (Migration { host, vm, transfer, .. }, mut channel) = (migration, None);
+    let sent = host.activity.resumable.set(vm, socket).map_err(Failure::from).and_then(|()| {
+        let Some(socket) = socket else { return Ok(overlay_files::send(&migration)?) };
+        loop {
+            let current =
+                Migration { channel: channel.as_ref().unwrap_or(migration.channel), ..migration };
+            let sent = current.send_changes();
+            // The destination's daemon may be restarting.
+            if !current.channel.is_lost() || transfer.check().is_err() {
+                return sent;
+            }
+            transfer.disconnect();
+            channel = Some(transfer.connect(socket)?);
+        }
+    });
+    if let Some(error) =
+        sent.err().filter(|_| channel.as_ref().unwrap_or(migration.channel).is_intact())
+    {
+        tracing::warn!(%vm, %error, "no further recovery point until this migration ends");
+    }
+}
+
+/// The same on a thread of its own, for a migration that an earlier daemon has begun.
+pub(crate) fn send_again(host: &Arc<Host>, vm: VmId) {
+    let handover = host.records.departures.get(vm).and_then(|it| it.handover);
+    let Some((handover, socket)) = handover.zip(host.activity.resumable.socket(vm)) else { return };
+    let (host, transfer) = (Arc::clone(host), host.activity.outgoing.adopt(vm));
+    let work = move || {
+        let (host, transfer, overlays) = (&*host, &*transfer, &handover.overlays());
+        match &transfer.connect(&socket) {
+            Ok(channel) => send(Migration { host, vm, overlays, transfer, channel }, Some(&socket)),
+            Err(error) => {
+                tracing::warn!(%vm, %error, "no further recovery point until this migration ends")
+            }
+        }
+        transfer.disconnect();
+    };
+    if let Err(error) = thread::Builder::new().name("send-changes".into()).spawn(work) {
+        tracing::warn!(%vm, %error, "no further recovery point until this migration ends");
+    }
+}
+
 impl Migration<'_> {
     /// False if the migration ends before that time.
-    pub(crate) fn lasts_until(&self, due: Instant) -> bool {
+    pub(super) fn lasts_until(&self, due: Instant) -> bool {
         let outgoing = &self.host.activity.outgoing;
-        while outgoing.get(self.vm).is_some_and(|it| std::ptr::eq(&*it, self.transfer)) {
+        while outgoing.followed(self.vm).is_some_and(|it| std::ptr::eq(&*it, self.transfer)) {
             if Instant::now() >= due {
                 return true;
             }
@@ -57,13 +101,13 @@ impl Migration<'_> {
     }
 
     /// The guest is disturbed for a point at most this often.
-    pub(crate) fn interval(&self) -> Duration {
+    pub(super) fn interval(&self) -> Duration {
         let terms = self.host.records.protections.get(self.vm).and_then(|it| it.terms);
         terms.map_or(EVERY, |it| Duration::from_secs(it.every_s))
     }
 
     /// Returns when the migration has ended.
-    pub(crate) fn send_changes(&self) -> Result<(), Failure> {
+    fn send_changes(&self) -> Result<(), Failure> {
         let began = Instant::now();
         if !self.lasts_until(began + EVERY) {
             return Ok(());

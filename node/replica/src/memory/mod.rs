@@ -2,12 +2,19 @@
 //!
 //! All offsets and lengths are multiples of eight bytes.
 
+mod host;
+mod storage;
+
 use std::{collections::BTreeMap, io, ops::Range};
 
+pub use self::{
+    host::{Definition, Host, Plain, Shape},
+    storage::Storage,
+};
 use crate::{
     disks::{CapturedDisk, Changes, Disk, WritableDisk},
     position::Lineage,
-    ranges::between,
+    ranges::{between, length, union},
 };
 
 const WORD_BYTES: usize = 8;
@@ -26,9 +33,18 @@ impl Image {
         Self { size, runs: BTreeMap::new() }
     }
 
+    /// Cuts it off, or adds zeros.
+    pub fn resize(&mut self, size: u64) {
+        self.fill(size.min(self.size)..self.size, 0);
+        self.size = size;
+    }
+
     /// Repeats a word throughout a range.
     pub fn fill(&mut self, Range { mut start, mut end }: Range<u64>, word: u64) {
         assert!(start <= end && end <= self.size, "{start}..{end} is not on the disk");
+        if start == end {
+            return;
+        }
         let touched = self.runs.range(..=end).rev().take_while(|(_, (to, _))| *to >= start);
         for (from, (to, old)) in Vec::from_iter(touched.map(|(from, run)| (*from, *run))) {
             self.runs.remove(&from);
@@ -40,7 +56,7 @@ impl Image {
                 self.runs.extend(kept.map(|(from, to)| (from, (to, old))));
             }
         }
-        if word != 0 && start < end {
+        if word != 0 {
             self.runs.insert(start, (end, word));
         }
     }
@@ -60,33 +76,28 @@ impl Image {
         self.runs(range).map(|(range, _)| range).collect()
     }
 
-    /// The runs of another image, zeros too, that this one differs from within a range. Each has its word, and the bytes
-    /// that differ.
-    fn differences(&self, other: &Self, range: Range<u64>) -> Vec<(Range<u64>, u64, u64)> {
-        let zeros = between(&other.data(range.clone()), range.clone());
-        let parts = other.runs(range).chain(zeros.into_iter().map(|it| (it, 0)));
-        let compared = parts.map(|(part, word)| {
-            let counted = self.runs(part.clone()).filter(|(_, own)| word == 0 || *own == word);
-            let bytes: u64 = counted.map(|(it, _)| it.end - it.start).sum();
-            let bytes = if word == 0 { bytes } else { part.end - part.start - bytes };
-            (part, word, bytes)
-        });
-        compared.filter(|(_, _, bytes)| *bytes > 0).collect()
+    /// The parts of a range in which it differs from another image.
+    pub fn differing(&self, other: &Self, range: Range<u64>) -> Vec<Range<u64>> {
+        let mut parts = Vec::new();
+        for (part, word) in other.runs(range.clone()) {
+            let equal = self.runs(part.clone()).filter(|(_, own)| *own == word);
+            parts.extend(between(&Vec::from_iter(equal.map(|(it, _)| it)), part));
+        }
+        for zeros in between(&other.data(range.clone()), range) {
+            parts.extend(self.data(zeros));
+        }
+        union(parts)
     }
 
     /// The bytes within a range that differ from another image's.
     pub fn differing_bytes(&self, other: &Self, range: Range<u64>) -> u64 {
-        self.differences(other, range).iter().map(|(_, _, bytes)| bytes).sum()
+        length(&self.differing(other, range))
     }
 
-    /// Makes a range equal to another image's. Returns the bytes that differed.
-    pub fn copy_from(&mut self, other: &Self, range: Range<u64>) -> u64 {
-        let mut differed = 0;
-        for (part, word, bytes) in self.differences(other, range) {
-            self.fill(part, word);
-            differed += bytes;
-        }
-        differed
+    /// Makes a range equal to another image's.
+    pub fn copy_from(&mut self, other: &Self, range: Range<u64>) {
+        self.fill(range.clone(), 0);
+        other.runs(range).for_each(|(part, word)| self.fill(part, word));
     }
 }
 
@@ -189,6 +200,12 @@ impl GuestDisk {
     pub fn write(&mut self, range: Range<u64>, word: u64) {
         self.bitmaps.iter_mut().for_each(|(_, bitmap)| bitmap.fill(range.clone(), 1));
         self.contents.fill(range, word);
+    }
+
+    /// Gives it another size. A source no longer trusts the bitmaps after that.
+    pub fn resize(&mut self, size: u64) {
+        self.contents.resize(size);
+        self.bitmaps.clear();
     }
 
     /// Shrinks it to this size and grows it again, which clears the ends of its bitmaps too.

@@ -1,31 +1,91 @@
-//! Decides which earlier recovery points a [`Retention`] keeps. Pure.
+//! Decides which earlier recovery points a [`Retention`] keeps.
 //!
 //! Invariants:
 //! - points are ordered by their sequence, never by their times;
 //! - the wall clock says which points begin a period. It displaces one only if it has agreed with the
-//!   [running time](crate::libvirt::records::running_time) since. Otherwise the running time must prove its age.
+//!   [running time](crate::target::ReplicaHost::running_ms) since. Otherwise the running time must prove its age.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_replica::calendar::Period;
+use serde::{Deserialize, Serialize};
 
-use crate::points::Retention;
+use crate::calendar::Period;
 
 /// The two clocks agree while they differ by no more than this, as they do over a reboot.
 const TOLERANCE_MS: u64 = 300_000;
 /// How many more points of each kind of period may stay than were asked for. libvirt allows chains of 200 images.
 const SPARE: usize = 10;
 
+/// Which recovery points a replica keeps beside its latest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Retention {
+    /// So many of the newest.
+    pub recent: u8,
+    /// The first of each of so many hours that have any.
+    pub hourly: u8,
+    /// The same for days, in UTC.
+    pub daily: u8,
+    /// The most space that they take together. The oldest go first.
+    pub space_bytes: Option<u64>,
+    /// The first of each of so many weeks, which begin on Mondays.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub weekly: u8,
+    /// The same for months.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub monthly: u8,
+}
+
+impl Retention {
+    /// The most for [`Self::count`]. libvirt allows chains of 200 images.
+    pub const MOST: usize = 150;
+
+    /// The most points that it keeps.
+    pub fn count(self) -> usize {
+        usize::from(self.recent) + self.periods().iter().map(|it| it.1).sum::<usize>()
+    }
+
+    /// Each kind of period, with the number of them whose first point it keeps.
+    fn periods(self) -> [(Period, usize); 4] {
+        [
+            (Period::Hour, self.hourly),
+            (Period::Day, self.daily),
+            (Period::Week, self.weekly),
+            (Period::Month, self.monthly),
+        ]
+        .map(|(period, count)| (period, count.into()))
+    }
+
+    /// Those of the points that stay, if there is space and their times are right.
+    pub fn select(self, times_ms: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let firsts = |(period, count): (Period, usize)| {
+            let mut by_period = BTreeMap::new();
+            times_ms
+                .iter()
+                .for_each(|time| _ = by_period.entry(period.number(*time)).or_insert(*time));
+            by_period.into_values().rev().take(count)
+        };
+        let recent = times_ms.iter().copied().rev().take(self.recent.into());
+        self.periods().into_iter().flat_map(firsts).chain(recent).collect()
+    }
+
+    /// How long the points stay on a host that no longer has their replica.
+    pub fn span_ms(self) -> u64 {
+        let spans = self.periods().map(|(period, count)| period.longest_ms() * count as u64);
+        spans.into_iter().fold(Period::Day.longest_ms(), u64::max)
+    }
+}
+
 /// When a point was taken.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Taken {
-    pub(super) time_ms: u64,
+pub(crate) struct Taken {
+    pub(crate) time_ms: u64,
     /// `None` if an earlier release or a migration stored it.
-    pub(super) running_ms: Option<u64>,
+    pub(crate) running_ms: Option<u64>,
 }
 
 /// The indices of the `points` that stay. `unknown_since_ms` is the running time by which those without one existed.
-pub(super) fn select(
+pub(crate) fn select(
     retention: Retention,
     points: &[Taken],
     unknown_since_ms: u64,
@@ -154,6 +214,21 @@ mod tests {
     }
 
     #[test]
+    fn pruning_after_each_round_keeps_the_first_point_of_each_period() {
+        let retention = Retention { recent: 2, hourly: 3, daily: 2, ..Retention::default() };
+        let mut kept = BTreeSet::new();
+        for minute in (5..=3 * 1440 + 245).step_by(20) {
+            kept.insert(minute * 60_000);
+            kept = retention.select(&kept);
+        }
+        assert_eq!(
+            Vec::from_iter(kept.iter().map(|ms| ms / 60_000)),
+            [2885, 4325, 4445, 4505, 4545, 4565]
+        );
+        assert!(Retention::default().select(&kept).is_empty());
+    }
+
+    #[test]
     fn a_right_clock_keeps_the_first_point_of_each_period() {
         let (mut host, mut expected) = (Host::new(2, 3, 2), BTreeSet::new());
         for _ in 0..500 {
@@ -170,9 +245,7 @@ mod tests {
         (host.retention.weekly, host.retention.monthly) = (2, 3);
         // From 21 December 2019 to Saturday, 18 April 2020.
         (0..120).for_each(|_| drop(host.round(DAY_MS)));
-        let day = |time_ms| {
-            crate::libvirt::records::history::shown(time_ms).to_string()[5..10].to_owned()
-        };
+        let day = |time_ms| crate::target::shown(time_ms).to_string()[5..10].to_owned();
         assert_eq!(
             Vec::from_iter(host.times().into_iter().map(day)),
             ["02-01", "03-01", "04-01", "04-06", "04-13"]

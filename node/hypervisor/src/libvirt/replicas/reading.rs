@@ -8,12 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::media;
+use super::{media, replacement};
 use crate::{
     VmId,
     files::{
-        chain, paths,
-        status::{self, Filesystem, allocated_at},
+        chain,
+        local::LocalFiles,
+        paths,
+        status::{self, Filesystem},
     },
     libvirt::{
         activity::{Turn, phase::Work},
@@ -22,7 +24,7 @@ use crate::{
         durable,
         host::Host,
         records::{
-            history::{Form, Selected},
+            history::Selected,
             replica::{Point, backlog_of},
         },
         support::now_ms,
@@ -60,53 +62,22 @@ pub(crate) fn holdings(host: &Host) -> Vec<Holding> {
 }
 
 pub(crate) fn list(host: &Host, vm: VmId) -> Vec<PointInfo> {
-    let (replica, mut history) =
-        (host.records.replicas.get(vm).unwrap_or_default(), host.records.histories.get(vm));
-    let latest = replica.sound_point();
-    history.fit(latest);
-    // An undo image is of no use without the next point.
-    let mut is_next_usable = true;
-    let usable = history.points.iter().rev().filter(|it| {
-        is_next_usable = it.has_images() && (it.form != Form::Undo || is_next_usable);
-        is_next_usable && Some(it.time_ms) != latest.map(Point::time_ms)
-    });
-    let mut earlier = Vec::from_iter(usable);
-    earlier.reverse();
-    // A point that a recovery has gone back to has moved to the end.
-    if earlier.iter().all(|it| it.sequence.is_some()) {
-        earlier.sort_by_key(|it| it.sequence);
-    }
-    let earlier = earlier.into_iter().map(|it| PointInfo {
+    let listed = host.target(vm).list().into_iter();
+    let described = listed.map(|it| PointInfo {
         sequence: it.sequence,
         time_ms: it.time_ms,
         quiesced: it.quiesced,
         together: it.together,
-        bytes: it.bytes(),
-        blank_disks: it.blank.clone(),
+        bytes: it.bytes,
+        blank_disks: it.blank,
     });
-    let latest = latest.map(|it| PointInfo {
-        sequence: it.sequence,
-        time_ms: it.time_ms(),
-        quiesced: it.quiesced,
-        together: it.instant_ms.is_some(),
-        blank_disks: it.described.blank.clone(),
-        bytes: it
-            .disks
-            .iter()
-            .map(|held| allocated_at(&held.file) + allocated_at(&backlog_of(&held.file)))
-            .sum(),
-    });
-    earlier.chain(latest).collect()
+    described.collect()
 }
 
 /// Only with the VM's turn do its images stay as they are.
 pub(crate) fn select(host: &Host, vm: VmId, at_ms: u64) -> Result<Selected, Failure> {
     host.records.check(vm)?;
-    let mut selected = Selected::of(
-        &host.records.replicas.get(vm).unwrap_or_default(),
-        host.records.histories.get(vm),
-        at_ms,
-    )?;
+    let mut selected = host.target(vm).select(at_ms)?;
     media::follow_renames(host, &mut selected.point, &selected.renamed)?;
     Ok(selected)
 }
@@ -122,25 +93,23 @@ pub(crate) fn open(host: &Host, vm: VmId, at_ms: u64) -> Result<(Turn, Selected)
         }
     };
     if let Some(mut replica) = host.records.replicas.get(vm) {
-        replica.resume_merge(host, vm)?;
+        host.target(vm).resume_merge(&mut replica)?;
         if replica
             .disk_files()
             .any(|file| backlog_of(file).exists() && is_open(file).unwrap_or(true))
         {
             return Err(Failure::Refused("a test copy or an export is reading its replica; wait for that, or run `lifeboat recover --test --clean`".into()));
         }
-        replica.merge_backlogs(host, vm)?;
-        replica.rebase(host, vm)?;
+        host.target(vm).merge_backlogs(&mut replica)?;
+        replacement::rebase(host, vm, &mut replica)?;
     }
     Ok((turn, select_to_read(host, vm, at_ms)?))
 }
 
 /// For a test or an export. It would keep the VM's overlays from being merged into images that it shares.
 pub(crate) fn select_to_read(host: &Host, vm: VmId, at_ms: u64) -> Result<Selected, Failure> {
-    let (selected, shared) = (select(host, vm, at_ms)?, host.records.histories.get(vm).shared);
-    if selected.base == Some(Form::Linked)
-        || selected.chains.iter().flatten().any(|it| shared.contains_key(&it.file))
-    {
+    let selected = select(host, vm, at_ms)?;
+    if selected.is_shared(&host.records.histories.get(vm)) {
         let text = "its recovery points are still being copied after its last move; try again when that is complete";
         return Err(Failure::Refused(text.into()));
     }
@@ -159,7 +128,7 @@ pub(crate) fn export(host: &Host, vm: VmId, at_ms: u64) -> Result<Vec<PathBuf>, 
         .flatten()
         .map(|it| status::mark_used(&it.file))
         .collect::<io::Result<Vec<_>>>()?;
-    let before = selected.stamps()?;
+    let before = selected.stamps(&LocalFiles)?;
     drop(turn);
     check_room(&selected)?;
     let mut files = Vec::new();
@@ -167,7 +136,7 @@ pub(crate) fn export(host: &Host, vm: VmId, at_ms: u64) -> Result<Vec<PathBuf>, 
         let file = paths::sibling(&held.path, "", &format!(".lifeboat-export-{}.qcow2", now_ms()));
         let partial = paths::partial(&file);
         chain::flatten(layers, &partial, "qcow2")?;
-        if selected.stamps().ok().as_ref() != Some(&before) {
+        if selected.stamps(&LocalFiles).ok().as_ref() != Some(&before) {
             durable::remove(&partial)?;
             return Err(Failure::Changed("its replica".into()));
         }

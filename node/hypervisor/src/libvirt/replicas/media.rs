@@ -9,12 +9,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lifeboat_replica::{storage::Files, target::Earlier};
 use virt::connect::Connect;
 
-use super::{super::storage, link, seal};
+use super::{seal, storage};
 use crate::{
     VmId,
-    files::{paths, status::Stamp},
+    files::{
+        local::LocalFiles,
+        paths,
+        status::{Stamp, stamp_at},
+    },
     libvirt::{
         admission,
         api::failure::Failure,
@@ -25,7 +30,7 @@ use crate::{
             rewrite::{self, Rewrite},
         },
         records::{
-            history::{Earlier, History},
+            history::History,
             replica::{Described, Point},
         },
     },
@@ -93,7 +98,7 @@ pub(super) fn follow_renames(
 fn users(host: &Host, history: &History, file: &Path) -> BTreeSet<u64> {
     let uses = |earlier: &&Earlier| {
         let is_it = |path: &PathBuf| earlier.renamed.get(path).unwrap_or(path) == file;
-        earlier.read().map_or(true, |point| loaded(host, &point).values().any(is_it))
+        earlier.read(&LocalFiles).map_or(true, |point| loaded(host, &point).values().any(is_it))
     };
     history.points.iter().filter(uses).map(|it| it.time_ms).collect()
 }
@@ -104,7 +109,7 @@ pub(crate) fn adopt(host: &Host, file: &Path) -> io::Result<bool> {
     for vm in histories.vms() {
         let users = users(host, &histories.get(vm), file);
         if !users.is_empty() {
-            histories.change(vm, |history| drop(history.media.insert(file.into(), users)))?;
+            host.target(vm).change(|history| drop(history.media.insert(file.into(), users)))?;
             return Ok(true);
         }
     }
@@ -113,7 +118,7 @@ pub(crate) fn adopt(host: &Host, file: &Path) -> io::Result<bool> {
 
 /// Call it before the file that was at `path`, and is at `aside` now, goes. Can be repeated.
 pub(crate) fn keep_version(host: &Host, path: &Path, aside: &Path) -> io::Result<()> {
-    let (histories, Stamp { inode, .. }) = (&host.records.histories, Stamp::read(aside)?);
+    let (histories, Stamp { inode, .. }) = (&host.records.histories, stamp_at(aside)?);
     let (name, mut is_needed) = (paths::sibling(path, "", &format!("{MARK}{inode}")), false);
     for vm in histories.vms() {
         let history = histories.get(vm);
@@ -123,7 +128,7 @@ pub(crate) fn keep_version(host: &Host, path: &Path, aside: &Path) -> io::Result
         });
         is_needed |= history.media.contains_key(&name) || !users.is_empty();
         if !users.is_empty() {
-            histories.change(vm, |history| {
+            host.target(vm).change(|history| {
                 for point in history.points.iter_mut().filter(|it| users.contains(&it.time_ms)) {
                     point.renamed.insert(path.into(), name.clone());
                 }
@@ -131,7 +136,7 @@ pub(crate) fn keep_version(host: &Host, path: &Path, aside: &Path) -> io::Result
             })?;
         }
     }
-    if is_needed { link(aside, &name) } else { Ok(()) }
+    if is_needed { LocalFiles.link(aside, &name) } else { Ok(()) }
 }
 
 /// The files whose points are gone. Does not touch the disk.
@@ -158,8 +163,8 @@ pub(crate) fn release(host: &Host, connection: &Connect, vm: VmId) -> Result<(),
     storage::release(host, connection, vm, spare)?;
     let adopted_again = |file: &PathBuf| !due(host, vm).contains(file);
     let done = Vec::from_iter(all.into_iter().filter(|file| !adopted_again(file)));
-    records.histories.change(vm, |history| history.media.retain(|file, _| !done.contains(file)))?;
-    Ok(records.histories.sweep(vm)?)
+    host.target(vm).change(|history| history.media.retain(|file, _| !done.contains(file)))?;
+    Ok(host.target(vm).sweep()?)
 }
 
 /// Empties the CD-ROM drives whose images this host does not have, with a warning for each.

@@ -1,7 +1,10 @@
-//! The checks that every implementation of the [disk traits](crate::disks) must pass. Each panics on a failure.
+//! The checks that every implementation of the [disk](crate::disks) and [storage](crate::storage) traits must pass. Each panics on a failure.
+
+mod storage;
 
 use std::ops::Range;
 
+pub use self::storage::{Bench, check_storage};
 use crate::{
     disks::{CapturedDisk, Changes, Disk, WritableDisk},
     memory::Image,

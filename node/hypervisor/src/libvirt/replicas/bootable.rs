@@ -1,0 +1,62 @@
+//! Keeps a recovery point bootable when this host would refuse the VM's latest definition.
+
+use super::{evidence, update::Update};
+use crate::{
+    libvirt::{
+        admission::boot::{self, Circumstances},
+        needs::{Manifest, placement::Action},
+        records::replica::{Point, can_boot},
+    },
+    preflight::Finding,
+};
+
+/// Takes what this host has refused out of a new point's description.
+pub(super) fn keep(update: &Update<'_>, point: &mut Point) {
+    let earlier = update.target().replica().point;
+    let earlier = earlier.as_ref();
+    point.unbootable.clone_from(&update.decision.unbootable);
+    let unneeded = update.manifest.live_only_media();
+    let is_left_out = |name: &String| {
+        update.decided().any(|(item, it)| item.name == *name && matches!(it, Action::Blocked))
+    };
+    point
+        .described
+        .manifest
+        .retain_items(|it| !(unneeded.contains(&it.name) && is_left_out(&it.name)));
+    let was_accepted = |it: &&Point| can_boot(it) || it.described.is_outdated;
+    if let Some(earlier) = earlier.filter(was_accepted).filter(|_| !can_boot(point)) {
+        point.described.fall_back_on(&earlier.described);
+    }
+    if point.described.is_outdated {
+        point.unbootable.extend(refusals(update, &point.described.manifest));
+    }
+    for finding in &point.unbootable {
+        if earlier.is_none_or(|it| !it.unbootable.contains(finding)) {
+            tracing::warn!("the disks of {} are replicated, but {finding}", update.manifest.name);
+        }
+    }
+}
+
+/// Why this host no longer accepts an earlier definition.
+fn refusals(update: &Update<'_>, manifest: &Manifest) -> Vec<Finding> {
+    let circumstances = Circumstances { boots: false, goes_back: false };
+    let findings = boot::recovered(update.host, update.connection, manifest, circumstances)
+        .map_or_else(
+            |failure| {
+                vec![Finding::blocker(
+                    evidence::CODE,
+                    failure.to_string(),
+                    "run `lifeboat doctor` there",
+                )]
+            },
+            |it| it.findings,
+        );
+    let blocker = |Finding { code, problem, fix, .. }| {
+        Finding::blocker(
+            &code,
+            format!("its earlier definition cannot boot there either: {problem}"),
+            fix,
+        )
+    };
+    findings.into_iter().filter(|it| it.blocks).map(blocker).collect()
+}
