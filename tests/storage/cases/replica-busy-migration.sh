@@ -87,13 +87,16 @@ echo "== a source that loses power"
 turn_around
 eventually protect db
 begin b1
-guest_io b1 db 0 'write -q -P 1 1G 700M' 'write -q -z 1100M 100M'
+guest_io b1 db 0 'write -q -P 2 3G 8M'
 await_point
 for host in a1 b1; do
     stop_daemon $host
     start_daemon $host
     await_point
 done
+guest_io b1 db 0 'write -q -P 1 1G 700M' 'write -q -z 1100M 100M'
+# The carrier sends even identical pages at no more than 8 times a stream's share, and three streams share 2 MB/s.
+PATIENCE=400 await_point
 mark b1 db 7
 await_point
 sends_memory b1
@@ -106,4 +109,4 @@ recover_at a1 --from B
 expect_guest_well db 1
 disk=$(disk_of a1 db)
 has_mark a1 "$disk" 7
-on a1 qemu-io -r -U -c 'read -q -P 1 1G 76M' -c 'read -q -P 0 1100M 100M' -c 'read -q -P 1 1200M 524M' "$disk"
+on a1 qemu-io -r -U -c 'read -q -P 1 1G 76M' -c 'read -q -P 0 1100M 100M' -c 'read -q -P 1 1200M 524M' -c 'read -q -P 2 3G 8M' "$disk"

@@ -2,7 +2,7 @@
 # The release OLD has kept the points of a raw disk as qcow2 images. After an upgrade, the VM boots from one without a copy.
 . "$(dirname "$0")/../lib/case.sh"
 . "$lib/points.sh"
-. "$lib/releases.sh"
+. "$(dirname "$0")/../lib/releases.sh"
 lab_up A=a1 B=b1
 load_hooks
 wrap_qemu_img "while [[ \$* == convert* && -e $SHARED/slow ]]; do sleep 0.1; done"
