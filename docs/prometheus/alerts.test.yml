@@ -50,3 +50,25 @@ tests:
       - expr: *critical
         eval_time: 45m
         exp_samples: []
+  - interval: 1m
+    # Both sites report the same verdict. Site a is neglected for forty minutes, and then put right.
+    input_series:
+      - { series: 'lifeboat_survival_vms{job="lifeboat",instance="a1",site="a",disaster="site_loss",level="good"}', values: 9x60 }
+      - { series: 'lifeboat_survival_vms{job="lifeboat",instance="a1",site="a",disaster="site_loss",level="accepted"}', values: 1x60 }
+      - { series: 'lifeboat_survival_vms{job="lifeboat",instance="a1",site="a",disaster="site_loss",level="bad"}', values: &neglected 0x10 1x40 0x10 }
+      - { series: 'lifeboat_survival_vms{job="lifeboat",instance="b1",site="a",disaster="site_loss",level="bad"}', values: *neglected }
+      - { series: 'lifeboat_survival_rpo_missed_vms{job="lifeboat",instance="a1",site="a"}', values: *neglected }
+      - { series: 'lifeboat_survival_unprotected_vms{job="lifeboat",instance="b1",site="a"}', values: *neglected }
+      - { series: 'lifeboat_survival_test_failed_vms{job="lifeboat",instance="a1",site="a"}', values: *neglected }
+      - { series: 'lifeboat_survival_test_due_vms{job="lifeboat",instance="a1",site="a"}', values: 0x10 2x40 0x10 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 10m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 45m
+        exp_samples:
+          - { labels: '{alertname="LifeboatRpoMissed"}', value: 1 }
+          - { labels: '{alertname="LifeboatWouldNotSurvive"}', value: 1 }
+          - { labels: '{alertname="LifeboatTestFailed"}', value: 1 }
+          - { labels: '{alertname="LifeboatTestOverdue"}', value: 1 }
+          - { labels: '{alertname="LifeboatVmUnprotected"}', value: 1 }
+      - { expr: ALERTS, eval_time: 55m, exp_samples: [] }

@@ -32,9 +32,10 @@ groups:
 
       - alert: LifeboatVmsStranded
         expr: max by (job) (lifeboat_vms_stranded) > 0
+        for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "VMs that went down with their host: {{ $value }}. Run `lifeboat status`, then `lifeboat recover`."
+          summary: "VMs on lost hosts that run nowhere else: {{ $value }}. Run `lifeboat status` on a reachable host."
 
       - alert: LifeboatEvacuationAtRisk
         expr: >
@@ -68,3 +69,38 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Overdue replicas of the VMs at {{ $labels.instance }}: {{ $value }}. Run `lifeboat replicas`."
+
+      - alert: LifeboatRpoMissed
+        expr: max by (job, site) (lifeboat_survival_rpo_missed_vms) > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "VMs of site {{ $labels.site }} that would lose more data than planned: {{ $value }}. Run `lifeboat replicas`."
+
+      - alert: LifeboatWouldNotSurvive
+        expr: max by (job, site, disaster) (lifeboat_survival_vms{level="bad"}) > 0
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "VMs of site {{ $labels.site }} that would not survive a {{ $labels.disaster }}: {{ $value }}. Run `lifeboat doctor`."
+
+      - alert: LifeboatTestFailed
+        expr: max by (job, site) (lifeboat_survival_test_failed_vms) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "VMs of site {{ $labels.site }} that failed their last test recovery: {{ $value }}. Run `lifeboat replicas`."
+
+      - alert: LifeboatTestOverdue
+        expr: max by (job, site) (lifeboat_survival_test_due_vms - lifeboat_survival_test_failed_vms) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "VMs of site {{ $labels.site }} without a recent test that has passed: {{ $value }}. Run `lifeboat recover --test`."
+
+      - alert: LifeboatVmUnprotected
+        expr: max by (job, site) (lifeboat_survival_unprotected_vms) > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "VMs of site {{ $labels.site }} without a replica: {{ $value }}. Run `lifeboat doctor`."

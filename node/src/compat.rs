@@ -2,6 +2,7 @@
 //! The files in `compat/` convert what earlier releases send and expect.
 
 pub(crate) mod claims;
+pub(crate) mod drills;
 pub(crate) mod messages;
 pub(crate) mod pings;
 pub(crate) mod recovery;

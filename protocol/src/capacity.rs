@@ -243,6 +243,14 @@ impl Capacity {
         self.epoch == 0 && self.ceiling.is_none()
     }
 
+    /// Whether the estimate is still the first guess. A transfer that is too short to fill the link leaves it so.
+    pub(crate) fn is_assumed(&self) -> bool {
+        self.is_guess()
+            || self.ceiling.is_none()
+                && self.measured.is_none()
+                && self.value == self.bounded(self.first)
+    }
+
     /// Whether nobody knows anything of it.
     pub(crate) fn is_unknown(&self) -> bool {
         self.is_guess() && self.is_untold

@@ -240,6 +240,18 @@ catalogue! {
     EvacuationIncomplete = "evacuation-incomplete",
     /// Any other error.
     CommandFailed = "command-failed",
+    /// Nobody knows how long a host runs on battery.
+    RuntimeUnknown = "runtime-unknown",
+    /// A UPS reports both mains and battery.
+    UpsContradictory = "ups-contradictory",
+    /// A VM has no recovery point at another site.
+    VmUnprotected = "vm-unprotected",
+    /// A VM's recovery has not been tested recently.
+    TestOverdue = "test-overdue",
+    /// A test copy has booted without evidence from its system.
+    TestUnverified = "test-unverified",
+    /// A protected VM could not be recovered.
+    NotRecoverable = "not-recoverable",
 }
 
 impl Code {

@@ -31,12 +31,25 @@ export function peacetime({ vms: vmCount = 12, hosts: hostCount = 3 } = {}) {
     },
     vms,
     reports: [],
+    survival: survival(vms),
     doctor: {
       ready: true,
       hosts: hosts.map(({ name }) => ({ name, ready: true, findings: [] })),
       vms: vms.map(({ id, name, host: from }) => ({ id, name, from, to: "b1", ready: true, findings: [] })),
     },
   };
+}
+
+/** The verdict on these VMs of site a. `loss` overrides what the loss of that site would do to the first. */
+export function survival(vms, loss = {}) {
+  const fate = { level: "good", to: "b1", data_loss_s: 0, time_to_service_ms: 7000, problem: null };
+  const all = vms.map(({ id, name, host: from }, at) => ({
+    id, name, host: from, site: "a", last_test: { outcome: "passed", age_s: 7200 },
+    power_failure: { ...fate, outcome: "migrates" }, site_loss: { ...fate, outcome: "recovers", data_loss_s: 42, ...(at ? {} : loss) },
+  }));
+  const [power, lost] = [all[0].power_failure, all[0].site_loss].map(one => ({ ...one, surviving_vms: vms.length - (one.to ? 0 : 1) }));
+  const flags = { unprotected: false, rpo_missed: false, test_due: false };
+  return { evacuating: false, sites: [{ site: "a", vms: vms.length, power_failure: power, site_loss: lost }], vms: all.map(vm => ({ ...vm, ...flags })) };
 }
 
 /** Each VM takes 20 s. `done` have arrived, the next one is half way, and the deadline leaves 2 minutes to spare. */

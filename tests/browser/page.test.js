@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { ID, evacuating, peacetime } from "./clusters.js";
+import { ID, evacuating, peacetime, survival } from "./clusters.js";
 import { dashboard, lifeboat, mockDaemon, open, until, urlOf } from "./harness.js";
 
 const row = name => `#vms tr:has(td:first-child :text-is("${name}"))`;
@@ -86,16 +86,33 @@ describe("the dashboard", { concurrency: 3 }, () => {
 
   test("peacetime shows readiness, checked once and not on every refresh", async t => {
     const { page, daemon, shows, check } = await dashboard(t, peacetime());
-    await shows("#headline", "Ready to evacuate");
+    await shows("#headline", "Would survive");
     await shows("#tiles", /VMs ready 12 of 12 Hosts ready 4 of 4 Shortest battery 20m a1/);
     await shows(row("vm-1"), "vm-1 ready a1 90 shop 2 GiB");
     await check("peacetime");
     daemon.cluster.status.hosts[3].state = "dead";
     await shows("#headline", "Needs attention");
     await shows("#problems", "b1 is unreachable host-unreachable Next: run lifeboat doctor there");
-    assert.deepEqual(daemon.ops.filter(op => !["status", "vms", "replicas", "owners"].includes(op)), ["doctor"]);
+    assert.deepEqual(daemon.ops.filter(op => !["status", "vms", "replicas", "owners", "survival"].includes(op)), ["doctor"]);
     assert.ok(await page.locator("#standby").isHidden(), "this daemon rejects `replicas`");
   });
+
+  for (const [node, site] of [["a1", "a"], ["b1", "b"]]) {
+    test(`site ${site} shows whether the VMs would survive, and never an unknown verdict in green`, async t => {
+      const cluster = peacetime({ vms: 2 });
+      Object.assign(cluster.status, { node, site });
+      const { shows, check } = await dashboard(t, cluster);
+      await shows("#verdict.good #headline", "Would survive");
+      await shows("#survival-sites tbody", "a power fails good 2 of 2 none 7s a site is lost good 2 of 2 42s 7s");
+      cluster.survival = survival(cluster.vms, { level: "bad", outcome: "lost", to: null, problem: "<b>b1</b> is full; stop a VM [no-memory]" });
+      await shows("#verdict.bad #headline", "Would not survive");
+      await shows("#risks", "vm-1 <b>b1</b> is full");
+      await shows("#survival-vms tbody", /^vm-1 a1 good: migrates to b1 bad: lost .* stop a VM vm-2/);
+      await check(`survival-${site}`);
+      cluster.survival = null;
+      await shows("#verdict.neutral #headline", site === "a" ? "Checking survival…" : "No VMs to evacuate");
+    });
+  }
 
   test("replicas show their ages as text, overdue ones first, and the time of an evacuation", async t => {
     const name = "<img src=x onerror=alert(1)>";
@@ -160,7 +177,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
 
     daemon.cluster = evacuating({ done: 12 });
     await shows("#headline", "12 of 12 VMs arrived");
-    assert.deepEqual(new Set(daemon.ops), new Set(["status", "vms", "report", "replicas", "owners"]));
+    assert.deepEqual(new Set(daemon.ops), new Set(["status", "vms", "report", "replicas", "owners", "survival"]));
   });
 
   test("VMs at risk are named, also behind a newer drill that went well", async t => {

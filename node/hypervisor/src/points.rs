@@ -80,6 +80,8 @@ pub enum TestState {
     Passed(String),
     /// With the reason.
     NotYet(String),
+    /// It has no check. It has written to a disk, as a boot loader alone may.
+    Unverified,
 }
 
 /// Lets the rounds of a group wait for each other. Both calls block, for a bounded time.

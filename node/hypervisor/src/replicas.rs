@@ -234,6 +234,9 @@ pub struct Prospect {
     /// The VMs whose points should have that time too.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub together: BTreeSet<VmId>,
+    /// Those of the findings that only say that some process has locked a file.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub locks: Vec<Finding>,
 }
 
 /// What an unfinished incoming migration has brought to this host.

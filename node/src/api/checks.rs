@@ -20,6 +20,8 @@ pub(crate) enum CheckRequest {
     Doctor(Terms),
     /// Loads a link for a few seconds. Answer: [`LinkMeasurement`].
     MeasureLink(MeasureLink),
+    /// The terms are as for `doctor`. Answer: [`super::survival::Escapes`].
+    Escapes(Terms),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,7 +49,7 @@ pub(crate) struct LinkMeasurement {
 }
 
 impl CheckRequest {
-    pub(crate) const OPS: [&str; 3] = ["full_plan", "doctor", "measure_link"];
+    pub(crate) const OPS: [&str; 4] = ["full_plan", "doctor", "measure_link", "escapes"];
     /// How long the daemon waits for the checks.
     pub(crate) const WITHIN: std::time::Duration = std::time::Duration::from_secs(45);
 }

@@ -21,6 +21,7 @@ pub(crate) mod replicas;
 pub(crate) mod savings;
 pub(crate) mod settings;
 pub(crate) mod steering;
+pub(crate) mod survival;
 mod verdicts;
 
 use std::time::Duration;

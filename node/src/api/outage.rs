@@ -25,7 +25,7 @@ pub(crate) struct PowerInfo {
     pub(crate) battery_ms: Option<u64>,
 }
 
-/// A VM whose host became unreachable on battery or in an evacuation, and that runs on no other.
+/// A VM that runs on no reachable host. Its own has fallen silent, or has left on battery or in an evacuation.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Stranded {
     pub(crate) id: String,

@@ -111,6 +111,35 @@ pub(crate) enum TestOutcome {
     Failed,
     /// All its disks are on shared storage, and it was not asked for by name.
     Skipped,
+    /// Its copy has written to a disk, but nothing shows that its system has started.
+    Unverified,
+}
+
+/// The last test of a replica in which a copy was booted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LastTest {
+    pub(crate) outcome: TestOutcome,
+    pub(crate) age_s: u64,
+    /// As in [`TestInfo`].
+    pub(crate) boot_ms: Option<u64>,
+    /// Why it failed.
+    pub(crate) reason: Option<String>,
+}
+
+impl TestOutcome {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Passed => "passed",
+            Self::Failed => "failed",
+            Self::Skipped => "skipped",
+            Self::Unverified => "unverified",
+        }
+    }
+
+    /// Whether the copy came up, as far as anybody can tell.
+    pub(crate) fn has_booted(self) -> bool {
+        matches!(self, Self::Passed | Self::Unverified)
+    }
 }
 
 /// The readiness check after a guest's recovery or restart.

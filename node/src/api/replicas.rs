@@ -7,7 +7,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{operations::Launch, points::ServiceInfo};
+use super::{
+    operations::Launch,
+    points::{LastTest, ServiceInfo},
+};
 
 /// Answered by the daemon's standby component.
 #[derive(Debug, Serialize, Deserialize)]
@@ -30,10 +33,12 @@ pub(crate) enum ReplicaRequest {
     RecoverPoint(Recover),
     /// The same for the keys that release 0.2.0 would ignore.
     ProtectTerms(Protect),
+    /// Answer: [`Recoveries`], as if the hosts of `from` had just been lost. Changes nothing.
+    RecoveryForecast(Recover),
 }
 
 impl ReplicaRequest {
-    pub(crate) const OPS: [&str; 7] = [
+    pub(crate) const OPS: [&str; 8] = [
         "protect",
         "unprotect",
         "replicas",
@@ -41,6 +46,7 @@ impl ReplicaRequest {
         "protect_points",
         "recover_point",
         "protect_terms",
+        "recovery_forecast",
     ];
     /// How long the daemon may take to answer.
     pub(crate) const WITHIN: Duration = Duration::from_secs(86_400);
@@ -146,6 +152,9 @@ pub(crate) struct Replicas {
     pub(crate) replicas: Vec<ReplicaInfo>,
     /// Hosts that were not asked or did not answer, so the list may be incomplete.
     pub(crate) unreachable: Vec<String>,
+    /// The ids of the VMs for which the operator has run `unprotect`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) unprotected: Vec<String>,
 }
 
 /// One protected VM, or a replica whose source did not report it.
@@ -184,6 +193,8 @@ pub(crate) struct ReplicaInfo {
     pub(crate) points: Option<usize>,
     /// The time since a test recovery last passed.
     pub(crate) test_age_s: Option<u64>,
+    /// The last test in which a copy was booted, whatever its outcome.
+    pub(crate) last_test: Option<LastTest>,
     #[serde(default)]
     pub(crate) has_test_copy: bool,
     /// An estimate of the time that `pending_bytes` take, during a first copy or another long round.
@@ -274,6 +285,9 @@ pub(crate) struct Recoveries {
     /// Only in a plan for a question.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) needs: Option<Needs>,
+    /// Whether the hosts are only assumed to be lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) forecast: bool,
 }
 
 /// What the operator must confirm for the planned VMs, beyond the request.
@@ -305,6 +319,9 @@ pub(crate) struct RecoveryInfo {
     /// Null without a readiness check.
     pub(crate) service: Option<ServiceInfo>,
     pub(crate) warnings: Vec<String>,
+    /// Only in a forecast: the ids of the VMs that it waits for.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) after: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

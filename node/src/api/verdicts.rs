@@ -46,7 +46,8 @@ impl Tests {
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
-        match (self.count(TestOutcome::Passed), self.count(TestOutcome::Failed)) {
+        let booted = self.vms.iter().filter(|vm| vm.outcome.has_booted()).count();
+        match (booted, self.count(TestOutcome::Failed)) {
             (0, 0) => {
                 Some(problem!(TestFailed, "there is no replica to test; see `lifeboat replicas`"))
             }

@@ -2,6 +2,7 @@
 
 mod ownership;
 mod replicas;
+mod survival;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -38,8 +39,11 @@ const LIBVIRT_SOCKETS: [&str; 2] = ["/run/libvirt/virtqemud-sock", "/run/libvirt
 const UNNAMED: &str = "this host";
 
 pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), Failure> {
-    let request =
-        CheckRequest::Doctor(Terms { from: args.from, to: args.to.clone(), deadline_ms: None });
+    let request = CheckRequest::Doctor(Terms {
+        from: args.from.clone(),
+        to: args.to.clone(),
+        deadline_ms: None,
+    });
     let daemon = Daemon::find(&args.client, config)?;
     let answer = async {
         let all = differences::settled(&daemon).await?;
@@ -69,6 +73,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         }
         answer => answer?,
     };
+    let survival = survival::take(&daemon).await;
     if let Some(gate) = gate::of_client(&args.client, config) {
         warn_of_own_host(
             &mut diagnosis,
@@ -77,8 +82,15 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
         );
     }
     match args.client.json {
-        true => print_json(&with_keys(serde_json::json!(diagnosis), &replicas::json(&overview))),
-        false => print(&render(&diagnosis, &overview)),
+        true => {
+            let mut value = with_keys(serde_json::json!(diagnosis), &replicas::json(&overview));
+            value["survival"] = serde_json::json!(survival);
+            print_json(&value)
+        }
+        false => {
+            let section = survival.as_ref().map(|it| crate::render::survival::section(it, true));
+            print((render(&diagnosis, &overview) + "\n" + &section.unwrap_or_default()).trim_end())
+        }
     }?;
     if !diagnosis.ready {
         return Err(Failure::NotDone(problem!(
@@ -86,6 +98,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
             "not ready to evacuate; apply the fixes and run `lifeboat doctor` again"
         )));
     }
+    survival::check(survival.as_ref(), &args.from)?;
     if args.measure && diagnosis.links.is_empty() {
         return Err(Failure::NotDone(problem!(
             LinkUnmeasured,

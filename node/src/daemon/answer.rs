@@ -57,6 +57,8 @@ pub(super) struct Handler<'a> {
     pub(super) carrier: &'a Carrier,
     pub(super) problems: Vec<String>,
     pub(super) rejected_keys: Vec<String>,
+    /// The names and sites of removed hosts.
+    pub(super) former: Vec<(String, String)>,
 }
 
 impl Handler<'_> {
@@ -91,6 +93,9 @@ impl Handler<'_> {
                 }
                 Ok(CheckRequest::Doctor(terms)) => {
                     self.survey(responder, terms, choices, Purpose::Doctor)
+                }
+                Ok(CheckRequest::Escapes(terms)) => {
+                    self.survey(responder, terms, choices, Purpose::Escapes)
                 }
                 Ok(CheckRequest::MeasureLink(request)) => {
                     self.checks.measure_link(self.node, &request, responder)
@@ -168,7 +173,7 @@ impl Handler<'_> {
 
     /// Answers once the hosts concerned have been asked.
     fn survey(&mut self, responder: Responder, terms: Terms, choices: Choices, purpose: Purpose) {
-        let doctor = purpose == Purpose::Doctor;
+        let doctor = matches!(purpose, Purpose::Doctor | Purpose::Escapes);
         let terms = if doctor { self.doctor_terms(terms) } else { self.terms(&terms) };
         match terms.and_then(|terms| self.selected(terms, choices.select)) {
             Ok((terms, selection)) => {

@@ -53,6 +53,7 @@ pub(super) enum Purpose {
     QuickPlan,
     FullPlan,
     Doctor,
+    Escapes,
 }
 
 pub(super) enum Finished {
@@ -181,7 +182,7 @@ impl Checks {
             if purpose == Purpose::Doctor {
                 survey.check_way_back(&client, deadline).await;
             }
-            if purpose != Purpose::QuickPlan {
+            if matches!(purpose, Purpose::FullPlan | Purpose::Doctor) {
                 survey.probe_networks(&client, deadline).await;
             }
             Finished::Survey(survey, purpose, responder)
@@ -217,6 +218,9 @@ impl Checks {
             Finished::Survey(survey, Purpose::Doctor, responder) => {
                 let is_direct = self.client.config().hypervisor.direct;
                 finish(responder, &survey.into_diagnosis(node, is_direct))
+            }
+            Finished::Survey(survey, Purpose::Escapes, responder) => {
+                finish(responder, &survey.into_escapes(node))
             }
             Finished::Survey(survey, _, responder) => finish(responder, &survey.into_plan(node)),
         }

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// An unknown request counts as a change.
-const QUERIES: [&str; 22] = [
+const QUERIES: [&str; 25] = [
     "status",
     "vms",
     "plan",
@@ -47,6 +47,9 @@ const QUERIES: [&str; 22] = [
     "settings",
     "operations",
     "operation",
+    "survival",
+    "escapes",
+    "recovery_forecast",
 ];
 const FOR_OPERATORS: [&str; 9] = [
     "approve",

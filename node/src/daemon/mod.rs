@@ -227,7 +227,7 @@ impl Daemon {
     /// Going on battery starts a round of every protected VM.
     fn note_power(&mut self) {
         let before = self.node.power_of(self.node.id());
-        let power = self.services.power(before);
+        let power = self.services.power(before, self.config.host.runtime);
         if power.on_battery && !before.on_battery {
             self.standby.request_rounds();
         }
@@ -257,6 +257,9 @@ impl Daemon {
                 request.responder,
             );
         }
+        if request.value["op"] == crate::api::survival::SurvivalRequest::OP {
+            return self.services.answer_survival(request);
+        }
         if estimates::Estimates::handles(&request) {
             return self.estimates.answer(request, &self.node, &self.config);
         }
@@ -267,6 +270,7 @@ impl Daemon {
             config: &self.config,
             events: &self.events,
             rejected_keys: self.membership.rejected_keys(&self.config),
+            former: self.membership.former(),
             transport: &self.transport,
             journal: &self.journal,
             hypervisor: &self.hypervisor,

@@ -25,7 +25,12 @@ pub(super) fn describe(node: &Node) -> Outage {
             (power.on_battery, power.is_unavailable, power.battery_ms);
         Some((host.name, PowerInfo { on_battery, ups_unavailable, battery_ms }))
     });
-    lost.retain(|host| node.power_of(host.id).on_battery || is_evacuated(node, host));
+    // The VMs of a daemon that has stopped in good order run on.
+    lost.retain(|host| {
+        host.liveness == Liveness::Dead
+            || node.power_of(host.id).on_battery
+            || is_evacuated(node, host)
+    });
     Outage {
         power: power.collect(),
         stranded_vms: if lost.is_empty() { Vec::new() } else { stranded(node, &lost) },
@@ -108,4 +113,20 @@ pub(super) fn check_ups(node: &Node, host: &NodeView) -> Option<Finding> {
         problem,
         "add [power] to its configuration, and reload",
     ))
+}
+
+/// A warning for a UPS that does not say how long it lasts.
+pub(super) fn check_runtime(node: &Node, host: &NodeView) -> Option<Finding> {
+    let power = node.power_of(host.id);
+    (power.has_ups
+        && !power.is_unavailable
+        && !power.on_battery
+        && battery_ms(node, host).is_none())
+    .then(|| {
+        Finding::warning(
+            Code::RuntimeUnknown.name(),
+            "its UPS reports no runtime, so that is known only once its charge has begun to fall",
+            "time a discharge, and set runtime in [host]",
+        )
+    })
 }

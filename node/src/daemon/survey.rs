@@ -3,12 +3,14 @@
 //! A survey is prepared from the protocol's state, runs outside the daemon's loop, and is then combined with the
 //! state of that later moment.
 
+mod escapes;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, future::join_all, stream};
 use lifeboat_hypervisor::preflight::Finding;
 use lifeboat_protocol::{
-    Node, SiteId, VmId,
+    Node, NodeId, SiteId, VmId,
     codes::Code,
     membership::Liveness,
     message::VmState,
@@ -233,20 +235,28 @@ impl Survey {
         used.collect()
     }
 
-    /// Plans for an outage that begins now, with the shortest battery of the sources.
-    fn check_power(&mut self, node: &Node) {
+    /// Plans for an outage that begins now, with the shortest battery of the sources. Also gives that and its host.
+    fn outlook_on_battery(&self, node: &Node) -> Option<(Outlook, u64, NodeId)> {
         let sources = self.hosts.iter().filter(|it| !it.peers.is_empty() && it.findings.is_ok());
-        let shortest =
-            sources.filter_map(|it| Some((outage::battery_ms(node, &it.view)?, it.view.id))).min();
-        let short = shortest.and_then(|(ms, host)| {
-            let consent = Some(node.power_of(host).consent).filter(|it| *it != Consent::Never);
-            let terms = Terms { deadline_ms: Some(ms.max(1)), ..self.terms.clone() };
-            Some((host, outage::check_battery(ms, &self.outlook(node, &terms, consent))?))
-        });
+        let (ms, host) = sources
+            .filter_map(|it| Some((outage::battery_ms(node, &it.view)?, it.view.id)))
+            .min()?;
+        let consent = Some(node.power_of(host).consent).filter(|it| *it != Consent::Never);
+        let terms = Terms { deadline_ms: Some(ms.max(1)), ..self.terms.clone() };
+        Some((self.outlook(node, &terms, consent), ms, host))
+    }
+
+    fn check_power(&mut self, node: &Node) {
+        let short = self
+            .outlook_on_battery(node)
+            .and_then(|(outlook, ms, host)| Some((host, outage::check_battery(ms, &outlook)?)));
         for HostCheck { view, findings, .. } in &mut self.hosts {
             let own = short.iter().filter(|(host, _)| *host == view.id).map(|(_, it)| it.clone());
             if let Ok(findings) = findings {
-                findings.extend(own.chain(outage::check_ups(node, view)));
+                findings.extend(
+                    own.chain(outage::check_ups(node, view))
+                        .chain(outage::check_runtime(node, view)),
+                );
             }
         }
     }

@@ -40,7 +40,9 @@ impl From<&Request> for Need {
             R::Recover { claim, .. } => Self::Recovery(Some(claim.vm)),
             R::Claim(claim) => Self::Announcement(claim.vm),
             R::Withdraw { .. } => Self::Recovery(None),
-            R::SetTerms { vm, .. } | R::DeleteReplica { vm, .. } => Self::Part(*vm),
+            R::SetTerms { vm, .. } | R::DeleteReplica { vm, .. } | R::NoteTest { vm, .. } => {
+                Self::Part(*vm)
+            }
             R::Inherit { vm, .. } => Self::FormerPart(*vm),
             R::Points(request) => match **request {
                 P::Delete { vm }

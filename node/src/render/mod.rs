@@ -6,6 +6,7 @@ pub(crate) mod problems;
 pub(crate) mod replicas;
 #[cfg(test)]
 pub(crate) mod samples;
+pub(crate) mod survival;
 pub(crate) mod table;
 pub(crate) mod timeline;
 pub(crate) mod words;

@@ -15,7 +15,7 @@ use super::{
 use crate::{
     api::{
         estimates::EvacuationTime,
-        points::ServiceInfo,
+        points::{LastTest, ServiceInfo, TestOutcome},
         replicas::{ReplicaInfo, ReplicaState},
     },
     legible,
@@ -30,8 +30,27 @@ pub(crate) struct Trouble {
 }
 
 impl Trouble {
-    /// Being overdue is named in place of its cause's code, unless the replica is damaged.
     pub(crate) fn of(one: &ReplicaInfo) -> Option<Self> {
+        let failed = one.last_test.as_ref().filter(|it| it.outcome == TestOutcome::Failed);
+        Self::of_rounds(one).or(failed.map(Self::of_test))
+    }
+
+    /// For a test that has failed.
+    pub(crate) fn of_test(test: &LastTest) -> Self {
+        let reason =
+            test.reason.as_deref().map(|it| it.split_once("; ").map_or(it, |(why, _)| why));
+        Self {
+            code: Code::TestFailed.name().to_owned(),
+            what: legible::name(&format!(
+                "its last test failed: {}",
+                reason.unwrap_or("no reason is known")
+            )),
+            fix: "look at its copy with `lifeboat recover --test --keep`".to_owned(),
+        }
+    }
+
+    /// Being overdue is named in place of its cause's code, unless the replica is damaged.
+    pub(crate) fn of_rounds(one: &ReplicaInfo) -> Option<Self> {
         let problem = one.problem.as_deref().map(legible::name);
         let (cause, code) = match problem.as_deref() {
             Some(text) => {
@@ -124,9 +143,17 @@ pub(crate) fn instant(time_ms: u64) -> String {
     moment(UNIX_EPOCH + Duration::from_millis(time_ms.min(253_402_300_799_000)))
 }
 
+pub(crate) fn last_test(test: &LastTest) -> String {
+    format!("{} {} ago", test.outcome.name(), span(test.age_s))
+}
+
 fn tested(one: &ReplicaInfo) -> String {
     let never = if one.points.is_some() { "never" } else { "-" };
-    one.test_age_s.map_or(never.into(), |age| span(age) + " ago")
+    let not_passed = one.last_test.as_ref().filter(|it| it.outcome != TestOutcome::Passed);
+    not_passed
+        .map(last_test)
+        .or(one.test_age_s.map(|age| span(age) + " ago"))
+        .unwrap_or(never.into())
         + if one.has_test_copy { ", copy running" } else { "" }
 }
 

@@ -402,7 +402,8 @@ impl Report<'_> {
         }
         let remaining = bytes_of.values().copied().fold(0, u64::saturating_add);
         let is_used = candidates.iter().any(|it| it.link == Some(link) && it.one.vm.bytes() > 0);
-        let guess = self.bandwidth.capacities().get(&link).filter(|one| one.is_guess() && is_used);
+        let guess =
+            self.bandwidth.capacities().get(&link).filter(|one| one.is_assumed() && is_used);
         if let Some((capacity, entry)) = guess.zip(self.local.directory.link(link)) {
             plan.guessed.push((entry.name.clone(), capacity.value()));
         }
@@ -445,7 +446,7 @@ impl Report<'_> {
         });
         let round_trip = self.bandwidth.round_trip(now, link);
         let tuning = self.local.config.tuning();
-        let is_guess = self.bandwidth.capacities().get(&link).is_none_or(|one| one.is_guess());
+        let is_guess = self.bandwidth.capacities().get(&link).is_none_or(|one| one.is_assumed());
         let mut ends = Ends::default();
         let order = common_order(tuning, usable, remaining, heads.collect(), usize::MAX);
         for mut contender in order {

@@ -135,7 +135,7 @@ impl Report<'_> {
                     id,
                     name: entry.name.clone(),
                     capacity: capacity.value(),
-                    is_guess: capacity.is_guess(),
+                    is_guess: capacity.is_assumed(),
                     usable: capacity.usable(),
                     arrived: BytesPerSec(0),
                     senders: Vec::new(),

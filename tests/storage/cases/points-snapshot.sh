@@ -1,5 +1,6 @@
 #!/bin/bash
 # A snapshot of a VM that has a temporary overlay stays usable, and the VM still replicates and migrates.
+# A replaced instance keeps its snapshots readable, and a disk may shrink on its overlay.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/durability.sh"
 . "$lib/points.sh"
@@ -50,3 +51,35 @@ echo "== an external snapshot"
 snapshot_on_overlay web --disk-only --diskspec "vda,file=$IMAGES/web-top.qcow2"
 expect_exit 1 doctor_says a1 'web.qcow2.lifeboat-overlay.qcow2 has the last writes'
 go_home web 4
+
+go_back() { # VM
+    lifeboat recover "$1" --replace --at "$(points_at b1 "$1" | sed -n 1p)" --yes --json >"$WORK/recover.json"
+    expect_json recover 'all(.vms[0].warnings[]; contains("disk-missing") | not)'
+    eventually has_no_overlay b1 "$1"
+    has_mark_now b1 "$1" 1
+}
+echo "== going back from an external snapshot, with a temporary overlay and without"
+snapshot_on_overlay wiki --disk-only --diskspec "vda,file=$IMAGES/wiki-top.qcow2"
+go_back wiki
+has_mark b1 "$IMAGES/wiki-top.qcow2" 4
+mark b1 wiki 5
+virsh_at b1 snapshot-create-as wiki second --disk-only --diskspec "vda,file=$IMAGES/wiki-second.qcow2"
+eventually lists b1 wiki b1
+go_back wiki
+has_mark b1 "$IMAGES/wiki-second.qcow2" 5
+eventually doctor_says b1 'wiki-second.qcow2 is an earlier disk'
+
+echo "== a disk that shrinks on its overlay"
+image a1 "$IMAGES/log.raw" 32M 0
+boot a1 log --disk "$IMAGES/log.raw"
+eventually lists a1 log a1
+for byte in 1 2; do marked_point a1 log $byte --to B --every 1h --keep-recent 9; done
+touch "$SHARED/slow"
+lifeboat recover log --replace --at "$(points_at b1 log | sed -n 1p)" --yes
+eventually lifeboat_at b1 protect log --wait
+virsh_at b1 blockresize log vda 24MiB
+mark b1 log 3
+rm "$SHARED/slow"
+eventually has_no_overlay b1 log
+eventually lifeboat_at b1 protect log --wait
+has_mark a1 "$(replica_file a1 log.raw)" 3

@@ -6,7 +6,7 @@ lab_up A=a1 B=b1
 load_hooks
 on a1 qemu-img create -q -f qcow2 "$IMAGES/db.qcow2" 4T
 image a1 "$IMAGES/log.raw" 8M 0
-KNOBS='lifeboat.fill_kib=200000 lifeboat.pass_ms=10000 lifeboat.write_kib_s=80' MEMORY=320 \
+KNOBS='lifeboat.fill_kib=400000 lifeboat.pass_ms=10000 lifeboat.write_kib_s=80' MEMORY=520 \
     boot_guest a1 db 2 --disk "$IMAGES/db.qcow2" --disk "$IMAGES/log.raw,iotune.total_iops_sec=900,iotune.read_bytes_sec=90000000"
 join_cluster
 protect db --to B --every 5s

@@ -253,7 +253,8 @@ Each source and destination host checks its hypervisor set-up, and each source c
 each destination. Every VM is checked as in `lifeboat plan`. Nothing is moved. If the daemon is \
 down, this host's configuration, key, hypervisor socket and the peers' ports are still checked.
 
-Overdue or failing replicas and held VMs are warnings: an evacuation works without replicas.
+SURVIVAL says for the VMs of all sites what would happen if the power failed now, and if the site were lost now. \
+Overdue replicas, unprotected VMs and held VMs are warnings.
 
 With --measure, this host sends random data over each link, up to the link's ceiling. That slows other \
 traffic meanwhile. All hosts remember the result, and plans and evacuations start from it. A measurement \
@@ -261,7 +262,8 @@ is refused during an evacuation, and stops when one begins.
 
 Exit status:
   0  everything is ready; there may be warnings
-  1  a host has a problem, a VM could not be evacuated, or something could not be checked or measured
+  1  a host has a problem, a VM could not be evacuated, something could not be checked or measured,
+     or a protected VM could not be recovered or has failed its last test
   2  invalid arguments, a site or host that does not exist, or an invalid file given with --config";
 
 pub(super) const VALIDATE_EXAMPLES: &str = "\

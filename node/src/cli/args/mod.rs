@@ -1,5 +1,6 @@
 //! What can be written on the command line, checked as far as that needs no daemon.
 
+mod groups;
 mod help;
 pub(super) mod select;
 pub(super) mod values;
@@ -386,7 +387,7 @@ pub struct ReportArgs {
 
 /// The command line, with `--config` hidden from commands for which it has no meaning.
 pub fn command() -> clap::Command {
-    let mut command = Tool::augment_subcommands(Cli::command());
+    let mut command = groups::add_to(Tool::augment_subcommands(Cli::command()));
     let config = command.get_arguments().find(|one| one.get_id() == "config");
     let hidden = config.expect("it is defined").clone().hide(true);
     for name in ["plan", "evacuate"] {

@@ -66,8 +66,12 @@ pub(super) fn render(all: &Tests) -> String {
 }
 
 fn summary(all: &Tests) -> String {
-    let passed = all.count(TestOutcome::Passed);
-    format!("{passed} of {} passed.", vms(passed + all.count(TestOutcome::Failed)))
+    let (passed, tested) =
+        (all.count(TestOutcome::Passed), all.vms.len() - all.count(TestOutcome::Skipped));
+    match all.count(TestOutcome::Unverified) {
+        0 => format!("{passed} of {} passed.", vms(tested)),
+        count => format!("{passed} of {} passed. Unverified: {count}.", vms(tested)),
+    }
 }
 
 /// `all`: `None` until the test has ended.
@@ -89,14 +93,6 @@ pub(super) async fn clean(daemon: &Daemon, vms: Vec<String>, json: bool) -> Resu
     }
 }
 
-fn outcome(vm: &TestInfo) -> &'static str {
-    match vm.outcome {
-        TestOutcome::Passed => "passed",
-        TestOutcome::Failed => "failed",
-        TestOutcome::Skipped => "skipped",
-    }
-}
-
 fn cells(vm: &TestInfo) -> [String; 7] {
     [
         Some(vm.name.clone()),
@@ -105,7 +101,7 @@ fn cells(vm: &TestInfo) -> [String; 7] {
         vm.started_after_ms.map(time),
         vm.boot_ms.map(time),
         vm.check.clone(),
-        Some(outcome(vm).into()),
+        Some(vm.outcome.name().into()),
     ]
     .map(|it| it.unwrap_or_else(|| "-".into()))
 }
@@ -119,7 +115,7 @@ fn notes(all: &Tests) -> Vec<String> {
                 format!("its copy {copy} runs until `lifeboat recover --test --clean`")
             }));
         for (label, texts) in
-            [(outcome(vm), &vm.reasons), ("warning", &vm.warnings), ("kept", &kept)]
+            [(vm.outcome.name(), &vm.reasons), ("warning", &vm.warnings), ("kept", &kept)]
         {
             notes.extend(texts.iter().map(|text| format!("{label}: {}: {text}", vm.name)));
         }
@@ -135,7 +131,7 @@ fn page(verdict: &str, all: &[TestInfo], notes: &[String]) -> String {
     let row = |vm: &TestInfo| {
         format!(
             "<tr class=\"{}\">{}</tr>\n",
-            outcome(vm),
+            vm.outcome.name(),
             cells(vm).map(|it| element("td", &it)).concat()
         )
     };
@@ -150,7 +146,8 @@ fn page(verdict: &str, all: &[TestInfo], notes: &[String]) -> String {
 body {{ font: 15px/1.5 system-ui, sans-serif; max-width: 60rem; margin: 2rem auto; padding: 0 1rem }}
 div {{ overflow-x: auto }} table {{ border-collapse: collapse; width: 100% }}
 th, td {{ text-align: left; padding: .4rem .8rem .4rem 0; border-bottom: 1px solid #ccc }}
-.passed td:last-child {{ color: #17753a }} .failed td:last-child {{ color: #c0261c; font-weight: bold }}
+.passed td:last-child {{ color: #17753a }} .unverified td:last-child {{ color: #9a6700 }}
+.failed td:last-child {{ color: #c0261c; font-weight: bold }}
 </style>
 <h1>Test recovery: {verdict}</h1>
 <p>{}</p>

@@ -15,8 +15,9 @@ use crate::{
         estimates::{EstimateRequest, EvacuationTime},
         owners::{Fence, OwnerRequest, Owners},
         replicas::{ReplicaInfo, ReplicaRequest, Replicas},
+        survival::{Survival, SurvivalRequest},
     },
-    cli::connect::Daemon,
+    cli::{connect::Daemon, failure::Failure},
     gate::Gate,
     render::replicas,
 };
@@ -47,6 +48,16 @@ pub(in crate::cli) async fn replica_ages(daemon: &Daemon) -> BTreeMap<String, u6
     replicas.into_iter().filter_map(|one| Some((one.id, one.age_s?))).collect()
 }
 
+/// Whether the VMs would survive. `fresh`: from checks that begin now. What is not checked within `wait` is unknown.
+pub(in crate::cli) async fn survival(
+    daemon: &Daemon,
+    wait: Duration,
+    fresh: bool,
+) -> Result<Survival, Failure> {
+    let request = SurvivalRequest::Survival { wait_ms: wait.as_millis() as u64, fresh };
+    daemon.call(&request, 2 * wait).await
+}
+
 impl Overview {
     /// Settles for this host's own list if the others take longer than `patience`.
     pub(in crate::cli) async fn take(daemon: &Daemon, patience: Duration) -> Self {
@@ -55,7 +66,7 @@ impl Overview {
         };
         let owners = daemon.call::<Owners>(&OwnerRequest::Owners {}, PATIENT);
         let (all, own, owners) = tokio::join!(list(false), list(true), owners);
-        let Replicas { mut replicas, unreachable } = all.or(own).unwrap_or_default();
+        let Replicas { mut replicas, unreachable, .. } = all.or(own).unwrap_or_default();
         replicas.sort_by_key(|one| {
             (!one.overdue, one.problem.is_none(), one.age_s.map(std::cmp::Reverse))
         });

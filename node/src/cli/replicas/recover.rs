@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
 use comfy_table::Cell;
-use lifeboat_protocol::problem;
+use lifeboat_protocol::{codes::Code, problem};
 
 use super::{drill, operation, points::parse_at, request};
 use crate::{
@@ -91,7 +91,7 @@ pub(in crate::cli) struct RecoverArgs {
     /// Also recover VMs that their lost host would not hold after a boot. Read --help first.
     #[arg(long)]
     not_held: bool,
-    /// Only show what would be done.
+    /// Only show what would be done. Hosts that still run are assumed to be lost.
     #[arg(long)]
     dry_run: bool,
     /// Use each VM's newest recovery point that is no later than this UTC time or age, such as 90m.
@@ -173,7 +173,17 @@ pub(super) async fn run(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failu
 async fn recover(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
     let (json, is_confirmed) = (args.client.json, args.source_is_off || args.yes);
     let asks = !args.dry_run && !is_confirmed && can_ask();
-    let mut all = ask(daemon, Recover { for_question: asks, ..args.request() }).await?;
+    let mut all = match ask(daemon, Recover { for_question: asks, ..args.request() }).await {
+        Err(alive) if args.dry_run && Code::of(&alive.message()) == Some(Code::HostAlive) => {
+            let forecast =
+                request(daemon, &ReplicaRequest::RecoveryForecast(args.request())).await?;
+            remark(
+                "Not all of these hosts are off. This is what a recovery would do if they were lost now.",
+            );
+            forecast
+        }
+        all => all?,
+    };
     if let Some(id) = &all.operation {
         remark(&legible::name(&format!("This command is under way already, as operation {id}.")));
         return args.follow(daemon, id, &all).await;

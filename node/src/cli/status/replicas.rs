@@ -5,10 +5,13 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::{
-    api::{HostInfo, operations::OperationInfo, owners::Fence},
+    api::{HostInfo, operations::OperationInfo, owners::Fence, survival::Survival},
     cli::{
         connect::Daemon,
-        replicas::{gate::fence_trouble, overview::Overview},
+        replicas::{
+            gate::fence_trouble,
+            overview::{Overview, survival},
+        },
     },
     gate::Gate,
     legible,
@@ -29,14 +32,19 @@ pub(super) struct Standby {
     /// The VMs of this host that wait for another site's answer.
     held_vms: Vec<String>,
     pub(super) operations: Vec<OperationInfo>,
+    /// Null if the daemon has not answered in time.
+    pub(super) survival: Option<Survival>,
     #[serde(skip)]
     pub(super) problems: Vec<String>,
 }
 
 impl Standby {
     pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
-        let (overview, operations) =
-            tokio::join!(Overview::take(daemon, PATIENCE), super::operations::take(daemon));
+        let (overview, operations, survival) = tokio::join!(
+            Overview::take(daemon, PATIENCE),
+            super::operations::take(daemon),
+            survival(daemon, PATIENCE, false)
+        );
         let mut fences = overview.fences(gate.as_ref());
         let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).to_string());
         let problems = super::operations::problems(&operations)
@@ -44,7 +52,13 @@ impl Standby {
             .chain(overview.problems())
             .collect();
         fences.retain(|_, fence| matches!(fence, Fence::Held(_) | Fence::Removed));
-        Self { overview, held_vms: fences.into_keys().collect(), operations, problems }
+        Self {
+            overview,
+            held_vms: fences.into_keys().collect(),
+            operations,
+            survival: survival.ok(),
+            problems,
+        }
     }
 
     /// What to do about a host that does not answer.

@@ -7,7 +7,7 @@ pub(super) const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";
 
 /// ES modules, each after those that it imports. They are joined into one, so their top-level names must differ.
-const SCRIPTS: [&str; 10] = [
+const SCRIPTS: [&str; 11] = [
     include_str!("page/format.js"),
     include_str!("page/dom.js"),
     include_str!("page/summary.js"),
@@ -17,6 +17,7 @@ const SCRIPTS: [&str; 10] = [
     include_str!("page/vms.js"),
     include_str!("page/cluster.js"),
     include_str!("page/standby.js"),
+    include_str!("page/survival.js"),
     include_str!("page/main.js"),
 ];
 

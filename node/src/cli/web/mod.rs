@@ -164,8 +164,10 @@ impl Shared {
             self.readiness.forget();
             json!(null)
         };
-        let standby = self.standby.poll(&self.daemon);
-        state["standby"] = json!(standby.as_deref());
+        let latest = self.standby.poll(&self.daemon);
+        let standby = latest.as_ref().map(|it| &it.overview);
+        state["standby"] = json!(standby);
+        state["survival"] = json!(latest.as_ref().and_then(|it| it.survival.as_ref()));
         let of_replicas = standby.map(|it| it.problems()).unwrap_or_default();
         state["problems"] = json!([snapshot.problems, of_replicas].concat());
         let body = Bytes::from(state.to_string());

@@ -16,7 +16,11 @@ use lifeboat_hypervisor::{
     points::{TestPlan, TestState},
     replicas::Definition,
 };
-use lifeboat_protocol::{codes::Code, time::milliseconds};
+use lifeboat_protocol::{
+    codes::{self, Code},
+    problem,
+    time::milliseconds,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -33,8 +37,9 @@ use super::{
 use crate::{
     api::{
         operations::Results,
-        points::{Test, TestInfo, TestOutcome, Tests},
+        points::{LastTest, Test, TestInfo, TestOutcome, Tests},
     },
+    compat,
     drivers::{
         hypervisor::convert,
         replicas::{self, ANSWER_WITHIN, Decider, points::Request},
@@ -238,7 +243,9 @@ impl<'a> Drill<'a> {
     }
 
     async fn has_copy(&self, vm: VmId, host: &str) -> bool {
-        ask::<TestState>(self.client, host, Request::CheckTest { vm }).await.is_ok()
+        ask::<TestState>(self.client, host, Request::CheckTest { vm, knows_unverified: true })
+            .await
+            .is_ok()
     }
 
     async fn remove_copy(&self, vm: VmId, host: &str) -> Result<(), String> {
@@ -327,13 +334,14 @@ impl<'a> Drill<'a> {
     async fn one(&self, vm: VmId, copies: &Copies<'_>, order: &Order) {
         let (name, planned) = &copies[&vm];
         let Some(earlier) = self.before.get(&vm).filter(|it| it.is_finished) else {
-            let info = self.test(vm, copies, order).await;
+            let mut info = self.test(vm, copies, order).await;
+            self.remember(vm, &mut info).await;
             self.change(vm, |trial| (trial.info, trial.is_finished) = (info.clone(), true)).await;
-            return order.finish(vm, name, info.outcome == TestOutcome::Passed);
+            return order.finish(vm, name, info.outcome.has_booted());
         };
         // It has its result, and is here only because another VM needs it.
         let is_ready = match planned {
-            Ok(Some(planned)) if earlier.info.outcome == TestOutcome::Passed => {
+            Ok(Some(planned)) if earlier.info.outcome.has_booted() => {
                 order.wait(vm).await;
                 (self.has_copy(vm, planned.host).await || self.start(vm, planned).await.is_ok())
                     && self.check(vm, planned, &mut TestInfo::default()).await.is_ok()
@@ -341,6 +349,21 @@ impl<'a> Drill<'a> {
             _ => false,
         };
         order.finish(vm, name, is_ready);
+    }
+
+    /// Has the replica's host keep the outcome, if that says anything about a recovery from the latest point.
+    async fn remember(&self, vm: VmId, info: &mut TestInfo) {
+        let counts = info.data_age_s.is_some()
+            && self.request.at_ms.is_none()
+            && !self.operation.is_cancelled();
+        let Some(host) = info.host.as_ref().filter(|_| counts) else { return };
+        let reason = info.reasons.first().filter(|_| info.outcome == TestOutcome::Failed);
+        let reason = reason.map(|it| codes::split(it).map_or(&**it, |(text, _)| text).to_owned());
+        let test = LastTest { outcome: info.outcome, age_s: 0, boot_ms: info.boot_ms, reason };
+        let request = replicas::Request::NoteTest { vm, test };
+        if let Err(why) = replicas::ask::<()>(self.client, host, request, ANSWER_WITHIN).await {
+            info.warnings.push(format!("{host} has not stored the result: {why}"));
+        }
     }
 
     async fn test(&self, vm: VmId, copies: &Copies<'_>, order: &Order) -> TestInfo {
@@ -374,7 +397,14 @@ impl<'a> Drill<'a> {
             Err(why) => Err(why.clone()),
         };
         match result {
-            Ok(()) => TestInfo { outcome: TestOutcome::Passed, ..info },
+            Ok(TestOutcome::Unverified) => {
+                let why = problem!(
+                    TestUnverified,
+                    "its copy has written to a disk, but nothing shows that its system has started; install a guest agent, or set a check with `lifeboat policy --ready`"
+                );
+                TestInfo { outcome: TestOutcome::Unverified, reasons: vec![why], ..info }
+            }
+            Ok(outcome) => TestInfo { outcome, ..info },
             Err(why) => {
                 TestInfo { reasons: vec![Code::TestFailed.tag(legible::name(&why))], ..info }
             }
@@ -402,7 +432,7 @@ impl<'a> Drill<'a> {
         vm: VmId,
         planned: &Planned<'_>,
         info: &mut TestInfo,
-    ) -> Result<(), String> {
+    ) -> Result<TestOutcome, String> {
         if self.operation.is_cancelled() {
             return Err(CANCELLED.into());
         }
@@ -433,18 +463,20 @@ impl<'a> Drill<'a> {
         vm: VmId,
         Planned { host, plan, .. }: &Planned<'_>,
         info: &mut TestInfo,
-    ) -> Result<(), String> {
+    ) -> Result<TestOutcome, String> {
         let started = Instant::now();
         loop {
-            match ask(self.client, host, Request::CheckTest { vm })
+            match ask(self.client, host, Request::CheckTest { vm, knows_unverified: true })
                 .await
+                .map(compat::drills::state_from)
                 .inspect_err(|_| info.kept = None)?
             {
                 TestState::Passed(check) => {
                     (info.check, info.boot_ms) =
                         (Some(legible::name(&check)), Some(milliseconds(started.elapsed())));
-                    return Ok(());
+                    return Ok(TestOutcome::Passed);
                 }
+                TestState::Unverified => return Ok(TestOutcome::Unverified),
                 TestState::NotYet(why) if started.elapsed() >= plan.service.timeout() => {
                     return Err(format!(
                         "not ready after {} s ({why}); look at the copy with --keep",

@@ -33,6 +33,11 @@ pub(super) async fn replicas(client: &Client, seen: &Snapshot, local: bool) -> R
     Replicas {
         replicas: join(&reports),
         unreachable: silent.map(|host| host.name.clone()).collect(),
+        unprotected: reports
+            .values()
+            .flat_map(|it| &it.unprotected)
+            .map(ToString::to_string)
+            .collect(),
     }
 }
 
@@ -71,6 +76,11 @@ pub(super) fn join(reports: &Reports) -> Vec<ReplicaInfo> {
         (one.points, one.has_test_copy) =
             (holding.map(|it| it.points), holding.is_some_and(|it| it.copy_bytes.is_some()));
         one.test_age_s = holding.and_then(|it| Some(it.test_age_ms? / 1000));
+        one.last_test = one
+            .id
+            .parse()
+            .ok()
+            .and_then(|vm| reports.get(&one.replica_host)?.tests.get(&vm).cloned());
     }
     all.sort_by(|one, other| (&one.host, &one.name).cmp(&(&other.host, &other.name)));
     all

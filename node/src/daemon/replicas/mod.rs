@@ -338,6 +338,9 @@ async fn serve(
             ReplicaRequest::Recover(it) | ReplicaRequest::RecoverPoint(it) => {
                 json!(recover::answer(operations, client, service.decider(), seen, &it, key).await?)
             }
+            ReplicaRequest::RecoveryForecast(it) => {
+                json!(recover::forecast(client, service.decider(), seen, it).await?)
+            }
         },
         Request::Points(request) => match request {
             PointRequest::Points { vms } => json!(points::list(client, seen, &vms).await?),

@@ -37,8 +37,8 @@ use crate::{
         hypervisor::convert,
         preflight::check_vm,
         replicas::{
-            ANSWER_WITHIN, Request, Status, WORK_WITHIN, ask, points::Request as PointRequest,
-            together::MOST_MEMBERS,
+            ANSWER_WITHIN, Report, Request, Status, WORK_WITHIN, ask,
+            points::Request as PointRequest, together::MOST_MEMBERS,
         },
         requests::Client,
     },
@@ -251,9 +251,12 @@ async fn remove(
     vm: &Known,
 ) -> Result<(), String> {
     let mut left = BTreeSet::new();
-    for (host, _) in
-        reports.iter().filter(|(_, it)| it.protected.iter().any(|it| it.protected.vm == vm.id))
-    {
+    // Its own host also notes that it is meant to have no replica.
+    let is_concerned = |(host, it): &(&String, &Report)| {
+        **host == vm.host && it.knows_all_terms
+            || it.protected.iter().any(|it| it.protected.vm == vm.id)
+    };
+    for (host, _) in reports.iter().filter(is_concerned) {
         let request = Request::SetTerms { vm: vm.id, terms: None, verify: false };
         let status: Option<Status> =
             ask(client, host, request, WORK_WITHIN).await.map_err(|error| error.to_string())?;

@@ -16,6 +16,7 @@ use crate::{
     legible,
 };
 
+#[derive(Clone)]
 pub(super) struct Snapshot {
     pub(super) me: String,
     /// By name.
@@ -65,6 +66,18 @@ impl Snapshot {
             older: older(node),
             former,
         }
+    }
+
+    /// As it would be after the loss of these hosts.
+    pub(super) fn without(&self, lost: &BTreeSet<&str>) -> Self {
+        let mut after = self.clone();
+        after
+            .hosts
+            .iter_mut()
+            .filter(|it| lost.contains(&*it.name))
+            .for_each(|it| it.liveness = Liveness::Dead);
+        after.vms.iter_mut().filter(|it| lost.contains(&*it.host)).for_each(|it| it.heard = false);
+        after
     }
 
     pub(super) fn reachable(&self) -> impl Iterator<Item = &NodeView> {

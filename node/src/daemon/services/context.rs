@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, watch};
 use super::{
     client::Client,
     monitoring::{Counters, readiness::Readiness},
+    survival::Verdicts,
 };
 use crate::{
     config::{Config, services::ServiceSettings},
@@ -36,6 +37,8 @@ pub(super) enum Topic {
     Shared,
     Protect,
     Crash,
+    Rebuild,
+    Contradiction,
 }
 
 pub(super) struct Context {
@@ -48,6 +51,7 @@ pub(super) struct Context {
     pub(super) ups: watch::Sender<Option<Ups>>,
     pub(super) readiness: watch::Sender<Option<Readiness>>,
     pub(super) counters: Counters,
+    pub(super) verdicts: Verdicts,
     pub(super) findings: watch::Sender<Vec<Finding>>,
     problems: watch::Sender<BTreeMap<Topic, String>>,
     notices: mpsc::UnboundedSender<Notice>,
@@ -69,6 +73,7 @@ impl Context {
             ups: watch::Sender::default(),
             readiness: watch::Sender::default(),
             counters: Counters::default(),
+            verdicts: Verdicts::default(),
             findings: watch::Sender::default(),
             problems: watch::Sender::default(),
             notices,

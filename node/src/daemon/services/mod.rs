@@ -11,7 +11,9 @@ mod monitoring;
 mod observer;
 mod power;
 mod protect;
+mod rebuild;
 mod routes;
+mod survival;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -56,6 +58,7 @@ impl Services {
         tasks.spawn(reload(Arc::clone(&context), configs, publish));
         tasks.spawn(power::run(Arc::clone(&context)));
         tasks.spawn(protect::run(Arc::clone(&context), config.state_dir.clone()));
+        tasks.spawn(rebuild::run(Arc::clone(&context)));
         tasks.spawn(routes::run(Arc::clone(&context)));
         tasks.spawn(hook::run(Arc::clone(&context), queued));
         tasks.spawn(observer::run(Arc::clone(&context), queue));
@@ -67,6 +70,11 @@ impl Services {
     /// Applies a reloaded configuration. A service whose settings are the same is not disturbed.
     pub(super) fn reconfigure(&mut self, config: &Arc<Config>) {
         self.reloads.send_replace(Arc::clone(config));
+    }
+
+    /// Answers whether the VMs would survive.
+    pub(super) fn answer_survival(&self, request: crate::control::Request) {
+        tokio::spawn(survival::answer(Arc::clone(&self.context), request));
     }
 
     /// How long this host can still run. `configured_ms`: `host.runtime`.
@@ -81,14 +89,19 @@ impl Services {
         runtime_left(&ups, &mut self.power, now, drained_for, configured).map(milliseconds)
     }
 
-    /// What to tell the other hosts, who were last told `before`.
-    pub(super) fn power(&self, before: restart::Power) -> restart::Power {
+    /// What to tell the other hosts, who were last told `before`. `configured`: `host.runtime`.
+    pub(super) fn power(
+        &self,
+        before: restart::Power,
+        configured: Option<Duration>,
+    ) -> restart::Power {
         let mut power = restart::Power::default();
         let Some(ups) = self.context.ups.borrow().clone() else { return power };
         (power.has_ups, power.on_battery) = (true, ups.on_battery_for(clock::now()).is_some());
         (power.is_unavailable, power.consent) =
             (self.context.has(Topic::Ups), self.context.settings.borrow().restart);
-        let battery = ups.current().filter(|it| !it.on_battery).and_then(|it| it.until_low);
+        let battery =
+            ups.current().filter(|it| !it.on_battery).and_then(|it| it.until_low.or(configured));
         // Each new figure is gossiped to all hosts.
         power.battery_ms = battery
             .map(milliseconds)

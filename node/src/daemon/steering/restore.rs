@@ -6,6 +6,7 @@ use lifeboat_protocol::{
     EvacuationId, NodeId, SiteId, VmId,
     command::Command,
     evacuation::{Record, State},
+    membership::Liveness,
     message::VmState,
     plan::Terms,
     problem,
@@ -93,7 +94,7 @@ impl Handler<'_> {
         Ok(all)
     }
 
-    /// The VMs that are still where they were recovered, if their hosts are members.
+    /// The VMs that are still where they were recovered, if they have a host to return to.
     pub(super) fn recovered(&self) -> BTreeMap<VmId, Returning> {
         // An earlier release could not read the selection.
         let listed = self
@@ -104,12 +105,24 @@ impl Handler<'_> {
         let returning = |VmView { host: from, vm, .. }| {
             let is_owner =
                 self.node.owner_view(vm.vm.id)?.owners.iter().any(|(owner, _)| *owner == from);
-            let to =
-                self.node.recovered_from(vm.vm.id).filter(|to| is_owner && *to != from)?.to_owned();
+            let to = self.home(self.node.recovered_from(vm.vm.id)?, &from);
+            (is_owner && to != from).then_some(())?;
             self.node.directory().site_of(NodeId::of(&to))?;
             Some((vm.vm.id, Returning { id: vm.vm.id.to_string(), name: vm.vm.name, from, to }))
         };
         listed.filter_map(returning).collect()
+    }
+
+    /// A VM's original host, or if that has been removed, a reachable one of its site. The VM is on `at` now.
+    fn home(&self, original: &str, at: &str) -> String {
+        let is_removed = self.node.directory().site_of(NodeId::of(original)).is_none();
+        let site = self.former.iter().find(|(name, _)| is_removed && name == original);
+        let successor = site.and_then(|(_, site)| {
+            let hosts = self.node.nodes_view(clock::now()).into_iter();
+            let alive = hosts.filter(|it| it.site == *site && it.liveness == Liveness::Alive);
+            alive.min_by_key(|it| (it.name != at, it.name.clone()))
+        });
+        successor.map_or_else(|| original.to_owned(), |it| it.name)
     }
 
     fn to_restore(
@@ -159,20 +172,16 @@ impl Handler<'_> {
                 }
                 None => arrived.remove(&moved.vm).unwrap_or(moved.to),
             };
-            if from == moved.from {
-                continue;
+            let to = self.home(&moved.from, &from);
+            if from != to {
+                vms.push(Returning { id: moved.vm.to_string(), name: moved.name, from, to });
             }
-            vms.push(Returning {
-                id: moved.vm.to_string(),
-                name: moved.name,
-                from,
-                to: moved.from,
-            });
         }
         for one in self.node.recovered_in(of.id) {
-            let to = self.node.origin(of.id, one.vm).unwrap_or(&one.from).to_owned();
             // The lost host may still list the copy that the recovery has replaced.
             let owner = self.node.owner_view(one.vm).and_then(|mut view| view.owners.pop());
+            let original = self.node.origin(of.id, one.vm).unwrap_or(&one.from);
+            let to = self.home(original, owner.as_ref().map_or("", |it| &it.0));
             let is_pinned = listed.get(&one.vm).is_some_and(|now| now.vm.vm.is_pinned());
             match owner {
                 Some((from, _)) if from == to || is_pinned => {}
@@ -201,8 +210,7 @@ impl Handler<'_> {
         let to: BTreeSet<SiteId> =
             vms.iter().filter_map(|vm| self.node.directory().site_of(NodeId::of(&vm.to))).collect();
         if to.is_empty() && !vms.is_empty() {
-            let why =
-                "the original hosts are no longer in the cluster; use `lifeboat evacuate --vm`";
+            let why = "the original hosts have been removed, and no other host of their site is reachable; add one with `lifeboat join`";
             return Err(Refusal::NotNow(why.to_owned()));
         }
         let still_drains = |record: &&Record| {

@@ -109,10 +109,12 @@ async fn read(
     let (runtime, charge) = (time(runtime), part(charge));
     Ok(Reading {
         is_low: status.split(' ').any(|flag| ["LB", "FSD"].contains(&flag)),
+        is_contradictory: ["OL", "OB"].iter().all(|flag| status.split(' ').any(|it| it == *flag)),
         on_battery: is_on_battery(&status).ok_or(NutError::Status(status))?,
         until_low: runtime.map(|it| until_low(it, time(low_runtime), charge.zip(part(low_charge)))),
         runtime,
         charge,
+        low_charge: part(low_charge),
     })
 }
 
@@ -161,8 +163,12 @@ fn is_on_battery(status: &str) -> Option<bool> {
         () if has("FSD") => Some(true),
         // A calibration drains the battery while mains is present.
         () if has("CAL") => Some(false),
-        () if has("OB") => Some(true),
-        () => (has("OL") || has("BYPASS")).then_some(false),
+        // As in `upsmon`, the later of two contradictory flags counts.
+        () => status
+            .rsplit(' ')
+            .find(|it| ["OL", "OB"].contains(it))
+            .map(|it| it == "OB")
+            .or(has("BYPASS").then_some(false)),
     }
 }
 
@@ -188,8 +194,8 @@ mod tests {
     #[test]
     fn only_an_outage_counts_as_on_battery() {
         for (expect, statuses) in [
-            (Some(true), &["OB", "ALARM OB DISCHRG LB", "FSD OL"][..]),
-            (Some(false), &["OL", "OL CHRG LB", "OL DISCHRG", "OB CAL", "BYPASS"]),
+            (Some(true), &["OB", "ALARM OB DISCHRG LB", "FSD OL", "OL OB"][..]),
+            (Some(false), &["OL", "OL CHRG LB", "OL DISCHRG", "OB CAL", "BYPASS", "OB OL"]),
             (None, &["", "WAIT", "OFF", "OBSCURE"]),
         ] {
             for status in statuses {

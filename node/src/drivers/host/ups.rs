@@ -14,6 +14,10 @@ const LONGEST_GAP: Duration = Duration::from_secs(60);
 const DEAD_AFTER: Duration = Duration::from_secs(15);
 /// This many losses of mains within [`FLAPPING_WINDOW`] are flapping.
 const FLAPPING_LOSSES: usize = 3;
+/// The charge's last steps from which a runtime is estimated.
+const FALLS_KEPT: usize = 10;
+/// Assumed for a UPS that does not say at which charge its battery is low.
+const LOW_CHARGE: f64 = 0.2;
 pub(crate) const FLAPPING_WINDOW: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -27,6 +31,10 @@ pub(crate) struct Reading {
     pub(crate) is_low: bool,
     /// From 0 to 1.
     pub(crate) charge: Option<f64>,
+    /// The charge at which the battery counts as low.
+    pub(crate) low_charge: Option<f64>,
+    /// Whether it reports both mains and battery.
+    pub(crate) is_contradictory: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -38,6 +46,8 @@ pub(crate) struct Ups {
     since: Instant,
     mains_seen_at: Option<Instant>,
     losses: VecDeque<Instant>,
+    /// On battery: when the charge last fell, and to what. The first step is left out, since it drops with the voltage.
+    falls: VecDeque<(Instant, f64)>,
 }
 
 impl Ups {
@@ -58,12 +68,14 @@ impl Ups {
             Self {
                 last: ups.last,
                 failures: ups.failures,
+                falls: ups.falls.clone(),
                 ..(*failed.get(spare).unwrap_or(&ups)).clone()
             },
         )
     }
 
     pub(crate) fn record(&mut self, now: Instant, reading: Reading) {
+        self.follow_charge(now, &reading);
         match self.last.replace((now, reading)) {
             Some((at, last)) if last.on_battery == reading.on_battery => {
                 if now.since(at) > LONGEST_GAP {
@@ -84,6 +96,26 @@ impl Ups {
             self.mains_seen_at = Some(now);
         }
         self.failures = 0;
+    }
+
+    fn follow_charge(&mut self, now: Instant, reading: &Reading) {
+        let lowest = self.falls.back().map(|it| it.1).or(self.last.and_then(|it| it.1.charge));
+        match reading.charge.zip(lowest) {
+            _ if !reading.on_battery => self.falls.clear(),
+            Some((charge, lowest)) if charge < lowest => self.falls.push_back((now, charge)),
+            _ => {}
+        }
+        if self.falls.len() > FALLS_KEPT {
+            self.falls.pop_front();
+        }
+    }
+
+    /// When the charge will be low if it goes on falling as it has.
+    fn low_at(&self, reading: &Reading) -> Option<Instant> {
+        let ((began, from), (at, charge)) =
+            self.falls.front().zip(self.falls.back()).filter(|_| self.falls.len() > 2)?;
+        let left = (charge - reading.low_charge.unwrap_or(LOW_CHARGE)).max(0.0) / (from - charge);
+        Some(*at + Duration::try_from_secs_f64(at.since(*began).as_secs_f64() * left).ok()?)
     }
 
     pub(crate) fn record_failure(&mut self) {
@@ -126,7 +158,7 @@ impl Ups {
         Some(if self.is_critical(now) {
             Duration::ZERO
         } else {
-            reading.until_low?.saturating_sub(now.since(at))
+            reading.until_low.map(|it| at + it).or_else(|| self.low_at(&reading))?.since(now)
         })
     }
 
@@ -182,6 +214,26 @@ pub(crate) mod tests {
         assert_eq!(check(["MMBB", "BBBB"], 1), Some((1, 600)), "from the second loss");
         let (dead, alive) = (format!("B{}", "-".repeat(16)), "B".repeat(17));
         assert_eq!([1, 2].map(|needed| check([&dead, &alive], needed).unwrap().1), [600, 0]);
+    }
+
+    #[test]
+    fn a_falling_charge_gives_a_runtime() {
+        let left = |percents: &[u8]| {
+            let (mut ups, mut now) = (Ups::default(), Instant(0));
+            for &percent in percents {
+                now = now + Duration::from_secs(10);
+                let (charge, low_charge) = (Some(f64::from(percent) / 100.0), Some(0.1));
+                ups.record(
+                    now,
+                    Reading { on_battery: percent < 100, charge, low_charge, ..Reading::default() },
+                );
+            }
+            ups.runtime_left(now).map(|it| it.as_secs_f64().round())
+        };
+        assert_eq!(left(&[100, 70, 69]), None);
+        assert_eq!(left(&[100, 70, 69, 68]), Some(580.0), "the first drop does not count");
+        assert_eq!(left(&[100, 70, 69, 68, 69, 68]), Some(560.0));
+        assert_eq!(left(&[100, 70, 69, 68, 100, 90]), None, "each outage is new");
     }
 
     #[test]

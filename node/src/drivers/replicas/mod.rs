@@ -13,6 +13,7 @@ mod files;
 mod follow;
 mod gatekeeper;
 pub(crate) mod kept;
+mod notes;
 pub(crate) mod points;
 mod rounds;
 mod sessions;
@@ -50,8 +51,8 @@ use tokio::{
 };
 
 use self::{
-    boots::Boots, gatekeeper::Gatekeeper, kept::Kept, sessions::Sessions, together::Meetings,
-    witness::Witness,
+    boots::Boots, gatekeeper::Gatekeeper, kept::Kept, notes::Notes, sessions::Sessions,
+    together::Meetings, witness::Witness,
 };
 pub(crate) use self::{
     decider::{Call, Decider},
@@ -64,6 +65,7 @@ use super::{
     requests::{Client, RequestError},
 };
 use crate::{
+    api::points::LastTest,
     compat::{
         self,
         claims::{Claim, Claims},
@@ -222,6 +224,11 @@ pub(crate) enum Request {
         at_ms: u64,
         points: Vec<Current>,
     },
+    /// To a replica's host: a test of it has just ended.
+    NoteTest {
+        vm: VmId,
+        test: LastTest,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -235,6 +242,12 @@ pub(crate) struct Report {
     /// False from release 0.2.0, which would ignore a pause, a seed, and weekly and monthly points.
     #[serde(default)]
     pub(crate) knows_all_terms: bool,
+    /// The last test of each replica.
+    #[serde(default)]
+    pub(crate) tests: BTreeMap<VmId, LastTest>,
+    /// The VMs for which the operator has run `unprotect`.
+    #[serde(default)]
+    pub(crate) unprotected: BTreeSet<VmId>,
 }
 
 impl Report {
@@ -273,6 +286,7 @@ pub(crate) struct Service {
     witness: Arc<Witness>,
     kept: Arc<Kept>,
     claims: Arc<Claims>,
+    notes: Arc<Notes>,
     readings: comparison::Readings,
     sessions: Sessions,
     /// The carrier move that each replica last accepted.
@@ -317,6 +331,7 @@ impl Service {
             witness: Arc::default(),
             kept: Arc::new(Kept::new(config.state_dir.join("kept"))),
             claims: Arc::new(Claims::open(config.state_dir.join("recoveries.json"))?),
+            notes: Arc::new(Notes::new(&config.state_dir)),
             sessions: Sessions::default(),
             accepted: Mutex::default(),
             reachable: watch::Sender::default(),
@@ -397,9 +412,11 @@ impl Service {
     ) -> Result<Value, RequestError> {
         let (kept, claims, from) =
             (Arc::clone(&self.kept), Arc::clone(&self.claims), from.to_owned());
-        let config = client.config();
+        let (config, notes) = (client.config(), Arc::clone(&self.notes));
         Ok(match request {
             Request::Report => {
+                let (tests, unprotected) =
+                    files::blocking(move || Ok((notes.tests(), notes.unprotected()))).await?;
                 self.driver().find_missing().await;
                 json!(Report {
                     protected: self.statuses(),
@@ -407,10 +424,19 @@ impl Service {
                     keeps: files::blocking(move || kept.hosts()).await?,
                     holdings: self.holdings(),
                     knows_all_terms: true,
+                    tests,
+                    unprotected,
                 })
             }
             Request::SetTerms { vm, terms, verify } => {
-                json!(self.set_terms(client, vm, terms, verify).await?)
+                let is_on_purpose = terms.is_none();
+                let status = self.set_terms(client, vm, terms, verify).await?;
+                let noted = files::blocking(move || notes.set_unprotected(vm, is_on_purpose)).await;
+                // The note matters only while the VM has no replica.
+                json!(if is_on_purpose { noted.map(|()| status)? } else { status })
+            }
+            Request::NoteTest { vm, test } => {
+                json!(files::blocking(move || notes.set_test(vm, Some(test))).await?)
             }
             Request::Accept { vm, .. } if !self.stand_by(vm, &from).await => {
                 return Err(RequestError::failed(format!(
@@ -426,10 +452,13 @@ impl Service {
             Request::Warnings { vm } => json!(self.driver().warnings(vm).await?),
             Request::DeleteReplica { vm, is_replaced } => {
                 self.witness.withdraw(vm);
-                json!(match is_replaced {
+                match is_replaced {
                     true => self.driver().delete_replaced_replica(vm).await?,
                     false => self.driver().delete_replica(vm).await?,
-                })
+                }
+                // A file that cannot be read shows no test either.
+                let _ = files::blocking(move || notes.set_test(vm, None)).await;
+                json!(())
             }
             Request::Index(index) => {
                 json!(self.store_sent(from, move |host| kept.index(host, &index)).await?)

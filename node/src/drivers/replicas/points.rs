@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Decider;
-use crate::drivers::requests::RequestError;
+use crate::{compat, drivers::requests::RequestError};
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -17,15 +17,47 @@ const POLL: Duration = Duration::from_millis(500);
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Request {
-    List { vm: VmId },
-    Delete { vm: VmId },
-    Export { vm: VmId, at_ms: u64 },
-    CheckRecovery { vm: VmId, kept: Option<Definition>, at_ms: u64, replaces: bool },
-    PlanTest { vm: VmId, kept: Option<Definition>, at_ms: u64 },
-    StartTest { run: u64, vm: VmId, kept: Option<Definition>, at_ms: u64, keep: bool },
-    RenewTest { run: u64 },
-    CheckTest { vm: VmId },
-    EndTest { vm: VmId, run: Option<u64> },
+    List {
+        vm: VmId,
+    },
+    Delete {
+        vm: VmId,
+    },
+    Export {
+        vm: VmId,
+        at_ms: u64,
+    },
+    CheckRecovery {
+        vm: VmId,
+        kept: Option<Definition>,
+        at_ms: u64,
+        replaces: bool,
+    },
+    PlanTest {
+        vm: VmId,
+        kept: Option<Definition>,
+        at_ms: u64,
+    },
+    StartTest {
+        run: u64,
+        vm: VmId,
+        kept: Option<Definition>,
+        at_ms: u64,
+        keep: bool,
+    },
+    RenewTest {
+        run: u64,
+    },
+    CheckTest {
+        vm: VmId,
+        /// False from release 0.2.0.
+        #[serde(default)]
+        knows_unverified: bool,
+    },
+    EndTest {
+        vm: VmId,
+        run: Option<u64>,
+    },
 }
 
 pub(super) async fn serve(
@@ -50,7 +82,9 @@ pub(super) async fn serve(
             json!(points.start_test(run, vm, kept, at_ms, keep).await?)
         }
         Request::RenewTest { run } => json!(points.renew_test(run)),
-        Request::CheckTest { vm } => json!(points.check_test(vm).await?),
+        Request::CheckTest { vm, knows_unverified } => {
+            json!(compat::drills::state_for(points.check_test(vm).await?, knows_unverified))
+        }
         Request::EndTest { vm, run } => json!(points.end_test(vm, run).await?),
     })
 }

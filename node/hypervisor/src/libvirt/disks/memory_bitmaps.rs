@@ -125,9 +125,21 @@ pub(crate) fn hand_down(domain: &Domain, overlay: &Overlay) -> Result<(), Failur
             name.as_str().is_some_and(|it| bitmaps::is_ours(it) && it.ends_with(MARK))
         }))
     };
+    let size_of = |name: &serde_json::Value| {
+        items(&nodes).find(|it| it["node-name"] == *name).map(|it| &it["image"]["virtual-size"])
+    };
     let below = bitmaps_of(&overlay.image());
     for (top, name) in bitmaps_of(&overlay.file) {
         if let Some((node, _)) = below.iter().find(|(_, other)| *other == name) {
+            // The disk has shrunk on the overlay. Without a bitmap, the next round compares it in full.
+            if size_of(top) != size_of(node) {
+                execute(
+                    domain,
+                    "block-dirty-bitmap-remove",
+                    json!({ "node": node, "name": name }),
+                )?;
+                continue;
+            }
             let arguments =
                 json!({ "node": node, "target": name, "bitmaps": [{ "node": top, "name": name }] });
             execute(domain, "block-dirty-bitmap-merge", arguments)?;

@@ -11,7 +11,7 @@ use virt::domain::Domain;
 use super::overlay;
 use crate::{
     VmId,
-    files::{if_present, store::write_private},
+    files::{access, if_present, image::Qcow2, store::write_private},
     libvirt::{
         api::{domain::definition_of, failure::Failure, snapshots, xml},
         needs::{pools::Pool, references, rewrite::Rewrite},
@@ -33,13 +33,58 @@ pub(crate) fn exists(directory: &Path, vm: VmId) -> bool {
 
 /// The paths of the disks that the instance wrote to. Empty without a readable definition.
 pub(crate) fn disks(directory: &Path, vm: VmId, pools: &[Pool]) -> BTreeSet<PathBuf> {
-    let text =
-        files(directory, vm).next().and_then(|it| fs::read_to_string(it).ok()).unwrap_or_default();
-    let Ok(document) = xml::parse(&text) else { return BTreeSet::new() };
+    let tops = written(&definition(directory, vm), pools).into_iter();
+    tops.filter_map(|it| overlay::image_below(&it).canonicalize().ok()).collect()
+}
+
+/// Empty if there is none.
+pub(crate) fn definition(directory: &Path, vm: VmId) -> String {
+    files(directory, vm).next().and_then(|it| fs::read_to_string(it).ok()).unwrap_or_default()
+}
+
+fn written(definition: &str, pools: &[Pool]) -> Vec<PathBuf> {
+    let Ok(document) = xml::parse(definition) else { return Vec::new() };
     let named = references::of_domain(document.root_element(), pools);
-    let written = named.iter().filter_map(|it| it.written_path()?.to_str());
-    let images = written.map(|it| it.strip_suffix(overlay::SUFFIX).unwrap_or(it));
-    images.filter_map(|it| Path::new(it).canonicalize().ok()).collect()
+    named.iter().filter_map(|it| Some(it.written_path()?.to_owned())).collect()
+}
+
+/// The files that a definition writes to, and all images below them.
+pub(crate) fn chains(definition: &str) -> BTreeSet<PathBuf> {
+    let (mut all, mut open) = (BTreeSet::new(), written(definition, &[]));
+    while let Some(file) = open.pop() {
+        open.extend(
+            file.canonicalize()
+                .ok()
+                .filter(|it| all.insert(it.clone()))
+                .and_then(|it| backing(&it)),
+        );
+    }
+    all
+}
+
+fn backing(file: &Path) -> Option<PathBuf> {
+    Qcow2::read(&access::open(file).ok()?).ok()??.backing_path(file)
+}
+
+/// Call it after [`follow_renames`]. A kept snapshot that has kept its name must not be backed by a live disk either.
+pub(crate) fn rebase_snapshots(
+    directory: &Path,
+    vm: VmId,
+    renamed: &BTreeMap<PathBuf, PathBuf>,
+    returned: &Domain,
+) -> Result<(), Failure> {
+    if renamed.is_empty() {
+        return Ok(());
+    }
+    let (mut seen, mut open) =
+        (chains(&definition_of(returned)?), written(&definition(directory, vm), &[]));
+    while let Some(file) = open.pop() {
+        if file.canonicalize().is_ok_and(|it| seen.insert(it)) {
+            renamed.iter().try_for_each(|(from, to)| overlay::follow_rename(&file, from, to))?;
+            open.extend(backing(&file));
+        }
+    }
+    Ok(())
 }
 
 /// The VM has returned and taken the paths of its kept disks. Their definition must not name its live ones.

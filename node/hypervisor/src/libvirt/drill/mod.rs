@@ -15,6 +15,7 @@ use crate::{
     VmId,
     files::{at, if_present, image, paths},
     guests::Interface,
+    guests::{Check, Service},
     libvirt::{
         admission::boot::{self, Circumstances},
         api::{
@@ -49,6 +50,13 @@ fn adapted(
     Ok(boot::recovered(host, connection, &manifest, circumstances)?.admitted()?.to_owned())
 }
 
+/// A guest whose agent froze it for the point must bring that agent up again.
+fn service(text: &str, selected: &Selected) -> Service {
+    let mut service = policy::service(text);
+    service.ready = service.ready.or(selected.point.quiesced.then_some(Check::Agent));
+    service
+}
+
 pub(super) fn plan(
     host: &Host,
     connection: &Connect,
@@ -63,7 +71,7 @@ pub(super) fn plan(
         copy: name,
         data_age_ms: point.age_ms(now_ms()),
         memory_bytes: point.described.summary.memory_bytes,
-        service: policy::service(&text),
+        service: service(&text, selected),
         warnings,
         blockers: Vec::new(),
     })
@@ -98,7 +106,7 @@ pub(super) fn start(
         run,
         keep,
         memory_bytes: described.summary.memory_bytes,
-        check: policy::service(&text).ready,
+        check: service(&text, selected).ready,
         disks: blueprint.disks.iter().map(|it| it.target.clone()).collect(),
         interfaces: blueprint
             .ports
@@ -201,7 +209,7 @@ pub(super) fn check(host: &Host, connection: &Connect, vm: VmId) -> Result<TestS
         }
         None if has_answered => Ok("agent".into()),
         None if copy.disks.iter().any(|target| written(&domain, target) > 0) => {
-            Ok("disk write".into())
+            return Ok(TestState::Unverified);
         }
         None => Err("it has not written to a disk, and no guest agent answers".into()),
     };

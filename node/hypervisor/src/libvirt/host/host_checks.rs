@@ -94,6 +94,17 @@ fn pool_findings(host: &Host, directory: &Path, changes_owners: bool) -> Vec<Fin
         let needs = |vm| replicas.get(vm).is_some_and(|it| it.needs.contains(file));
         !overlay::is_open(file).unwrap_or(true) && !replicas.vms().into_iter().any(needs)
     };
+    let is_kept = |file: &Path| {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        name.contains(".lifeboat-kept-") || name.contains(".lifeboat-base-")
+    };
+    let backing = |file: &Path| {
+        let open = file.is_file().then(|| crate::files::access::open(file))?.ok()?;
+        crate::files::image::Qcow2::read(&open)
+            .ok()??
+            .backing_path(file)
+            .filter(|_| is_unused(file))
+    };
     let mut findings = Vec::new();
     if changes_owners && Filesystem::of(directory).is_ok_and(|filesystem| filesystem.networked) {
         findings.push(Finding::warning(
@@ -123,7 +134,7 @@ fn pool_findings(host: &Host, directory: &Path, changes_owners: bool) -> Vec<Fin
                 ),
                 "delete it once the guest's data has proved sound",
             ));
-        } else if has(".lifeboat-kept-") || has(".lifeboat-base-") {
+        } else if is_kept(&entry.path()) || backing(&entry.path()).is_some_and(|it| is_kept(&it)) {
             findings.push(Finding::warning(
                 "leftover-file",
                 format!(
@@ -138,12 +149,14 @@ fn pool_findings(host: &Host, directory: &Path, changes_owners: bool) -> Vec<Fin
                 format!("{} has the last writes to the image below it, and no guest runs on it", entry.path().display()),
                 "never delete it alone; it is merged if a VM of this host has it, and otherwise part of a kept disk",
             ));
-        } else if has(".lifeboat-part") || has(".lifeboat-incomplete-") {
-            let problem = format!("a migration has left {}", entry.path().display());
+        } else if (has(".lifeboat-part") || has(".lifeboat-incomplete-"))
+            && is_unused(&entry.path())
+        {
+            let problem = format!("{} is an unfinished copy", entry.path().display());
             findings.push(Finding::warning(
                 "leftover-file",
                 problem,
-                "delete it once no evacuation is running and its data is not needed",
+                "delete it if it stays unchanged while no evacuation or recovery is running, and its data is not needed",
             ));
         }
     }

@@ -84,7 +84,9 @@ fn arrival(
         Some(domain) => {
             durable::attach_snapshots(domain, &record.snapshots)?;
             record.commit(&host.records.provenance)?;
-            retired::follow_renames(&host.config.definitions, vm, record.kept_files().collect());
+            let (definitions, kept) = (&host.config.definitions, record.kept_files().collect());
+            retired::follow_renames(definitions, vm, Clone::clone(&kept));
+            retired::rebase_snapshots(definitions, vm, &kept, domain)?;
             handover::arrived(host, vm, domain, &record)?;
             if !record.lost_checkpoints.is_empty() {
                 let (name, lost) = (domain.name()?, record.lost_checkpoints);

@@ -3,7 +3,10 @@
 //! A lost host cannot prove anything, so a file that the VM writes to is used only on evidence that was recorded
 //! before.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use super::backup;
 use crate::{
@@ -58,6 +61,22 @@ impl Files<'_> {
         let attached =
             references::of_domain(document.root_element(), &self.described.manifest.pools);
         let mut seen: BTreeSet<String> = attached.iter().filter_map(Reference::name).collect();
+        let booted = Vec::from_iter(
+            self.described
+                .manifest
+                .items
+                .iter()
+                .filter(|it| it.writable && seen.contains(&it.name)),
+        );
+        // An external snapshot gives a disk another top image, and the chain of one then includes the other.
+        let is_attached = |other: &Described, top: &Item| {
+            let includes = |all: &Described, one: &Item| {
+                all.manifest.items.iter().any(|it| it.target == one.target && it.name == one.name)
+            };
+            booted.iter().any(|own| {
+                own.target == top.target && (includes(other, own) || includes(self.described, top))
+            })
+        };
         let mut findings = Vec::new();
         for described in [self.described].into_iter().chain(latest) {
             let mut targets = BTreeSet::new();
@@ -69,7 +88,7 @@ impl Files<'_> {
                     && disks.clone().filter(has_data_file).any(|it| it.target == item.target);
                 // A chain is listed from its top.
                 let is_top = !is_data_file && (targets.insert(&item.target) || item.writable);
-                if is_top && seen.insert(item.name.clone()) {
+                if is_top && !is_attached(described, item) && seen.insert(item.name.clone()) {
                     let fix = match self.held(item) {
                         Some(held) => format!(
                             "its replica is kept as {}; attach it with `virsh attach-disk` once that file exists",
@@ -91,15 +110,22 @@ impl Files<'_> {
         Ok(findings)
     }
 
-    /// A blocker if another image is backed by a file that the VM writes to.
-    pub(super) fn check_overlays(&self, item: &Item, path: &Path) -> Option<Finding> {
+    /// A blocker if another image is backed by a file that the VM writes to. `former`: the images of the instance that
+    /// it replaces, which are kept together.
+    pub(super) fn check_overlays(
+        &self,
+        item: &Item,
+        path: &Path,
+        former: &BTreeSet<PathBuf>,
+    ) -> Option<Finding> {
         item.local().filter(|_| item.writable)?;
         let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
         // A file that a replica replaces is kept together with its temporary overlay. A round of the instance that it
         // replaces ends before that.
         let is_replaced = self.held(item).is_some();
         let is_left = |it: &Path| {
-            overlay::is_leftover(it, &resolved)
+            former.contains(it)
+                || overlay::is_leftover(it, &resolved)
                 || overlay::is_outdated(it, &resolved)
                 || it.to_string_lossy().ends_with(backup::SCRATCH)
         };
@@ -217,24 +243,19 @@ impl Files<'_> {
     }
 }
 
-/// A blocker if something else uses a file that the VM writes to. An incoming guest holds locks itself, so they count
-/// only with `heed_locks`.
-pub(super) fn check_unused(
-    item: &Item,
-    path: &Path,
-    uses: &[Use],
-    heed_locks: bool,
-) -> Option<Finding> {
-    item.local().filter(|_| item.writable)?;
+/// A blocker if another VM uses a file that this one writes to.
+pub(super) fn check_unused(item: &Item, path: &Path, uses: &[Use]) -> Option<Finding> {
+    item.local().filter(|_| item.writable && !item.shareable)?;
     let resolved = paths::resolve(path).unwrap_or_else(|_| path.to_owned());
-    let user = uses.iter().find(|other| other.path == resolved && !item.shareable);
-    let is_locked = heed_locks
-        && !item.shareable
-        && access::open(path).is_ok_and(|file| status::has_user(&file));
-    let user = user
-        .map(|user| format!("VM {}", user.vm_name))
-        .or(is_locked.then(|| "a process, perhaps on the lost host".into()))?;
-    Some(admission::in_use(path, &user))
+    let user = uses.iter().find(|other| other.path == resolved)?;
+    Some(admission::in_use(path, &format!("VM {}", user.vm_name)))
+}
+
+/// The same if any process has locked it.
+pub(super) fn check_unlocked(item: &Item, path: &Path) -> Option<Finding> {
+    item.local().filter(|_| item.writable && !item.shareable)?;
+    let is_locked = access::open(path).is_ok_and(|file| status::has_user(&file));
+    is_locked.then(|| admission::in_use(path, "a process, perhaps on the lost host"))
 }
 
 #[cfg(test)]

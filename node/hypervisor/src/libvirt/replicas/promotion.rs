@@ -219,7 +219,8 @@ fn finish(host: &Host, vm: VmId, domain: &Domain, replica: Replica) -> Result<()
         host.target(vm).note_layered(&replica, &layered)?;
     }
     keep_unplaced(&replica)?;
-    retired::follow_renames(&host.config.definitions, vm, asides);
+    retired::follow_renames(&host.config.definitions, vm, asides.clone());
+    retired::rebase_snapshots(&host.config.definitions, vm, &asides, domain)?;
     if let Some(terms) = replica.source {
         let name = domain.name()?;
         host.records.protections.change(vm, |record| {

@@ -27,6 +27,7 @@ use crate::{
             domain::{copy_here, definition_of},
             failure::Failure,
         },
+        disks::retired,
         disks::{overlay, staging},
         drill, durable,
         host::{Host, describe},
@@ -141,6 +142,7 @@ fn complete_copy(
         service: policy::service(&definition_of(domain)?),
         point_ms: None,
         together: BTreeSet::new(),
+        locks: Vec::new(),
     })
 }
 
@@ -200,7 +202,12 @@ fn plan(
         Circumstances { boots: described.summary.is_active, goes_back: with_disks.is_some() };
     let machine = boot::recovered(host, connection, &described.manifest, circumstances)?;
     let (decision, mut findings) = (&machine.decision, machine.findings.clone());
-    let has_domain = calls::find(connection, vm)?.is_some();
+    let domain = calls::find(connection, vm)?;
+    let has_domain = domain.is_some();
+    let former = domain.filter(|_| replaces).as_ref().map(definition_of).transpose()?;
+    let former = retired::chains(
+        &former.unwrap_or_else(|| retired::definition(&host.config.definitions, vm)),
+    );
     findings.retain(|it| !(replaces && it.code == "uuid-taken"));
     if migration.is_some() {
         findings.push(settled_first("a partial"));
@@ -224,12 +231,20 @@ fn plan(
     findings.extend(storage::check_unused(&replica, &uses));
 
     let files = Files { described: &described, replica: &replica, arrival: arrival.as_ref() };
+    let mut locks = Vec::new();
     for item in &described.manifest.items {
         let named = if files.held(item).is_some() { item.file_path() } else { item.path().into() };
         let path = decision.rewrite.mapping.path(&named);
+        let used = evidence::check_unused(item, &path, &uses);
+        // An incoming guest holds locks itself.
+        if let Some(lock) =
+            evidence::check_unlocked(item, &path).filter(|_| used.is_none() && !has_domain)
+        {
+            locks.push(lock.clone());
+            findings.push(lock);
+        }
         findings.extend(
-            evidence::check_unused(item, &path, &uses, !has_domain)
-                .or_else(|| files.check_overlays(item, &path))
+            used.or_else(|| files.check_overlays(item, &path, &former))
                 .or_else(|| files.check(item, &path)),
         );
     }
@@ -252,6 +267,7 @@ fn plan(
         service: policy::service(described.text()),
         point_ms: with_disks.filter(|_| interim_age_ms.is_none()).map(Point::time_ms),
         together: replica.source.iter().flat_map(|it| it.together.clone()).collect(),
+        locks,
     };
     Ok(Plan { described, replica, machine, prospect })
 }

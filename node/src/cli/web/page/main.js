@@ -8,6 +8,7 @@ import { readinessSummary } from "./readiness.js";
 import { showRecoveries } from "./recoveries.js";
 import { showStandby } from "./standby.js";
 import { evacuationSummary, route, showSummary, withOutage } from "./summary.js";
+import { showSurvival, withSurvival } from "./survival.js";
 import { evacuationRows, readinessRows, showVms } from "./vms.js";
 
 const POLL_MS = 1000;
@@ -62,9 +63,10 @@ function showState(state, stale) {
     showCharts(state, report);
     showVms(evacuationRows(vms, outlook, report));
   } else if (readiness) {
-    showSummary(withOutage(state, readinessSummary(state, readiness), false), stale);
+    showSummary(withOutage(state, withSurvival(state, readinessSummary(state, readiness)), false), stale);
     showVms(readinessRows(vms, readiness.diagnosis));
   }
+  showSurvival(state.survival);
   showRecoveries(status);
   showStandby(state.standby);
   showCluster(status);

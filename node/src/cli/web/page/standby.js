@@ -38,6 +38,6 @@ export function showStandby(standby) {
   ], sorted.map(one => [
     one.name, one.host, one.replica_host, optional(one.age_s, span, "none"), span(one.every_s),
     optional(one.pending_bytes, size), badge(...replicaState(one)), one.problem, optional(one.points, count),
-    optional(one.test_age_s, age => `passed ${span(age)} ago`, "never"),
+    one.last_test ? `${one.last_test.outcome} ${span(one.last_test.age_s)} ago` : optional(one.test_age_s, age => `passed ${span(age)} ago`, "never"),
   ])));
 }

@@ -15,10 +15,11 @@ interface State {
   report: EvacuationReport | null;
   other_reports: EvacuationReport[];
   outlooks: Outlook[];
-  /** These three are absent from the HTML report. */
+  /** These four are absent from the HTML report. */
   link_history?: Sample[];
   readiness?: Readiness | null;
   standby?: Standby | null;
+  survival?: Survival | null;
 }
 
 interface Standby { replicas: Replica[]; replicas_unknown_on: string[]; evacuation_times: EvacuationTime[] }
@@ -26,6 +27,7 @@ interface Standby { replicas: Replica[]; replicas_unknown_on: string[]; evacuati
 interface Replica {
   name: string; host: string; replica_host: string; every_s: number; state: string; age_s: number | null;
   overdue: boolean; pending_bytes: number | null; problem: string | null; points: number | null; test_age_s: number | null;
+  last_test?: { outcome: string; age_s: number } | null;
 }
 
 interface EvacuationTime {
@@ -107,3 +109,20 @@ interface Row {
   name: string; id: string; kind: string; label: string; host: string; group: string; detail: string;
   priority?: number; memory?: number; progress?: number;
 }
+
+type SurvivalLevel = "good" | "accepted" | "warning" | "unknown" | "bad";
+
+interface SiteFate { level: SurvivalLevel; surviving_vms: number; data_loss_s: number | null; time_to_service_ms: number | null }
+
+interface SiteSurvival { site: string; vms: number; power_failure: SiteFate; site_loss: SiteFate }
+
+interface Fate {
+  level: SurvivalLevel; outcome: "migrates" | "restarts" | "recovers" | "lost" | "unknown"; to: string | null;
+  data_loss_s: number | null; time_to_service_ms: number | null; problem: string | null;
+}
+
+interface VmSurvival {
+  name: string; host: string; power_failure: Fate; site_loss: Fate; last_test: { outcome: string; age_s: number } | null;
+}
+
+interface Survival { sites: SiteSurvival[]; vms: VmSurvival[] }

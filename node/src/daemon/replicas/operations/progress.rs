@@ -47,6 +47,7 @@ fn of_test(trial: &Trial, has_ended: bool) -> String {
     let text = match (trial.is_finished, trial.info.outcome, trial.stage) {
         (true, TestOutcome::Passed, _) => "passed".into(),
         (true, TestOutcome::Failed, _) => "did not pass".into(),
+        (true, TestOutcome::Unverified, _) => "unverified".into(),
         (true, TestOutcome::Skipped, _) => "skipped".into(),
         (false, _, Stage::Booting) => format!("booting a copy on {host}"),
         (false, _, Stage::Booted) => format!("awaiting the check of its copy on {host}"),

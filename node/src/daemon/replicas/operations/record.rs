@@ -199,7 +199,7 @@ impl Record {
                 lost_hosts: it.lost_hosts.clone(),
                 vms: it.vms.iter().map(|vm| vm.info.clone()).collect(),
                 operation: Some(self.id.clone()),
-                needs: None,
+                ..Recoveries::default()
             }),
             Work::Test(it) => {
                 let finished = it.vms.values().filter(|vm| vm.is_finished);

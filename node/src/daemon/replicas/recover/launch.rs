@@ -16,7 +16,7 @@ use super::{
 use crate::{
     api::{
         operations::{Kind, Results},
-        replicas::{Recover, Recoveries, RecoveryOutcome},
+        replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome},
     },
     drivers::{
         replicas::Decider,
@@ -47,12 +47,12 @@ pub(in super::super) async fn answer(
     };
     let others = operations.list(seen).await;
     let Plan { mut recovery, mut inputs, needs } =
-        plan(client, decider, seen, request, &others).await?;
+        plan(client, decider, seen, request, &others, false).await?;
     let mut planned = Recoveries {
         lost_hosts: recovery.lost_hosts.clone(),
         vms: recovery.vms.iter().map(|vm| vm.info.clone()).collect(),
-        operation: None,
         needs: request.for_question.then_some(needs),
+        ..Recoveries::default()
     };
     if !request.source_is_off || recovery.vms.iter().all(|vm| vm.step.is_none()) {
         return Ok(planned);
@@ -78,6 +78,24 @@ pub(in super::super) async fn answer(
         return Ok(planned);
     }
     Ok(results(&operation, &seen.me).await)
+}
+
+/// The plan that `recover` would make if the named hosts were lost now.
+pub(in super::super) async fn forecast(
+    client: &Client,
+    decider: &Decider,
+    seen: &Snapshot,
+    Recover { from, to, vms, at_ms, .. }: Recover,
+) -> Result<Recoveries, Refusal> {
+    let seen = seen.without(&seen.named(&from)?);
+    let request = Recover { from, to, vms, at_ms, ..Recover::default() };
+    let Recovery { lost_hosts, vms, .. } =
+        plan(client, decider, &seen, &request, &[], true).await?.recovery;
+    let vms = vms.into_iter().map(|Entry { info, step, .. }| {
+        let after = step.iter().flat_map(|it| &it.service.after).map(ToString::to_string);
+        RecoveryInfo { after: after.collect(), ..info }
+    });
+    Ok(Recoveries { lost_hosts, vms: vms.collect(), forecast: true, ..Recoveries::default() })
 }
 
 fn command_of(request: &Recover) -> String {

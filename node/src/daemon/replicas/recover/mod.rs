@@ -30,7 +30,7 @@ use lifeboat_protocol::{
     vm::RunState,
 };
 
-pub(super) use self::launch::answer;
+pub(super) use self::launch::{answer, forecast};
 use self::{find::Lost, place::Placed};
 use super::{
     Refusal,
@@ -65,6 +65,8 @@ struct Recovery<'a> {
     booked: BTreeMap<String, u64>,
     operations: &'a [OperationInfo],
     needs: Needs,
+    /// Whether the lost hosts may in truth be running.
+    is_forecast: bool,
 }
 
 struct Planned {
@@ -88,6 +90,7 @@ async fn plan(
     seen: &Snapshot,
     request: &Recover,
     operations: &[OperationInfo],
+    is_forecast: bool,
 ) -> Result<Plan, Refusal> {
     if request.replace && request.vms.is_empty() {
         return Err(Refusal::Wrong("name the VMs to replace".into()));
@@ -114,6 +117,7 @@ async fn plan(
         booked,
         operations,
         needs,
+        is_forecast,
     };
     (recovery.from, recovery.without) =
         (recovery.hosts_named(&request.from)?, recovery.hosts_named(&request.without)?);
@@ -257,6 +261,7 @@ impl Recovery<'_> {
             reasons: Vec::new(),
             warnings: Vec::new(),
             service: None,
+            after: Vec::new(),
         }
     }
 
@@ -383,7 +388,10 @@ impl Recovery<'_> {
         let hosts = [&*host.name, &*vm.source];
         self.check_access(vm, if replaces { &hosts } else { &hosts[..1] }).await?;
         let step = self.step(vm, &host.name, &order)?;
-        self.check(vm, order, replaces).await?;
+        // The protocol lets nobody take a VM from a host that it hears.
+        if !self.is_forecast {
+            self.check(vm, order, replaces).await?;
+        }
         describe(info, &prospect);
         info.warnings.extend(self.warnings(vm, host, &prospect));
         if info.starts {

@@ -58,7 +58,8 @@ impl<'a> Recovery<'a> {
         }
         let check = |host: &'a NodeView| {
             let request = Request::CheckRecovery { vm: vm.id, kept: kept.clone() };
-            ask::<Prospect>(self.client, &host.name, request, WORK_WITHIN)
+            let answer = ask::<Prospect>(self.client, &host.name, request, WORK_WITHIN);
+            async { answer.await.map(|it| self.after_loss(it)) }
         };
         for &host in &self.targets {
             if self.listings(vm.id).any(|it| it.host == host.name && is_migrating(it))
@@ -111,7 +112,8 @@ impl<'a> Recovery<'a> {
             at_ms,
             replaces,
         };
-        let prospect: Prospect = points::ask(self.client, name, request).await.map_err(refused)?;
+        let prospect =
+            self.after_loss(points::ask(self.client, name, request).await.map_err(refused)?);
         if prospect.point_ms.is_none() {
             return Err(refused(
                 "its disks are on shared storage, which has no recovery points".into(),
@@ -123,6 +125,12 @@ impl<'a> Recovery<'a> {
                 Err(blockers.iter().map(|it| legible::name(&format!("at {name}: {it}"))).collect())
             }
         }
+    }
+
+    /// A running VM locks its shared disks until its host is lost.
+    fn after_loss(&self, mut prospect: Prospect) -> Prospect {
+        prospect.findings.retain(|it| !self.is_forecast || !prospect.locks.contains(it));
+        prospect
     }
 
     fn candidate(&self, vm: &Lost, host: &NodeView) -> Candidate {

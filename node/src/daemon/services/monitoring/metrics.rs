@@ -62,13 +62,21 @@ impl Snapshot {
     }
 }
 
-pub(super) fn render(context: &Context, snapshot: &Snapshot, standby: &Standby) -> String {
+pub(super) fn render(
+    context: &Context,
+    snapshot: &Snapshot,
+    standby: &Standby,
+    survival: Option<&crate::api::survival::Survival>,
+) -> String {
     let mut page = Page::new();
     cluster(&mut page, snapshot);
     links(&mut page, &snapshot.view);
     evacuations(&mut page, snapshot);
     recoveries(&mut page, snapshot);
     standby.render(&mut page);
+    if let Some(survival) = survival {
+        super::survival::render(&mut page, survival);
+    }
     if let Some(ups) = &*context.ups.borrow() {
         battery(&mut page, ups);
     }

@@ -5,6 +5,7 @@ mod listener;
 mod metrics;
 pub(super) mod readiness;
 mod replicas;
+mod survival;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -26,6 +27,7 @@ use tokio::{
 };
 
 use super::context::{Context, Topic};
+use crate::api::survival::Survival;
 use listener::Bounded;
 use metrics::Snapshot;
 use replicas::Standby;
@@ -48,6 +50,7 @@ struct Endpoint {
     context: Arc<Context>,
     snapshot: Reused<Snapshot>,
     standby: Reused<Standby>,
+    survival: Reused<Option<Survival>>,
 }
 
 /// The last answer, with the time until which it is reused.
@@ -66,6 +69,7 @@ async fn listen(context: &Arc<Context>, address: SocketAddr) {
         context: Arc::clone(context),
         snapshot: Reused(Mutex::default()),
         standby: Reused(Mutex::default()),
+        survival: Reused(Mutex::default()),
     };
     let router = Router::new()
         .route("/metrics", get(metrics))
@@ -115,9 +119,11 @@ impl Endpoint {
 
 async fn metrics(State(endpoint): State<Arc<Endpoint>>) -> Response {
     let standby = endpoint.standby.get(async { Ok(Standby::take(&endpoint.context.daemon).await) });
-    match tokio::try_join!(endpoint.snapshot(), standby) {
-        Ok((snapshot, standby)) => {
-            let text = metrics::render(&endpoint.context, &snapshot, &standby);
+    let survival = endpoint.survival.get(async { Ok(survival::take(&endpoint.context).await) });
+    match tokio::try_join!(endpoint.snapshot(), standby, survival) {
+        Ok((snapshot, standby, survival)) => {
+            let text =
+                metrics::render(&endpoint.context, &snapshot, &standby, (*survival).as_ref());
             ([(header::CONTENT_TYPE, exposition::CONTENT_TYPE)], text).into_response()
         }
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),

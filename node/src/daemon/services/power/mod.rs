@@ -34,7 +34,14 @@ const POLL_EVERY: Duration = Duration::from_secs(1);
 pub(super) async fn run(context: Arc<Context>) {
     let stopped = || {
         context.ups.send_replace(None);
-        for topic in [Topic::Battery, Topic::Ups, Topic::Flapping, Topic::Rule, Topic::Refused] {
+        for topic in [
+            Topic::Battery,
+            Topic::Ups,
+            Topic::Flapping,
+            Topic::Rule,
+            Topic::Refused,
+            Topic::Contradiction,
+        ] {
             context.clear(topic);
         }
     };
@@ -83,6 +90,18 @@ async fn poll(context: &Context, Supplies { all: addresses, needed }: Supplies) 
             }
             _ => context
                 .resolve(Topic::Ups, format!("the UPS of {} can be read again", context.host)),
+        }
+        match all.iter().position(|it| it.current().is_some_and(|it| it.is_contradictory)) {
+            Some(index) => context.raise(
+                Topic::Contradiction,
+                problem!(
+                    UpsContradictory,
+                    "{} reports both mains and battery, and the later flag counts; check its driver with `upsc {}`",
+                    name(index),
+                    addresses[index]
+                ),
+            ),
+            None => _ = context.clear(Topic::Contradiction),
         }
         let advice = match readings[deciding].is_ok() || ups.is_critical(now) {
             true => trigger.apply(&ups, now, rule.as_ref()).await,

@@ -1,0 +1,48 @@
+//! Lists the commands in `--help` by task.
+
+use std::fmt::Write as _;
+
+use clap::Command;
+
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("In an emergency", &["status", "evacuate", "recover", "report", "adjust", "cancel"]),
+    ("After an emergency", &["restore", "owners", "unfence", "resolve"]),
+    ("Being prepared", &["doctor", "plan", "protect", "unprotect", "policy"]),
+    ("Looking around", &["vms", "replicas", "points", "export", "events", "web"]),
+    (
+        "Setting up",
+        &["init", "invite", "join", "remove", "config", "validate", "keygen", "cleanup"],
+    ),
+    ("Other commands", &["node", "carrier", "demo", "man", "completions"]),
+];
+
+pub(super) fn add_to(command: Command) -> Command {
+    let (mut list, style) = (String::new(), *command.get_styles().get_header());
+    for (title, names) in GROUPS {
+        let _ = writeln!(list, "{style}{title}:{style:#}");
+        for one in names.iter().filter_map(|it| command.find_subcommand(it)) {
+            let about = one.get_about().map(ToString::to_string).unwrap_or_default();
+            let _ = writeln!(list, "  {:<13}{about}", one.get_name());
+        }
+        list.push('\n');
+    }
+    command.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}{{after-help}}"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_command_is_in_one_group() {
+        let command = super::super::command();
+        let shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let mut names = Vec::from_iter(shown.map(Command::get_name));
+        let mut grouped = Vec::from_iter(GROUPS.iter().flat_map(|it| it.1).copied());
+        names.sort_unstable();
+        grouped.sort_unstable();
+        assert_eq!(names, grouped);
+    }
+}

@@ -1,0 +1,147 @@
+//! Answers whether each VM would survive, from the planners of `evacuate` and `recover`.
+//!
+//! Their checks involve every host and VM, so they run only on request, and are reused while the cluster stays as it is.
+//!
+//! Invariant: no check starts during an evacuation.
+
+mod judge;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use lifeboat_protocol::time::milliseconds;
+use serde_json::json;
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, sleep_until, timeout_at},
+};
+
+use self::judge::{Checked, Cluster};
+use super::{client::Client, context::Context};
+use crate::{
+    api::{
+        Request, Terms,
+        checks::CheckRequest,
+        replicas::{Recover, ReplicaRequest},
+        survival::{Survival, SurvivalRequest},
+    },
+    control,
+    daemon::answer::{finish, refuse},
+};
+
+const REPEATED_AFTER: Duration = Duration::from_secs(20);
+const EXPIRE_AFTER: Duration = Duration::from_secs(50);
+/// Checks that nobody insists on are at least so far apart, and twice as far as they take.
+const PAUSE: Duration = Duration::from_secs(2);
+const LONGEST: Duration = Duration::from_secs(300);
+
+struct Checks {
+    began: Instant,
+    ended: Instant,
+    /// The [`Cluster::outline`] when they began.
+    outline: u64,
+    sites: BTreeMap<String, Checked>,
+}
+
+#[derive(Default)]
+pub(super) struct Verdicts {
+    last: watch::Sender<Option<Arc<Checks>>>,
+    checking: Arc<Mutex<()>>,
+}
+
+pub(super) struct Question {
+    pub(super) wait: Duration,
+    pub(super) is_fresh: bool,
+}
+
+pub(super) async fn answer(
+    context: Arc<Context>,
+    control::Request { value, responder }: control::Request,
+) {
+    let question = match serde_json::from_value(value) {
+        Ok(SurvivalRequest::Survival { wait_ms, fresh }) => {
+            Question { wait: Duration::from_millis(wait_ms), is_fresh: fresh }
+        }
+        Err(why) => return refuse(responder, format!("invalid request: {why}")),
+    };
+    match verdict(&context, question).await {
+        Ok(survival) => finish(responder, &json!(survival)),
+        Err(why) => refuse(responder, why.to_string()),
+    }
+}
+
+pub(super) async fn verdict(
+    context: &Arc<Context>,
+    question: Question,
+) -> anyhow::Result<Survival> {
+    let (asked, Question { wait, is_fresh }) = (Instant::now(), question);
+    let (view, daemon) = (context.daemon.view().await?, &context.daemon);
+    if view.status.evacuations.iter().any(|it| it.state == "active" && it.vms_left > 0) {
+        return Ok(Survival { evacuating: true, ..Survival::default() });
+    }
+    let (vms, replicas) = tokio::try_join!(
+        daemon.ask(&Request::Vms),
+        daemon.ask_within(&ReplicaRequest::Replicas { local: false }, LONGEST),
+    )?;
+    let cluster = Cluster { hosts: view.status.hosts, vms, replicas };
+    let (outline, mut results) = (cluster.outline(), context.verdicts.last.subscribe());
+    let counts = |it: &Arc<Checks>| {
+        it.outline == outline
+            && it.ended.elapsed() < EXPIRE_AFTER
+            && (!is_fresh || it.began >= asked)
+    };
+    let checks = loop {
+        let last = results.borrow_and_update().clone().filter(counts);
+        if last.as_ref().is_none_or(|it| it.ended.elapsed() > REPEATED_AFTER) {
+            start(context, &cluster, is_fresh);
+        }
+        if last.is_some() || timeout_at(asked + wait.min(LONGEST), results.changed()).await.is_err()
+        {
+            break last;
+        }
+    };
+    let age_s = checks.as_ref().map_or(0, |it| milliseconds(it.began.elapsed()) / 1000);
+    Ok(cluster.judge(checks.as_ref().map_or(&BTreeMap::new(), |it| &it.sites), age_s))
+}
+
+/// Does nothing while checks are under way.
+fn start(context: &Arc<Context>, cluster: &Cluster, is_urgent: bool) {
+    let Ok(alone) = Arc::clone(&context.verdicts.checking).try_lock_owned() else { return };
+    let (context, outline, sites) = (Arc::clone(context), cluster.outline(), cluster.sites());
+    tokio::spawn(async move {
+        let last = context.verdicts.last.borrow().clone().filter(|_| !is_urgent);
+        if let Some(last) = last {
+            sleep_until(last.ended + PAUSE.max((last.ended - last.began) * 2)).await;
+        }
+        let began = Instant::now();
+        let sites = check(&context.daemon, sites).await;
+        drop(alone);
+        let checks = Checks { began, ended: Instant::now(), outline, sites };
+        context.verdicts.last.send_replace(Some(Arc::new(checks)));
+    });
+}
+
+async fn check(daemon: &Client, sites: BTreeSet<String>) -> BTreeMap<String, Checked> {
+    let is_busy = |it: super::client::View| {
+        it.status.evacuations.iter().any(|it| it.state == "active" && it.vms_left > 0)
+    };
+    if daemon.view().await.map_or(true, is_busy) {
+        return BTreeMap::new();
+    }
+    let checks = sites.into_iter().map(async |site| {
+        let from = vec![site.clone()];
+        let escapes = CheckRequest::Escapes(Terms { from: from.clone(), ..Terms::default() });
+        let recover = ReplicaRequest::RecoveryForecast(Recover { from, ..Recover::default() });
+        let (escapes, recoveries) = tokio::join!(
+            daemon.ask_within(&escapes, LONGEST),
+            daemon.ask_within(&recover, LONGEST)
+        );
+        let why = |error: anyhow::Error| error.to_string();
+        (site, Checked { escapes: escapes.map_err(why), recoveries: recoveries.map_err(why) })
+    });
+    join_all(checks).await.into_iter().collect()
+}

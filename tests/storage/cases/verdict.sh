@@ -1,0 +1,68 @@
+#!/bin/bash
+# Both sites say which VMs would survive, in doctor, status and the metrics. Tests need evidence, and are remembered.
+# A short drill does not count as a measurement, and a sudden loss raises the alarm.
+. "$(dirname "$0")/../lib/case.sh"
+. "$lib/survival.sh"
+lab_up A=a1 B=b1
+for host in a1 b1; do guest_bridge $host 1; done
+echo_vm a1 db 10
+boot_loader_vm a1 loader
+for vm in blank spare; do tiny_vm a1 $vm; done
+join_cluster
+lifeboat config set monitoring.listen=127.0.0.1:7422
+eventually is_current a1
+
+echo "== a cluster that only evacuates"
+judge a1
+expect_json verdict-a1 'all(.vms[]; .site_loss.level == "accepted" and .power_failure.level == "unknown")'
+lifeboat evacuate --from A --to B --vm spare --yes
+lifeboat restore --yes
+says a1 doctor '.links[0].capacity_assumed'
+
+echo "== replicas and tests"
+lifeboat policy db --address 192.0.2.10/24 --ready tcp:7
+lifeboat policy blank --ready-timeout 3s
+protect_once a1 B db loader blank
+eventually expect_fates b1 {blank,db,loader}' warning recovers test-overdue' 'spare warning lost vm-unprotected'
+expect_exit 1 test_recovery
+expect_json test '[.vms[] | {(.name): .outcome}] | add == {db: "passed", loader: "unverified", blank: "failed"}'
+lifeboat unprotect spare --yes
+for host in a1 b1; do
+    stop_daemon $host
+    start_daemon $host
+done
+await_cluster
+for host in a1 b1; do
+    eventually expect_fates $host 'blank bad recovers test-failed' 'db good recovers' \
+        'loader warning recovers test-unverified' 'spare accepted lost vm-unprotected'
+    expect_refusal not-recoverable lifeboat_at $host doctor
+    eventually expect_output 'bad: blank: its last test failed' lifeboat_at $host status
+    eventually metric $host survival_test_failed_vms 1
+done
+expect_json verdict-b1 '.vms[] | select(.name == "db") | .site_loss | .to == "b1" and .time_to_service_ms > 0 and .data_loss_s > 0'
+lifeboat unprotect blank --yes
+eventually judge a1
+
+echo "== a UPS without a runtime"
+start_ups
+printf 'ups.status: OL\nbattery.charge: 100\n' >"$WORK/nut/rack.seq"
+lifeboat config set "site.A.power.ups=rack@$(address a1)"
+eventually says a1 doctor 'any(.hosts[].findings[]; .code == "runtime-unknown")'
+ups 'OB OL'
+eventually expect_output ups-contradictory lifeboat status
+ups OL
+eventually lifeboat doctor --measure
+eventually says b1 doctor 'all(.survival.vms[].power_failure; .level == "good" and .outcome == "migrates")'
+
+echo "== the forecast and the loss"
+outcomes() { jq -c '[.vms[] | [.name, .outcome, .to]] | sort' "$WORK/$1.json"; }
+expect_exit 1 lifeboat recover --from A --dry-run --json >"$WORK/forecast.json"
+expect_json forecast '.forecast'
+lifeboat recover db --from A --dry-run
+expect_state a1 db running
+metric b1 vms_stranded 0
+lose b1 a1
+eventually metric b1 vms_stranded 4
+eventually says b1 status '.survival.sites[] | select(.site == "A") | .site_loss.level == "bad"'
+expect_exit 1 recover_at b1 --from A
+expect_equal outcomes "$(outcomes recover)" "$(outcomes forecast | sed s/planned/recovered/g)"
