@@ -110,7 +110,7 @@ describe("the dashboard", { concurrency: 3 }, () => {
       await shows("#survival-vms tbody", /^vm-1 a1 good: migrates to b1 bad: lost .* stop a VM vm-2/);
       await check(`survival-${site}`);
       cluster.survival = null;
-      await shows("#verdict.neutral #headline", site === "a" ? "Checking survival…" : "No VMs to evacuate");
+      await shows("#verdict.neutral #headline", "Checking survival…");
     });
   }
 

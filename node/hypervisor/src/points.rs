@@ -84,6 +84,16 @@ pub enum TestState {
     Unverified,
 }
 
+/// What the consoles of a test copy show.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Console {
+    /// Its screen, if it has a video device and QEMU can write this format.
+    pub png: Option<Vec<u8>>,
+    /// The end of the output on its first serial port.
+    pub serial: String,
+}
+
 /// Lets the rounds of a group wait for each other. Both calls block, for a bounded time.
 pub trait Barrier: Send + Sync {
     /// Whether all members are ready to be paused.
@@ -158,6 +168,11 @@ pub trait Points: Send + Sync {
 
     /// Tries the copy's check once, and records a pass. Refused if the copy has ended.
     async fn check_test(&self, vm: VmId) -> Result<TestState, HypervisorError>;
+
+    /// What the copy's consoles show now. Empty without a copy.
+    async fn test_console(&self, _vm: VmId) -> Result<Console, HypervisorError> {
+        Ok(Console::default())
+    }
 
     /// Removes a VM's copy, if there is one. With `run`, only if it is of that run.
     async fn end_test(&self, vm: VmId, run: Option<u64>) -> Result<(), HypervisorError>;

@@ -22,11 +22,13 @@ pub(crate) enum OperationRequest {
     CancelOperation { id: String },
     /// Gives the operation the request's operator's key. Answer: [`OperationReport`].
     ResumeOperation { id: String },
+    /// Answer: the [`Screen`](super::points::Screen) of a test's copy of a VM, or null.
+    TestScreen { id: String, vm: lifeboat_hypervisor::VmId },
 }
 
 impl OperationRequest {
-    pub(crate) const OPS: [&str; 4] =
-        ["operations", "operation", "cancel_operation", "resume_operation"];
+    pub(crate) const OPS: [&str; 5] =
+        ["operations", "operation", "cancel_operation", "resume_operation", "test_screen"];
 }
 
 /// The part of a request that asks for the operation's ID instead of its result. An earlier daemon ignores it, and

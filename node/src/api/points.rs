@@ -126,6 +126,14 @@ pub(crate) struct LastTest {
     pub(crate) reason: Option<String>,
 }
 
+/// What the consoles of a copy showed at the end of its check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Screen {
+    /// In Base64.
+    pub(crate) png: Option<String>,
+    pub(crate) serial: String,
+}
+
 impl TestOutcome {
     pub(crate) fn name(self) -> &'static str {
         match self {

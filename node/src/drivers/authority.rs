@@ -48,6 +48,7 @@ impl From<&Request> for Need {
                 P::Delete { vm }
                 | P::Export { vm, .. }
                 | P::StartTest { vm, .. }
+                | P::TestConsole { vm }
                 | P::EndTest { vm, .. } => Self::Part(vm),
                 P::List { .. }
                 | P::CheckRecovery { .. }

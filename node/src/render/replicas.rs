@@ -211,6 +211,7 @@ pub(crate) fn replica_table<'a>(all: impl IntoIterator<Item = &'a ReplicaInfo>) 
     ]);
     for one in all {
         let (remark, mood) = match (one.overdue, &one.problem, one.state) {
+            _ if one.source_missing => (", VM or disk gone", Mood::Warning),
             (true, ..) => (", overdue", Mood::Bad),
             (_, Some(_), _) => (", failing", Mood::Warning),
             (.., ReplicaState::Detached) => ("", Mood::Warning),

@@ -4,7 +4,7 @@
 #   SEED    the seeds, one for each site (default: 1)
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/durability.sh"
-. "$lib/survival.sh"
+. "$(dirname "$0")/../lib/survival.sh"
 read -ra seeds <<<"${SEED:-1}"
 if ((${#seeds[@]} > 1)); then
     for seed in "${seeds[@]}"; do SEED=$seed "$0"; done

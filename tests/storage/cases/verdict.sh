@@ -2,7 +2,7 @@
 # Both sites say which VMs would survive, in doctor, status and the metrics. Tests need evidence, and are remembered.
 # A short drill does not count as a measurement, and a sudden loss raises the alarm.
 . "$(dirname "$0")/../lib/case.sh"
-. "$lib/survival.sh"
+. "$(dirname "$0")/../lib/survival.sh"
 lab_up A=a1 B=b1
 for host in a1 b1; do guest_bridge $host 1; done
 echo_vm a1 db 10
@@ -17,14 +17,17 @@ judge a1
 expect_json verdict-a1 'all(.vms[]; .site_loss.level == "accepted" and .power_failure.level == "unknown")'
 lifeboat evacuate --from A --to B --vm spare --yes
 lifeboat restore --yes
-says a1 doctor '.links[0].capacity_assumed'
+# The first guess is 100 Mbit/s. Even a short transfer may correct that.
+says a1 doctor '.links[0] | .capacity_assumed or .capacity_bytes_per_sec != 12500000'
 
 echo "== replicas and tests"
 lifeboat policy db --address 192.0.2.10/24 --ready tcp:7
 lifeboat policy blank --ready-timeout 3s
 protect_once a1 B db loader blank
 eventually expect_fates b1 {blank,db,loader}' warning recovers test-overdue' 'spare warning lost vm-unprotected'
-expect_exit 1 test_recovery
+expect_exit 1 test_recovery --html "$SHARED/test.html"
+expect_output '<figcaption>loader</figcaption><img alt="Its screen" src="data:image/png;base64,iVBOR' cat "$SHARED/test.html"
+expect_output '<figcaption>db</figcaption><pre>' cat "$SHARED/test.html"
 expect_json test '[.vms[] | {(.name): .outcome}] | add == {db: "passed", loader: "unverified", blank: "failed"}'
 lifeboat unprotect spare --yes
 for host in a1 b1; do
@@ -42,6 +45,17 @@ done
 expect_json verdict-b1 '.vms[] | select(.name == "db") | .site_loss | .to == "b1" and .time_to_service_ms > 0 and .data_loss_s > 0'
 lifeboat unprotect blank --yes
 eventually judge a1
+
+echo "== fewer points, and a VM that is created anew"
+for _ in 1 2 3; do mark a1 loader 1 && protect loader --keep-recent 5; done
+lifeboat protect loader --keep-recent 1 2>"$WORK/warnings"
+expect_output 'deletes 2 of its 3 earlier' cat "$WORK/warnings"
+virsh_at a1 'destroy loader; undefine loader'
+boot_loader_vm a1 loader
+eventually is_current a1
+eventually expect_output 'VM or disk gone' lifeboat replicas
+test_recovery
+expect_json test '[.vms[].name] == ["db"]'
 
 echo "== a UPS without a runtime"
 start_ups

@@ -26,7 +26,8 @@ boot_loader_vm() { # HOST NAME
     printf '\x55\xaa' >>"$SHARED/raw"
     truncate -s 32M "$SHARED/raw"
     on "$1" qemu-img convert -f raw -O qcow2 "$SHARED/raw" "$IMAGES/$2.qcow2"
-    boot "$1" "$2" --disk "$IMAGES/$2.qcow2"
+    boot "$1" "$2" --disk "$IMAGES/$2.qcow2" --video vga \
+        --serial tcp,source.mode=bind,source.host=127.0.0.1,source.service=4555
 }
 
 # Leaves a host so much memory for VMs.

@@ -14,7 +14,7 @@ use crate::{
         host::Host,
         replicas::{media, operations::on_thread, reading, recovery, storage},
     },
-    points::{Barrier, Holding, PointInfo, Points, TestPlan, TestState},
+    points::{Barrier, Console, Holding, PointInfo, Points, TestPlan, TestState},
     replicas::{Definition, Prospect, Round},
 };
 
@@ -145,6 +145,11 @@ impl Points for LibvirtHypervisor {
 
     async fn check_test(&self, vm: VmId) -> Result<TestState, HypervisorError> {
         self.work("check a test copy", move |host, connection| drill::check(host, connection, vm))
+            .await
+    }
+
+    async fn test_console(&self, vm: VmId) -> Result<Console, HypervisorError> {
+        self.work("take a screenshot", move |_, connection| drill::console::of(connection, vm))
             .await
     }
 

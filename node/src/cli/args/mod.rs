@@ -111,7 +111,7 @@ pub(super) enum Tool {
     Policy(super::policy::PolicyArgs),
     #[command(flatten)]
     Standby(super::replicas::StandbyCommand),
-    /// Check that hosts and virtual machines are ready to be evacuated, and say what to fix.
+    /// Check that the virtual machines could be evacuated and recovered, and say what to fix.
     #[command(after_long_help = help::DOCTOR_EXAMPLES)]
     Doctor(DoctorArgs),
     /// Check the configuration file. Needs no daemon.

@@ -2,12 +2,17 @@
 
 use std::{fs, path::Path, time::SystemTime};
 
+use data_encoding::BASE64;
+
 use super::{
     operation,
     points::{incomplete, request},
 };
 use crate::{
-    api::points::{PointRequest, Test, TestInfo, TestOutcome, Tests},
+    api::{
+        operations::OperationRequest,
+        points::{PointRequest, Screen, Test, TestInfo, TestOutcome, Tests},
+    },
     cli::{
         connect::Daemon,
         failure::Failure,
@@ -33,7 +38,9 @@ pub(super) async fn run(
     json: bool,
 ) -> Result<(), Failure> {
     // An earlier report must not stand for a test that did not finish.
-    html.map(|file| write_page(file, None)).transpose().map_err(Failure::Usage)?;
+    if let Some(file) = html {
+        write_page(file, None, daemon).await.map_err(Failure::Usage)?;
+    }
     remark("Booting test copies on isolated networks, and waiting for their checks.");
     let all: Tests = request(daemon, &PointRequest::Test(test)).await?;
     match &all.operation {
@@ -44,19 +51,25 @@ pub(super) async fn run(
         }
         // An earlier daemon answers with the results.
         None => {
-            show(&all, html, json)?;
+            show(&all, html, json, daemon).await?;
             all.failure().map(Failure::NotDone).map_or(Ok(()), Err)
         }
     }
 }
 
-pub(super) fn show(all: &Tests, html: Option<&Path>, json: bool) -> Result<(), Failure> {
+pub(super) async fn show(
+    all: &Tests,
+    html: Option<&Path>,
+    json: bool,
+    daemon: &Daemon,
+) -> Result<(), Failure> {
     if json {
         print_json(&with_codes(all))?;
     } else if !all.vms.is_empty() {
         print(&render(all))?;
     }
-    html.map_or(Ok(()), |file| write_page(file, Some(all))).map_err(Failure::NotDone)
+    let Some(file) = html else { return Ok(()) };
+    write_page(file, Some(all), daemon).await.map_err(Failure::NotDone)
 }
 
 pub(super) fn render(all: &Tests) -> String {
@@ -75,10 +88,14 @@ fn summary(all: &Tests) -> String {
 }
 
 /// `all`: `None` until the test has ended.
-pub(super) fn write_page(file: &Path, all: Option<&Tests>) -> Result<(), String> {
+pub(super) async fn write_page(
+    file: &Path,
+    all: Option<&Tests>,
+    daemon: &Daemon,
+) -> Result<(), String> {
     let page = match all {
-        Some(all) => page(&summary(all), &all.vms, &notes(all)),
-        None => page("The test has not finished.", &[], &[]),
+        Some(all) => page(&summary(all), &all.vms, &notes(all), &screens(all, daemon).await),
+        None => page("The test has not finished.", &[], &[], ""),
     };
     fs::write(file, page)
         .map_err(|error| format!("cannot write the report: {error}; give --html a writable file"))
@@ -123,11 +140,39 @@ fn notes(all: &Tests) -> Vec<String> {
     notes
 }
 
+/// The figures of the copies' consoles.
+async fn screens(all: &Tests, daemon: &Daemon) -> String {
+    let mut figures = String::new();
+    for one in all.vms.iter().filter(|it| it.started_after_ms.is_some()) {
+        let Some((id, vm)) = all.operation.clone().zip(one.id.parse().ok()) else { continue };
+        let screen: Result<Option<Screen>, _> =
+            daemon.ask(&OperationRequest::TestScreen { id, vm }).await;
+        figures += &figure(&one.name, &screen.ok().flatten().unwrap_or_default());
+    }
+    figures
+}
+
+fn figure(name: &str, Screen { png, serial }: &Screen) -> String {
+    // Another host has sent it.
+    let png = png.as_ref().filter(|it| BASE64.decode(it.as_bytes()).is_ok());
+    let image =
+        png.map(|it| format!("<img alt=\"Its screen\" src=\"data:image/png;base64,{it}\">"));
+    let parts = String::from_iter(
+        image.into_iter().chain((!serial.is_empty()).then(|| element("pre", serial))),
+    );
+    let parts = if parts.is_empty() {
+        element("p", "There is no screenshot and no serial output.")
+    } else {
+        parts
+    };
+    format!("<figure>{}{parts}</figure>\n", element("figcaption", name))
+}
+
 fn element(name: &str, text: &str) -> String {
     format!("<{name}>{}</{name}>", text.replace('&', "&amp;").replace('<', "&lt;"))
 }
 
-fn page(verdict: &str, all: &[TestInfo], notes: &[String]) -> String {
+fn page(verdict: &str, all: &[TestInfo], notes: &[String], figures: &str) -> String {
     let row = |vm: &TestInfo| {
         format!(
             "<tr class=\"{}\">{}</tr>\n",
@@ -139,7 +184,7 @@ fn page(verdict: &str, all: &[TestInfo], notes: &[String]) -> String {
         r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
-<meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'">
+<meta http-equiv="Content-Security-Policy" content="default-src 'none'; img-src data:; style-src 'unsafe-inline'">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>Lifeboat test recovery</title>
 <style>
@@ -148,13 +193,14 @@ div {{ overflow-x: auto }} table {{ border-collapse: collapse; width: 100% }}
 th, td {{ text-align: left; padding: .4rem .8rem .4rem 0; border-bottom: 1px solid #ccc }}
 .passed td:last-child {{ color: #17753a }} .unverified td:last-child {{ color: #9a6700 }}
 .failed td:last-child {{ color: #c0261c; font-weight: bold }}
+figure {{ margin: 2rem 0 }} figcaption {{ font-weight: bold }} img {{ max-width: 100% }} pre {{ overflow-x: auto }}
 </style>
 <h1>Test recovery: {verdict}</h1>
 <p>{}</p>
 <div><table><tr>{}</tr>
 {}</table></div>
 <ul>{}</ul>
-</html>
+{figures}</html>
 "#,
         moment(SystemTime::now()),
         TITLES.map(|it| element("th", it)).concat(),
@@ -170,10 +216,13 @@ mod tests {
     #[test]
     fn a_name_stays_text_in_the_page() {
         let name = "<script>&amp;".to_owned();
-        let page = page("", &[TestInfo { name: name.clone(), ..TestInfo::default() }], &[name]);
+        let figure =
+            figure(&name, &Screen { png: Some(format!("\">{name}")), serial: name.clone() });
+        let page =
+            page("", &[TestInfo { name: name.clone(), ..TestInfo::default() }], &[name], &figure);
         assert_eq!(
             (page.matches("&lt;script>&amp;amp;").count(), page.contains("<script")),
-            (2, false)
+            (4, false)
         );
     }
 }

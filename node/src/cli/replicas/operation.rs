@@ -148,7 +148,9 @@ pub(super) async fn to_the_end(
     match result {
         Results::Recovery(all) if json => print_json(&with_codes(&all))?,
         Results::Recovery(all) => print(&format!("\n{}", recover::render(&all)))?,
-        Results::Test(all) => drill::show(&all, html.filter(|_| info.state.has_ended()), json)?,
+        Results::Test(all) => {
+            drill::show(&all, html.filter(|_| info.state.has_ended()), json, daemon).await?
+        }
     }
     verdict(&info)
 }
@@ -189,7 +191,8 @@ pub(in crate::cli) async fn report(
         }
     }
     if let (Some(file), Results::Test(all)) = (html, result) {
-        drill::write_page(file, Some(all).filter(|_| info.state.has_ended()))
+        drill::write_page(file, Some(all).filter(|_| info.state.has_ended()), daemon)
+            .await
             .map_err(Failure::NotDone)?;
     }
     if args.follow { verdict(info) } else { Ok(()) }

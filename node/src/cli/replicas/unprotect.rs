@@ -25,7 +25,7 @@ Examples:
   lifeboat unprotect --group shop
   lifeboat unprotect --from a1 --yes
 
-The VMs and their own disks stay as they are. It asks for confirmation only if a replica may be a last copy: \
+The VMs and their own disks stay as they are, and `lifeboat doctor` accepts that they have no replica. It asks for confirmation only if a replica may be a last copy: \
 no reachable host protects its VM, the VM has lost a disk, or it has earlier recovery points.
 
 Exit status:
@@ -66,12 +66,15 @@ pub(super) async fn run(daemon: &Daemon, args: &UnprotectArgs) -> Result<(), Fai
     if args.client.json {
         print_json(&changed)?;
     } else if changed.replicas.is_empty() && changed.failures.is_empty() {
-        print("No protected VM matches, so nothing was deleted.")?;
+        print(
+            "No protected VM matches, so nothing was deleted. The chosen VMs now count as unprotected on purpose.",
+        )?;
     } else {
-        changed
-            .replicas
-            .iter()
-            .try_for_each(|one| print(&format!("Deleted the {}.", title(one))))?;
+        for one in &changed.replicas {
+            let points =
+                one.points.filter(|it| *it > 1).map(|it| format!(" It had {it} recovery points."));
+            print(&format!("Deleted the {}.{}", title(one), points.unwrap_or_default()))?;
+        }
     }
     fail_with(&changed.failures, Code::ProtectFailed)
 }

@@ -112,7 +112,13 @@ fn chosen(
     let (from, to) = (seen.named(&request.from)?, seen.named(&request.to)?);
     let fits = |hosts: &BTreeSet<&str>, host: &str| hosts.is_empty() || hosts.contains(host);
     let mut replicas = list::join(reports);
-    replicas.retain(|it| fits(&from, &it.host) && fits(&to, &it.replica_host));
+    // `recover` leaves out a VM that has been deleted, too.
+    let exists = |id: &str| seen.vms.iter().any(|it| it.vm.vm.id.to_string() == id);
+    replicas.retain(|it| {
+        fits(&from, &it.host)
+            && fits(&to, &it.replica_host)
+            && (!it.source_missing || exists(&it.id))
+    });
     vms.retain(|vm, _| {
         !request.vms.is_empty() || replicas.iter().any(|it| it.id == vm.to_string())
     });
@@ -445,7 +451,14 @@ impl<'a> Drill<'a> {
         info.started_after_ms = Some(self.operation.age_ms());
         info.kept = self.request.keep.then(|| legible::name(&plan.copy));
         let booted = self.change(vm, |it| it.stage = Stage::Booted);
-        tokio::join!(self.check(vm, planned, info), booted).0
+        let outcome = tokio::join!(self.check(vm, planned, info), booted).0;
+        // An earlier release takes none.
+        if let Ok(screen) = ask(self.client, host, Request::TestConsole { vm }).await
+            && let Err(why) = self.operation.put_screen(vm, screen).await
+        {
+            info.warnings.push(format!("its screenshot was not stored: {why}"));
+        }
+        outcome
     }
 
     async fn start(&self, vm: VmId, planned: &Planned<'_>) -> Result<(), String> {

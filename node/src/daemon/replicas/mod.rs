@@ -1,6 +1,7 @@
 //! Runs the replication rounds that the protocol allows, and answers the operator's requests about replicas.
 
 mod boot_order;
+mod companions;
 mod drill;
 mod list;
 pub(super) mod operations;

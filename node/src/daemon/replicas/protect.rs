@@ -7,7 +7,7 @@ use std::{
 
 use lifeboat_hypervisor::{
     VmId,
-    points::Retention,
+    points::{PointInfo, Retention},
     preflight::{Assessment, Finding},
     replicas::Terms,
 };
@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use super::{
     Refusal,
+    companions::Companions,
     list::{self, Reports},
     points,
     snapshot::{self, Snapshot},
@@ -80,6 +81,10 @@ pub(super) async fn protect(
             ..Booked::of(&reports)
         },
         reports: &reports,
+        companions: match request.to {
+            Some(_) => Companions::read(client, seen, &reports).await,
+            None => Companions::default(),
+        },
     };
     let mut changed = Changed::default();
     // Their VMs may be unknown here.
@@ -122,15 +127,17 @@ pub(super) async fn protect(
                     "{host} runs a release without --seed, --pause, --exclude-disks, --keep-weekly and --keep-monthly; upgrade it"
                 ));
             }
+            let loss = lost_points(client, &reports, vm, &terms).await;
             let terms = Some(terms);
             let request = Request::SetTerms { vm: vm.id, terms, verify: request.verify };
             ask::<Option<Status>>(client, &vm.host, request, WORK_WITHIN)
                 .await
-                .map(|status| (status, at_risk))
+                .map(|status| (status, at_risk, loss))
                 .map_err(|error| error.to_string())
         };
         match stored.await {
-            Ok((status, at_risk)) => {
+            Ok((status, at_risk, loss)) => {
+                changed.warnings.extend(loss);
                 note_at_risk(&mut changed, vm, at_risk);
                 changed
                     .replicas
@@ -154,6 +161,37 @@ pub(super) async fn protect(
         }
     }
     Ok(changed)
+}
+
+/// A warning if a change of the retention deletes recovery points.
+async fn lost_points(
+    client: &Client,
+    reports: &Reports,
+    vm: &Known,
+    terms: &Terms,
+) -> Option<String> {
+    let before = reports.get(&vm.host)?.protected.iter().find(|it| it.protected.vm == vm.id)?;
+    before
+        .protected
+        .terms
+        .as_ref()
+        .filter(|it| it.retention != terms.retention && it.host == terms.host)?;
+    reports.get(&terms.host)?;
+    let all: Vec<PointInfo> =
+        points::ask(client, &terms.host, PointRequest::List { vm: vm.id }).await.ok()?;
+    let (_, earlier) = all.split_last()?;
+    let chosen = terms.retention.select(&earlier.iter().map(|it| it.time_ms).collect());
+    let mut space = terms.retention.space_bytes.unwrap_or(u64::MAX);
+    let newest_first = earlier.iter().rev().filter(|it| chosen.contains(&it.time_ms));
+    let kept =
+        newest_first.map_while(|it| space.checked_sub(it.bytes).map(|left| space = left)).count();
+    (kept < earlier.len()).then(|| {
+        let (lost, count) = (earlier.len() - kept, earlier.len());
+        format!(
+            "{}: the new retention deletes {lost} of its {count} earlier recovery points",
+            legible::name(&vm.name)
+        )
+    })
 }
 
 /// The disks that a replica leaves at risk, or why they are unknown.
@@ -460,6 +498,7 @@ struct Placing<'a> {
     /// The hosts that the request names.
     allowed: Option<BTreeSet<&'a str>>,
     booked: Booked,
+    companions: Companions,
 }
 
 impl Placing<'_> {
@@ -474,8 +513,16 @@ impl Placing<'_> {
                 replica.map(|it| it.age_ms.map_or(Duration::MAX, Duration::from_millis));
             candidate
         });
-        let ranking = rank(convert::vm_id(vm.id), vm.memory_bytes, &Vec::from_iter(candidates));
+        let mut ranking = rank(convert::vm_id(vm.id), vm.memory_bytes, &Vec::from_iter(candidates));
         let view = |node: NodeId| hosts.iter().copied().find(|host| host.id == node);
+        // Test copies reach each other only on one host.
+        let (wanted, has_replica) = (
+            self.companions.hosts_for(vm.id),
+            self.reports.values().flat_map(|it| &it.replicas).any(|it| it.vm == vm.id),
+        );
+        ranking.sort_by_key(|it| {
+            has_replica || !it.fits || !view(it.node).is_some_and(|it| wanted.contains(&it.name))
+        });
         ranking.iter().filter_map(|it| view(it.node)).collect()
     }
 
@@ -533,6 +580,7 @@ impl Placing<'_> {
                     .and_then(|it| self.booked.book(&host.name, vm, &source.site, &it).map(|()| it))
                 {
                     Ok(found) => {
+                        self.companions.place(vm.id, &host.name);
                         return Ok((
                             terms.towards(&host.site, &host.name),
                             Ok(found.disks_at_risk),

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use data_encoding::BASE64;
 use lifeboat_hypervisor::{VmId, points::Points, replicas::Definition};
 use lifeboat_protocol::message::VmState;
 use serde::{Deserialize, Serialize};
@@ -9,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Decider;
-use crate::{compat, drivers::requests::RequestError};
+use crate::{api::points::Screen, compat, drivers::requests::RequestError};
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -54,6 +55,9 @@ pub(crate) enum Request {
         #[serde(default)]
         knows_unverified: bool,
     },
+    TestConsole {
+        vm: VmId,
+    },
     EndTest {
         vm: VmId,
         run: Option<u64>,
@@ -84,6 +88,10 @@ pub(super) async fn serve(
         Request::RenewTest { run } => json!(points.renew_test(run)),
         Request::CheckTest { vm, knows_unverified } => {
             json!(compat::drills::state_for(points.check_test(vm).await?, knows_unverified))
+        }
+        Request::TestConsole { vm } => {
+            let console = points.test_console(vm).await?;
+            json!(Screen { png: console.png.map(|it| BASE64.encode(&it)), serial: console.serial })
         }
         Request::EndTest { vm, run } => json!(points.end_test(vm, run).await?),
     })

@@ -91,6 +91,18 @@ fn is_inert<'a>(node: Node<'a, 'a>) -> bool {
     }
 }
 
+/// Such a console reaches nothing, and only this host's users reach it.
+fn listens_on_loopback(device: Node<'_, '_>) -> bool {
+    let is_local = |it: Node<'_, '_>| {
+        let port = it.attribute("service").and_then(|it| it.parse::<u16>().ok());
+        it.attribute("mode") == Some("bind")
+            && it.attribute("host").is_some_and(|it| among(it, "127.0.0.1 ::1"))
+            && port >= Some(1024)
+    };
+    let mut sources = device.children().filter(|it| it.has_tag_name("source")).peekable();
+    device.attribute("type") == Some("tcp") && sources.peek().is_some() && sources.all(is_local)
+}
+
 fn features<'a>(node: Node<'a, 'a>) -> Vec<String> {
     let (above, own) = (name(parent(node)), name(node));
     let mut found = Vec::new();
@@ -113,7 +125,9 @@ fn features<'a>(node: Node<'a, 'a>) -> Vec<String> {
         ("devices", "input") => only(own, "type", "mouse keyboard tablet"),
         ("devices", "memory") => only(own, "model", "dimm virtio-mem nvdimm virtio-pmem"),
         ("devices", _) if among(own, CHARACTER_DEVICES) => {
-            only("chardev", "type", "pty null vc file unix spicevmc spiceport qemu-vdagent");
+            if !listens_on_loopback(node) {
+                only("chardev", "type", "pty null vc file unix spicevmc spiceport qemu-vdagent");
+            }
             only(own, "mode", "passthrough");
         }
         ("video", "driver") => only(above, "name", "qemu"),

@@ -16,6 +16,8 @@ use crate::{
 };
 
 const FIRMWARE: [&str; 3] = ["/usr/share", "/usr/lib", "/usr/local/share"];
+/// Where distributions install the guest drivers for Windows.
+const DRIVER_IMAGES: &str = "/usr/share/virtio-win";
 const LOGS: &str = "/var/log/libvirt";
 /// libvirt's own limit.
 const LONGEST_CHAIN: usize = 200;
@@ -111,6 +113,7 @@ fn check_name(inspector: &Inspector, path: &Path, purpose: &Purpose) -> Result<(
                 });
             }
             is_storage(inspector, path, &resolved)
+                || !writes && is_below(&resolved, [DRIVER_IMAGES])
         }
         Purpose::Firmware => is_below(&resolved, FIRMWARE),
         Purpose::Log => is_below(&resolved, [LOGS]) && is_own_log(&resolved, &inspector.name),

@@ -94,6 +94,8 @@ fn what_reaches_the_host_is_refused_by_name_and_only_where_enforced() {
         (devices("<interface type='bridge'><script path='x'/></interface>"), "script"),
         (devices("<interface/>"), "interface:user"),
         (devices("<serial type='tcp'/>"), "chardev:tcp"),
+        (devices("<serial type='tcp'><source mode='connect' host='127.0.0.1' service='4555'/></serial>"), "chardev:tcp"),
+        (devices("<serial type='tcp'><source mode='bind' host='0.0.0.0' service='4555'/></serial>"), "chardev:tcp"),
         (devices("<serial type='file'><source path='/srv/pool/web'/></serial>"), "/srv/pool/web"),
         (devices("<channel type='unix'><source path='/run/libvirt/qemu/channel/7-web/a'/></channel>"), "7-web"),
         (devices("<channel type='unix'><source mode='bind' path='/run/libvirt/qemu/channel/7-mail/a'/></channel>"), "7-mail"),

@@ -3,6 +3,7 @@
 //! A copy is a transient domain with a UUID that no inventory lists. `definition` gives it only devices that reach
 //! nothing outside it, and `network` isolates its interfaces before its first instruction.
 
+pub(super) mod console;
 mod definition;
 mod network;
 

@@ -208,6 +208,10 @@ impl Operations {
         let operation = match request {
             OperationRequest::Operations {} => return Ok(json!(self.list(seen).await)),
             OperationRequest::Operation { id } => self.find(seen, &id).await?,
+            OperationRequest::TestScreen { id, vm } => {
+                let screen = self.find(seen, &id).await?.screen(vm).await;
+                return Ok(json!(screen.map_err(|why| Refusal::NotNow(why.to_string()))?));
+            }
             OperationRequest::CancelOperation { id } => {
                 let operation = self.find(seen, &id).await?;
                 let cancelled = operation.try_change(|it| it.is_cancelled |= !it.has_ended).await;

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     api::operations::{OperationInfo, OperationReport, Results, State},
+    api::points::Screen,
     drivers::{replicas::lock, requests::Operator},
     problem::Problem,
 };
@@ -84,6 +85,16 @@ impl Operation {
 
     pub(crate) fn id(&self) -> String {
         self.read(|it| it.id.clone())
+    }
+
+    pub(crate) async fn put_screen(&self, vm: VmId, screen: Screen) -> anyhow::Result<()> {
+        let (store, id) = (self.store.clone(), self.id());
+        Ok(tokio::task::spawn_blocking(move || store.put_screen(&id, vm, &screen)).await??)
+    }
+
+    pub(super) async fn screen(&self, vm: VmId) -> anyhow::Result<Option<Screen>> {
+        let (store, id) = (self.store.clone(), self.id());
+        Ok(tokio::task::spawn_blocking(move || store.screen(&id, vm)).await??)
     }
 
     pub(crate) fn is_resumed(&self) -> bool {

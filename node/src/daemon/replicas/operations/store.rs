@@ -2,9 +2,16 @@
 
 use std::path::{Path, PathBuf};
 
-use lifeboat_store::{Error, PRIVATE};
+use lifeboat_hypervisor::VmId;
+use lifeboat_store::{Error, Format, PRIVATE};
 
 use super::record::{Inputs, Record};
+use crate::api::points::Screen;
+
+impl Format for Screen {
+    const KIND: &'static str = "test-screen";
+    const VERSION: u32 = 1;
+}
 
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
@@ -22,6 +29,18 @@ impl Store {
 
     fn inputs_file(&self, id: &str) -> PathBuf {
         self.directory.join(format!("{id}.inputs"))
+    }
+
+    fn screens(&self, id: &str) -> PathBuf {
+        self.directory.join(format!("{id}.screens"))
+    }
+
+    pub(super) fn put_screen(&self, id: &str, vm: VmId, screen: &Screen) -> Result<(), Error> {
+        lifeboat_store::write(&self.screens(id).join(format!("{vm}.json")), screen, PRIVATE)
+    }
+
+    pub(super) fn screen(&self, id: &str, vm: VmId) -> Result<Option<Screen>, Error> {
+        lifeboat_store::read(&self.screens(id).join(format!("{vm}.json")))
     }
 
     /// The record comes last, so that there is none without its inputs.
@@ -42,6 +61,8 @@ impl Store {
     }
 
     pub(super) fn remove(&self, id: &str) -> Result<(), Error> {
+        // Only tests have them, and they only take space.
+        let _ = std::fs::remove_dir_all(self.screens(id));
         lifeboat_store::remove::<Record>(&self.record_file(id))?;
         lifeboat_store::remove::<Inputs>(&self.inputs_file(id))
     }
@@ -101,6 +122,21 @@ pub(crate) mod tests {
     pub(crate) fn sample() -> Record {
         let stored = include_str!("../../../../../tests/compat/stores-v1/optional/operation.json");
         serde_json::from_str(stored).unwrap()
+    }
+
+    #[test]
+    fn screens_stay_as_long_as_their_operation() {
+        lifeboat_store::testing::check_unreleased::<Screen>();
+        let (state_dir, vm) = (tempfile::tempdir().unwrap(), VmId([1; 16]));
+        let (store, record) = (Store::new(state_dir.path()), sample());
+        store.create(&record, &Inputs::default()).unwrap();
+        store.put_screen(&record.id, vm, &Screen::default()).unwrap();
+        assert_eq!(
+            (store.open().len(), store.screen(&record.id, vm).unwrap()),
+            (1, Some(Screen::default()))
+        );
+        store.remove(&record.id).unwrap();
+        assert_eq!(fs::read_dir(&store.directory).unwrap().count(), 0);
     }
 
     #[test]
