@@ -21,6 +21,7 @@ pub mod lifeline;
 pub mod logging;
 mod problem;
 mod render;
+mod test_results;
 
 pub use compat::root::*;
 pub use lifeboat_units as units;

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 /// Any module may import these.
-const SHARED: &str = "units legible gate identity lifeline logging problem lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem lifeboat_protocol::restart::Consent";
+const SHARED: &str = "units legible gate identity lifeline logging problem test_results lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem lifeboat_protocol::restart::Consent";
 
 /// A directory or file, and what it may import besides its own top-level module. Matching rows add up.
 const RULES: &[(&str, &str)] = &[
@@ -69,6 +69,9 @@ const RULES: &[(&str, &str)] = &[
     ("daemon/replicas/recover/", "compat::claims compat::recovery"),
     ("compat/claims.rs", "drivers::replicas lifeboat_hypervisor"),
     ("compat/recovery.rs", "drivers lifeboat_protocol"),
+    // Tests beside hosts that pass a copy for a disk write.
+    ("daemon/replicas/drill.rs", "compat::drills"),
+    ("compat/drills.rs", "lifeboat_hypervisor::points"),
 ];
 
 /// Files that only re-export or call the others.

@@ -23,7 +23,7 @@ pub(crate) enum OperationRequest {
     /// Gives the operation the request's operator's key. Answer: [`OperationReport`].
     ResumeOperation { id: String },
     /// Answer: the [`Screen`](super::points::Screen) of a test's copy of a VM, or null.
-    TestScreen { id: String, vm: lifeboat_hypervisor::VmId },
+    TestScreen { id: String, vm: String },
 }
 
 impl OperationRequest {

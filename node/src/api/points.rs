@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::operations::Launch;
+pub(crate) use crate::test_results::{LastTest, Screen, TestOutcome};
 
 /// Answered by the daemon's standby component. Times are Unix milliseconds, and VMs names or UUIDs.
 #[derive(Debug, Serialize, Deserialize)]
@@ -101,53 +102,6 @@ pub(crate) struct TestInfo {
     pub(crate) kept: Option<String>,
     pub(crate) reasons: Vec<String>,
     pub(crate) warnings: Vec<String>,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum TestOutcome {
-    Passed,
-    #[default]
-    Failed,
-    /// All its disks are on shared storage, and it was not asked for by name.
-    Skipped,
-    /// Its copy has written to a disk, but nothing shows that its system has started.
-    Unverified,
-}
-
-/// The last test of a replica in which a copy was booted.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LastTest {
-    pub(crate) outcome: TestOutcome,
-    pub(crate) age_s: u64,
-    /// As in [`TestInfo`].
-    pub(crate) boot_ms: Option<u64>,
-    /// Why it failed.
-    pub(crate) reason: Option<String>,
-}
-
-/// What the consoles of a copy showed at the end of its check.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Screen {
-    /// In Base64.
-    pub(crate) png: Option<String>,
-    pub(crate) serial: String,
-}
-
-impl TestOutcome {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Passed => "passed",
-            Self::Failed => "failed",
-            Self::Skipped => "skipped",
-            Self::Unverified => "unverified",
-        }
-    }
-
-    /// Whether the copy came up, as far as anybody can tell.
-    pub(crate) fn has_booted(self) -> bool {
-        matches!(self, Self::Passed | Self::Unverified)
-    }
 }
 
 /// The readiness check after a guest's recovery or restart.

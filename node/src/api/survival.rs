@@ -24,7 +24,7 @@ impl SurvivalRequest {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Survival {
-    /// There is no verdict while an evacuation has VMs to move.
+    /// There is no verdict while an evacuation is active.
     pub(crate) evacuating: bool,
     /// Those that have VMs.
     pub(crate) sites: Vec<SiteSurvival>,

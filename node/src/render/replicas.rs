@@ -35,22 +35,13 @@ impl Trouble {
         Self::of_rounds(one).or(failed.map(Self::of_test))
     }
 
-    /// For a test that has failed.
-    pub(crate) fn of_test(test: &LastTest) -> Self {
-        let reason =
-            test.reason.as_deref().map(|it| it.split_once("; ").map_or(it, |(why, _)| why));
-        Self {
-            code: Code::TestFailed.name().to_owned(),
-            what: legible::name(&format!(
-                "its last test failed: {}",
-                reason.unwrap_or("no reason is known")
-            )),
-            fix: "look at its copy with `lifeboat recover --test --keep`".to_owned(),
-        }
+    fn of_test(test: &LastTest) -> Self {
+        let (what, fix) = test.failure();
+        Self { code: Code::TestFailed.name().to_owned(), what, fix: fix.to_owned() }
     }
 
     /// Being overdue is named in place of its cause's code, unless the replica is damaged.
-    pub(crate) fn of_rounds(one: &ReplicaInfo) -> Option<Self> {
+    fn of_rounds(one: &ReplicaInfo) -> Option<Self> {
         let problem = one.problem.as_deref().map(legible::name);
         let (cause, code) = match problem.as_deref() {
             Some(text) => {

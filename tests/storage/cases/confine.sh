@@ -34,7 +34,7 @@ protect_once a1 B arguments
 edit_config b1 's/^enforce = false/enforce = true/'
 printf '#!/bin/sh\ntouch /run/has-run\nexec qemu-system-x86_64 "$@"\n' | install /dev/stdin "$SHARED/wrapper"
 define a1 emulator --boot "emulator=$SHARED/wrapper"
-destination() { vms_at b1 && on b1 find "$IMAGES" /var/lib/libvirt/qemu/save /etc/lifeboat -type f -exec sha256sum {} + | sort; }
+destination() { vms_at b1 && on b1 find "$IMAGES" /var/lib/libvirt/qemu/save /etc/lifeboat -type f ! -name '.lifeboat-probe-*' -exec sha256sum {} + | sort; }
 before=$(destination)
 plan
 for vm in arguments network label device saved snapshot emulator; do expect_blocked $vm not-allowed; done

@@ -17,7 +17,7 @@ eventually is_current a1
 protect "${vms[@]}" --to B --every 1h
 
 echo "== a test recovery"
-# A copy without a check passes when it writes to a disk.
+# The test of a copy without a check ends when that writes to a disk.
 pass() { # VM
     eventually operation_says a1 "$id" "any(.progress[]; .name == \"$1\" and (.text | startswith(\"awaiting\")))"
     mark b1 "lifeboat-test-$1" 5
@@ -32,7 +32,7 @@ eventually expect_starts b1 lifeboat-test-db 2
 expect_equal "the repeated command's operation" "$(lifeboat recover --test app db --detach --json | jq -r .operation)" "$id"
 pass db
 lifeboat report --follow "$id" --html "$SHARED/test.html"
-expect_output '2 of 2 VMs passed' cat "$SHARED/test.html"
+expect_output 'Unverified: 2.' cat "$SHARED/test.html"
 expect_starts b1 lifeboat-test-app 1
 has_no_test_copies b1
 

@@ -19,15 +19,16 @@ const GROUPS: [(&str, &[&str]); 6] = [
 pub(super) fn add_to(command: Command) -> Command {
     let (mut list, style) = (String::new(), *command.get_styles().get_header());
     for (title, names) in GROUPS {
-        let _ = writeln!(list, "{style}{title}:{style:#}");
+        let _ = writeln!(list, " {style}{title}{style:#}");
         for one in names.iter().filter_map(|it| command.find_subcommand(it)) {
             let about = one.get_about().map(ToString::to_string).unwrap_or_default();
             let _ = writeln!(list, "  {:<13}{about}", one.get_name());
         }
-        list.push('\n');
     }
+    // Scripts read the lines from "Commands:" to the next empty one.
+    let _ = writeln!(list, "  {:<13}Print this message or the help of a command", "help");
     command.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}{{after-help}}"
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{style}Commands:{style:#}\n{list}\n{style}Options:{style:#}\n{{options}}{{after-help}}"
     ))
 }
 

@@ -144,7 +144,7 @@ fn notes(all: &Tests) -> Vec<String> {
 async fn screens(all: &Tests, daemon: &Daemon) -> String {
     let mut figures = String::new();
     for one in all.vms.iter().filter(|it| it.started_after_ms.is_some()) {
-        let Some((id, vm)) = all.operation.clone().zip(one.id.parse().ok()) else { continue };
+        let (Some(id), vm) = (all.operation.clone(), one.id.clone()) else { continue };
         let screen: Result<Option<Screen>, _> =
             daemon.ask(&OperationRequest::TestScreen { id, vm }).await;
         figures += &figure(&one.name, &screen.ok().flatten().unwrap_or_default());

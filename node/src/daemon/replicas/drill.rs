@@ -39,7 +39,7 @@ use crate::{
         operations::Results,
         points::{LastTest, Test, TestInfo, TestOutcome, Tests},
     },
-    compat,
+    compat::drills,
     drivers::{
         hypervisor::convert,
         replicas::{self, ANSWER_WITHIN, Decider, points::Request},
@@ -481,7 +481,7 @@ impl<'a> Drill<'a> {
         loop {
             match ask(self.client, host, Request::CheckTest { vm, knows_unverified: true })
                 .await
-                .map(compat::drills::state_from)
+                .map(drills::state_from)
                 .inspect_err(|_| info.kept = None)?
             {
                 TestState::Passed(check) => {

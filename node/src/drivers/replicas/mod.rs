@@ -65,7 +65,6 @@ use super::{
     requests::{Client, RequestError},
 };
 use crate::{
-    api::points::LastTest,
     compat::{
         self,
         claims::{Claim, Claims},
@@ -73,6 +72,7 @@ use crate::{
     config::Config,
     gate::Gate,
     problem::Problem,
+    test_results::LastTest,
 };
 
 /// The name that wraps a [`Request`].

@@ -14,7 +14,7 @@ use lifeboat_store::{Format, PUBLIC};
 use serde::{Deserialize, Serialize};
 
 use super::{files, lock};
-use crate::api::points::{LastTest, TestOutcome};
+use crate::test_results::{LastTest, TestOutcome};
 
 #[derive(Default, Clone, PartialEq, Serialize, Deserialize)]
 struct Tests {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::Decider;
-use crate::{api::points::Screen, compat, drivers::requests::RequestError};
+use crate::{compat, drivers::requests::RequestError, test_results::Screen};
 
 const POLL: Duration = Duration::from_millis(500);
 

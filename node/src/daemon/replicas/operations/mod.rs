@@ -209,6 +209,7 @@ impl Operations {
             OperationRequest::Operations {} => return Ok(json!(self.list(seen).await)),
             OperationRequest::Operation { id } => self.find(seen, &id).await?,
             OperationRequest::TestScreen { id, vm } => {
+                let vm = vm.parse().map_err(|_| Refusal::Wrong("give the VM's UUID".into()))?;
                 let screen = self.find(seen, &id).await?.screen(vm).await;
                 return Ok(json!(screen.map_err(|why| Refusal::NotNow(why.to_string()))?));
             }

@@ -6,6 +6,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
+    time::Duration,
 };
 
 use lifeboat_protocol::{
@@ -24,10 +25,7 @@ use crate::{
             Escape, Escapes, Fate, Level, Outcome, SiteFate, SiteSurvival, Survival, VmSurvival,
         },
     },
-    render::{
-        replicas::{Trouble, span},
-        words::time,
-    },
+    units::format_duration,
 };
 
 /// A monthly test stays within this.
@@ -152,6 +150,19 @@ impl Cluster {
         });
         Survival { evacuating: false, sites: sites.collect(), vms }
     }
+}
+
+fn time(ms: u64) -> String {
+    format_duration(Duration::from_secs(ms.div_ceil(1000)))
+}
+
+/// Why a replica's rounds are not in order.
+fn problem_of(replica: &ReplicaInfo) -> Option<String> {
+    let age = replica.age_s.filter(|_| replica.overdue).map(|it| time(it.saturating_mul(1000)));
+    let late = age.map(|age| {
+        problem!(ReplicaOverdue, "its recovery point is {age} old; `lifeboat replicas` shows why")
+    });
+    late.or(replica.problem.clone())
 }
 
 fn is_reachable(host: &HostInfo) -> bool {
@@ -374,10 +385,7 @@ impl Facts<'_> {
             time_to_service_ms,
             ..Fate::new(Outcome::Recovers, plan.to.as_ref())
         }
-        .with(
-            Level::Warning,
-            replica.and_then(Trouble::of_rounds).map(|it| it.to_string()).or(orphan),
-        )
+        .with(Level::Warning, replica.and_then(problem_of).or(orphan))
         .with(Level::Warning, plan.warnings.iter().find(is_loss).cloned())
         .with(test_level.unwrap_or(Level::Good), test)
         .with(Level::Unknown, self.at_risk().or(unchecked))
@@ -391,9 +399,10 @@ impl Facts<'_> {
             None => {
                 (Level::Warning, problem!(TestOverdue, "its recovery has not been tested; {step}"))
             }
-            Some(test) if test.outcome == TestOutcome::Failed => {
-                (Level::Bad, Trouble::of_test(test).to_string())
-            }
+            Some(test) if test.outcome == TestOutcome::Failed => (Level::Bad, {
+                let (what, fix) = test.failure();
+                problem!(TestFailed, "{what}; {fix}")
+            }),
             Some(test) if test.outcome != TestOutcome::Passed => (
                 Level::Warning,
                 problem!(
@@ -403,7 +412,11 @@ impl Facts<'_> {
             ),
             Some(test) if test.age_s > TEST_LASTS_S => (
                 Level::Warning,
-                problem!(TestOverdue, "its last test was {} ago; {step}", span(test.age_s)),
+                problem!(
+                    TestOverdue,
+                    "its last test was {} ago; {step}",
+                    time(test.age_s.saturating_mul(1000))
+                ),
             ),
             Some(_) => return None,
         })
@@ -511,7 +524,10 @@ mod tests {
                 "good -, accepted vm-unprotected",
             ),
             (
-                |it| (_, it.cluster.replicas.replicas) = (it.block(), vec![]),
+                |it| {
+                    (_, _, it.cluster.replicas.replicas) =
+                        (it.block(), it.plans.truncate(1), vec![])
+                },
                 "good -, accepted vm-unprotected",
             ),
             (|it| drop(it.plans.remove(0)), "good -, unknown vm-unchecked"),

@@ -21,7 +21,10 @@ use tokio::{
 };
 
 use self::judge::{Checked, Cluster};
-use super::{client::Client, context::Context};
+use super::{
+    client::{Client, View},
+    context::Context,
+};
 use crate::{
     api::{
         Request, Terms,
@@ -80,7 +83,7 @@ pub(super) async fn verdict(
 ) -> anyhow::Result<Survival> {
     let (asked, Question { wait, is_fresh }) = (Instant::now(), question);
     let (view, daemon) = (context.daemon.view().await?, &context.daemon);
-    if view.status.evacuations.iter().any(|it| it.state == "active" && it.vms_left > 0) {
+    if is_evacuating(&view) {
         return Ok(Survival { evacuating: true, ..Survival::default() });
     }
     let (vms, replicas) = tokio::try_join!(
@@ -108,6 +111,10 @@ pub(super) async fn verdict(
     Ok(cluster.judge(checks.as_ref().map_or(&BTreeMap::new(), |it| &it.sites), age_s))
 }
 
+fn is_evacuating(view: &View) -> bool {
+    view.status.evacuations.iter().any(|it| it.state == "active")
+}
+
 /// Does nothing while checks are under way.
 fn start(context: &Arc<Context>, cluster: &Cluster, is_urgent: bool) {
     let Ok(alone) = Arc::clone(&context.verdicts.checking).try_lock_owned() else { return };
@@ -126,10 +133,7 @@ fn start(context: &Arc<Context>, cluster: &Cluster, is_urgent: bool) {
 }
 
 async fn check(daemon: &Client, sites: BTreeSet<String>) -> BTreeMap<String, Checked> {
-    let is_busy = |it: super::client::View| {
-        it.status.evacuations.iter().any(|it| it.state == "active" && it.vms_left > 0)
-    };
-    if daemon.view().await.map_or(true, is_busy) {
+    if daemon.view().await.map_or(true, |it| is_evacuating(&it)) {
         return BTreeMap::new();
     }
     let checks = sites.into_iter().map(async |site| {
