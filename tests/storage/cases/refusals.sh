@@ -47,7 +47,8 @@ define b1 name-taken
 
 remember b1
 remember a1
-destination_files() { on b1 find "$IMAGES" -type f -exec sha256sum {} + | sort; }
+# doctor checks the VMs of b1 too, which leaves an empty probe file there for half a minute.
+destination_files() { on b1 find "$IMAGES" -type f ! -name '.lifeboat-probe-*' -exec sha256sum {} + | sort; }
 files=$(destination_files)
 blocked=(file-in-use file-exists no-space path-not-allowed disk-multi-writer bridge-missing network-missing)
 plan

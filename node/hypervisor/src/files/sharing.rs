@@ -16,6 +16,8 @@ use super::{access::or_as_owner, if_present};
 const PROBE_PREFIX: &str = ".lifeboat-probe-";
 /// Older probe files were left by a daemon that was stopped. Far more than clocks differ or a check takes.
 const ABANDONED_AFTER: Duration = Duration::from_secs(48 * 3600);
+/// Checks that overlap without end must not keep one probe until it counts as abandoned.
+const REUSED_FOR: Duration = Duration::from_secs(3600);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An empty file with a random name, removed on drop. A host that sees it shares its directory.
@@ -33,6 +35,13 @@ impl Probe {
         or_as_owner(directory, || File::create_new(probe_path(directory, nonce)))?;
         remove_abandoned_probes(directory);
         Ok(Self { directory: directory.to_owned(), nonce })
+    }
+
+    /// `None` if its file is gone.
+    fn age(&self) -> Option<Duration> {
+        let path = probe_path(&self.directory, self.nonce);
+        let written = or_as_owner(&self.directory, || path.metadata()).ok()?.modified().ok()?;
+        Some(written.elapsed().unwrap_or_default())
     }
 
     pub(crate) fn nonce(&self) -> u64 {
@@ -89,7 +98,7 @@ impl Probes {
     pub(crate) fn get(&self, directory: &Path) -> Option<Arc<Probe>> {
         let table = || self.0.lock().expect("nothing panics under this lock");
         let present = table().get(directory).and_then(Weak::upgrade);
-        present.or_else(|| {
+        present.filter(|it| it.age().is_some_and(|age| age < REUSED_FOR)).or_else(|| {
             let probe = Arc::new(Probe::write(directory).ok()?);
             table().retain(|_, probe| probe.strong_count() > 0);
             table().insert(directory.to_owned(), Arc::downgrade(&probe));
@@ -152,6 +161,20 @@ mod tests {
         assert!(!Probe::is_visible(other.path(), probe.nonce()).unwrap());
         drop(probe);
         assert_eq!(fs::read_dir(here.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn an_old_or_deleted_probe_is_not_handed_out_again() {
+        let (here, probes) = (tempfile::tempdir().unwrap(), Probes::default());
+        let get = || probes.get(here.path()).unwrap();
+        let first = get();
+        assert_eq!(get().nonce(), first.nonce());
+        let file = File::open(probe_path(here.path(), first.nonce())).unwrap();
+        file.set_modified(std::time::SystemTime::now() - 2 * REUSED_FOR).unwrap();
+        let second = get();
+        assert_ne!(second.nonce(), first.nonce());
+        fs::remove_file(probe_path(here.path(), second.nonce())).unwrap();
+        assert_ne!(get().nonce(), second.nonce());
     }
 
     #[test]
