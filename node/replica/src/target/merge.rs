@@ -46,6 +46,8 @@ impl<H: ReplicaHost> Target<'_, H> {
         self.number(&replica, &mut point, age_ms);
         if has_room_for_history {
             self.save(&replica, &point)?;
+            // That takes more than was estimated if a disk has shrunk or gone.
+            self.make_room_for_merge(&layers, false)?;
         } else {
             self.drop_dependants(Reason::NoSpace)?;
             if let Some(old) = &replica.point {

@@ -185,7 +185,8 @@ impl Site {
 fn no_seed_of_power_cuts_and_recoveries_changes_or_loses_a_point_or_leaves_a_file() {
     let (seeds, mut seen) =
         (std::env::var("SEEDS").map_or(300, |it| it.parse().unwrap()), BTreeSet::new());
-    for seed in 0..seeds {
+    // In the last one, saving the end of a shrunk disk takes the room for the merge.
+    for seed in (0..seeds).chain([938]) {
         println!("seed {seed}");
         let (mut vm, mut kept) = (Vm::new(&[64 * MIB, 128 * MIB]), None);
         match seed % 3 {
