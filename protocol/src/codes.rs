@@ -252,6 +252,8 @@ catalogue! {
     TestUnverified = "test-unverified",
     /// A protected VM could not be recovered.
     NotRecoverable = "not-recoverable",
+    /// A VM is recovered on another host than that of its replica, which is first copied there.
+    ReplicaCopied = "replica-copied",
 }
 
 impl Code {

@@ -1,6 +1,6 @@
 //! This host: its figures, its VMs as the hypervisor lists them, and its faults.
 
-use alloc::string::String;
+use alloc::{string::String, vec::Vec};
 use core::mem;
 
 use crate::{
@@ -30,6 +30,8 @@ pub(crate) struct Host {
     /// The host of each protected VM's replica.
     replicas: Map<VmId, NodeId>,
     consents: Map<VmId, Consent>,
+    /// Each VM with one that it boots after.
+    needs: Vec<(VmId, VmId)>,
     power: Power,
     hypervisor_down: Option<String>,
     journal_failed: Option<String>,
@@ -46,6 +48,7 @@ impl Host {
             touched: Map::new(),
             replicas: Map::new(),
             consents: Map::new(),
+            needs: Vec::new(),
             power: Power::default(),
             hypervisor_down: Some(NOT_ANSWERED_YET.into()),
             journal_failed: None,
@@ -72,6 +75,10 @@ impl Host {
 
     pub(crate) fn consent(&self, vm: VmId) -> Option<Consent> {
         self.consents.get(&vm).copied()
+    }
+
+    pub(crate) fn needs(&self) -> &[(VmId, VmId)] {
+        &self.needs
     }
 
     pub(crate) fn power(&self) -> Power {
@@ -123,6 +130,10 @@ impl Host {
 
     pub(crate) fn set_replicas(&mut self, replicas: Map<VmId, NodeId>) {
         self.replicas = replicas;
+    }
+
+    pub(crate) fn set_needs(&mut self, needs: Vec<(VmId, VmId)>) {
+        self.needs = needs;
     }
 
     pub(crate) fn set_consents(&mut self, consents: Map<VmId, Consent>) {

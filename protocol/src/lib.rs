@@ -77,7 +77,10 @@ pub mod wire;
 
 /// The scheduler's choice among hosts, for a VM that is replicated or recovered.
 pub mod placement {
-    pub use crate::scheduler::placement::score::{Candidate, Ranked, rank};
+    pub use crate::{
+        replication::layout::Layout,
+        scheduler::placement::score::{Candidate, Ranked, rank},
+    };
 }
 
 /// What an evacuation would do: the order of all VMs, and when each would start and end.

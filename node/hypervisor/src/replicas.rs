@@ -19,7 +19,7 @@ use crate::{
     HypervisorError, VmId,
     guests::Service,
     points::{Barrier, Retention},
-    preflight::Finding,
+    preflight::{Assessment, Finding, Requirements},
 };
 
 /// A file or device that a guest writes to.
@@ -72,6 +72,9 @@ pub struct Terms {
     /// The targets of the disks that are blank in its recovery points.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub excluded: BTreeSet<String>,
+    /// Whether the operator has named only `site`, so that the replica may move to another host there.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub may_move: bool,
 }
 
 impl Terms {
@@ -86,6 +89,7 @@ impl Terms {
             is_paused: false,
             has_seed: false,
             excluded: BTreeSet::new(),
+            may_move: false,
         }
     }
 
@@ -250,6 +254,11 @@ pub enum Unfinished {
     Complete,
 }
 
+fn no_relay() -> HypervisorError {
+    let (what, reason) = ("copy a replica".into(), "this driver does not support it".into());
+    HypervisorError::Refused { what, reason }
+}
+
 /// A driver that keeps replicas. Dropping the future of a round interrupts that round.
 #[async_trait::async_trait]
 pub trait Standby: Send + Sync {
@@ -323,6 +332,22 @@ pub trait Standby: Send + Sync {
         _sender: (String, String),
     ) -> Result<(), HypervisorError> {
         self.receive(vm, stream).await
+    }
+
+    /// Destination: describes a replica's recovery point for another host's [`Self::assess_replica`].
+    async fn offer_replica(&self, _vm: VmId) -> Result<Requirements, HypervisorError> {
+        Err(no_relay())
+    }
+
+    /// Whether this host would take a copy of that point, and could boot it. Changes nothing.
+    async fn assess_replica(&self, _offer: Requirements) -> Result<Assessment, HypervisorError> {
+        Err(no_relay())
+    }
+
+    /// Destination: copies a replica's recovery point to another host, which calls [`Self::receive`]. Can be repeated,
+    /// and continues after an interruption.
+    async fn relay(&self, _vm: VmId, _stream: UnixStream) -> Result<(), HypervisorError> {
+        Err(no_relay())
     }
 
     /// Destination: the replicas on this host.

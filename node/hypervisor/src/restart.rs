@@ -12,6 +12,11 @@ pub trait Restarts: Send + Sync {
     /// The `restart` attribute of each VM that had one in the last [list](crate::Hypervisor::vms).
     fn consents(&self) -> BTreeMap<VmId, Consent>;
 
+    /// Each VM of the last list with each that it boots after.
+    fn boot_order(&self) -> Vec<(VmId, VmId)> {
+        Vec::new()
+    }
+
     /// Does not wait for a guest to shut down. Does nothing to one that is in the wanted state.
     async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError>;
 

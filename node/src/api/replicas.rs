@@ -155,6 +155,9 @@ pub(crate) struct Replicas {
     /// The ids of the VMs for which the operator has run `unprotect`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unprotected: Vec<String>,
+    /// The hosts that protect each of their VMs by themselves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) protecting: Vec<String>,
 }
 
 /// One protected VM, or a replica whose source did not report it.
@@ -322,6 +325,9 @@ pub(crate) struct RecoveryInfo {
     /// Only in a forecast: the ids of the VMs that it waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) after: Vec<String>,
+    /// The host of its replica, if that is first copied to `to`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) copied_from: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

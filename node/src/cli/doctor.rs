@@ -84,12 +84,11 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
     match args.client.json {
         true => {
             let mut value = with_keys(serde_json::json!(diagnosis), &replicas::json(&overview));
-            value["survival"] = serde_json::json!(survival);
+            value["survival"] = serde_json::json!(survival.as_ref().ok());
             print_json(&value)
         }
         false => {
-            let section = survival.as_ref().map(|it| crate::render::survival::section(it, true));
-            print((render(&diagnosis, &overview) + "\n" + &section.unwrap_or_default()).trim_end())
+            print((render(&diagnosis, &overview) + "\n" + &survival::section(&survival)).trim_end())
         }
     }?;
     if !diagnosis.ready {
@@ -98,7 +97,7 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
             "not ready to evacuate; apply the fixes and run `lifeboat doctor` again"
         )));
     }
-    survival::check(survival.as_ref(), &args.from)?;
+    survival::check(&survival, &args.from)?;
     if args.measure && diagnosis.links.is_empty() {
         return Err(Failure::NotDone(problem!(
             LinkUnmeasured,

@@ -137,15 +137,24 @@ pub(super) fn options(args: &InitArgs) -> Result<InitOptions, Failure> {
     Ok(options)
 }
 
+/// The packaged service reads only the default file.
+pub(super) fn start_command(config: &Path) -> String {
+    match config == Path::new(DEFAULT_PATH) {
+        true => "systemctl enable --now lifeboat".to_owned(),
+        false => format!("lifeboat node --config {}", config.display()),
+    }
+}
+
 fn text(name: &str, made: &Initialised) -> String {
     format!(
         "wrote {config}\nwrote {key}, the secret key of {name}: never copy it\n\n\
-         Start the daemon: lifeboat node --config {config}\n\
+         Start the daemon: {start}\n\
          Then add hosts with `lifeboat invite` here and `lifeboat join` there.\n\n\
          With static member lists instead, every other host needs this entry:\n\n\
          {entry}",
         config = made.config_file.display(),
         key = made.key_file.display(),
+        start = start_command(&made.config_file),
         entry = made.node_entry.trim_end(),
     )
 }

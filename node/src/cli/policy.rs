@@ -76,7 +76,7 @@ pub(super) struct PolicyArgs {
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     deduplicate: Option<bool>,
-    /// Whether a guest agent freezes the file systems for each replication round.
+    /// Whether a guest agent may freeze the file systems for a recovery point.
     #[arg(long, value_name = "yes|no", value_parser = BoolishValueParser::new())]
     #[arg(hide_possible_values = true)]
     quiesce: Option<bool>,

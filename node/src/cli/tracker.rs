@@ -205,9 +205,14 @@ impl Tracker {
             (&silent, &self.silent, of_sources, Code::HostUnreachable),
             (&unheard, &self.unheard, of_others, Code::NotConfirmedRunning),
         ] {
-            let fallen_silent = now
-                .difference(before)
-                .map(|host| code.tag(format!("{host}{lost}; run `lifeboat doctor` there")));
+            let otherwise = if code == Code::HostUnreachable {
+                ", or `lifeboat recover` if it is off"
+            } else {
+                ""
+            };
+            let fallen_silent = now.difference(before).map(|host| {
+                code.tag(format!("{host}{lost}; run `lifeboat doctor` there{otherwise}"))
+            });
             // A report stops naming a lost host once its VMs are recovered.
             let is_back = |host: &&String| !self.recovered.values().any(|lost| lost == *host);
             let back = before.difference(now).filter(is_back).map(|host| format!("{host}{found}"));

@@ -319,7 +319,10 @@ impl Daemon {
     fn handle(&mut self, mut input: Input) {
         let now = clock::now();
         match input {
-            Input::Vms(_) => self.node.set_consents(self.hypervisor.consents()),
+            Input::Vms(_) => {
+                self.node.set_consents(self.hypervisor.consents());
+                self.node.set_boot_order(self.hypervisor.boot_order());
+            }
             Input::Host(_) | Input::HypervisorDown(_) => self.note_power(),
             _ => {}
         }

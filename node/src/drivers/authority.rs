@@ -40,9 +40,10 @@ impl From<&Request> for Need {
             R::Recover { claim, .. } => Self::Recovery(Some(claim.vm)),
             R::Claim(claim) => Self::Announcement(claim.vm),
             R::Withdraw { .. } => Self::Recovery(None),
-            R::SetTerms { vm, .. } | R::DeleteReplica { vm, .. } | R::NoteTest { vm, .. } => {
-                Self::Part(*vm)
-            }
+            R::SetTerms { vm, .. }
+            | R::DeleteReplica { vm, .. }
+            | R::NoteTest { vm, .. }
+            | R::Relay { vm, .. } => Self::Part(*vm),
             R::Inherit { vm, .. } => Self::FormerPart(*vm),
             R::Points(request) => match **request {
                 P::Delete { vm }
@@ -58,6 +59,9 @@ impl From<&Request> for Need {
             },
             R::Report
             | R::Accept { .. }
+            | R::AcceptRelay { .. }
+            | R::CheckRelay { .. }
+            | R::AssessRelay(_)
             | R::Warnings { .. }
             | R::Index(_)
             | R::Keep(_)

@@ -145,7 +145,7 @@ pub(crate) fn fallen(one: &EvacuationInfo) -> Vec<String> {
                 NotConfirmedRunning,
                 "{host} or its hypervisor does not answer, so these VMs are not \
                  confirmed running: {names}; run `lifeboat status` there, and `lifeboat \
-                 recover` only if it is powered off for good (if a whole site is \
+                 recover` only if it is powered off (if a whole site is \
                  unreachable, the link is probably down and they still run)"
             ),
             "shut_off" => problem!(
@@ -293,7 +293,10 @@ pub(crate) fn moment(time: SystemTime) -> String {
 }
 
 pub(crate) fn hosts_unreachable(hosts: &str) -> String {
-    problem!(HostUnreachable, "unreachable, VMs unknown: {hosts}; run `lifeboat doctor` there")
+    problem!(
+        HostUnreachable,
+        "unreachable, VMs unknown: {hosts}; run `lifeboat doctor` there, or `lifeboat recover` if it is off"
+    )
 }
 
 pub(crate) fn hypervisors_down(hosts: &str) -> String {

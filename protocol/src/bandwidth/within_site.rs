@@ -38,6 +38,11 @@ impl<S: Deref<Target = State>> Bandwidth<'_, S> {
         self.local.directory.site_link(self.local.site)
     }
 
+    /// What this host may send to the others of its site.
+    pub(crate) fn rate_within_site(&self) -> BytesPerSec {
+        capacity(self.host.sample().nic_speed, self.local.config.tuning()).usable()
+    }
+
     /// Whether the carrier may send within the site now.
     pub(super) fn sends_within_site(&self, now: Instant, link: LinkId) -> bool {
         link == self.site_link() && self.state.granted.get(&link).is_some_and(|(_, end)| *end > now)

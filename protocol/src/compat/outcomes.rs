@@ -19,7 +19,11 @@ const MEASURED: u32 = 2;
 pub(super) fn to_outcome(fact: Fact) -> Option<(EvacuationId, Outcome)> {
     let (evacuation, vm, kind, measured) = match fact {
         Fact::Outcome(id, outcome) => return Some((id, outcome)),
-        Fact::Consent(..) | Fact::Restarting(_) | Fact::Restarted(..) | Fact::Power(_) => {
+        Fact::Consent(..)
+        | Fact::Restarting(_)
+        | Fact::Restarted(..)
+        | Fact::Power(_)
+        | Fact::Needs(..) => {
             return None;
         }
         Fact::Touched(vm, content) => {

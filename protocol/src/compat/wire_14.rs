@@ -1,4 +1,5 @@
-//! Converts between wire version 14 and the current one, which only adds messages.
+//! Converts between wire version 14 and the current one, which only adds messages, and a fact that is published only
+//! while all hosts are known to read it.
 //!
 //! Bytes that cannot be decoded pass unchanged, so that their recipient reports them.
 

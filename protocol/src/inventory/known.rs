@@ -42,6 +42,8 @@ pub struct KnownInventory {
     pub(crate) touched: Map<VmId, u64>,
     pub(crate) consents: Map<VmId, Consent>,
     pub(crate) restarting: Set<VmId>,
+    /// Each of its VMs with one that it boots after.
+    pub(crate) needs: Vec<(VmId, VmId)>,
     pub(super) power: Power,
     /// VMs that have arrived here from that host, and when. An inventory written earlier may still be on its way.
     pub(super) departed: Map<VmId, Instant>,
@@ -72,12 +74,13 @@ impl KnownInventory {
         self.live = self.vms().filter(is_live).map(|one| one.vm.id).collect();
         self.largest = self.vms().map(|one| memory_needed(&one.vm)).max().unwrap_or(0);
         self.memory = self.vms().map(|one| one.vm.memory).fold(0, u64::saturating_add);
-        (self.touched, self.consents, self.restarting, self.power) = Default::default();
+        (self.touched, self.consents, self.restarting, self.power, self.needs) = Default::default();
         for fact in self.complete.iter().flat_map(|part| &part.facts) {
             match *fact {
                 Fact::Touched(vm, bytes) => _ = self.touched.insert(vm, bytes),
                 Fact::Consent(vm, consent) => _ = self.consents.insert(vm, consent),
                 Fact::Restarting(vm) => _ = self.restarting.insert(vm),
+                Fact::Needs(vm, needed) => self.needs.push((vm, needed)),
                 Fact::Power(power) => self.power = power,
                 Fact::Outcome(..) | Fact::Measured(..) | Fact::Restarted(..) => {}
             }

@@ -106,4 +106,6 @@ pub(crate) enum Fact {
     /// A completed migration was a restart.
     Restarted(EvacuationId, VmId, Stopped),
     Power(Power),
+    /// The first VM boots after the second. This has no form in version 14.
+    Needs(VmId, VmId),
 }

@@ -86,6 +86,20 @@ impl Node {
         self.report().outcomes_view(evacuation)
     }
 
+    /// What this host may send to the others of its site. That needs no tokens.
+    pub fn rate_within_site(&self) -> crate::units::BytesPerSec {
+        self.bandwidth().rate_within_site()
+    }
+
+    /// The host that stands in for a removed one of `site` when a VM returns there from the host `at`. `None` while
+    /// none is reachable.
+    pub fn successor(&self, now: Instant, site: &str, at: &str) -> Option<alloc::string::String> {
+        let hosts = self.nodes_view(now).into_iter();
+        let alive =
+            hosts.filter(|it| it.site == site && it.liveness == crate::membership::Liveness::Alive);
+        alive.map(|it| it.name).min_by(|one, other| (one != at, one).cmp(&(other != at, other)))
+    }
+
     /// Tokens of a link that this node may use now.
     pub fn usable_tokens(&self, now: Instant, link: LinkId) -> u16 {
         self.bandwidth().usable_tokens(now, link)

@@ -20,6 +20,12 @@ impl Node {
         self.host.set_consents(consents.into_iter().collect());
     }
 
+    /// Sets the boot order of this host's VMs: each with one that it boots after. Restarts stop them in its reverse. Call
+    /// it before each [`Input::Vms`](crate::Input::Vms).
+    pub fn set_boot_order(&mut self, needs: impl IntoIterator<Item = (VmId, VmId)>) {
+        self.host.set_needs(needs.into_iter().collect());
+    }
+
     /// Sets the consent of an evacuation's other VMs, on all hosts. It may precede the evacuation. Does nothing unless
     /// [`Self::can_restart`]. Poll for outputs afterwards.
     pub fn give_consent(&mut self, now: Instant, id: EvacuationId, consent: Consent) {

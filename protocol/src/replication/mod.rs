@@ -10,6 +10,7 @@
 //!   guest's file systems;
 //! - a node without jobs behaves as if this module did not exist.
 
+pub(crate) mod layout;
 mod queue;
 
 use alloc::vec::Vec;

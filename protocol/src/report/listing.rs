@@ -13,6 +13,9 @@ use crate::{
     vm::Vm,
 };
 
+/// The first wire version with [`Fact::Needs`].
+const NEEDS_SINCE: u8 = 15;
+
 /// One VM of this host, as the inventory lists it.
 struct Listed<'a> {
     vm: &'a Vm,
@@ -171,6 +174,12 @@ impl Report<'_> {
         }));
         if !self.cluster.has_older_host() {
             all.extend(self.restart_facts());
+        }
+        let mut others = self.local.directory.nodes().filter(|(host, _)| *host != self.local.me);
+        if !self.host.needs().is_empty()
+            && others.all(|(host, _)| self.cluster.wire_version(host) >= Some(NEEDS_SINCE))
+        {
+            all.extend(self.host.needs().iter().map(|(vm, needed)| Fact::Needs(*vm, *needed)));
         }
         all
     }

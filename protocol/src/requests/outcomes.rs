@@ -35,7 +35,11 @@ impl Requests {
             Fact::Outcome(id, outcome) => self.merge_outcome(from, *id, outcome, fx),
             Fact::Measured(id, vm, measured) => self.store_measured(*id, *vm, *measured, fx),
             Fact::Restarted(id, vm, stopped) => self.store_restart(*id, *vm, *stopped, fx),
-            Fact::Touched(..) | Fact::Consent(..) | Fact::Restarting(_) | Fact::Power(_) => {}
+            Fact::Touched(..)
+            | Fact::Consent(..)
+            | Fact::Restarting(_)
+            | Fact::Power(_)
+            | Fact::Needs(..) => {}
         }
     }
 

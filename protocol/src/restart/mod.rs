@@ -8,6 +8,7 @@
 //! - a commit ends only when the destination has durably declined it, which it does only if the guest has not run there.
 
 pub(crate) mod rule;
+pub(crate) mod stop_order;
 
 use core::{fmt, str::FromStr};
 

@@ -11,6 +11,7 @@ use crate::{
     restart::{
         Consent,
         rule::{Choice, SHORTEST_SHUTDOWN},
+        stop_order,
     },
     sorted::{Map, Set},
     time::Instant,
@@ -30,12 +31,16 @@ pub(crate) struct Decision {
     pub(crate) choice: Choice,
     /// Whether another VM needs its link for a live migration that is in time.
     pub(crate) is_in_the_way: bool,
+    /// Whether a guest that boots after it is to restart too, and still runs.
+    pub(crate) is_needed: bool,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Triage {
     next_at: Instant,
     late_since: Map<VmId, Instant>,
+    /// Since when each restart has been due, apart from the stop order.
+    due_since: Map<VmId, Instant>,
     /// The VMs that may not begin a live migration.
     withheld: Set<VmId>,
     /// Those of them that restart now.
@@ -119,7 +124,7 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
     ) {
         let next = Triage { next_at: now + EVERY + EVERY_PER_VM * planned, ..Triage::default() };
         let before = core::mem::replace(&mut self.state.triage, next);
-        for &Decision { vm, choice, is_in_the_way } in
+        for &Decision { vm, choice, is_in_the_way, is_needed } in
             decisions.iter().filter(|it| it.choice != Choice::Live)
         {
             let since = before.late_since.get(&vm).copied().unwrap_or(now);
@@ -130,16 +135,21 @@ impl Scheduler<'_, &mut State, &mut migration::State> {
                 .vms()
                 .get(&vm)
                 .is_some_and(|vm| self.own_consent(now, vm) != Consent::Never);
-            let mut is_due = false;
+            let due_since = before.due_since.get(&vm).copied().unwrap_or(now);
+            let (mut is_due, mut waits) = (false, false);
             if let (Choice::Restart(timing), true) = (choice, consents) {
                 let left = timing.power_off_in.unwrap_or(Duration::MAX);
                 self.migration.limit_shutdown(now, vm, Some(left));
                 is_due = timing.shut_down_in.is_zero() && (is_certain || left <= SHORTEST_SHUTDOWN);
+                waits = is_needed && stop_order::may_wait(timing, now.since(due_since));
             }
             let triage = &mut self.state.triage;
             triage.late_since.insert(vm, since);
             triage.withheld.extend((is_due || is_in_the_way).then_some(vm));
-            triage.due.extend(is_due.then_some(vm));
+            triage.due.extend((is_due && !waits).then_some(vm));
+            if is_due {
+                triage.due_since.insert(vm, due_since);
+            }
             let has_begun = self.migration.departures().get(vm).is_some_and(|it| it.begun());
             if is_due || is_in_the_way && (is_certain || !has_begun) {
                 self.migration.abandon(now, vm, fx);

@@ -89,6 +89,7 @@ impl World {
         }
         list.iter_mut().for_each(|vm| vm.disk = self.listed_disk(vm));
         if let Some(node) = &mut self.hosts[host].daemon {
+            node.set_boot_order(list.iter().flat_map(|vm| self.restarts.needs(vm.id)));
             node.set_consents(
                 list.iter().filter_map(|vm| Some((vm.id, self.restarts.consent(vm.id)?))),
             );

@@ -13,6 +13,8 @@ use super::{Place, World, hypervisor::Guest, nanoseconds, scenario::Restart};
 #[derive(Debug, Default)]
 pub(crate) struct Restarts {
     all: BTreeMap<VmId, Restart>,
+    /// The VMs that each boots after.
+    after: BTreeMap<VmId, Vec<VmId>>,
     /// When each guest that is shutting down will be off.
     off_at: BTreeMap<VmId, u64>,
     /// What each host had of a VM when it last undefined it.
@@ -22,6 +24,11 @@ pub(crate) struct Restarts {
 impl Restarts {
     pub(crate) fn consent(&self, vm: VmId) -> Option<Consent> {
         self.all.get(&vm).map(|it| it.when)
+    }
+
+    /// The VM with each that it boots after.
+    pub(crate) fn needs(&self, vm: VmId) -> impl Iterator<Item = (VmId, VmId)> {
+        self.after.get(&vm).into_iter().flatten().map(move |needed| (vm, *needed))
     }
 
     /// Whether a copy is shut off although its VM is meant to run.
@@ -48,8 +55,12 @@ impl Restarts {
 
 impl World {
     pub(crate) fn allow_restart(&mut self, spec: &Restart) {
-        let tracked = self.vms.values().find(|one| one.spec.name == spec.vm);
-        self.restarts.all.insert(tracked.expect("the scenario was checked").id, spec.clone());
+        let id = |name: &String| {
+            let tracked = self.vms.values().find(|one| one.spec.name == *name);
+            tracked.expect("the scenario was checked").id
+        };
+        self.restarts.after.insert(id(&spec.vm), spec.after.iter().map(id).collect());
+        self.restarts.all.insert(id(&spec.vm), spec.clone());
     }
 
     pub(super) fn obey(&mut self, host: usize, vm: VmId, order: PowerOrder) {

@@ -11,8 +11,7 @@ lab power-cut a1
 boot_host a1
 await_cluster
 protect_once a1 B db
-evacuate_until_handover a1
-lab kill b1 lifeboat STOP
+freeze_at_handover a1 db
 lab wan set --rtt 10ms
 eventually is_fenced a1 db handed_over
 virsh_at b1 resume db

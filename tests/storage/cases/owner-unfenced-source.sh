@@ -7,8 +7,7 @@ local_vm a1 db --metadata genid_enable=yes
 before=$(genid a1 db)
 join_cluster
 protect_once a1 B db
-evacuate_until_handover a1
-lab kill b1 lifeboat STOP
+freeze_at_handover a1 db
 eventually is_fenced a1 db b1
 attempts=$(starts b1 db)
 lose a1 b1

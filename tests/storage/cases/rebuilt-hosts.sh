@@ -1,5 +1,5 @@
 #!/bin/bash
-# Replicas of VMs that need each other share a host, and doctor fails if that cannot boot them all.
+# Replicas of VMs that need each other share a host, and doctor fails if the site cannot boot them all.
 # They are rebuilt when it is removed, and restore returns a recovered VM to a site that has only new hosts.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/durability.sh"
@@ -14,9 +14,11 @@ lifeboat policy web --after db
 protect_once a1 B web
 replica_says web '.[0].replica_host == "b2"'
 judge a1
+offer_memory b1 1
 offer_memory b2 24
 eventually expect_fates a1 'db warning recovers test-overdue' 'web bad lost no-memory'
 expect_exit 1 judge a1
+offer_memory b1 500
 
 lose a1 b2
 lifeboat remove b2 --yes

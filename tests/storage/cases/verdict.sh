@@ -58,10 +58,12 @@ test_recovery
 expect_json test '[.vms[].name] == ["db"]'
 
 echo "== a UPS without a runtime"
-start_ups
-printf 'ups.status: OL\nbattery.charge: 100\n' >"$WORK/nut/rack.seq"
+UPS_SAYS=$'ups.status: OL\nbattery.charge: 100' start_ups
 lifeboat config set "site.A.power.ups=rack@$(address a1)"
 eventually says a1 doctor 'any(.hosts[].findings[]; .code == "runtime-unknown")'
+# One percent a second, down to the low mark at 20.
+for charge in {100..60}; do printf 'ups.status: OB\nbattery.charge: %s\nTIMER 1\n' "$charge"; done >"$WORK/nut/rack.seq"
+eventually says b1 status '.hosts[] | select(.name == "a1").runtime_left_ms | . != null and . > 20000 and . < 400000'
 ups 'OB OL'
 eventually expect_output ups-contradictory lifeboat status
 ups OL

@@ -106,7 +106,7 @@ expect_write_kept() { # HOST VM BYTE
 # A new write reaches the standby host, without the operator naming that host again.
 expect_protected() { # HOST VM STANDBY BYTE
     write_live "$1" "$2" "$4"
-    eventually says "$1" replicas "any(.replicas[]; .name == \"$2\" and .host == \"$1\" and .replica_host == \"$3\")"
+    eventually says "$1" replicas "any(.replicas[]; .name == \"$2\" and .host == \"$1\" and .replica_host == \"$3\" and .state != \"detached\")"
     lifeboat_at "$1" protect "$2" --wait
     eventually has_write "$3" "$(replica_file "$3" "$2.qcow2")" "$4"
 }
@@ -138,6 +138,16 @@ evacuate_until_handover() { # HOST
     # The window is one round trip wide. An earlier delay would slow all the preparation.
     lab wan set --rate 400mbit --rtt 900ms
     grep -q Defined <&"$events"
+}
+
+# The same, and stops b1's daemon before the commit reaches it. `lab kill` can take longer than the window lasts.
+freeze_at_handover() { # HOST VM
+    local daemon
+    daemon=$(pgrep --ns "$(<"$(host_path b1 /pid)")" --nslist pid --full '^[^ ]*/lifeboat( .*)? node( |$)')
+    evacuate_until_handover "$1"
+    kill -STOP "$daemon"
+    eventually expect_state b1 "$2" paused
+    expect_output 'Autostart:      disable' virsh_at b1 dominfo "$2"
 }
 
 lose_at_handover() { # HOST VM

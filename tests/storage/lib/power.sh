@@ -7,13 +7,13 @@ ups() { # STATUS [SECONDS_UNTIL_LOW]
     mv "$WORK/nut/new" "$WORK/nut/rack.seq"
 }
 
-# Debian's NUT on a1, on mains.
+# Debian's NUT on a1, on mains. With UPS_SAYS, it reports only that; it never forgets a variable.
 start_ups() {
     mkdir "$WORK/nut"
     printf 'pollinterval = 1\n[rack]\ndriver = dummy-ups\nport = rack.seq\n' >"$WORK/nut/ups.conf"
     echo "LISTEN $(address a1) 3493" >"$WORK/nut/upsd.conf"
     : >"$WORK/nut/upsd.users"
-    ups OL
+    if [[ -n ${UPS_SAYS:-} ]]; then echo "$UPS_SAYS" >"$WORK/nut/rack.seq"; else ups OL; fi
     start_nut dummy-ups -a rack
     eventually test -S "$WORK/nut/dummy-ups-rack"
     start_nut upsd

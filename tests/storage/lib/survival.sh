@@ -37,8 +37,11 @@ offer_memory() { # HOST MIB
     # It must not see the memory that other processes of the machine use.
     sed -E "s/^(MemFree|MemAvailable):.*/\1: $total kB/" /proc/meminfo >"$SHARED/meminfo-$1"
     stop_daemon "$1"
-    on "$1" mount --bind "$SHARED/meminfo-$1" /proc/meminfo
+    on "$1" mountpoint -q /proc/meminfo || on "$1" mount --bind "$SHARED/meminfo-$1" /proc/meminfo
     sed -i "s/^memory_reserve = .*/memory_reserve = \"$((total / 1024 - $2))MiB\"/" "$(config "$1")"
     start_daemon "$1"
     await_cluster
 }
+
+# Tells a host for how long it runs on battery.
+set_runtime() { edit_config "$1" "s/^runtime = .*/runtime = \"$2\"/"; } # HOST TIME

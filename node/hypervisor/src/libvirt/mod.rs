@@ -142,6 +142,10 @@ impl Restarts for LibvirtHypervisor {
         self.host.listed.consents()
     }
 
+    fn boot_order(&self) -> Vec<(VmId, VmId)> {
+        self.host.listed.boot_order()
+    }
+
     async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError> {
         self.migrations.power(vm, order).await
     }

@@ -1,6 +1,6 @@
 //! The driver's [`Preflight`] calls.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
 use crate::{
     Channel, HypervisorError, HypervisorEvent, VmId,
@@ -17,7 +17,7 @@ use crate::{
         needs::{Manifest, exposure::Exposure},
         records::arrival::Absence,
     },
-    preflight::{Assessment, DisksAtRisk, Finding, PROBE_SECONDS, Preflight, Requirements},
+    preflight::{Assessment, DisksAtRisk, Finding, Preflight, Requirements},
 };
 
 /// What a source tells a destination that is to assess its VM.
@@ -82,11 +82,7 @@ impl Preflight for LibvirtHypervisor {
                 host.estimates.measure(&manifest);
                 let probes = describe::add_evidence(host, &domain, &mut manifest, &probes)?;
                 describe::add_digests(host, &mut manifest, &host.estimates.compared(vm))?;
-                host.client.runtime.spawn(async move {
-                    tokio::time::sleep(Duration::from_secs(PROBE_SECONDS)).await;
-                    // Removing them waits for their storage.
-                    let _ = std::thread::Builder::new().spawn(move || drop(probes));
-                });
+                describe::hold_for_checks(host, probes);
                 // These are only warnings, which must not keep the VM from leaving.
                 let way_back = admission::confinement::review_return(host, connection, &manifest)
                     .unwrap_or_default();

@@ -8,7 +8,7 @@ use crate::{
     HypervisorError, VmId,
     libvirt::{LibvirtHypervisor, confine::permit::Permit},
     points::Barrier,
-    preflight::Finding,
+    preflight::{Assessment, Finding, Requirements},
     replicas::{
         Contents, Current, Definition, LocalDisk, Prospect, Protected, Replica, Round, Standby,
         Terms,
@@ -83,6 +83,18 @@ impl Standby for LibvirtHypervisor {
         sender: (String, String),
     ) -> Result<(), HypervisorError> {
         self.replication.receive(vm, stream, Some(sender)).await
+    }
+
+    async fn offer_replica(&self, vm: VmId) -> Result<Requirements, HypervisorError> {
+        self.replication.offer_replica(vm, std::sync::Arc::clone(&self.probes)).await
+    }
+
+    async fn assess_replica(&self, offer: Requirements) -> Result<Assessment, HypervisorError> {
+        self.replication.assess_replica(offer).await
+    }
+
+    async fn relay(&self, vm: VmId, stream: UnixStream) -> Result<(), HypervisorError> {
+        self.replication.relay(vm, stream).await
     }
 
     async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError> {

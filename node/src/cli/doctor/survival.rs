@@ -2,23 +2,49 @@
 
 use std::time::Duration;
 
-use lifeboat_protocol::problem;
+use lifeboat_protocol::{codes::split, problem};
 
 use crate::{
     api::survival::{Level, Survival},
     cli::{connect::Daemon, failure::Failure, replicas::overview},
+    compat::messages::is_unknown_op,
+    control::ClientError,
     render::words::vms,
 };
 
 const WITHIN: Duration = Duration::from_secs(300);
 
-/// `None` if the daemon gives none.
-pub(super) async fn take(daemon: &Daemon) -> Option<Survival> {
-    overview::survival(daemon, WITHIN, true).await.ok()
+/// `Ok(None)` from a daemon of an earlier release.
+pub(super) async fn take(daemon: &Daemon) -> Result<Option<Survival>, String> {
+    match overview::survival(daemon, WITHIN, true).await {
+        Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => Ok(None),
+        answer => answer.map(Some).map_err(|why| why.to_string()),
+    }
 }
 
-/// Fails if a protected VM of these sites or hosts, by default of any, could not be recovered.
-pub(super) fn check(survival: Option<&Survival>, from: &[String]) -> Result<(), Failure> {
+/// The verdict for people, or why there is none.
+pub(super) fn section(taken: &Result<Option<Survival>, String>) -> String {
+    let why = match taken {
+        Ok(Some(it)) if !it.evacuating => return crate::render::survival::section(it, true),
+        Ok(Some(_)) => "an evacuation is active",
+        Ok(None) => "the daemon is of an earlier release",
+        Err(_) => "the daemon gives no verdict",
+    };
+    format!("Whether the VMs would survive was not checked, because {why}.")
+}
+
+/// Fails without a verdict, or if a protected VM of these sites or hosts, by default of any, could not be recovered.
+pub(super) fn check(
+    taken: &Result<Option<Survival>, String>,
+    from: &[String],
+) -> Result<(), Failure> {
+    let survival = taken.as_ref().map_err(|why| {
+        let why = split(why).map_or(&**why, |(text, _)| text);
+        Failure::NotDone(problem!(
+            VmUnchecked,
+            "there is no verdict on survival ({why}); run `lifeboat doctor` again"
+        ))
+    })?;
     let all = survival.iter().flat_map(|it| &it.vms);
     let chosen =
         all.filter(|vm| from.is_empty() || from.contains(&vm.site) || from.contains(&vm.host));
@@ -29,5 +55,21 @@ pub(super) fn check(survival: Option<&Survival>, from: &[String]) -> Result<(), 
             "{} would not survive the loss of a site; take the steps under SURVIVAL, and run `lifeboat doctor` again",
             vms(count)
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_verdict_is_said_and_fails_unless_none_can_be_expected() {
+        let evacuating = Survival { evacuating: true, ..Survival::default() };
+        for (taken, fails) in
+            [(Err("late".into()), true), (Ok(None), false), (Ok(Some(evacuating)), false)]
+        {
+            assert!(section(&taken).contains("was not checked"));
+            assert_eq!(check(&taken, &[]).is_err(), fails);
+        }
     }
 }

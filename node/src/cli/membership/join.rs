@@ -20,7 +20,7 @@ use crate::cli::output::{print, print_json};
 use crate::config::address::Address;
 use crate::config::join::Applicant;
 use crate::config::members::{Key, Member, Token};
-use crate::config::{DEFAULT_PATH, DEFAULT_PORT, InitError};
+use crate::config::{DEFAULT_PORT, InitError};
 use crate::control::ClientError;
 use crate::drivers::membership::{Endpoint, LIFETIME, Reply, Request, connect, names};
 use crate::legible;
@@ -229,10 +229,7 @@ fn report(own: &Member, made: &Applicant, members: usize, json: bool) -> Result<
             "key_file": made.key_file.to_string_lossy(),
         }));
     }
-    let start = match made.config_file == Path::new(DEFAULT_PATH) {
-        true => "systemctl enable --now lifeboat".to_owned(),
-        false => format!("lifeboat node --config {file}"),
-    };
+    let start = crate::cli::init::start_command(&made.config_file);
     print(&format!(
         "{name} has joined site {site} at {address}. The cluster has {members} hosts.\n\
          wrote {file}\nwrote {}, the secret key of {name}: never copy it\n\n\

@@ -62,8 +62,17 @@ pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), 
     let (daemon, host, force) = (Daemon::find(&args.client, config)?, &args.host, args.force);
     let plan = MembershipRequest::PlanRemoval { host: host.clone(), force };
     let removal: Removal = daemon.ask(&plan).await?;
-    let unrecovered_vms =
-        Vec::from_iter(Overview::take(&daemon, LIST_WITHIN).await.recoverable_from(host));
+    let overview = Overview::take(&daemon, LIST_WITHIN).await;
+    let unrecovered_vms = Vec::from_iter(overview.recoverable_from(host));
+    let replicated = overview.replicas.iter().filter(|it| it.replica_host == *host);
+    let replicated = Vec::from_iter(replicated.map(|it| &*it.name));
+    if !(replicated.is_empty() || args.client.json && args.yes) {
+        remark(&format!(
+            "warning: {host} has the replicas of these VMs: {}; they lose their recovery points, and get new replicas \
+             if another host of its site can take them",
+            legible::name(&replicated.join(", "))
+        ));
+    }
     if !(unrecovered_vms.is_empty() || args.client.json && args.yes) {
         remark(&format!(
             "warning: these VMs of {host} have not been recovered: {}; if it is lost, `lifeboat recover --from \

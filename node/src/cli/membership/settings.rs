@@ -61,7 +61,7 @@ pub(in crate::cli) enum ConfigCommand {
     },
     /// Set all values of a file. Other settings stay.
     Apply {
-        /// Tables as in a host's file. Those of one site are named `site.NAME.power` and so on.
+        /// Tables as in a host's file. Those of one site are named `site.NAME.power` and so on. `-` is standard input.
         file: PathBuf,
         #[command(flatten)]
         change: ChangeArgs,
@@ -113,7 +113,12 @@ impl ConfigCommand {
                 (keys.into_iter().map(|key| (key, None)).collect(), change)
             }
             Self::Apply { file, change } => {
-                (read_file(&file).map_err(Failure::Usage)?.into_iter().map(set).collect(), change)
+                let file = if file == Path::new("-") { "/dev/stdin".into() } else { file };
+                let values = read_file(&file).map_err(Failure::Usage)?;
+                if values.is_empty() {
+                    remark(&format!("warning: {} has no settings", file.display()));
+                }
+                (values.into_iter().map(set).collect(), change)
             }
         };
         let prefix = args.site.map_or(String::new(), |site| {

@@ -32,7 +32,7 @@ Examples:
   lifeboat points db
   lifeboat recover --test db --at 2026-03-01T09:14:07.120Z
 
-`lifeboat protect --keep-recent`, `--keep-hourly` and `--keep-daily` say which points are kept. \
+The `--keep-` options of `lifeboat protect` say which points are kept. \
 TIME is in UTC, and is what --at takes. A VM's points are in the order in which they were taken, \
 even if a clock was wrong.
 
@@ -70,13 +70,30 @@ pub(super) fn parse_at(text: &str) -> Result<u64, String> {
     let (text, now) = (text.trim(), SystemTime::now());
     let age =
         Some(text.trim_end_matches("ago").trim()).filter(|it| it.ends_with(char::is_alphabetic));
-    let exact = humantime::parse_rfc3339(&text.replacen(' ', "T", 1)).ok();
+    let exact = parse_with_zone(&text.replacen(' ', "T", 1));
     match exact.or_else(|| now.checked_sub(parse_duration(age?).ok()?)) {
-        None => Err("give a time in UTC as `lifeboat points` shows it, such as 2026-03-01T09:14:07Z, or an age such as 90m".into()),
+        None => Err("give a time in UTC as `lifeboat points` shows it, such as 2026-03-01T09:14:07Z, a time with an offset such as +01:00, or an age such as 90m".into()),
         // `lifeboat points` shows fractions, and its points may be dated in the future.
         Some(time) if time > now + Duration::from_secs(300) && !text.contains('.') => Err("that is in the future; times are in UTC".into()),
         // A whole second includes its fractions.
         Some(time) => Ok(unix_ms(time) + if exact.is_some() && !text.contains('.') { 999 } else { 0 }),
+    }
+}
+
+/// A time of RFC 3339, in UTC or with an offset.
+fn parse_with_zone(text: &str) -> Option<SystemTime> {
+    if text.ends_with('Z') {
+        return humantime::parse_rfc3339(text).ok();
+    }
+    let (local, zone) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
+    let local = humantime::parse_rfc3339(&format!("{local}Z")).ok()?;
+    let (sign, offset) = zone.split_at_checked(1)?;
+    let offset = humantime::parse_rfc3339(&format!("1970-01-01T{offset}:00Z")).ok()?;
+    let offset = offset.duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    match sign {
+        "+" => local.checked_sub(offset),
+        "-" => local.checked_add(offset),
+        _ => None,
     }
 }
 
@@ -166,6 +183,10 @@ mod tests {
     fn a_time_needs_its_zone_and_an_age_its_unit() {
         assert_eq!(parse_at(&instant(1_700_000_000_123)), Ok(1_700_000_000_123));
         assert_eq!(parse_at("2023-11-14 22:13:20Z"), Ok(1_700_000_000_999));
+        for local in ["2023-11-14T23:13:20+01:00", "2023-11-14T18:43:20-03:30"] {
+            assert_eq!(parse_at(local), Ok(1_700_000_000_999), "{local}");
+        }
+        assert!(parse_at("2023-11-14T23:13:20+25:00").is_err());
         assert_eq!(parse_at("2100-01-01T00:00:00.001Z"), Ok(4_102_444_800_001));
         assert!(parse_at("2h ago").unwrap() < parse_at("90m").unwrap());
         for text in ["2023-11-14T22:13:20", "3", "", "yesterday", "9999-01-01T00:00:00Z"] {

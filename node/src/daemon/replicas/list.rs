@@ -38,6 +38,7 @@ pub(super) async fn replicas(client: &Client, seen: &Snapshot, local: bool) -> R
             .flat_map(|it| &it.unprotected)
             .map(ToString::to_string)
             .collect(),
+        protecting: reports.iter().filter(|it| it.1.protects_all).map(|it| it.0.clone()).collect(),
     }
 }
 

@@ -1,13 +1,14 @@
 //! Runs the replication rounds that the protocol allows, and answers the operator's requests about replicas.
 
 mod boot_order;
-mod companions;
 mod drill;
+mod layout;
 mod list;
 pub(super) mod operations;
 mod owners;
 mod points;
 mod protect;
+mod rebalance;
 mod recover;
 mod snapshot;
 
@@ -84,7 +85,11 @@ impl Standby {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            _background: service.as_ref().map(|service| service.start(&client)),
+            _background: service.as_ref().map(|service| {
+                let mut tasks = service.start(&client);
+                tasks.spawn(rebalance::run(Arc::clone(service), Arc::clone(&client)));
+                tasks
+            }),
             operations: service.as_ref().map(|service| Operations::open(service, &client)),
             service,
             client,
@@ -100,6 +105,10 @@ impl Standby {
 
     /// Applies `[replication]`, at the start and after each change.
     pub(super) fn configure(&mut self, node: &mut Node, config: &Config) {
+        if let Some((service, settings)) = self.service.as_ref().zip(config.service_settings().ok())
+        {
+            service.set_protects_all(settings.protect.is_some());
+        }
         match config.replication() {
             Ok(it) => {
                 if let Some(service) = &self.service {
@@ -333,7 +342,7 @@ async fn serve(
             ReplicaRequest::Protect(it)
             | ReplicaRequest::ProtectPoints(it)
             | ReplicaRequest::ProtectTerms(it) => {
-                json!(protect::protect(client, seen, it).await?)
+                json!(protect::protect(client, seen, it, protect::Chooser::Operator).await?)
             }
             ReplicaRequest::Unprotect(it) => json!(protect::unprotect(client, seen, &it).await?),
             ReplicaRequest::Recover(it) | ReplicaRequest::RecoverPoint(it) => {

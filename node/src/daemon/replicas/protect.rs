@@ -15,7 +15,7 @@ use lifeboat_protocol::{
     NodeId,
     codes::split,
     message::VmState,
-    placement::{Candidate, rank},
+    placement::Layout,
     problem,
     view::{NodeView, VmView},
     vm::RunState,
@@ -23,8 +23,7 @@ use lifeboat_protocol::{
 use tokio::time::Instant;
 
 use super::{
-    Refusal,
-    companions::Companions,
+    Refusal, layout,
     list::{self, Reports},
     points,
     snapshot::{self, Snapshot},
@@ -50,10 +49,18 @@ const CHECKED_WITHIN: Duration = Duration::from_secs(25);
 /// Hosts that are checked for one VM at a time.
 const CANDIDATES: usize = 4;
 
+/// Who has chosen the `to` of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Chooser {
+    Operator,
+    Lifeboat,
+}
+
 pub(super) async fn protect(
     client: &Client,
     seen: &Snapshot,
     request: Protect,
+    chooser: Chooser,
 ) -> Result<Changed, Refusal> {
     if request.every_s == Some(0) {
         return Err(Refusal::Wrong("the interval must be at least 1s".into()));
@@ -71,6 +78,14 @@ pub(super) async fn protect(
             "--together takes 2 to {MOST_MEMBERS} VMs; name all of the group at once"
         )));
     }
+    let mut layout = layout::of_replicas(seen, &reports);
+    if request.to.is_some() {
+        layout::add_links(&mut layout, client, seen, &reports).await;
+    }
+    // A move would waste a seed.
+    let may_move = request.to.as_ref().map(|to| {
+        chooser == Chooser::Lifeboat || !request.seed && seen.hosts.iter().any(|it| it.site == *to)
+    });
     let mut placing = Placing {
         client,
         seen,
@@ -78,13 +93,10 @@ pub(super) async fn protect(
         booked: Booked {
             ignores_space: request.seed
                 || request.excluded_disks.as_ref().is_some_and(|it| !it.is_empty()),
-            ..Booked::of(&reports)
+            ..Booked::default()
         },
         reports: &reports,
-        companions: match request.to {
-            Some(_) => Companions::read(client, seen, &reports).await,
-            None => Companions::default(),
-        },
+        layout,
     };
     let mut changed = Changed::default();
     // Their VMs may be unknown here.
@@ -102,7 +114,8 @@ pub(super) async fn protect(
                 return Err("it has several owners, and is not replicated until `lifeboat resolve` chooses one".into());
             }
             let (terms, at_risk) = placing.terms(vm, request.every_s).await?;
-            let terms = with_points(terms, &request, &group)?;
+            let mut terms = with_points(terms, &request, &group)?;
+            terms.may_move = may_move.unwrap_or(terms.may_move);
             let is_older =
                 |host: &&String| reports.get(*host).is_some_and(|it| it.holdings.is_none());
             if let Some(host) = [&vm.host, &terms.host]
@@ -429,10 +442,9 @@ fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec
     Ok(known)
 }
 
-/// What the replicas of each host will need.
+/// The disk space that the replicas of each host will need.
 #[derive(Default)]
 struct Booked {
-    memory: BTreeMap<String, u64>,
     /// By host and file system; only for the replicas of this request, which have not been written yet.
     disk: BTreeMap<(String, u64), u64>,
     /// Whether those replicas need less space than their disks, so that only their first round can check it.
@@ -440,21 +452,8 @@ struct Booked {
 }
 
 impl Booked {
-    fn of(reports: &Reports) -> Self {
-        let memory = reports
-            .iter()
-            .map(|(host, it)| (host.clone(), it.replicas.iter().map(|it| it.memory_bytes).sum()));
-        Self { memory: memory.collect(), ..Self::default() }
-    }
-
     /// Books a replica, or says why the host cannot have it.
-    fn book(
-        &mut self,
-        host: &str,
-        vm: &Known,
-        site: &str,
-        assessment: &Assessment,
-    ) -> Result<(), String> {
+    fn book(&mut self, host: &str, site: &str, assessment: &Assessment) -> Result<(), String> {
         // These concern only a live migration, and a recovery point is of use without one.
         let mut blockers = assessment.findings.iter().filter(|it| {
             it.blocks && !it.code.ends_with("-lost") && !assessment.migration_only.contains(it)
@@ -486,7 +485,6 @@ impl Booked {
             ));
         }
         self.disk = disk;
-        *self.memory.entry(host.to_owned()).or_default() += vm.memory_bytes;
         Ok(())
     }
 }
@@ -498,31 +496,23 @@ struct Placing<'a> {
     /// The hosts that the request names.
     allowed: Option<BTreeSet<&'a str>>,
     booked: Booked,
-    companions: Companions,
+    layout: Layout,
 }
 
 impl Placing<'_> {
     /// Best first. A host that lacks the memory now is included, because a replica needs none until its recovery.
     fn ranked<'h>(&self, vm: &Known, hosts: &[&'h NodeView]) -> Vec<&'h NodeView> {
         let candidates = hosts.iter().map(|host| {
-            let mut candidate = Candidate::new(host.id, host.host.map_or(0, |it| it.memory_free));
-            candidate.booked_bytes = self.booked.memory.get(&host.name).copied().unwrap_or(0);
+            let mut candidate = layout::candidate(host, &self.reports[&host.name]);
             let replica = self.reports[&host.name].replicas.iter().find(|it| it.vm == vm.id);
             // An incomplete replica still saves a part of the first copy.
             candidate.replica_age =
                 replica.map(|it| it.age_ms.map_or(Duration::MAX, Duration::from_millis));
             candidate
         });
-        let mut ranking = rank(convert::vm_id(vm.id), vm.memory_bytes, &Vec::from_iter(candidates));
+        let ranking =
+            self.layout.rank(convert::vm_id(vm.id), vm.memory_bytes, &Vec::from_iter(candidates));
         let view = |node: NodeId| hosts.iter().copied().find(|host| host.id == node);
-        // Test copies reach each other only on one host.
-        let (wanted, has_replica) = (
-            self.companions.hosts_for(vm.id),
-            self.reports.values().flat_map(|it| &it.replicas).any(|it| it.vm == vm.id),
-        );
-        ranking.sort_by_key(|it| {
-            has_replica || !it.fits || !view(it.node).is_some_and(|it| wanted.contains(&it.name))
-        });
         ranking.iter().filter_map(|it| view(it.node)).collect()
     }
 
@@ -554,7 +544,11 @@ impl Placing<'_> {
             let at_risk = self.at_risk(vm, &terms.host).await;
             return Ok((terms, at_risk));
         }
-        let allowed = self.allowed.as_ref().ok_or("it has no replica yet; say where with --to")?;
+        let mut replicas = self.reports.values().flat_map(|it| &it.replicas);
+        let allowed = self.allowed.as_ref().ok_or(match replicas.any(|it| it.vm == vm.id) {
+            true => "its host does not keep its replica current; try again if it has just moved, or say where with --to",
+            false => "it has no replica yet; say where with --to",
+        })?;
         let named = self
             .seen
             .hosts
@@ -577,10 +571,10 @@ impl Placing<'_> {
                     answers.get(&host.name).ok_or("it was not checked").map_err(String::from);
                 match answer
                     .and_then(Clone::clone)
-                    .and_then(|it| self.booked.book(&host.name, vm, &source.site, &it).map(|()| it))
+                    .and_then(|it| self.booked.book(&host.name, &source.site, &it).map(|()| it))
                 {
                     Ok(found) => {
-                        self.companions.place(vm.id, &host.name);
+                        self.layout.place(convert::vm_id(vm.id), host.id, vm.memory_bytes);
                         return Ok((
                             terms.towards(&host.site, &host.name),
                             Ok(found.disks_at_risk),

@@ -6,7 +6,6 @@ use lifeboat_protocol::{
     EvacuationId, NodeId, SiteId, VmId,
     command::Command,
     evacuation::{Record, State},
-    membership::Liveness,
     message::VmState,
     plan::Terms,
     problem,
@@ -117,12 +116,8 @@ impl Handler<'_> {
     fn home(&self, original: &str, at: &str) -> String {
         let is_removed = self.node.directory().site_of(NodeId::of(original)).is_none();
         let site = self.former.iter().find(|(name, _)| is_removed && name == original);
-        let successor = site.and_then(|(_, site)| {
-            let hosts = self.node.nodes_view(clock::now()).into_iter();
-            let alive = hosts.filter(|it| it.site == *site && it.liveness == Liveness::Alive);
-            alive.min_by_key(|it| (it.name != at, it.name.clone()))
-        });
-        successor.map_or_else(|| original.to_owned(), |it| it.name)
+        let successor = site.and_then(|(_, site)| self.node.successor(clock::now(), site, at));
+        successor.unwrap_or_else(|| original.to_owned())
     }
 
     fn to_restore(

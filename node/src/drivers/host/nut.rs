@@ -109,7 +109,7 @@ async fn read(
     let (runtime, charge) = (time(runtime), part(charge));
     Ok(Reading {
         is_low: status.split(' ').any(|flag| ["LB", "FSD"].contains(&flag)),
-        is_contradictory: ["OL", "OB"].iter().all(|flag| status.split(' ').any(|it| it == *flag)),
+        is_contradictory: is_contradictory(&status),
         on_battery: is_on_battery(&status).ok_or(NutError::Status(status))?,
         until_low: runtime.map(|it| until_low(it, time(low_runtime), charge.zip(part(low_charge)))),
         runtime,
@@ -172,9 +172,21 @@ fn is_on_battery(status: &str) -> Option<bool> {
     }
 }
 
+/// Some models report an outage as mains with a discharging battery. Until that is low, it may be a self-test.
+fn is_contradictory(status: &str) -> bool {
+    let has = |flag| status.split(' ').any(|it| it == flag);
+    has("OL") && (has("OB") || has("DISCHRG") && has("LB") && !has("CAL"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mains_contradicts_a_battery_that_is_in_use_or_runs_out() {
+        let all = ["OL OB", "OL DISCHRG LB", "OL DISCHRG", "OL CHRG LB", "OB DISCHRG LB"];
+        assert_eq!(all.map(is_contradictory), [true, true, false, false, false]);
+    }
 
     #[test]
     fn the_host_runs_until_the_first_low_battery_threshold() {

@@ -117,6 +117,12 @@ impl HypervisorDriver {
         all.into_iter().map(|(vm, consent)| (convert::vm_id(vm), consent))
     }
 
+    /// Each VM with each that its policy boots it after.
+    pub(crate) fn boot_order(&self) -> impl Iterator<Item = (VmId, VmId)> {
+        let all = self.hypervisor.restarts().map(|it| it.boot_order()).unwrap_or_default();
+        all.into_iter().map(|(vm, needed)| (convert::vm_id(vm), convert::vm_id(needed)))
+    }
+
     pub(crate) fn submit(&mut self, vm: VmId, task: Task) {
         self.queues.submit(vm, task);
     }

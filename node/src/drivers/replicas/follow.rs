@@ -10,7 +10,7 @@ use lifeboat_protocol::{output::NoticeKind, ownership::Cause, problem};
 
 use tokio::time::sleep;
 
-use super::{ANSWER_WITHIN, Report, Request, Service, WORK_WITHIN, ask};
+use super::{ANSWER_WITHIN, Report, Request, Service, WORK_WITHIN, ask, lock};
 use crate::drivers::{
     hypervisor::convert,
     requests::{Client, RequestError},
@@ -36,13 +36,17 @@ impl Service {
         }
     }
 
-    /// Whether the VM has another owner than the replica's source, and a recovery point on another host.
+    /// Whether the VM has a recovery point on another host, and its owner will not have this replica deleted. The
+    /// replica's own source does not know of one that was relayed here.
     async fn is_superseded(&self, client: &Client, replica: &Replica) -> bool {
         let (id, me) = (convert::vm_id(replica.vm), client.config().name.clone());
         let view = self.decider.with(move |node, _| node.owner_view(id)).await;
         let owners = view.map(|view| view.owners).unwrap_or_default();
         let [(owner, _)] = &owners[..] else { return false };
-        if [&replica.source, &me].contains(&owner) || !self.is_reachable(owner) {
+        let is_kept_current = *owner == replica.source
+            && (lock(&self.accepted).get(&replica.vm).is_some_and(|(_, it)| !it.is_finished())
+                || replica.age_ms.is_some_and(|age| age / 2000 <= replica.every_s.max(60)));
+        if is_kept_current || *owner == me || !self.is_reachable(owner) {
             return false;
         }
         let report = ask::<Report>(client, owner, Request::Report, ANSWER_WITHIN).await;
@@ -50,6 +54,7 @@ impl Service {
             it.vm == replica.vm
                 && it.last.is_some()
                 && !it.is_missing
+                && (*owner != replica.source || !it.obsolete.contains(&me))
                 && it.terms.as_ref().is_some_and(|terms| terms.host != me)
         })
     }

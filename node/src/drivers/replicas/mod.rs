@@ -15,6 +15,7 @@ mod gatekeeper;
 pub(crate) mod kept;
 mod notes;
 pub(crate) mod points;
+mod relay;
 mod rounds;
 mod sessions;
 mod starts;
@@ -25,7 +26,10 @@ mod witness;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -33,6 +37,7 @@ use futures::future::BoxFuture;
 use lifeboat_hypervisor::{
     Hypervisor, HypervisorError, VmId,
     points::{Holding, Points},
+    preflight::Requirements,
     replicas::{Current, Definition, Protected, Replica, Standby, Terms},
 };
 use lifeboat_protocol::{
@@ -229,6 +234,23 @@ pub(crate) enum Request {
         vm: VmId,
         test: LastTest,
     },
+    /// To a replica's host. Response: the [`Assessment`](lifeboat_hypervisor::preflight::Assessment) of a copy by `to`.
+    CheckRelay {
+        vm: VmId,
+        to: String,
+    },
+    /// From that host, which passes the response on.
+    AssessRelay(Requirements),
+    /// To a replica's host, and repeated: copy it to another host of its site. Response: whether that is complete.
+    Relay {
+        vm: VmId,
+        to: String,
+    },
+    /// As [`Self::Accept`], for such a copy.
+    AcceptRelay {
+        vm: VmId,
+        id: String,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -248,6 +270,9 @@ pub(crate) struct Report {
     /// The VMs for which the operator has run `unprotect`.
     #[serde(default)]
     pub(crate) unprotected: BTreeSet<VmId>,
+    /// Whether its configuration protects each of its VMs.
+    #[serde(default)]
+    pub(crate) protects_all: bool,
 }
 
 impl Report {
@@ -289,6 +314,8 @@ pub(crate) struct Service {
     notes: Arc<Notes>,
     readings: comparison::Readings,
     sessions: Sessions,
+    relays: relay::Relays,
+    protects_all: AtomicBool,
     /// The carrier move that each replica last accepted.
     accepted: Mutex<BTreeMap<VmId, (String, tokio::task::AbortHandle)>>,
     reachable: watch::Sender<BTreeSet<String>>,
@@ -333,6 +360,8 @@ impl Service {
             claims: Arc::new(Claims::open(config.state_dir.join("recoveries.json"))?),
             notes: Arc::new(Notes::new(&config.state_dir)),
             sessions: Sessions::default(),
+            relays: relay::Relays::default(),
+            protects_all: AtomicBool::default(),
             accepted: Mutex::default(),
             reachable: watch::Sender::default(),
             reachable_since: Mutex::default(),
@@ -376,6 +405,11 @@ impl Service {
         let new = hosts.iter().filter(|host| !self.is_reachable(host));
         lock(&self.reachable_since).extend(new.map(|host| (host.clone(), Instant::now())));
         self.reachable.send_if_modified(|known| std::mem::replace(known, hosts) != *known);
+    }
+
+    /// Sets [`Report::protects_all`].
+    pub(crate) fn set_protects_all(&self, is_on: bool) {
+        self.protects_all.store(is_on, Relaxed);
     }
 
     /// Sets the response to [`Request::Operations`]. Only the first call counts.
@@ -426,6 +460,7 @@ impl Service {
                     knows_all_terms: true,
                     tests,
                     unprotected,
+                    protects_all: self.protects_all.load(Relaxed),
                 })
             }
             Request::SetTerms { vm, terms, verify } => {
@@ -445,7 +480,17 @@ impl Service {
                 )));
             }
             Request::Accept { vm, id } => {
-                json!(self.accept(&config, &from, vm, id).await.map_err(RequestError::failed)?)
+                json!(
+                    self.accept(&config, &from, vm, id, true)
+                        .await
+                        .map_err(RequestError::failed)?
+                )
+            }
+            Request::CheckRelay { vm, to } => json!(self.check_relay(client, vm, &to).await?),
+            Request::AssessRelay(offer) => json!(self.driver().assess_replica(offer).await?),
+            Request::Relay { vm, to } => json!(self.relay(client, vm, to).await?),
+            Request::AcceptRelay { vm, id } => {
+                json!(self.accept_relay(client, &from, vm, id).await?)
             }
             Request::Clock => json!(files::now_ms()),
             Request::Confirm { at_ms, points } => json!(self.confirm(from, at_ms, points).await),

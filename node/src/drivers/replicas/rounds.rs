@@ -42,7 +42,7 @@ pub(crate) struct Route {
 }
 
 /// One end of a carrier move, which is closed when this is dropped.
-struct End {
+pub(super) struct End {
     carrier: CarrierLink,
     id: String,
     socket: PathBuf,
@@ -169,18 +169,17 @@ impl Service {
         }
     }
 
-    async fn send(
+    /// Opens a carrier move, once the other host has got the request to `accept` its name.
+    pub(super) async fn connect(
         &self,
         client: &Client,
-        protected: &Protected,
         route: &Route,
-        task: Task,
-        invites: bool,
-    ) -> Result<Outcome, String> {
-        let (config, vm) = (client.config(), protected.vm);
+        accept: impl FnOnce(String) -> Request,
+    ) -> Result<(End, net::UnixStream), String> {
+        let config = client.config();
         let to = config.node(&route.host).ok_or("that host is no longer a member")?;
         let id = format!("{CHANNEL}-{:016x}", getrandom::u64().map_err(|error| error.to_string())?);
-        ask::<()>(client, &route.host, Request::Accept { vm, id: id.clone() }, ANSWER_WITHIN)
+        ask::<()>(client, &route.host, accept(id.clone()), ANSWER_WITHIN)
             .await
             .map_err(|error| error.problem().text.clone())?;
         let end = End::new(self, &config, id, "out");
@@ -198,6 +197,19 @@ impl Service {
         opened.await.map_err(|error| format!("the carrier failed ({error})"))?;
         let stream = async { for_driver(UnixStream::connect(&end.socket).await?) };
         let stream = stream.await.map_err(|error| format!("the carrier failed ({error})"))?;
+        Ok((end, stream))
+    }
+
+    async fn send(
+        &self,
+        client: &Client,
+        protected: &Protected,
+        route: &Route,
+        task: Task,
+        invites: bool,
+    ) -> Result<Outcome, String> {
+        let vm = protected.vm;
+        let (_end, stream) = self.connect(client, route, |id| Request::Accept { vm, id }).await?;
         let Some(terms) =
             protected.terms.as_ref().filter(|_| route.is_grouped && !task.only_verifies)
         else {
@@ -219,13 +231,14 @@ impl Service {
         Ok(outcome)
     }
 
-    /// Ends the replica's previous round, whose source has given it up.
+    /// Ends the replica's previous round, whose source has given it up. Unless `from` `is_source`, it relays a replica.
     pub(super) async fn accept(
         self: &Arc<Self>,
         config: &Config,
         from: &str,
         vm: VmId,
         id: String,
+        is_source: bool,
     ) -> Result<(), String> {
         let peer =
             config.node(from).ok_or_else(|| format!("{} does not list {from}", config.name))?;
@@ -258,9 +271,14 @@ impl Service {
         let task = tokio::spawn(async move {
             let _end = end;
             let connected = timeout(CONNECTS_WITHIN, listener.accept()).await;
-            if let Ok(Ok(Ok(stream))) = connected.map(|it| it.map(|(stream, _)| for_driver(stream)))
-                && let Err(error) = this.driver().receive_from(vm, stream, sender).await
-            {
+            let Ok(Ok(Ok(stream))) = connected.map(|it| it.map(|(it, _)| for_driver(it))) else {
+                return;
+            };
+            let received = match is_source {
+                true => this.driver().receive_from(vm, stream, sender).await,
+                false => this.driver().receive(vm, stream).await,
+            };
+            if let Err(error) = received {
                 debug!(%vm, %error, "a replication round ended");
             }
         });

@@ -13,6 +13,7 @@ use crate::{
     restart::{
         Consent,
         rule::{self, Choice, Cost, Entrant, Progress, Timing},
+        stop_order::StopOrder,
     },
     scheduler::triage::Decision,
     sorted::Map,
@@ -124,7 +125,18 @@ impl Report<'_> {
                 time_left: candidate.time_left(terms),
             })
         };
-        rule::choose(&Vec::from_iter(candidates.iter().filter_map(entrant)))
+        let mut choices = rule::choose(&Vec::from_iter(candidates.iter().filter_map(entrant)));
+        self.stop_order(&choices).bring_forward(&mut choices);
+        choices
+    }
+
+    fn stop_order(&self, choices: &BTreeMap<VmId, Choice>) -> StopOrder {
+        let told = self.inventory.hosts().values().flat_map(|it| &it.needs);
+        let mut after = BTreeMap::<VmId, BTreeSet<VmId>>::new();
+        for (vm, needed) in told.chain(self.host.needs()) {
+            after.entry(*vm).or_default().insert(*needed);
+        }
+        StopOrder::new(&after, choices)
     }
 
     pub(super) fn planned_restart(
@@ -170,12 +182,16 @@ impl Report<'_> {
             let needed = BTreeSet::from_iter(
                 chosen().filter(|(_, choice)| *choice == Choice::Live).map(|(it, _)| it.link),
             );
+            let running = candidates.iter().map(|it| &it.one.vm).filter(|it| it.state.resumes());
+            let running = BTreeSet::from_iter(running.map(|it| it.id));
+            let needed_vms = self.stop_order(&choices).needed(|vm| running.contains(&vm));
             for (it, choice) in chosen().filter(|(it, _)| it.source == me) {
                 let vm = it.one.vm.id;
                 decisions.entry(vm).or_insert(Decision {
                     vm,
                     choice,
                     is_in_the_way: needed.contains(&it.link),
+                    is_needed: needed_vms.contains(&vm),
                 });
             }
             planned = planned.saturating_add(candidates.len() as u32);

@@ -22,6 +22,9 @@ pub struct Restart {
     /// How many of its boots at a destination fail. Default 0.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failed_boots: u8,
+    /// The names of the VMs that it boots after, and so stops before. Default: none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub after: Vec<String>,
 }
 
 fn if_late() -> Consent {

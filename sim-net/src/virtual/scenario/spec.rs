@@ -103,8 +103,8 @@ impl Spec {
                 return Err(("protect", format!("protect names \"{}\", but {why}", one.vm)));
             }
         }
-        let is_unknown = |one: &&Restart| self.scenario.vms.iter().all(|vm| vm.name != one.vm);
-        if let Some(Restart { vm, .. }) = self.restart.iter().find(is_unknown) {
+        let mut named = self.restart.iter().flat_map(|it| it.after.iter().chain([&it.vm]));
+        if let Some(vm) = named.find(|name| self.scenario.vms.iter().all(|vm| vm.name != **name)) {
             return Err(("restart", format!("restart names \"{vm}\", but there is no such VM")));
         }
         if self.replication_ceiling.is_some_and(|rate| rate.bytes_per_sec() == 0) {

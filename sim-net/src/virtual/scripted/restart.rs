@@ -46,6 +46,7 @@ fn fleet(sizes: &[u64], when: Consent, shutdown_s: u64) -> Cluster {
             when,
             shutdown: Span(seconds(shutdown_s)),
             failed_boots: 0,
+            after: Vec::new(),
         });
     }
     world.run(seconds(3));
@@ -99,6 +100,40 @@ fn the_highest_priorities_migrate_live_and_the_others_restart() {
             [restarted, restarted, restarted, None, None, restarted]
         );
     }
+}
+
+/// Each VM needs the one before it, which is on the other host.
+fn chain(size: u64, when: Consent, shutdown_s: u64) -> Cluster {
+    let mut world = fleet(&[size; 3], when, shutdown_s);
+    for number in [2, 3] {
+        let (vm, after) = (format!("vm{number}"), vec![format!("vm{}", number - 1)]);
+        let shutdown = Span(seconds(shutdown_s));
+        world.allow_restart(&Restart { vm, when, shutdown, failed_boots: 0, after });
+    }
+    world.run(seconds(15));
+    world
+}
+
+#[test]
+fn a_guest_stops_only_after_those_that_need_it() {
+    for (when, size) in [(Consent::Always, 1024), (Consent::IfLate, 100_000)] {
+        let mut world = chain(size, when, 40);
+        let (id, vms) = (lose_mains(&mut world, 400), world.vms.clone());
+        for number in [2, 1] {
+            let has_stopped = |it: &Cluster| !is(it, vms[number], number % 2, Place::Running);
+            world.run_until(seconds(400), "the next guest is off", has_stopped);
+            world.run(seconds(35));
+            assert!(is(&world, vms[number - 1], (number - 1) % 2, Place::Running), "{when}");
+        }
+        assert_eq!(outcomes(&mut world, id), [Some(Stopped::Cleanly); 3]);
+    }
+}
+
+#[test]
+fn the_stop_order_gives_way_to_a_short_battery() {
+    let mut world = chain(100_000, Consent::IfLate, 25);
+    let id = lose_mains(&mut world, 60);
+    assert_eq!(outcomes(&mut world, id), [Some(Stopped::Cleanly); 3]);
 }
 
 #[test]
@@ -198,7 +233,7 @@ fn before_the_handover_a_failure_or_a_cancel_leaves_the_guest_running_at_its_sou
 fn unbootable(failed_boots: u8) -> (Cluster, VmId) {
     let mut world = fleet(&[1024], Consent::Always, 1);
     let (vm, when, shutdown) = ("vm1".into(), Consent::Always, Span(seconds(1)));
-    world.allow_restart(&Restart { vm, when, shutdown, failed_boots });
+    world.allow_restart(&Restart { vm, when, shutdown, failed_boots, after: Vec::new() });
     let vm = world.vms[0];
     // The next attempt may go to a host without its replica.
     world.edit(vm, |vm| vm.disk = 256 * MIB);

@@ -42,6 +42,16 @@ impl<'a> Allowed<'a> {
         Ok(())
     }
 
+    /// As [`Self::file`], for the directory of a console's log or socket.
+    pub(super) fn console_directory(&self, path: &Path) -> Result<PathBuf, Finding> {
+        let resolved = paths::resolve(path).map_err(unreadable(path))?;
+        if is_below(&resolved, [&"/var/log/libvirt/qemu".into()]) {
+            return Ok(resolved);
+        }
+        let fix = "create that directory there".into();
+        self.file(path).map_err(|it| Finding { fix, ..it })
+    }
+
     /// The resolved path, if a peer may have something created there.
     pub(super) fn file(&self, path: &Path) -> Result<PathBuf, Finding> {
         let resolved = paths::resolve(path).map_err(unreadable(path))?;

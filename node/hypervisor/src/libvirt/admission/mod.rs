@@ -199,7 +199,7 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
             &host.settings().addresses,
         ));
         for directory in devices::missing_directories(domain) {
-            match allowed.file(&directory) {
+            match allowed.console_directory(&directory) {
                 Ok(directory) => directories.push(directory),
                 Err(finding) => findings.push(finding),
             }

@@ -120,7 +120,16 @@ fn check_name(inspector: &Inspector, path: &Path, purpose: &Purpose) -> Result<(
         Purpose::Socket => is_own_socket(&resolved, &inspector.name),
         Purpose::Other => false,
     };
-    if is_allowed { Ok(()) } else { Err(refusal(path, "is not on the destination's allow-list")) }
+    let refused = refusal(path, "is not on the destination's allow-list");
+    match purpose {
+        _ if is_allowed => Ok(()),
+        // The allow-list alone would not let it be created.
+        Purpose::Image { writes: true, .. } => Err(Finding {
+            fix: "define a storage pool for its directory there, or map it with [[mapping]]; if both hosts share it, add it to [confine] paths there".into(),
+            ..refused
+        }),
+        _ => Err(refused),
+    }
 }
 
 fn is_listed(inspector: &Inspector, path: &Path) -> bool {

@@ -63,6 +63,15 @@ fn an_ordinary_vm_passes() {
 }
 
 #[test]
+fn the_drivers_for_windows_may_be_read_but_not_written() {
+    let image = "/usr/share/virtio-win/virtio-win.iso";
+    let drive =
+        format!("<disk type='file' device='cdrom'><source file='{image}'/><readonly/></disk>");
+    inspector().admit(&devices(&drive)).unwrap();
+    assert_refused(inspector().admit(&disk(image, "raw")), "define a storage pool");
+}
+
+#[test]
 fn what_reaches_the_host_is_refused_by_name_and_only_where_enforced() {
     let mut lenient = inspector();
     lenient.rules.enforce = false;

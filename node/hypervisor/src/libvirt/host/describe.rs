@@ -37,7 +37,7 @@ use crate::{
         },
         records::protection::{self, Protection},
     },
-    preflight::{Finding, Surviving},
+    preflight::{Finding, PROBE_SECONDS, Surviving},
     replicas::Terms,
 };
 
@@ -244,6 +244,15 @@ pub(crate) fn add_evidence(
         }
     }
     Ok(held)
+}
+
+/// Keeps probe files for as long as other hosts may look for them in a check.
+pub(crate) fn hold_for_checks(host: &Host, probes: Vec<Arc<Probe>>) {
+    host.client.runtime.spawn(async move {
+        tokio::time::sleep(std::time::Duration::from_secs(PROBE_SECONDS)).await;
+        // Removing them waits for their storage.
+        let _ = std::thread::Builder::new().spawn(move || drop(probes));
+    });
 }
 
 /// What the operator has declared about the VM's storage.

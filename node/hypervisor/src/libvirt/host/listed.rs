@@ -15,6 +15,8 @@ pub(crate) struct Listed(Mutex<Tables>);
 struct Tables {
     vms: BTreeMap<VmId, Vm>,
     consents: BTreeMap<VmId, Consent>,
+    /// The VMs that each boots after.
+    after: BTreeMap<VmId, BTreeSet<VmId>>,
     /// Complaints about policies that were made already.
     complaints: BTreeSet<(VmId, String)>,
 }
@@ -39,11 +41,22 @@ impl Listed {
         };
     }
 
+    pub(crate) fn boot_order(&self) -> Vec<(VmId, VmId)> {
+        let pairs =
+            |(&vm, all): (&VmId, &BTreeSet<VmId>)| Vec::from_iter(all.iter().map(|it| (vm, *it)));
+        self.tables().after.iter().flat_map(pairs).collect()
+    }
+
+    pub(crate) fn set_after(&self, vm: VmId, after: BTreeSet<VmId>) {
+        self.tables().after.insert(vm, after);
+    }
+
     /// Forgets what was known of VMs that are not here any more.
     pub(crate) fn keep(&self, present: &BTreeSet<VmId>) {
         let mut tables = self.tables();
         tables.vms.retain(|vm, _| present.contains(vm));
         tables.consents.retain(|vm, _| present.contains(vm));
+        tables.after.retain(|vm, _| present.contains(vm));
     }
 
     /// Logs what is wrong with a policy, once.

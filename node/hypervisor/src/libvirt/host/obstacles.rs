@@ -1,10 +1,13 @@
 //! What prevents a VM's live migration to any host. Apart from the VM's policy, this follows libvirt's
 //! `qemuMigrationSrcIsAllowed`.
 
+use std::collections::BTreeSet;
+
 use roxmltree::Node;
 
 use crate::{
-    RunState,
+    RunState, VmId,
+    guests::Service,
     libvirt::{
         api::{domain_xml::NAMESPACE, xml::Query},
         disks::overlay,
@@ -121,6 +124,12 @@ fn policies<'a>(domain: Node<'a, 'a>) -> impl Iterator<Item = Node<'a, 'a>> {
 pub(crate) fn consent<'a>(domain: Node<'a, 'a>) -> Option<Consent> {
     let mut attributes = policies(domain).flat_map(|it| it.attributes());
     attributes.find(|it| it.name() == policy::RESTART).map(|it| policy::consent(it.value()))
+}
+
+/// The VMs that a definition's policy boots it after. None if that is invalid.
+pub(crate) fn after<'a>(domain: Node<'a, 'a>) -> BTreeSet<VmId> {
+    let attribute = |key: &str| policies(domain).find_map(|it| it.attribute(key)).map(String::from);
+    Service::read(attribute).0.after
 }
 
 /// The `migrate` attribute of a policy element, with or without a namespace prefix.

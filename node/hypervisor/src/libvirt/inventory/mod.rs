@@ -201,6 +201,8 @@ fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, 
             id,
             document.as_ref().ok().and_then(|it| obstacles::consent(it.root_element())),
         );
+        let after = document.as_ref().map(|it| obstacles::after(it.root_element()));
+        inventory.host.listed.set_after(id, after.unwrap_or_default());
         let obstacles = match document {
             Ok(document) => obstacles::find(document.root_element(), vm.state, unresumed, versions)
                 .iter()

@@ -29,6 +29,7 @@ pub(super) mod quota;
 pub(super) mod reading;
 mod reception;
 pub(super) mod recovery;
+mod relay;
 mod replacement;
 mod retirement;
 pub(super) mod round;

@@ -8,7 +8,7 @@ import { readinessSummary } from "./readiness.js";
 import { showRecoveries } from "./recoveries.js";
 import { showStandby } from "./standby.js";
 import { evacuationSummary, route, showSummary, withOutage } from "./summary.js";
-import { showSurvival, withSurvival } from "./survival.js";
+import { showSurvival, survivalLevel, withSurvival } from "./survival.js";
 import { evacuationRows, readinessRows, showVms } from "./vms.js";
 
 const POLL_MS = 1000;
@@ -24,6 +24,8 @@ let receivedAt = Date.now();
 let failure = "";
 /** The tab that the user chose. */
 let chosenTab = "";
+/** The evacuation that the page last showed while it was active. */
+let followed = "";
 
 const isStale = () => !embedded && (failure !== "" || Date.now() - receivedAt > STALE_MS);
 
@@ -44,7 +46,12 @@ function showState(state, stale) {
   const { status, vms, outlooks, readiness } = state;
   const reports = new Map([state.report ?? [], state.other_reports].flat().map(one => [one.evacuation.id, one]));
   const [first] = outlooks;
-  const usual = first && (first.current || !readiness) ? first.evacuation : READINESS;
+  const isActive = first && reports.get(first.evacuation)?.evacuation.state === "active";
+  if (isActive) followed = first.evacuation;
+  // A drill that went well gives way to the verdict. Whoever has followed it sees its result, unless VMs would be lost.
+  const givesWay = state.survival && first?.partial && !isActive && first.level === "good"
+    && (followed !== first.evacuation || survivalLevel(state.survival) === "bad");
+  const usual = first && ((first.current && !givesWay) || !readiness) ? first.evacuation : READINESS;
   const tab = reports.has(chosenTab) || (chosenTab === READINESS && readiness) ? chosenTab : usual;
   const tabs = outlooks.map(({ evacuation: id, level }) => {
     const { evacuation } = /** @type {EvacuationReport} */ (reports.get(id));

@@ -13,6 +13,12 @@ const SURVIVAL_ORDER = Object.keys(SURVIVAL_LOOKS);
 const worseFate = ({ power_failure: power, site_loss: loss }) =>
   SURVIVAL_ORDER.indexOf(power.level) > SURVIVAL_ORDER.indexOf(loss.level) ? power : loss;
 
+/** @param {Survival | null | undefined} survival @returns {Level} */
+export function survivalLevel(survival) {
+  const [worst] = survival?.vms ?? [];
+  return worst ? SURVIVAL_LOOKS[worseFate(worst).level] : "neutral";
+}
+
 /** @param {number} seconds */
 const dataLost = seconds => seconds ? duration(seconds * 1000) : "none";
 

@@ -33,6 +33,9 @@ fn of_recovery(entry: &Entry) -> String {
         (RecoveryOutcome::Blocked, _) => "blocked".into(),
         (RecoveryOutcome::Failed, _) => "not recovered".into(),
         (RecoveryOutcome::Recovered, _) if entry.is_finished => format!("recovered on {to}"),
+        (_, Stage::Waiting) if let Some(holder) = &entry.info.copied_from => {
+            format!("queued; its replica is first copied from {holder} to {to}")
+        }
         (_, Stage::Waiting) => "queued".into(),
         (_, Stage::Stopping) => format!("powering off on {from}"),
         (_, Stage::Stopped) => format!("undefined on {from}, and queued"),

@@ -3,6 +3,7 @@
 //! | Stored stage | After a crash |
 //! |---|---|
 //! | `waiting`, `stopping` | The instance of the planned epoch is stopped, if its recovery point is still usable |
+//! | `waiting`, with a replica on another host | Its copy continues |
 //! | `stopped`, `booting` | The target is asked, which does only what is missing. Nothing is stopped |
 //! | `booted` | Only its check is awaited |
 //!
@@ -53,6 +54,8 @@ use crate::{
 /// For the hosts' lists to show the last step.
 const LISTED_AFTER: Duration = Duration::from_secs(3);
 const ASKS_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// How often the copy of a replica is continued after it has failed, as when a host restarts.
+const COPY_RETRIES: u32 = 5;
 const CANCELLED: &str = "the operation was cancelled";
 
 struct Run<'a> {
@@ -298,7 +301,51 @@ impl Run<'_> {
         }
     }
 
+    /// Has the `holder` copy a VM's replica to its target. Other VMs take their steps meanwhile.
+    async fn copy(&self, vm: Vm<'_>, holder: &str) -> Result<(), String> {
+        let (id, target, mut failures) = (Some(vm.step.vm), &vm.step.target, 0);
+        self.operation.begin_step(id);
+        while !self.operation.is_cancelled() {
+            let (facts, next) = self.next(vm).await;
+            let obstacle = match next {
+                Next::Leave(why) => return Err(why),
+                Next::Wait(why) => why,
+                _ if facts.is_at_target(&self.entry(vm), vm.step) => return Ok(()),
+                _ => match self
+                    .ask(holder, Request::Relay { vm: vm.step.vm, to: target.clone() })
+                    .await
+                {
+                    Ok(true) => return Ok(()),
+                    Ok(false) => {
+                        self.operation.begin_step(id);
+                        continue;
+                    }
+                    Err(RequestError::OutcomeUnknown(why)) => why,
+                    Err(why) if failures < COPY_RETRIES => {
+                        failures += 1;
+                        why.problem().clone()
+                    }
+                    Err(why) => {
+                        let why = &why.problem().text;
+                        return Err(format!("{holder} cannot copy its replica to {target}: {why}"));
+                    }
+                },
+            };
+            self.operation.wait(id, obstacle).await;
+        }
+        Err(CANCELLED.to_owned())
+    }
+
     async fn recover(&self, vm: Vm<'_>, order: &Order) {
+        let entry = self.entry(vm);
+        let holder = entry.info.copied_from.filter(|_| !entry.is_finished);
+        if let Some(holder) = holder.filter(|_| entry.stage < Stage::Booting) {
+            let copied = self.copy(vm, &holder).await;
+            self.operation.end_step(Some(vm.step.vm));
+            if let Err(why) = copied {
+                self.fail(vm, &why).await;
+            }
+        }
         let entry = self.entry(vm);
         if !entry.is_finished && entry.stage < Stage::Booted {
             let warnings = order.wait(vm.step.vm).await;

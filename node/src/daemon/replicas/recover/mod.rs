@@ -9,6 +9,7 @@ mod left;
 mod next;
 mod orders;
 mod place;
+mod relay;
 mod returns;
 
 use std::{
@@ -31,7 +32,11 @@ use lifeboat_protocol::{
 };
 
 pub(super) use self::launch::{answer, forecast};
-use self::{find::Lost, place::Placed};
+use self::{
+    find::Lost,
+    place::{Placed, Prefetched},
+    relay::Relayed,
+};
 use super::{
     Refusal,
     list::{self, Reports},
@@ -63,6 +68,11 @@ struct Recovery<'a> {
     targets: Vec<&'a NodeView>,
     /// The memory of the VMs that this recovery starts, by host.
     booked: BTreeMap<String, u64>,
+    /// The space that its copies of replicas take, by host and file system.
+    copied: BTreeMap<(String, u64), u64>,
+    /// The VMs whose turn has not come.
+    unplanned: BTreeSet<VmId>,
+    prefetched: Prefetched,
     operations: &'a [OperationInfo],
     needs: Needs,
     /// Whether the lost hosts may in truth be running.
@@ -103,7 +113,7 @@ async fn plan(
     let (mut targets, unready): (Vec<_>, Vec<_>) =
         seen.reachable().partition(|it| it.vms_told && reports.contains_key(&it.name));
     targets.retain(|it| allowed.is_empty() || allowed.contains(&*it.name));
-    let (from, without, booked) = Default::default();
+    let (from, without, booked, copied, unplanned, prefetched) = Default::default();
     let needs = Needs { silent: seen.silent().cloned().collect(), ..Needs::default() };
     let mut recovery = Recovery {
         client,
@@ -115,6 +125,9 @@ async fn plan(
         without,
         targets,
         booked,
+        copied,
+        unplanned,
+        prefetched,
         operations,
         needs,
         is_forecast,
@@ -133,7 +146,10 @@ async fn plan(
         )));
     }
     let (lost, mut planned) = (recovery.lost_vms().await?, Vec::new());
+    recovery.prefetched = recovery.prefetch(&lost).await;
+    recovery.unplanned = lost.iter().map(|vm| vm.id).collect();
     for vm in &lost {
+        recovery.unplanned.remove(&vm.id);
         let mut info = recovery.blocked(vm);
         let step =
             recovery.plan(vm, &mut info).await.map_err(|reasons| info.reasons = reasons).ok();
@@ -262,6 +278,7 @@ impl Recovery<'_> {
             warnings: Vec::new(),
             service: None,
             after: Vec::new(),
+            copied_from: None,
         }
     }
 
@@ -383,7 +400,7 @@ impl Recovery<'_> {
                 vm.id
             )]);
         }
-        let Placed { host, kept, prospect } = self.place(vm).await?;
+        let Placed { host, kept, prospect, relayed } = self.place(vm).await?;
         (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
         let hosts = [&*host.name, &*vm.source];
         self.check_access(vm, if replaces { &hosts } else { &hosts[..1] }).await?;
@@ -394,6 +411,17 @@ impl Recovery<'_> {
         }
         describe(info, &prospect);
         info.warnings.extend(self.warnings(vm, host, &prospect));
+        if let Some(Relayed { holder, bytes }) = relayed {
+            let (to, mib) = (&host.name, bytes.values().sum::<u64>().div_ceil(1 << 20));
+            info.warnings.push(problem!(
+                ReplicaCopied,
+                "its replica ({mib} MiB) is first copied from {holder} to {to}; it boots when that is complete"
+            ));
+            info.copied_from = Some(holder);
+            for (filesystem, bytes) in bytes {
+                *self.copied.entry((to.clone(), filesystem)).or_default() += bytes;
+            }
+        }
         if info.starts {
             *self.booked.entry(host.name.clone()).or_default() += prospect.summary.memory_bytes;
         }

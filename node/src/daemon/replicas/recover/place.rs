@@ -1,16 +1,27 @@
 //! Chooses the host that recovers a VM.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use lifeboat_hypervisor::replicas::{Definition, Prospect, Unfinished};
+use futures::{StreamExt, stream};
+use lifeboat_hypervisor::{
+    VmId,
+    replicas::{Definition, Prospect, Unfinished},
+};
 use lifeboat_protocol::{
+    NodeId,
     placement::{self, Candidate},
     problem,
     view::NodeView,
     vm::RunState,
 };
 
-use super::{super::points, Recovery, failed, find::Lost, is_migrating};
+use super::{
+    super::{layout, points},
+    Recovery, failed,
+    find::Lost,
+    is_migrating,
+    relay::Relayed,
+};
 use crate::{
     drivers::{
         hypervisor::convert,
@@ -21,17 +32,59 @@ use crate::{
 };
 
 /// Hosts that are checked for one VM.
-const CANDIDATES: usize = 8;
+pub(super) const CANDIDATES: usize = 8;
+/// Those of them that are checked in advance.
+const LIKELY_HOSTS: usize = 2;
+/// VMs that are checked at a time.
+const AT_ONCE: usize = 8;
 
 pub(super) struct Placed<'a> {
     pub(super) host: &'a NodeView,
     pub(super) kept: Option<Box<Definition>>,
     pub(super) prospect: Prospect,
+    /// `None` if the host has what the VM needs.
+    pub(super) relayed: Option<Relayed>,
+}
+
+/// The answers that a plan will need, so that it does not wait for one after the other.
+#[derive(Default)]
+pub(super) struct Prefetched {
+    kept: BTreeMap<VmId, Option<Box<Definition>>>,
+    prospects: BTreeMap<(VmId, NodeId), Prospect>,
+}
+
+pub(super) fn at_host(host: &NodeView, reasons: &[String]) -> Vec<String> {
+    reasons.iter().map(|it| legible::name(&format!("at {}: {it}", host.name))).collect()
 }
 
 impl<'a> Recovery<'a> {
-    /// A host with a complete copy from a migration, or else the first in the scheduler's ranking that passes the checks.
-    pub(super) async fn place(&self, vm: &Lost) -> Result<Placed<'a>, Vec<String>> {
+    /// Checks each VM on the hosts that it is likely to get. What fails is asked again in its turn.
+    pub(super) async fn prefetch(&self, vms: &[Lost]) -> Prefetched {
+        let is_plain = self.request.at_ms.is_none() && !self.request.replace;
+        let vms = vms.iter().filter(|vm| is_plain && self.whereabouts(vm).is_none());
+        let asked = Vec::from_iter(vms.map(|vm| async move {
+            let (kept, mut prospects) = (self.definition(vm).await.ok()?, Vec::new());
+            for host in self.ranked(vm).into_iter().take(LIKELY_HOSTS) {
+                let checked = self.check_at(vm, host, &kept).await;
+                prospects.extend(checked.ok().map(|it| ((vm.id, host.id), it)));
+            }
+            Some((vm.id, kept, prospects))
+        }));
+        let (mut answers, mut all) =
+            (stream::iter(asked).buffer_unordered(AT_ONCE), Prefetched::default());
+        while let Some(answer) = answers.next().await {
+            let Some((vm, kept, prospects)) = answer else { continue };
+            all.kept.insert(vm, kept);
+            all.prospects.extend(prospects);
+        }
+        all
+    }
+
+    /// The VM's newest definition, if it has one besides that of its recovery point.
+    async fn definition(&self, vm: &Lost) -> Result<Option<Box<Definition>>, Vec<String>> {
+        if let Some(kept) = self.prefetched.kept.get(&vm.id) {
+            return Ok(kept.clone());
+        }
         let current = async {
             let request = self.request.replace.then_some(Request::Describe { vm: vm.id })?;
             ask::<Option<Box<Definition>>>(self.client, &vm.source, request, WORK_WITHIN)
@@ -39,7 +92,7 @@ impl<'a> Recovery<'a> {
                 .ok()?
         }
         .await;
-        let kept = match &vm.kept {
+        Ok(match &vm.kept {
             _ if current.is_some() => current,
             Some(kept) => {
                 let request = Request::Fetch { host: kept.of.clone(), vm: vm.id };
@@ -52,37 +105,53 @@ impl<'a> Recovery<'a> {
                 Some(definition)
             }
             None => None,
-        };
+        })
+    }
+
+    pub(super) async fn check_at(
+        &self,
+        vm: &Lost,
+        host: &NodeView,
+        kept: &Option<Box<Definition>>,
+    ) -> Result<Prospect, RequestError> {
+        if let Some(prospect) = self.prefetched.prospects.get(&(vm.id, host.id)) {
+            return Ok(prospect.clone());
+        }
+        let request = Request::CheckRecovery { vm: vm.id, kept: kept.clone() };
+        Ok(self.after_loss(ask(self.client, &host.name, request, WORK_WITHIN).await?))
+    }
+
+    /// A host with a complete copy from a migration, or else the first in the scheduler's ranking that passes the checks,
+    /// or else one that can get a copy of the replica.
+    pub(super) async fn place(&self, vm: &Lost) -> Result<Placed<'a>, Vec<String>> {
+        let kept = self.definition(vm).await?;
         if self.request.at_ms.is_some() || self.request.replace {
             return self.place_at_point(vm, kept).await;
         }
-        let check = |host: &'a NodeView| {
-            let request = Request::CheckRecovery { vm: vm.id, kept: kept.clone() };
-            let answer = ask::<Prospect>(self.client, &host.name, request, WORK_WITHIN);
-            async { answer.await.map(|it| self.after_loss(it)) }
-        };
         for &host in &self.targets {
             if self.listings(vm.id).any(|it| it.host == host.name && is_migrating(it))
-                && let Ok(prospect) = check(host).await
+                && let Ok(prospect) = self.check_at(vm, host, &kept).await
                 && prospect.migration == Some(Unfinished::Complete)
             {
-                return Ok(Placed { host, kept, prospect });
+                return Ok(Placed { host, kept, prospect, relayed: None });
             }
         }
         let mut first_refusal = None;
         for host in self.ranked(vm) {
-            let checked = check(host).await;
+            let checked = self.check_at(vm, host, &kept).await;
             match (self.blockers(vm, host, &checked), checked) {
                 (blockers, Ok(prospect)) if blockers.is_empty() => {
-                    return Ok(Placed { host, kept, prospect });
+                    return Ok(Placed { host, kept, prospect, relayed: None });
                 }
                 (blockers, _) => {
-                    let at_host = |it: &String| legible::name(&format!("at {}: {it}", host.name));
-                    first_refusal.get_or_insert_with(|| blockers.iter().map(at_host).collect());
+                    first_refusal.get_or_insert_with(|| at_host(host, &blockers));
                 }
             }
         }
-        Err(first_refusal.unwrap_or_else(|| vec![failed(self.why_nowhere(vm))]))
+        self.place_by_relay(vm, &kept).await.map_err(|elsewhere| {
+            [first_refusal.unwrap_or_else(|| vec![failed(self.why_nowhere(vm))]), elsewhere]
+                .concat()
+        })
     }
 
     /// The host that has the chosen point.
@@ -120,10 +189,8 @@ impl<'a> Recovery<'a> {
             ));
         }
         match &self.blockers(vm, host, &Ok(prospect.clone()))[..] {
-            [] => Ok(Placed { host, kept, prospect }),
-            blockers => {
-                Err(blockers.iter().map(|it| legible::name(&format!("at {name}: {it}"))).collect())
-            }
+            [] => Ok(Placed { host, kept, prospect, relayed: None }),
+            blockers => Err(at_host(host, blockers)),
         }
     }
 
@@ -133,18 +200,13 @@ impl<'a> Recovery<'a> {
         prospect
     }
 
-    fn candidate(&self, vm: &Lost, host: &NodeView) -> Candidate {
-        // Test copies give way, and so does an instance that is replaced.
+    pub(super) fn candidate(&self, vm: &Lost, host: &NodeView) -> Candidate {
+        // An instance that is replaced gives way.
         let replaced = self.listings(vm.id).filter(|it| {
             self.request.replace && it.host == host.name && it.vm.vm.state != RunState::ShutOff
         });
-        let freed: u64 = self.reports[&host.name]
-            .holdings()
-            .filter_map(|it| it.copy_bytes)
-            .chain(replaced.map(|it| it.vm.vm.memory))
-            .sum();
-        let mut candidate =
-            Candidate::new(host.id, host.host.map_or(0, |it| it.memory_free) + freed);
+        let mut candidate = layout::candidate(host, &self.reports[&host.name]);
+        candidate.free_bytes += replaced.map(|it| it.vm.vm.memory).sum::<u64>();
         let replica = self.reports[&host.name].replicas.iter().find(|it| it.vm == vm.id);
         candidate.replica_age = replica.and_then(|it| it.age_ms).map(Duration::from_millis);
         candidate.booked_bytes = self.booked.get(&host.name).copied().unwrap_or(0);
@@ -217,7 +279,9 @@ impl<'a> Recovery<'a> {
                 "its recovery on {} has begun, and can only be finished there",
                 claim.target
             ),
-            (_, Some((host, _)), _) => format!("its replica is on {host}; add that host to --to"),
+            (_, Some((host, _)), _) => format!(
+                "its replica is on {host}, and no chosen host can take a copy; add {host} to --to"
+            ),
             (_, _, None) => "no reachable host has its definition or a complete replica".into(),
             (_, _, Some(kept)) => format!(
                 "{}, and no reachable host has a complete replica; restore it from a backup; its definition is on {}, as kept/{}/{}.xml in state_dir",

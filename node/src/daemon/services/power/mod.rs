@@ -96,7 +96,7 @@ async fn poll(context: &Context, Supplies { all: addresses, needed }: Supplies) 
                 Topic::Contradiction,
                 problem!(
                     UpsContradictory,
-                    "{} reports both mains and battery, and the later flag counts; check its driver with `upsc {}`",
+                    "{} reports mains, but also that its battery is in use; check its flags with `upsc {}`, and its driver",
                     name(index),
                     addresses[index]
                 ),

@@ -101,8 +101,9 @@ impl Cluster {
         let planned = BTreeMap::from_iter(planned.map(|it| (&it.id, it)));
         let mut replicas = Vec::from_iter(&self.replicas.replicas);
         replicas.sort_by_key(|it| (it.state != ReplicaState::Detached, it.age_s.map(Reverse)));
-        let protecting = replicas.iter().filter_map(|it| Some(&self.host(&it.host)?.site));
-        let protecting = BTreeSet::from_iter(protecting);
+        let protecting = replicas.iter().map(|it| &it.host).chain(&self.replicas.protecting);
+        let protecting =
+            BTreeSet::from_iter(protecting.filter_map(|it| Some(&self.host(it)?.site)));
         let replicas = BTreeMap::from_iter(replicas.into_iter().map(|it| (&it.id, it)));
 
         // A later entry wins. A daemon that has restarted knows a lost host's VMs only from the plan.
@@ -356,12 +357,20 @@ impl Facts<'_> {
                     .with(Level::Bad, cause.or(plan.reasons.first().cloned()).or(Some(blocked)));
             }
         };
-        let replica = self.replica.filter(|it| plan.to.as_ref() == Some(&it.replica_host));
+        let holder = plan.copied_from.as_ref().or(plan.to.as_ref());
+        let replica = self.replica.filter(|it| holder == Some(&it.replica_host));
+        let copied = plan.copied_from.as_ref().zip(plan.to.as_ref()).map(|(holder, to)| {
+            problem!(
+                ReplicaCopied,
+                "{holder} lacks the memory for it, so a recovery would first copy its replica to {to}; move that now with `lifeboat protect {name} --to {to}`"
+            )
+        });
         let planned_age_s = plan.data_age_s.map(|it| it + self.checked_s);
         let data_loss_s = planned_age_s.map(|age| replica.and_then(|it| it.age_s).unwrap_or(age));
         let passed = self.last_test().filter(|it| it.outcome == TestOutcome::Passed);
         let time_to_service_ms =
             if plan.starts { passed.and_then(|it| it.boot_ms) } else { Some(0) };
+        let time_to_service_ms = time_to_service_ms.filter(|_| copied.is_none());
         let is_loss =
             |it: &&String| codes::split(it).is_some_and(|(_, code)| LOSSES.contains(&code));
         let is_orphan =
@@ -386,6 +395,7 @@ impl Facts<'_> {
             ..Fate::new(Outcome::Recovers, plan.to.as_ref())
         }
         .with(Level::Warning, replica.and_then(problem_of).or(orphan))
+        .with(Level::Warning, copied)
         .with(Level::Warning, plan.warnings.iter().find(is_loss).cloned())
         .with(test_level.unwrap_or(Level::Good), test)
         .with(Level::Unknown, self.at_risk().or(unchecked))
@@ -504,7 +514,7 @@ mod tests {
     #[test]
     fn each_defect_has_its_level_and_its_code() {
         type Defect = fn(&mut Site);
-        let defects: [(Defect, &str); 20] = [
+        let defects: [(Defect, &str); 22] = [
             (|_| {}, "good -, good -"),
             (|it| it.replica().last_test = None, "good -, warning test-overdue"),
             (|it| it.test().age_s = 40 * 86_400, "good -, warning test-overdue"),
@@ -515,6 +525,21 @@ mod tests {
             (
                 |it| it.plans[0].warnings.push("a; b [state-lost]".into()),
                 "good -, warning state-lost",
+            ),
+            (
+                |it| {
+                    (it.plans[0].copied_from, it.plans[0].to) =
+                        (Some("b1".into()), Some("b2".into()))
+                },
+                "good -, warning replica-copied",
+            ),
+            (
+                |it| {
+                    it.block();
+                    it.cluster.replicas =
+                        Replicas { protecting: vec!["a1".into()], ..Replicas::default() };
+                },
+                "good -, warning vm-unprotected",
             ),
             (Site::block, "good -, bad no-memory"),
             (|it| (_, it.replica().age_s) = (it.block(), None), "good -, warning vm-unprotected"),

@@ -1,0 +1,25 @@
+#!/bin/bash
+# A restart stops a VM only once those that need it are off, also if they are on another host.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1,a2 B=b1
+tiny_vm a1 db
+tiny_vm a2 web
+join_cluster
+eventually lists a1 web a2
+lifeboat policy web --after db
+lifeboat policy db --priority 90
+is_shutting_down() { expect_output "$2 is shutting down" lifeboat_at "$1" events; } # HOST VM
+# Each host publishes its boot order with its next inventory.
+eventually says a1 vms 'any(.[]; .name == "db" and .priority == 90)'
+eventually is_current a2
+lifeboat evacuate --from A --to B --restart always --yes --detach
+
+# These guests ignore the request, so the test ends each of them.
+eventually is_shutting_down a2 web
+sleep 5
+expect_no_output 'db is shutting down' lifeboat_at a1 events
+virsh_at a2 destroy web
+eventually is_shutting_down a1 db
+expect_equal 'starts of web' "$(state b1 web | grep -c running || true)" 0
+virsh_at a1 destroy db
+for vm in db web; do eventually expect_only_at b1 $vm running; done
