@@ -254,6 +254,8 @@ catalogue! {
     NotRecoverable = "not-recoverable",
     /// A VM is recovered on another host than that of its replica, which is first copied there.
     ReplicaCopied = "replica-copied",
+    /// A host that would recover a VM cannot write where that needs it.
+    StorageUnwritable = "storage-unwritable",
 }
 
 impl Code {

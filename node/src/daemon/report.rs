@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use lifeboat_protocol::sorted::Set;
 use lifeboat_protocol::{
-    EvacuationId, LinkId, Node, NodeId, VmId,
+    EvacuationId, LinkId, Node, NodeId, SiteId, VmId,
     evacuation::State,
     message::VmState,
     ownership::Recovery,
@@ -26,11 +26,27 @@ use crate::{config::Config, drivers::clock};
 pub(super) struct Reporter<'a> {
     node: &'a Node,
     config: &'a Config,
+    /// The names and sites of removed hosts.
+    former: &'a [(String, String)],
 }
 
 impl<'a> Reporter<'a> {
     pub(super) fn new(node: &'a Node, config: &'a Config) -> Self {
-        Self { node, config }
+        Self { node, config, former: &[] }
+    }
+
+    pub(super) fn knowing(self, former: &'a [(String, String)]) -> Self {
+        Self { former, ..self }
+    }
+
+    /// The protocol knows a removed host or site only by its id.
+    fn legible(&self, name: String) -> String {
+        let directory = self.node.directory();
+        let known = self.former.iter().find_map(|(host, site)| {
+            let as_host = (directory.name(NodeId::of(host)) == name).then_some(host);
+            as_host.or((directory.site_name(SiteId::of(site)) == name).then_some(site))
+        });
+        known.cloned().unwrap_or(name)
     }
 
     /// Of `all` those that go on to move VMs from hosts which one that was ended empties, too.
@@ -64,9 +80,9 @@ impl<'a> Reporter<'a> {
         EvacuationInfo {
             id: view.id.to_string(),
             sources: self.sources(&view),
-            initiator: view.initiator,
-            from: view.from,
-            to: view.to,
+            initiator: self.legible(view.initiator),
+            from: view.from.into_iter().map(|it| self.legible(it)).collect(),
+            to: view.to.into_iter().map(|it| self.legible(it)).collect(),
             state: state_name(view.state, view.done).to_owned(),
             merged_into: view.merged_into.map(|id| id.to_string()),
             barred_by: view.barred_by.map(|id| id.to_string()),

@@ -43,6 +43,7 @@ impl From<&Request> for Need {
             R::SetTerms { vm, .. }
             | R::DeleteReplica { vm, .. }
             | R::NoteTest { vm, .. }
+            | R::ForgetTest { vm }
             | R::Relay { vm, .. } => Self::Part(*vm),
             R::Inherit { vm, .. } => Self::FormerPart(*vm),
             R::Points(request) => match **request {

@@ -26,6 +26,11 @@ impl Node {
         self.host.set_needs(needs.into_iter().collect());
     }
 
+    /// All that a VM of any host boots after, directly or not, as far as the hosts have told.
+    pub fn needed_by(&self, vm: VmId) -> alloc::collections::BTreeSet<VmId> {
+        crate::boot_order::needs(&self.report().boot_order(), vm)
+    }
+
     /// Sets the consent of an evacuation's other VMs, on all hosts. It may precede the evacuation. Does nothing unless
     /// [`Self::can_restart`]. Poll for outputs afterwards.
     pub fn give_consent(&mut self, now: Instant, id: EvacuationId, consent: Consent) {

@@ -36,12 +36,12 @@ both_show '#survival-sites' 'A power fails good 1 of 1 .* A site is lost good 1 
 echo "== during"
 lose b1 a1
 eventually shows a1 '#freshness' Stale
-eventually shows b1 '#headline' '^Would not survive$'
+eventually shows b1 '#headline' '^VMs are down$'
 eventually shows b1 '#survival-vms' 'db a1 bad: recovers on b1 bad: recovers on b1 .* recover --from a1'
 
 echo "== after"
 recover_at b1 --from A
-eventually shows b1 '#survival-vms' 'db b1 .* warning: lost'
+eventually shows b1 '#survival-vms' 'db b1 bad: lost bad: lost'
 boot_host a1
 eventually lifeboat_at b1 protect db --wait
 both_show '#survival-vms' 'db b1 .* recovers on a1'

@@ -1,12 +1,15 @@
 #!/bin/bash
-# A restart stops a VM only once those that need it are off, also if they are on another host.
+# A restart stops a VM only once those that need it are off, also if they are on another host, or need it through
+# a VM that migrates live. They boot after it.
 . "$(dirname "$0")/../lib/case.sh"
 lab_up A=a1,a2 B=b1
 tiny_vm a1 db
-tiny_vm a2 web
+for vm in web cache; do tiny_vm a2 $vm; done
 join_cluster
 eventually lists a1 web a2
-lifeboat policy web --after db
+eventually lists a1 cache a2
+lifeboat policy cache --after db --restart never
+lifeboat policy web --after cache
 lifeboat policy db --priority 90
 is_shutting_down() { expect_output "$2 is shutting down" lifeboat_at "$1" events; } # HOST VM
 # Each host publishes its boot order with its next inventory.
@@ -20,6 +23,7 @@ sleep 5
 expect_no_output 'db is shutting down' lifeboat_at a1 events
 virsh_at a2 destroy web
 eventually is_shutting_down a1 db
-expect_equal 'starts of web' "$(state b1 web | grep -c running || true)" 0
+eventually expect_output 'web boots when db is ready' lifeboat_at b1 events
+expect_state b1 web 'shut off'
 virsh_at a1 destroy db
 for vm in db web; do eventually expect_only_at b1 $vm running; done

@@ -140,6 +140,7 @@ pub(super) async fn protect(
                     "{host} runs a release without --seed, --pause, --exclude-disks, --keep-weekly and --keep-monthly; upgrade it"
                 ));
             }
+            forget_outdated_test(client, &reports, vm, &terms).await?;
             let loss = lost_points(client, &reports, vm, &terms).await;
             let terms = Some(terms);
             let request = Request::SetTerms { vm: vm.id, terms, verify: request.verify };
@@ -174,6 +175,23 @@ pub(super) async fn protect(
         }
     }
     Ok(changed)
+}
+
+/// A test does not show that the VM boots without a further disk.
+async fn forget_outdated_test(
+    client: &Client,
+    reports: &Reports,
+    vm: &Known,
+    terms: &Terms,
+) -> Result<(), String> {
+    let own = reports.get(&vm.host).into_iter().flat_map(|it| &it.protected);
+    let before =
+        own.filter(|it| it.protected.vm == vm.id).find_map(|it| it.protected.terms.as_ref());
+    if before.is_none_or(|it| terms.excluded.is_subset(&it.excluded)) {
+        return Ok(());
+    }
+    let forgotten = ask(client, &terms.host, Request::ForgetTest { vm: vm.id }, ANSWER_WITHIN);
+    forgotten.await.map_err(|why| why.to_string())
 }
 
 /// A warning if a change of the retention deletes recovery points.

@@ -2,7 +2,7 @@
 //! one wait for those that it needs. Every wait is bounded by a policy's timeout.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -187,7 +187,15 @@ impl Boots {
     async fn await_needed(&self, client: &Client, vm: VmId) {
         let service = self.service(vm).await;
         let limit = service.timeout();
-        let each = service.after.iter().map(|needed| async move {
+        // A VM in between that migrates live is ready all the time, although what it needs may restart.
+        let (own, direct) = (convert::vm_id(vm), service.after.clone());
+        let indirect = self.decider.with(move |node, _| {
+            let all = direct.iter().flat_map(|it| node.needed_by(convert::vm_id(*it)));
+            let all = all.filter(|it| *it != own && !node.needed_by(*it).contains(&own));
+            BTreeSet::from_iter(all.map(convert::hypervisor_id))
+        });
+        let all = &indirect.await | &service.after;
+        let each = all.iter().map(|needed| async move {
             let (name, other) = (self.name(vm).await, self.name(*needed).await);
             self.notify(
                 NoticeKind::Vm,

@@ -251,6 +251,10 @@ pub(crate) enum Request {
         vm: VmId,
         id: String,
     },
+    /// To a replica's host: its last test says nothing about its next points.
+    ForgetTest {
+        vm: VmId,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -472,6 +476,9 @@ impl Service {
             }
             Request::NoteTest { vm, test } => {
                 json!(files::blocking(move || notes.set_test(vm, Some(test))).await?)
+            }
+            Request::ForgetTest { vm } => {
+                json!(files::blocking(move || notes.set_test(vm, None)).await?)
             }
             Request::Accept { vm, .. } if !self.stand_by(vm, &from).await => {
                 return Err(RequestError::failed(format!(

@@ -123,7 +123,7 @@ impl Service {
         if let Some(host) = host.filter(|host| status.is_due && !self.is_reachable(host)) {
             status.problem = Some(problem!(
                 HostUnreachable,
-                "{host} is unreachable; bring it back, or choose another host with `lifeboat protect --to`"
+                "{host} is unreachable; bring it back unless it was removed, or choose another host with `lifeboat protect --to`"
             ));
         }
         status

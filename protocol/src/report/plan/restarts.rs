@@ -131,12 +131,17 @@ impl Report<'_> {
     }
 
     fn stop_order(&self, choices: &BTreeMap<VmId, Choice>) -> StopOrder {
+        StopOrder::new(&self.boot_order(), choices)
+    }
+
+    /// The VMs that each VM of any host boots after.
+    pub(crate) fn boot_order(&self) -> BTreeMap<VmId, BTreeSet<VmId>> {
         let told = self.inventory.hosts().values().flat_map(|it| &it.needs);
         let mut after = BTreeMap::<VmId, BTreeSet<VmId>>::new();
         for (vm, needed) in told.chain(self.host.needs()) {
             after.entry(*vm).or_default().insert(*needed);
         }
-        StopOrder::new(&after, choices)
+        after
     }
 
     pub(super) fn planned_restart(

@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use lifeboat_protocol::codes::Code;
+
 use super::backup;
 use crate::{
     files::{
@@ -33,6 +35,11 @@ use crate::{
 };
 
 pub(super) const CODE: &str = "recovery-failed";
+/// Where libvirt writes when it defines and starts a VM.
+const LIBVIRT_DIRECTORIES: [&str; 3] =
+    ["/etc/libvirt/qemu", "/var/lib/libvirt/qemu", "/var/log/libvirt"];
+/// With less, a guest is paused as soon as it writes.
+const LEAST_FREE_MIB: u64 = 16;
 
 /// What the decisions about one VM's files are based on.
 pub(super) struct Files<'a> {
@@ -241,6 +248,27 @@ impl Files<'_> {
                     || is_copy
                     || own.kind == Kind::Device && own.identity == theirs.identity)
     }
+}
+
+/// A warning for each file system on which libvirt, or the guest with these `files`, could not write.
+pub(super) fn check_writable<'a>(files: impl Iterator<Item = &'a Path>) -> Vec<Finding> {
+    let (of_libvirt, mut seen) = (LIBVIRT_DIRECTORIES.map(Path::new), BTreeSet::new());
+    let check = |directory: &Path| {
+        let found = Filesystem::of(directory).ok()?;
+        let state = match found.free_bytes >> 20 {
+            _ if found.read_only => "is read-only".to_owned(),
+            mib @ ..LEAST_FREE_MIB => format!("has only {mib} MiB free"),
+            _ => return None,
+        };
+        let problem = format!("{} {state}, so the VM may fail to boot", directory.display());
+        let warning = Finding::warning(
+            Code::StorageUnwritable.name(),
+            problem,
+            "free space there, or repair it",
+        );
+        seen.insert(found.id).then_some(warning)
+    };
+    files.map(paths::directory).chain(of_libvirt).filter_map(check).collect()
 }
 
 /// A blocker if another VM uses a file that this one writes to.

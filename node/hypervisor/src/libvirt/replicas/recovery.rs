@@ -250,6 +250,8 @@ fn plan(
     }
     findings.extend(files.lacking(kept.as_ref())?);
     findings.extend(ejected);
+    let held = point.iter().flat_map(|it| it.disks.iter().chain(&it.state));
+    findings.extend(evidence::check_writable(held.map(|it| &*it.path)));
     findings.extend(described.warnings());
     let is_shared =
         |item: &Item| item.writable && item.role == Role::Disk && files.held(item).is_none();

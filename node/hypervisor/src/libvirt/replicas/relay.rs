@@ -16,7 +16,14 @@ use lifeboat_replica::{
 use serde::{Deserialize, Serialize};
 use virt::connect::Connect;
 
-use super::{Replication, evidence::CODE, media, operations::on_thread, reading, round::Part};
+use super::{
+    Replication,
+    evidence::{self, CODE},
+    media,
+    operations::on_thread,
+    reading,
+    round::Part,
+};
 use crate::{
     HypervisorError, VmId,
     files::{
@@ -161,6 +168,9 @@ impl Offer {
         let mut assessment = admission::decide(host, connection, &self.manifest)?.assessment;
         assessment.findings.retain(|it| it.blocks);
         assessment.findings.extend(self.unshared(&assessment));
+        let written = assessment.files.iter().filter(|it| self.held.contains(&it.source));
+        let unwritable = evidence::check_writable(written.map(|it| it.destination.as_ref()));
+        assessment.findings.extend(unwritable.into_iter().map(|it| Finding { blocks: true, ..it }));
         let machine = Manifest { protection: None, ..self.manifest.clone() };
         let circumstances = Circumstances { boots: self.boots, goes_back: true };
         assessment

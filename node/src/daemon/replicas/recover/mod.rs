@@ -415,7 +415,7 @@ impl Recovery<'_> {
             let (to, mib) = (&host.name, bytes.values().sum::<u64>().div_ceil(1 << 20));
             info.warnings.push(problem!(
                 ReplicaCopied,
-                "its replica ({mib} MiB) is first copied from {holder} to {to}; it boots when that is complete"
+                "its replica ({mib} MiB) is first copied from {holder} to {to}; its recovery waits for that"
             ));
             info.copied_from = Some(holder);
             for (filesystem, bytes) in bytes {

@@ -5,10 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::{StreamExt, stream};
 use lifeboat_hypervisor::{
     VmId,
+    preflight::Finding,
     replicas::{Definition, Prospect, Unfinished},
 };
 use lifeboat_protocol::{
     NodeId,
+    codes::Code,
     placement::{self, Candidate},
     problem,
     view::NodeView,
@@ -51,6 +53,11 @@ pub(super) struct Placed<'a> {
 pub(super) struct Prefetched {
     kept: BTreeMap<VmId, Option<Box<Definition>>>,
     prospects: BTreeMap<(VmId, NodeId), Prospect>,
+}
+
+/// Such a host is tried only if there is no other.
+pub(super) fn is_unwritable(finding: &Finding) -> bool {
+    finding.code == Code::StorageUnwritable.name()
 }
 
 pub(super) fn at_host(host: &NodeView, reasons: &[String]) -> Vec<String> {
@@ -141,6 +148,11 @@ impl<'a> Recovery<'a> {
             let checked = self.check_at(vm, host, &kept).await;
             match (self.blockers(vm, host, &checked), checked) {
                 (blockers, Ok(prospect)) if blockers.is_empty() => {
+                    if prospect.findings.iter().any(is_unwritable)
+                        && let Ok(elsewhere) = self.place_by_relay(vm, &kept).await
+                    {
+                        return Ok(elsewhere);
+                    }
                     return Ok(Placed { host, kept, prospect, relayed: None });
                 }
                 (blockers, _) => {
@@ -190,7 +202,11 @@ impl<'a> Recovery<'a> {
         }
         match &self.blockers(vm, host, &Ok(prospect.clone()))[..] {
             [] => Ok(Placed { host, kept, prospect, relayed: None }),
-            blockers => Err(at_host(host, blockers)),
+            blockers => {
+                let only_there =
+                    failed("with --at or --replace, only the host of the point can boot it");
+                Err([at_host(host, blockers), vec![only_there]].concat())
+            }
         }
     }
 

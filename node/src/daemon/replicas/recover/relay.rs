@@ -14,7 +14,7 @@ use lifeboat_protocol::{
 use super::{
     Recovery, failed,
     find::Lost,
-    place::{CANDIDATES, Placed, at_host},
+    place::{CANDIDATES, Placed, at_host, is_unwritable},
 };
 use crate::drivers::{
     hypervisor::convert,
@@ -56,6 +56,7 @@ impl<'a> Recovery<'a> {
             match checked.and_then(|it| Ok((self.space_for(host, &it)?, it.findings))) {
                 Ok((bytes, findings)) => {
                     let mut prospect = prospect;
+                    prospect.findings.retain(|it| !is_unwritable(it));
                     prospect.findings.extend(findings);
                     let relayed = Some(Relayed { holder: holder.name.clone(), bytes });
                     return Ok(Placed { host, kept: kept.clone(), prospect, relayed });

@@ -140,6 +140,11 @@ impl Cluster {
             };
             vms.push(facts.judge(id, site));
         }
+        let judged = BTreeSet::from_iter(vms.iter().map(|it| it.id.clone()));
+        let left = replicas.values().filter(|it| {
+            self.host(&it.host).is_none() && it.age_s.is_some() && !judged.contains(&it.id)
+        });
+        vms.extend(left.map(|it| of_removed_host(it)));
         add_waits(&mut vms, &planned);
         vms.sort_by_cached_key(|it| (Reverse(it.worse().level), it.site.clone(), it.name.clone()));
         let sites = BTreeSet::from_iter(vms.iter().map(|it| &it.site));
@@ -150,6 +155,28 @@ impl Cluster {
             SiteSurvival { site: site.clone(), vms: own().count(), power_failure, site_loss }
         });
         Survival { evacuating: false, sites: sites.collect(), vms }
+    }
+}
+
+/// A VM of which only a replica is left. Its host stands for its site, which is no longer known.
+fn of_removed_host(replica: &ReplicaInfo) -> VmSurvival {
+    let ReplicaInfo { id, name, host, last_test, .. } = replica.clone();
+    let problem = problem!(
+        HostRemoved,
+        "its host was removed, and it has not been recovered; run `lifeboat recover --from {host}`, or give it up with `lifeboat unprotect {name}`"
+    );
+    let fate = Fate::new(Outcome::Unknown, None).with(Level::Bad, Some(problem));
+    VmSurvival {
+        id,
+        name,
+        site: host.clone(),
+        host,
+        unprotected: false,
+        rpo_missed: replica.overdue,
+        test_due: false,
+        last_test,
+        power_failure: fate.clone(),
+        site_loss: fate,
     }
 }
 
@@ -353,8 +380,13 @@ impl Facts<'_> {
                 let cause = replica.problem.clone().filter(|_| replica.age_s.is_none());
                 let blocked =
                     Code::RecoveryFailed.tag("it is blocked; see `lifeboat recover --dry-run`");
-                return lost
-                    .with(Level::Bad, cause.or(plan.reasons.first().cloned()).or(Some(blocked)));
+                let first = plan.reasons.first().map(|first| match codes::split(first) {
+                    Some((text, code)) if plan.reasons.len() > 1 => format!(
+                        "{text}; `lifeboat recover --dry-run` shows the other reasons [{code}]"
+                    ),
+                    _ => first.clone(),
+                });
+                return lost.with(Level::Bad, cause.or(first).or(Some(blocked)));
             }
         };
         let holder = plan.copied_from.as_ref().or(plan.to.as_ref());
@@ -362,7 +394,7 @@ impl Facts<'_> {
         let copied = plan.copied_from.as_ref().zip(plan.to.as_ref()).map(|(holder, to)| {
             problem!(
                 ReplicaCopied,
-                "{holder} lacks the memory for it, so a recovery would first copy its replica to {to}; move that now with `lifeboat protect {name} --to {to}`"
+                "{holder} lacks the memory or the space for it, so a recovery would first copy its replica to {to}; move that now with `lifeboat protect {name} --to {to}`"
             )
         });
         let planned_age_s = plan.data_age_s.map(|it| it + self.checked_s);
@@ -373,6 +405,9 @@ impl Facts<'_> {
         let time_to_service_ms = time_to_service_ms.filter(|_| copied.is_none());
         let is_loss =
             |it: &&String| codes::split(it).is_some_and(|(_, code)| LOSSES.contains(&code));
+        let is_unwritable = |it: &&String| {
+            codes::split(it).is_some_and(|(_, code)| code == Code::StorageUnwritable.name())
+        };
         let is_orphan =
             data_loss_s.is_some() && replica.is_none_or(|it| it.state == ReplicaState::Detached);
         let orphan = is_orphan.then(|| {
@@ -395,6 +430,7 @@ impl Facts<'_> {
             ..Fate::new(Outcome::Recovers, plan.to.as_ref())
         }
         .with(Level::Warning, replica.and_then(problem_of).or(orphan))
+        .with(Level::Bad, plan.warnings.iter().find(is_unwritable).cloned())
         .with(Level::Warning, copied)
         .with(Level::Warning, plan.warnings.iter().find(is_loss).cloned())
         .with(test_level.unwrap_or(Level::Good), test)
@@ -514,7 +550,7 @@ mod tests {
     #[test]
     fn each_defect_has_its_level_and_its_code() {
         type Defect = fn(&mut Site);
-        let defects: [(Defect, &str); 22] = [
+        let defects: [(Defect, &str); 24] = [
             (|_| {}, "good -, good -"),
             (|it| it.replica().last_test = None, "good -, warning test-overdue"),
             (|it| it.test().age_s = 40 * 86_400, "good -, warning test-overdue"),
@@ -540,6 +576,17 @@ mod tests {
                         Replicas { protecting: vec!["a1".into()], ..Replicas::default() };
                 },
                 "good -, warning vm-unprotected",
+            ),
+            (
+                |it| it.plans[0].warnings.push("a; b [storage-unwritable]".into()),
+                "good -, bad storage-unwritable",
+            ),
+            (
+                |it| {
+                    (_, _) = (it.plans.remove(0), it.cluster.vms.remove(0));
+                    it.replica().host = "gone".into();
+                },
+                "bad host-removed, bad host-removed",
             ),
             (Site::block, "good -, bad no-memory"),
             (|it| (_, it.replica().age_s) = (it.block(), None), "good -, warning vm-unprotected"),
