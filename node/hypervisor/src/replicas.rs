@@ -350,6 +350,11 @@ pub trait Standby: Send + Sync {
         Err(no_relay())
     }
 
+    /// Source: one of [`Self::definitions`], with any change that was made before this call, if it can be read now.
+    async fn definition(&self, vm: VmId) -> Result<Option<Definition>, HypervisorError> {
+        Ok(self.definitions().await?.into_iter().find(|it| it.0 == vm).and_then(|it| it.1))
+    }
+
     /// Destination: the replicas on this host.
     async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError>;
 

@@ -43,6 +43,7 @@ echo "== after"
 recover_at b1 --from A
 eventually shows b1 '#survival-vms' 'db b1 bad: lost bad: lost'
 boot_host a1
+guest_bridge a1 1
 eventually lifeboat_at b1 protect db --wait
 both_show '#survival-vms' 'db b1 .* recovers on a1'
 both_show '#freshness' Live

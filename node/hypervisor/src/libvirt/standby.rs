@@ -97,6 +97,10 @@ impl Standby for LibvirtHypervisor {
         self.replication.relay(vm, stream).await
     }
 
+    async fn definition(&self, vm: VmId) -> Result<Option<Definition>, HypervisorError> {
+        Ok(super::replicas::definitions::current(&self.replication, vm).await)
+    }
+
     async fn replicas(&self) -> Result<Vec<Replica>, HypervisorError> {
         self.replication.replicas().await
     }

@@ -554,14 +554,7 @@ impl Service {
             Request::Points(request) => {
                 points::serve(self.points()?, &self.decider, *request).await?
             }
-            Request::Describe { vm } => json!(
-                self.driver()
-                    .definitions()
-                    .await?
-                    .into_iter()
-                    .find(|it| it.0 == vm)
-                    .and_then(|it| it.1)
-            ),
+            Request::Describe { vm } => json!(self.driver().definition(vm).await?),
             Request::LastWrites { vm } => json!(self.last_writes(vm).await?),
             Request::Contents { vm, id } => json!(self.contents(vm, id).await?),
             Request::Boots => json!(self.boots.all()),

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use virt::domain::Domain;
+use virt::{connect::Connect, domain::Domain};
 
 use super::{Replication, overlaid};
 use crate::{
@@ -32,6 +32,8 @@ use crate::{
 const FRESH_FOR: Duration = Duration::from_secs(60);
 /// How long one VM's storage may hold up the others.
 const DESCRIBED_WITHIN: Duration = Duration::from_secs(2);
+/// Less than the host that asks for one definition waits.
+const CURRENT_WITHIN: Duration = Duration::from_secs(8);
 
 pub(super) fn describe(
     host: &Host,
@@ -159,6 +161,20 @@ pub(super) async fn all(
         .into_iter()
         .map(|vm| (vm, table.get(&vm).and_then(|it| it.definition.clone())))
         .collect())
+}
+
+/// Reads it anew, since [`all`] may not show a change that was just made. Falls back on the last one that was read.
+pub(crate) async fn current(replication: &Arc<Replication>, vm: VmId) -> Option<Definition> {
+    let work = move |host: &Arc<Host>, connection: &Connect| {
+        calls::about(connection, vm, |domain| read(host, domain, vm))
+    };
+    let host = &replication.host;
+    let read = async {
+        host.listed.vm(vm).filter(|_| !host.activity.is_migrating(vm))?;
+        host.client.on_storage_once(host, vm, "describe a VM", work).await.ok()?
+    };
+    let read = tokio::time::timeout(CURRENT_WITHIN, read).await.ok().flatten();
+    read.or_else(|| replication.definitions.table().get(&vm)?.definition.clone())
 }
 
 fn read(host: &Host, domain: &Domain, vm: VmId) -> Result<Definition, Failure> {

@@ -11,7 +11,7 @@ mod bootable;
 mod capture;
 pub(super) mod captured;
 mod cold_start;
-mod definitions;
+pub(super) mod definitions;
 mod evidence;
 pub(super) mod handover;
 mod idle;
