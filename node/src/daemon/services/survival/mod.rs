@@ -37,6 +37,7 @@ use crate::{
 };
 
 const REPEATED_AFTER: Duration = Duration::from_secs(20);
+/// Checks that take long last four times as long as they took, so that the next ones end before that.
 const EXPIRE_AFTER: Duration = Duration::from_secs(50);
 /// Checks that nobody insists on are at least so far apart, and twice as far as they take.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -94,7 +95,7 @@ pub(super) async fn verdict(
     let (outline, mut results) = (cluster.outline(), context.verdicts.last.subscribe());
     let counts = |it: &Arc<Checks>| {
         it.outline == outline
-            && it.ended.elapsed() < EXPIRE_AFTER
+            && it.ended.elapsed() < EXPIRE_AFTER.max((it.ended - it.began) * 4)
             && (!is_fresh || it.began >= asked)
     };
     let checks = loop {
