@@ -13,6 +13,8 @@ image a1 "$IMAGES/install.raw" 4M
 head -c 96M /dev/urandom >"$SHARED/noise"
 on a1 qemu-io -c "write -q -s $SHARED/noise 16M 96M" "$IMAGES/big.qcow2"
 boot a1 big --disk "$IMAGES/big.qcow2" --disk "$IMAGES/data.raw" --disk "$IMAGES/install.raw,device=cdrom" --boot uefi --memory 64
+# No round succeeds while the firmware writes its variables.
+virsh_at a1 suspend big
 tiny_vm a1 small
 join_cluster
 mark a1 big 7
@@ -43,7 +45,7 @@ lifeboat_at b1 cancel "$operation" || true
 eventually says b1 status '[.operations[] | select(.state | test("active|cancelling"))] == []'
 boot_hosts a1
 eventually has_no_replica b2
-eventually virsh_at a1 start big
+eventually virsh_at a1 start big --paused
 eventually virsh_at a1 start small
 lifeboat protect big small --wait
 
@@ -70,5 +72,6 @@ echo "== the lost host returns"
 boot_hosts a1
 eventually expect_only_at b2 big running
 eventually expect_only_at b1 small running
+virsh_at b2 suspend big
 expect_protected b2 big a1 9
 eventually has_no_replica b1

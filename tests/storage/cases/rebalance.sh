@@ -6,6 +6,10 @@
 lab_up A=a1 B=b1,b2
 for vm in named free; do tiny_vm a1 $vm; done
 join_cluster
+# A finished drill is no evacuation that a move would have to wait for.
+eventually is_current a1
+lifeboat evacuate --from A --to B --vm named --yes
+lifeboat restore --yes
 offer_memory b1 24
 stop_daemon b2
 eventually misses a1 b2

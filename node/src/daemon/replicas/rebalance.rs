@@ -51,7 +51,7 @@ async fn is_overbooked(service: &Service) -> bool {
         replicas.iter().for_each(|it| layout.place(convert::vm_id(it.vm), me, it.memory_bytes));
         let own = node.nodes_view(now).into_iter().find(|it| it.id == me).and_then(|it| it.host);
         own.is_some_and(|it| layout.is_overbooked(&Candidate::new(me, it.memory_free)))
-            && node.evacuation_records().all(|it| it.state != State::Active)
+            && node.evacuations_view(now).iter().all(|it| it.done || it.state != State::Active)
     };
     service.decider().with(check).await
 }

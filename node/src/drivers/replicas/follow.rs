@@ -1,6 +1,6 @@
 //! Passes a VM's protection on to an owner that did not get it by a migration, and ends what that has replaced.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use lifeboat_hypervisor::{
     VmId,
@@ -24,8 +24,9 @@ impl Service {
     pub(super) async fn delete_superseded_replicas(&self, client: &Client) {
         loop {
             sleep(SUPERSEDED_EVERY).await;
+            let mut reports = BTreeMap::new();
             for replica in self.driver().replicas().await.unwrap_or_default() {
-                if !self.is_superseded(client, &replica).await {
+                if !self.is_superseded(client, &replica, &mut reports).await {
                     continue;
                 }
                 self.witness.withdraw(replica.vm);
@@ -37,8 +38,13 @@ impl Service {
     }
 
     /// Whether the VM has a recovery point on another host, and its owner will not have this replica deleted. The
-    /// replica's own source does not know of one that was relayed here.
-    async fn is_superseded(&self, client: &Client, replica: &Replica) -> bool {
+    /// replica's own source does not know of one that was relayed here. `reports` has the owners' answers so far.
+    async fn is_superseded(
+        &self,
+        client: &Client,
+        replica: &Replica,
+        reports: &mut BTreeMap<String, Report>,
+    ) -> bool {
         let (id, me) = (convert::vm_id(replica.vm), client.config().name.clone());
         let view = self.decider.with(move |node, _| node.owner_view(id)).await;
         let owners = view.map(|view| view.owners).unwrap_or_default();
@@ -49,8 +55,11 @@ impl Service {
         if is_kept_current || *owner == me || !self.is_reachable(owner) {
             return false;
         }
-        let report = ask::<Report>(client, owner, Request::Report, ANSWER_WITHIN).await;
-        report.unwrap_or_default().protected.iter().map(|it| &it.protected).any(|it| {
+        if !reports.contains_key(owner) {
+            let report = ask::<Report>(client, owner, Request::Report, ANSWER_WITHIN).await;
+            reports.insert(owner.clone(), report.unwrap_or_default());
+        }
+        reports[owner].protected.iter().map(|it| &it.protected).any(|it| {
             it.vm == replica.vm
                 && it.last.is_some()
                 && !it.is_missing
