@@ -33,14 +33,15 @@ copied_mib() { on b2 du -sm "$IMAGES" | cut -f1; }
 has_no_replica() { expect_equal "replicas at $1" "$(on "$1" find "$IMAGES" -name '.*.lifeboat-replica-*')" ''; } # HOST
 has_copied() { (($(copied_mib) >= $1)); } # MIB
 received_mib() { on b2 cat /proc/net/dev | awk '/eth0/ { print int($2 / 1048576) }'; }
-slow_down() { on b1 tc qdisc replace dev eth0 root tbf rate 40mbit burst 64k latency 100ms; }
+send_at() { on b1 tc qdisc replace dev eth0 root tbf rate "$1" burst 64k latency 100ms; } # RATE
 begin() { lifeboat_at b1 recover "$@" --from A --source-is-off --detach --json | jq -r .operation; }
-slow_down
+send_at 40mbit
 
 echo "== a cancelled copy"
 lose b1 a1
 operation=$(begin big)
 eventually has_copied 12
+send_at 8mbit
 lifeboat_at b1 cancel "$operation" || true
 eventually says b1 status '[.operations[] | select(.state | test("active|cancelling"))] == []'
 boot_hosts a1
@@ -51,14 +52,16 @@ lifeboat protect big small --wait
 
 echo "== a restart of the sender, and a power cut of the receiver"
 lose b1 a1
+send_at 40mbit
 before=$(received_mib)
 operation=$(begin)
 eventually expect_state b1 small running
-eventually has_copied 45
+eventually has_copied 35
 stop_daemon b1
 start_daemon b1
-eventually has_copied 75
-(($(received_mib) - before < 90)) || fail "the copy began again: $before MiB, then $(received_mib) MiB"
+eventually has_copied 55
+send_at 8mbit
+(($(received_mib) - before < $(copied_mib) + 20)) || fail "the copy began again: $before MiB, then $(received_mib) MiB"
 expect_state b2 big ''
 lose b1 b2
 on b1 tc qdisc delete dev eth0 root

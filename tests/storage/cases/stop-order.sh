@@ -9,12 +9,11 @@ join_cluster
 eventually lists a1 web a2
 eventually lists a1 cache a2
 lifeboat policy cache --after db --restart never
-lifeboat policy web --after cache
+lifeboat policy web --after cache --priority 40
 lifeboat policy db --priority 90
 is_shutting_down() { expect_output "$2 is shutting down" lifeboat_at "$1" events; } # HOST VM
-# Each host publishes its boot order with its next inventory.
-eventually says a1 vms 'any(.[]; .name == "db" and .priority == 90)'
-eventually is_current a2
+# The boot order comes with the same inventory.
+for host in a1 b1; do eventually says $host vms 'any(.[]; .name == "web" and .priority == 40)'; done
 lifeboat evacuate --from A --to B --restart always --yes --detach
 
 # These guests ignore the request, so the test ends each of them.

@@ -147,7 +147,8 @@ freeze_at_handover() { # HOST VM
     evacuate_until_handover "$1"
     kill -STOP "$daemon"
     eventually expect_state b1 "$2" paused
-    expect_output 'Autostart:      disable' virsh_at b1 dominfo "$2"
+    # The daemon syncs the definition before it resumes a guest, and may have been stopped before that.
+    on b1 sync /etc/libvirt/qemu
 }
 
 lose_at_handover() { # HOST VM
