@@ -626,7 +626,8 @@ mod tests {
                 format!("{} {code}", it.level.name())
             };
             assert_eq!([&vm.power_failure, &vm.site_loss].map(brief).join(", "), expected);
-            assert_eq!(survival.sites[0].site_loss.level, vm.site_loss.level, "{expected}");
+            let own = survival.sites.iter().find(|it| it.site == vm.site).unwrap();
+            assert_eq!(own.site_loss.level, vm.site_loss.level, "{expected}");
         }
     }
 
