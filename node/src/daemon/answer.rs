@@ -168,7 +168,7 @@ impl Handler<'_> {
     }
 
     pub(super) fn reporter(&self) -> Reporter<'_> {
-        Reporter::new(self.node, self.config).knowing(&self.former)
+        Reporter::new(self.node, self.config, &self.former)
     }
 
     /// Answers once the hosts concerned have been asked.

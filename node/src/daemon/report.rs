@@ -31,12 +31,8 @@ pub(super) struct Reporter<'a> {
 }
 
 impl<'a> Reporter<'a> {
-    pub(super) fn new(node: &'a Node, config: &'a Config) -> Self {
-        Self { node, config, former: &[] }
-    }
-
-    pub(super) fn knowing(self, former: &'a [(String, String)]) -> Self {
-        Self { former, ..self }
+    pub(super) fn new(node: &'a Node, config: &'a Config, former: &'a [(String, String)]) -> Self {
+        Self { node, config, former }
     }
 
     /// The protocol knows a removed host or site only by its id.
