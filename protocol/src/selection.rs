@@ -71,6 +71,11 @@ impl Patterns {
             || pattern.len() == UUID_LENGTH && pattern.eq_ignore_ascii_case(&vm.id.to_string())
     }
 
+    /// Whether a pattern matches a name.
+    pub fn matches(pattern: &str, name: &str) -> bool {
+        matches(pattern, name)
+    }
+
     /// Whether a pattern of [`Self::groups`] matches a VM.
     pub fn names_group(pattern: &str, vm: &Vm) -> bool {
         vm.policy.group.as_ref().is_some_and(|group| matches(pattern, group))

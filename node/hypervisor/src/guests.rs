@@ -42,6 +42,14 @@ pub enum Check {
 #[serde(into = "String", try_from = "String")]
 pub struct Address(pub(crate) IpNet);
 
+#[cfg(feature = "libvirt")]
+impl Address {
+    /// For an address whose prefix is not known. A test recovery needs a subnet with room for its own address.
+    pub(crate) fn in_usual_subnet(address: IpAddr) -> Self {
+        Self(IpNet::new_assert(address, if address.is_ipv4() { 24 } else { 64 }))
+    }
+}
+
 /// What a guest's interface is connected to.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -34,9 +34,52 @@ pub struct Settings {
     pub confinement: crate::confinement::Confinement,
     /// The shared storage that outlasts this host's site.
     pub survives: Vec<Surviving>,
+    /// The shared storage that fails with this host's site, and whose disks therefore leave with their VMs.
+    pub evacuates: Vec<Surviving>,
+    /// What manages this host's VMs. `None` if that is to be recognised from their domains.
+    pub manager: Option<Manager>,
 }
 
-/// Storage that the operator has declared to survive the loss of a site.
+/// A program that defines and starts VMs from a database of its own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Manager {
+    /// There is none, whatever the domains say.
+    None,
+    /// OpenStack's.
+    Nova,
+    /// Apache's.
+    CloudStack,
+    /// With its KVM driver.
+    OpenNebula,
+    /// With its `VirtualDomain` agent.
+    Pacemaker,
+    /// Any other, such as oVirt or KubeVirt.
+    Other,
+}
+
+impl Manager {
+    /// Each of them.
+    pub const ALL: &[Self] =
+        &[Self::Nova, Self::CloudStack, Self::OpenNebula, Self::Pacemaker, Self::Other, Self::None];
+
+    /// Its value in the configuration.
+    pub fn word(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+}
+
+impl std::fmt::Display for Manager {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Nova => f.write_str("OpenStack Nova"),
+            Self::Other => f.write_str("another program"),
+            known => write!(f, "{known:?}"),
+        }
+    }
+}
+
+/// Storage that the operator has declared to survive the loss of a site, or to fail with it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Surviving {
@@ -72,7 +115,7 @@ impl DiskAtRisk {
                 "{self} is on shared storage, so it is not copied and may fail with site {site}"
             ),
             format!(
-                "move it to a local disk, or, if its storage survives that site, declare so with `lifeboat config set --site {site} storage.survives=...`"
+                "have it copied with `lifeboat config set --site {site} storage.evacuate=...`, or, if its storage survives that site, declare so with storage.survives"
             ),
         )
     }
@@ -100,6 +143,8 @@ impl Default for Settings {
             mappings: BTreeMap::new(),
             confinement: Default::default(),
             survives: Vec::new(),
+            evacuates: Vec::new(),
+            manager: None,
         }
     }
 }
@@ -120,6 +165,10 @@ pub struct Mapping {
     /// Bridges and networks that are meant to be another segment there.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub separate: BTreeSet<String>,
+    /// `BRIDGE` or `BRIDGE:VLAN` for a manager's ports, by MAC address, subnet, Neutron network or bridge. They lose
+    /// their firewalls.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub ports: BTreeMap<String, String>,
 }
 
 /// Everything a VM needs from a host, in the driver's own format. Holds no passwords.

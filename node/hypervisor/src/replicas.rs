@@ -212,6 +212,26 @@ pub struct Summary {
     pub may_be_shared: bool,
     /// Changes when the definition does, but not when the guest writes.
     pub digest: String,
+    /// Its manager's name for it, if that is another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub manager_name: Option<String>,
+}
+
+/// The policy that a host has last seen a VM with.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Remembered {
+    /// Only a driver reads this.
+    pub text: String,
+    /// When it was first seen, in Unix milliseconds.
+    pub since_ms: u64,
+}
+
+impl Remembered {
+    /// Wraps a driver's form of a policy.
+    pub fn new(text: String, since_ms: u64) -> Self {
+        Self { text, since_ms }
+    }
 }
 
 /// Whether this host can recover a VM, and from what.
@@ -278,6 +298,50 @@ pub trait Standby: Send + Sync {
 
     /// Source: brings [`Protected::is_missing`] up to date.
     async fn find_missing(&self) {}
+
+    /// Each VM of this host with its name, and with its manager's name for it if that is another.
+    fn manager_names(&self) -> Vec<(VmId, String, Option<String>)> {
+        Vec::new()
+    }
+
+    /// The VMs that were defined here without a policy, and of which another host may know a later one than this.
+    fn without_policy(&self) -> Vec<VmId> {
+        Vec::new()
+    }
+
+    /// The policy that a VM has, or had when it was last on this host.
+    fn remembered_policy(&self, _vm: VmId) -> Option<Remembered> {
+        None
+    }
+
+    /// The policy in a definition that was stored at this Unix time.
+    fn policy_in(&self, _definition: &Definition, _stored_at_ms: u64) -> Option<Remembered> {
+        None
+    }
+
+    /// Takes the latest policy that the other hosts know of one of [`Self::without_policy`].
+    async fn adopt_policy(
+        &self,
+        _vm: VmId,
+        _latest: Option<Remembered>,
+    ) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// Forgets the policies and the ties of VMs that have long been gone. Those that are `away` may still return.
+    async fn forget_absent(&self, _away: BTreeSet<VmId>) -> Result<(), HypervisorError> {
+        Ok(())
+    }
+
+    /// The VMs that do not run, and whose last writes are in temporary overlays on this host.
+    fn unmerged(&self) -> Vec<VmId> {
+        Vec::new()
+    }
+
+    /// Writes those to their disks. Call it only while this host owns the VM, since other hosts may reach the disks.
+    async fn merge_overlays(&self, _vm: VmId) -> Result<(), HypervisorError> {
+        Ok(())
+    }
 
     /// What an operator should know about protecting a VM of this host.
     async fn warnings(&self, _vm: VmId) -> Result<Vec<Finding>, HypervisorError> {

@@ -25,11 +25,21 @@ pub(crate) enum OwnerRequest {
     CheckResolve { vm: String, keep: String },
     /// From libvirt's hook, which starts the VM or lets it migrate in. `vm` is its UUID. Answer: [`Permit`].
     Permit { vm: String, incoming: bool, definition: String },
+    /// Answer: a [`VmName`] for each VM that a reachable host knows of.
+    Names {},
+}
+
+/// What libvirt and its manager call a VM.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct VmName {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) manager_name: Option<String>,
 }
 
 impl OwnerRequest {
-    pub(crate) const OPS: [&str; 6] =
-        ["owners", "unfence", "resolve", "check_unfence", "check_resolve", "permit"];
+    pub(crate) const OPS: [&str; 7] =
+        ["owners", "unfence", "resolve", "check_unfence", "check_resolve", "permit", "names"];
     /// How long the daemon may take to change an owner.
     pub(crate) const WITHIN: Duration = Duration::from_secs(120);
 }

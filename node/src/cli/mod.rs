@@ -20,6 +20,7 @@ mod follow;
 mod init;
 mod man;
 mod membership;
+mod names;
 mod operator;
 mod output;
 mod plan;
@@ -129,16 +130,27 @@ async fn dispatch(cli: Cli, matches: Option<&ArgMatches>) -> Result<(), Failure>
     let config = cli.config.as_deref();
     let own = config.unwrap_or(Path::new(DEFAULT_PATH));
     let daemon = |args: &ClientArgs| Daemon::find(args, config);
-    let choices = || matches.map(args::select::choices).unwrap_or_default();
+    let choices = async |daemon: &Daemon| {
+        let mut choices = matches.map(args::select::choices).unwrap_or_default();
+        names::expand(daemon, &mut choices.select.vms).await;
+        names::expand(daemon, &mut choices.select.exclude).await;
+        choices
+    };
     match cli.command {
         Command::Init(args) => init::run(&args, matches, config),
         Command::Status(args) => {
             let gate = replicas::gate::of_client(&args.client, config);
             status::run(&daemon(&args.client)?, gate, &args).await
         }
-        Command::Vms(args) => vms::run(&daemon(&args.client)?, &args).await,
-        Command::Plan(args) => plan::run(&daemon(&args.client)?, &args, &choices()).await,
-        Command::Evacuate(args) => evacuate::run(&daemon(&args.client)?, &args, &choices()).await,
+        Command::Vms(args) => vms::run(&daemon(&args.client)?, args).await,
+        Command::Plan(args) => {
+            let daemon = daemon(&args.client)?;
+            plan::run(&daemon, &args, &choices(&daemon).await).await
+        }
+        Command::Evacuate(args) => {
+            let daemon = daemon(&args.client)?;
+            evacuate::run(&daemon, &args, &choices(&daemon).await).await
+        }
         Command::Cancel(args) => cancel::run(&daemon(&args.client)?, &args).await,
         Command::Events(args) => events::run(&daemon(&args.client)?, &args).await,
         Command::Report(args) => match matches.and_then(args::html_file) {

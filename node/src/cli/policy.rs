@@ -173,9 +173,13 @@ impl PolicyArgs {
     }
 }
 
-pub(super) async fn run(args: PolicyArgs, config: Option<&Path>) -> Result<(), Failure> {
-    let request = PolicyRequest { change: args.change()?, vms: args.vms };
+pub(super) async fn run(mut args: PolicyArgs, config: Option<&Path>) -> Result<(), Failure> {
+    // Wrong flags are reported without a daemon too.
+    args.change()?;
     let daemon = Daemon::find(&args.client, config)?;
+    super::names::resolve(&daemon, &mut args.vms).await?;
+    super::names::resolve(&daemon, &mut args.after).await?;
+    let request = PolicyRequest { change: args.change()?, vms: args.vms };
     let PolicyAnswer { policies, mut failures } =
         match daemon.call(&request, WITHIN + Duration::from_secs(15)).await {
             Err(Failure::Client(ClientError::Refused(why)))

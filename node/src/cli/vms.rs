@@ -1,36 +1,51 @@
 //! `lifeboat vms`: the virtual machines of all hosts.
 
+use std::collections::BTreeMap;
+
 use comfy_table::Cell;
 
 use super::args::VmsArgs;
 use super::connect::Daemon;
 use super::failure::Failure;
+use super::names;
 use super::output::{print, print_json, remark};
 use crate::api::{HostInfo, Request, Status, VmInfo};
 use crate::render::problems::with_codes;
 use crate::render::table::{Mood, cell, table, text};
 use crate::render::words::{self, about, short, size};
 
+/// By the VMs' ids.
+type ManagerNames = BTreeMap<String, String>;
+
 /// Asks and prints.
-pub(super) async fn run(daemon: &Daemon, args: &VmsArgs) -> Result<(), Failure> {
+pub(super) async fn run(daemon: &Daemon, mut args: VmsArgs) -> Result<(), Failure> {
     let status: Status = daemon.ask(&Request::Status).await?;
     let known: Vec<&str> = status.hosts.iter().map(|host| host.name.as_str()).collect();
     refuse_unknown(&args.host, &known)?;
+    names::resolve(daemon, &mut args.vm).await?;
+    let called = names::all(daemon).await.into_iter();
+    let called: ManagerNames = called.filter_map(|it| Some((it.id, it.manager_name?))).collect();
     let mut vms: Vec<VmInfo> = daemon.ask(&Request::Vms).await?;
     refuse_untold(&args.vm, &vms, &not_known(&status, &[]))?;
-    vms.retain(|vm| is_wanted(args, vm));
+    vms.retain(|vm| is_wanted(&args, vm));
     vms.sort_by(|one, other| (&one.host, &one.name).cmp(&(&other.host, &other.name)));
     let not_known = not_known(&status, &args.host);
     if args.client.json {
         not_known.iter().for_each(|why| remark(why));
-        return print_json(&with_codes(&vms));
+        let mut listed = with_codes(&vms);
+        for (vm, json) in vms.iter().zip(listed.as_array_mut().into_iter().flatten()) {
+            if let Some(name) = called.get(&vm.id) {
+                json["manager_name"] = name.as_str().into();
+            }
+        }
+        return print_json(&listed);
     }
     let all = args.vm.is_empty() && args.host.is_empty() && args.state.is_empty();
     let listed = match (vms.as_slice(), all) {
         ([], true) if not_known.is_empty() => "There is no VM on any host.".to_owned(),
         ([], true) => "No VM is known.".to_owned(),
         ([], false) => "No VM matches; `lifeboat vms` lists all of them.".to_owned(),
-        (vms, _) => render(vms),
+        (vms, _) => render_with(vms, &called),
     };
     print(&[vec![listed], not_known].concat().join("\n"))
 }
@@ -100,11 +115,19 @@ const GROUP_AT: usize = 5;
 
 /// The VMs with what keeps them.
 pub(super) fn render(vms: &[VmInfo]) -> String {
+    render_with(vms, &ManagerNames::new())
+}
+
+fn render_with(vms: &[VmInfo], called: &ManagerNames) -> String {
+    let with_names = vms.iter().any(|vm| called.contains_key(&vm.id));
     let with_groups = vms.iter().any(|vm| vm.group.is_some());
     let mut titles =
         vec!["vm", "host", "state", "guest", "?>priority", "?>memory", ">to send", "~problem"];
     if with_groups {
         titles.insert(GROUP_AT, "?group");
+    }
+    if with_names {
+        titles.insert(1, "manager's name");
     }
     let mut made = table(&titles);
     for vm in vms {
@@ -125,6 +148,14 @@ pub(super) fn render(vms: &[VmInfo]) -> String {
         ];
         if with_groups {
             row.insert(GROUP_AT, Cell::new(vm.group.as_deref().unwrap_or("-")));
+        }
+        if with_names {
+            row.insert(
+                1,
+                Cell::new(
+                    called.get(&vm.id).map_or("-".into(), |it| short(&crate::legible::name(it))),
+                ),
+            );
         }
         made.add_row(row);
     }

@@ -1,10 +1,11 @@
-//! `[storage]` and `[[mapping]]`: where arriving files may be written, which storage survives the site, and which names change between sites.
+//! `[storage]`, `[manager]` and `[[mapping]]`: where arriving files may be written, what becomes of the site's storage, what
+//! manages its VMs, and which names change between sites.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Component, PathBuf};
 
-use lifeboat_hypervisor::preflight::{Mapping, Settings, Surviving};
+use lifeboat_hypervisor::preflight::{Manager, Mapping, Settings, Surviving};
 
 use super::check::entries::{required, scalar, texts};
 use super::check::values::{parse_path, parse_site};
@@ -14,16 +15,21 @@ use super::{Config, ConfigError, NodeConfig, Source};
 /// Linux limits interface names to `IFNAMSIZ - 1` bytes.
 const MAX_INTERFACE_BYTES: usize = 15;
 
-/// Both sections, unchecked.
+/// These sections, unchecked.
 #[derive(Debug)]
 pub(super) struct RawStorage {
     storage: Section,
+    manager: Section,
     mappings: Vec<Section>,
 }
 
 impl RawStorage {
     pub(super) fn read(top: &mut Section, problems: &mut Problems) -> Self {
-        Self { storage: top.table("storage", problems), mappings: top.tables("mapping", problems) }
+        Self {
+            storage: top.table("storage", problems),
+            manager: top.table("manager", problems),
+            mappings: top.tables("mapping", problems),
+        }
     }
 
     pub(super) fn check(mut self, nodes: &[NodeConfig], problems: &mut Problems) -> Settings {
@@ -36,19 +42,11 @@ impl RawStorage {
             }
             entry => settings.directories = texts(entry, problems, parse_directory),
         }
-        settings.survives = match self.storage.take("survives") {
-            Some(Entry { value: Value::List(list), .. }) if list.is_empty() => Vec::new(),
-            entry => {
-                let line = entry.as_ref().map(|it| it.line);
-                let all = texts(entry, problems, parse_surviving);
-                if let Some(line) =
-                    line.filter(|_| all.len() > 1 && all.iter().any(Option::is_none))
-                {
-                    problems.at(line, "storage.survives has \"none\" beside other entries; remove one or the other".to_owned());
-                }
-                all.into_iter().flatten().collect()
-            }
-        };
+        [settings.survives, settings.evacuates] =
+            ["survives", "evacuate"].map(|key| storage_list(&mut self.storage, key, problems));
+        settings.manager =
+            self.manager.take("kind").and_then(|it| scalar(&it, problems, &parse_manager));
+        self.manager.finish(problems);
         self.storage.finish(problems);
 
         let mut lines = BTreeMap::new();
@@ -60,6 +58,16 @@ impl RawStorage {
             mapping.bridges = pairs(&mut section, "bridges", problems, parse_interface);
             mapping.networks = pairs(&mut section, "networks", problems, parse_network);
             mapping.directories = pairs(&mut section, "directories", problems, parse_directory);
+            for entry in section.pairs("ports", problems) {
+                let from = parse_port(&entry.key).map_err(|why| {
+                    problems.at(entry.line, format!("\"{}\" in ports: {why}", entry.key))
+                });
+                mapping.ports.extend(from.ok().zip(scalar(
+                    &entry,
+                    problems,
+                    &parse_bridge_and_vlan,
+                )));
+            }
             [mapping.routed, mapping.separate] = ["routed", "separate"]
                 .map(|key| texts(section.take(key), problems, parse_network).into_iter().collect());
             section.finish(problems);
@@ -90,6 +98,61 @@ impl Config {
         settings.addresses = self.own_node().addresses.iter().map(SocketAddr::ip).collect();
         settings
     }
+}
+
+fn storage_list(
+    section: &mut Section,
+    key: &'static str,
+    problems: &mut Problems,
+) -> Vec<Surviving> {
+    let entry = match section.take(key) {
+        Some(Entry { value: Value::List(list), .. }) if list.is_empty() => return Vec::new(),
+        entry => entry,
+    };
+    let line = entry.as_ref().map(|it| it.line);
+    let all = texts(entry, problems, parse_surviving);
+    if let Some(line) = line.filter(|_| all.len() > 1 && all.iter().any(Option::is_none)) {
+        problems.at(
+            line,
+            format!("storage.{key} has \"none\" beside other entries; remove one or the other"),
+        );
+    }
+    all.into_iter().flatten().collect()
+}
+
+fn parse_manager(text: &str) -> Result<Manager, String> {
+    let words = || Vec::from_iter(Manager::ALL.iter().map(|it| it.word())).join(", ");
+    let found = Manager::ALL.iter().find(|it| it.word().eq_ignore_ascii_case(text));
+    found.copied().ok_or_else(|| format!("write one of {}", words()))
+}
+
+/// In the form in which the driver looks it up.
+fn parse_port(text: &str) -> Result<String, String> {
+    let is_hexadecimal = |separator, lengths: &[usize]| {
+        let parts = Vec::from_iter(text.split(separator));
+        parts.iter().map(|it| it.len()).eq(lengths.iter().copied())
+            && parts.concat().chars().all(|it| it.is_ascii_hexdigit())
+    };
+    if is_hexadecimal(':', &[2; 6]) || is_hexadecimal('-', &[8, 4, 4, 4, 12]) {
+        return Ok(text.to_lowercase());
+    }
+    let subnet = text.parse::<ipnet::IpNet>().map(|it| it.trunc().to_string());
+    let bridge = || {
+        parse_interface(text)
+            .ok()
+            .filter(|it| !it.contains(':') && it.parse::<std::net::IpAddr>().is_err())
+    };
+    subnet.ok().or_else(bridge).ok_or_else(|| {
+        "write a subnet such as 192.0.2.0/24, a MAC address, a Neutron network's UUID or a bridge".into()
+    })
+}
+
+fn parse_bridge_and_vlan(text: &str) -> Result<String, String> {
+    let (bridge, vlan) = text.split_once(':').map_or((text, None), |(name, tag)| (name, Some(tag)));
+    if vlan.is_some_and(|it| !it.parse().is_ok_and(|tag: u16| (1..=4094).contains(&tag))) {
+        return Err("write BRIDGE, or BRIDGE:VLAN with a VLAN from 1 to 4094".into());
+    }
+    parse_interface(bridge).map(|_| text.to_owned())
 }
 
 /// A table of `source = "destination"` entries.
@@ -199,6 +262,21 @@ mod tests {
     }
 
     #[test]
+    fn reads_the_manager_its_storage_and_its_ports() {
+        let settings = load(
+            "[manager]\nkind = 'Nova'\n[storage]\nevacuate = ['pool:vms']\n[[mapping]]\nsite = 'a'\n\
+             ports = { '192.0.2.9/24' = 'br1:7', 'FA:16:3E:00:00:01' = 'br2', br-int = 'br3' }",
+        )
+        .unwrap();
+        assert_eq!(settings.manager, Some(Manager::Nova));
+        assert_eq!(settings.evacuates, [Surviving::Pool("vms".into())]);
+        assert_eq!(
+            Vec::from_iter(settings.mappings["a"].ports.keys()),
+            ["192.0.2.0/24", "br-int", "fa:16:3e:00:00:01"]
+        );
+    }
+
+    #[test]
     fn a_configuration_without_a_file_has_defaults() {
         let text = text("[hypervisor]\ncopy_storage = 'auto'");
         let config = Config::parse(Path::new("/nonexistent"), &text).unwrap();
@@ -216,6 +294,9 @@ mod tests {
             ("[storage]\ndirectories = ['/']".into(), 3, "below /"),
             ("[storage]\ndirectories = ['/a/../etc']".into(), 3, "must not contain"),
             ("[storage]\nsurvives = ['ceph']".into(), 3, "pool:NAME"),
+            ("[manager]\nkind = 'openstack'".into(), 3, "one of nova,"),
+            (mapping("ports = { '192.0.2.9' = 'br0' }"), 4, "a subnet such as"),
+            (mapping("ports = { br-int = 'br0:5000' }"), 4, "from 1 to 4094"),
             ("[[mapping]]\nsite = 'z'".into(), 3, "there are a"),
             ("[[mapping]]".into(), 2, "has no site"),
             (mapping(&mapping("")), 4, "in line 2"),

@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// An unknown request counts as a change.
-const QUERIES: [&str; 25] = [
+const QUERIES: [&str; 26] = [
     "status",
     "vms",
     "plan",
@@ -34,6 +34,7 @@ const QUERIES: [&str; 25] = [
     "report",
     "replicas",
     "owners",
+    "names",
     "points",
     "services",
     "evacuation_times",

@@ -80,6 +80,8 @@ impl From<&Request> for Need {
             | R::Operations
             | R::Returns
             | R::Clock
+            | R::RememberedPolicies { .. }
+            | R::Names { .. }
             | R::Confirm { .. }
             | R::IsRecovering { .. }
             | R::Claims { .. } => Self::Nothing,

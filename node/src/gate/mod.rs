@@ -58,6 +58,15 @@ impl Gate {
             lifeboat_hypervisor::libvirt::remove_bitmaps(&self.state_dir, definition, is_starting);
     }
 
+    /// Why the VM's disks are not fit for a start from this definition.
+    #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
+    pub(crate) fn check_disks(&self, definition: &str) -> Option<String> {
+        #[cfg(feature = "libvirt")]
+        return lifeboat_hypervisor::libvirt::check_start(&self.state_dir, definition);
+        #[cfg(not(feature = "libvirt"))]
+        None
+    }
+
     /// The files and devices that a definition lets its guest write to.
     #[cfg_attr(not(feature = "libvirt"), expect(unused_variables))]
     pub(crate) fn written_disks(definition: &str) -> Vec<LocalDisk> {

@@ -1,7 +1,7 @@
 /* The init process of a small guest that behaves like a database. Ten times a second it commits a counter to
  * /dev/vda and prints "COMMIT n". It powers off on the ACPI button.
  * Kernel arguments: FILL=MiB of incompressible memory, DEAF=1 ignores the button, BUSY=1 also writes without gaps.
- * CACHE=1 reads the disk into the page cache.
+ * CACHE=1 reads the disk into the page cache. MODULES=a parameter for its kernel modules.
  * With ADDR=an address in a /24, whose first is the gateway, it echoes on TCP port 7. Receiving "!" makes it wipe its
  * counter. With NEEDS=an address, it serves only if that echoes at once. */
 #define _GNU_SOURCE
@@ -59,7 +59,7 @@ int main(void) {
     setlinebuf(stdout);
     mount("dev", "/dev", "devtmpfs", 0, 0);
     glob("/modules/*", 0, 0, &found);
-    for (size_t i = 0; i < found.gl_pathc; i++) syscall(SYS_finit_module, open(found.gl_pathv[i], O_RDONLY), "", 0);
+    for (size_t i = 0; i < found.gl_pathc; i++) syscall(SYS_finit_module, open(found.gl_pathv[i], O_RDONLY), getenv("MODULES") ?: "", 0);
     int disk = open("/dev/vda", O_RDWR | O_SYNC);
     if (pread(disk, &counter, sizeof counter, 0) != sizeof counter) return 1;
     printf("BOOT %lu\n", counter);

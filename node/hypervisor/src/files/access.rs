@@ -27,6 +27,11 @@ impl Access {
         }
     }
 
+    /// For a new image, which gets the owner that is given as the fallback.
+    pub(crate) fn of_qemu() -> Self {
+        Self { user: None, group: None, mode: 0o600 }
+    }
+
     /// `fallback` is the user and group for names that this host does not know. Never sets set-id bits.
     pub(crate) fn apply(&self, file: &File, fallback: Option<(u32, u32)>) -> io::Result<()> {
         let user = self.user.as_deref().and_then(|name| User::from_name(name).ok()?);

@@ -34,7 +34,7 @@ fn alone(layer: &Layer) -> PathBuf {
 }
 
 /// The ranges in which a qcow2 image hides those below it.
-pub(super) fn present(overlay: &Path) -> io::Result<Vec<Range<u64>>> {
+pub(crate) fn present(overlay: &Path) -> io::Result<Vec<Range<u64>>> {
     map(&alone(&Layer::qcow2(overlay)), |it| it.present)
 }
 

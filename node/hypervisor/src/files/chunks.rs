@@ -16,7 +16,7 @@ pub(super) const BLOCK_BYTES: usize = 4096;
 /// The hash of every chunk that holds data, by number.
 pub(super) type Hashes = BTreeMap<u64, blake3::Hash>;
 
-pub(super) fn is_zero(bytes: &[u8]) -> bool {
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
     bytes.chunks(BLOCK_BYTES).all(|block| block == &ZEROS[..block.len()])
 }

@@ -8,7 +8,7 @@ use std::{
     process::{Child, Command, Stdio},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
@@ -21,6 +21,9 @@ use super::{
 };
 
 const START_POLL: Duration = Duration::from_millis(10);
+const REMOTE_OPENS_WITHIN: Duration = Duration::from_secs(15);
+/// What was flushed is safe by then.
+const REMOTE_CLOSES_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Mode<'a> {
@@ -36,7 +39,10 @@ pub(crate) struct Export {
     _server: Server,
 }
 
-struct Server(Child);
+struct Server {
+    process: Child,
+    is_remote: bool,
+}
 
 impl Export {
     /// The socket is made in `sockets`, which only root can enter.
@@ -50,17 +56,36 @@ impl Export {
     }
 
     pub(crate) fn open_chain(sockets: &Path, chain: &[Layer], mode: Mode<'_>) -> io::Result<Self> {
-        static OPENED: AtomicU64 = AtomicU64::new(0);
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(sockets).map_err(at(sockets))?;
-        let socket =
-            sockets.join(format!("{}-{}", std::process::id(), OPENED.fetch_add(1, Relaxed)));
-        super::if_present(fs::remove_file(&socket))?;
         let layers = chain.iter().enumerate().map(|(depth, Layer { file, format, .. })| {
             let (key, driver) = ("backing.".repeat(depth), image::protocol(file));
             let file = file.to_string_lossy().replace(',', ",,");
             format!("{key}driver={format},{key}file.driver={driver},{key}file.filename={file}")
         });
-        let mut options = Vec::from_iter(layers).join(",");
+        Self::start(sockets, Vec::from_iter(layers).join(","), None, mode)
+            .map_err(at(&chain[0].file))
+    }
+
+    /// For storage that may never answer. `options` describe the image, and `arguments` are for `qemu-nbd`.
+    pub(crate) fn open_remote(
+        sockets: &Path,
+        options: &str,
+        arguments: &[String],
+        mode: Mode<'_>,
+    ) -> io::Result<Self> {
+        Self::start(sockets, options.into(), Some(arguments), mode)
+    }
+
+    fn start(
+        sockets: &Path,
+        mut options: String,
+        remote: Option<&[String]>,
+        mode: Mode<'_>,
+    ) -> io::Result<Self> {
+        static OPENED: AtomicU64 = AtomicU64::new(0);
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(sockets).map_err(at(sockets))?;
+        let socket =
+            sockets.join(format!("{}-{}", std::process::id(), OPENED.fetch_add(1, Relaxed)));
+        super::if_present(fs::remove_file(&socket))?;
         let mut command = Command::new("qemu-nbd");
         let context = match mode {
             Mode::Read(context) => {
@@ -76,17 +101,24 @@ impl Export {
         if let Context::Dirty(bitmap) = context {
             command.arg(format!("--bitmap={bitmap}"));
         }
+        command.args(remote.unwrap_or_default());
         command.arg("--socket").arg(&socket).args(["--image-opts", &options]);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         // SAFETY: between fork and exec this makes one system call, and neither allocates nor locks.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::TERM))?)) };
-        let mut server = Server(command.spawn().map_err(at(Path::new("qemu-nbd")))?);
+        let process = command.spawn().map_err(at(Path::new("qemu-nbd")))?;
+        let mut server = Server { process, is_remote: remote.is_some() };
+        let open = |stream| match remote {
+            Some(_) => Nbd::open_within(stream, "", context, REMOTE_OPENS_WITHIN),
+            None => Nbd::open(stream, "", context),
+        };
         // It listens before it opens the image, so a failure may show in either step.
-        match server.connect(&socket).and_then(|stream| Nbd::open(stream, "", context)) {
+        match server.connect(&socket).and_then(open) {
             Ok(nbd) => Ok(Self { nbd, _server: server }),
-            Err(error) => {
-                Err(at(&chain[0].file)(server.complaint().map_or(error, io::Error::other)))
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "its storage does not answer"))
             }
+            Err(error) => Err(server.complaint().map_or(error, io::Error::other)),
         }
     }
 }
@@ -95,7 +127,7 @@ impl Server {
     fn connect(&mut self, socket: &Path) -> io::Result<UnixStream> {
         loop {
             match UnixStream::connect(socket) {
-                Err(_) if self.0.try_wait()?.is_none() => thread::sleep(START_POLL),
+                Err(_) if self.process.try_wait()?.is_none() => thread::sleep(START_POLL),
                 connected => return connected,
             }
         }
@@ -104,16 +136,24 @@ impl Server {
     fn complaint(&mut self) -> Option<String> {
         self.stop();
         let mut text = String::new();
-        self.0.stderr.take()?.read_to_string(&mut text).ok()?;
+        self.process.stderr.take()?.read_to_string(&mut text).ok()?;
         Some(text.trim().to_owned()).filter(|text| !text.is_empty())
     }
 
     /// It closes the image cleanly on `SIGTERM`.
     fn stop(&mut self) {
-        if matches!(self.0.try_wait(), Ok(None)) {
+        if matches!(self.process.try_wait(), Ok(None)) {
             // It may exit by itself in between, and is reaped either way.
-            let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-            let _ = self.0.wait();
+            let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
+            let asked = Instant::now();
+            while self.is_remote && matches!(self.process.try_wait(), Ok(None)) {
+                if asked.elapsed() > REMOTE_CLOSES_WITHIN {
+                    let _ = self.process.kill();
+                    break;
+                }
+                thread::sleep(START_POLL);
+            }
+            let _ = self.process.wait();
         }
     }
 }

@@ -154,6 +154,12 @@ pub(crate) fn create_overlay(
     qemu_img(&["create", "-f", "qcow2", "-u", "-b", &backing, "-F", format, "-o", &options], path)
 }
 
+/// Makes `path` an empty image whose header names no backing file.
+pub(crate) fn create_alone(path: &Path, size: u64) -> io::Result<()> {
+    File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    qemu_img(&["create", "-f", "qcow2", "-o", &format!("size={size}")], path)
+}
+
 /// Writes an overlay's data to its backing image, durably. The overlay stays as it is.
 pub(crate) fn commit(overlay: &Path) -> io::Result<()> {
     qemu_img(&["commit", "-f", "qcow2", "-t", "writeback", "-d"], overlay)
@@ -300,7 +306,7 @@ fn qemu_img(arguments: &[&str], path: &Path) -> io::Result<()> {
 }
 
 /// Returns what it prints.
-pub(super) fn run(arguments: &[&str], path: &Path, operands: &[&str]) -> io::Result<Vec<u8>> {
+pub(crate) fn run(arguments: &[&str], path: &Path, operands: &[&str]) -> io::Result<Vec<u8>> {
     let mut command = Command::new("qemu-img");
     let output = command.args(arguments).arg("--").arg(path).args(operands).output();
     let output = output.map_err(super::at(Path::new("qemu-img")))?;

@@ -6,7 +6,7 @@ pub(crate) mod access;
 pub(crate) mod activity;
 pub(crate) mod chain;
 pub(crate) mod channel;
-mod chunks;
+pub(crate) mod chunks;
 pub(crate) mod contents;
 pub(crate) mod copy;
 pub(crate) mod cursor;

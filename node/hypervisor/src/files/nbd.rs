@@ -67,6 +67,16 @@ pub(crate) struct Nbd {
 
 impl Nbd {
     pub(crate) fn open(stream: UnixStream, export: &str, context: Context<'_>) -> io::Result<Self> {
+        Self::open_within(stream, export, context, ANSWERS_WITHIN)
+    }
+
+    /// `patience` applies only to the handshake.
+    pub(crate) fn open_within(
+        stream: UnixStream,
+        export: &str,
+        context: Context<'_>,
+        patience: Duration,
+    ) -> io::Result<Self> {
         let (query, applies): (String, fn(u32) -> bool) = match context {
             Context::Zeros => ("base:allocation".into(), |flags| flags & 0b10 != 0),
             Context::Dirty(name) => {
@@ -74,7 +84,7 @@ impl Nbd {
             }
             Context::Top => ("qemu:allocation-depth".into(), |depth| depth == 1),
         };
-        stream.set_read_timeout(Some(ANSWERS_WITHIN))?;
+        stream.set_read_timeout(Some(patience))?;
         stream.set_write_timeout(Some(ANSWERS_WITHIN))?;
         let mut nbd = Self { stream: BufReader::new(stream), size: 0, applies };
         if (nbd.number::<8>()?, nbd.number::<8>()?) != (SERVER_MAGIC, OPTION_MAGIC) {
@@ -94,6 +104,7 @@ impl Nbd {
             _ => None,
         });
         nbd.size = size.ok_or_else(|| invalid("no size"))?;
+        nbd.stream.get_ref().set_read_timeout(Some(ANSWERS_WITHIN))?;
         Ok(nbd)
     }
 

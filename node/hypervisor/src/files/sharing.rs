@@ -119,6 +119,12 @@ pub(crate) fn identity(metadata: &Metadata) -> io::Result<String> {
     Ok(worldwide.unwrap_or_else(|| format!("{kernel} device {number}")))
 }
 
+/// Whether an [`identity`] holds beyond this boot.
+pub(crate) fn is_worldwide(identity: &str) -> bool {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id")
+        .is_ok_and(|it| !identity.starts_with(it.trim()))
+}
+
 /// `device` is its directory in sysfs. An LVM UUID alone proves nothing: cloned hosts have the same ones.
 fn worldwide_id(device: &Path) -> Option<String> {
     let read = |name: &str| Some(fs::read_to_string(device.join(name)).ok()?.trim().to_owned());

@@ -84,7 +84,7 @@ use crate::{
 pub use self::{
     config::{LibvirtConfig, Storage},
     confine::filter::filter_migration,
-    replicas::{local_disks::written_disks, tracking::remove_bitmaps},
+    replicas::{local_disks::written_disks, tracking::remove_bitmaps, unmerged::check_start},
 };
 
 /// The driver. Reconnects by itself; calls made while libvirtd is away fail at once.

@@ -1,6 +1,6 @@
 //! The driver's [`Preflight`] calls.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use crate::{
     Channel, HypervisorError, HypervisorEvent, VmId,
@@ -12,13 +12,15 @@ use crate::{
             failure::Failure,
             sockets,
         },
-        host::{describe, host_checks},
+        host::{describe, homes, host_checks, volumes},
         migration::conclude::conclude,
-        needs::{Manifest, exposure::Exposure},
+        needs::{Manifest, exposure::Exposure, volumes::Measures},
         records::arrival::Absence,
     },
     preflight::{Assessment, DisksAtRisk, Finding, Preflight, Requirements},
 };
+
+const PORTS_FRESH_FOR: Duration = Duration::from_secs(20);
 
 /// What a source tells a destination that is to assess its VM.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -32,6 +34,9 @@ struct Offer {
     /// What the source has found that would keep the VM from booting again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     boot: Vec<Finding>,
+    /// For a destination at another site.
+    #[serde(default, skip_serializing_if = "Measures::is_empty")]
+    measures: Measures,
 }
 
 #[async_trait::async_trait]
@@ -79,7 +84,17 @@ impl Preflight for LibvirtHypervisor {
                 let mut manifest = describe::manifest(host, &domain, vm)?;
                 super::replicas::overlaid::anticipate(host, &domain, &mut manifest)?;
                 describe::disregard_merges(&mut manifest);
-                host.estimates.measure(&manifest);
+                homes::record(host, &domain, &mut manifest, PORTS_FRESH_FOR)?;
+                let (measures, mut on_files) = (
+                    volumes::measure(host, connection, &manifest, volumes::FOR_FORECASTS),
+                    manifest.clone(),
+                );
+                on_files.put_on_files(&measures)?;
+                host.estimates.measure(&on_files);
+                describe::renew_protection(host, &mut on_files);
+                if let Some((own, other)) = manifest.protection.as_mut().zip(on_files.protection) {
+                    own.untracked.extend(other.untracked);
+                }
                 let probes = describe::add_evidence(host, &domain, &mut manifest, &probes)?;
                 describe::add_digests(host, &mut manifest, &host.estimates.compared(vm))?;
                 describe::hold_for_checks(host, probes);
@@ -88,7 +103,7 @@ impl Preflight for LibvirtHypervisor {
                     .unwrap_or_default();
                 let exposure = Some(describe::exposure(host, &manifest)?);
                 let boot = admission::boot::deleted_files(&manifest)?;
-                serde_json::to_value(Offer { manifest, way_back, exposure, boot })
+                serde_json::to_value(Offer { manifest, way_back, exposure, boot, measures })
                     .map(Some)
                     .map_err(|error| Failure::Refused(error.to_string()))
             },
@@ -106,7 +121,7 @@ impl Preflight for LibvirtHypervisor {
 
     async fn assess(&self, requirements: Requirements) -> Result<Assessment, HypervisorError> {
         let what = "check whether a VM can run here";
-        let Offer { manifest, way_back, exposure, boot } =
+        let Offer { mut manifest, way_back, exposure, boot, measures } =
             serde_json::from_value(requirements.manifest).map_err(|error| {
                 refused(what, format!("{error}; run the same lifeboat version on both hosts"))
             })?;
@@ -115,6 +130,9 @@ impl Preflight for LibvirtHypervisor {
             manifest.vm,
             what,
             move |host, connection| {
+                if manifest.needs_files_at(&host.settings().site) {
+                    manifest.put_on_files(&measures)?;
+                }
                 let mut assessment = admission::decide(host, connection, &manifest)?.assessment;
                 assessment.way_back.extend(way_back);
                 if let Some(exposure) = exposure {

@@ -1,17 +1,25 @@
 //! The driver's [`Standby`] calls.
 
-use std::os::unix::net::UnixStream;
+use std::{collections::BTreeSet, os::unix::net::UnixStream, sync::Arc};
 
 use lifeboat_replica::round::{Outcome, Task};
+use virt::connect::Connect;
 
 use crate::{
     HypervisorError, VmId,
-    libvirt::{LibvirtHypervisor, confine::permit::Permit},
+    libvirt::{
+        LibvirtHypervisor,
+        api::calls,
+        confine::permit::Permit,
+        host::{Host, homes, policies},
+        needs::policy,
+        replicas::{operations::on_thread, unmerged},
+    },
     points::Barrier,
     preflight::{Assessment, Finding, Requirements},
     replicas::{
-        Contents, Current, Definition, LocalDisk, Prospect, Protected, Replica, Round, Standby,
-        Terms,
+        Contents, Current, Definition, LocalDisk, Prospect, Protected, Remembered, Replica, Round,
+        Standby, Terms,
     },
 };
 
@@ -31,6 +39,52 @@ impl Standby for LibvirtHypervisor {
 
     async fn warnings(&self, vm: VmId) -> Result<Vec<Finding>, HypervisorError> {
         self.replication.warnings(vm).await
+    }
+
+    fn manager_names(&self) -> Vec<(VmId, String, Option<String>)> {
+        self.host.listed.names()
+    }
+
+    fn without_policy(&self) -> Vec<VmId> {
+        policies::wanted(&self.host)
+    }
+
+    fn remembered_policy(&self, vm: VmId) -> Option<Remembered> {
+        policies::remembered(&self.host, vm)
+    }
+
+    fn policy_in(&self, definition: &Definition, stored_at_ms: u64) -> Option<Remembered> {
+        Some(Remembered::new(policy::element(&definition.text)?, stored_at_ms))
+    }
+
+    async fn adopt_policy(
+        &self,
+        vm: VmId,
+        latest: Option<Remembered>,
+    ) -> Result<(), HypervisorError> {
+        let adopt = move |host: &Arc<Host>, connection: &Connect| {
+            policies::adopt(host, vm, calls::find(connection, vm)?.as_ref(), latest)
+        };
+        self.host.client.on_storage_once(&self.host, vm, "give a VM its policy", adopt).await
+    }
+
+    async fn forget_absent(&self, away: BTreeSet<VmId>) -> Result<(), HypervisorError> {
+        let forget = move |host: &Arc<Host>, _: &Connect| {
+            Ok(homes::forget_absent(host, |vm| away.contains(&vm))?)
+        };
+        self.host.client.on_storage(&self.host, "forget deleted VMs", forget).await
+    }
+
+    fn unmerged(&self) -> Vec<VmId> {
+        unmerged::vms(&self.host)
+    }
+
+    async fn merge_overlays(&self, vm: VmId) -> Result<(), HypervisorError> {
+        let host = Arc::clone(&self.host);
+        let merge = move |_: &_, connection: &Connect, _: &_| {
+            unmerged::merge_stopped(&host, connection, vm)
+        };
+        on_thread(&self.replication, "merge a VM's overlays", merge).await
     }
 
     async fn find_missing(&self) {

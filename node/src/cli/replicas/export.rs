@@ -45,7 +45,7 @@ Exit status:
 pub(in crate::cli) struct ExportArgs {
     /// A name or UUID.
     #[arg(value_parser = name, required_unless_present = "kept")]
-    vm: Option<String>,
+    pub(super) vm: Option<String>,
     /// The newest point that is no later than this UTC time or age [default: the latest].
     #[arg(long, value_name = "TIME", value_parser = parse_at)]
     at: Option<u64>,

@@ -87,6 +87,10 @@ async fn prepare(domain: &Domain, xml: &str, config: Option<&Path>) -> Result<()
     }
     Err(Failure::NotDone(match fence {
         Ok(None) => {
+            if let Some(why) = gate.check_disks(xml) {
+                gate.end_start(domain);
+                return Err(refusal(domain, "start here", &why));
+            }
             gate.remove_bitmaps(xml, true);
             return Ok(());
         }

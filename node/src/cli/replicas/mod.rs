@@ -64,8 +64,27 @@ impl StandbyCommand {
         }
     }
 
-    pub(super) async fn run(self, config: Option<&Path>) -> Result<(), Failure> {
+    /// The VMs that it names, and the daemon that knows them.
+    fn vms(&mut self) -> Option<(&mut [String], ClientArgs)> {
+        Some(match self {
+            Self::Protect(args) => (&mut args.chosen.vms, args.client.clone()),
+            Self::Unprotect(args) => (&mut args.chosen.vms, args.client.clone()),
+            Self::Recover(args) => (&mut args.vms, args.client.clone()),
+            Self::Points(args) => (&mut args.vms, args.client.clone()),
+            Self::Export(args) => (args.vm.as_mut_slice(), args.client.clone()),
+            Self::Resolve(args) => (std::slice::from_mut(&mut args.vm), args.client.clone()),
+            Self::Unfence(args) => (&mut args.vms, ClientArgs { socket: None, json: false }),
+            Self::Replicas(_) | Self::Owners(_) | Self::LibvirtHook(_) => return None,
+        })
+    }
+
+    pub(super) async fn run(mut self, config: Option<&Path>) -> Result<(), Failure> {
         let daemon = |client: &ClientArgs| Daemon::find(client, config);
+        if let Some((vms, client)) = self.vms().filter(|(vms, _)| !vms.is_empty())
+            && let Ok(daemon) = daemon(&client)
+        {
+            super::names::resolve(&daemon, vms).await?;
+        }
         match self {
             Self::Protect(args) => protect::run(&daemon(&args.client)?, &args).await,
             Self::Unprotect(args) => unprotect::run(&daemon(&args.client)?, &args).await,
@@ -84,7 +103,7 @@ impl StandbyCommand {
 // A flag takes one word, so that VM names can follow it.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = true)]
-struct ChosenArgs {
+pub(super) struct ChosenArgs {
     /// VMs, by name or UUID.
     #[arg(value_name = "VM", value_parser = name)]
     vms: Vec<String>,

@@ -64,7 +64,7 @@ pub(in crate::cli) struct OwnersArgs {
 pub(in crate::cli) struct ResolveArgs {
     /// The VM, by name or UUID.
     #[arg(value_parser = name)]
-    vm: String,
+    pub(super) vm: String,
     /// The host whose instance stays.
     #[arg(long, value_name = "HOST", value_parser = name)]
     keep: String,

@@ -49,7 +49,7 @@ const CLOCKS_AGREE_WITHIN_MS: u64 = 60_000;
 pub(in crate::cli) struct PointsArgs {
     /// Only these VMs, by name or UUID.
     #[arg(value_name = "VM", value_parser = name)]
-    vms: Vec<String>,
+    pub(super) vms: Vec<String>,
     #[command(flatten)]
     pub(super) client: ClientArgs,
 }

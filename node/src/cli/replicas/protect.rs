@@ -54,7 +54,7 @@ const LONGEST_INTERVAL_S: u64 = 365 * 86_400;
 #[command(after_long_help = HELP)]
 pub(in crate::cli) struct ProtectArgs {
     #[command(flatten)]
-    chosen: ChosenArgs,
+    pub(super) chosen: ChosenArgs,
     /// Where the replicas are kept. Not needed for a VM that is protected already.
     #[arg(long, value_name = "SITE|HOST", value_parser = name)]
     to: Option<String>,

@@ -75,7 +75,7 @@ Exit status:
 pub(in crate::cli) struct RecoverArgs {
     /// Only these VMs, by name or UUID [default: all that the lost hosts had].
     #[arg(value_name = "VM", value_parser = name)]
-    vms: Vec<String>,
+    pub(super) vms: Vec<String>,
     /// The lost site or host. May be repeated.
     #[arg(long, required_unless_present_any = ["test", "replace", "resume"], value_name = "SITE|HOST", value_delimiter = ',', value_parser = name)]
     from: Vec<String>,

@@ -54,7 +54,7 @@ const RISK: &str =
 pub(in crate::cli) struct UnfenceArgs {
     /// VMs, by name.
     #[arg(value_name = "VM", required_unless_present = "all", value_parser = name)]
-    vms: Vec<String>,
+    pub(super) vms: Vec<String>,
     /// All VMs that are held on this host. One that another host is known to have taken must be named.
     #[arg(long, conflicts_with = "vms")]
     all: bool,

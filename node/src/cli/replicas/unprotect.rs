@@ -38,7 +38,7 @@ Exit status:
 #[command(after_long_help = HELP)]
 pub(in crate::cli) struct UnprotectArgs {
     #[command(flatten)]
-    chosen: ChosenArgs,
+    pub(super) chosen: ChosenArgs,
     /// Delete last copies without asking.
     #[arg(long, short)]
     yes: bool,

@@ -4,16 +4,25 @@ use std::{collections::BTreeMap, fmt, path::Path, str::FromStr};
 
 use toml::{Table, Value};
 
-const SECTIONS: [(&str, &str); 5] = [
+const SECTIONS: [(&str, &str); 6] = [
     ("replication", "ceiling schedule boot_without_peers"),
     ("monitoring", "listen readiness_interval"),
     ("power", "ups min_supplies evacuate_after evacuate_from evacuate_to restart shutdown_wait"),
     ("protect", "to every keep_recent keep_hourly keep_daily keep_weekly keep_monthly"),
-    ("storage", "survives"),
+    ("storage", "survives evacuate"),
+    ("manager", "kind"),
 ];
 /// Their values are lists, written with commas.
-const LISTS: [&str; 7] =
-    ["survives", "schedule", "ups", "evacuate_from", "evacuate_to", "routed", "separate"];
+const LISTS: [&str; 8] = [
+    "survives",
+    "evacuate",
+    "schedule",
+    "ups",
+    "evacuate_from",
+    "evacuate_to",
+    "routed",
+    "separate",
+];
 
 /// A key such as `link.a.b.ceiling`, `mapping.b.bridges.br0` or `site.a.power.ups`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,12 +67,13 @@ impl FromStr for Setting {
             (["mapping", _, key @ ("routed" | "separate")], _) => {
                 (owned(&rest[..2]), owned(&[key]))
             }
-            (["mapping", _, key @ ("bridges" | "networks" | "directories"), _, ..], _) => {
-                (owned(&rest[..2]), owned(&[key, &rest[3..].join(".")]))
-            }
+            (
+                ["mapping", _, key @ ("bridges" | "networks" | "directories" | "ports"), _, ..],
+                _,
+            ) => (owned(&rest[..2]), owned(&[key, &rest[3..].join(".")])),
             (["mapping", ..], _) => {
                 return refused(
-                    "write mapping.SITE.bridges.NAME, .networks.NAME, .directories.PATH, .routed or .separate",
+                    "write mapping.SITE.bridges.NAME, .networks.NAME, .directories.PATH, .ports.SUBNET, .routed or .separate",
                 );
             }
             ([section, key], Some(keys)) if keys.split(' ').any(|it| it == *key) => {
@@ -78,7 +88,7 @@ impl FromStr for Setting {
             }
             _ => {
                 return refused(
-                    "only link, mapping, replication, monitoring, power, protect and storage.survives can; all else stays in each host's file",
+                    "only link, mapping, replication, monitoring, power, protect, manager, storage.survives and storage.evacuate can; all else stays in each host's file",
                 );
             }
         };

@@ -33,7 +33,7 @@ use super::{
 use crate::{
     api::{
         operations::OperationRequest,
-        owners::{OwnerRequest, Owners},
+        owners::{OwnerRequest, Owners, VmName},
         points::PointRequest,
         replicas::{ReplicaRequest, Replicas},
     },
@@ -363,6 +363,11 @@ async fn serve(
         },
         Request::Owners(request) => match request {
             OwnerRequest::Owners {} => json!(owners::list(service).await),
+            OwnerRequest::Names {} => {
+                let named =
+                    |(vm, name, manager_name)| VmName { id: format!("{vm}"), name, manager_name };
+                json!(Vec::from_iter(service.names(client).await.into_iter().map(named)))
+            }
             OwnerRequest::Unfence { vms, not_held } => {
                 json!(owners::unfence(service, vms, not_held).await)
             }

@@ -86,16 +86,19 @@ impl Service {
         let text = |why: RequestError| why.to_string();
         let listed = self.driver().local_disks(vm, Some(definition.to_owned())).await;
         let disks = listed.map_err(|why| why.to_string())?;
-        if disks.is_empty() {
-            return Ok(true);
-        }
         if !self.is_reachable(owner) {
+            if disks.is_empty() {
+                return Ok(true);
+            }
             let (kept, owner) = (self.kept.clone(), owner.to_owned());
             let theirs = files::blocking(move || kept.fetch(&owner, vm)).await.map_err(text)?;
             return Ok(self.shares_storage(&theirs).await);
         }
         let theirs: Vec<Stamp> =
             ask(client, owner, Request::LastWrites { vm }, ANSWER_WITHIN).await.map_err(text)?;
+        if disks.is_empty() {
+            return Ok(true);
+        }
         let own = disks.clone();
         if files::blocking(move || Ok(Stamp::are_kept(&theirs, &own))).await.map_err(text)? {
             return Ok(true);
@@ -125,6 +128,9 @@ impl Service {
     }
 
     pub(super) async fn last_writes(&self, vm: VmId) -> Result<Vec<Stamp>, RequestError> {
+        if self.driver().unmerged().contains(&vm) {
+            return Err(RequestError::failed("its last writes are still in a temporary overlay"));
+        }
         let (disks, gate) =
             (self.driver().local_disks(vm, None).await?, self.gatekeeper.gate().clone());
         files::blocking(move || Ok(gate.last_writes(convert::vm_id(vm), &disks))).await

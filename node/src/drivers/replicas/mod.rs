@@ -13,6 +13,7 @@ mod files;
 mod follow;
 mod gatekeeper;
 pub(crate) mod kept;
+mod managed;
 mod notes;
 pub(crate) mod points;
 mod relay;
@@ -255,6 +256,16 @@ pub(crate) enum Request {
     ForgetTest {
         vm: VmId,
     },
+    /// To a host of the sender's site. Response: the policy that it knows of each of these VMs, itself or from the
+    /// definitions of the `lost` hosts.
+    RememberedPolicies {
+        vms: Vec<VmId>,
+        lost: Vec<String>,
+    },
+    /// Response: the [`managed::Names`] of its own VMs, and of those whose definitions it keeps for the `lost` hosts.
+    Names {
+        lost: Vec<String>,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -390,6 +401,8 @@ impl Service {
                 this.export(&client),
                 points::give_way(this.hypervisor.points(), &this.decider),
                 this.tend_protections(&client),
+                this.recall_policies(&client),
+                this.tend_disks_and_records(),
                 this.delete_superseded_replicas(&client),
                 compat::recovery::import(&client, &this.decider, &this.claims, reachable),
             );
@@ -499,6 +512,10 @@ impl Service {
             Request::AcceptRelay { vm, id } => {
                 json!(self.accept_relay(client, &from, vm, id).await?)
             }
+            Request::RememberedPolicies { vms, lost } => {
+                json!(self.remembered_policies(vms, lost).await?)
+            }
+            Request::Names { lost } => json!(self.own_names(lost).await?),
             Request::Clock => json!(files::now_ms()),
             Request::Confirm { at_ms, points } => json!(self.confirm(from, at_ms, points).await),
             Request::Warnings { vm } => json!(self.driver().warnings(vm).await?),

@@ -237,6 +237,15 @@ impl Transfer {
         state.file_bytes_left = state.file_bytes_left.max(bytes);
     }
 
+    /// So many bytes of a disk go through now, and so not through its mirror.
+    pub(crate) fn expect_blocks(&self, bytes: u64, is_mirrored: bool) {
+        let mut state = lock(&self.state);
+        if is_mirrored {
+            state.mirror_bytes = state.mirror_bytes.saturating_sub(bytes);
+            state.file_bytes_left += bytes;
+        }
+    }
+
     pub(crate) fn advance(&self, step: Step) {
         let mut state = lock(&self.state);
         let (sent, done) = match step {
@@ -282,6 +291,8 @@ pub(crate) struct Sent {
     pub(crate) assessment: Assessment,
     pub(crate) rewrite: Rewrite,
     pub(crate) handover: Option<Handover>,
+    /// The names of the disks that were sent block by block. Only their overlays are left to mirror.
+    pub(crate) synchronized: BTreeSet<String>,
 }
 
 #[cfg(test)]

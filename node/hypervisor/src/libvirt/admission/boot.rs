@@ -13,7 +13,10 @@ use crate::{
     libvirt::{
         api::{calls, failure::Failure, xml},
         host::Host,
-        needs::{Manifest, machine, references, resources, rewrite},
+        needs::{
+            Manifest, machine, references, resources, rewrite,
+            ties::{Mark, Ties},
+        },
     },
     preflight::{Assessment, Finding},
 };
@@ -123,6 +126,10 @@ pub(crate) fn recovered(
     let machine = Manifest {
         items: Vec::new(),
         snapshots: None,
+        ties: manifest.ties.clone().or_else(|| {
+            // This host rewrites the definition itself, so the release of its source does not matter.
+            Some(Ties { home: Some(Mark::in_text(&text)?), ..Ties::default() })
+        }),
         persistent_xml: Some(on_files.clone()),
         ..manifest.clone()
     };

@@ -8,7 +8,9 @@ use crate::{
         api::failure::Failure,
         confine::{self, Inspector},
         host::Host,
-        needs::{self, Item, Manifest, placement::Action, pools::Pool, rewrite::Rewrite},
+        needs::{
+            self, Item, Manifest, placement::Action, pools::Pool, rewrite::Rewrite, ties::Ties,
+        },
         records::arrival::Arrival,
     },
     preflight::Finding,
@@ -24,11 +26,14 @@ pub(crate) fn inspector(
     if manifest.name.contains('/') {
         return Err(Failure::Refused("a VM's name cannot contain a slash".into()));
     }
-    Inspector::new(host, connection, (vm, &manifest.name), &pools, || {
+    let inspector = Inspector::new(host, connection, (vm, &manifest.name), &pools, || {
         let mut uses = super::uses(host, connection, vm, &pools)?;
         uses.extend(host.records.other_arrivals(vm).iter().flat_map(Arrival::uses));
         Ok(uses)
-    })
+    })?;
+    inspector.allow(
+        &super::home::of_returning(host, manifest).and_then(|it| it.ties).unwrap_or_default(),
+    )
 }
 
 /// What this host's allow-list would refuse if the VM left and came back, or had its replica here.
@@ -44,6 +49,16 @@ pub(crate) fn review_return(
         &Pool::all(connection)?,
         || Ok(Vec::new()),
     )?;
+    let inspector =
+        inspector.allow(&manifest.ties.clone().filter(Ties::any).unwrap_or_default())?;
+    // Their wirings and their images are allowed as a whole.
+    let mut manifest = manifest.clone();
+    let volumes = manifest.volumes().to_vec();
+    manifest.retain_items(|item| volumes.iter().all(|it| Some(&it.target) != item.target.as_ref()));
+    let rewrite = Rewrite {
+        wirings: manifest.ties.as_ref().map(Ties::wirings).unwrap_or_default(),
+        ..Rewrite::default()
+    };
     let (code, me) =
         (if inspector.enforces() { "no-way-back" } else { "unconfined" }, &host.settings().host);
     let warning = |it: Finding| {
@@ -53,10 +68,7 @@ pub(crate) fn review_return(
             it.fix,
         )
     };
-    Ok(super::distinct(review(&inspector, manifest, &Rewrite::default())?)
-        .into_iter()
-        .map(warning)
-        .collect())
+    Ok(super::distinct(review(&inspector, &manifest, &rewrite)?).into_iter().map(warning).collect())
 }
 
 fn has_file_as_replica(item: &Item) -> bool {

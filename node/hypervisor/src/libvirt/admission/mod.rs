@@ -8,7 +8,9 @@ mod boot_only;
 pub(super) mod confinement;
 mod devices;
 mod files;
+pub(super) mod home;
 mod occupant;
+mod ports;
 pub(super) mod presence;
 pub(super) mod replicas;
 mod space;
@@ -41,6 +43,7 @@ use crate::{
             pools::Pool,
             residents::{Resident, Use},
             rewrite::Rewrite,
+            volumes::Volume,
         },
         records::arrival::Arrival,
     },
@@ -66,6 +69,10 @@ pub(super) struct Decision {
     boot: Vec<Finding>,
     /// In a round: why this host would refuse the VM's definition, although it takes the data.
     pub(super) unbootable: Vec<Finding>,
+    /// Whether the VM gets its ties to this host back.
+    pub(super) comes_home: bool,
+    /// The volumes that it then has in place of files.
+    pub(super) volumes: Vec<Volume>,
 }
 
 pub(super) fn decide(
@@ -98,7 +105,9 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
     let mut rewrite =
         Rewrite { mapping: mapping(host, manifest, &pools, &mut findings), ..Rewrite::default() };
 
-    let mapping = rewrite.mapping.clone();
+    let volumes = home::adapt(host, manifest, &mut rewrite, &mut findings)?;
+    let own = home::of_returning(host, manifest).and_then(|it| it.ties);
+    let (mapping, comes_home) = (rewrite.mapping.clone(), own.is_some());
     let (inspector, settings) =
         (confinement::inspector(host, connection, manifest)?, host.settings());
     let mut refusals = confinement::review(&inspector, manifest, &rewrite)?;
@@ -118,9 +127,13 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
             inspector,
             boot: Vec::new(),
             unbootable: Vec::new(),
+            comes_home,
+            volumes,
         });
     }
-    let allowed = Allowed::new(manifest, &pools, &settings.directories);
+    let own_directories = own.iter().flat_map(|it| it.directories.keys());
+    let writable = Vec::from_iter(settings.directories.iter().chain(own_directories).cloned());
+    let allowed = Allowed::new(manifest, &pools, &writable);
     let earlier = Earlier::of(host, manifest.vm, &pools);
     let destination = Destination {
         earlier: &earlier,
@@ -140,7 +153,9 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
     let (mut actions, mut migration_only) = (Vec::new(), Vec::new());
     for item in &manifest.items {
         let before = findings.len();
-        actions.push(destination.decide(item, &mut findings));
+        let restored = if manifest.is_round() { &[] } else { &volumes[..] };
+        let at_home = home::decide(host, connection, restored, item, &mut findings);
+        actions.push(at_home.unwrap_or_else(|| destination.decide(item, &mut findings)));
         if item.is_device() && item.writable {
             migration_only.extend_from_slice(&findings[before..]);
         }
@@ -199,7 +214,9 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
             &host.settings().addresses,
         ));
         for directory in devices::missing_directories(domain) {
-            match allowed.console_directory(&directory) {
+            let is_own =
+                own.iter().flat_map(|it| &it.logs).any(|it| it.parent() == Some(&directory));
+            match if is_own { Ok(directory) } else { allowed.console_directory(&directory) } {
                 Ok(directory) => directories.push(directory),
                 Err(finding) => findings.push(finding),
             }
@@ -215,7 +232,7 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
         |it: &Finding| it.blocks && !live_only.contains(it) && it.code != "snapshots-lost";
     let mut assessment = Assessment {
         allows_restart: !findings.iter().any(blocks_boot) && boots_with_its_disks(manifest),
-        segments: networks::segments(manifest, &mapping),
+        segments: networks::segments(manifest, &mapping, &rewrite.wirings),
         way_back: way_back::check(&host.settings(), manifest).into_iter().collect(),
         free_bytes,
         migration_only,
@@ -229,16 +246,23 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
         assessment.compared_bytes += untracked.filter(|_| replica).unwrap_or(&0);
         assessment.files.push(FileDecision {
             source: item.name.clone(),
-            destination: mapping.path(item.path()).to_string_lossy().into_owned(),
+            destination: match action {
+                Action::Restore(volume) => volume.name.clone(),
+                _ => mapping.path(item.path()).to_string_lossy().into_owned(),
+            },
             disposition: match action {
                 Action::Shared => Disposition::Shared,
-                Action::Identical(_) => Disposition::Identical,
+                Action::Identical(_) | Action::Unneeded => Disposition::Identical,
                 Action::Comparing => Disposition::Comparing,
-                Action::Copy(_) => Disposition::Copy,
+                Action::Copy(_) | Action::Restore(_) => Disposition::Copy,
                 Action::Blocked => Disposition::Blocked,
             },
             writable: item.writable,
-            bytes: placement.map_or(0, |placement| placement.bytes),
+            bytes: match action {
+                // Nothing tells how much differs.
+                Action::Restore(_) => manifest.data_bytes(item),
+                _ => placement.map_or(0, |placement| placement.bytes),
+            },
             filesystem: placement.and_then(|placement| Some(placement.filesystem?.id)),
             replica,
         });
@@ -263,6 +287,8 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
         inspector,
         boot,
         unbootable: Vec::new(),
+        comes_home,
+        volumes,
     })
 }
 
@@ -272,7 +298,7 @@ fn distinct(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings
 }
 
-/// False for a transient VM, and for one that writes to a disk that its persistent definition lacks.
+/// False for a VM that writes to a disk that its persistent definition lacks.
 fn boots_with_its_disks(manifest: &Manifest) -> bool {
     let written = |text: &String| {
         let disks = domain_xml::describe(text)
@@ -332,6 +358,7 @@ pub(super) fn mapping(
             )),
         }
     }
+    home::map_paths(host, manifest, pools, &mut mapping);
     mapping
 }
 

@@ -151,6 +151,8 @@ fn obstacle(manifest: &Manifest, item: &Item, action: &Action) -> Option<&'stati
 
 fn suits_migration(item: &Item, mapping: &Mapping, action: &Action) -> bool {
     match action {
+        // The replica must stay a recovery point while a volume is overwritten.
+        Action::Restore(_) | Action::Unneeded => false,
         _ if item.role != Role::Disk => true,
         Action::Shared => true,
         Action::Identical(_) => !item.writable,

@@ -100,6 +100,7 @@ impl Hosts {
         }
         let manifest = Manifest {
             snapshots: None,
+            ties: None,
             checkpoints: [].into(),
             vm: VM,
             name: "web".into(),
@@ -143,6 +144,7 @@ impl Hosts {
                     "replace"
                 }
                 Action::Copy(_) => "copy",
+                Action::Restore(_) | Action::Unneeded => "at home",
                 Action::Comparing | Action::Blocked => "undecided",
             };
             findings.pop().map_or(action.into(), |finding| finding.code)

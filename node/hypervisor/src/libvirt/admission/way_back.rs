@@ -1,7 +1,15 @@
 //! Whether the names that a mapping replaces are mapped back when the VM returns.
 
 use crate::{
-    libvirt::needs::{Manifest, rewrite::Rewrite},
+    libvirt::{
+        api::xml::{self, Query},
+        needs::{
+            Manifest,
+            rewrite::{self, Rewrite},
+            ties::Ties,
+            wiring,
+        },
+    },
     preflight::{Finding, Mapping, Settings},
 };
 
@@ -11,7 +19,12 @@ pub(super) fn check(settings: &Settings, manifest: &Manifest) -> Option<Finding>
     let apply = |mapping: &Mapping, text: &str| {
         Rewrite { mapping: mapping.clone(), ..Rewrite::default() }.apply(text).ok()
     };
-    let before = manifest.definitions().last()?;
+    // Its home gives these back.
+    let tied = manifest.ties.as_ref().map(Ties::wirings).unwrap_or_default();
+    let document = xml::parse(manifest.definitions().last()?).ok()?;
+    let devices = document.root_element().elements();
+    let devices = devices.filter(|it| wiring::key(*it).is_some_and(|key| tied.contains_key(&key)));
+    let before = &rewrite::without(document.input_text(), devices);
     let after = apply(settings.mappings.get(site).or(manifest.mappings.get(site))?, before)?;
     let others =
         manifest.mappings.iter().chain(&settings.mappings).filter(|(other, _)| *other != site);

@@ -6,10 +6,10 @@ use std::path::PathBuf;
 
 use roxmltree::Node;
 
-use super::Stage;
+use super::{Inspector, Stage};
 use crate::libvirt::{
     api::xml::Query,
-    needs::{pools::Pool, references::Address},
+    needs::{pools::Pool, references::Address, wiring},
 };
 
 const TOP_LEVEL: &str = "name uuid hwuuid genid title description maxMemory memory currentMemory blkiotune memtune memoryBacking \
@@ -45,11 +45,22 @@ pub(super) enum Purpose {
     Other,
 }
 
-pub(super) fn demands<'a>(root: Node<'a, 'a>, pools: &[Pool], stage: Stage) -> Vec<Demand> {
+pub(super) fn demands<'a>(root: Node<'a, 'a>, inspector: &Inspector, stage: Stage) -> Vec<Demand> {
+    let Inspector { pools, own, .. } = inspector;
+    let is_own = |node: Node<'a, 'a>| {
+        !own.is_empty()
+            && wiring::key(node).is_some()
+            && node.attributes().all(|it| it.namespace().is_none())
+            && own.contains(&wiring::fingerprint(node))
+    };
     let (mut found, mut open) = (Vec::new(), vec![root]);
     while let Some(node) = open.pop() {
         if node.tag_name().namespace().is_some() {
             found.push(Demand::Feature(format!("qemu:{}", name(node))));
+        } else if is_own(node) {
+            let device = node.attribute("device").filter(|it| !among(it, "disk cdrom floppy"));
+            found.extend(device.map(|it| Demand::Feature(format!("disk:{it}"))));
+            open.extend(node.children().filter(|it| it.is_element() && !wiring::is_part(*it)));
         } else if !is_inert(node) {
             found.extend(features(node).into_iter().map(Demand::Feature));
             found.extend(resources(node, pools, stage));

@@ -35,7 +35,7 @@ use crate::{
             xml::{self, Query},
         },
         host::Host,
-        needs::{pools::Pool, residents::Use},
+        needs::{pools::Pool, residents::Use, ties::Ties, wiring},
     },
     preflight::Finding,
 };
@@ -51,6 +51,9 @@ pub(crate) struct Inspector {
     directories: Vec<PathBuf>,
     /// The files of other VMs, with all links followed.
     taken: BTreeMap<PathBuf, Taken>,
+    /// The fingerprints of the disks and interfaces that the VM had when it left this host.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    own: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -98,7 +101,17 @@ impl Inspector {
                 entry.may_read &= !one.writes;
             }
         }
-        Ok(Self { vm, name: name.into(), rules, pools, directories, taken })
+        Ok(Self { vm, name: name.into(), rules, pools, directories, taken, own: BTreeSet::new() })
+    }
+
+    /// Also allows exactly the volumes and ports, and the directories and logs, that the VM had on this host.
+    pub(crate) fn allow(mut self, ties: &Ties) -> Result<Self, Failure> {
+        for wiring in ties.wirings().values() {
+            self.own.insert(wiring::fingerprint(xml::parse(&wiring.to_xml())?.root_element()));
+        }
+        self.directories.extend(ties.directories.keys().cloned());
+        self.rules.paths.extend(ties.logs.iter().cloned());
+        Ok(self)
     }
 
     pub(crate) fn enforces(&self) -> bool {
@@ -117,8 +130,7 @@ impl Inspector {
 
     /// Call it before libvirt parses a definition, since it runs the emulator to learn its capabilities.
     pub(crate) fn admit_emulator(&self, text: &str) -> Result<(), Failure> {
-        let demands =
-            definition::demands(xml::parse(text)?.root_element(), &self.pools, Stage::Offered);
+        let demands = definition::demands(xml::parse(text)?.root_element(), self, Stage::Offered);
         let emulators = demands.iter().filter(|it| matches!(it, Demand::Emulator(_)));
         Failure::unless_clear(emulators.filter_map(|it| self.check(it, Stage::Offered).err()))
     }
@@ -157,7 +169,7 @@ impl Inspector {
     }
 
     fn findings<'a>(&self, root: Node<'a, 'a>, stage: Stage) -> Vec<Finding> {
-        let demands = definition::demands(root, &self.pools, stage);
+        let demands = definition::demands(root, self, stage);
         let mut seen = BTreeSet::new();
         let found = demands.iter().filter_map(|demand| self.check(demand, stage).err());
         found.filter(|it| seen.insert(it.problem.clone())).collect()

@@ -56,17 +56,29 @@ impl Nodes {
 
     /// The node that reads as the guest sees an image of a disk.
     fn of(&self, item: &Item, image: &Layer) -> Result<&Value, Failure> {
-        let names = monitor::nodes_of(&self.0, &image.file);
+        let names = match item.volume.as_ref().and_then(|it| it.index.as_ref()) {
+            Some(index) => self.of_index(index),
+            None => monitor::nodes_of(&self.0, &image.file),
+        };
+        let format =
+            item.volume.as_ref().and_then(|it| it.wiring.format.as_ref()).unwrap_or(&image.format);
         let top =
             names.first().and_then(|name| items(&self.0).find(|it| it["node-name"] == **name));
         // A second disk or a job may have opened the same file.
         let is_right = |node: &&Value| {
-            names.len() <= 1 + usize::from(node["drv"] == *image.format)
-                && (node["drv"] == *image.format || image.format == "raw")
+            names.len() <= 1 + usize::from(node["drv"] == **format)
+                && (node["drv"] == **format || format == "raw")
                 && node["image"]["virtual-size"].as_u64() == item.virtual_size()
         };
         let missing = || Failure::Refused(format!("QEMU has no single node for {}", item.name));
         Ok(&top.filter(is_right).ok_or_else(missing)?["node-name"])
+    }
+
+    /// The nodes that libvirt has made for the image with this number, from the top. A raw one may have only the second.
+    fn of_index(&self, index: &str) -> Vec<&Value> {
+        let names = ["format", "storage"].map(|layer| format!("libvirt-{index}-{layer}"));
+        let find = |name: &String| items(&self.0).map(|it| &it["node-name"]).find(|it| *it == name);
+        names.iter().filter_map(find).collect()
     }
 
     /// Begins the bitmap of a capture. A disk with an overlay gets a second one below, which outlasts the merge.

@@ -7,3 +7,5 @@ pub(super) mod retired;
 pub(super) mod staging;
 pub(super) mod teardown;
 pub(super) mod throttle;
+pub(super) mod undo;
+pub(super) mod volume;

@@ -29,12 +29,11 @@ use crate::{
             xml::{self, Query},
         },
         durable,
-        needs::{Item, rewrite},
+        needs::{Item, rewrite, wiring},
     },
 };
 
-/// AppArmor's helper reads images outside libvirt's directories only if their names end like images'.
-pub(crate) const SUFFIX: &str = ".lifeboat-overlay.qcow2";
+pub(crate) const SUFFIX: &str = wiring::OVERLAY;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Overlay {
@@ -109,9 +108,15 @@ pub(crate) fn create_offline(domain: &Domain, item: &Item) -> Result<(), Failure
 /// Makes `file` an empty image on top of an item, with the same owner.
 pub(crate) fn create_image(item: &Item, file: &Path) -> io::Result<()> {
     let (size, below) = (item.virtual_size().unwrap_or(0), item.top());
-    image::create_overlay(file, size, &below.file, &below.format, false)?;
+    // libvirt tells QEMU what lies below.
+    let access = if item.volume.is_some() {
+        image::create_alone(file, size).map(|()| Access::of_qemu())?
+    } else {
+        image::create_overlay(file, size, &below.file, &below.format, false)?;
+        Access::of(&access::open(item.path())?.metadata()?)
+    };
     let open = fs::File::open(file)?;
-    Access::of(&access::open(item.path())?.metadata()?).apply(&open, None)?;
+    access.apply(&open, None)?;
     open.sync_all()?;
     fs::File::open(paths::directory(file))?.sync_all()
 }

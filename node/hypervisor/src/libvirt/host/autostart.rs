@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-const NAMESPACE: &str = "urn:lifeboat:autostart:1";
+pub(crate) const NAMESPACE: &str = "urn:lifeboat:autostart:1";
 const PREFIX: &str = "lifeboat-autostart";
 const ELEMENT: &str = "<on/>";
 
@@ -71,7 +71,7 @@ async fn give_back_if(
     let give_back = |domain: &Domain| {
         refuse_if_it_hangs(domain)?;
         let marked = is_marked(&domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?);
-        if marked && stays(domain)? {
+        if marked && domain.is_persistent()? && stays(domain)? {
             durable::set_autostart(domain, true)?;
             mark(domain, None)?;
         }
@@ -101,9 +101,14 @@ pub(crate) fn is_marked(xml: &str) -> bool {
     xml.contains(NAMESPACE)
 }
 
+/// The mark, as a definition has it.
+pub(crate) fn element() -> String {
+    format!("<{PREFIX}:on xmlns:{PREFIX}=\"{NAMESPACE}\"/>")
+}
+
 /// The definition of a VM that is to start with its host, for another host.
 pub(crate) fn marked(xml: &str) -> String {
-    let element = format!("<{PREFIX}:on xmlns:{PREFIX}=\"{NAMESPACE}\"/>");
+    let element = element();
     if is_marked(xml) {
         xml.to_owned()
     } else if xml.contains("<metadata>") {

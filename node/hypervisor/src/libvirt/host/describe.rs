@@ -8,7 +8,7 @@ use std::{
 
 use virt::{domain::Domain, sys};
 
-use super::Host;
+use super::{Host, ties};
 use crate::{
     VmId,
     files::{
@@ -44,13 +44,12 @@ use crate::{
 /// The manifest without the evidence that [`add_evidence`] adds.
 pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifest, Failure> {
     let (connection, name, run) = (domain.connect()?, domain.name()?, domain.id());
-    let persistent_xml =
-        domain.is_persistent()?.then(|| domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE));
+    let is_persistent = domain.is_persistent()?;
     let mut manifest = Manifest {
         vm,
         run,
         live_xml: run.map(|_| domain.xml_desc(0)).transpose()?,
-        persistent_xml: persistent_xml.transpose()?,
+        persistent_xml: Some(domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?),
         items: Vec::new(),
         findings: Vec::new(),
         pools: Vec::new(),
@@ -62,6 +61,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         mappings: host.settings().mappings.clone(),
         protection: None,
         snapshots: None,
+        ties: None,
         checkpoints: bitmaps::foreign_checkpoints(domain)?,
         name,
     };
@@ -148,7 +148,11 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
     manifest.pools = pools.into_iter().filter(|pool| named_pools.contains(&pool.name)).collect();
     manifest.items = survey.items;
     manifest.snapshots = snapshots::hardware(&snapshots)?;
+    let (mut ties, advice) = ties::of(host, &connection, &manifest, is_persistent)?;
+    ties.may_lose_home_writes = policy.may_lose_home_writes;
+    findings.extend(advice);
     Ok(Manifest {
+        ties: Some(ties),
         protection: travelling(host, &manifest),
         findings,
         may_lose_snapshots: policy.may_lose_snapshots,
@@ -278,6 +282,13 @@ pub(crate) fn add_digests(
         }
     }
     Ok(())
+}
+
+/// Call it after the manifest's items have changed.
+pub(crate) fn renew_protection(host: &Host, manifest: &mut Manifest) {
+    let purpose = manifest.purpose();
+    manifest.protection =
+        travelling(host, manifest).zip(purpose).map(|(it, purpose)| Travelling { purpose, ..it });
 }
 
 /// Source: what to tell destinations; `None` for a VM without protection.

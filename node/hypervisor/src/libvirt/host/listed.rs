@@ -5,7 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard},
 };
 
-use crate::{Vm, VmId, restart::Consent};
+use crate::{Vm, VmId, preflight::Manager, restart::Consent};
 
 /// What earlier lists told.
 #[derive(Default)]
@@ -17,6 +17,10 @@ struct Tables {
     consents: BTreeMap<VmId, Consent>,
     /// The VMs that each boots after.
     after: BTreeMap<VmId, BTreeSet<VmId>>,
+    /// Of the domains that live under their managers.
+    managers: BTreeMap<VmId, Manager>,
+    /// What managers call their VMs, also those that are away from them.
+    manager_names: BTreeMap<VmId, String>,
     /// Complaints about policies that were made already.
     complaints: BTreeSet<(VmId, String)>,
 }
@@ -51,11 +55,40 @@ impl Listed {
         self.tables().after.insert(vm, after);
     }
 
+    pub(crate) fn manager(&self) -> Option<Manager> {
+        self.tables().managers.values().next().copied()
+    }
+
+    pub(crate) fn set_manager(&self, vm: VmId, manager: Option<Manager>) {
+        match manager {
+            Some(manager) => self.tables().managers.insert(vm, manager),
+            None => self.tables().managers.remove(&vm),
+        };
+    }
+
+    pub(crate) fn names(&self) -> Vec<(VmId, String, Option<String>)> {
+        let tables = self.tables();
+        tables
+            .vms
+            .values()
+            .map(|it| (it.id, it.name.clone(), tables.manager_names.get(&it.id).cloned()))
+            .collect()
+    }
+
+    pub(crate) fn set_manager_name(&self, vm: VmId, name: Option<&str>) {
+        match name {
+            Some(name) => self.tables().manager_names.insert(vm, name.into()),
+            None => self.tables().manager_names.remove(&vm),
+        };
+    }
+
     /// Forgets what was known of VMs that are not here any more.
     pub(crate) fn keep(&self, present: &BTreeSet<VmId>) {
         let mut tables = self.tables();
         tables.vms.retain(|vm, _| present.contains(vm));
         tables.consents.retain(|vm, _| present.contains(vm));
+        tables.managers.retain(|vm, _| present.contains(vm));
+        tables.manager_names.retain(|vm, _| present.contains(vm));
         tables.after.retain(|vm, _| present.contains(vm));
     }
 

@@ -8,7 +8,7 @@ use quick_xml::{Reader, escape::escape, events::Event};
 use serde_json::Value;
 use virt::{connect::Connect, domain::Domain, error::ErrorNumber, sys};
 
-use super::{Host, obstacles};
+use super::{Host, homes, obstacles};
 use crate::{
     Copy, HypervisorError, HypervisorEvent, Policy, VmId,
     guests::Service,
@@ -26,7 +26,7 @@ use crate::{
 
 const PREFIX: &str = "lifeboat";
 const ELEMENT: i32 = sys::VIR_DOMAIN_METADATA_ELEMENT.cast_signed();
-const EMPTY: &str = "<policy/>";
+pub(super) const EMPTY: &str = "<policy/>";
 
 /// The policies of those of `vms` that this host has. No QEMU has to answer for this.
 pub(crate) async fn policies(
@@ -60,7 +60,10 @@ pub(crate) async fn change(
                 return Err(Failure::Refused("it is migrating; try again afterwards".into()));
             }
             check_addresses(domain, &change)?;
-            let written = write_both(domain, &change);
+            // The change applies to the policy that the VM is about to get back.
+            homes::keep_policy(host, vm, domain)?;
+            let written =
+                write_both(domain, &change).and_then(|()| homes::keep_policy(host, vm, domain));
             host.subscribers.publish(&HypervisorEvent::Changed(vm));
             written.and_then(|()| stored(domain))
         })
@@ -88,13 +91,18 @@ fn check_addresses(domain: &Domain, change: &PolicyChange) -> Result<(), Failure
 
 /// Refuses `what` for a VM that its policy pins. The pin may be newer than the list that the caller goes by.
 pub(crate) async fn refuse_if_pinned(
-    host: &Host,
+    host: &Arc<Host>,
     vm: VmId,
     what: &str,
 ) -> Result<(), HypervisorError> {
-    let check = |domain: &Domain| match pin(domain)? {
-        Some(pin) => Err(Failure::Refused(pin.to_string())),
-        None => Ok(()),
+    let own = Arc::clone(host);
+    let check = move |domain: &Domain| {
+        if element(domain)?.is_none()
+            && own.records.homes.get(vm).is_some_and(|it| it.policy.is_some())
+        {
+            homes::keep_policy(&own, vm, domain)?;
+        }
+        pin(domain)?.map_or(Ok(()), |pin| Err(Failure::Refused(pin.to_string())))
     };
     host.client.ask(vm, what, QUICK, check).await
 }
@@ -104,6 +112,18 @@ pub(crate) fn pin(domain: &Domain) -> Result<Option<Finding>, Failure> {
     let Some(element) = read(domain, sys::VIR_DOMAIN_AFFECT_CURRENT)? else { return Ok(None) };
     let document = xml::parse(&element)?;
     Ok(obstacles::migrate(document.root_element()).and_then(crate::policy::obstacle))
+}
+
+/// The `<policy>` that is in force.
+pub(super) fn element(domain: &Domain) -> Result<Option<String>, Failure> {
+    read(domain, sys::VIR_DOMAIN_AFFECT_CURRENT)
+}
+
+/// Sets it in the live and the persistent definition, as far as the domain has them.
+pub(super) fn set_element(domain: &Domain, element: &str) -> Result<(), Failure> {
+    let config = if domain.is_persistent()? { sys::VIR_DOMAIN_AFFECT_CONFIG } else { 0 };
+    let live = if domain.is_active()? { sys::VIR_DOMAIN_AFFECT_LIVE } else { 0 };
+    write(domain, config | live, Some(element))
 }
 
 fn stored(domain: &Domain) -> Result<StoredPolicy, Failure> {

@@ -6,12 +6,17 @@ pub(super) mod describe;
 mod emulators;
 mod failed_boots;
 pub(super) mod guests;
+pub(super) mod homes;
 pub(super) mod host_checks;
 pub(super) mod listed;
 pub(super) mod metadata;
 pub(crate) mod obstacles;
 pub(crate) mod page_sources;
+pub(super) mod policies;
 pub(super) mod started;
+pub(super) mod switches;
+pub(super) mod ties;
+pub(super) mod volumes;
 mod waiting_boots;
 
 use std::{
@@ -51,6 +56,9 @@ pub(crate) struct Host {
     pub(crate) waiting_boots: waiting_boots::WaitingBoots,
     pub(crate) tpm_writes: TpmWrites,
     answers: Arc<guests::Answers>,
+    observed: homes::Observed,
+    policies: policies::Policies,
+    measured: volumes::Measured,
     pub(crate) subscribers: Subscribers,
     /// The user that QEMU runs as.
     pub(crate) owner: Arc<owner::Known>,
@@ -75,6 +83,9 @@ impl Host {
             waiting_boots: waiting_boots::WaitingBoots::default(),
             tpm_writes: TpmWrites::default(),
             answers: Arc::default(),
+            observed: homes::Observed::default(),
+            policies: policies::Policies::default(),
+            measured: volumes::Measured::default(),
             subscribers: Subscribers::default(),
             owner: Arc::default(),
             config,

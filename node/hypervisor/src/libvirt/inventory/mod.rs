@@ -32,9 +32,11 @@ use crate::{
         compat::porter,
         disks::overlay,
         host::{
-            Host, autostart, describe, metadata,
+            Host, autostart, describe, homes, metadata,
             obstacles::{self, Versions},
+            volumes,
         },
+        needs::{manager, ties::Mark},
         replicas::{Replication, pause},
     },
     restart::Consent,
@@ -203,6 +205,10 @@ fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, 
         );
         let after = document.as_ref().map(|it| obstacles::after(it.root_element()));
         inventory.host.listed.set_after(id, after.unwrap_or_default());
+        let root = document.as_ref().map(|it| it.root_element()).ok();
+        inventory.host.listed.set_manager_name(id, root.and_then(manager::name));
+        let at_home = root.filter(|it| Mark::of(*it).is_none());
+        inventory.host.listed.set_manager(id, at_home.and_then(manager::of));
         let obstacles = match document {
             Ok(document) => obstacles::find(document.root_element(), vm.state, unresumed, versions)
                 .iter()
@@ -291,11 +297,13 @@ async fn local_disk(inventory: &Arc<Inventory>, vm: &Vm, definition: blake3::Has
             "measure a VM's files",
             move |inventory, connection| {
                 if let Some(domain) = calls::find(connection, id)? {
-                    inventory.host.estimates.measure(&describe::manifest(
-                        &inventory.host,
-                        &domain,
-                        id,
-                    )?);
+                    let host = &inventory.host;
+                    let mut manifest = describe::manifest(host, &domain, id)?;
+                    if let Err(failure) = homes::keep(host, &domain, &mut manifest) {
+                        tracing::warn!(vm = manifest.name, %failure, "cannot record its policy and its ties; retrying");
+                    }
+                    volumes::put_on_files(host, connection, &mut manifest, volumes::FOR_FORECASTS)?;
+                    host.estimates.measure(&manifest);
                 }
                 Ok(())
             },

@@ -17,10 +17,10 @@ use crate::{
         },
         disks::retired,
         durable,
-        host::Host,
+        host::{Host, homes},
         needs,
         records::arrival::Absence,
-        replicas::{handover, interim, upkeep},
+        replicas::{handover, interim, unmerged, upkeep},
     },
 };
 
@@ -66,6 +66,7 @@ pub(crate) async fn conclude(
         departure(&migrations.host, connection, vm, domain)?;
         arrival(&migrations.host, vm, domain, absence)?;
         migrations.secured.forget(vm);
+        migrations.host.estimates.outdate(vm);
         upkeep::settle_soon(&migrations.replication, vm);
         Ok(())
     };
@@ -87,6 +88,14 @@ fn arrival(
             let (definitions, kept) = (&host.config.definitions, record.kept_files().collect());
             retired::follow_renames(definitions, vm, Clone::clone(&kept));
             retired::rebase_snapshots(definitions, vm, &kept, domain)?;
+            homes::note_arrival(host, vm, record.comes_home)?;
+            if let Err(failure) = homes::keep_policy(host, vm, domain) {
+                tracing::debug!(%vm, %failure, "cannot record its policy yet");
+            }
+            if record.comes_home {
+                homes::attach_ports(host, vm);
+                record.kept_files().for_each(|(_, file)| homes::guard_kept_file(host, vm, &file));
+            }
             handover::arrived(host, vm, domain, &record)?;
             if !record.lost_checkpoints.is_empty() {
                 let (name, lost) = (domain.name()?, record.lost_checkpoints);
@@ -124,6 +133,7 @@ fn departure(
         Some(domain) => durable::attach_snapshots(domain, &record.detached_snapshots)?,
         None if !record.is_complete => handover::departed(host, connection, vm, None)?,
         None => {
+            unmerged::departed(host, connection, vm, record.is_on_files)?;
             handover::departed(host, connection, vm, record.handover.as_ref())?;
             for path in record.files.iter().filter(|path| path.exists()) {
                 let noted = stamp_at(path)

@@ -26,7 +26,7 @@ use crate::{
         },
         disks::teardown,
         durable,
-        host::autostart,
+        host::{autostart, homes},
         records::arrival::Absence,
         replicas::interim,
     },
@@ -145,9 +145,16 @@ impl Migrations {
 
     pub(crate) async fn resume(self: &Arc<Self>, vm: VmId) -> Result<(), HypervisorError> {
         let part = self.host.activity.moves.part(vm);
+        let comes_home = self.host.records.arrivals.get(vm).is_some_and(|it| it.comes_home);
+        let host = Arc::clone(&self.host);
         let resume = move |domain: &Domain| match copy_here(domain, part)? {
             Copy::Running => Ok(()),
-            Copy::Paused => Ok(domain.resume().map(drop)?),
+            Copy::Paused => {
+                if comes_home {
+                    homes::attach_ports(&host, vm);
+                }
+                Ok(domain.resume().map(drop)?)
+            }
             other => {
                 Err(Failure::Refused(format!("it is not a paused, complete copy ({other:?})")))
             }

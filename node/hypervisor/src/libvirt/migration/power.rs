@@ -17,7 +17,7 @@ use crate::{
             failure::Failure,
             link, raw,
         },
-        host::Host,
+        host::{Host, describe, homes},
         records::arrival::Absence,
         replicas::{handover, tracking},
         support::lock,
@@ -73,7 +73,7 @@ impl Migrations {
         let prepare = move |host: &Arc<Host>, connection: &Connect| {
             let domain = calls::find(connection, vm)?.ok_or(Failure::Gone)?;
             if !domain.is_persistent()? {
-                return Err(Failure::Refused("it is transient, and would vanish".into()));
+                homes::lend_definition(host, &domain, describe::manifest(host, &domain, vm)?)?;
             }
             if let Err(error) = host.tpm_writes.make_synchronous(&domain.xml_desc(0)?) {
                 tracing::warn!(%vm, %error, "cannot sync its TPM state");

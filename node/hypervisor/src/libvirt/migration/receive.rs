@@ -18,7 +18,7 @@ use crate::{
             staging::{self, Staged},
         },
         durable,
-        host::Host,
+        host::{Host, homes},
         needs::{
             self, Item,
             placement::{Action, Placement},
@@ -28,7 +28,7 @@ use crate::{
         records::arrival::{Arrival, Placed},
         replicas::{interim, update},
         transfer::{
-            Finish, Request,
+            Finish, Request, overwrite,
             receiver::{Ready, Receiver, check_unchanged},
         },
     },
@@ -83,6 +83,9 @@ impl Receiver<'_> {
         self.refresh_pools()?;
         let inspector = confinement::inspector(self.host, &self.connection, &self.manifest)?;
         finish.snapshots.iter().try_for_each(|it| inspector.admit(&it.xml))?;
+        if self.decision.comes_home {
+            homes::prepare_ports(self.host, self.manifest.vm)?;
+        }
         match &finish.definition {
             Some(definition) => self.define(&inspector, definition, &finish)?,
             None => self.prepare_for_guest().and_then(|()| self.permit(inspector, channels))?,
@@ -139,7 +142,8 @@ impl Receiver<'_> {
             return Ok(());
         }
         let vm = self.manifest.vm;
-        let mut record = Arrival::new(&self.manifest, &self.decision.actions);
+        let mut record =
+            Arrival::new(&self.manifest, &self.decision.actions, self.decision.comes_home);
         if finish.definition.is_none() {
             record.snapshots.clone_from(&finish.snapshots);
         }
@@ -222,6 +226,7 @@ impl Receiver<'_> {
             }
         }
         confinement::admit_save(inspector, &self.manifest.name, &Rewrite::default())?;
+        overwrite::finish(self.host, vm)?;
         let _turn = finish.boots.then(|| trial::prove(self, definition)).transpose()?;
         // The VM is reported neither as absent nor as complete until this is done.
         let _order = self

@@ -25,6 +25,7 @@ use crate::{
         durable,
         host::started,
         support::lock,
+        transfer::overwrite,
     },
 };
 
@@ -97,8 +98,12 @@ impl Migrations {
             let uses = record.iter().flat_map(|it| it.uses());
             let files = Vec::from_iter(uses.filter(|it| it.writes).map(|it| it.path));
             // In this order, because a definition that survives a power cut stands for a complete copy.
-            self.sync(|| durable::sync_files(files).and_then(|()| durable::sync_definitions()))
-                .await
+            let host = Arc::clone(&self.host);
+            self.sync(move || {
+                durable::sync_files(files).and_then(|()| durable::sync_definitions())?;
+                overwrite::finish(&host, vm)
+            })
+            .await
         };
         let synced = steps.received.get_or_try_init(sync).await?;
         synced.as_ref().map_err(|error| refused(SYNC, error.to_string())).copied()

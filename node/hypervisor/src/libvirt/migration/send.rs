@@ -1,9 +1,11 @@
 //! The source's side of a transfer. Never writes to a VM's files.
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
+    time::Duration,
 };
 
 use tokio::sync::oneshot;
@@ -24,14 +26,14 @@ use crate::{
         },
         disks::overlay,
         durable,
-        host::{Host, describe},
+        host::{Host, describe, homes},
         needs::{self, Item, Kind, Local, Manifest, rewrite},
         records::departure::Departure,
-        replicas::{handover, interim, sender::Sender, tracking},
+        replicas::{handover, interim, sender::Sender, tracking, unmerged},
         support::lock,
         transfer::{
-            Acceptance, Finish,
-            sender::{offer, serve},
+            Acceptance, Finish, blocks,
+            sender::{Disks, offer, serve},
         },
     },
     preflight::Disposition,
@@ -97,6 +99,8 @@ fn exchange(
         copy_storage: order.copy_storage,
         ..describe::manifest(&migrations.host, &domain, vm)?
     };
+    unmerged::refuse_reading(&migrations.host, &manifest)?;
+    homes::record(&migrations.host, &domain, &mut manifest, Duration::ZERO)?;
     handover::avoid_replica_once(&migrations.replication, &mut manifest);
     if manifest.run.is_none() != order.shut_off {
         return Err(Failure::Changed("its state".into()));
@@ -111,7 +115,14 @@ fn exchange(
         offer(&migrations.host, &channel, &mut manifest)?;
     drop(probes);
     migrations.host.estimates.learn(vm, std::slice::from_ref(&assessment));
-    let mut sent = Sent { manifest, snapshots, assessment, rewrite, handover: None };
+    let mut sent = Sent {
+        manifest,
+        snapshots,
+        assessment,
+        rewrite,
+        handover: None,
+        synchronized: BTreeSet::new(),
+    };
 
     let bytes = |mirrored| {
         sent.with(Disposition::Copy)
@@ -122,12 +133,19 @@ fn exchange(
     let replicated = sent.assessment.files.iter().filter(|file| file.replica);
     let lacking: u64 = replicated.map(|file| file.bytes).sum();
     transfer.expect(bytes(false) + lacking, bytes(true), memory_bytes);
-    let Sent { manifest, assessment, handover, .. } = &mut sent;
+    let Sent { manifest, assessment, handover, synchronized, .. } = &mut sent;
     let sender =
         Sender { host: &migrations.host, domain: &domain, manifest, channel: &channel, transfer };
     // Nothing pauses without a time.
-    let _ = serve(&migrations.host, manifest, &channel, transfer, None, || {
-        sender.hand_over(&migrations.replication, assessment).map(|done| *handover = Some(done))
+    let _ = serve(&migrations.host, manifest, &channel, transfer, None, |wanted| match wanted {
+        Disks::Round => {
+            sender.hand_over(&migrations.replication, assessment).map(|done| *handover = Some(done))
+        }
+        Disks::Blocks(index) => {
+            blocks::send(&migrations.host, &domain, manifest, index, (&channel, transfer))?;
+            synchronized.insert(manifest.items[index].name.clone());
+            Ok(())
+        }
     })?;
     // Under `cache='unsafe'`, old data of a shared disk may still be only in this host's memory.
     let shared = sent.with(Disposition::Shared);
@@ -172,17 +190,24 @@ impl Sent {
         self.with(Disposition::Copy).chain(self.with(Disposition::Identical))
     }
 
+    /// Whether the destination has all that lies below the item's temporary overlay.
     fn has_replica(&self, item: &Item) -> bool {
-        self.assessment.files.iter().any(|file| file.replica && file.source == item.name)
+        self.synchronized.contains(&item.name)
+            || self.assessment.files.iter().any(|file| file.replica && file.source == item.name)
     }
 
     /// Fails if the VM, or a file that was copied as it lay, has changed since.
     pub(crate) fn check_current(&self, host: &Host, connection: &Connect) -> Result<(), Failure> {
         let (then, domain) = (&self.manifest, find(connection, self.manifest.vm)?);
         let mut now = describe::manifest(host, &domain, then.vm)?;
+        if then.is_on_files() {
+            now.put_on_files(&then.measures())?;
+        }
         // An external snapshot may have left an earlier overlay within a chain.
         let is_new_overlay = |item: &Item| item.writable && item.name.ends_with(overlay::SUFFIX);
-        now.items.retain(|item| self.handover.is_none() || !is_new_overlay(item));
+        let has_overlays =
+            self.handover.is_some() || then.run.is_some() && !self.synchronized.is_empty();
+        now.items.retain(|item| !has_overlays || !is_new_overlay(item));
         let storage = |manifest: &Manifest| {
             Vec::from_iter(manifest.items.iter().map(|item| {
                 (
@@ -225,8 +250,7 @@ impl Sent {
         for (index, snapshot) in self.snapshots.iter().enumerate() {
             save(format!("{vm}.snapshot-{index}.xml"), &snapshot.xml)?;
         }
-        let own =
-            self.duplicated().filter(|(item, local)| item.writable && local.kind == Kind::File);
+        let own = self.duplicated().filter(|(item, _)| item.writable && item.is_plain_file());
         let departure = Departure {
             files: own.map(|(_, local)| local.resolved.clone()).collect(),
             detached_snapshots: if run.is_some() { self.snapshots.clone() } else { Vec::new() },
@@ -236,6 +260,7 @@ impl Sent {
                 .any(|(item, _)| item.path() == needs::managed_save(name)),
             handover: self.handover.clone(),
             is_complete: false,
+            is_on_files: self.manifest.is_on_files(),
         };
         Ok(host.records.departures.put(*vm, &departure)?)
     }
@@ -244,7 +269,9 @@ impl Sent {
         let loses_data = |item: &Item| {
             item.needs_mirror() && item.header().is_some_and(|header| header.snapshots > 0)
         };
-        if self.with(Disposition::Copy).any(|(item, _)| loses_data(item)) {
+        if self.manifest.is_on_files()
+            || self.with(Disposition::Copy).any(|(item, _)| loses_data(item))
+        {
             return Ok(Vec::new());
         }
         self.snapshots
@@ -284,7 +311,8 @@ impl Sent {
             }
         }
         // Both or neither: given only a live definition, some versions of libvirt make it the persistent one.
-        let definition = definition.unwrap_or(&live);
+        let inactive = domain.xml_desc(EXPORTED | sys::VIR_DOMAIN_XML_INACTIVE)?;
+        let definition = definition.unwrap_or(&inactive);
         let persistent = self.rewrite.apply(definition)?;
         let differs = adapted != live || persistent != definition;
         let thin = whole().filter(|(_, local)| {

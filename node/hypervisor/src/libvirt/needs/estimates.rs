@@ -29,6 +29,8 @@ struct Estimate {
     items: Option<Vec<(String, u64, bool)>>,
     /// Whether some destination needs a copy, for the items that destinations have answered about.
     answers: BTreeMap<String, bool>,
+    /// The name of each volume's stand-in, by the volume's own.
+    stand_ins: BTreeMap<String, String>,
     /// The items whose checksums destinations wait for.
     compared: Vec<String>,
     /// What the VM's replica lacks of each item that it has.
@@ -53,6 +55,11 @@ impl Estimates {
         due
     }
 
+    /// Has [`Self::take_due`] say yes.
+    pub(crate) fn outdate(&self, vm: VmId) {
+        self.table().entry(vm).and_modify(|it| it.checked = None);
+    }
+
     pub(crate) fn measure(&self, manifest: &Manifest) {
         let size = |item: &Item| {
             let local = item.local()?;
@@ -65,7 +72,12 @@ impl Estimates {
             Some((item.name.clone(), local.allocated.max(1), likely))
         };
         let items = manifest.items.iter().filter_map(size).collect();
-        self.table().entry(manifest.vm).or_default().items = Some(items);
+        let volumes = manifest.volumes().iter();
+        let stand_ins =
+            volumes.map(|it| (it.name.clone(), it.stand_in.to_string_lossy().into())).collect();
+        let mut table = self.table();
+        let estimate = table.entry(manifest.vm).or_default();
+        (estimate.items, estimate.stand_ins) = (Some(items), stand_ins);
     }
 
     pub(crate) fn learn(&self, vm: VmId, assessments: &[Assessment]) {
@@ -85,6 +97,11 @@ impl Estimates {
             }
         }
         if let Some(estimate) = self.table().get_mut(&vm) {
+            for (volume, stand_in) in &estimate.stand_ins {
+                if let Some(is_copied) = answers.get(volume).copied() {
+                    *answers.entry(stand_in.clone()).or_default() |= is_copied;
+                }
+            }
             estimate.answers.extend(answers);
             (estimate.compared, estimate.lacks_replica) = (compared, lacks_replica);
         }

@@ -54,7 +54,7 @@ impl Exposure {
                     format!(
                         "{disk} has storage='copy' in the VM's policy, but is not copied, because both hosts reach it"
                     ),
-                    "move it to a local file (virsh blockcopy --pivot), or remove that <disk> from the policy",
+                    "add its storage to storage.evacuate, or remove that <disk> from the policy",
                 ));
             }
             if !self.surviving.contains(&item.name) {
@@ -65,7 +65,7 @@ impl Exposure {
     }
 }
 
-fn covers(declared: &Surviving, item: &Item, pools: &[Pool]) -> bool {
+pub(crate) fn covers(declared: &Surviving, item: &Item, pools: &[Pool]) -> bool {
     match (declared, &item.backend) {
         (Surviving::All, _) => true,
         (Surviving::Directory(directory), _) => is_in(directory, item),

@@ -9,6 +9,7 @@ pub(super) mod estimates;
 pub(super) mod exposure;
 pub(super) mod hidden;
 pub(super) mod machine;
+pub(super) mod manager;
 pub(super) mod networks;
 pub(super) mod placement;
 pub(super) mod policy;
@@ -18,6 +19,9 @@ pub(super) mod residents;
 pub(super) mod resources;
 pub(super) mod rewrite;
 pub(super) mod survey;
+pub(super) mod ties;
+pub(super) mod volumes;
+pub(super) mod wiring;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +42,7 @@ use crate::{
 pub(crate) const NVRAM_DIRECTORY: &str = "/var/lib/libvirt/qemu/nvram";
 
 /// The directory of libvirt's default pool.
-const IMAGES_DIRECTORY: &str = "/var/lib/libvirt/images";
+pub(crate) const IMAGES_DIRECTORY: &str = "/var/lib/libvirt/images";
 
 pub(crate) fn tpm_directory(vm: VmId) -> PathBuf {
     format!("/var/lib/libvirt/swtpm/{vm}").into()
@@ -58,7 +62,7 @@ pub(crate) struct Manifest {
     pub(crate) run: Option<u32>,
     /// The XML of the running guest, or of its managed save.
     pub(crate) live_xml: Option<String>,
-    /// `None` for a transient domain.
+    /// What its next start would use. An earlier release has none for a transient domain.
     pub(crate) persistent_xml: Option<String>,
     pub(crate) items: Vec<Item>,
     /// What the source has found by itself.
@@ -82,6 +86,9 @@ pub(crate) struct Manifest {
     /// The hardware of all its snapshots, as one definition.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) snapshots: Option<String>,
+    /// `None` from an earlier release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) ties: Option<ties::Ties>,
 }
 
 impl Manifest {
@@ -193,6 +200,9 @@ pub(crate) struct Item {
     /// In a round, at the source: the temporary overlay that has the guest's writes.
     #[serde(skip)]
     pub(crate) overlay: Option<Cover>,
+    /// At the source: the volume that has its contents. There is then no file at its path.
+    #[serde(skip)]
+    pub(crate) volume: Option<Box<volumes::Volume>>,
 }
 
 /// A temporary overlay that a round looks through.
@@ -227,6 +237,11 @@ impl Item {
     /// Whether it is the medium of a CD-ROM drive.
     pub(crate) fn is_in_drive(&self) -> bool {
         self.role == Role::Media && self.target.is_some() && !self.writable
+    }
+
+    /// Whether its stamp shows every write.
+    pub(crate) fn is_plain_file(&self) -> bool {
+        self.volume.is_none() && self.local().is_some_and(|local| local.kind == Kind::File)
     }
 
     pub(crate) fn is_device(&self) -> bool {

@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use roxmltree::Node;
 use virt::connect::Connect;
 
-use super::{Manifest, policy};
+use super::{
+    Manifest, manager, policy,
+    wiring::{self, Wirings},
+};
 use crate::{
-    guests::{Attachment, Interface},
+    guests::{Address, Attachment, Interface},
     libvirt::api::{
         failure::Failure,
         xml::{self, Query},
@@ -46,8 +49,13 @@ pub(crate) fn interfaces(definition: &str) -> Result<Vec<Interface>, Failure> {
             let mac = node.attribute_at("mac", "address").unwrap_or_default().to_lowercase();
             let own =
                 addresses.iter().filter(|(_, of)| of.as_ref().map_or(index == 0, |of| *of == mac));
+            let mut declared = BTreeSet::from_iter(own.map(|(address, _)| *address));
+            if let Some(tap) = node.attribute_at("target", "dev").filter(|_| declared.is_empty()) {
+                let fixed = manager::addresses(document.root_element(), tap).into_iter();
+                declared.extend(fixed.map(Address::in_usual_subnet));
+            }
             Interface {
-                declared: own.map(|(address, _)| *address).collect(),
+                declared,
                 mac,
                 bridge: device(node).map(Into::into),
                 reported: BTreeSet::new(),
@@ -61,11 +69,15 @@ pub(crate) fn interfaces(definition: &str) -> Result<Vec<Interface>, Failure> {
 pub(crate) fn segments(
     manifest: &Manifest,
     mapping: &Mapping,
+    rewired: &Wirings,
 ) -> BTreeSet<(Attachment, Attachment)> {
     let document = manifest.definitions().next().and_then(|text| xml::parse(text).ok());
     let all = document
         .iter()
         .flat_map(|it| it.root_element().all("devices/interface"))
+        .filter(|it| {
+            wiring::key(*it).and_then(|key| rewired.get(&key)).is_none_or(|it| it.is_partial)
+        })
         .flat_map(attachments);
     let pair = |here: Attachment| {
         let names = if here.is_network { &mapping.networks } else { &mapping.bridges };

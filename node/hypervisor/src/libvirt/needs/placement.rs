@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::volumes::Volume;
 use crate::files::status::{Filesystem, Stamp};
 
 #[derive(Debug)]
@@ -11,6 +12,10 @@ pub(crate) enum Action {
     Comparing,
     Copy(Placement),
     Blocked,
+    /// It overwrites the volume that it has stood in for.
+    Restore(Box<Volume>),
+    /// It belongs to a disk that returns to its volume, which has all of that disk.
+    Unneeded,
 }
 
 impl Action {
@@ -22,7 +27,7 @@ impl Action {
     pub(crate) fn path(&self) -> Option<&Path> {
         match self {
             Self::Identical(path) | Self::Copy(Placement { path, .. }) => Some(path),
-            Self::Shared | Self::Comparing | Self::Blocked => None,
+            _ => None,
         }
     }
 }

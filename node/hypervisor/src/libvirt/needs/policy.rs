@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use quick_xml::escape::escape;
 use roxmltree::Node;
 
 use super::{Declared, Manifest};
@@ -23,6 +24,7 @@ pub(crate) struct StoragePolicy {
     pub(crate) may_lose_snapshots: bool,
     pub(crate) may_lose_checkpoints: bool,
     pub(crate) may_lose_managed_save: bool,
+    pub(crate) may_lose_home_writes: bool,
     /// By the disk's target.
     pub(crate) disks: BTreeMap<String, Declared>,
 }
@@ -41,9 +43,10 @@ impl StoragePolicy {
                 "snapshots" => self.may_lose_snapshots = true,
                 "checkpoints" => self.may_lose_checkpoints = true,
                 "managed-save" => self.may_lose_managed_save = true,
+                "home-writes" => self.may_lose_home_writes = true,
                 _ => {
                     return Err(format!(
-                        "accept-loss takes snapshots, checkpoints and managed-save, not {word:?}"
+                        "accept-loss takes snapshots, checkpoints, managed-save and home-writes, not {word:?}"
                     ));
                 }
             }
@@ -80,6 +83,24 @@ pub(crate) fn deduplicates(manifest: &Manifest) -> bool {
 
 pub(crate) fn service(definition: &str) -> Service {
     Service::read(attributes(definition)).0
+}
+
+/// A definition's `<policy>`, without its namespace, as libvirt takes it for the metadata.
+pub(crate) fn element(definition: &str) -> Option<String> {
+    fn bare<'a>(node: Node<'a, 'a>) -> String {
+        let attributes =
+            node.attributes().map(|it| format!(" {}='{}'", it.name(), escape(it.value())));
+        let children = node.children().filter(Node::is_element).map(bare);
+        format!(
+            "<{0}{1}>{2}</{0}>",
+            node.tag_name().name(),
+            String::from_iter(attributes),
+            String::from_iter(children)
+        )
+    }
+    let document = xml::parse(definition).ok()?;
+    let mut policies = document.root_element().all("metadata/policy").into_iter();
+    policies.find(|it| it.tag_name().namespace() == Some(NAMESPACE)).map(bare)
 }
 
 /// Gives the attributes of a definition's policy by their JSON keys.

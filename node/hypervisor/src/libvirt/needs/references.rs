@@ -42,6 +42,22 @@ impl Reference {
         Some(survey::name_of(&self.layers.first()?.address))
     }
 
+    pub(crate) fn is_writable(&self) -> bool {
+        self.writable
+    }
+
+    /// That of the image so far below the top.
+    pub(crate) fn address(&self, depth: usize) -> Option<&Address> {
+        Some(&self.layers.get(depth)?.address)
+    }
+
+    /// The names of a disk's images, each with its target.
+    pub(crate) fn images(&self) -> Vec<(String, PathBuf)> {
+        let named =
+            |layer: &Layer| Some((self.target.clone()?, survey::name_of(&layer.address).into()));
+        self.layers.iter().filter_map(named).collect()
+    }
+
     /// The path that the guest writes to, if there is one.
     pub(crate) fn written_path(&self) -> Option<&Path> {
         match &self.layers.first()?.address {
@@ -136,7 +152,7 @@ pub(crate) fn of_snapshot<'a>(snapshot: Node<'a, 'a>, pools: &[Pool]) -> Vec<Ref
 }
 
 /// `None` for an empty drive.
-fn disk<'a>(node: Node<'a, 'a>, pools: &[Pool]) -> Option<Reference> {
+pub(crate) fn disk<'a>(node: Node<'a, 'a>, pools: &[Pool]) -> Option<Reference> {
     let format = node.attribute_at("driver", "type").unwrap_or("raw");
     let mut layers = vec![Layer { address: address(node, pools)?, format: Some(format.into()) }];
     let mut below = node.first("backingStore");

@@ -12,7 +12,10 @@ use quick_xml::escape::escape;
 use roxmltree::Node;
 use serde::{Deserialize, Serialize};
 
-use super::Kind;
+use super::{
+    Kind,
+    wiring::{self, Wirings},
+};
 use crate::{
     VmId,
     libvirt::api::{
@@ -31,6 +34,12 @@ pub(crate) struct Rewrite {
     pub(crate) listen: BTreeMap<String, String>,
     /// Fixed ports of graphical consoles that are in use at the destination.
     pub(crate) busy_ports: BTreeSet<String>,
+    /// With the destination's names. Only for a source that has sent the VM's ties.
+    #[serde(default)]
+    pub(crate) wirings: Wirings,
+    /// The same: elements of the metadata to set or to remove, by namespace.
+    #[serde(default)]
+    pub(crate) metadata: BTreeMap<String, Option<String>>,
 }
 
 impl Rewrite {
@@ -113,7 +122,15 @@ impl Rewrite {
                 edits.extend(new.map(|new| (content.range(), escape(new).into_owned())));
             }
         }
-        Ok(splice(text, edits))
+        let mut text = splice(text, edits);
+        if !self.wirings.is_empty() {
+            text = wiring::replace(&text, &self.wirings)?;
+        }
+        let mut metadata =
+            self.metadata.iter().filter(|_| document.root_element().has_tag_name("domain"));
+        metadata.try_fold(text, |text, (namespace, element)| {
+            set_metadata(&text, namespace, element.as_deref().unwrap_or_default())
+        })
     }
 
     fn attribute(&self, node: Node<'_, '_>, name: &str, value: &str) -> Option<String> {
@@ -212,7 +229,7 @@ pub(crate) fn add_top_image<'l>(
     edit_disk(text, live.attribute_at("target", "dev").unwrap_or_default(), |disk| {
         let (source, driver) = (disk.first("source")?, disk.first("driver")?);
         let is_same = |name: &&str| source.attribute(*name) == live.attribute_at("source", name);
-        if !["file", "dev", "pool", "volume"].iter().all(is_same) {
+        if !["file", "dev", "pool", "volume", "name"].iter().all(is_same) {
             return None;
         }
         let (kind, format) = (disk.attribute_node("type")?, driver.attribute_node("type")?);
@@ -224,7 +241,11 @@ pub(crate) fn add_top_image<'l>(
             escape(kind.value()),
             escape(format.value()),
             driver.first("metadata_cache").map_or("", xml::source_text),
-            xml::source_text(source),
+            if disk.first("auth").is_some() {
+                wiring::whole_source(disk)
+            } else {
+                xml::source_text(source).into()
+            },
             below.map_or("", xml::source_text),
         );
         let mut edits = vec![
@@ -232,7 +253,9 @@ pub(crate) fn add_top_image<'l>(
             (format.range_value(), "qcow2".into()),
             (source.range(), chain),
         ];
-        edits.extend(below.map(|below| (below.range(), String::new())));
+        edits.extend(
+            below.into_iter().chain(disk.first("auth")).map(|it| (it.range(), String::new())),
+        );
         Some(edits)
     })
 }
@@ -317,15 +340,24 @@ pub(crate) fn with_identity(text: &str, id: VmId, nvram: Option<&Path>) -> Resul
 
 /// Gives a definition the policy of another.
 pub(crate) fn copy_policy(text: &str, from: &str) -> Result<String, Failure> {
-    fn policy<'a>(domain: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
-        domain.first("metadata")?.children().find(|it| it.tag_name().namespace() == Some(NAMESPACE))
-    }
-    let (document, other) = (xml::parse(text)?, xml::parse(from)?);
-    let (domain, new) = (document.root_element(), policy(other.root_element()));
-    let new = new.map_or("", xml::source_text);
+    let other = xml::parse(from)?;
+    let new = in_metadata(other.root_element(), NAMESPACE).map_or("", xml::source_text);
+    let edited = set_metadata(text, NAMESPACE, new)?;
+    // The other definition may declare the namespace outside the element.
+    Ok(if xml::parse(&edited).is_ok() { edited } else { text.to_owned() })
+}
+
+fn in_metadata<'a>(domain: Node<'a, 'a>, namespace: &str) -> Option<Node<'a, 'a>> {
+    domain.first("metadata")?.children().find(|it| it.tag_name().namespace() == Some(namespace))
+}
+
+/// Replaces a domain's element of that namespace. An empty one removes it.
+fn set_metadata(text: &str, namespace: &str, new: &str) -> Result<String, Failure> {
+    let document = xml::parse(text)?;
+    let domain = document.root_element();
     let before = |node: Node<'_, '_>| node.range().start..node.range().start;
     let metadata = domain.first("metadata");
-    let edit = match (policy(domain), metadata.and_then(|it| it.first_child())) {
+    let edit = match (in_metadata(domain, namespace), metadata.and_then(|it| it.first_child())) {
         (Some(old), _) => Some((old.range(), new.to_owned())),
         _ if new.is_empty() => None,
         (None, Some(sibling)) => Some((before(sibling), new.to_owned())),
@@ -334,9 +366,7 @@ pub(crate) fn copy_policy(text: &str, from: &str) -> Result<String, Failure> {
             .or(domain.first_child().map(before))
             .map(|range| (range, format!("<metadata>{new}</metadata>"))),
     };
-    let edited = splice(text, edit.into_iter().collect());
-    // The other definition may declare the namespace outside the element.
-    Ok(if xml::parse(&edited).is_ok() { edited } else { text.to_owned() })
+    Ok(splice(text, edit.into_iter().collect()))
 }
 
 /// Has QEMU obey a disk's flushes, if its cache mode ignores them.
@@ -358,9 +388,9 @@ fn edit_disk(
     Ok(splice(text, disk.and_then(edit).unwrap_or_default()))
 }
 
-type Edits = Vec<(Range<usize>, String)>;
+pub(super) type Edits = Vec<(Range<usize>, String)>;
 
-fn splice(text: &str, mut edits: Edits) -> String {
+pub(super) fn splice(text: &str, mut edits: Edits) -> String {
     edits.sort_by_key(|(range, _)| range.start);
     let mut text = text.to_owned();
     for (range, new) in edits.into_iter().rev() {

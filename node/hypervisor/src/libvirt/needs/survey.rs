@@ -93,6 +93,7 @@ impl Survey {
             }
             self.insert(Item {
                 overlay: None,
+                volume: None,
                 name,
                 role: reference.role,
                 target: reference.target.clone(),

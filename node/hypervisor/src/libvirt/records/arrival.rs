@@ -47,6 +47,9 @@ pub(crate) struct Arrival {
     was_active: Option<bool>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) lost_checkpoints: BTreeSet<String>,
+    /// Whether the VM gets its ties to this host back.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) comes_home: bool,
 }
 
 impl lifeboat_store::Format for Arrival {
@@ -91,7 +94,7 @@ pub(crate) enum Absence {
 }
 
 impl Arrival {
-    pub(crate) fn new(manifest: &Manifest, actions: &[Action]) -> Self {
+    pub(crate) fn new(manifest: &Manifest, actions: &[Action], comes_home: bool) -> Self {
         let claims = manifest.items.iter().zip(actions).filter_map(|(item, action)| {
             let (path, space) = match action {
                 Action::Identical(path) => (path, None),
@@ -117,9 +120,11 @@ impl Arrival {
             attempt: std::hash::RandomState::new().hash_one(manifest.vm),
             claims: claims.chain(overlays).collect(),
             is_independent: manifest.items.iter().zip(actions).all(|(item, action)| {
-                !item.writable || matches!(action, Action::Copy(_) | Action::Identical(_))
+                !item.writable
+                    || matches!(action, Action::Copy(_) | Action::Identical(_) | Action::Restore(_))
             }),
             snapshots: Vec::new(),
+            comes_home,
             lost_checkpoints: manifest.checkpoints.clone(),
             was_active: Some(manifest.run.is_some()),
         }

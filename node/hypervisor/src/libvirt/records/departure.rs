@@ -28,6 +28,9 @@ pub(crate) struct Departure {
     /// Whether this host saw the migration complete. Otherwise its files may hold writes that are nowhere else.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_complete: bool,
+    /// Whether the destination has files in place of its volumes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_on_files: bool,
 }
 
 impl Departure {

@@ -8,6 +8,7 @@
 pub(super) mod arrival;
 pub(super) mod departure;
 pub(super) mod history;
+pub(super) mod home;
 pub(super) mod protection;
 pub(super) mod replica;
 pub(super) mod running_time;
@@ -24,8 +25,13 @@ use lifeboat_replica::target;
 use lifeboat_store::Error;
 
 use self::{
-    arrival::Arrival, departure::Departure, history::Histories, protection::Protections,
-    replica::Replica, test_copy::TestCopy,
+    arrival::Arrival,
+    departure::Departure,
+    history::Histories,
+    home::{Homes, Overwriting},
+    protection::Protections,
+    replica::Replica,
+    test_copy::TestCopy,
 };
 use crate::{
     VmId,
@@ -62,6 +68,8 @@ pub(crate) struct Records {
     pub(crate) replicas: Store<Replica>,
     pub(crate) histories: Histories,
     pub(crate) copies: Store<TestCopy>,
+    pub(crate) homes: Homes,
+    pub(crate) overwriting: Store<Overwriting>,
     pub(crate) provenance: Provenance,
     host: String,
     admitting: Mutex<()>,
@@ -86,6 +94,8 @@ impl Records {
             histories: Histories::open(beside("points"), &replicas),
             replicas,
             copies: Store::open(beside("test-copies")),
+            homes: Homes::open(beside("homes")),
+            overwriting: Store::open(beside("overwriting")),
             provenance: Provenance::new(beside("origins")),
             host,
             admitting: Mutex::default(),
@@ -139,6 +149,16 @@ impl Records {
                 self.copies.refresh(),
                 "a VM's test recoveries",
                 "then destroy its test copy, and delete that copy's files",
+            ),
+            (
+                self.homes.refresh(),
+                "the departure and return of a VM that has a manager, volumes or switch ports",
+                "a VM that is here gets a new record, and one that is away cannot return to its volumes",
+            ),
+            (
+                self.overwriting.refresh(),
+                "a VM's start and its return to its volumes",
+                "then do not start the VM here until it has returned",
             ),
         ] {
             let warn = |(_, error): (_, Error)| {

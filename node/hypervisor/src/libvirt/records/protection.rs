@@ -23,8 +23,8 @@ use crate::{
         store::{Fault, Store},
     },
     libvirt::{
-        disks::overlay::Overlay,
-        needs::{Item, Kind, Manifest},
+        disks::overlay::{self, Overlay},
+        needs::{Item, Manifest},
         support::now_ms,
     },
     replicas::{Round, Terms},
@@ -66,6 +66,9 @@ pub(crate) struct Protection {
     /// The time of the last [saved bitmaps](super::saved_bitmaps) that this record has taken in.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub(crate) saved_at_ms: Option<u64>,
+    /// The temporary overlays that its definition cannot be relied on to name. Noted before they are created.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) overlays: Vec<Overlay>,
 }
 
 /// A QEMU process that a restart migration ends. Its bitmaps are trusted a little longer, for the last round.
@@ -129,6 +132,9 @@ struct Shape {
     /// Whether the capture took it for all zeros.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     is_blank: bool,
+    /// Whether it is on a volume, so that no file has its name.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    is_volume: bool,
 }
 
 /// What is known to have changed on a disk since a capture.
@@ -145,12 +151,10 @@ pub(crate) enum Changes {
 }
 
 impl Mark {
-    /// `None` for a block device, whose stamp does not show writes.
+    /// `None` for a block device or a volume, whose stamp does not show writes.
     pub(crate) fn resting(manifest: &Manifest, item: &Item) -> Option<Self> {
         let is_blank = manifest.is_blank(item);
-        let mut stamp = item
-            .top_stamp()
-            .filter(|_| is_blank || item.local().is_some_and(|it| it.kind == Kind::File))?;
+        let mut stamp = item.top_stamp().filter(|_| is_blank || item.is_plain_file())?;
         if is_blank {
             // No file has this stamp, so nothing takes the replica for equal, not even release 0.2.0.
             stamp.size = u64::MAX;
@@ -282,6 +286,7 @@ fn shape(manifest: &Manifest, item: &Item) -> Option<Shape> {
         snapshots: item.header().map_or(0, |header| header.snapshots),
         backing: manifest.backing_chain(item).map(stamp).collect(),
         is_blank: manifest.is_blank(item),
+        is_volume: item.volume.is_some(),
     })
 }
 
@@ -332,6 +337,20 @@ impl Protections {
         self.records.refresh()
     }
 
+    /// Call it before these disks get temporary overlays.
+    pub(crate) fn note_overlays(&self, manifest: &Manifest, disks: &[&Item]) -> io::Result<()> {
+        let overlay = |item: &&Item| {
+            Some(Overlay { target: item.target.clone()?, file: overlay::path(item.path()) })
+        };
+        self.change(manifest.vm, |record| {
+            record.name.clone_from(&manifest.name);
+            for new in disks.iter().filter_map(overlay) {
+                record.overlays.retain(|it| *it != new);
+                record.overlays.push(new);
+            }
+        })
+    }
+
     /// Changes a record durably. One that has nothing left to say is removed.
     pub(crate) fn change(&self, vm: VmId, change: impl FnOnce(&mut Protection)) -> io::Result<()> {
         let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -344,6 +363,7 @@ impl Protections {
             && record.tracked.is_empty()
             && record.lost_checkpoints.is_empty()
             && record.scratch.is_empty()
+            && record.overlays.is_empty()
             && record.memory_bitmaps.is_none()
             && record.pause.is_none()
             && !record.frozen;
@@ -407,14 +427,14 @@ impl Protection {
         let is_tracked =
             |mark: &Mark| matches!(mark.since, Since::Running { has_bitmap: true, .. });
         marks
-            .filter(move |(_, mark)| !only_tracked || is_tracked(mark))
+            .filter(move |(_, mark)| !mark.shape.is_volume && (!only_tracked || is_tracked(mark)))
             .map(|(name, _)| Path::new(name))
     }
 
     /// Whether its replica may be the last copy of a disk.
     pub(crate) fn has_lost_disk(&self) -> bool {
         let mut marks = self.baselines.iter().take(1).flat_map(|baseline| &baseline.disks);
-        marks.any(|(name, mark)| !mark.is_blank() && mark.is_lost(name))
+        marks.any(|(name, mark)| !mark.is_blank() && !mark.shape.is_volume && mark.is_lost(name))
     }
 
     /// Whether the last capture took a disk for all zeros.

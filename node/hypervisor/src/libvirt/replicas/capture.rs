@@ -23,7 +23,7 @@ use crate::{
         api::{domain, failure::Failure, jobs::Checkpoint, raw},
         disks::{bitmaps, memory_bitmaps::Nodes, overlay},
         host::Host,
-        needs::{Item, Manifest, policy},
+        needs::{Item, Manifest, policy, ties::Ties},
         records::protection::{self, Baseline, Changes, Mark},
     },
     points::Barrier,
@@ -162,7 +162,7 @@ impl<'a> Capture<'a> {
             // Without the identity of its QEMU, no later round could trust a bitmap.
             true if run.is_none() => Changes::Unknown,
             true => tracking::choose(manifest, item, tracks && bitmaps::can_track(item)),
-            false if item.is_device() => Changes::Unknown,
+            false if !item.is_plain_file() => Changes::Unknown,
             false => Changes::None,
         };
         self.tracking = self.subject.disks.iter().map(choose).collect();
@@ -250,7 +250,12 @@ impl<'a> Capture<'a> {
             Hold::Overlays => {
                 checkpoint.map(|xml| Checkpoint::create(domain, &xml, 0)).transpose()?;
                 bitmaps::forget_checkpoints(domain)?;
-                overlay::create(domain, &Vec::from_iter(live.iter().map(|(item, _)| *item)))?;
+                let Subject { host, manifest, .. } = *self.subject;
+                let disks = Vec::from_iter(live.iter().map(|(item, _)| *item));
+                if manifest.ties.as_ref().is_some_and(Ties::any) {
+                    host.records.protections.note_overlays(manifest, &disks)?;
+                }
+                overlay::create(domain, &disks)?;
             }
         }
         Ok(self.read_state()? == self.state)
@@ -293,7 +298,8 @@ impl<'a> Capture<'a> {
         if self.subject.manifest.run.is_none() && self.subject.domain.is_active()? {
             return Err(Failure::Changed("its state".into()));
         }
-        for (item, _) in self.subject.disks.iter().filter(|(item, _)| !item.changing) {
+        let files = self.subject.disks.iter().filter(|(item, _)| item.volume.is_none());
+        for (item, _) in files.filter(|(item, _)| !item.changing) {
             if item.top_stamp() != Some(stamp_at(&item.top().file)?) {
                 return Err(Failure::Refused(format!("{} changed while it was read", item.name)));
             }

@@ -4,7 +4,10 @@ use std::{io, ops::Range};
 
 use lifeboat_replica::disks::{self, CapturedDisk, Disk};
 
-use super::{backup, capture::Capture};
+use super::{
+    backup,
+    capture::{Capture, Subject},
+};
 use crate::{
     files::{
         export::{Export, Mode},
@@ -13,6 +16,7 @@ use crate::{
     libvirt::{
         api::failure::Failure,
         disks::{bitmaps, memory_bitmaps},
+        host::volumes,
         needs::Item,
         records::protection::Changes,
     },
@@ -59,6 +63,14 @@ impl<'a> Captured<'a> {
         let item = self.item();
         if let Some(backup) = self.capture.backup.as_ref().filter(|_| item.changing) {
             return backup.open(item, bitmap.is_some()).map(Reader::Job);
+        }
+        if let Some(volume) = &item.volume {
+            let Subject { host, domain, .. } = *self.capture.subject;
+            let export = domain
+                .connect()
+                .map_err(Failure::from)
+                .and_then(|it| volumes::read(host, &it, volume));
+            return export.map(Reader::File).map_err(io::Error::other);
         }
         let mode = Mode::Read(bitmap.map_or(Context::Zeros, Context::Dirty));
         let sockets = self.capture.subject.host.nbd_sockets();
@@ -152,7 +164,7 @@ pub(crate) mod tests {
     use virt::{domain::Domain, sys};
 
     use super::{
-        super::capture::{self, Hold, Subject},
+        super::capture::{self, Hold},
         *,
     };
     use crate::libvirt::{

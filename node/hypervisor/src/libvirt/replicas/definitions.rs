@@ -19,10 +19,11 @@ use crate::{
             domain::{definition_of, id_of, refuse_if_it_hangs},
             domain_xml,
             failure::Failure,
+            xml,
         },
         disks::overlay,
-        host::{Host, autostart, describe, metadata},
-        needs::{Declared, Item, Kind, Manifest, Role},
+        host::{Host, autostart, describe, homes, metadata},
+        needs::{Declared, Item, Kind, Manifest, Role, manager},
         records::replica::Described,
     },
     replicas::{Definition, Summary},
@@ -40,7 +41,7 @@ pub(super) fn describe(
     domain: &Domain,
     manifest: Manifest,
 ) -> Result<Described, Failure> {
-    let text = overlaid::as_merged(&manifest, definition_of(domain)?)?;
+    let text = manifest.on_files(&overlaid::as_merged(&manifest, definition_of(domain)?)?)?;
     let text = if domain.autostart()? { autostart::marked(&text) } else { text };
     let is_networked = |item: &&Item| {
         item.local().is_some_and(|it| Filesystem::of(&it.resolved).is_ok_and(|it| it.networked))
@@ -65,12 +66,14 @@ pub(super) fn describe(
         is_pinned: metadata::pin(domain)?.is_some(),
         may_be_shared: written.all(may_be_shared),
         digest: String::new(),
+        manager_name: manager::name(xml::parse(&text)?.root_element()).map(Into::into),
     };
     let files = manifest.items.iter().map(|it| (&it.name, it.local().map(|it| it.stamp.inode)));
     let lasting = format!(
-        "{summary:?} {text} {networked:?} {:?} {:?}",
+        "{summary:?} {text} {networked:?} {:?} {:?} {}",
         Vec::from_iter(files),
-        host.settings().mappings
+        host.settings().mappings,
+        serde_json::json!(manifest.ties)
     );
     summary.digest = blake3::hash(lasting.as_bytes()).to_hex()[..32].to_owned();
     let mut manifest = Manifest {
@@ -182,5 +185,7 @@ fn read(host: &Host, domain: &Domain, vm: VmId) -> Result<Definition, Failure> {
     if overlay::is_on(domain)? {
         return Err(Phase::Working(Work::CleanUp).into());
     }
-    describe(host, domain, describe::manifest(host, domain, vm)?)?.into_definition()
+    let mut manifest = describe::manifest(host, domain, vm)?;
+    homes::record(host, domain, &mut manifest, homes::IN_PEACE)?;
+    describe(host, domain, manifest)?.into_definition()
 }

@@ -17,7 +17,7 @@ use super::{
     capture::{self, Hold},
     merge, pause, seal,
     sender::Sender,
-    storage, tracking, upkeep,
+    storage, tracking, unmerged, upkeep,
 };
 use crate::{
     VmId,
@@ -156,12 +156,17 @@ pub(crate) fn departed(
         let mut overlaid = disks().filter(|item| item.changing);
         overlaid.try_for_each(|item| merge::file_of(item.path()))?;
         let has_snapshots = disks().any(|item| item.header().is_some_and(|it| it.snapshots > 0));
-        if !has_snapshots && !is_needed_here(host, connection, vm, handover)? {
+        // A volume stays as it is, and a recovery point needs all disks.
+        if !has_snapshots
+            && !manifest.is_on_files()
+            && !is_needed_here(host, connection, vm, handover)?
+        {
             keep_as_replica(host, vm, handover)?;
         }
     }
     host.estimates.set_pending(vm, None);
     if host.records.protections.get(vm).is_some() {
+        unmerged::give_up(host, vm)?;
         host.records.protections.change(vm, |record| *record = Protection::default())?;
     }
     Ok(())
@@ -326,6 +331,9 @@ pub(crate) fn arrived(
             record.last = Some(Round { captured_at_ms: now_ms(), ..Round::default() });
         }
         host.records.protections.change(vm, |stored| *stored = record)?;
+    }
+    if arrival.comes_home {
+        unmerged::note_named(host, vm, domain)?;
     }
     storage::keep_points(host, vm, Some(domain));
     storage::delete(host, vm, Some(&domain.connect()?))

@@ -98,7 +98,7 @@ impl Signs {
         });
         let mut writes = Vec::new();
         let signs = held.map(|(item, _)| {
-            let sign = Sign::read(item.path())?;
+            let sign = Sign::read(item.path()).filter(|_| item.volume.is_none())?;
             let is_certain = match &sign {
                 Sign::Missing => false,
                 _ if item.overlay.is_some() => false,

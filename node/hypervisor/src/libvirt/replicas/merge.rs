@@ -4,12 +4,15 @@
 //! would hide newer writes. So the guest is paused from before QEMU's switch until nothing can boot on the overlay.
 //! Meanwhile the disk has the same contents with it and without.
 
-use std::{fs, io, path::Path};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
 
 use quick_xml::escape::escape;
 use virt::{domain::Domain, sys};
 
-use super::{Replication, apparmor, pause};
+use super::{Replication, apparmor, pause, unmerged};
 use crate::{
     VmId,
     files::{
@@ -54,6 +57,9 @@ pub(super) fn all(replication: &Replication, vm: VmId, domain: &Domain) -> Resul
             switch(replication, vm, domain, &overlay, || {
                 Ok(jobs::pivot(domain, &overlay.target)?)
             })?;
+        } else if unmerged::volume(&replication.host, vm, &overlay).is_some() {
+            // Only the VM's owner may write to a volume.
+            continue;
         } else {
             merge_shut_off(domain, &overlay)?;
         }
@@ -260,12 +266,23 @@ fn commit_until_ready(domain: &Domain, overlay: &Overlay) -> Result<(), Failure>
         }
     };
     if is_ready()?.is_none() {
-        apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), &overlay.image())?;
+        if let Some(image) = file_below(&domain.xml_desc(0)?, overlay)? {
+            apparmor::allow_commit(&apparmor::rules_of(&domain.uuid_string()?), &image)?;
+        }
         jobs::commit_top(domain, target)?;
     } else if jobs::block_job_left(domain, target)?.is_none() {
         return Err(Failure::Refused("libvirt has lost a block job in a crash, and starts no other; migrate the VM, or run `virsh managedsave` and `virsh start`".into()));
     }
     monitor::await_ready(is_ready, || Ok(jobs::block_job_left(domain, target)?))
+}
+
+/// `None` for a network disk.
+fn file_below(live: &str, overlay: &Overlay) -> Result<Option<PathBuf>, Failure> {
+    let document = xml::parse(live)?;
+    let mut disks = document.root_element().all("devices/disk").into_iter();
+    let disk = disks.find(|it| it.attribute_at("target", "dev") == Some(&overlay.target));
+    let named = |key| disk?.attribute_at("backingStore/source", key).map(PathBuf::from);
+    Ok(Some(overlay.image()).filter(|it| it.exists()).or(named("file")).or(named("dev")))
 }
 
 fn merge_shut_off(domain: &Domain, overlay: &Overlay) -> Result<(), Failure> {

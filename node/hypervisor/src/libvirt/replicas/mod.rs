@@ -6,6 +6,7 @@
 
 mod agent;
 mod apparmor;
+mod at_home;
 mod backup;
 mod bootable;
 mod capture;
@@ -40,6 +41,7 @@ pub(super) mod start;
 pub(super) mod storage;
 mod target;
 pub(super) mod tracking;
+pub(super) mod unmerged;
 pub(super) mod update;
 pub(super) mod upkeep;
 pub(super) mod withdrawal;

@@ -36,6 +36,7 @@ use crate::{
             retired,
             staging::{self, Staged},
         },
+        host::volumes,
         needs::{self, Purpose, placement::Action},
         records::replica::{Commit, Held, Point},
         support::now_ms,
@@ -121,11 +122,15 @@ impl Update<'_> {
             && to.occupant.is_some()
             && retired::exists(&self.host.config.definitions, self.manifest.vm)
             && confine::check_backing(&self.decision.inspector, &to.path, &image.format).is_ok();
+        // So is the volume that the VM has left.
+        let mut volumes = self.decision.volumes.iter().filter(|_| leg.whole && image.file == *file);
+        let volume = volumes.find(|it| it.has_stand_in(&to.path));
         let mut receive = || {
             let mut export = Export::open(&sockets, &image.file, &image.format, Mode::Write)?;
             let mode = Mode::Read(Context::Zeros);
             let kept = is_guess.then(|| Export::open(&sockets, &to.path, &image.format, mode));
-            let Some(Ok(mut kept)) = kept else {
+            let left = || volumes::read(self.host, self.connection, volume?).ok();
+            let Some(mut kept) = kept.and_then(Result::ok).or_else(left) else {
                 return blocks::receive(self.channel, &mut export.nbd, &mut ledger);
             };
             let mut intake = Intake::new(target, file, None)?;

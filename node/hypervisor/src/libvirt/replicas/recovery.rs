@@ -9,9 +9,9 @@ use std::{
 use virt::{connect::Connect, domain::Domain};
 
 use super::{
-    definitions,
+    at_home, definitions,
     evidence::{self, CODE, Files},
-    layered, media, promotion, reading, replacement, seal, storage, update,
+    layered, media, promotion, reading, replacement, seal, storage, unmerged, update,
 };
 use crate::{
     Copy, VmId,
@@ -30,8 +30,8 @@ use crate::{
         disks::retired,
         disks::{overlay, staging},
         drill, durable,
-        host::{Host, describe},
-        needs::{Item, Role, policy, pools::Pool, rewrite},
+        host::{Host, describe, homes},
+        needs::{Item, Role, policy, pools::Pool, rewrite, volumes::Measures},
         records::{
             arrival::Arrival,
             history::Selected,
@@ -51,6 +51,7 @@ struct Plan {
 }
 
 /// What a recovery starts from.
+#[derive(Clone)]
 struct Basis {
     replica: Replica,
     /// What that has here is disregarded.
@@ -174,7 +175,13 @@ fn plan(
     let point = replica.point.as_ref();
     let with_disks = point.filter(|point| !point.disks.is_empty());
     let is_point_newer = kept.as_ref().is_some_and(|it| it.predates_point);
-    let kept = kept.map(Described::from_definition).transpose()?;
+    let mut kept = kept.map(Described::from_definition).transpose()?;
+    if let Some(kept) =
+        kept.as_mut().filter(|_| with_disks.is_some_and(|it| it.described.manifest.is_on_files()))
+    {
+        // Only the names of its disks are compared.
+        kept.manifest.put_on_files(&Measures::new())?;
+    }
     // Only a recovery point's own definition is known to fit its disks.
     let described = with_disks.map(|point| point.described.clone()).or_else(|| kept.clone());
     let mut described =
@@ -248,6 +255,7 @@ fn plan(
                 .or_else(|| files.check(item, &path)),
         );
     }
+    findings.extend(at_home::check(host, connection, &decision.volumes, point));
     findings.extend(files.lacking(kept.as_ref())?);
     findings.extend(ejected);
     let held = point.iter().flat_map(|it| it.disks.iter().chain(&it.state));
@@ -327,13 +335,22 @@ pub(super) fn recover(
         }
         basis.replica = Basis::latest(host, vm).replica;
     }
+    if host.records.homes.ties(vm).is_some_and(|it| !it.volumes.is_empty()) {
+        // This takes long, so other VMs must not wait for it.
+        let plan = plan(host, connection, vm, kept.clone(), basis.clone())?;
+        Failure::unless_clear(plan.prospect.findings)?;
+        at_home::fill_volumes(host, connection, &plan.machine.decision.volumes, &plan.replica)?;
+    }
     let _alone = host.records.admit_alone();
     let plan = plan(host, connection, vm, kept, basis)?;
     Failure::unless_clear(plan.prospect.findings.clone())?;
     let defined =
-        promotion::begin(host, vm, None, qemu).and_then(|()| define(&plan, connection, None));
+        promotion::begin(host, vm, None, qemu).and_then(|()| define(host, &plan, connection, None));
     // Without an answer from libvirt, the VM may be defined all the same.
     promotion::try_settle(host, connection, vm);
+    if defined.is_ok() {
+        at_home::remove_stand_ins(&plan.machine.decision.volumes, &plan.replica);
+    }
     defined.map(|()| plan.prospect)
 }
 
@@ -361,11 +378,16 @@ fn define_layered(
     let _alone = host.records.admit_alone();
     let plan = plan(host, connection, vm, kept, basis)?;
     Failure::unless_clear(plan.prospect.findings.clone())?;
+    if !plan.machine.decision.volumes.is_empty() {
+        let text = "that point cannot be written to the VM's volumes; choose a later one, or use `lifeboat export`";
+        return Err(Failure::Refused(text.into()));
+    }
     promotion::begin(host, vm, Some(&layered), qemu)?;
-    define(&plan, connection, Some(&layered)).map(|()| plan.prospect)
+    define(host, &plan, connection, Some(&layered)).map(|()| plan.prospect)
 }
 
 fn define(
+    host: &Host,
     Plan { described, replica, machine, .. }: &Plan,
     connection: &Connect,
     layered: Option<&Layered>,
@@ -393,7 +415,15 @@ fn define(
         &described.manifest.name,
         &Default::default(),
     )?;
-    durable::define(connection, &text).map(drop)
+    homes::note_arrival(host, described.manifest.vm, decision.comes_home)?;
+    if decision.comes_home {
+        homes::prepare_ports(host, described.manifest.vm)?;
+    }
+    let domain = durable::define(connection, &text)?;
+    if decision.comes_home {
+        unmerged::note_named(host, described.manifest.vm, &domain)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

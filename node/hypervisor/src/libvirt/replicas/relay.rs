@@ -210,7 +210,7 @@ fn send(
     Failure::unless_clear(offer.unshared(&assessment))?;
     let relay = Relay { host, manifest: &offer.manifest, selected: &selected, channel: &channel };
     let (transfer, mut is_sent) = (Transfer::for_round(interrupt), false);
-    let replicate = || relay.exchange(&described).map(|()| is_sent = true);
+    let replicate = |_| relay.exchange(&described).map(|()| is_sent = true);
     let served = sender::serve(host, &offer.manifest, &channel, &transfer, None, replicate);
     host.estimates.set_left(vm, None);
     match served?.is_continue() && is_sent {

@@ -4,7 +4,7 @@ use std::{fs, io};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{Replication, capture, promotion, storage, upkeep};
+use super::{Replication, capture, promotion, storage, unmerged, upkeep};
 use crate::{
     VmId,
     files::{paths::dated, provenance::Origin},
@@ -116,6 +116,7 @@ fn forget_origins(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Failure>
 fn forget_protection(host: &Host, vm: VmId) -> Result<(), Failure> {
     if host.records.protections.get(vm).is_some() {
         capture::release(host, None, vm)?;
+        unmerged::give_up(host, vm)?;
         host.records.protections.change(vm, |record| *record = Protection::default())?;
         host.estimates.set_pending(vm, None);
     }

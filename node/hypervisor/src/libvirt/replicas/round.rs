@@ -13,7 +13,11 @@
 //!
 //! It follows the same offer and file copies that open a migration, and a migration runs it too.
 
-use std::{os::unix::net::UnixStream, sync::Arc, time::Instant};
+use std::{
+    os::unix::net::UnixStream,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use lifeboat_replica::{
     round::{Outcome, SLICE, Task},
@@ -22,14 +26,14 @@ use lifeboat_replica::{
 use serde::{Deserialize, Serialize};
 use virt::connect::Connect;
 
-use super::{Replication, capture::Hold, idle::Signs, overlaid, sender::Sender, upkeep};
+use super::{Replication, capture::Hold, idle::Signs, overlaid, sender::Sender, unmerged, upkeep};
 use crate::{
     VmId,
     files::{channel::FileChannel, sharing::Probes},
     libvirt::{
         activity::{interrupt::Interrupt, outgoing::Transfer, phase::Work},
         api::{calls, failure::Failure},
-        host::{Host, describe},
+        host::{Host, describe, homes, volumes},
         needs::{Manifest, Purpose, Role},
         records::replica::Commit,
         support::milliseconds,
@@ -74,6 +78,12 @@ pub(super) fn run(
     })?;
     upkeep::settle(replication, vm, Some(&domain))?;
     let mut manifest = describe::manifest(&replication.host, &domain, vm)?;
+    unmerged::refuse_reading(&replication.host, &manifest)?;
+    homes::record(&replication.host, &domain, &mut manifest, homes::IN_PEACE)?;
+    let terms = manifest.protection.as_ref().and_then(|it| it.terms.as_ref());
+    if terms.is_some_and(|it| manifest.needs_files_at(&it.site)) {
+        volumes::put_on_files(&replication.host, connection, &mut manifest, Duration::ZERO)?;
+    }
     narrow_to_round(&replication.host, &mut manifest)?;
     overlaid::look_through(&replication.host, &mut manifest)?;
 
@@ -84,7 +94,7 @@ pub(super) fn run(
     drop(probes);
     let (transfer, mut sent) = (Transfer::for_round(interrupt), None);
     let (host, signs) = (&*replication.host, Signs::of_files(&domain, &manifest, &assessment));
-    let replicate = || {
+    let replicate = |_| {
         let sender = Sender {
             host,
             domain: &domain,

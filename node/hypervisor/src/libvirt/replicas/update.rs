@@ -192,7 +192,8 @@ pub(crate) fn obtain_all<'a>(
             tracing::warn!(vm = manifest.name, %failure, "cannot examine the replica; a full copy does not need it");
             last_copy::link(&update.target().replica(), manifest)?;
         }
-        return Ok((receiver.obtain_files()?, None));
+        let ready = receiver.obtain_files()?;
+        return receiver.restore_volumes().map(|()| (ready, None));
     }
     preserved?;
     update.announce()?;

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, thread};
 
 use virt::{connect::Connect, domain::Domain};
 
-use super::{Replication, agent, capture, interim, merge, seal, tracking};
+use super::{Replication, agent, capture, interim, merge, seal, tracking, unmerged};
 use crate::{
     VmId,
     libvirt::{
@@ -46,6 +46,7 @@ pub(super) fn settle(
         return Ok(());
     }
     domain.map(|domain| merge::all(replication, vm, domain)).transpose()?;
+    unmerged::tidy(&replication.host, vm, domain)?;
     tracking::clean_up(&replication.host, vm, domain)
 }
 
@@ -100,6 +101,7 @@ fn is_missing(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failu
 fn needs_settling(host: &Host, connection: &Connect, vm: VmId) -> Result<bool, Failure> {
     let record = host.records.protections.get(vm).unwrap_or_default();
     let has_work = matches!(host.activity.phase(vm), Phase::Interrupted(_))
+        || !record.overlays.is_empty()
         || tracking::is_due(host, vm, &record);
     let Some(domain) = calls::find(connection, vm)? else { return Ok(has_work) };
     if raw::busy(&domain)?.is_some() {

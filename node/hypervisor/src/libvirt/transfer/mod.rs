@@ -6,6 +6,7 @@
 //!                          <-     Compare(names), and the offer is repeated; or Accept
 //!                          <-     Send(item), for each file that QEMU does not mirror
 //!   the file               ->
+//!                          <-     Blocks(item), for a disk that leaves its volume or returns to it
 //!                          <-     Replicate, if it has a replica: a round follows
 //!                          <-     Done
 //!   Finish                 ->     creates mirror targets, renames files into place, defines a shut-off VM,
@@ -18,7 +19,9 @@
 //! libvirt then migrates a running guest. Either side may answer with an error instead. The exchange does not decide
 //! where the VM lives: both ends keep a durable record until the handover protocol has.
 
+pub(super) mod blocks;
 mod offer;
+pub(super) mod overwrite;
 pub(super) mod receiver;
 pub(super) mod sender;
 
@@ -51,6 +54,8 @@ enum Offer {
 enum Answer {
     /// The destination needs the checksums of these items.
     Compare(Vec<String>),
+    /// The source is to offer the VM with files in place of its volumes. Sent only if it has named some.
+    OnFiles,
     Accept(Box<Acceptance>),
 }
 
@@ -82,6 +87,8 @@ pub(crate) enum Request {
         /// Whether a round may end before the file does.
         may_pause: bool,
     },
+    /// See [`blocks`]. Sent only to a source whose manifest has ties.
+    Blocks(usize),
 }
 
 /// Already rewritten for the destination.

@@ -32,6 +32,10 @@ pub(super) fn accept(
                 "the offer is for another VM than the reservation".into(),
             ));
         }
+        if !is_round && !manifest.is_on_files() && manifest.needs_files_at(&host.settings().site) {
+            channel.send(&Answer::OnFiles)?;
+            continue;
+        }
         let alone = host.records.admit_alone();
         let decision = admission::decide(host, connection, &manifest)?;
         let mut assessment = decision.assessment.clone();
@@ -46,7 +50,9 @@ pub(super) fn accept(
             continue;
         }
         if !is_round {
-            host.records.arrivals.put(vm, &Arrival::new(&manifest, &decision.actions))?;
+            host.records
+                .arrivals
+                .put(vm, &Arrival::new(&manifest, &decision.actions, decision.comes_home))?;
         }
         drop(alone);
         if let Some(exposure) = exposure.filter(|_| !is_round) {

@@ -10,7 +10,7 @@ use std::{
 
 use virt::connect::Connect;
 
-use super::{Request, offer};
+use super::{Request, blocks, offer, overwrite};
 use crate::{
     VmId,
     files::{
@@ -32,7 +32,7 @@ use crate::{
         host::Host,
         needs::{
             Item, Kind, Local, Manifest,
-            placement::{Occupant, Placement},
+            placement::{Action, Occupant, Placement},
         },
     },
 };
@@ -159,7 +159,11 @@ impl<'a> Receiver<'a> {
             };
             return self.channel.send(&Request::Verify(index, digest)).map(|()| None);
         }
-        let origin = if item.needs_mirror() {
+        let origin = if self.comes_in_blocks(item) {
+            staged.file.set_len(local.size)?;
+            blocks::receive_file(self.host, self.channel, index, &staged.path)?;
+            None
+        } else if item.needs_mirror() {
             staged.make_empty(item, local.size)?;
             None
         } else {
@@ -198,6 +202,30 @@ impl<'a> Receiver<'a> {
         let ready = Ready::new(to, staged, origin);
         // Other VMs may use it at once, so it stays even if this migration fails.
         if is_common { self.rename_into_place(ready).map(|()| None) } else { Ok(Some(ready)) }
+    }
+
+    /// Whether an item is read from a volume, and libvirt cannot mirror that. It mirrors either the top images of all
+    /// disks, or all disks in full.
+    fn comes_in_blocks(&self, item: &Item) -> bool {
+        let mut others = self.manifest.items.iter().zip(&self.decision.actions);
+        let mirrors_tops = others
+            .any(|(it, to)| it.needs_mirror() && it.backing.is_some() && to.placement().is_some());
+        let volume = self.manifest.volume_of(item).filter(|it| it.writable);
+        volume.is_some_and(|it| !item.changing || it.has_backing && mirrors_tops)
+    }
+
+    /// Overwrites the volumes that the VM returns to.
+    pub(crate) fn restore_volumes(&self) -> Result<(), Failure> {
+        let Self { host, connection, manifest, channel, .. } = self;
+        for (index, action) in self.decision.actions.iter().enumerate() {
+            if let Action::Restore(volume) = action {
+                let report = || channel.report_progress();
+                overwrite::run(host, connection, manifest, volume, report, |disk| {
+                    blocks::receive(channel, index, disk)
+                })?;
+            }
+        }
+        Ok(())
     }
 
     fn fetch(

@@ -17,13 +17,21 @@ use crate::{
     },
     libvirt::{
         activity::outgoing::Transfer,
-        api::failure::Failure,
-        host::{Host, describe},
+        api::{failure::Failure, link},
+        host::{Host, describe, volumes},
         needs::{Item, Local, Manifest},
     },
 };
 
 const CHECKSUM_POLL: Duration = Duration::from_millis(500);
+
+/// What a destination wants of the disks.
+pub(crate) enum Disks {
+    /// Those that have a replica.
+    Round,
+    /// That of the item with this index.
+    Blocks(usize),
+}
 
 pub(crate) fn offer(
     host: &Host,
@@ -51,6 +59,15 @@ pub(crate) fn offer(
             Answer::Accept(_) => {
                 return Err(Failure::Refused("the destination's answer leaves files out".into()));
             }
+            Answer::OnFiles => {
+                volumes::put_on_files(
+                    host,
+                    &link::open(&host.config.uri)?,
+                    manifest,
+                    Duration::ZERO,
+                )?;
+                describe::renew_protection(host, manifest);
+            }
             Answer::Compare(names) => {
                 thread::sleep(std::mem::replace(&mut pause, CHECKSUM_POLL));
                 describe::add_digests(host, manifest, &names)?;
@@ -59,7 +76,7 @@ pub(crate) fn offer(
     }
 }
 
-/// Sends the files that the destination asks for, and calls `replicate` if it asks for a round. Breaks off if a file
+/// Sends the files that the destination asks for, and calls `send_disks` if it asks for disks. Breaks off if a file
 /// that can be continued is still being sent at `pause_at`.
 pub(crate) fn serve(
     host: &Host,
@@ -67,7 +84,7 @@ pub(crate) fn serve(
     channel: &FileChannel,
     transfer: &Transfer,
     pause_at: Option<Instant>,
-    mut replicate: impl FnMut() -> Result<(), Failure>,
+    mut send_disks: impl FnMut(Disks) -> Result<(), Failure>,
 ) -> Result<ControlFlow<()>, Failure> {
     let local = |index: usize| {
         let local = manifest.items.get(index).and_then(Item::local);
@@ -102,7 +119,11 @@ pub(crate) fn serve(
         transfer.wait_for_destination();
         match channel.receive()? {
             Request::Done => return Ok(ControlFlow::Continue(())),
-            Request::Replicate => replicate()?,
+            Request::Replicate => send_disks(Disks::Round)?,
+            Request::Blocks(_) if manifest.is_round() => {
+                return Err(Failure::Refused("a round has no such request".into()));
+            }
+            Request::Blocks(index) => send_disks(Disks::Blocks(index))?,
             Request::Send(index) => drop(send(index, 0, None)?),
             Request::Continue { index, first_chunk, may_pause } => {
                 if send(index, first_chunk, pause_at.filter(|_| may_pause))?.is_break() {

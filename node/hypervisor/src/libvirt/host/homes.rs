@@ -1,0 +1,231 @@
+//! Keeps each VM's [`Home`] record current, and gives the VM back what its definition has lost.
+//!
+//! Invariant: a VM's ties are durable before it leaves, and before a round describes it to another host.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::Path,
+    sync::Mutex,
+    time::{Duration, Instant},
+};
+
+use virt::domain::Domain;
+
+use super::{Host, metadata, switches};
+use crate::{
+    HypervisorEvent, VmId,
+    libvirt::{
+        api::{domain::definition_of, failure::Failure},
+        disks::overlay,
+        durable,
+        needs::{IMAGES_DIRECTORY, Manifest, ties::Port},
+        records::{
+            home::{Home, Lent},
+            protection::run_of,
+        },
+        support::{lock, now_ms},
+    },
+};
+
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// How long a record outlasts a VM that is not away.
+const OUTLASTS_MS: u64 = 30 * DAY_MS;
+/// How long what was seen of a VM's ports is good for a recovery.
+pub(crate) const IN_PEACE: Duration = Duration::from_secs(300);
+
+/// When each VM's ports were last looked at, and which they were.
+#[derive(Default)]
+pub(crate) struct Observed(Mutex<BTreeMap<VmId, Sighting>>);
+
+/// Its time, the number of the guest's run, and the ports.
+type Sighting = (Instant, Option<u32>, Vec<Port>);
+
+/// Looks at the VM's ports unless that is `fresh` enough, and records its ties.
+pub(crate) fn record(
+    host: &Host,
+    domain: &Domain,
+    manifest: &mut Manifest,
+    fresh: Duration,
+) -> Result<(), Failure> {
+    let (vm, run) = (manifest.vm, manifest.run);
+    let Some(ties) = manifest.ties.as_mut().filter(|it| it.home.is_none()) else { return Ok(()) };
+    let is_known = lock(&host.observed.0).get(&vm).is_some_and(|(at, then, ports)| {
+        at.elapsed() < fresh
+            && (*then, ports) == (run, &ties.ports)
+            && ports.iter().all(|it| it.plug.bridge.is_some() || run.is_none())
+    });
+    if !is_known && !ties.ports.is_empty() {
+        let is_managed = ties.manager.is_some();
+        for port in &mut ties.ports {
+            let seen = port.device.as_ref().and_then(|it| switches::observe(it, is_managed));
+            // The rules are gone after a reboot, until the manager is back.
+            let had_firewall = port.plug.has_firewall;
+            port.plug = seen.unwrap_or_else(|| port.plug.clone());
+            port.plug.has_firewall |= had_firewall;
+        }
+        lock(&host.observed.0).insert(vm, (Instant::now(), run, ties.ports.clone()));
+    }
+    let mut stored = ties.any().then(|| ties.clone());
+    for volume in stored.iter_mut().flat_map(|it| &mut it.volumes) {
+        (volume.is_overlaid, volume.index) = (false, None);
+    }
+    let has_autostart = stored.is_some()
+        && (domain.autostart()? || manifest.definitions().any(super::autostart::is_marked));
+    Ok(host.records.homes.change(vm, |home| {
+        // A manager may define a VM that is away, and fail to start it. Its return still needs the earlier ties.
+        if run.is_some() || stored.is_some() && home.superseded.is_empty() {
+            (home.ties, home.has_autostart) = (stored, has_autostart);
+            home.superseded.clear();
+        }
+        home.run = home.run.take().or_else(|| run_of(&host.config.run_directory, &manifest.name));
+        if now_ms().abs_diff(home.seen_at_ms) > DAY_MS {
+            home.seen_at_ms = now_ms();
+        }
+    })?)
+}
+
+/// For each VM of this host, now and then and after each change of its definition.
+pub(crate) fn keep(host: &Host, domain: &Domain, manifest: &mut Manifest) -> Result<(), Failure> {
+    let vm = manifest.vm;
+    if host.activity.is_migrating(vm) {
+        return Ok(());
+    }
+    let known = host.records.homes.get(vm).unwrap_or_default();
+    let run = run_of(&host.config.run_directory, &manifest.name);
+    if run.is_some() && run != known.run {
+        // A manager writes a new configuration drive under the same name.
+        let media = manifest.volumes().iter().filter(|it| !it.writable);
+        media
+            .filter(|_| !host.records.replicas.contains(vm))
+            .try_for_each(|it| durable::remove(&it.stand_in))?;
+    }
+    keep_policy(host, vm, domain)?;
+    if run.is_some() {
+        settle(host, vm, domain)?;
+    }
+    record(host, domain, manifest, IN_PEACE)
+}
+
+/// Gives a VM its policy again, unless somebody has removed that from the running guest.
+pub(crate) fn keep_policy(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Failure> {
+    let _alone = host.policies.lock();
+    let (known, name) = (host.records.homes.get(vm).unwrap_or_default(), domain.name()?);
+    let (run, mut policy) = (run_of(&host.config.run_directory, &name), metadata::element(domain)?);
+    let is_removed = run.is_some() && run == known.run && known.policy.is_some();
+    if policy.is_none() && is_removed {
+        // Another host's record must not bring it back.
+        policy = known.policy.map(|_| metadata::EMPTY.into());
+    } else if policy.is_none() {
+        host.policies.note_missing(vm, run.clone());
+        if let Some(earlier) = &known.policy {
+            metadata::set_element(domain, earlier)?;
+            policy = metadata::element(domain)?;
+            tracing::info!(
+                vm = name,
+                "its new definition had no policy, so it has its earlier one again"
+            );
+            host.subscribers.publish(&HypervisorEvent::Changed(vm));
+        }
+    }
+    Ok(host.records.homes.change(vm, |home| {
+        if home.policy != policy {
+            (home.policy, home.policy_since_ms, home.seen_at_ms) = (policy, now_ms(), now_ms());
+        }
+        home.run = run;
+    })?)
+}
+
+/// Lifeboat has brought the VM here, with its policy. Can be repeated.
+pub(crate) fn note_arrival(host: &Host, vm: VmId, comes_home: bool) -> io::Result<()> {
+    host.records.homes.change(vm, |home| {
+        home.policy = home.policy.take().map(|_| metadata::EMPTY.into());
+        let Some(ties) = home.ties.as_ref().filter(|_| comes_home) else { return };
+        home.superseded.clear();
+        home.is_unplugged = ties.ports.iter().any(Port::is_tap);
+        home.lent_definition = ties.is_transient.then(Lent::default);
+    })
+}
+
+/// Does for the taps of a VM that is coming home what its manager does before a start.
+pub(crate) fn prepare_ports(host: &Host, vm: VmId) -> io::Result<()> {
+    host.records.homes.ties(vm).iter().flat_map(|it| &it.ports).try_for_each(switches::prepare)
+}
+
+/// Call it once QEMU has the taps. A failure must not keep the guest paused, and [`settle`] tries again.
+pub(crate) fn attach_ports(host: &Host, vm: VmId) {
+    let ties = host.records.homes.ties(vm).unwrap_or_default();
+    if let Err(error) = ties.ports.iter().try_for_each(switches::attach) {
+        tracing::warn!(%vm, %error, "cannot plug its interface in yet");
+    }
+}
+
+/// Gives a kept disk a second name outside its manager's directory, which the manager deletes after a move of its own.
+pub(crate) fn guard_kept_file(host: &Host, vm: VmId, file: &Path) {
+    let (images, name) =
+        (Path::new(IMAGES_DIRECTORY), file.file_name().unwrap_or_default().display());
+    let second = images.join(format!("{vm}-{name}"));
+    if host.records.homes.ties(vm).is_none_or(|it| it.manager.is_none())
+        || file.starts_with(images)
+        || second.exists()
+    {
+        return;
+    }
+    if let Err(error) = fs::hard_link(file, &second).and_then(|()| durable::sync(images)) {
+        tracing::warn!(%error, "the VM's manager may delete {}, which has no second name in {IMAGES_DIRECTORY}; move it away", file.display());
+    }
+}
+
+/// Completes the return of a guest that is active: plugs it in, and makes it transient again.
+pub(crate) fn settle(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Failure> {
+    let Some(home) = host.records.homes.get(vm) else { return Ok(()) };
+    if home.is_unplugged {
+        prepare_ports(host, vm)?;
+        home.ties.iter().flat_map(|it| &it.ports).try_for_each(switches::attach)?;
+        host.records.homes.change(vm, |it| it.is_unplugged = false)?;
+    }
+    let run = run_of(&host.config.run_directory, &domain.name()?);
+    // Only the definition tells a boot of a temporary overlay.
+    if home.lent_definition.is_some_and(|it| run.is_some() && it.run != run)
+        && !overlay::is_on(domain)?
+    {
+        if domain.is_persistent()? {
+            let definition = definition_of(domain)?;
+            durable::undefine(domain, 0)?;
+            // It has stopped in this moment, and would be gone without its manager knowing why.
+            if !domain.is_active().unwrap_or(false) {
+                return durable::define(&domain.connect()?, &definition).map(drop);
+            }
+        }
+        host.records.homes.change(vm, |it| it.lent_definition = None)?;
+    }
+    Ok(())
+}
+
+/// Defines a transient VM, so that it outlasts its shutdown. It becomes transient again when it next runs here.
+pub(crate) fn lend_definition(
+    host: &Host,
+    domain: &Domain,
+    mut manifest: Manifest,
+) -> Result<(), Failure> {
+    record(host, domain, &mut manifest, Duration::ZERO)?;
+    let run = run_of(&host.config.run_directory, &manifest.name);
+    host.records.homes.change(manifest.vm, |it| it.lent_definition = Some(Lent { run }))?;
+    durable::define(&domain.connect()?, &definition_of(domain)?).map(drop)
+}
+
+/// Removes the records of VMs that have long been gone. Those that are `away` keep their ties.
+pub(crate) fn forget_absent(host: &Host, is_away: impl Fn(VmId) -> bool) -> io::Result<()> {
+    lock(&host.observed.0).retain(|vm, _| host.listed.vm(*vm).is_some());
+    let absent = host.records.homes.vms().into_iter().filter(|vm| host.listed.vm(*vm).is_none());
+    for vm in absent {
+        host.records.homes.change(vm, |home| {
+            let is_needed =
+                home.ties.is_some() && is_away(vm) || host.records.protections.get(vm).is_some();
+            if now_ms().saturating_sub(home.seen_at_ms) > OUTLASTS_MS && !is_needed {
+                *home = Home::default();
+            }
+        })?;
+    }
+    Ok(())
+}

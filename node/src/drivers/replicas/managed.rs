@@ -1,0 +1,156 @@
+//! What VMs need whose definitions a manager replaces: their policies, their names, and the merge of their overlays.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::future::join_all;
+use lifeboat_hypervisor::{
+    VmId,
+    replicas::{Remembered, Summary},
+};
+use lifeboat_protocol::Node;
+use tokio::time::{Instant, sleep};
+
+use super::{ANSWER_WITHIN, Request, Service, UPKEEP, ask, files};
+use crate::drivers::{
+    hypervisor::convert,
+    requests::{Client, RequestError},
+};
+
+const RECALL_EVERY: Duration = Duration::from_secs(1);
+const FORGET_EVERY: Duration = Duration::from_secs(3600);
+/// A command waits this long for the names on a slow host.
+const NAMES_WITHIN: Duration = Duration::from_secs(3);
+
+/// A VM's id, its name, and its manager's name for it.
+pub(crate) type Names = (VmId, String, Option<String>);
+
+impl Service {
+    /// Of the other hosts of a site, or of all: those that are reachable, and those that are not.
+    fn others(&self, client: &Client, site: Option<&str>) -> (Vec<String>, Vec<String>) {
+        let config = client.config();
+        let all = config
+            .nodes
+            .iter()
+            .filter(|it| it.name != config.name && site.is_none_or(|site| it.site == site));
+        all.map(|it| it.name.clone()).partition(|it| self.is_reachable(it))
+    }
+
+    /// Asks the site for the policies of VMs that were defined here without one.
+    pub(super) async fn recall_policies(&self, client: &Client) {
+        // Until then, the hosts that are up may not count as reachable.
+        sleep(UPKEEP).await;
+        loop {
+            sleep(RECALL_EVERY).await;
+            let vms = self.driver().without_policy();
+            if vms.is_empty() {
+                continue;
+            }
+            let config = client.config();
+            let (mut hosts, lost) = self.others(client, Some(&config.own_node().site));
+            hosts.push(config.name.clone());
+            let asked = hosts.iter().map(|host| {
+                let request = Request::RememberedPolicies { vms: vms.clone(), lost: lost.clone() };
+                ask::<Vec<(VmId, Remembered)>>(client, host, request, ANSWER_WITHIN)
+            });
+            let answers = join_all(asked).await;
+            let has_all =
+                answers.iter().all(|it| matches!(it, Ok(_) | Err(RequestError::Unsupported(_))));
+            let mut known = Vec::from_iter(answers.into_iter().flatten().flatten());
+            known.sort_by_key(|(_, it)| it.since_ms);
+            let mut latest = BTreeMap::from_iter(known);
+            for vm in vms {
+                let policy = latest.remove(&vm);
+                if (has_all || policy.is_some())
+                    && let Err(error) = self.driver().adopt_policy(vm, policy).await
+                {
+                    tracing::debug!(%vm, %error, "cannot give the VM its policy yet");
+                }
+            }
+        }
+    }
+
+    pub(super) async fn remembered_policies(
+        &self,
+        vms: Vec<VmId>,
+        lost: Vec<String>,
+    ) -> Result<Vec<(VmId, Remembered)>, RequestError> {
+        let own = vms.iter().filter_map(|vm| Some((*vm, self.driver().remembered_policy(*vm)?)));
+        let (mut all, kept) = (Vec::from_iter(own), Arc::clone(&self.kept));
+        let definitions = files::blocking(move || {
+            let mut found = Vec::new();
+            for host in &lost {
+                let stored = kept.listing(host).unwrap_or_default().definitions.into_iter();
+                let wanted = stored.filter(|(it, _)| vms.contains(&it.vm));
+                found.extend(
+                    wanted.filter_map(|(it, age_ms)| Some((kept.fetch(host, it.vm).ok()?, age_ms))),
+                );
+            }
+            Ok(found)
+        });
+        for (definition, age_ms) in definitions.await? {
+            let policy =
+                self.driver().policy_in(&definition, files::now_ms().saturating_sub(age_ms));
+            all.extend(policy.map(|it| (definition.summary.vm, it)));
+        }
+        Ok(all)
+    }
+
+    /// Those of all VMs that a reachable host knows of.
+    pub(crate) async fn names(&self, client: &Client) -> Vec<Names> {
+        let (mut hosts, lost) = self.others(client, None);
+        hosts.push(client.config().name.clone());
+        let asked = hosts.iter().map(|host| {
+            ask::<Vec<Names>>(client, host, Request::Names { lost: lost.clone() }, NAMES_WITHIN)
+        });
+        let all = join_all(asked).await.into_iter().flatten().flatten();
+        BTreeMap::from_iter(all.map(|it| (it.0, it))).into_values().collect()
+    }
+
+    pub(super) async fn own_names(&self, lost: Vec<String>) -> Result<Vec<Names>, RequestError> {
+        let kept = Arc::clone(&self.kept);
+        let of_lost = files::blocking(move || {
+            let listings = lost.iter().filter_map(|host| kept.listing(host).ok());
+            let present = |it: super::kept::Listing| {
+                it.definitions
+                    .into_iter()
+                    .map(|(summary, _)| summary)
+                    .filter(move |one| it.present.contains(&one.vm))
+            };
+            Ok(Vec::from_iter(
+                listings.flat_map(present).map(|it: Summary| (it.vm, it.name, it.manager_name)),
+            ))
+        });
+        Ok(of_lost.await?.into_iter().chain(self.driver().manager_names()).collect())
+    }
+
+    /// Does what the driver may do only if it knows who owns a VM.
+    pub(super) async fn tend_disks_and_records(&self) {
+        let mut forgotten_at = Instant::now();
+        loop {
+            sleep(UPKEEP).await;
+            for vm in self.driver().unmerged() {
+                let id = convert::vm_id(vm);
+                let is_own = self.decider.with(move |node, now| node.may_start(now, id)).await;
+                if is_own && let Err(error) = self.driver().merge_overlays(vm).await {
+                    tracing::debug!(%vm, %error, "cannot merge the VM's overlays yet");
+                }
+            }
+            if forgotten_at.elapsed() > FORGET_EVERY {
+                forgotten_at = Instant::now();
+                let owned = |node: &mut Node, _| {
+                    let views = node.owners_view().into_iter().filter(|it| !it.owners.is_empty());
+                    BTreeSet::from_iter(views.map(|it| convert::hypervisor_id(it.vm)))
+                };
+                if let Err(error) =
+                    self.driver().forget_absent(self.decider.with(owned).await).await
+                {
+                    tracing::debug!(%error, "cannot remove the records of deleted VMs yet");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,28 @@
+#!/bin/bash
+# A transient VM on a network disk of its site is protected, evacuated and recovered as a file, and returns to its volume
+# as a transient VM. Only changes cross the link, and a write that only the volume has is kept.
+. "$(dirname "$0")/../lib/case.sh"
+. "$(dirname "$0")/../lib/volumes.sh"
+. "$(dirname "$0")/../lib/volume-trips.sh"
+lab_up A=a1 B=b1
+# The guest's memory and the daemons' own traffic are a large part of so small a volume.
+HOME_HOSTS=(a1) VOLUME_MIB=128 SLACK_KIB=1024
+nbd_volume a1 $VOLUME_MIB $((VOLUME_MIB - 1))
+volume_xml db
+site_up() { boot_host a1 && serve_volume a1; }
+is_kept() { is_kept_in_file "$@"; }
+join_cluster
+load_hooks
+share site.A.storage.evacuate=server:a1 a1
+evacuate_and_return
+recover_and_return
+
+echo "== without a replica, by a restart"
+eventually lifeboat unprotect db --yes
+lifeboat policy db --restart always
+lifeboat evacuate --from A --to B --yes
+expect_starts b1 db 4
+guest_has_mark b1 db 4
+mark b1 db 5
+lifeboat_at b1 restore --yes
+expect_home_again 5
