@@ -103,6 +103,12 @@ direct = {direct}
 # directories = ["/var/lib/libvirt/images", "/var/lib/libvirt/boot"]
 # The shared storage that outlasts this site. Disks on other shared storage get a warning.
 # survives = ["pool:metro", "server:nas.example.com", "/mnt/metro"]
+# The shared storage that fails with this site. Its disks leave with their VMs, as files.
+# evacuate = ["pool:vms"]
+
+# What defines and starts this site's VMs: nova, cloudstack, opennebula, pacemaker, other or none.
+# [manager]
+# kind = "nova"
 
 # Names that differ at a destination site: source name first, then its replacement.
 # [[mapping]]
@@ -110,6 +116,8 @@ direct = {direct}
 # bridges = {{ br0 = "br1" }}
 # networks = {{ production = "recovery" }}
 # directories = {{ "/srv/a" = "/srv/b" }}
+# The bridges for a manager's ports, which lose their security groups there.
+# ports = {{ "192.0.2.0/24" = "br1" }}
 
 {mappings}{trust}
 [host]

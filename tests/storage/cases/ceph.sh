@@ -31,7 +31,7 @@ recover_and_return
 lacks_secret b1 "$CEPH_KEY"
 
 echo "== within the site"
-lifeboat evacuate --from a1 --to a2 --yes
+lifeboat evacuate --from a1 --to A --yes
 expect_output rbd virsh_at a2 dumpxml db
 expect_nothing on a2 find "$IMAGES" -name '*.raw*'
 guest_has_mark a2 db 4

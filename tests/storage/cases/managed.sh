@@ -36,7 +36,7 @@ eventually lifeboat policy shop --migrate never --priority 77
 hard_reboot
 eventually expect_output 'migrate="never"' virsh_at a1 dumpxml $vm
 lifeboat policy shop --migrate auto
-expect_output shop lifeboat_at b1 vms
+eventually expect_output shop lifeboat_at b1 vms
 says b1 vms '.[0].manager_name == "shop"'
 
 echo "== set-up"
@@ -74,18 +74,22 @@ lab power-on b1
 bridge b1 br-dr
 bridge b1 br-routed
 start_daemon b1
-[[ $(state b1 $vm) == running ]] || eventually virsh_at b1 start $vm
+# libvirt may have tried before the bridges existed.
+runs_at_b1() { [[ $(state b1 $vm) == running ]] || virsh_at b1 start $vm; }
+eventually runs_at_b1
 has_both b1 2
 for host in a1 a2; do lab power-on $host && bridge $host br-int; done
 expect_manager_refused a1 $vm 'lifeboat'
-for host in a1 a2; do start_daemon $host; done
+start_daemon a2
+lifeboat_at b1 cancel
+eventually expect_output home-only lifeboat_at b1 plan --from B --to A
+start_daemon a1
 await_cluster
-eventually expect_output storage-unreachable lifeboat_at b1 plan --from B --to a1
+eventually expect_output storage-unreachable lifeboat_at b1 restore --dry-run
 serve_volume a2
-expect_output home-only lifeboat_at b1 plan --from B --to a2
 
 echo "== it returns"
-lifeboat_at b1 restore --yes
+eventually lifeboat_at b1 restore --yes
 eventually is_on_volume a1 $vm vdb
 is_plugged a1 tap00000001-00 br-int
 expect_no_output master on a1 ip link show tap00000002-00

@@ -26,7 +26,7 @@ is_given_up() { expect_output INFINITY on a1 crm_failcount -G -r db; }
 site_returns() { # BYTE
     local launched
     launched=$(starts a1 db)
-    is_plugged b1 "$(virsh_at b1 dumpxml db --xpath 'string(//interface/target/@dev)')" br-dr
+    is_plugged b1 "$(attribute b1 db //interface/target/@dev)" br-dr
     mark b1 db "$1"
     boot_equipped a1
     switch_up a1
@@ -44,7 +44,8 @@ give_back() { # BYTE
     eventually is_transient a1 db
     has_switch_port a1 $port
     run=$(virsh_at a1 domid db)
-    on a1 crm_resource --refresh --wait
+    on a1 crm_resource --refresh -r db
+    on a1 crm_resource --wait
     on a1 crm_attribute -n maintenance-mode -v false
     on a1 crm_resource --wait
     eventually expect_output 'Started a1' on a1 crm_mon -1

@@ -15,6 +15,7 @@ settle
 has_overlay() { expect_output lifeboat-overlay virsh_at a1 dumpxml db; }
 has_sent() { (($(sent_kib) > $1)); } # KIB
 site_up() { boot_host a1 && serve_volume a1 && await_cluster; }
+add_noise() { head -c 16M /dev/urandom >"$SHARED/noise" && guest_io "$1" db 0 "write -q -s $SHARED/noise 16M 16M" flush; } # HOST
 start_slowly() { # HOST COMMAND...
     local before
     before=$(sent_kib)
@@ -24,16 +25,19 @@ start_slowly() { # HOST COMMAND...
 }
 
 echo "== an evacuation is cancelled"
+protect_once a1 B db
+add_noise a1
 start_slowly a1 evacuate --from A --to B
-has_overlay
+eventually has_overlay
 mark a1 db 1
 lifeboat cancel --abort
 eventually is_on_volume a1 db
 volume_has_mark a1 1
 
 echo "== the source loses power while writes are in an overlay"
+add_noise a1
 start_slowly a1 evacuate --from A --to B
-has_overlay
+eventually has_overlay
 mark a1 db 2
 lifeboat_at b1 cancel
 blackout a1
@@ -49,11 +53,11 @@ guest_has_mark a1 db 2
 
 echo "== the home site loses power during the return"
 eventually lifeboat evacuate --from A --to B --yes
-head -c 16M /dev/urandom >"$SHARED/noise"
-guest_io b1 db 0 "write -q -s $SHARED/noise 16M 16M"
+add_noise b1
 mark b1 db 3
 away=$(contents b1 "$(disk_of b1 db)")
 start_slowly b1 restore
+eventually expect_output .json on a1 ls /var/lib/lifeboat/overwriting
 lifeboat_at b1 cancel
 lose b1 a1
 lab wan set --rate 400mbit

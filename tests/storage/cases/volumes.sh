@@ -20,8 +20,12 @@ recover_and_return
 echo "== without a replica, by a restart"
 eventually lifeboat unprotect db --yes
 lifeboat policy db --restart always
-lifeboat evacuate --from A --to B --yes
-expect_starts b1 db 4
+start_evacuation
+# The guest has no system that could obey the power button.
+eventually expect_output 'Persistent:     yes' virsh_at a1 dominfo db
+virsh_at a1 qemu-monitor-command db --hmp quit || true
+eventually expect_only_at b1 db running
+expect_output booted virsh_at b1 domstate db --reason
 guest_has_mark b1 db 4
 mark b1 db 5
 lifeboat_at b1 restore --yes

@@ -36,7 +36,8 @@ switch_up() { # HOST
     on "$1" ovs-vsctl -t 60 --may-exist add-br br-int -- set bridge br-int datapath_type=netdev
 }
 
-has_switch_port() { [[ $(on "$1" ovs-vsctl --bare --columns=ofport find interface "external_ids:iface-id=$2") == [1-9]* ]]; } # HOST ID
+# The switch may still list a port of that name from before a power cut, which has no number.
+has_switch_port() { on "$1" ovs-vsctl --bare --columns=ofport find interface "external_ids:iface-id=$2" | grep '^[1-9]'; } # HOST ID
 
 # A Pacemaker cluster of one equipped host, which keeps its configuration through a power cut.
 pacemaker_up() { # HOST

@@ -145,7 +145,7 @@ create() { # NUMBER HOST
 
 # The highest number that a server's guest has printed after a word, in the console log of its current domain.
 guest_said() { # HOST NUMBER COMMIT|BOOT
-    on "$1" cat "$(virsh_at "$1" dumpxml "$(domain "$2")" --xpath 'string(//serial/log/@file)')" |
+    on "$1" cat "$(attribute "$1" "$(domain "$2")" //serial/log/@file)" |
         tr -d '\r' | awk -v word="$3" '$1 == word && $2 > n { n = $2 } END { print n + 0 }'
 }
 has_said() { (($(guest_said "$1" "$2" "$3") >= $4)); } # HOST NUMBER COMMIT|BOOT LEAST

@@ -9,6 +9,14 @@ expect_thin_trip() { # KIB_BEFORE WHAT
     expect_below "KiB for $2" "$kib" $((VOLUME_MIB * 1024 * 3 / 100 + ${SLACK_KIB:-0}))
 }
 
+# Lifeboat measures a link when it first uses it.
+link_is_idle() {
+    local before
+    before=$(sent_kib)
+    sleep 1
+    expect_below "KiB in a second" $(($(sent_kib) - before)) 100
+}
+
 # Writes random data over 1 % of the volume, in blocks of 64 KiB that are spread evenly.
 change_a_little() { # HOST
     local block count=$((VOLUME_MIB * 16 / 100))
@@ -39,6 +47,7 @@ evacuate_and_return() {
 
     echo "== a protected disk leaves and returns with its changes only"
     change_a_little a1
+    eventually link_is_idle
     before=$(sent_kib)
     lifeboat evacuate --from A --to B --yes
     expect_thin_trip "$before" "leaving"
@@ -50,16 +59,18 @@ evacuate_and_return() {
     change_a_little b1
     mark b1 db 2
     away=$(contents b1 "$(disk_of b1 db)")
+    eventually link_is_idle
     before=$(sent_kib)
     lifeboat_at b1 restore --yes
     expect_thin_trip "$before" "returning"
     expect_home_again 2
+    eventually lifeboat_at a1 protect db --wait
+    expect_thin_trip "$before" "returning, and the next replica"
     expect_equal "the volume" "$(contents a1 "$VOLUME")" "$away"
 }
 
 recover_and_return() {
     echo "== the site is lost with a write that no replica has"
-    eventually lifeboat_at a1 protect db --wait
     guest_io a1 db 0 "write -q -P 3 10M 1M" flush
     lose b1 "${HOME_HOSTS[@]}"
     recover_at b1 --from A

@@ -18,7 +18,9 @@ serve_volume() { # HOST
 # Writes $SHARED/NAME.xml, for a VM without a system whose first disk is the volume in $VOLUME_XML.
 volume_xml() { # NAME [DEVICE_XML]
     cat >"$SHARED/$1.xml" <<XML
-<domain type='qemu'><name>$1</name><uuid>$(</proc/sys/kernel/random/uuid)</uuid><memory unit='MiB'>16</memory>
+<domain type='qemu'>
+<name>$1</name>
+<uuid>$(</proc/sys/kernel/random/uuid)</uuid><memory unit='MiB'>16</memory>
 <os><type arch='x86_64' machine='pc'>hvm</type></os><features><acpi/></features>
 <devices><controller type='usb' model='none'/><memballoon model='none'/>
 <disk type='${VOLUME_TYPE:-network}' device='disk'><driver type='${VOLUME_FORMAT:-raw}' cache='none'/>$VOLUME_XML<target dev='vda' bus='virtio'/></disk>
@@ -30,11 +32,13 @@ volume_has_mark() { on "$1" qemu-io -r -U -f "${VOLUME_FORMAT:-raw}" -c "read -q
 guest_has_mark() { guest_io "$1" "$2" "${4:-0}" "read -q -P $3 8M 1M"; } # HOST VM BYTE [DISK_NUMBER]
 is_transient() { expect_output 'Persistent:     no' virsh_at "$1" dominfo "$2"; } # HOST VM
 
+attribute() { virsh_at "$1" dumpxml "$2" --xpath "${@:3}" | cut -d'"' -f2; } # HOST VM XPATH [FLAG]
+
 # Both definitions name the volume, and nothing of the VM's time away.
 is_on_volume() { # HOST VM
     local flag
     for flag in --security-info --inactive; do
-        expect_equal "type of the disk" "$(virsh_at "$1" dumpxml "$2" $flag --xpath "string(//disk[target/@dev='${3:-vda}']/@type)")" "${VOLUME_TYPE:-network}"
+        expect_equal "type of the disk" "$(attribute "$1" "$2" "//disk[target/@dev='${3:-vda}']/@type" $flag)" "${VOLUME_TYPE:-network}"
         expect_no_output urn:lifeboat:home virsh_at "$1" dumpxml "$2" $flag
         expect_no_output lifeboat-overlay virsh_at "$1" dumpxml "$2" $flag
     done

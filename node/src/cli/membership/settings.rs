@@ -26,11 +26,12 @@ Examples:
   lifeboat config set link.a.b.ceiling=400Mbit/s mapping.b.bridges.br0=br1
   lifeboat config set --site a power.ups=rack1@10.0.0.5 power.evacuate_after=2m power.evacuate_to=b
   lifeboat config set --site a storage.survives=pool:metro,server:nas.example.com
+  lifeboat config set site.a.manager.kind=nova mapping.b.ports.192.0.2.0/24=br1
   lifeboat config unset site.a.protect.to
   lifeboat config apply shared.toml
 
-The tables link, mapping, replication, monitoring, power and protect, and storage.survives, can be shared. A host's file goes \
-before its site's values, and those before the cluster's. Write a list with commas.
+The tables link, mapping, replication, monitoring, power, protect and manager can be shared, as can storage.survives and \
+storage.evacuate. A host's file goes before its site's values, and those before the cluster's. Write a list with commas.
 
 Exit status:
   0  the change is stored on this host; members that have yet to confirm it are named
@@ -142,16 +143,20 @@ impl ConfigCommand {
 
 /// A host that does not know a shared setting fails `doctor` until it is upgraded.
 async fn refuse_if_unknown(daemon: &Daemon, values: &Values) -> Result<(), Failure> {
-    if !values.iter().any(|(key, value)| value.is_some() && key.ends_with("storage.survives")) {
+    let is_new = |key: &str| {
+        ["storage.survives", "storage.evacuate", "manager.kind"].iter().any(|it| key.ends_with(it))
+            || key.split_once("mapping.").is_some_and(|it| it.1.split('.').nth(1) == Some("ports"))
+    };
+    let Some((key, _)) = values.iter().find(|(key, value)| value.is_some() && is_new(key)) else {
         return Ok(());
-    }
+    };
     let older: Vec<String> = daemon.ask(&SteeringRequest::HostsWithoutSurvives {}).await?;
     if older.is_empty() {
         return Ok(());
     }
     Err(Failure::NotDone(problem!(
         VersionIncompatible,
-        "the release on {} does not know storage.survives, so nothing was changed; upgrade first, or \
+        "the release on {} does not know {key}, so nothing was changed; upgrade first, or \
          set it in the files of the upgraded hosts",
         older.join(", ")
     )))

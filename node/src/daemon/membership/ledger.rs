@@ -273,7 +273,8 @@ fn merged(local: &Source, stored: &Stored, log: &Log) -> Source {
     let (mut source, shared) = (local.clone(), local.with_shared(stored, log).source);
     (source.config.links, source.storage.mappings, source.text) =
         (shared.config.links, shared.storage.mappings, shared.text);
-    source.storage.survives = shared.storage.survives;
+    (source.storage.survives, source.storage.evacuates, source.storage.manager) =
+        (shared.storage.survives, shared.storage.evacuates, shared.storage.manager);
     source
 }
 

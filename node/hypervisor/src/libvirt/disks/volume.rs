@@ -171,7 +171,7 @@ fn options<'a>(
     Ok(all)
 }
 
-/// The password, as QEMU's driver wants it.
+/// The value of one of libvirt's secrets.
 fn secret<'a>(connection: &Connect, named: Node<'a, 'a>) -> Result<File, Failure> {
     let is_ceph = named.attribute("type") == Some("ceph");
     let kind =
@@ -193,7 +193,6 @@ fn secret<'a>(connection: &Connect, named: Node<'a, 'a>) -> Result<File, Failure
                 .ok_or(error)?
         }
     };
-    let value = if is_ceph { data_encoding::BASE64.encode(&value).into_bytes() } else { value };
     let mut file = File::from(memfd_create(SECRET, MemfdFlags::CLOEXEC).map_err(io::Error::from)?);
     Ok(file.write_all(&value).map(|()| file)?)
 }

@@ -78,7 +78,6 @@ pub(crate) fn record(
             (home.ties, home.has_autostart) = (stored, has_autostart);
             home.superseded.clear();
         }
-        home.run = home.run.take().or_else(|| run_of(&host.config.run_directory, &manifest.name));
         if now_ms().abs_diff(home.seen_at_ms) > DAY_MS {
             home.seen_at_ms = now_ms();
         }
@@ -104,23 +103,31 @@ pub(crate) fn keep(host: &Host, domain: &Domain, manifest: &mut Manifest) -> Res
     if run.is_some() {
         settle(host, vm, domain)?;
     }
-    record(host, domain, manifest, IN_PEACE)
+    record(host, domain, manifest, IN_PEACE)?;
+    Ok(host.records.homes.change(vm, |home| home.run = run)?)
 }
 
 /// Gives a VM its policy again, unless somebody has removed that from the running guest.
 pub(crate) fn keep_policy(host: &Host, vm: VmId, domain: &Domain) -> Result<(), Failure> {
     let _alone = host.policies.lock();
     let (known, name) = (host.records.homes.get(vm).unwrap_or_default(), domain.name()?);
-    let (run, mut policy) = (run_of(&host.config.run_directory, &name), metadata::element(domain)?);
-    let is_removed = run.is_some() && run == known.run && known.policy.is_some();
-    if policy.is_none() && is_removed {
+    // A manager may be starting the VM, so a policy belongs to a run only if that was the same before and after the reading.
+    let read = || -> Result<_, Failure> {
+        let run = || {
+            domain.is_active().ok().filter(|it| *it).and(run_of(&host.config.run_directory, &name))
+        };
+        let (before, policy) = (run(), metadata::element(domain)?);
+        Ok((policy, before.filter(|it| run().as_ref() == Some(it))))
+    };
+    let (mut policy, mut run) = read()?;
+    if policy.is_none() && run.is_some() && run == known.policy_run {
         // Another host's record must not bring it back.
-        policy = known.policy.map(|_| metadata::EMPTY.into());
+        policy = Some(metadata::EMPTY.into());
     } else if policy.is_none() {
         host.policies.note_missing(vm, run.clone());
         if let Some(earlier) = &known.policy {
             metadata::set_element(domain, earlier)?;
-            policy = metadata::element(domain)?;
+            (policy, run) = read()?;
             tracing::info!(
                 vm = name,
                 "its new definition had no policy, so it has its earlier one again"
@@ -128,11 +135,13 @@ pub(crate) fn keep_policy(host: &Host, vm: VmId, domain: &Domain) -> Result<(), 
             host.subscribers.publish(&HypervisorEvent::Changed(vm));
         }
     }
+    let Some(policy) = policy else { return Ok(()) };
     Ok(host.records.homes.change(vm, |home| {
-        if home.policy != policy {
-            (home.policy, home.policy_since_ms, home.seen_at_ms) = (policy, now_ms(), now_ms());
+        if home.policy.as_ref() != Some(&policy) {
+            (home.policy, home.policy_since_ms, home.seen_at_ms) =
+                (Some(policy), now_ms(), now_ms());
         }
-        home.run = run;
+        home.policy_run = run;
     })?)
 }
 

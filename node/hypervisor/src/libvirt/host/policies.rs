@@ -66,7 +66,8 @@ pub(crate) fn adopt(
         && xml::parse(&text).is_ok_and(|it| it.root_element().has_tag_name("policy"))
     {
         metadata::set_element(domain, &text)?;
-        let policy = metadata::element(domain)?;
+        // A start in this moment may have left it out, and it is then applied again.
+        let policy = metadata::element(domain)?.or(Some(text));
         host.records
             .homes
             .change(vm, |home| (home.policy, home.policy_since_ms) = (policy, since_ms))?;

@@ -71,10 +71,12 @@ pub(super) fn of(
         let is_volume = ties.volumes.iter().any(|it| Some(&it.target) == item.target.as_ref());
         let is_nvram = item.role == Role::DeviceState
             && domains.iter().any(|it| it.text_at("os/nvram").map(Path::new) == Some(item.path()));
+        // These managers keep a kernel in the VM's own directory.
+        let is_boot_file = item.role == Role::Media && own.is_some();
         if is_volume
             || item.is_device()
             || item.role == Role::Export
-            || item.target.is_none() && !is_nvram
+            || item.target.is_none() && !is_nvram && !is_boot_file
         {
             continue;
         }

@@ -24,6 +24,8 @@ pub(crate) struct Home {
     pub(crate) policy: Option<String>,
     /// When that was first seen, in Unix milliseconds.
     pub(crate) policy_since_ms: u64,
+    /// The QEMU process whose own definition was seen to have that policy.
+    pub(crate) policy_run: Option<String>,
     /// The QEMU process that was last seen.
     pub(crate) run: Option<String>,
     /// When the VM was last here, to within a day.

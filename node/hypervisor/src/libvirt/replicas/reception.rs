@@ -129,7 +129,10 @@ impl Update<'_> {
             let mut export = Export::open(&sockets, &image.file, &image.format, Mode::Write)?;
             let mode = Mode::Read(Context::Zeros);
             let kept = is_guess.then(|| Export::open(&sockets, &to.path, &image.format, mode));
-            let left = || volumes::read(self.host, self.connection, volume?).ok();
+            let left = || {
+                let unread = |failure: &Failure| tracing::warn!(vm = self.manifest.name, %failure, "cannot read its volume, so its whole disk is sent");
+                volumes::read(self.host, self.connection, volume?).inspect_err(unread).ok()
+            };
             let Some(mut kept) = kept.and_then(Result::ok).or_else(left) else {
                 return blocks::receive(self.channel, &mut export.nbd, &mut ledger);
             };
