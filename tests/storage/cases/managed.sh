@@ -81,7 +81,6 @@ has_both b1 2
 for host in a1 a2; do lab power-on $host && bridge $host br-int; done
 expect_manager_refused a1 $vm 'lifeboat'
 start_daemon a2
-lifeboat_at b1 cancel
 eventually expect_output home-only lifeboat_at b1 plan --from B --to A
 start_daemon a1
 await_cluster

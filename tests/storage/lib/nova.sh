@@ -84,7 +84,7 @@ provider_network() { # HOST NUMBER
 compute_up() { # HOST [ceph]
     switch_up "$1"
     provider_network "$1" $((${1#a} + 3))
-    on "$1" ip link set br-int master br0 up
+    eventually on "$1" ip link set br-int master br0 up
     nova_conf "$1"
     if [[ -n ${2:-} ]]; then
         ceph_up "$1"
