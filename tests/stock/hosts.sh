@@ -36,7 +36,7 @@ make_image() {
     configure_address 1 01:01 10.77.9.1
     configure_address 2 01:02 10.77.9.2
     chroot "$root" systemctl --quiet enable systemd-networkd
-    chroot "$root" systemctl --quiet disable apt-daily.timer apt-daily-upgrade.timer
+    chroot "$root" systemctl --quiet disable apt-daily.timer apt-daily-upgrade.timer nfs-server nfs-blkmap
     ssh-keygen -q -t ed25519 -N '' -f "$work/key"
     install -D -m 600 "$work/key.pub" "$root/root/.ssh/authorized_keys"
     cp "$1" "$root/root/lifeboat.deb"
