@@ -25,6 +25,9 @@ join_cluster
 load_hooks
 settle
 share site.A.storage.evacuate=pool:vms a1 a2
+virsh_at a1 create "$SHARED/db.xml"
+# So a host that misses the evacuation holds the VM after a boot.
+eventually owned_by a2 db a1
 evacuate_and_return
 expect_nothing on a1 rbd snap ls vms/db
 recover_and_return

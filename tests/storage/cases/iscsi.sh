@@ -29,6 +29,7 @@ join_cluster
 load_hooks
 settle
 share site.A.storage.evacuate=all a1
+virsh_at a1 create "$SHARED/db.xml"
 evacuate_and_return
 recover_and_return
 lacks_secret b1 $password

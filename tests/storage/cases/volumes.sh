@@ -14,6 +14,7 @@ is_kept() { is_kept_in_file "$@"; }
 join_cluster
 load_hooks
 share site.A.storage.evacuate=server:a1 a1
+virsh_at a1 create "$SHARED/db.xml"
 evacuate_and_return
 recover_and_return
 

@@ -1,5 +1,5 @@
-# The round trips that a VM must make from each kind of storage. The caller has set up the cluster, $SHARED/db.xml and
-# $VOLUME, which has $VOLUME_MIB of data. `site_up` boots site A with its storage, and `is_kept BYTE` finds a write at
+# The round trips that a VM must make from each kind of storage. The caller has set up the cluster, and started db
+# from $SHARED/db.xml on $VOLUME, which has $VOLUME_MIB of data. `site_up` boots site A with its storage, and `is_kept BYTE` finds a write at
 # 10 MiB in what a return has preserved.
 
 # Fails unless the link has carried less than 3 % of the volume since the count was $1, besides the guest's memory.
@@ -37,7 +37,6 @@ expect_home_again() { # BYTE
 
 evacuate_and_return() {
     local before away
-    virsh_at a1 create "$SHARED/db.xml"
     protect_once a1 B db
     lifeboat protect db --pause
     change_a_little a1
