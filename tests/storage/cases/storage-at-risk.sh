@@ -11,8 +11,7 @@ overlay a1 "$IMAGES/web.qcow2" "$SHARED/base.qcow2"
 pool a1 metro "$SHARED/metro"
 boot a1 db --disk "$(nbd_disk a1 "$WORK/volume.raw")"
 define a1 web --disk "$IMAGES/web.qcow2" --disk "$SHARED/metro/data.qcow2"
-policy a1 db "<policy><disk target='vda' storage='copy'/></policy>"
-policy a1 web "<policy><disk target='vdb' storage='shared'/></policy>"
+policy a1 web "<policy><disk target='vdb' storage='copy'/></policy>"
 tiny_vm a1 plain
 start_lifeboat
 
@@ -29,8 +28,9 @@ report_is_complete() { # HOST
     expect_output "db: $volume is on shared storage" lifeboat_at "$1" report
 }
 
-plan_warns_of "$volume" "$base" "$data"
-expect_output "$volume has storage='copy'" lifeboat plan --from A --to B
+eventually expect_output "$data has storage='copy'" lifeboat plan --from A --to B
+policy a1 web "<policy><disk target='vdb' storage='shared'/></policy>"
+eventually plan_warns_of "$volume" "$base" "$data"
 lifeboat doctor --from a1 --to B --json >"$WORK/doctor.json"
 warns_of doctor "$volume" "$base" "$data"
 lifeboat plan --from a1 --to A --json >"$WORK/plan.json"

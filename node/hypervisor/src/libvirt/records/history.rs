@@ -99,7 +99,10 @@ impl Histories {
 mod tests {
     use lifeboat_store::{Format, testing};
 
-    use super::{super::protection::Protection, *};
+    use super::{
+        super::{arrival::Arrival, departure::Departure, protection::Protection},
+        *,
+    };
 
     #[test]
     fn the_fields_of_release_0_3_open_whole() {
@@ -114,6 +117,8 @@ mod tests {
         check::<History>();
         check::<Replica>();
         check::<Protection>();
+        check::<Arrival>();
+        check::<Departure>();
     }
 
     #[test]
