@@ -8,16 +8,19 @@ serve_nfs() {
         printf '[nfsd]\ngrace-time = 10\nlease-time = 10\n' >/etc/nfs.conf && systemctl start nfs-server && mount -t nfs4 h2:/srv/vms /mnt/vms"
 }
 
+# It is paused for a moment as it leaves its temporary overlay.
+runs_on() { (check_confined "$1" db); } # HOST
+
 is_sheltered() {
-    check_confined h1 db
     wait_until 120 "the disk is a plain file on h1" on h1 "virsh domblklist db | grep '$images/.*\.raw$'"
+    wait_until 60 "the guest runs on h1" runs_on h1
     on h1 "cat $images/*-vda-*.raw" | cmp - "$work/expected" || fail "the disk differs on h1"
 }
 
 give_back() {
     wait_until 300 "the guest returns" on h1 'lifeboat restore --yes'
-    check_confined h2 db
     wait_until 120 "the disk is on NFS again" on h2 "virsh domblklist db | grep '$nfs_disk$'"
+    wait_until 60 "the guest runs on h2" runs_on h2
     on h2 "qemu-img convert -U -O raw $nfs_disk data && cat data" | cmp - "$work/expected" || fail "the disk differs on h2"
 }
 

@@ -215,6 +215,9 @@ pub struct Summary {
     /// Its manager's name for it, if that is another.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manager_name: Option<String>,
+    /// The site with which some of its disks fail, although other hosts reach them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_of_volumes: Option<String>,
 }
 
 /// The policy that a host has last seen a VM with.
@@ -302,6 +305,11 @@ pub trait Standby: Send + Sync {
     /// Each VM of this host with its name, and with its manager's name for it if that is another.
     fn manager_names(&self) -> Vec<(VmId, String, Option<String>)> {
         Vec::new()
+    }
+
+    /// For a replica of volumes: their site, and the terms on which it is kept, with its source in place of this host.
+    fn terms_of_volumes(&self, _vm: VmId) -> Option<(String, Terms)> {
+        None
     }
 
     /// The VMs that were defined here without a policy, and of which another host may know a later one than this.

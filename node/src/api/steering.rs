@@ -87,6 +87,9 @@ pub(crate) struct WayBack {
     pub(crate) obstacles: Vec<String>,
     /// The names of the VMs that their policies restart.
     pub(crate) restarted: Vec<String>,
+    /// One text for each volume that may have data which its VM lacks.
+    #[serde(default)]
+    pub(crate) overwritten: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

@@ -138,6 +138,7 @@ fn render(plan: &Restore, checked: &WayBack) -> String {
         lines.push(format!("{}\n", text(made)));
     }
     lines.extend(checked.obstacles.iter().map(|it| format!("! {it}\n")));
+    lines.extend(checked.overwritten.iter().map(|it| format!("warning: {it}\n")));
     let of = plan
         .of
         .as_ref()

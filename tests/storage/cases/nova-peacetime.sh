@@ -5,7 +5,7 @@
 . "$(dirname "$0")/../lib/managers.sh"
 . "$(dirname "$0")/../lib/nova.sh"
 PATIENCE=$((PATIENCE * 2))
-cloud_up
+cloud_up files
 create 1 a1
 vm=$(domain 1)
 eventually lifeboat policy s1 --priority 77

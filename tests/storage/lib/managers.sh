@@ -14,7 +14,7 @@ equip() { # HOST
     mkdir -p "$own"/{upper/nova,work} "$(host_path "$1" /var/lib/libvirt/nova/instances)"
     on "$1" mount -t overlay -o "lowerdir=/usr:$MANAGERS/root/usr" overlay /usr
     on "$1" mount -t overlay -o "lowerdir=$MANAGERS/root/var/lib:/var/lib,upperdir=$own/upper,workdir=$own/work" overlay /var/lib
-    for directory in /var/lib/{libvirt,lifeboat}; do on "$1" mount --bind "$(host_path "$1" $directory)" $directory; done
+    for directory in /var/lib/{libvirt,lifeboat}; do on "$1" mount --bind "$(host_path "$1" "$directory")" "$directory"; done
     on "$1" mount --bind /var/lib/libvirt/nova /var/lib/nova
 }
 

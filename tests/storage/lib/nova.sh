@@ -86,7 +86,7 @@ compute_up() { # HOST [ceph]
     provider_network "$1" $((${1#a} + 3))
     eventually on "$1" ip link set br-int master br0 up
     nova_conf "$1"
-    if [[ -n ${2:-} ]]; then
+    if [[ ${2:-} == ceph ]]; then
         ceph_up "$1"
         ceph_secret "$1"
         # Nova asks for the pool's free space, which only Ceph's manager knows.
@@ -105,7 +105,7 @@ nova() { # PATH [JSON [METHOD]]
 has_hypervisors() { nova os-hypervisors | jq -e ".hypervisors | length == $1"; } # COUNT
 
 # Sites A (ctl, a1, a2) and B (b1, which has none of the managers' packages), set up as the manual says.
-cloud_up() { # [ceph]: for a2
+cloud_up() { # ceph|files: the storage of a2
     local host
     lab_up A=a1,a2,ctl B=b1
     HOSTS=(a1 a2 b1)
@@ -114,7 +114,7 @@ cloud_up() { # [ceph]: for a2
     provider_network b1 3
     controller_up
     compute_up a1
-    compute_up a2 "$@"
+    compute_up a2 "$1"
     join_cluster
     share site.A.manager.kind=nova a1 a2
     share mapping.B.bridges.br-int=br0 a1 a2 b1

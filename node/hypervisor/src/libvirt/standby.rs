@@ -41,6 +41,11 @@ impl Standby for LibvirtHypervisor {
         self.replication.warnings(vm).await
     }
 
+    fn terms_of_volumes(&self, vm: VmId) -> Option<(String, Terms)> {
+        let replica = self.host.records.replicas.get(vm)?;
+        Some((replica.point?.described.manifest.site_of_volumes()?.into(), replica.source?))
+    }
+
     fn manager_names(&self) -> Vec<(VmId, String, Option<String>)> {
         self.host.listed.names()
     }

@@ -23,14 +23,14 @@ use crate::{
         replicas::{Changed, Chosen, DEFAULT_EVERY_S, Keep, Protect, ReplicaRequest},
     },
     config::services::AutoProtect,
-    drivers::hypervisor::convert,
+    drivers::{hypervisor::convert, replicas::notes},
 };
 
 const EVERY: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 const ANSWER_WITHIN: Duration = Duration::from_secs(300);
 
-/// The VMs that have been protected on this host.
+/// The VMs that have been protected or unprotected on this host.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Seen {
     vms: BTreeSet<VmId>,
@@ -90,6 +90,8 @@ async fn protect_new(
         spawn_blocking(move || lifeboat_store::read(&stored)).await??.unwrap_or_default();
     let mut seen = before.clone();
     seen.vms.extend(driver.protected().iter().map(|it| it.vm));
+    let state_dir = file.with_file_name("");
+    seen.vms.extend(spawn_blocking(move || notes::unprotected(&state_dir)).await?);
     let mut new = hypervisor.vms().await?;
     new.retain(|vm| {
         !seen.vms.contains(&vm.id) && !convert::vm(vm.clone(), false, false).is_pinned()

@@ -70,6 +70,17 @@ impl Handler<'_> {
             || self.to_restore(None, &self.node.evacuations_view(clock::now())).is_ok();
         let mut all = if has_evacuation { self.restore(id, true)? } else { Restore::default() };
         recovered.retain(|_, it| all.vms.iter().all(|known| known.id != it.id));
+        if let Some(of) = all.of.as_deref() {
+            // One that was recovered at the site that it had left is back already.
+            let of = self.to_restore(Some(of), &self.node.evacuations_view(clock::now()))?;
+            let site = |host: &str| self.node.directory().site_of(NodeId::of(host));
+            for moved in self.node.outcomes_view(of) {
+                let is_back = |it: &Returning| {
+                    site(&it.from) == site(&moved.from) && site(&it.to) != site(&moved.from)
+                };
+                recovered.retain(|vm, it| *vm != moved.vm || !is_back(it));
+            }
+        }
         let vms = Vec::from_iter(recovered.values().cloned());
         let cancels = self
             .node

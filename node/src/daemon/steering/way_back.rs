@@ -43,39 +43,49 @@ pub(super) async fn check(client: &Client, vms: &[Returning], has_preflight: boo
     let (deadline, mut homes) =
         (Instant::now() + CheckRequest::WITHIN, BTreeMap::<&str, BTreeSet<String>>::new());
     vms.iter().for_each(|vm| _ = homes.entry(&vm.from).or_default().insert(vm.to.clone()));
-    let (ports, blockers, restarts) = tokio::join!(
+    let (ports, checked, restarts) = tokio::join!(
         join_all(homes.into_iter().map(|(host, homes)| closed_ports(
             client,
             host,
             Vec::from_iter(homes),
             deadline
         ))),
-        join_all(vms.iter().filter(|_| has_preflight).map(|vm| blocker(client, vm, deadline))),
+        join_all(vms.iter().filter(|_| has_preflight).map(|vm| findings(client, vm, deadline))),
         join_all(vms.iter().map(|vm| restarted(client, vm, deadline))),
     );
+    let (blockers, overwritten): (Vec<_>, Vec<_>) = checked.into_iter().flatten().unzip();
     let problems =
         ports.iter().flatten().map(Finding::to_string).chain(blockers.into_iter().flatten());
-    WayBack { obstacles: problems.collect(), restarted: restarts.into_iter().flatten().collect() }
+    WayBack {
+        obstacles: problems.collect(),
+        restarted: restarts.into_iter().flatten().collect(),
+        overwritten: overwritten.concat(),
+    }
 }
 
-async fn blocker(
+/// What blocks a VM, and the volumes that it overwrites.
+async fn findings(
     client: &Client,
     Returning { id, name, from, to }: &Returning,
     deadline: Instant,
-) -> Option<String> {
-    match check_vm(client, from, id.parse().ok()?, std::slice::from_ref(to), deadline)
-        .await
-        .remove(to)?
-    {
-        Ok(found) => found
-            .findings
-            .iter()
-            .find(|it| it.blocks)
-            .map(|it| format!("{name} cannot migrate to {to}: {it}")),
-        Err(why) => {
-            Some(problem!(VmUnchecked, "{name} was not checked: {why}; see `lifeboat status`"))
+) -> Option<(Option<String>, Vec<String>)> {
+    let mut checked =
+        check_vm(client, from, id.parse().ok()?, std::slice::from_ref(to), deadline).await;
+    Some(match checked.remove(to)? {
+        Ok(found) => {
+            let blocker = found.findings.iter().find(|it| it.blocks);
+            let overwritten = found.findings.iter().filter(|it| it.code == "volume-overwritten");
+            (
+                blocker.map(|it| format!("{name} cannot migrate to {to}: {it}")),
+                overwritten.map(|it| format!("{name}: {it}")).collect(),
+            )
         }
-    }
+        Err(why) => {
+            let text =
+                problem!(VmUnchecked, "{name} was not checked: {why}; see `lifeboat status`");
+            (Some(text), Vec::new())
+        }
+    })
 }
 
 async fn restarted(client: &Client, vm: &Returning, deadline: Instant) -> Option<String> {

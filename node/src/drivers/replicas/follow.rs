@@ -26,6 +26,9 @@ impl Service {
             sleep(SUPERSEDED_EVERY).await;
             let mut reports = BTreeMap::new();
             for replica in self.driver().replicas().await.unwrap_or_default() {
+                if let Err(why) = self.offer_protection(client, &replica).await {
+                    tracing::debug!(vm = replica.name, %why, "cannot pass on the VM's protection yet");
+                }
                 if !self.is_superseded(client, &replica, &mut reports).await {
                     continue;
                 }
@@ -35,6 +38,34 @@ impl Service {
                 }
             }
         }
+    }
+
+    /// A host that has taken a lost host's VM on its volumes does not know that it was protected.
+    async fn offer_protection(
+        &self,
+        client: &Client,
+        replica: &Replica,
+    ) -> Result<(), RequestError> {
+        let (vm, id, config) = (replica.vm, convert::vm_id(replica.vm), client.config());
+        let view = self.decider.with(move |node, _| node.owner_view(id)).await;
+        let owners = view.map(|view| view.owners).unwrap_or_default();
+        let [(owner, Cause::Recovered | Cause::Unfenced)] = &owners[..] else { return Ok(()) };
+        if *owner == replica.source || !self.is_reachable(owner) {
+            return Ok(());
+        }
+        let has_volumes = |site: &str| config.node(owner).is_some_and(|it| it.site == site);
+        let Some((_, terms)) = self.driver().terms_of_volumes(vm).filter(|it| has_volumes(&it.0))
+        else {
+            return Ok(());
+        };
+        let report = ask::<Report>(client, owner, Request::Report, ANSWER_WITHIN).await?;
+        if report.unprotected.contains(&vm)
+            || report.protected.iter().any(|it| it.protected.vm == vm)
+        {
+            return Ok(());
+        }
+        let terms = terms.towards(&config.own_node().site, &config.name);
+        ask(client, owner, Request::Inherit { vm, terms }, WORK_WITHIN).await
     }
 
     /// Whether the VM has a recovery point on another host, and its owner will not have this replica deleted. The

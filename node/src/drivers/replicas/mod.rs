@@ -14,7 +14,7 @@ mod follow;
 mod gatekeeper;
 pub(crate) mod kept;
 mod managed;
-mod notes;
+pub(crate) mod notes;
 pub(crate) mod points;
 mod relay;
 mod rounds;

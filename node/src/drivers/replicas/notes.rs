@@ -51,6 +51,11 @@ pub(super) struct Notes {
     writing: Mutex<()>,
 }
 
+/// The VMs that an operator has unprotected on this host. Blocks.
+pub(crate) fn unprotected(state_dir: &Path) -> BTreeSet<VmId> {
+    Notes::new(state_dir).unprotected()
+}
+
 impl Notes {
     pub(super) fn new(state_dir: &Path) -> Self {
         Self { state_dir: state_dir.into(), writing: Mutex::default() }

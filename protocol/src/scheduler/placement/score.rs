@@ -60,6 +60,8 @@ pub struct Candidate {
     pub replica_age: Option<Duration>,
     /// Whether the other VMs of the VM's group go to its site.
     pub is_at_group_site: bool,
+    /// Whether it may reach the VM's own disks, which are newer than any replica.
+    pub has_disks: bool,
 }
 
 impl Candidate {
@@ -72,6 +74,7 @@ impl Candidate {
             earmarked_bytes: 0,
             replica_age: None,
             is_at_group_site: false,
+            has_disks: false,
         }
     }
 }
@@ -94,6 +97,7 @@ pub fn rank(vm: VmId, memory_bytes: u64, candidates: &[Candidate]) -> Vec<Ranked
     let mut hosts = candidates.to_vec();
     hosts.sort_by_cached_key(|host| {
         Reverse(Score {
+            is_home: host.has_disks,
             replica_age: host.replica_age.map(Reverse),
             is_at_group_site: host.is_at_group_site,
             is_idle: host.booked_bytes == 0,

@@ -63,7 +63,7 @@ pub(super) fn map_paths(host: &Host, manifest: &Manifest, pools: &[Pool], mappin
         mapping.directories.extend(roots.map(|it| (it.into(), "/".into())));
         let logs = own.logs.into_iter().map(|it| (sheltered_log(&manifest.name, &it), it));
         mapping.directories.extend(logs);
-    } else if ties.home.is_none() && ties.at.site != settings.site {
+    } else if !ties.is_away() && ties.at.site != settings.site {
         let allowed = Allowed::new(manifest, pools, &settings.directories);
         let shelter =
             mapping.path(IMAGES_DIRECTORY.as_ref()).join(format!("{SHELTER}{}", ties.at.site));
@@ -146,7 +146,7 @@ fn refusal(
         Some(home) if home.host != *me => Some(Finding::blocker(
             "home-only",
             format!("it can return to site {site} only on {}, which it has left", home.host),
-            format!("bring that host back; {give_up}"),
+            format!("choose that host, and bring it back if it is down; {give_up}"),
         )),
         Some(_) => Some(Finding::blocker(
             "home-only",
@@ -181,10 +181,10 @@ fn leave(
         rewrite.wirings.extend(wiring.map(|it| (port.mac.clone(), it)));
     }
     if is_from_afar || ties.is_transient || !rewrite.wirings.is_empty() {
-        rewrite.metadata.insert(Mark::NAMESPACE.into(), Some(ties.at.to_xml()));
+        rewrite.metadata.insert(Mark::NAMESPACE.into(), Some(ties.mark().to_xml()));
     }
     // Nothing else would start it after a reboot.
-    if is_from_afar && (ties.manager.is_some() || ties.is_transient) {
+    if is_from_afar && (ties.manager.is_some() || ties.is_transient || ties.home.is_some()) {
         rewrite.metadata.insert(autostart::NAMESPACE.into(), Some(autostart::element()));
     }
     if let Some(manager) = ties.manager.as_ref().filter(|_| !manifest.is_round()) {
@@ -256,6 +256,7 @@ fn come_home(
 pub(super) fn decide(
     host: &Host,
     connection: &Connect,
+    manifest: &Manifest,
     volumes: &[Volume],
     item: &Item,
     findings: &mut Vec<Finding>,
@@ -263,6 +264,17 @@ pub(super) fn decide(
     let volume = volumes.iter().find(|it| Some(&it.target) == item.target.as_ref())?;
     if !item.writable {
         return Some(Action::Unneeded);
+    }
+    let home = host.records.homes.get(manifest.vm).unwrap_or_default();
+    if !home.superseded.contains_key(&volume.target) {
+        findings.push(Finding::warning(
+            "volume-overwritten",
+            format!("its disk {} overwrites {}, which may have data that the VM lacks", volume.target, volume.name),
+            match manifest.ties.as_ref().is_some_and(|it| it.may_lose_home_writes) {
+                true => "its policy accepts this with accept-loss".into(),
+                false => format!("that data is kept first, as a snapshot of the volume or in {IMAGES_DIRECTORY} on {}", host.settings().host),
+            },
+        ));
     }
     let checked = check(host, connection, volume, item.virtual_size().unwrap_or(0));
     Some(checked.map_or(Action::Restore(Box::new(volume.clone())), |finding| {

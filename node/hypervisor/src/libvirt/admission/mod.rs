@@ -154,7 +154,7 @@ fn examine(host: &Host, connection: &Connect, manifest: &Manifest) -> Result<Dec
     for item in &manifest.items {
         let before = findings.len();
         let restored = if manifest.is_round() { &[] } else { &volumes[..] };
-        let at_home = home::decide(host, connection, restored, item, &mut findings);
+        let at_home = home::decide(host, connection, manifest, restored, item, &mut findings);
         actions.push(at_home.unwrap_or_else(|| destination.decide(item, &mut findings)));
         if item.is_device() && item.writable {
             migration_only.extend_from_slice(&findings[before..]);

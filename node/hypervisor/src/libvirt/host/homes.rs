@@ -49,7 +49,7 @@ pub(crate) fn record(
     fresh: Duration,
 ) -> Result<(), Failure> {
     let (vm, run) = (manifest.vm, manifest.run);
-    let Some(ties) = manifest.ties.as_mut().filter(|it| it.home.is_none()) else { return Ok(()) };
+    let Some(ties) = manifest.ties.as_mut().filter(|it| !it.is_away()) else { return Ok(()) };
     let is_known = lock(&host.observed.0).get(&vm).is_some_and(|(at, then, ports)| {
         at.elapsed() < fresh
             && (*then, ports) == (run, &ties.ports)

@@ -44,7 +44,7 @@ pub(super) fn of(
     let at = Mark { site: settings.site.clone(), host: settings.host.clone() };
     let mut ties =
         Ties { at, home: domains.iter().find_map(|it| Mark::of(*it)), ..Ties::default() };
-    if ties.home.is_some() {
+    if ties.is_away() {
         let files = manifest.items.iter().filter(|it| it.local().is_some());
         ties.directories = files.map(|it| (paths::directory(it.path()).into(), false)).collect();
         return Ok((ties, None));

@@ -24,7 +24,7 @@ use crate::libvirt::api::xml::{self, Query};
 pub(crate) struct Ties {
     /// Where the VM is now.
     pub(crate) at: Mark,
-    /// Set if it is away. Of the rest, it then has only `directories`.
+    /// Set unless it is on its home host. At another site, it has only `directories` of the rest.
     pub(crate) home: Option<Mark>,
     /// For people.
     pub(crate) manager: Option<String>,
@@ -79,9 +79,19 @@ pub(crate) struct Plug {
 }
 
 impl Ties {
+    /// Whether it is at another site than its home.
+    pub(crate) fn is_away(&self) -> bool {
+        self.home.as_ref().is_some_and(|it| it.site != self.at.site)
+    }
+
+    /// What it is marked with when it leaves this host.
+    pub(crate) fn mark(&self) -> &Mark {
+        self.home.as_ref().unwrap_or(&self.at)
+    }
+
     /// Whether a return has anything to give back.
     pub(crate) fn any(&self) -> bool {
-        self.home.is_none()
+        !self.is_away()
             && (self.manager.is_some()
                 || self.is_transient
                 || !self.volumes.is_empty()

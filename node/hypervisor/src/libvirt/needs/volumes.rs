@@ -112,6 +112,12 @@ impl Manifest {
         self.ties.as_ref().map_or(&[], |it| &it.volumes)
     }
 
+    /// `None` unless the VM writes to a volume.
+    pub(crate) fn site_of_volumes(&self) -> Option<&str> {
+        let ties = self.ties.as_ref().filter(|it| it.volumes.iter().any(|it| it.writable))?;
+        Some(&ties.at.site)
+    }
+
     pub(crate) fn is_on_files(&self) -> bool {
         self.ties.as_ref().is_some_and(|it| it.is_on_files)
     }
@@ -146,7 +152,7 @@ impl Manifest {
         };
         let rewrite = Rewrite {
             wirings: self.stand_ins(&Mapping::default()),
-            metadata: [(Mark::NAMESPACE.into(), Some(ties.at.to_xml()))].into(),
+            metadata: [(Mark::NAMESPACE.into(), Some(ties.mark().to_xml()))].into(),
             ..Rewrite::default()
         };
         rewrite.apply(definition)

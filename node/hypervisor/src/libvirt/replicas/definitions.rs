@@ -67,6 +67,7 @@ pub(super) fn describe(
         may_be_shared: written.all(may_be_shared),
         digest: String::new(),
         manager_name: manager::name(xml::parse(&text)?.root_element()).map(Into::into),
+        site_of_volumes: manifest.site_of_volumes().map(Into::into),
     };
     let files = manifest.items.iter().map(|it| (&it.name, it.local().map(|it| it.stamp.inode)));
     let lasting = format!(

@@ -21,7 +21,7 @@ use crate::{
         api::{failure::Failure, xml},
         disks::overlay,
         needs::{
-            Backend, Declared, Item, Kind, Local, Role,
+            Backend, Declared, Item, Kind, Local, Manifest, Role,
             references::{self, Reference},
             residents::Use,
             survey,
@@ -68,6 +68,8 @@ impl Files<'_> {
         let attached =
             references::of_domain(document.root_element(), &self.described.manifest.pools);
         let mut seen: BTreeSet<String> = attached.iter().filter_map(Reference::name).collect();
+        // The `latest` description may be from before they were declared to be volumes.
+        seen.extend(self.described.manifest.volumes().iter().map(|it| it.name.clone()));
         let booted = Vec::from_iter(
             self.described
                 .manifest
@@ -248,6 +250,20 @@ impl Files<'_> {
                     || is_copy
                     || own.kind == Kind::Device && own.identity == theirs.identity)
     }
+}
+
+/// For a VM that would stay on its volumes at another `site`. That is the cause of any refusal by the allow-list.
+pub(super) fn check_volumes(manifest: &Manifest, site: &str, findings: &mut Vec<Finding>) {
+    let home = manifest.site_of_volumes().filter(|it| *it != site && !manifest.is_on_files());
+    let Some(home) = home else { return };
+    let blocks = findings.iter().any(|it| it.blocks);
+    findings.retain(|it| it.code != "not-allowed");
+    let warning = Finding::warning(
+        "volume-unprotected",
+        format!("its disks are on storage that fails with site {home}, and have no replica here"),
+        format!("protect it while it runs, or recover it within site {home}"),
+    );
+    findings.insert(0, Finding { blocks, ..warning });
 }
 
 /// A warning for each file system on which libvirt, or the guest with these `files`, could not write.

@@ -255,6 +255,7 @@ fn plan(
                 .or_else(|| files.check(item, &path)),
         );
     }
+    evidence::check_volumes(&described.manifest, &host.settings().site, &mut findings);
     findings.extend(at_home::check(host, connection, &decision.volumes, point));
     findings.extend(files.lacking(kept.as_ref())?);
     findings.extend(ejected);

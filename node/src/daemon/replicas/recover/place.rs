@@ -210,9 +210,12 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// A running VM locks its shared disks until its host is lost.
+    /// A running VM locks its shared disks until its host is lost. Its volumes can be reached until its site is lost.
     fn after_loss(&self, mut prospect: Prospect) -> Prospect {
         prospect.findings.retain(|it| !self.is_forecast || !prospect.locks.contains(it));
+        for finding in prospect.findings.iter_mut().filter(|it| it.code == "volume-unprotected") {
+            finding.blocks |= self.is_forecast;
+        }
         prospect
     }
 
@@ -235,14 +238,26 @@ impl<'a> Recovery<'a> {
             .targets
             .iter()
             .filter(|host| vm.claim.as_ref().is_none_or(|it| it.target == host.name));
-        let mut candidates: Vec<Candidate> = hosts.map(|host| self.candidate(vm, host)).collect();
+        // A VM that was leaving has its last writes in an overlay, and only its replica may have those.
+        let site = summary.filter(|_| !self.listings(vm.id).any(is_migrating));
+        let site = site.and_then(|it| it.site_of_volumes.as_ref());
+        let candidate = |host: &&NodeView| {
+            let mut candidate = self.candidate(vm, host);
+            candidate.has_disks = site == Some(&host.site);
+            candidate
+        };
+        let mut candidates: Vec<Candidate> = hosts.map(candidate).collect();
         if summary.is_none_or(|it| it.is_pinned || !it.may_be_shared) {
             candidates.retain(|it| it.replica_age.is_some());
         }
         let memory_bytes = summary.filter(|it| it.is_active).map_or(0, |it| it.memory_bytes);
         let ranked = placement::rank(convert::vm_id(vm.id), memory_bytes, &candidates);
         let host = |node| self.targets.iter().copied().find(|host| host.id == node);
-        ranked.iter().filter_map(|it| host(it.node)).take(CANDIDATES).collect()
+        let has_replica =
+            |node| candidates.iter().any(|it| it.node == node && it.replica_age.is_some());
+        let tried =
+            ranked.iter().enumerate().filter(|(at, it)| *at < CANDIDATES || has_replica(it.node));
+        tried.filter_map(|(_, it)| host(it.node)).collect()
     }
 
     fn blockers(
