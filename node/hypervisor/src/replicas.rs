@@ -218,6 +218,9 @@ pub struct Summary {
     /// The site with which some of its disks fail, although other hosts reach them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_of_volumes: Option<String>,
+    /// The site that has the replica of those disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_of_replica: Option<String>,
 }
 
 /// The policy that a host has last seen a VM with.

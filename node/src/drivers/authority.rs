@@ -154,11 +154,16 @@ async fn sites_of(
     hosts.extend(
         service.driver().replicas().await?.into_iter().filter(|it| it.vm == vm).map(|it| it.source),
     );
+    // The hosts of this site could give the command themselves.
+    let neighbours = config.nodes.iter().filter(|it| it.site == config.own_node().site);
+    let named =
+        service.sites_of_replica(vm, neighbours.map(|it| it.name.clone()).collect()).await?;
     let of_points =
         service.holdings().into_iter().flatten().filter(|it| it.vm == vm).filter_map(|it| it.site);
     Ok(hosts
         .iter()
         .filter_map(|host| Some(config.node(host)?.site.clone()))
         .chain(of_points)
+        .chain(named)
         .collect())
 }

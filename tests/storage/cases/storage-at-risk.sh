@@ -13,6 +13,7 @@ boot a1 db --disk "$(nbd_disk a1 "$WORK/volume.raw")"
 define a1 web --disk "$IMAGES/web.qcow2" --disk "$SHARED/metro/data.qcow2"
 policy a1 web "<policy><disk target='vdb' storage='copy'/></policy>"
 tiny_vm a1 plain
+for host in "${HOSTS[@]}"; do install_gate "$host"; done
 start_lifeboat
 
 volume='vda (nbd://a1:10809/data)' base="vda ($SHARED/base.qcow2)" data="vdb ($SHARED/metro/data.qcow2)"

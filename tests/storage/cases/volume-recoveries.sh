@@ -22,14 +22,15 @@ eventually says a1 replicas '[.replicas[].name] == ["web"] and .replicas[0].age_
 lifeboat config unset site.A.protect.to
 lifeboat unprotect web --yes
 virsh_at a1 'destroy web; undefine web'
+settle
 eventually keeps_definition b1 db a1
-eventually expect_output volume-unprotected lifeboat_at b1 recover --from A --dry-run
+eventually expect_refusal volume-unprotected lifeboat_at b1 recover --from A --dry-run
 eventually says b1 doctor '[.. | objects | select(.name == "db") | .site_loss? // empty | .outcome] | unique == ["lost"]'
 
 echo "== its host is lost"
 protect_once a1 B db
 mark a1 db 1
-eventually keeps_definition a2 db a1
+eventually grep site_of_replica "$(host_path a2 /var/lib/lifeboat/kept/a1/index.json)"
 lose a2 a1
 eventually misses b1 a1
 recover_at b1 --from a1

@@ -30,7 +30,10 @@ impl Standby for LibvirtHypervisor {
     }
 
     async fn set_terms(&self, vm: VmId, terms: Option<Terms>) -> Result<(), HypervisorError> {
-        self.replication.set_terms(vm, terms).await
+        self.replication.set_terms(vm, terms).await?;
+        // Its summary names the replica's site.
+        self.replication.note_event(vm);
+        Ok(())
     }
 
     async fn forget_obsolete(&self, vm: VmId, host: String) -> Result<(), HypervisorError> {

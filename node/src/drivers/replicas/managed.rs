@@ -110,6 +110,21 @@ impl Service {
         BTreeMap::from_iter(all.map(|it| (it.0, it))).into_values().collect()
     }
 
+    /// Where these hosts have last said that the replica of a VM's volumes is.
+    pub(in crate::drivers) async fn sites_of_replica(
+        &self,
+        vm: VmId,
+        hosts: Vec<String>,
+    ) -> Result<Vec<String>, RequestError> {
+        let kept = Arc::clone(&self.kept);
+        files::blocking(move || {
+            let listings = hosts.iter().filter_map(|host| kept.listing(host).ok());
+            let all = listings.filter(|it| it.present.contains(&vm)).flat_map(|it| it.definitions);
+            Ok(all.filter(|it| it.0.vm == vm).filter_map(|it| it.0.site_of_replica).collect())
+        })
+        .await
+    }
+
     pub(super) async fn own_names(&self, lost: Vec<String>) -> Result<Vec<Names>, RequestError> {
         let kept = Arc::clone(&self.kept);
         let of_lost = files::blocking(move || {

@@ -68,6 +68,9 @@ pub(super) fn describe(
         digest: String::new(),
         manager_name: manager::name(xml::parse(&text)?.root_element()).map(Into::into),
         site_of_volumes: manifest.site_of_volumes().map(Into::into),
+        site_of_replica: manifest
+            .site_of_volumes()
+            .and_then(|_| Some(host.records.protections.get(manifest.vm)?.terms?.site)),
     };
     let files = manifest.items.iter().map(|it| (&it.name, it.local().map(|it| it.stamp.inode)));
     let lasting = format!(
