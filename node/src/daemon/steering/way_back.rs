@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
-use lifeboat_hypervisor::preflight::Finding;
+use lifeboat_hypervisor::preflight::{Assessment, Finding};
 use lifeboat_protocol::{codes::Code, problem, restart::Consent};
 use tokio::time::Instant;
 
@@ -69,9 +69,20 @@ async fn findings(
     Returning { id, name, from, to }: &Returning,
     deadline: Instant,
 ) -> Option<(Option<String>, Vec<String>)> {
+    let (vm, config) = (id.parse().ok()?, client.config());
+    let is_elsewhere = |it: &Assessment| it.findings.iter().any(|it| it.code == "home-only");
     let mut checked =
-        check_vm(client, from, id.parse().ok()?, std::slice::from_ref(to), deadline).await;
-    Some(match checked.remove(to)? {
+        check_vm(client, from, vm, std::slice::from_ref(to), deadline).await.pop_first()?;
+    if checked.1.as_ref().is_ok_and(is_elsewhere) {
+        // It had moved within its site before it left that, and returns to its first host.
+        let site = &config.node(to)?.site;
+        let hosts = config.nodes.iter().filter(|it| it.site == *site).map(|it| it.name.clone());
+        let all = check_vm(client, from, vm, &Vec::from_iter(hosts), deadline).await;
+        let home = all.into_iter().find(|(_, it)| it.as_ref().is_ok_and(|it| !is_elsewhere(it)));
+        checked = home.unwrap_or(checked);
+    }
+    let (to, checked) = checked;
+    Some(match checked {
         Ok(found) => {
             let blocker = found.findings.iter().find(|it| it.blocks);
             let overwritten = found.findings.iter().filter(|it| it.code == "volume-overwritten");

@@ -152,8 +152,11 @@ impl Destination<'_> {
         })?;
         let users: Vec<&Use> = uses.iter().filter(is_it).collect();
         let origin = self.provenance.get(&resolved).map_err(|it| records::origin_blocker(&it))?;
-        if let Some(own) =
-            own.as_ref().filter(|own| self.may_reuse(item, theirs, own, origin.as_ref(), &users))
+        // The source has no file that it could compare.
+        let is_volume = item.writable && self.manifest.volume_of(item).is_some();
+        if let Some(own) = own
+            .as_ref()
+            .filter(|own| !is_volume && self.may_reuse(item, theirs, own, origin.as_ref(), &users))
         {
             let digest = match &origin {
                 Some(Origin::CopyOf { digest, .. }) => Some(digest.clone()),

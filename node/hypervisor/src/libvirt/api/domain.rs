@@ -109,7 +109,18 @@ pub(crate) fn end_half(domain: &Domain) -> Result<(), Failure> {
 
 /// All that it takes to define a domain again.
 pub(crate) fn definition_of(domain: &Domain) -> Result<String, virt::error::Error> {
-    domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE | sys::VIR_DOMAIN_XML_SECURE)
+    domain.xml_desc(next_start(domain)? | sys::VIR_DOMAIN_XML_SECURE)
+}
+
+/// The flag that gives the definition for a domain's next start.
+///
+/// libvirt keeps the last definition of a guest that was undefined while it ran, and never updates it. Unlike the guest's
+/// own, it lacks the aliases that libvirt assigns at a start.
+pub(crate) fn next_start(domain: &Domain) -> Result<u32, virt::error::Error> {
+    let aliases = |flag| domain.xml_desc(flag).map(|text| text.matches("<alias ").count());
+    let is_stale =
+        !domain.is_persistent()? && aliases(sys::VIR_DOMAIN_XML_INACTIVE)? != aliases(0)?;
+    Ok(if is_stale { 0 } else { sys::VIR_DOMAIN_XML_INACTIVE })
 }
 
 /// Whether libvirt tried to resume the guest after a failed migration and could not. The usual cause is that the

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use virt::{domain::Domain, sys};
+use virt::domain::Domain;
 
 use super::{Host, ties};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
     },
     libvirt::{
         api::{
-            domain::may_throttle,
+            domain::{may_throttle, next_start},
             domain_xml,
             failure::Failure,
             link, snapshots,
@@ -49,7 +49,7 @@ pub(crate) fn manifest(host: &Host, domain: &Domain, vm: VmId) -> Result<Manifes
         vm,
         run,
         live_xml: run.map(|_| domain.xml_desc(0)).transpose()?,
-        persistent_xml: Some(domain.xml_desc(sys::VIR_DOMAIN_XML_INACTIVE)?),
+        persistent_xml: Some(domain.xml_desc(next_start(domain)?)?),
         items: Vec::new(),
         findings: Vec::new(),
         pools: Vec::new(),

@@ -66,6 +66,8 @@ pub(crate) fn record(
         }
         lock(&host.observed.0).insert(vm, (Instant::now(), run, ties.ports.clone()));
     }
+    // The manifest may be from the moment in which a lent definition came or went, so only `keep` ends this.
+    ties.is_transient |= host.records.homes.ties(vm).is_some_and(|it| it.is_transient);
     let mut stored = ties.any().then(|| ties.clone());
     for volume in stored.iter_mut().flat_map(|it| &mut it.volumes) {
         (volume.is_overlaid, volume.index) = (false, None);
@@ -100,6 +102,12 @@ pub(crate) fn keep(host: &Host, domain: &Domain, manifest: &mut Manifest) -> Res
             .try_for_each(|it| durable::remove(&it.stand_in))?;
     }
     keep_policy(host, vm, domain)?;
+    let is_defined = manifest.ties.as_ref().is_some_and(|it| !it.is_transient);
+    if run.is_some() && is_defined && known.lent_definition.is_none() {
+        host.records
+            .homes
+            .change(vm, |it| it.ties.iter_mut().for_each(|it| it.is_transient = false))?;
+    }
     if run.is_some() {
         settle(host, vm, domain)?;
     }

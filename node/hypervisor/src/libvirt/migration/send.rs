@@ -19,7 +19,7 @@ use crate::{
         activity::outgoing::{Sent, Transfer},
         api::{
             calls,
-            domain::definition_of,
+            domain::{definition_of, next_start},
             failure::Failure,
             link,
             snapshots::{self, Snapshot},
@@ -311,7 +311,7 @@ impl Sent {
             }
         }
         // Both or neither: given only a live definition, some versions of libvirt make it the persistent one.
-        let inactive = domain.xml_desc(EXPORTED | sys::VIR_DOMAIN_XML_INACTIVE)?;
+        let inactive = domain.xml_desc(EXPORTED | next_start(domain)?)?;
         let definition = definition.unwrap_or(&inactive);
         let persistent = self.rewrite.apply(definition)?;
         let differs = adapted != live || persistent != definition;

@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use virt::{domain::Domain, sys};
+use virt::domain::Domain;
 
 use super::tracking;
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
         activity::phase::Work,
         api::{
             calls,
-            domain::{DEFINITIONS, refuse_if_it_hangs},
+            domain::{DEFINITIONS, next_start, refuse_if_it_hangs},
             link,
         },
         host::Host,
@@ -136,7 +136,7 @@ impl Signs {
         };
         let is_as_captured = domain.is_active().ok()? == manifest.run.is_some()
             && is_same(&manifest.live_xml, 0)
-            && is_same(&manifest.persistent_xml, sys::VIR_DOMAIN_XML_INACTIVE);
+            && is_same(&manifest.persistent_xml, next_start(domain).ok()?);
         is_as_captured.then_some(self)
     }
 
