@@ -18,7 +18,7 @@ const RULES: &[(&str, &str)] = &[
     ),
     (
         "gate/",
-        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::remove_bitmaps lifeboat_hypervisor::libvirt::written_disks lifeboat_hypervisor::replicas::LocalDisk",
+        "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::check_start lifeboat_hypervisor::libvirt::remove_bitmaps lifeboat_hypervisor::libvirt::written_disks lifeboat_hypervisor::replicas::LocalDisk",
     ),
     ("config/replication.rs", "lifeboat_replica::calendar"),
     ("drivers/replicas/", "lifeboat_replica::round lifeboat_replica::session"),
@@ -40,6 +40,7 @@ const RULES: &[(&str, &str)] = &[
     // Formulas, wording and constants that must match the protocol's.
     ("api/measure.rs", "lifeboat_protocol::vm::precopy_time"),
     ("render/words.rs", "lifeboat_protocol::view lifeboat_protocol::node::foresight"),
+    ("cli/names.rs", "lifeboat_protocol::selection::Patterns"),
     ("cli/status.rs", "lifeboat_protocol::wire"),
     ("cli/status/differences.rs", "lifeboat_hypervisor::preflight::Finding"),
     // `doctor` also works without a daemon.
