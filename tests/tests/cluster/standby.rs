@@ -51,9 +51,10 @@ fn older_daemon(request: &Value) -> Value {
 /// Protects `web`, and lists it in each of these states in turn.
 fn protecting(states: Vec<Value>) -> Mock {
     let mut states = states.into_iter();
-    Mock::new(move |request| match request["op"] == "protect" {
-        true => listing(&[replica("web", json!({ "requested": true, "age_s": null }))]),
-        false => listing(&[replica("web", states.next().unwrap())]),
+    Mock::new(move |request| match request["op"].as_str().unwrap() {
+        "protect" => listing(&[replica("web", json!({ "requested": true, "age_s": null }))]),
+        "replicas" => listing(&[replica("web", states.next().unwrap())]),
+        _ => older_daemon(request),
     })
 }
 
