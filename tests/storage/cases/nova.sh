@@ -43,6 +43,8 @@ give_back() {
         hard_reboot $n
         eventually has_said a$n $n BOOT "${committed[n]}"
         guest_has_mark a$n "$(domain $n)" "$1"
+        # Open vSwitch's userspace datapath can leave the tap down that Nova has just made anew.
+        on a$n ip link set tap0000000$n-00 up
         eventually echoes b1 1$n
     done
     expect_output rbd virsh_at a2 dumpxml "$(domain 2)"

@@ -123,14 +123,14 @@ pub(crate) fn prepare(port: &Port) -> io::Result<()> {
     run("ovs-vsctl", &arguments).map(drop)
 }
 
-/// Plugs a tap into its Linux bridge, once libvirt has created it. Can be repeated.
+/// Brings a tap up, and plugs it into its Linux bridge, once libvirt has created it. Can be repeated.
 pub(crate) fn attach(port: &Port) -> io::Result<()> {
     match (&port.device, &port.plug.bridge) {
-        (Some(name), Some(bridge))
-            if port.is_tap()
-                && !port.plug.is_open_vswitch
-                && !device(name).join("master").exists() =>
-        {
+        // With Open vSwitch's userspace datapath, a new tap is sometimes left down.
+        (Some(name), Some(_)) if port.is_tap() && port.plug.is_open_vswitch => {
+            run("ip", &["link", "set", "dev", name, "up"]).map(drop)
+        }
+        (Some(name), Some(bridge)) if port.is_tap() && !device(name).join("master").exists() => {
             run("ip", &["link", "set", "dev", name, "master", bridge, "up"]).map(drop)
         }
         _ => Ok(()),
