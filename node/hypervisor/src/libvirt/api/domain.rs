@@ -27,14 +27,24 @@ pub(crate) const DEFINITIONS: &str = "/etc/libvirt/qemu";
 /// waits for it where its monitor is needed.
 pub(crate) fn copy_here(domain: &Domain, part: Part) -> Result<Copy, Failure> {
     // Before its state: a porter that ends between the two questions must not pass for a paused guest.
-    if is_porter(domain)? {
+    let has_porter = is_porter(domain)?;
+    copy_in(domain, part, has_porter, raw::state(domain)?)?.ok_or(Failure::Busy("stopping"))
+}
+
+/// The same for a state that has been read. `None` while that state allows no conclusion.
+pub(crate) fn copy_in(
+    domain: &Domain,
+    part: Part,
+    has_porter: bool,
+    (state, reason): (u32, u32),
+) -> Result<Option<Copy>, Failure> {
+    if has_porter {
         let comes = part.incoming || !part.outgoing && !domain.is_persistent()?;
-        return Ok(if comes { Copy::Incoming } else { Copy::Switching });
+        return Ok(Some(if comes { Copy::Incoming } else { Copy::Switching }));
     }
-    let (state, reason) = raw::state(domain)?;
     if part.exited && state::side_matters(state, reason) {
         // libvirt is about to notice: it clears up behind the process.
-        return Ok(Copy::ShutOff);
+        return Ok(Some(Copy::ShutOff));
     }
     let side = if !state::side_matters(state, reason) || part.outgoing {
         Side::Source
@@ -48,8 +58,8 @@ pub(crate) fn copy_here(domain: &Domain, part: Part) -> Result<Copy, Failure> {
     };
     let copy = state::copy_of(state, reason, side);
     // A guest that runs ahead of its memory may be paused for its storage.
-    if copy == Copy::Paused && part.incoming && job_side(domain)? == Some(Side::Destination) {
-        return Ok(Copy::Incoming);
+    if copy == Some(Copy::Paused) && part.incoming && job_side(domain)? == Some(Side::Destination) {
+        return Ok(Some(Copy::Incoming));
     }
     Ok(copy)
 }

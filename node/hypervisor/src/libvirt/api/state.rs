@@ -28,8 +28,10 @@ pub(crate) fn side_matters(state: u32, reason: u32) -> bool {
 /// may start a second copy. What libvirt calls a post-copy that failed may go on all the same, when only a libvirtd
 /// was restarted, and end well. Only a source is ever shut off as migrated, and only once its migration
 /// has completed; a libvirtd that was restarted has forgotten why a domain is shut off.
-pub(crate) fn copy_of(state: u32, reason: u32, side: Side) -> Copy {
-    match state {
+///
+/// `None` while its QEMU exits. libvirt ends either copy of a migration that way, so its guest may never have run.
+pub(crate) fn copy_of(state: u32, reason: u32, side: Side) -> Option<Copy> {
+    Some(match state {
         sys::VIR_DOMAIN_SHUTOFF if reason == sys::VIR_DOMAIN_SHUTOFF_MIGRATED => Copy::MovedAway,
         sys::VIR_DOMAIN_SHUTOFF => Copy::ShutOff,
         sys::VIR_DOMAIN_CRASHED => Copy::Paused,
@@ -48,8 +50,9 @@ pub(crate) fn copy_of(state: u32, reason: u32, side: Side) -> Copy {
         },
         // An arrival that failed is being torn down; it never ran.
         sys::VIR_DOMAIN_SHUTDOWN if side == Side::Destination => Copy::Incoming,
+        sys::VIR_DOMAIN_SHUTDOWN => return None,
         _ => Copy::Running,
-    }
+    })
 }
 
 /// Whether a domain in this state is the source's part of a guest that runs at its destination.
@@ -59,9 +62,12 @@ pub(crate) fn is_half(state: u32, reason: u32) -> bool {
 }
 
 /// Whether the guest of a domain in this state executes, here or, in a post-copy, already elsewhere.
-pub(crate) fn run_state_of(state: u32, reason: u32) -> RunState {
+///
+/// A QEMU that exits counts as running only if it did `before`. Otherwise its host would take that for a start.
+pub(crate) fn run_state_of(state: u32, reason: u32, before: Option<RunState>) -> RunState {
     match state {
         sys::VIR_DOMAIN_SHUTOFF => RunState::ShutOff,
+        sys::VIR_DOMAIN_SHUTDOWN if before != Some(RunState::Running) => RunState::Paused,
         _ if is_half(state, reason) => RunState::Running,
         sys::VIR_DOMAIN_PAUSED | sys::VIR_DOMAIN_CRASHED => RunState::Paused,
         _ => RunState::Running,
@@ -107,11 +113,20 @@ mod tests {
             (3, 5, Side::Source, Copy::Paused),
             (6, 1, Side::Source, Copy::Paused),
             (7, 0, Side::Source, Copy::Running),
-            (4, 1, Side::Source, Copy::Running),
             (0, 0, Side::Source, Copy::Running),
             (99, 0, Side::Source, Copy::Running),
         ] {
-            assert_eq!(copy_of(state, reason, side), expect, "{state}/{reason} at {side:?}");
+            assert_eq!(copy_of(state, reason, side), Some(expect), "{state}/{reason} at {side:?}");
         }
+    }
+
+    #[test]
+    fn a_qemu_that_exits_is_no_evidence_that_its_guest_ran() {
+        let exits = sys::VIR_DOMAIN_SHUTDOWN;
+        assert_eq!(copy_of(exits, 0, Side::Source), None);
+        for before in [None, Some(RunState::Paused), Some(RunState::ShutOff)] {
+            assert_eq!(run_state_of(exits, 0, before), RunState::Paused);
+        }
+        assert_eq!(run_state_of(exits, 0, Some(RunState::Running)), RunState::Running);
     }
 }

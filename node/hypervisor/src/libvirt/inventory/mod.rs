@@ -23,7 +23,7 @@ use crate::{
     libvirt::{
         api::{
             calls::{self, QUICK},
-            domain::{self, HANGS, HANGS_AFTER, copy_here, hangs, id_of, may_throttle},
+            domain::{self, HANGS, HANGS_AFTER, copy_in, hangs, id_of, may_throttle},
             domain_xml,
             failure::Failure,
             raw::{self, Busy},
@@ -249,19 +249,20 @@ fn bare(inventory: &Inventory, id: VmId, domain: &Domain) -> Result<Option<Vm>, 
     let (state, reason) = raw::state(domain)?;
     // Of a post-copy that libvirt calls failed only the one who moves it knows what it is.
     let is_left = state::is_half(state, reason) && !inventory.host.activity.moves.is_under_way(id);
-    let copy = copy_here(domain, part)?;
+    let copy = copy_in(domain, part, has_porter, (state, reason))?;
     // A defined VM stays listed while it starts, or its owner would take it for deleted.
     let starts = (state, reason) == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_STARTING_UP)
-        || state == sys::VIR_DOMAIN_SHUTOFF && copy == Copy::Incoming;
+        || state == sys::VIR_DOMAIN_SHUTOFF && copy == Some(Copy::Incoming);
     let boots = starts && !has_porter && !part.incoming && domain.is_persistent()?;
-    if is_left || !boots && matches!(copy, Copy::Incoming | Copy::MovedAway) {
+    if is_left || !boots && matches!(copy, Some(Copy::Incoming | Copy::MovedAway)) {
         return Ok(None);
     }
     // Whether it has moved away libvirt says when it has cleared up.
     if part.exited && state::side_matters(state, reason) {
         return Ok(None);
     }
-    let state = match state::run_state_of(state, reason) {
+    let before = inventory.host.listed.vm(id).map(|it| it.state);
+    let state = match state::run_state_of(state, reason, before) {
         _ if has_porter || boots => RunState::ShutOff,
         RunState::Paused if pause::explains_state(&inventory.replication, id, asked) => {
             RunState::Running

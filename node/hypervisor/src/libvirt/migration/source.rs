@@ -234,7 +234,7 @@ async fn prepare(
 /// A domain's name, and whether its guest stands still.
 fn identify(domain: &Domain) -> Result<(String, bool), Failure> {
     let (state, reason) = raw::state(domain)?;
-    Ok((domain.name()?, state::run_state_of(state, reason) == RunState::Paused))
+    Ok((domain.name()?, state::run_state_of(state, reason, None) == RunState::Paused))
 }
 
 /// Waits until the migration shows as a job, or has ended already: then with its result.
