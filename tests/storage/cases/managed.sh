@@ -39,6 +39,13 @@ lifeboat policy shop --migrate auto
 eventually expect_output shop lifeboat_at b1 vms
 says b1 vms '.[0].manager_name == "shop"'
 
+echo "== it does not start while the record of its overlays is unreadable"
+record=$(host_path a1 "/var/lib/lifeboat/protected/$(virsh_at a1 domuuid $vm).json")
+echo '{"name":' | install -D /dev/stdin "$record"
+expect_refusal 'may be in a temporary overlay' redefine a1 $vm
+rm "$record"
+hard_reboot
+
 echo "== set-up"
 plan
 expect_blocked $vm port-unmapped
