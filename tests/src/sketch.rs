@@ -1,6 +1,6 @@
 //! What a test wants to stand where.
 
-use lifeboat_sim_net::live::hypervisor::protocol::Definition;
+use lifeboat_embedded::hypervisor::protocol::Definition;
 use serde_json::Value;
 
 const MIB: u64 = 1 << 20;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, ensure};
-use lifeboat_sim_net::live::hypervisor::{
+use lifeboat_embedded::hypervisor::{
     Uuid,
     protocol::{Definition, Description, Inspection, Request, State},
 };

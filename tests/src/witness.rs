@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_sim_net::live::{
+use lifeboat_embedded::{
     client,
     hypervisor::protocol::{Description, Request, State},
     wan::protocol::{Request as WanRequest, Stats},

@@ -13,7 +13,7 @@ use lifeboat::{
     control::{ControlClient, Reply},
     demo::cluster::{Cluster, Layout},
 };
-use lifeboat_sim_net::live::{hypervisor::protocol::State, wan::protocol::Request as WanRequest};
+use lifeboat_embedded::{hypervisor::protocol::State, wan::protocol::Request as WanRequest};
 
 use crate::{
     Ended, Flow, Sketch, Traffic, program, run_at_terminal, run_program, until, vms::Birth,

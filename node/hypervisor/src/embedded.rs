@@ -1,4 +1,4 @@
-//! Driver for the embedded hypervisor of `lifeboat-sim-net`.
+//! Driver for the embedded hypervisor of `lifeboat-embedded`.
 //!
 //! Every call has a connection of its own; a standing one delivers the events.
 //!
@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_sim_net::live::{
+use lifeboat_embedded::{
     client::{CallError, Subscription, call},
     control::RefusalKind,
     hypervisor::{

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use lifeboat_sim_net::live::hypervisor::protocol::State;
+use lifeboat_embedded::hypervisor::protocol::State;
 use lifeboat_tests::{Sketch, World, run, tell, until};
 
 fn sketch() -> Sketch {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use lifeboat_sim_net::live::hypervisor::protocol::Request;
+use lifeboat_embedded::hypervisor::protocol::Request;
 use lifeboat_tests::{Sketch, World, run, until};
 use serde_json::{Value, json};
 

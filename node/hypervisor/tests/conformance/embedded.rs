@@ -2,12 +2,12 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use lifeboat_hypervisor::{
-    Channel, Hypervisor, HypervisorError, HypervisorEvent, VmId, embedded::EmbeddedHypervisor,
-};
-use lifeboat_sim_net::live::{
+use lifeboat_embedded::{
     client::call,
     hypervisor::{self, Config, protocol::Inspection},
+};
+use lifeboat_hypervisor::{
+    Channel, Hypervisor, HypervisorError, HypervisorEvent, VmId, embedded::EmbeddedHypervisor,
 };
 use serde_json::{Value, json};
 use tokio::{task::JoinHandle, time::timeout};

@@ -37,8 +37,8 @@ pub(super) const FILES: Target = Target {
 fn requests() -> Vec<Vec<u8>> {
     let data =
         |text: &str| serde_json::from_str::<Value>(text).expect("it is a fixture")["data"].take();
-    let log = data(include_str!("../../../../node/src/config/shared/settings-1.json"));
-    let changes = data(include_str!("../../../../node/src/config/members/samples/members-1.json"))
+    let log = data(include_str!("../../../../node/config/src/shared/settings-1.json"));
+    let changes = data(include_str!("../../../../node/config/src/members/samples/members-1.json"))
         ["changes"]
         .take();
     let values = [

@@ -208,16 +208,17 @@ pub fn check_start(state_dir: &Path, definition: &str) -> Option<String> {
             record.display()
         ));
     }
-    let record: Protection =
-        match lifeboat_store::read(&state_dir.join(format!("protected/{vm}.json"))) {
-            Ok(record) => record?,
-            Err(error) => {
-                let remedy = error.remedy("then look for a temporary overlay beside its disks");
-                return Some(format!(
-                    "its last writes may be in a temporary overlay, which is recorded in {error}; {remedy}"
-                ));
-            }
-        };
+    let record: Protection = match lifeboat_store::read(
+        &state_dir.join(format!("protected/{vm}.json")),
+    ) {
+        Ok(record) => record?,
+        Err(error) => {
+            let remedy = error.remedy("then look for a temporary overlay beside its disks");
+            return Some(format!(
+                "its last writes may be in a temporary overlay, which is recorded in {error}; {remedy}"
+            ));
+        }
+    };
     let named = overlay::named_in(definition).ok()?;
     let lacking = record.overlays.iter().find(|it| !named.contains(it) && it.file.exists())?;
     Some(format!(

@@ -1,0 +1,77 @@
+//! What `doctor` says about whether the VMs would survive.
+
+use std::time::Duration;
+
+use lifeboat_protocol::{codes::split, problem};
+
+use crate::{
+    api::compat::is_unknown_op,
+    api::survival::{Level, Survival},
+    connect::Daemon,
+    control::ClientError,
+    failure::Failure,
+    render::words::vms,
+    replicas::overview,
+};
+
+const WITHIN: Duration = Duration::from_secs(300);
+
+/// `Ok(None)` from a daemon of an earlier release.
+pub(super) async fn take(daemon: &Daemon) -> Result<Option<Survival>, String> {
+    match overview::survival(daemon, WITHIN, true).await {
+        Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => Ok(None),
+        answer => answer.map(Some).map_err(|why| why.to_string()),
+    }
+}
+
+/// The verdict for people, or why there is none.
+pub(super) fn section(taken: &Result<Option<Survival>, String>) -> String {
+    let why = match taken {
+        Ok(Some(it)) if !it.evacuating => return crate::render::survival::section(it, true),
+        Ok(Some(_)) => "an evacuation is active",
+        Ok(None) => "the daemon is of an earlier release",
+        Err(_) => "the daemon gives no verdict",
+    };
+    format!("Whether the VMs would survive was not checked, because {why}.")
+}
+
+/// Fails without a verdict, or if a protected VM of these sites or hosts, by default of any, could not be recovered.
+pub(super) fn check(
+    taken: &Result<Option<Survival>, String>,
+    from: &[String],
+) -> Result<(), Failure> {
+    let survival = taken.as_ref().map_err(|why| {
+        let why = split(why).map_or(&**why, |(text, _)| text);
+        Failure::NotDone(problem!(
+            VmUnchecked,
+            "there is no verdict on survival ({why}); run `lifeboat doctor` again"
+        ))
+    })?;
+    let all = survival.iter().flat_map(|it| &it.vms);
+    let chosen =
+        all.filter(|vm| from.is_empty() || from.contains(&vm.site) || from.contains(&vm.host));
+    match chosen.filter(|vm| vm.site_loss.level == Level::Bad).count() {
+        0 => Ok(()),
+        count => Err(Failure::NotDone(problem!(
+            NotRecoverable,
+            "{} would not survive the loss of a site; take the steps under SURVIVAL, and run `lifeboat doctor` again",
+            vms(count)
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_verdict_is_said_and_fails_unless_none_can_be_expected() {
+        let evacuating = Survival { evacuating: true, ..Survival::default() };
+        for (taken, fails) in
+            [(Err("late".into()), true), (Ok(None), false), (Ok(Some(evacuating)), false)]
+        {
+            assert!(section(&taken).contains("was not checked"));
+            assert_eq!(check(&taken, &[]).is_err(), fails);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! Follows, reports and cancels an operation. The daemon decides when it has ended, and whether well.
+
+use std::{
+    collections::BTreeMap,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use lifeboat_protocol::{codes::Code, problem};
+use tokio::time::sleep;
+
+use super::{drill, is_unknown_op, recover, reworded};
+use crate::{
+    api::operations::{
+        ID_PREFIX, Kind, OperationInfo, OperationReport, OperationRequest, Results, State,
+    },
+    args::{CancelArgs, ReportArgs},
+    connect::Daemon,
+    control::ClientError,
+    failure::Failure,
+    follow::Interrupt,
+    legible, operator,
+    output::{print, print_json, remark},
+    render::{operations, problems::with_codes},
+};
+
+const EVERY: Duration = Duration::from_millis(250);
+/// For how long a lost daemon is looked for.
+const SEARCH: Duration = Duration::from_secs(60);
+
+/// Whether an ID is an operation's, and not an evacuation's.
+pub(crate) fn is_id(id: &str) -> bool {
+    id.to_ascii_lowercase().starts_with(ID_PREFIX)
+}
+
+async fn fetch(daemon: &Daemon, id: &str) -> Result<OperationReport, Failure> {
+    daemon.ask(&OperationRequest::Operation { id: id.to_owned() }).await
+}
+
+/// Leaves an operation that has just been started to itself. `answer` has its ID.
+pub(super) fn detach(id: &str, answer: &impl serde::Serialize, json: bool) -> Result<(), Failure> {
+    match json {
+        true => print_json(&with_codes(answer)),
+        false => print(&format!("Detached: {}.", goes_on(id))),
+    }
+}
+
+fn goes_on(id: &str) -> String {
+    let id = legible::name(id);
+    format!(
+        "operation {id} continues. `lifeboat report --follow {id}` follows it, and `lifeboat cancel {id}` ends it"
+    )
+}
+
+/// Returns once the operation has ended or stalled; `None` after Ctrl-C.
+async fn follow(daemon: &Daemon, id: &str) -> Result<Option<OperationReport>, Failure> {
+    // Without the handler, Ctrl-C ends this process, and the operation continues all the same.
+    let Ok(mut interrupt) = Interrupt::catch() else { return watch(daemon, id).await.map(Some) };
+    tokio::select! {
+        report = watch(daemon, id) => report.map(Some),
+        () = interrupt.came() => Ok(None),
+    }
+}
+
+async fn watch(daemon: &Daemon, id: &str) -> Result<OperationReport, Failure> {
+    let (mut told, mut lost_at, mut has_given_key) = (BTreeMap::new(), None, false);
+    loop {
+        match fetch(daemon, id).await {
+            Ok(report) => {
+                if lost_at.take().is_some() {
+                    remark("Reconnected to the daemon.");
+                }
+                let info = &report.info;
+                if info.state.has_ended() {
+                    return Ok(report);
+                }
+                for vm in &info.progress {
+                    if told.insert(vm.id.clone(), vm.text.clone()).as_ref() != Some(&vm.text) {
+                        remark(&legible::name(&format!("{}: {}", vm.name, vm.text)));
+                    }
+                }
+                if info.needs_key && operator::has_key() && !has_given_key {
+                    let request = OperationRequest::ResumeOperation { id: id.to_owned() };
+                    daemon.ask::<OperationReport>(&request).await.map_err(reworded)?;
+                    has_given_key = true;
+                } else if info.stalled.is_some() {
+                    return Ok(report);
+                }
+            }
+            Err(failure) if is_final(&failure) => return Err(reworded(failure)),
+            Err(failure) => {
+                has_given_key = false;
+                let since: &Instant = lost_at.get_or_insert_with(|| {
+                    remark(&format!(
+                        "The daemon does not answer. The operation continues when it is back; reconnecting for up to {}s.",
+                        SEARCH.as_secs()
+                    ));
+                    Instant::now()
+                });
+                if since.elapsed() >= SEARCH {
+                    let why = legible::name(&failure.to_string());
+                    return Err(Failure::NotDone(problem!(
+                        DaemonDown,
+                        "{why}. When the daemon is back, {}",
+                        goes_on(id)
+                    )));
+                }
+            }
+        }
+        sleep(EVERY).await;
+    }
+}
+
+/// Whether asking again cannot help.
+fn is_final(failure: &Failure) -> bool {
+    match failure {
+        Failure::Client(ClientError::Refused(why)) => is_unknown_op(why),
+        Failure::Client(
+            ClientError::Wrong(_) | ClientError::Denied(_) | ClientError::Garbled(_),
+        ) => true,
+        _ => false,
+    }
+}
+
+fn verdict(info: &OperationInfo) -> Result<(), Failure> {
+    match info.stalled.as_ref().or(info.failure.as_ref()) {
+        Some(why) => Err(Failure::NotDone(legible::name(why))),
+        None => Ok(()),
+    }
+}
+
+fn interrupted(id: &str) -> Failure {
+    Failure::NotDone(Code::CommandFailed.tag(format_args!("interrupted, but {}", goes_on(id))))
+}
+
+/// Follows it as `recover` does: prints its results, and fails unless all of its job is done.
+pub(super) async fn to_the_end(
+    daemon: &Daemon,
+    id: &str,
+    html: Option<&Path>,
+    json: bool,
+) -> Result<(), Failure> {
+    let OperationReport { info, result } =
+        follow(daemon, id).await?.ok_or_else(|| interrupted(id))?;
+    match result {
+        Results::Recovery(all) if json => print_json(&with_codes(&all))?,
+        Results::Recovery(all) => print(&format!("\n{}", recover::render(&all)))?,
+        Results::Test(all) => {
+            drill::show(&all, html.filter(|_| info.state.has_ended()), json, daemon).await?
+        }
+    }
+    verdict(&info)
+}
+
+/// `lifeboat report ID`.
+pub(crate) async fn report(
+    daemon: &Daemon,
+    id: &str,
+    args: &ReportArgs,
+    html: Option<&Path>,
+) -> Result<(), Failure> {
+    let mut report = fetch(daemon, id).await.map_err(reworded)?;
+    if html.is_some() && report.info.kind != Kind::Test {
+        return Err(Failure::Usage(
+            "--html needs an evacuation or a test recovery; leave it out".into(),
+        ));
+    }
+    if args.follow {
+        let id = report.info.id;
+        let Some(last) = follow(daemon, &id).await? else {
+            remark(&format!("No longer following: {}.", goes_on(&id)));
+            return Ok(());
+        };
+        report = last;
+    }
+    let OperationReport { info, result } = &report;
+    if args.client.json {
+        print_json(&with_codes(&report))?;
+    } else {
+        print(&operations::operation(info))?;
+        match result {
+            _ if !info.state.has_ended() => {}
+            Results::Recovery(all) => print(&format!("\n{}", recover::render(all)))?,
+            Results::Test(all) => print(&format!("\n{}", drill::render(all)))?,
+        }
+        if let Some(why) = verdict(info).err().filter(|_| !args.follow) {
+            print(&format!("\n! {why}"))?;
+        }
+    }
+    if let (Some(file), Results::Test(all)) = (html, result) {
+        drill::write_page(file, Some(all).filter(|_| info.state.has_ended()), daemon)
+            .await
+            .map_err(Failure::NotDone)?;
+    }
+    if args.follow { verdict(info) } else { Ok(()) }
+}
+
+/// `lifeboat cancel ID`. Waits for the step in progress, since that decides the state of its VM.
+pub(crate) async fn cancel(daemon: &Daemon, id: &str, args: &CancelArgs) -> Result<(), Failure> {
+    if args.abort {
+        let why = "--abort is for evacuations; an operation ends after its step in progress, so leave it out";
+        return Err(Failure::Usage(why.into()));
+    }
+    let request = OperationRequest::CancelOperation { id: id.to_owned() };
+    let mut report: OperationReport = daemon.ask(&request).await.map_err(reworded)?;
+    let id = legible::name(&report.info.id);
+    if report.info.state == State::Cancelling {
+        remark(&format!("Operation {id} is cancelled, and ends after the step in progress."));
+        report = follow(daemon, &id).await?.ok_or_else(|| {
+            Failure::NotDone(format!(
+                "interrupted; operation {id} stays cancelled, and `lifeboat report {id}` shows the state of each VM"
+            ))
+        })?;
+    } else {
+        remark(&format!("Operation {id} had already ended."));
+    }
+    match args.client.json {
+        true => print_json(&with_codes(&report))?,
+        false => print(&operations::operation(&report.info))?,
+    }
+    if report.info.state.has_ended() { Ok(()) } else { verdict(&report.info) }
+}

@@ -1,0 +1,118 @@
+//! The replicas and owners as `status`, `doctor` and the dashboard show them.
+//!
+//! Invariant: collecting them never fails. A daemon that is too old or too slow has none to show.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use serde::Serialize;
+
+use super::owners::conflicts;
+use crate::{
+    api::{
+        estimates::{EstimateRequest, EvacuationTime},
+        owners::{Fence, OwnerRequest, Owners},
+        replicas::{ReplicaInfo, ReplicaRequest, Replicas},
+        survival::{Survival, SurvivalRequest},
+    },
+    connect::Daemon,
+    failure::Failure,
+    gate::Gate,
+    render::replicas,
+};
+
+/// Longer than the daemon waits for other hosts.
+pub(crate) const PATIENT: Duration = Duration::from_secs(6);
+/// Most problems that are listed one by one.
+const PROBLEMS_SHOWN: usize = 8;
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Overview {
+    /// Those with problems first, then the oldest.
+    pub(crate) replicas: Vec<ReplicaInfo>,
+    /// Hosts that were not asked or did not answer in time.
+    pub(crate) replicas_unknown_on: Vec<String>,
+    /// Only if there are replicas, since the daemon has to plan for them.
+    pub(crate) evacuation_times: Vec<EvacuationTime>,
+    #[serde(skip)]
+    pub(crate) owners: Owners,
+}
+
+/// The age of each VM's newest recovery point that can boot, by its id.
+pub(crate) async fn replica_ages(daemon: &Daemon) -> BTreeMap<String, u64> {
+    let listed = daemon.call::<Replicas>(&ReplicaRequest::Replicas { local: false }, PATIENT).await;
+    let mut replicas = listed.unwrap_or_default().replicas;
+    replicas.retain(|one| !one.unbootable);
+    replicas.sort_by_key(|one| std::cmp::Reverse(one.age_s));
+    replicas.into_iter().filter_map(|one| Some((one.id, one.age_s?))).collect()
+}
+
+/// Whether the VMs would survive. `fresh`: from checks that begin now. What is not checked within `wait` is unknown.
+pub(crate) async fn survival(
+    daemon: &Daemon,
+    wait: Duration,
+    fresh: bool,
+) -> Result<Survival, Failure> {
+    let request = SurvivalRequest::Survival { wait_ms: wait.as_millis() as u64, fresh };
+    daemon.call(&request, 2 * wait).await
+}
+
+impl Overview {
+    /// Settles for this host's own list if the others take longer than `patience`.
+    pub(crate) async fn take(daemon: &Daemon, patience: Duration) -> Self {
+        let list = async |local| {
+            daemon.call::<Replicas>(&ReplicaRequest::Replicas { local }, patience).await.ok()
+        };
+        let owners = daemon.call::<Owners>(&OwnerRequest::Owners {}, PATIENT);
+        let (all, own, owners) = tokio::join!(list(false), list(true), owners);
+        let Replicas { mut replicas, unreachable, .. } = all.or(own).unwrap_or_default();
+        replicas.sort_by_key(|one| {
+            (!one.overdue, one.problem.is_none(), one.age_s.map(std::cmp::Reverse))
+        });
+        let evacuation_times = match replicas.is_empty() {
+            true => Vec::new(),
+            false => evacuation_times(daemon, patience).await,
+        };
+        Self {
+            replicas,
+            replicas_unknown_on: unreachable,
+            evacuation_times,
+            owners: owners.unwrap_or_default(),
+        }
+    }
+
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let conflicts = conflicts(&self.owners).map(|trouble| trouble.to_string());
+        conflicts.chain(replicas::problems(&self.replicas).take(PROBLEMS_SHOWN)).collect()
+    }
+
+    /// This host's fences by VM name, apart from the listed conflicts. The gate knows some without a daemon.
+    pub(crate) fn fences(&self, gate: Option<&Gate>) -> BTreeMap<String, Fence> {
+        let mut all = gate.map(Gate::refused).unwrap_or_default();
+        all.extend(self.owners.fenced.iter().map(|it| (it.name.clone(), it.fence.clone())));
+        let is_listed =
+            |name: &str| self.owners.vms.iter().any(|vm| vm.conflict && vm.name == name);
+        all.retain(|name, fence| !(matches!(fence, Fence::Conflict(_)) && is_listed(name)));
+        all
+    }
+
+    /// The names of a host's VMs that another host could recover.
+    pub(crate) fn recoverable_from(&self, host: &str) -> BTreeSet<String> {
+        let vms = &self.owners.vms;
+        let owned = vms.iter().filter(|vm| vm.hosts() == [host] && !vm.standbys.is_empty());
+        // A host of an earlier release is recorded as no VM's owner.
+        let has_owner = |id: &str| vms.iter().any(|vm| vm.id == id && !vm.owners.is_empty());
+        let replicated = self
+            .replicas
+            .iter()
+            .filter(|it| it.host == host && it.age_s.is_some() && !has_owner(&it.id));
+        owned.map(|vm| vm.name.clone()).chain(replicated.map(|it| it.name.clone())).collect()
+    }
+}
+
+pub(super) async fn evacuation_times(daemon: &Daemon, patience: Duration) -> Vec<EvacuationTime> {
+    let request = EstimateRequest::EvacuationTimes { local: false };
+    daemon.call(&request, patience).await.unwrap_or_default()
+}

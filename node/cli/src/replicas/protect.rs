@@ -1,0 +1,256 @@
+//! `lifeboat protect`: keeps standby replicas of VMs at another site.
+
+use clap::{Args, builder::BoolishValueParser};
+use lifeboat_protocol::codes::Code;
+
+use super::{ChosenArgs, fail_with, request, wait};
+use crate::{
+    api::{
+        at_risk::AtRiskInfo,
+        replicas::{Changed, Keep, Protect, ReplicaInfo},
+    },
+    args::{ClientArgs, values::name},
+    connect::Daemon,
+    failure::Failure,
+    legible,
+    output::{print, print_json, remark},
+    problem::Problem,
+    render::{
+        replicas::{span, title, warnings},
+        words::{size, time},
+    },
+    units::{ByteSize, parse_duration},
+};
+
+const HELP: &str = "\
+Examples:
+  lifeboat protect web db --to b --wait
+  lifeboat protect --group shop --to b2 --every 1m
+  lifeboat protect --from a --to b
+  lifeboat protect db --verify
+  lifeboat protect db --pause
+  lifeboat protect db --keep-recent 6 --keep-hourly 24 --keep-daily 7
+
+The first round copies the VM's disks to a host that could run it; later rounds send what has changed. \
+An evacuation then sends only the last changes, and `lifeboat recover` can start the VM if its host is lost. \
+A VM has no recovery point until its first round completes. Disks on shared storage are not replicated; a warning \
+names them, unless the setting storage.survives declares that they outlast their site.
+
+For a VM that is protected already, this changes the given settings and starts a round. \
+Replication continues if this command is interrupted.
+
+Exit status:
+  0  every VM is protected; with --wait its round is complete; with --verify its replica matched
+  1  a VM was not protected, its round failed, its replica differed, or no daemon answers
+  2  invalid arguments or configuration; nothing was changed";
+
+/// A year.
+const LONGEST_INTERVAL_S: u64 = 365 * 86_400;
+
+/// Keep standby replicas of VMs at another site.
+#[derive(Debug, Args)]
+#[command(after_long_help = HELP)]
+pub(crate) struct ProtectArgs {
+    #[command(flatten)]
+    pub(super) chosen: ChosenArgs,
+    /// Where the replicas are kept. Not needed for a VM that is protected already.
+    #[arg(long, value_name = "SITE|HOST", value_parser = name)]
+    to: Option<String>,
+    /// The interval between recovery points, at least 1s [default: as before, or 5m].
+    #[arg(long, value_name = "DURATION", value_parser = interval_s, allow_hyphen_values = true)]
+    every: Option<u64>,
+    /// Keep so many recovery points before the latest [default: as before, or 0].
+    #[arg(long, value_name = "N")]
+    keep_recent: Option<u8>,
+    /// Also keep the first point of each of so many hours.
+    #[arg(long, value_name = "N")]
+    keep_hourly: Option<u8>,
+    /// Also keep the first point of each of so many days.
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u8>,
+    /// Also keep the first point of each of so many weeks.
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u8>,
+    /// Also keep the first point of each of so many months.
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u8>,
+    /// The most space for each VM's earlier points, such as 50GiB, or `unlimited`.
+    #[arg(long, value_name = "SIZE", value_parser = space_bytes)]
+    keep_space: Option<u64>,
+    /// Take the points of these VMs at one instant, which pauses them briefly.
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    #[arg(value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    together: Option<bool>,
+    /// Start from copies of the disks that you have put at their paths on the replica's host. They become the replica.
+    #[arg(long)]
+    seed: bool,
+    /// Leave out these disks, such as vdb,vdc, or `none`. A recovery puts blank ones in their place [default: as before].
+    #[arg(long, value_name = "TARGETS", value_delimiter = ',', value_parser = name)]
+    exclude_disks: Option<Vec<String>>,
+    /// Stop replicating until --resume. The replica and its recovery points stay.
+    #[arg(long, conflicts_with_all = ["resume", "wait", "verify", "exclude_disks"])]
+    pause: bool,
+    /// Continue after --pause.
+    #[arg(long)]
+    resume: bool,
+    /// Wait until each VM has a new recovery point.
+    #[arg(long)]
+    wait: bool,
+    /// Compare each replica with its disks in full, and repair it. Implies --wait.
+    #[arg(long)]
+    verify: bool,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+fn space_bytes(text: &str) -> Result<u64, String> {
+    match text.parse() {
+        _ if text == "unlimited" => Ok(0),
+        Ok(ByteSize(bytes)) if bytes >= 1 << 20 => Ok(bytes),
+        _ => Err("it must be a size of at least 1MiB, or `unlimited`".into()),
+    }
+}
+
+fn retention(ReplicaInfo { keep, together, .. }: &ReplicaInfo) -> String {
+    let counts = keep.counts().map(|(count, kind)| format!("{count} {kind}"));
+    let Some(counts) = counts.reduce(|all, one| all + ", " + &one) else { return String::new() };
+    let space =
+        keep.space_bytes.map(|bytes| format!(", within {}", size(bytes))).unwrap_or_default();
+    format!(
+        "{}. Earlier points kept: {counts}{space}",
+        if *together { ", together with its group" } else { "" }
+    )
+}
+
+fn interval_s(text: &str) -> Result<u64, String> {
+    let interval = parse_duration(text).map_err(|error| error.to_string())?;
+    match (interval.as_secs(), interval.subsec_nanos()) {
+        (seconds @ 1..=LONGEST_INTERVAL_S, 0) => Ok(seconds),
+        _ => Err("it must be whole seconds, from 1s to a year".to_owned()),
+    }
+}
+
+pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failure> {
+    let (chosen, to) = (args.chosen.chosen(), args.to.clone());
+    let keep = Keep {
+        recent: args.keep_recent,
+        hourly: args.keep_hourly,
+        daily: args.keep_daily,
+        space_bytes: args.keep_space,
+        weekly: args.keep_weekly,
+        monthly: args.keep_monthly,
+    };
+    let protect = Protect {
+        chosen,
+        to,
+        every_s: args.every,
+        verify: args.verify,
+        keep,
+        together: args.together,
+        paused: (args.pause || args.resume).then_some(args.pause),
+        seed: args.seed,
+        excluded_disks: args
+            .exclude_disks
+            .clone()
+            .map(|it| if it == ["none"] { Vec::new() } else { it }),
+    };
+    let protect = protect.into_request();
+    let mut changed: Changed = request(daemon, &protect).await?;
+    // First rounds differ too much in length to wait for each other.
+    if args.wait
+        && args.together == Some(true)
+        && changed.replicas.iter().any(|it| it.age_s.is_none())
+    {
+        wait::for_rounds(daemon, changed.replicas).await;
+        changed = request(daemon, &protect).await?;
+    }
+    if changed.replicas.is_empty() && changed.failures.is_empty() {
+        changed.failures.push("no VM matches, so none was protected; see `lifeboat vms`".into());
+    }
+    let say = |text: &str| if args.client.json { Ok(()) } else { print(&legible::name(text)) };
+    for one @ ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
+        if one.paused {
+            say(&format!(
+                "Replication of {name} to {replica_host} is paused. To continue: lifeboat protect {name} --resume"
+            ))?;
+            continue;
+        }
+        say(&format!(
+            "{name} on {host} replicates to {replica_host} every {}{}.",
+            span(*every_s),
+            retention(one)
+        ))?;
+        if !one.excluded_disks.is_empty() {
+            say(&format!("Not replicated: {}.", one.excluded_disks.join(", ")))?;
+        }
+    }
+    changed.warnings.iter().for_each(|text| remark(&format!("warning: {text}")));
+    if args.wait || args.verify {
+        let (all, mut of_contents) = (std::mem::take(&mut changed.replicas), Vec::new());
+        for (one, round) in wait::for_rounds(daemon, all).await {
+            let lacks = lacking(&one, &changed.disks_at_risk);
+            let outcome = |()| match args.verify {
+                true => verdict(&one, &lacks),
+                false => Ok(completed(&one, &lacks)),
+            };
+            match round.map(outcome) {
+                Ok(Ok(text)) => say(&text)?,
+                Ok(Err(problem)) => of_contents.push(problem),
+                Err(problem) => changed.failures.push(problem),
+            }
+            warnings(&one).for_each(|text| remark(&text));
+            changed.replicas.push(one);
+        }
+        // The last problem gives the command its code.
+        of_contents.sort_by_key(|problem| problem.code == Code::ReplicaDamaged);
+        changed.failures.extend(of_contents.iter().map(Problem::to_string));
+    } else if changed.replicas.iter().any(|one| one.age_s.is_none()) {
+        say(
+            "There is no recovery point until the first round completes; see `lifeboat replicas`.",
+        )?;
+    }
+    if args.client.json {
+        print_json(&changed)?;
+    }
+    fail_with(&changed.failures, Code::ProtectFailed)
+}
+
+/// Empty, or a clause that names the disks that the replica does not hold.
+fn lacking(one: &ReplicaInfo, at_risk: &[AtRiskInfo]) -> String {
+    let own = at_risk.iter().filter(|it| it.id == one.id).map(|it| it.disk.to_string());
+    own.reduce(|all, one| all + ", " + &one)
+        .map(|all| format!("it does not hold {all}"))
+        .unwrap_or_default()
+}
+
+fn completed(one: &ReplicaInfo, lacks: &str) -> String {
+    if !lacks.is_empty() {
+        return format!("{} has only a partial recovery point: {lacks}.", one.name);
+    }
+    let figures = one
+        .last_round
+        .map(|round| format!(": {} sent in {}", size(round.sent_bytes), time(round.duration_ms)));
+    format!("{} has a new recovery point{}.", one.name, figures.unwrap_or_default())
+}
+
+fn verdict(one: &ReplicaInfo, lacks: &str) -> Result<String, Problem> {
+    let replica = title(one);
+    match one.last_round.and_then(|round| round.repaired_bytes) {
+        Some(0) if !lacks.is_empty() => Ok(format!("The {replica} is undamaged, but {lacks}.")),
+        Some(0) => Ok(format!("The {replica} matched its disks.")),
+        Some(bytes) => Err(Problem::new(
+            Code::ReplicaDamaged,
+            format!(
+                "the {replica} differed in {}, and has been repaired; find out what wrote to it",
+                size(bytes)
+            ),
+        )),
+        None => Err(Problem::new(
+            Code::ReplicationFailed,
+            format!(
+                "the {replica} has a new recovery point, but no result of a comparison; run \
+             `lifeboat protect --verify` again"
+            ),
+        )),
+    }
+}

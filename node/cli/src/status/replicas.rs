@@ -1,0 +1,93 @@
+//! The part of `status` about replicas, fences and conflicts.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::{
+    api::{HostInfo, operations::OperationInfo, owners::Fence, survival::Survival},
+    connect::Daemon,
+    gate::Gate,
+    legible,
+    render::{
+        replicas::{evacuation_time, replica_table},
+        words::vms,
+    },
+    replicas::{
+        gate::fence_trouble,
+        overview::{Overview, survival},
+    },
+};
+
+/// Enough for a round trip to another site.
+const PATIENCE: Duration = Duration::from_millis(700);
+const REPLICAS_SHOWN: usize = 10;
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Standby {
+    #[serde(flatten)]
+    overview: Overview,
+    /// The VMs of this host that wait for another site's answer.
+    held_vms: Vec<String>,
+    pub(super) operations: Vec<OperationInfo>,
+    /// Null if the daemon has not answered in time.
+    pub(super) survival: Option<Survival>,
+    #[serde(skip)]
+    pub(super) problems: Vec<String>,
+}
+
+impl Standby {
+    pub(super) async fn take(daemon: &Daemon, gate: Option<Gate>) -> Self {
+        let (overview, operations, survival) = tokio::join!(
+            Overview::take(daemon, PATIENCE),
+            super::operations::take(daemon),
+            survival(daemon, PATIENCE, false)
+        );
+        let mut fences = overview.fences(gate.as_ref());
+        let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).to_string());
+        let problems = super::operations::problems(&operations)
+            .chain(of_fences)
+            .chain(overview.problems())
+            .collect();
+        fences.retain(|_, fence| matches!(fence, Fence::Held(_) | Fence::Removed));
+        Self {
+            overview,
+            held_vms: fences.into_keys().collect(),
+            operations,
+            survival: survival.ok(),
+            problems,
+        }
+    }
+
+    /// What to do about a host that does not answer.
+    pub(super) fn remedy(&self, host: &HostInfo) -> String {
+        let count = self.overview.recoverable_from(&host.name).len();
+        match count == 0 || super::is_heard(host) {
+            true => "run `lifeboat doctor` there".to_owned(),
+            false => format!(
+                "if it is lost, power it off and recover {} with `lifeboat recover --from {}`",
+                vms(count),
+                host.name
+            ),
+        }
+    }
+
+    /// Empty without replicas.
+    pub(super) fn section(&self) -> String {
+        let Overview { replicas, replicas_unknown_on, evacuation_times, .. } = &self.overview;
+        if replicas.is_empty() {
+            return String::new();
+        }
+        let mut lines = vec![replica_table(replicas.iter().take(REPLICAS_SHOWN))];
+        if replicas.len() > REPLICAS_SHOWN {
+            let (all, overdue) = (replicas.len(), replicas.iter().filter(|it| it.overdue).count());
+            lines.push(format!("{overdue} of {all} are overdue; `lifeboat replicas` lists all."));
+        }
+        if !replicas_unknown_on.is_empty() {
+            let hosts = legible::name(&replicas_unknown_on.join(", "));
+            lines.push(format!("The list may be incomplete: no answer from {hosts}."));
+        }
+        lines.extend(evacuation_times.iter().map(evacuation_time));
+        format!("\nREPLICAS\n{}\n", lines.join("\n"))
+    }
+}

@@ -1,0 +1,646 @@
+//! The daemon: the protocol's state machine between its drivers.
+//!
+//! One loop owns the protocol and everything that it decides; drivers run beside it and speak to
+//! it through channels. Nothing in the loop waits for anything but the next thing that happens.
+
+mod agreement;
+mod answer;
+mod checks;
+mod commands;
+mod estimates;
+mod events;
+mod host_shutdown;
+mod ids;
+mod infos;
+mod membership;
+mod outage;
+mod records;
+mod replicas;
+mod report;
+mod services;
+mod start;
+mod steering;
+mod stopping;
+mod survey;
+mod watchdog;
+
+#[cfg(feature = "fuzz")]
+pub(crate) use start::{directory, timers};
+
+use std::{sync::Arc, time::Duration};
+
+use lifeboat_carrier::{SetShare, Status, Usage};
+use lifeboat_hypervisor::HypervisorEvent;
+use lifeboat_protocol::{
+    Input, LinkId, MoveId, Node, NodeId, Output,
+    departures::Departure,
+    input::{ArrivalEvent, DepartureEvent},
+    message::{Direct, Message, Stage},
+    output::{Notice, NoticeKind},
+    problem,
+    savings::Savings,
+    wire,
+};
+use tokio::sync::mpsc::{UnboundedReceiver, error::TryRecvError};
+use tracing::{info, trace};
+
+use crate::{
+    config::{Config, HypervisorKind},
+    control::{ControlServer, Request},
+    drivers::{
+        carrier::{self, Carrier, CarrierNews},
+        clock,
+        host::touched_memory,
+        hypervisor::{Asked, GRAIN, HypervisorDriver, Pause, Task, convert},
+        journal::{Change, JournalState, JournalWriter},
+        requests,
+        transport::{Transport, TransportEvent},
+    },
+};
+use answer::Handler;
+use checks::Checks;
+use events::EventLog;
+use host_shutdown::HostShutdown;
+use membership::{Membership, News, Peers};
+use replicas::Standby;
+use services::Services;
+use stopping::Stopping;
+use watchdog::Watchdog;
+
+pub use start::run;
+
+/// How often a daemon that stops looks whether it still has to stay.
+const LOOKS_WHETHER_OVER: std::time::Duration = std::time::Duration::from_millis(50);
+/// Interval between looks for due clean-ups and destination checks.
+const HOUSEKEEPING: Duration = Duration::from_millis(500);
+
+/// The daemon's loop and what it owns.
+struct Daemon {
+    config: Arc<Config>,
+    node: Node,
+    transport: Transport,
+    journal: JournalWriter,
+    journal_state: JournalState,
+    hypervisor: HypervisorDriver,
+    carrier: Carrier,
+    checks: Checks,
+    standby: Standby,
+    services: Services,
+    unreadable: records::Unreadable,
+    membership: Membership,
+    peers: Peers,
+    events: EventLog,
+    estimates: estimates::Estimates,
+    host_shutdown: Option<HostShutdown>,
+    commands: commands::Commands,
+    _control: ControlServer,
+}
+
+/// Everything that the loop waits for.
+struct Sources {
+    inputs: UnboundedReceiver<Input>,
+    hypervisor: UnboundedReceiver<HypervisorEvent>,
+    carrier: UnboundedReceiver<CarrierNews>,
+    transport: tokio::sync::mpsc::Receiver<TransportEvent>,
+    journal: tokio::sync::watch::Receiver<JournalState>,
+    control: tokio::sync::mpsc::Receiver<Request>,
+    /// From the read-only socket.
+    queries: Option<tokio::sync::mpsc::Receiver<Request>>,
+    membership: UnboundedReceiver<News>,
+}
+
+impl Daemon {
+    async fn serve(mut self, mut sources: Sources, mut watchdog: Watchdog) {
+        let mut stop = start::StopSignal::new();
+        let mut stopping: Option<Stopping> = None;
+        let has_preflight = self.hypervisor.has_preflight();
+        if has_preflight {
+            self.node.expect_checks();
+        }
+        let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
+        housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut touched = match self.config.hypervisor.kind {
+            HypervisorKind::Libvirt { .. } => Some(touched_memory::watch()),
+            HypervisorKind::Embedded { .. } => None,
+        };
+        loop {
+            let may_go_on = |it: &mut HostShutdown| {
+                it.may_go_on(&self.node, self.standby.awaits_rounds(&self.node))
+            };
+            if self.host_shutdown.take_if(may_go_on).is_some() {
+                stopping = Some(self.leave());
+            }
+            self.drain();
+            if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
+                break;
+            }
+            self.carrier.adjust_timeout(&self.node);
+            self.membership.set_permits(self.node.has_permits());
+            let deadline = clock::wake_at(self.node.next_deadline());
+            tokio::select! {
+                Some(input) = sources.inputs.recv() => {
+                    self.handle(input);
+                    // Whatever else has come meanwhile is taken in before anything is decided anew.
+                    for _ in 0..sources.inputs.len() {
+                        sources.inputs.try_recv().into_iter().for_each(|input| self.handle(input));
+                    }
+                }
+                Some(event) = sources.hypervisor.recv() => self.hypervisor_event(event),
+                Some(news) = sources.carrier.recv() => self.carrier_news(&news),
+                event = sources.transport.recv() => match event {
+                    Some(event) => self.transport_event(event),
+                    None => break,
+                },
+                Ok(()) = sources.journal.changed() => {
+                    let state = sources.journal.borrow_and_update().clone();
+                    self.journal_moved(state);
+                }
+                Some(news) = sources.membership.recv() => self.membership_news(news),
+                Some(request) = sources.control.recv() => {
+                    // A client that was told of a change must find it applied.
+                    while let Ok(news) = sources.membership.try_recv() {
+                        self.membership_news(news);
+                    }
+                    self.answer(request, true);
+                }
+                Some(request) = async { sources.queries.as_mut()?.recv().await } => self.answer(request, false),
+                Some(command) = self.commands.next_reported() => self.events.add_command(command),
+                () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
+                _ = housekeeping.tick(), if has_preflight => {
+                    self.hypervisor.clean_up(&self.node);
+                    self.checks.start_due(&self.node);
+                }
+                Some(touched) = async { touched.as_mut()?.recv().await } => {
+                    self.node.set_touched_memory(touched);
+                }
+                Some(finished) = self.checks.next() => self.checks.apply(&mut self.node, finished),
+                Some(event) = self.standby.next() => {
+                    if let Some(notice) = self.standby.apply(&mut self.node, event) {
+                        self.events.add(notice);
+                    }
+                }
+                notice = self.services.next_notice() => self.events.add(notice),
+                () = watchdog.shows_life() => {}
+                () = stop.recv() => {
+                    if stopping.is_some() {
+                        break;
+                    }
+                    let is_first = self.host_shutdown.take().is_none();
+                    if is_first && (self.services.is_power_critical() || host_shutdown::is_under_way().await) {
+                        self.standby.request_rounds();
+                        self.host_shutdown = Some(HostShutdown::begin(self.services.shutdown_wait()));
+                    } else {
+                        stopping = Some(self.leave());
+                    }
+                }
+                () = tokio::time::sleep(LOOKS_WHETHER_OVER), if stopping.is_some() => {}
+            }
+            // Heartbeats and commits do not wait their turn among the other sources.
+            for _ in 0..sources.transport.len() {
+                sources
+                    .transport
+                    .try_recv()
+                    .into_iter()
+                    .for_each(|event| self.transport_event(event));
+            }
+            match sources.hypervisor.try_recv() {
+                Ok(event) => self.hypervisor_event(event),
+                Err(TryRecvError::Empty | TryRecvError::Disconnected) => {}
+            }
+        }
+        self.standby.stop().await;
+        self.carrier.detach().await;
+        self.checks.flush(&self.node).await;
+    }
+
+    fn leave(&mut self) -> Stopping {
+        self.carrier.start_no_other();
+        self.standby.suspend_operations();
+        self.handle(Input::Command(lifeboat_protocol::command::Command::Leave));
+        // Without systemd there is nobody to tell.
+        let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+        info!("stopping; the carrier keeps running, and migrations wait for the next daemon");
+        Stopping::begin()
+    }
+
+    /// Going on battery starts a round of every protected VM.
+    fn note_power(&mut self) {
+        let before = self.node.power_of(self.node.id());
+        let power = self.services.power(before, self.config.host.runtime);
+        if power.on_battery && !before.on_battery {
+            self.standby.request_rounds();
+        }
+        self.node.set_power(power);
+    }
+
+    fn answer(&mut self, mut request: Request, may_change: bool) {
+        let caller = match self.commands.admit(
+            &mut request,
+            may_change,
+            &self.node,
+            &self.checks.client(),
+            &mut self.events,
+        ) {
+            Ok(caller) => caller,
+            Err(why) => return answer::refuse(request.responder, why),
+        };
+        if Membership::handles(&request) {
+            return self.membership.answer(request, caller, &self.node, &self.config);
+        }
+        if Standby::handles(&request.value) {
+            return self.standby.answer(
+                &self.node,
+                &self.membership,
+                request.value,
+                caller.operator,
+                request.responder,
+            );
+        }
+        if request.value["op"] == crate::api::survival::SurvivalRequest::OP {
+            return self.services.answer_survival(request);
+        }
+        if estimates::Estimates::handles(&request) {
+            return self.estimates.answer(request, &self.node, &self.config);
+        }
+        let unreadable = Vec::from_iter(self.unreadable.borrow().iter().map(ToString::to_string));
+        let mut handler = Handler {
+            node: &mut self.node,
+            checks: &mut self.checks,
+            config: &self.config,
+            events: &self.events,
+            rejected_keys: self.membership.rejected_keys(&self.config),
+            former: self.membership.former(),
+            transport: &self.transport,
+            journal: &self.journal,
+            hypervisor: &self.hypervisor,
+            carrier: &self.carrier,
+            problems: [self.membership.problems(), &self.services.problems(), &unreadable].concat(),
+        };
+        handler.answer(request);
+    }
+
+    fn membership_news(&mut self, news: News) {
+        match news {
+            News::Notice(kind, text) => self.notice(kind, text),
+            News::Rules(settings, trust) => {
+                self.hypervisor.set_settings(*settings);
+                self.commands.set_trust(trust);
+            }
+            News::Standing(standing) => {
+                self.membership.set_standing(standing);
+                self.standby.note_membership(&mut self.node, &self.membership);
+            }
+            News::Config(config, directory) => {
+                self.drain();
+                self.peers = Peers::new(&config);
+                self.transport.set_peers(self.peers.for_transport());
+                agreement::apply(&mut self.node, &mut self.checks, &config, directory);
+                self.standby.configure(&mut self.node, &config);
+                self.services.reconfigure(&config);
+                self.carrier.reconfigure(&config);
+                self.hypervisor.reconfigure(&config);
+                self.config = config;
+                self.abort_to_former_members();
+            }
+        }
+    }
+
+    /// Such a migration can never be committed. One in its switchover or in post-copy is left to the protocol.
+    fn abort_to_former_members(&mut self) {
+        for one in self.node.departures().all() {
+            let runs_here = one.begun() && !one.guest_is_paused() && !one.is_post_copy();
+            if runs_here && self.peers.get(one.to).is_none() {
+                self.hypervisor.submit(one.id.vm, Task::Abort { id: one.id, post_copy: false });
+            }
+        }
+    }
+
+    fn handle(&mut self, mut input: Input) {
+        let now = clock::now();
+        match input {
+            Input::Vms(_) => {
+                self.node.set_consents(self.hypervisor.consents());
+                self.node.set_boot_order(self.hypervisor.boot_order());
+            }
+            Input::Host(_) | Input::HypervisorDown(_) => self.note_power(),
+            _ => {}
+        }
+        if let Input::Host(sample) = &mut input {
+            let emptied_for = self.node.emptied_for(now);
+            sample.runtime_left_ms = match self.host_shutdown {
+                Some(_) => Some(0),
+                None => self.services.runtime_left_ms(now, emptied_for, sample.runtime_left_ms),
+            };
+            self.hypervisor.page_cache().charge(&self.node, now, sample);
+        }
+        // Definitions hold passwords.
+        let is_secret = matches!(input, Input::Departure(_, DepartureEvent::Definition(_)));
+        if !is_secret && !matches!(input, Input::Received { .. } | Input::Wake) {
+            trace!(?input, "protocol input");
+        }
+        self.node.handle(now, input);
+    }
+
+    fn drain(&mut self) {
+        self.hypervisor.page_cache().follow(&self.node);
+        while let Some(output) = self.node.poll_output() {
+            self.perform(output);
+        }
+        while let Some((vm, order)) = self.node.poll_power_order() {
+            self.hypervisor.submit(vm, Task::Power(order));
+        }
+        self.events.add_recoveries(&self.node, &self.config.name);
+    }
+
+    fn perform(&mut self, output: Output) {
+        let is_secret = matches!(output, Output::PrepareArrival { .. } | Output::Persist { .. });
+        if !is_secret && !matches!(output, Output::Broadcast(_) | Output::Send { .. }) {
+            trace!(?output, "protocol output");
+        }
+        match output {
+            Output::Broadcast(bytes) => self.transport.broadcast(bytes),
+            Output::Send { to, bytes } => {
+                let relay = self.node.may_relay_to(clock::now(), to);
+                if let Some(host) = self.peers.get(to) {
+                    self.transport.send_or_relay(&host.name, bytes, relay);
+                }
+            }
+            Output::Persist { sequence, changes } => {
+                let changes = changes.into_iter().map(|change| match change.value {
+                    Some(value) => Change::Put { key: change.key, value },
+                    None => Change::Remove { key: change.key },
+                });
+                self.journal.submit(sequence, changes.collect());
+            }
+            Output::Grant { link, rate, until } => {
+                let name = self.link_name(link);
+                let share =
+                    SetShare { link: name, rate_bytes_per_sec: rate.0, valid_until_ns: until.0 };
+                self.carrier.set_share(link, share);
+            }
+            Output::Look { vm } => self.hypervisor.submit(vm, Task::Look),
+            Output::ReadDefinition { id } => {
+                self.hypervisor.submit(id.vm, Task::ReadDefinition(id))
+            }
+            Output::OpenMove { id, to, link } => {
+                let Some(departure) = self.node.departures().get(id.vm) else { return };
+                let task = Task::Open {
+                    id,
+                    name: departure.vm.name.clone(),
+                    to: self.peers.endpoint(to),
+                    link: self.link_name(link),
+                    streams: self.node.streams(clock::now(), link),
+                };
+                self.hypervisor.submit(id.vm, task);
+            }
+            Output::BeginMove { id, vm, to, max_downtime_ms } => {
+                let link = self.node.departures().get(id.vm).map(|one| one.link);
+                let capacity = link.map_or(0, |link| self.node.proven_rate(link, to).0);
+                let (vm, to) = (Box::new(vm), self.peers.endpoint(to));
+                let trusted = link.map_or(0, |link| self.node.trusted_rate(clock::now(), link).0);
+                let rate = self.granted_rate(id).min(trusted.max(GRAIN));
+                let task = Task::Begin { id, vm, to, rate, capacity, max_downtime_ms };
+                self.hypervisor.submit(id.vm, task);
+            }
+            Output::SetWeight { id, weight } => {
+                self.hypervisor.submit(id.vm, Task::Weight(id, weight))
+            }
+            Output::SetGuest { id, guest } => self.hypervisor.submit(id.vm, Task::Guest(id, guest)),
+            Output::Escalate { id, step } => {
+                self.hypervisor.submit(id.vm, Task::Escalate(id, step))
+            }
+            Output::AbortMove { id } => {
+                let post_copy =
+                    self.node.departures().get(id.vm).is_some_and(Departure::is_post_copy);
+                self.hypervisor.submit(id.vm, Task::Abort { id, post_copy });
+            }
+            Output::DestroySource { id } => self.hypervisor.submit(id.vm, Task::Destroy),
+            Output::ResumeSource { id } => self.hypervisor.submit(id.vm, Task::ResumeSource),
+            Output::Forget { id } => {
+                let disks =
+                    self.node.departures().get(id.vm).is_some_and(|one| one.vm.is_only_disks());
+                self.hypervisor.submit(id.vm, if disks { Task::ForgetMoved } else { Task::Forget });
+            }
+            Output::Restore { vm } => self.hypervisor.submit(vm, Task::Restore),
+            Output::PrepareArrival { id, vm, definition } => {
+                let from = self.peers.endpoint(id.source);
+                let task = Task::Prepare { id, vm: Box::new(vm), definition, from };
+                self.hypervisor.submit(id.vm, task);
+            }
+            Output::Resume { id } => {
+                let boots = self.node.arrivals().get(id.vm).is_some_and(|it| it.boots());
+                self.hypervisor
+                    .submit(id.vm, if boots { Task::Boot(id) } else { Task::Resume(id) });
+            }
+            Output::Discard { id } => self.hypervisor.submit(id.vm, Task::Discard(id)),
+            Output::CloseMove { id } => self.hypervisor.submit(id.vm, Task::Close(id)),
+            Output::Notice(notice) => self.events.add(notice),
+        }
+    }
+
+    fn link_name(&self, link: LinkId) -> String {
+        self.node.directory().link_name(link)
+    }
+
+    /// The share of this host on the link of a move, in bytes per second, which the carrier divides among
+    /// all moves. Without it each gets its part by weight, in the whole MiB that a hypervisor can be limited to.
+    fn granted_rate(&self, id: MoveId) -> u64 {
+        let now = clock::now();
+        let departures = self.node.departures();
+        let Some(link) = departures.get(id.vm).map(|departure| departure.link) else { return 0 };
+        let share = self.node.share(now, link).0;
+        if !self.config.hypervisor.direct {
+            return share;
+        }
+        let sends = |one: &&Departure| {
+            one.link == link && matches!(one.stage(), Some(Stage::Moving | Stage::Switching))
+        };
+        let weigh = |one: &Departure| u64::from(one.weight.max(1));
+        let all: u64 = departures.all().filter(sends).map(weigh).sum();
+        let own = departures.get(id.vm).map_or(1, weigh);
+        let part = share.saturating_mul(own) / all.max(own);
+        (part - part % GRAIN).max(GRAIN)
+    }
+
+    /// The message that closes a migration waits for the final counters, which go into its outcome.
+    /// The guest already runs at its destination, so this adds no downtime.
+    fn receive(&mut self, from: NodeId, bytes: Vec<u8>) {
+        let is_open = |id: MoveId| {
+            self.node.departures().get(id.vm).is_some_and(|it| it.id == id && it.to == from)
+        };
+        let (message, input) = (wire::decode(&bytes), Input::Received { from, bytes });
+        match message {
+            Ok(Message::Direct(Direct::Settled { id, .. })) if is_open(id) => {
+                self.carrier.count_last(id, Some(input));
+            }
+            _ => self.handle(input),
+        }
+    }
+
+    fn transport_event(&mut self, event: TransportEvent) {
+        match event {
+            TransportEvent::Received { from, bytes, .. } if requests::is_frame(&bytes) => {
+                if let Err(error) = self.checks.receive(&from, &bytes) {
+                    self.notice(
+                        NoticeKind::Rejected,
+                        problem!(
+                            MessageRejected,
+                            "rejected a message from {from}: {error}; if this repeats, run \
+                             `lifeboat doctor` there"
+                        ),
+                    );
+                }
+            }
+            TransportEvent::Received { from, bytes, .. } => {
+                self.receive(NodeId::of(&from), bytes);
+            }
+            TransportEvent::PeerUp(node) => {
+                info!(node, "connected");
+                if let Some(host) = self.peers.get(NodeId::of(&node)) {
+                    self.membership.connected(host.peer);
+                }
+            }
+            TransportEvent::PeerDown(node) => info!(node, "disconnected"),
+            TransportEvent::StrangerRefused { peer, address } => {
+                if let Some(text) = self.membership.refused(&peer, &address) {
+                    self.notice(NoticeKind::Rejected, text);
+                }
+            }
+            TransportEvent::Rejected { from, reason } => {
+                self.notice(
+                    NoticeKind::Rejected,
+                    problem!(
+                        MessageRejected,
+                        "rejected a message from {from}: {reason}; if this repeats, run \
+                         `lifeboat doctor` there"
+                    ),
+                );
+            }
+        }
+    }
+
+    fn notice(&mut self, kind: NoticeKind, text: String) {
+        self.events.add(Notice { kind, vm: None, evacuation: None, text });
+    }
+
+    fn journal_moved(&mut self, state: JournalState) {
+        if state.failed != self.journal_state.failed {
+            match &state.failed {
+                Some(reason) => {
+                    let text = problem!(
+                        JournalFailed,
+                        "the journal cannot be written, retrying: {reason}; check the disk \
+                         of state_dir"
+                    );
+                    self.notice(NoticeKind::Alarm, text);
+                }
+                None => self.notice(NoticeKind::Member, "the journal is writable again".into()),
+            }
+            self.handle(Input::Journal(state.failed.clone().map_or(Ok(()), Err)));
+        }
+        self.handle(Input::Durable(state.durable));
+        self.journal_state = state;
+    }
+
+    fn hypervisor_event(&mut self, event: HypervisorEvent) {
+        let (vm, departure, arrival) = match event {
+            HypervisorEvent::Connected => return info!("the hypervisor answers"),
+            HypervisorEvent::Disconnected(reason) => {
+                return self.handle(Input::HypervisorDown(reason));
+            }
+            HypervisorEvent::Changed(vm) => {
+                let vm = convert::vm_id(vm);
+                self.node.check_again(vm);
+                // Something unasked-for may have happened to a VM that is on its way.
+                if self.node.arrivals().get(vm).is_some()
+                    || self.node.is_restarting(self.node.id(), vm)
+                {
+                    self.hypervisor.submit(vm, Task::Look);
+                }
+                return;
+            }
+            HypervisorEvent::GuestPaused(vm) => (vm, Some(DepartureEvent::GuestPaused), None),
+            HypervisorEvent::GuestResumed(vm) => (vm, Some(DepartureEvent::GuestResumed), None),
+            HypervisorEvent::SourceGone(vm) => (vm, Some(DepartureEvent::SourceGone), None),
+            HypervisorEvent::ProcessExited(vm) => (vm, Some(DepartureEvent::ProcessExited), None),
+            HypervisorEvent::JobEnded(vm, end) => (vm, Some(DepartureEvent::JobEnded(end)), None),
+            HypervisorEvent::Arrived(vm) => (vm, None, Some(ArrivalEvent::Complete)),
+        };
+        let vm = convert::vm_id(vm);
+        let leaving = self.node.departures().get(vm).map(|departure| departure.id);
+        if let (Some(event), Some(id)) = (departure, leaving) {
+            if matches!(event, DepartureEvent::JobEnded(_)) {
+                self.carrier.count_last(id, None);
+            }
+            self.handle(Input::Departure(id, event));
+        }
+        let coming = self.node.arrivals().get(vm).map(|arrival| arrival.id);
+        if let (Some(event), Some(id)) = (arrival, coming) {
+            self.handle(Input::Arrival(id, event));
+        }
+    }
+
+    fn carrier_news(&mut self, news: &CarrierNews) {
+        for event in self.carrier.handle(news, &self.node) {
+            match event {
+                carrier::Event::Input(input) => self.handle(input),
+                carrier::Event::Notice(kind, text) => self.notice(kind, text),
+                carrier::Event::UnknownPeer { peer, text } => {
+                    self.membership.rejected_unknown(&peer, &text);
+                    self.notice(NoticeKind::Rejected, text);
+                }
+                carrier::Event::PostCopy(id, to) => self.node.found_post_copy(clock::now(), id, to),
+            }
+        }
+        match news {
+            CarrierNews::Status(status, usage) => self.poll_progress(status, usage),
+            CarrierNews::LastCount(id, status, usage) => {
+                if let Some(wire) = self.count(*id, status, usage) {
+                    self.handle(Input::Departure(*id, DepartureEvent::Sent(wire)));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Passes on what the carrier has saved in a migration, and returns its wire bytes. `None` if it does not carry it.
+    fn count(&mut self, id: MoveId, status: &Status, usage: &Usage) -> Option<u64> {
+        let (name, direct) = (id.to_string(), self.config.hypervisor.direct);
+        let counted = status.moves.iter().find(|one| !direct && one.move_id == name)?;
+        if let Some(it) = usage.savings.get(&name) {
+            let savings = Savings::new(it.zero_bytes, it.deduplicated_bytes, it.compressed_bytes);
+            self.node.count_savings(id, savings);
+        }
+        self.handle(Input::Departure(id, DepartureEvent::Saved(counted.saved_bytes())));
+        Some(counted.wire_sent_bytes)
+    }
+
+    /// Passes on the carrier's counters for each outgoing migration, and asks the hypervisor for its own.
+    fn poll_progress(&mut self, status: &Status, usage: &Usage) {
+        let direct = self.config.hypervisor.direct;
+        let under_way = self.node.departures().all().filter(|departure| departure.begun());
+        let under_way = under_way.map(|one| {
+            let pause = Pause { longest_ms: one.last_pages_ms(), escalated: one.is_escalated() };
+            (one.id, one.guest_is_paused(), one.is_post_copy(), pause)
+        });
+        for (id, is_paused, post_copy, pause) in under_way.collect::<Vec<_>>() {
+            let wire = self.count(id, status, usage).unwrap_or(0);
+            if is_paused {
+                // Its hypervisor may answer nothing now.
+                self.handle(Input::Departure(id, DepartureEvent::Sent(wire)));
+            }
+            let share = self.granted_rate(id);
+            // Somewhat more than the carrier takes, which holds the move back; without it this is what does.
+            let most = if direct { share } else { share + share / 4 };
+            self.hypervisor.ask_progress(Asked {
+                id,
+                wire,
+                share,
+                most,
+                post_copy,
+                is_paused,
+                pause,
+            });
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The root process beside a carrier. It opens the carrier's local sockets, and filters what peers ask of libvirt.
+
+use std::{
+    os::unix::process::CommandExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use crate::config::{Config, HypervisorKind};
+
+/// `None` if the carrier has nothing to give up, or nothing to protect.
+pub fn command(config: &Config) -> Option<Command> {
+    let HypervisorKind::Libvirt { uri } = &config.hypervisor.kind else { return None };
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("lifeboat").arg("socket-broker").arg(uri).args([
+        config.carrier_socket(),
+        config.moves_dir(),
+        images(config),
+    ]);
+    (cfg!(feature = "libvirt") && rustix::process::geteuid().is_root()).then_some(command)
+}
+
+/// The directory with a link to each image that the carrier may read.
+pub(crate) fn images(config: &Config) -> PathBuf {
+    config.run_dir.join("images")
+}
+
+/// Returns when the carrier has exited.
+#[cfg(feature = "libvirt")]
+pub fn run(uri: &str, socket: &Path, moves: PathBuf, images: PathBuf) -> anyhow::Result<()> {
+    use lifeboat_carrier::broker::{Limits, serve};
+    use lifeboat_hypervisor::libvirt::{LibvirtConfig, filter_migration};
+    /// A migration's id begins with its VM's UUID.
+    const UUID_BYTES: usize = 36;
+
+    let libvirt = LibvirtConfig::at(uri);
+    let limits = Limits::new(socket, vec![moves, libvirt.run_directory.join("lifeboat")], images);
+    serve(limits, move |id, source| {
+        let vm = id
+            .get(..UUID_BYTES)
+            .and_then(|it| it.parse().ok())
+            .ok_or(std::io::ErrorKind::InvalidInput)?;
+        filter_migration(&libvirt, vm, source)
+    });
+    Ok(())
+}
+
+#[cfg(not(feature = "libvirt"))]
+pub(crate) fn run(_: &str, _: &Path, _: PathBuf, _: PathBuf) -> anyhow::Result<()> {
+    anyhow::bail!("this lifeboat was built without libvirt")
+}

@@ -1,0 +1,19 @@
+//! The daemon's I/O. Each driver owns its state and tasks, and reports to the daemon's loop through channels or
+//! return values. A driver may read the protocol's `Node`, but only the daemon changes it.
+
+mod authority;
+pub mod carrier;
+pub(crate) mod clock;
+pub(crate) mod dispatcher;
+pub mod host;
+pub mod hypervisor;
+pub mod journal;
+pub(crate) mod measure;
+pub mod membership;
+pub(crate) mod policies;
+pub mod preflight;
+pub(crate) mod replicas;
+pub(crate) mod requests;
+pub(crate) mod segments;
+pub mod transport;
+pub(crate) mod writable;

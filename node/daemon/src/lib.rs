@@ -1,0 +1,15 @@
+//! The daemon, its drivers, and the files that it shares with libvirt's hook.
+//!
+//! This crate is no public interface. Programs use `lifeboat`, which re-exports what is released.
+#![allow(missing_docs)]
+
+mod compat;
+pub mod daemon;
+pub mod drivers;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+pub mod gate;
+
+use lifeboat_api::{self as api, control, legible, problem, test_results};
+use lifeboat_config::{self as config, identity, lifeline};
+use lifeboat_units as units;

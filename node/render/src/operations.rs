@@ -1,0 +1,51 @@
+//! Tables of operations, and of the VMs of one.
+
+use comfy_table::Cell;
+
+use super::{
+    table::{Mood, cell, row, table, text},
+    words::{short, time},
+};
+use crate::{
+    api::operations::{OperationInfo, State},
+    legible,
+};
+
+fn state(one: &OperationInfo) -> (&'static str, Mood) {
+    match one.state {
+        _ if one.stalled.is_some() => ("stalled", Mood::Bad),
+        State::Failed => (one.state.name(), Mood::Bad),
+        state => (state.name(), Mood::Plain),
+    }
+}
+
+pub fn operation_table<'a>(all: impl IntoIterator<Item = &'a OperationInfo>) -> String {
+    let mut made = table(&["id", "host", "state", ">finished", ">age", "~command"]);
+    for one in all {
+        let (state, mood) = state(one);
+        made.add_row(vec![
+            Cell::new(legible::name(&one.id)),
+            Cell::new(legible::name(&one.host)),
+            cell(state, mood),
+            Cell::new(format!("{} of {}", one.vms_finished, one.vms_total)),
+            Cell::new(time(one.age_ms)),
+            Cell::new(legible::name(&one.command)),
+        ]);
+    }
+    text(made)
+}
+
+/// A heading, and each VM's step or final state.
+pub fn operation(one: &OperationInfo) -> String {
+    let mut made = table(&["vm", "~state"]);
+    for vm in &one.progress {
+        made.add_row(row([short(&legible::name(&vm.name)), legible::name(&vm.text)]));
+    }
+    let OperationInfo { id, command, host, .. } = one;
+    let heading = format!(
+        "operation {id} (`{command}`): {}, started on {host} {} ago",
+        state(one).0,
+        time(one.age_ms)
+    );
+    format!("{}\n\n{}", legible::name(&heading), text(made))
+}
