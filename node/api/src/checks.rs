@@ -49,7 +49,6 @@ pub struct LinkMeasurement {
 }
 
 impl CheckRequest {
-    pub const OPS: [&str; 4] = ["full_plan", "doctor", "measure_link", "escapes"];
     /// How long the daemon waits for the checks.
     pub const WITHIN: std::time::Duration = std::time::Duration::from_secs(45);
 }

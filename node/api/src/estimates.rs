@@ -13,10 +13,6 @@ pub enum EstimateRequest {
     },
 }
 
-impl EstimateRequest {
-    pub const OP: &str = "evacuation_times";
-}
-
 /// The plan of one site's evacuation to all other sites, without destination checks.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct EvacuationTime {

@@ -6,8 +6,10 @@
 //! This crate is no public interface. Programs use `lifeboat`, which re-exports what is released.
 #![allow(missing_docs)]
 
+pub mod answer;
 pub mod at_risk;
 pub mod checks;
+pub mod command;
 pub mod compat;
 pub mod control;
 pub mod demo;
@@ -32,6 +34,7 @@ pub mod settings;
 pub mod steering;
 pub mod survival;
 pub mod test_results;
+pub mod variants;
 mod verdicts;
 
 use lifeboat_units as units;

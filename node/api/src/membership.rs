@@ -32,18 +32,6 @@ pub enum MembershipRequest {
     },
 }
 
-impl MembershipRequest {
-    pub const OPS: [&str; 7] = [
-        "invite",
-        "plan-removal",
-        "remove",
-        "unconfirmed",
-        "settings",
-        "change-settings",
-        "approve",
-    ];
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Invitation {
     pub token: String,

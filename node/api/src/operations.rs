@@ -26,11 +26,6 @@ pub enum OperationRequest {
     TestScreen { id: String, vm: String },
 }
 
-impl OperationRequest {
-    pub const OPS: [&str; 5] =
-        ["operations", "operation", "cancel_operation", "resume_operation", "test_screen"];
-}
-
 /// The part of a request that asks for the operation's ID instead of its result. An earlier daemon ignores it, and
 /// answers with the result.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -38,8 +38,6 @@ pub struct VmName {
 }
 
 impl OwnerRequest {
-    pub const OPS: [&str; 7] =
-        ["owners", "unfence", "resolve", "check_unfence", "check_resolve", "permit", "names"];
     /// How long the daemon may take to change an owner.
     pub const WITHIN: Duration = Duration::from_secs(120);
 }

@@ -23,10 +23,6 @@ pub enum PointRequest {
     Services {},
 }
 
-impl PointRequest {
-    pub const OPS: [&str; 5] = ["points", "export", "test", "end_tests", "services"];
-}
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Points {
     /// By VM, and in the order in which they were taken.

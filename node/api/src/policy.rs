@@ -6,7 +6,6 @@ use lifeboat_protocol::restart::Consent;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub const OPS: [&str; 1] = ["policy"];
 /// How long the daemon waits for the VMs' hosts.
 pub const WITHIN: Duration = Duration::from_secs(45);
 

@@ -38,16 +38,6 @@ pub enum ReplicaRequest {
 }
 
 impl ReplicaRequest {
-    pub const OPS: [&str; 8] = [
-        "protect",
-        "unprotect",
-        "replicas",
-        "recover",
-        "protect_points",
-        "recover_point",
-        "protect_terms",
-        "recovery_forecast",
-    ];
     /// How long the daemon may take to answer.
     pub const WITHIN: Duration = Duration::from_secs(86_400);
 }

@@ -143,7 +143,7 @@ impl Choices {
     }
 
     /// Removes them from a request that takes them.
-    pub fn taken_from(request: &mut Value) -> Result<Self, serde_json::Error> {
+    pub(crate) fn taken_from(request: &mut Value) -> Result<Self, serde_json::Error> {
         let takes_them = ["plan", "full_plan", "evacuate"].iter().any(|op| request["op"] == *op);
         let mut take = |key| request.as_object_mut().filter(|_| takes_them)?.remove_entry(key);
         serde_json::from_value([take("select"), take("restart")].into_iter().flatten().collect())
@@ -162,20 +162,6 @@ impl FailedRestart {
     pub fn warning(&self) -> String {
         format!("{} was shut down, and booted at its source again: {}", self.name, self.reason)
     }
-}
-
-impl SteeringRequest {
-    pub const OPS: [&str; 9] = [
-        "restore",
-        "restore_all",
-        "way_back",
-        "stale_definitions",
-        "disks_at_risk",
-        "failed_restarts",
-        "hosts_without_survives",
-        "adjust",
-        "check_declare_dead",
-    ];
 }
 
 impl Setting {

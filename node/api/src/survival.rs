@@ -18,10 +18,6 @@ pub enum SurvivalRequest {
     },
 }
 
-impl SurvivalRequest {
-    pub const OP: &str = "survival";
-}
-
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Survival {
     /// There is no verdict while an evacuation is active.

@@ -127,6 +127,13 @@ impl Responder {
         self.lines.closed().await;
     }
 
+    /// The same, for a task that does not have the responder.
+    #[doc(hidden)]
+    pub fn departure(&self) -> impl Future<Output = ()> + Send + use<> {
+        let lines = self.lines.clone();
+        async move { lines.closed().await }
+    }
+
     /// Whether the client has gone.
     pub fn is_gone(&self) -> bool {
         self.lines.is_closed()

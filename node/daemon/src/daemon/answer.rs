@@ -1,4 +1,4 @@
-//! Answering the command line.
+//! Answers the commands about hosts, VMs and evacuations.
 
 use std::time::Duration;
 
@@ -9,19 +9,17 @@ use lifeboat_protocol::{
     message::{Stage, VmState},
     plan, problem,
     restart::Consent,
-    selection::Selection,
     view::{EvacuationView, VmView},
 };
-use serde_json::json;
 use tracing::trace;
 
 use super::{
     agreement,
     checks::{Checks, Purpose},
-    events::EventLog,
     ids,
     infos::{conflict, host_info, link_info, milliseconds, recovered, state_name, vm_info},
     outage,
+    reply::{Reply, later, now},
     report::Reporter,
     steering::select,
     survey::Survey,
@@ -30,12 +28,12 @@ use crate::{
     api::{
         Cancelled, Declared, DoubleInfo, HostInfo, LONGEST_DEADLINE, Request, Started, Status,
         Terms,
+        answer::{Answer, Refusal},
         checks::CheckRequest,
         peer_data::{FullStatus, PeerData},
-        steering::{Choices, Declaring, Select, SteeringRequest, mark_partial},
+        steering::{Choices, Declaring},
     },
     config::Config,
-    control::{self, Responder},
     drivers::{
         carrier::Carrier, clock, hypervisor::HypervisorDriver, journal::JournalWriter,
         transport::Transport,
@@ -50,7 +48,6 @@ pub(super) struct Handler<'a> {
     pub(super) node: &'a mut Node,
     pub(super) checks: &'a mut Checks,
     pub(super) config: &'a Config,
-    pub(super) events: &'a EventLog,
     pub(super) transport: &'a Transport,
     pub(super) journal: &'a JournalWriter,
     pub(super) hypervisor: &'a HypervisorDriver,
@@ -62,103 +59,74 @@ pub(super) struct Handler<'a> {
 }
 
 impl Handler<'_> {
-    /// Answers one request, or says why not.
-    pub(super) fn answer(&mut self, request: control::Request) {
-        let control::Request { mut value, responder } = request;
-        if SteeringRequest::OPS.iter().any(|op| value["op"] == *op) {
-            return self.steer(value, responder);
-        }
-        let choices = match Choices::taken_from(&mut value) {
-            Ok(Choices { restart: Some(consent), .. })
-                if consent != Consent::Never && !self.node.can_restart() =>
-            {
-                return refuse(
-                    responder,
-                    problem!(
-                        VersionIncompatible,
-                        "a host runs a release without restart migration; upgrade it, or leave out --restart"
-                    ),
-                );
-            }
-            Ok(choices) => choices,
-            Err(why) => return refuse(responder, format!("invalid request: {why}")),
-        };
-        if crate::api::policy::OPS.iter().any(|op| value["op"] == *op) {
-            return self.checks.answer_policy(self.node, value, responder);
-        }
-        if CheckRequest::OPS.iter().any(|op| value["op"] == *op) {
-            return match serde_json::from_value(value) {
-                Ok(CheckRequest::FullPlan(terms)) => {
-                    self.survey(responder, terms, choices, Purpose::FullPlan)
-                }
-                Ok(CheckRequest::Doctor(terms)) => {
-                    self.survey(responder, terms, choices, Purpose::Doctor)
-                }
-                Ok(CheckRequest::Escapes(terms)) => {
-                    self.survey(responder, terms, choices, Purpose::Escapes)
-                }
-                Ok(CheckRequest::MeasureLink(request)) => {
-                    self.checks.measure_link(self.node, &request, responder)
-                }
-                Err(why) => refuse(responder, format!("invalid request: {why}")),
-            };
-        }
-        let request = match understood(value) {
-            Ok(request) => request,
-            Err(why) => return refuse(responder, format!("invalid request: {why}")),
-        };
+    pub(super) fn answer(&mut self, request: Request, choices: Choices) -> Reply {
         match request {
             Request::Status => {
                 let full = FullStatus { status: self.status(), peers: self.peer_data() };
-                finish(responder, &mark_partial(json!(full), &full.peers.selections));
+                now(Answer::Status(Box::new(full)))
             }
             Request::Vms => {
-                let vms = self.node.vms_view(clock::now());
-                finish(responder, &vms.into_iter().map(vm_info).collect::<Vec<_>>());
+                now(Vec::from_iter(self.node.vms_view(clock::now()).into_iter().map(vm_info)))
             }
-            Request::Plan(terms) => self.survey(responder, terms, choices, Purpose::QuickPlan),
-            Request::Evacuate(terms) => {
-                match self
-                    .terms_to_begin(&terms)
-                    .and_then(|terms| self.selected(terms, choices.select))
-                {
-                    Ok((terms, selection)) => {
-                        let id = self.new_id();
-                        if let Some(consent) = choices.restart {
-                            self.node.give_consent(clock::now(), id, consent);
-                        }
-                        self.node.evacuate(clock::now(), id, terms, selection);
-                        let views = self.node.evacuations_view(clock::now());
-                        let merged_into = views
-                            .into_iter()
-                            .find(|view| view.id == id)
-                            .and_then(|one| one.merged_into);
-                        finish(
-                            responder,
-                            &Started {
-                                id: id.to_string(),
-                                merged_into: merged_into.map(|id| id.to_string()),
-                            },
-                        );
-                    }
-                    Err(reasons) => wrong(responder, reasons.join("\n")),
-                }
+            Request::Plan(terms) => self.survey(terms, choices, Purpose::QuickPlan),
+            Request::Evacuate(terms) => now(self.evacuate(&terms, choices)?),
+            Request::Cancel { id, abort } => now(self.cancel(id.as_deref(), abort)?),
+            Request::DeclareDead { host, whole_site } => {
+                self.declare_dead(self.host(&host)?, whole_site)
             }
-            Request::Cancel { id, abort } => self.cancel(responder, id.as_deref(), abort),
-            Request::DeclareDead { host, whole_site } => match self.host(&host) {
-                Ok(node) => self.declare_dead(responder, node, whole_site),
-                Err(reason) => wrong(responder, reason),
-            },
-            Request::Events { follow } => self.tell_events(responder, follow),
-            Request::Report { id } => match self.reporter().report(id.as_deref()) {
-                Ok(mut full) => {
-                    full.restore = self.restored(&full.report.evacuation.id);
-                    finish(responder, &mark_partial(json!(full), &select::descriptions(self.node)));
-                }
-                Err(reason) if id.is_some() => wrong(responder, reason),
-                Err(reason) => refuse(responder, reason),
-            },
+            Request::Events { .. } => unreachable!("events are a stream, not an answer"),
+            Request::Report { id } => {
+                let refusal = if id.is_some() { Refusal::Wrong } else { Refusal::NotNow };
+                let mut full = self.reporter().report(id.as_deref()).map_err(refusal)?;
+                full.restore = self.restored(&full.report.evacuation.id);
+                now(Answer::Report(Box::new(full), select::descriptions(self.node)))
+            }
         }
+    }
+
+    /// `cancelled` ends a measurement.
+    pub(super) fn check(
+        &mut self,
+        request: CheckRequest,
+        choices: Choices,
+        cancelled: impl Future<Output = ()> + Send + 'static,
+    ) -> Reply {
+        match request {
+            CheckRequest::FullPlan(terms) => self.survey(terms, choices, Purpose::FullPlan),
+            CheckRequest::Doctor(terms) => self.survey(terms, choices, Purpose::Doctor),
+            CheckRequest::Escapes(terms) => self.survey(terms, choices, Purpose::Escapes),
+            CheckRequest::MeasureLink(it) => self.checks.measure_link(self.node, &it, cancelled),
+        }
+    }
+
+    fn evacuate(&mut self, terms: &Terms, choices: Choices) -> Result<Started, Refusal> {
+        self.check_consent(choices.restart)?;
+        let terms = self.terms_to_begin(terms).map_err(wrong)?;
+        let selection = select::check(self.node, &terms, choices.select).map_err(wrong)?;
+        let id = self.new_id();
+        if let Some(consent) = choices.restart {
+            self.node.give_consent(clock::now(), id, consent);
+        }
+        self.node.evacuate(clock::now(), id, terms, selection);
+        let view = self.node.evacuations_view(clock::now()).into_iter().find(|it| it.id == id);
+        let merged_into = view.and_then(|it| it.merged_into).map(|id| id.to_string());
+        Ok(Started { id: id.to_string(), merged_into })
+    }
+
+    fn check_consent(&self, restart: Option<Consent>) -> Result<(), Refusal> {
+        if restart.is_none_or(|it| it == Consent::Never) || self.node.can_restart() {
+            return Ok(());
+        }
+        Err(Refusal::NotNow(problem!(
+            VersionIncompatible,
+            "a host runs a release without restart migration; upgrade it, or leave out --restart"
+        )))
+    }
+
+    /// The evacuation whose id begins like this.
+    pub(super) fn evacuation(&self, id: &str) -> Result<EvacuationId, Refusal> {
+        let views = self.node.evacuations_view(clock::now());
+        ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::Wrong)
     }
 
     pub(super) fn command(&mut self, command: Command) {
@@ -172,31 +140,16 @@ impl Handler<'_> {
     }
 
     /// Answers once the hosts concerned have been asked.
-    fn survey(&mut self, responder: Responder, terms: Terms, choices: Choices, purpose: Purpose) {
+    fn survey(&mut self, terms: Terms, choices: Choices, purpose: Purpose) -> Reply {
+        self.check_consent(choices.restart)?;
         let doctor = matches!(purpose, Purpose::Doctor | Purpose::Escapes);
         let terms = if doctor { self.doctor_terms(terms) } else { self.terms(&terms) };
-        match terms.and_then(|terms| self.selected(terms, choices.select)) {
-            Ok((terms, selection)) => {
-                let survey = Survey::new(
-                    self.node,
-                    terms,
-                    selection,
-                    choices.restart,
-                    self.hypervisor.has_preflight(),
-                );
-                let survey = if doctor { survey.with_hosts(self.node) } else { survey };
-                self.checks.start_survey(survey, purpose, responder);
-            }
-            Err(reasons) => wrong(responder, reasons.join("\n")),
-        }
-    }
-
-    fn selected(
-        &self,
-        terms: plan::Terms,
-        select: Select,
-    ) -> Result<(plan::Terms, Selection), Vec<String>> {
-        select::check(self.node, &terms, select).map(|selection| (terms, selection))
+        let terms = terms.map_err(wrong)?;
+        let selection = select::check(self.node, &terms, choices.select).map_err(wrong)?;
+        let has_preflight = self.hypervisor.has_preflight();
+        let survey = Survey::new(self.node, terms, selection, choices.restart, has_preflight);
+        let survey = if doctor { survey.with_hosts(self.node) } else { survey };
+        self.checks.start_survey(survey, purpose)
     }
 
     /// Fills in the defaults: from this site, to all others.
@@ -366,64 +319,49 @@ impl Handler<'_> {
         EvacuationId((seconds << 32 | chance).max(newest.saturating_add(1)))
     }
 
-    fn host(&self, name: &str) -> Result<NodeId, String> {
+    fn host(&self, name: &str) -> Result<NodeId, Refusal> {
         match self.config.node(name) {
             Some(node) => Ok(NodeId::of(&node.name)),
-            None => Err(self.unknown("host", name)),
+            None => Err(Refusal::Wrong(self.unknown("host", name))),
         }
     }
 
-    fn declaration_refused(&self, node: NodeId, whole_site: bool) -> Option<String> {
+    fn may_declare(&self, node: NodeId, whole_site: bool) -> Result<(), Refusal> {
         let refusal = self.node.declaration_refused(clock::now(), node, whole_site);
-        refusal.or_else(|| self.node.resume_refused(node, |vm| self.hypervisor.shares_disks(vm)))
+        let refusal = refusal
+            .or_else(|| self.node.resume_refused(node, |vm| self.hypervisor.shares_disks(vm)));
+        refusal.map_or(Ok(()), |why| Err(Refusal::NotNow(why)))
     }
 
-    pub(super) fn check_declare_dead(&self, responder: Responder, host: &str) {
-        let node = match self.host(host) {
-            Ok(node) => node,
-            Err(reason) => return wrong(responder, reason),
-        };
-        if let Some(reason) = self.declaration_refused(node, true) {
-            return refuse(responder, reason);
-        }
-        finish(
-            responder,
-            &Declaring { needs_whole_site: self.declaration_refused(node, false).is_some() },
-        );
+    pub(super) fn check_declare_dead(&self, host: &str) -> Result<Declaring, Refusal> {
+        let node = self.host(host)?;
+        self.may_declare(node, true)?;
+        Ok(Declaring { needs_whole_site: self.may_declare(node, false).is_err() })
     }
 
     /// Answers only once it is durable: until then nobody may start anything cold.
-    fn declare_dead(&mut self, responder: Responder, node: NodeId, whole_site: bool) {
-        if let Some(reason) = self.declaration_refused(node, whole_site) {
-            return refuse(responder, reason);
-        }
+    fn declare_dead(&mut self, node: NodeId, whole_site: bool) -> Reply {
+        self.may_declare(node, whole_site)?;
         let freed = self.node.held_by(node);
         self.command(Command::DeclareDead { node, whole_site });
         let not_given = self.node.not_given_to(node);
         let (written, mut journal) = (self.node.written(), self.journal.state());
-        tokio::spawn(async move {
+        later(async move {
             let durable = journal.wait_for(|state| state.durable >= written);
-            let durable = tokio::time::timeout(DURABLE_WITHIN, durable).await;
-            match durable {
-                Ok(Ok(_)) => finish(responder, &Declared { not_given, freed }),
-                _ => refuse(
-                    responder,
-                    problem!(
-                        JournalFailed,
-                        "the journal could not be written, so a restart may lose this \
+            match tokio::time::timeout(DURABLE_WITHIN, durable).await {
+                Ok(Ok(_)) => Ok(Declared { not_given, freed }),
+                _ => Err(Refusal::NotNow(problem!(
+                    JournalFailed,
+                    "the journal could not be written, so a restart may lose this \
                      declaration; do not boot any VM, and run `lifeboat status`"
-                    ),
-                ),
+                ))),
             }
-        });
+        })
     }
 
-    fn cancel(&mut self, responder: Responder, id: Option<&str>, abort: bool) {
+    fn cancel(&mut self, id: Option<&str>, abort: bool) -> Result<Vec<Cancelled>, Refusal> {
         let known = self.node.evacuations_view(clock::now());
-        let id = match id.map(|id| ids::resolve(id, known.iter().map(|view| view.id))).transpose() {
-            Ok(id) => id,
-            Err(why) => return wrong(responder, why),
-        };
+        let id = id.map(|id| self.evacuation(id)).transpose()?;
         let drains = |view: &&EvacuationView| is_done(view) && self.node.goes_on(view.id);
         let done: Vec<String> =
             known.iter().filter(drains).map(|view| view.id.to_string()).collect();
@@ -441,7 +379,7 @@ impl Handler<'_> {
             })
             .collect();
         if meant.is_empty() {
-            return refuse(responder, nothing_is_active(&done));
+            return Err(Refusal::NotNow(nothing_is_active(&done)));
         }
         for view in &meant {
             let command = Command::Cancel { id: view.id, abort };
@@ -464,7 +402,7 @@ impl Handler<'_> {
                 goes_on,
             }
         };
-        finish(responder, &meant.into_iter().map(after).collect::<Vec<_>>());
+        Ok(meant.into_iter().map(after).collect())
     }
 
     /// Whether it still moves a VM.
@@ -473,72 +411,10 @@ impl Handler<'_> {
         let mut heads = nodes.iter().flat_map(|node| &node.queue.head);
         heads.any(|one| one.evacuation == view.id && one.stage != Stage::Queued)
     }
-
-    fn tell_events(&self, responder: Responder, follow: bool) {
-        let past = self.events.past();
-        let mut live = follow.then(|| self.events.follow());
-        tokio::spawn(async move {
-            for event in past {
-                if responder.send(&event).await.is_err() {
-                    return;
-                }
-            }
-            while let Some(live) = &mut live {
-                let event = tokio::select! {
-                    event = live.recv() => event,
-                    () = responder.gone() => return,
-                };
-                match event {
-                    Ok(event) => {
-                        if responder.send(&event).await.is_err() {
-                            return;
-                        }
-                    }
-                    // Some were missed by a slow reader; the next ones still come.
-                    Err(tokio::sync::broadcast::error::RecvError::Lagged(_)) => {}
-                    Err(tokio::sync::broadcast::error::RecvError::Closed) => break,
-                }
-            }
-            let _ = responder.finish(&()).await;
-        });
-    }
 }
 
-fn understood(value: serde_json::Value) -> Result<Request, String> {
-    let fields = value.as_object().map_or(0, serde_json::Map::len);
-    let request = serde_json::from_value(value).map_err(|error| error.to_string())?;
-    match request {
-        // Of what has no fields, serde does not look at any.
-        Request::Status | Request::Vms if fields > 1 => {
-            Err("it takes no field beside `op`".to_owned())
-        }
-        request => Ok(request),
-    }
-}
-
-pub(super) fn finish(responder: Responder, answer: &impl serde::Serialize) {
-    let answer = serde_json::to_value(answer);
-    tokio::spawn(async move {
-        // A client that has gone needs no answer.
-        let _ = match answer {
-            Ok(answer) => responder.finish(&answer).await,
-            Err(error) => responder.fail(format!("the answer cannot be written: {error}")).await,
-        };
-    });
-}
-
-pub(super) fn refuse(responder: Responder, reason: String) {
-    tokio::spawn(async move {
-        // A client that has gone needs no answer.
-        let _ = responder.fail(reason).await;
-    });
-}
-
-pub(super) fn wrong(responder: Responder, reason: String) {
-    tokio::spawn(async move {
-        // A client that has gone needs no answer.
-        let _ = responder.wrong(reason).await;
-    });
+fn wrong(reasons: Vec<String>) -> Refusal {
+    Refusal::Wrong(reasons.join("\n"))
 }
 
 fn is_done(view: &EvacuationView) -> bool {
@@ -558,20 +434,6 @@ fn nothing_is_active(done: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_field_that_is_not_known_is_refused() {
-        let check = |text: &str, good: bool| {
-            let value = serde_json::from_str(text).expect("it is JSON");
-            assert_eq!(understood(value).is_ok(), good, "{text}");
-        };
-        check(r#"{"op":"status"}"#, true);
-        check(r#"{"op":"status","x":1}"#, false);
-        check(r#"{"op":"vms","x":1}"#, false);
-        check(r#"{"op":"events","follow":true}"#, true);
-        check(r#"{"op":"events","follow":true,"x":1}"#, false);
-        check(r#"{"op":"evacuate","from":["a"],"to":["b"],"x":1}"#, false);
-    }
 
     #[test]
     fn what_is_done_is_named_where_nothing_is_active() {

@@ -21,13 +21,16 @@ use tracing::debug;
 pub(super) use self::links::store::check as check_links;
 use self::{links::Links, policy::PolicyJob};
 use super::{
-    answer::{finish, wrong},
+    reply::{Promise, Reply, later, promised},
     survey::Survey,
 };
 use crate::{
-    api::checks::{CheckRequest, MeasureLink},
+    api::{
+        answer::{Answer, Refusal},
+        checks::{CheckRequest, MeasureLink},
+        policy::PolicyRequest,
+    },
     config::Config,
-    control::Responder,
     drivers::{
         carrier::CarrierLink,
         clock,
@@ -58,7 +61,7 @@ pub(super) enum Purpose {
 
 pub(super) enum Finished {
     Vm(VmId, Answers),
-    Survey(Survey, Purpose, Responder),
+    Survey(Survey, Purpose, Promise),
     Inquiry(Inquiry),
     Link(Option<measure::Inquiry>),
 }
@@ -117,31 +120,22 @@ impl Checks {
     }
 
     /// Answers a `policy` request once the VMs' hosts have.
-    pub(super) fn answer_policy(
-        &mut self,
-        node: &Node,
-        request: serde_json::Value,
-        responder: Responder,
-    ) {
-        let request = serde_json::from_value(request);
-        let request = request.map_err(|why| format!("invalid request: {why}"));
-        match request.and_then(|request| PolicyJob::new(node, request)) {
-            Ok(job) => {
-                let client = Arc::clone(&self.client);
-                tokio::spawn(async move {
-                    match job.check_order(&client).await {
-                        Ok(()) => finish(responder, &job.run(&client).await),
-                        Err(why) => wrong(responder, why),
-                    }
-                });
-            }
-            Err(why) => wrong(responder, why),
-        }
+    pub(super) fn answer_policy(&self, node: &Node, request: PolicyRequest) -> Reply {
+        let (job, client) = (PolicyJob::new(node, request).map_err(Refusal::Wrong)?, self.client());
+        later(async move {
+            job.check_order(&client).await.map_err(Refusal::Wrong)?;
+            Ok(job.run(&client).await)
+        })
     }
 
     /// Answers once the link is measured.
-    pub(super) fn measure_link(&self, node: &Node, request: &MeasureLink, responder: Responder) {
-        self.links.measure(node, Arc::clone(&self.client), request, responder);
+    pub(super) fn measure_link(
+        &self,
+        node: &Node,
+        request: &MeasureLink,
+        cancelled: impl Future<Output = ()> + Send + 'static,
+    ) -> Reply {
+        self.links.measure(node, self.client(), request, cancelled)
     }
 
     /// Stores the links' capacities, for a daemon that stops.
@@ -168,15 +162,10 @@ impl Checks {
         }
     }
 
-    pub(super) fn start_survey(
-        &mut self,
-        mut survey: Survey,
-        purpose: Purpose,
-        responder: Responder,
-    ) {
+    pub(super) fn start_survey(&mut self, mut survey: Survey, purpose: Purpose) -> Reply {
         let within = if purpose == Purpose::QuickPlan { QUICK } else { CheckRequest::WITHIN };
         let client = Arc::clone(&self.client);
-        self.surveys.spawn(async move {
+        let run = async move {
             let deadline = Instant::now() + within;
             survey.run(&client, deadline).await;
             if purpose == Purpose::Doctor {
@@ -185,8 +174,11 @@ impl Checks {
             if matches!(purpose, Purpose::FullPlan | Purpose::Doctor) {
                 survey.probe_networks(&client, deadline).await;
             }
-            Finished::Survey(survey, purpose, responder)
-        });
+            survey
+        };
+        promised(|promise| {
+            self.surveys.spawn(async move { Finished::Survey(run.await, purpose, promise) });
+        })
     }
 
     /// The next result, for [`Self::apply`]. Cancel safe.
@@ -215,14 +207,16 @@ impl Checks {
                 let _ = answer.send(departure.and_then(Attempt::of));
             }
             Finished::Link(inquiry) => self.links.apply(node, &self.client, inquiry),
-            Finished::Survey(survey, Purpose::Doctor, responder) => {
+            Finished::Survey(survey, purpose, promise) => {
                 let is_direct = self.client.config().hypervisor.direct;
-                finish(responder, &survey.into_diagnosis(node, is_direct))
+                let answer: Answer = match purpose {
+                    Purpose::Doctor => survey.into_diagnosis(node, is_direct).into(),
+                    Purpose::Escapes => survey.into_escapes(node).into(),
+                    Purpose::QuickPlan | Purpose::FullPlan => survey.into_plan(node).into(),
+                };
+                // A client that has gone needs no answer.
+                let _ = promise.send(Ok(answer));
             }
-            Finished::Survey(survey, Purpose::Escapes, responder) => {
-                finish(responder, &survey.into_escapes(node))
-            }
-            Finished::Survey(survey, _, responder) => finish(responder, &survey.into_plan(node)),
         }
     }
 }

@@ -12,7 +12,11 @@ use tokio::{
 
 use super::events::EventLog;
 use crate::{
-    api::recovered::CommandEvent,
+    api::{
+        answer::Refusal,
+        command::{Access, Command},
+        recovered::CommandEvent,
+    },
     config::{access::Trust, members::Key},
     control::{OPERATOR_KEY, Request},
     drivers::{
@@ -23,46 +27,6 @@ use crate::{
     identity::NodeIdentity,
 };
 
-/// An unknown request counts as a change.
-const QUERIES: [&str; 26] = [
-    "status",
-    "vms",
-    "plan",
-    "full_plan",
-    "doctor",
-    "events",
-    "report",
-    "replicas",
-    "owners",
-    "names",
-    "points",
-    "services",
-    "evacuation_times",
-    "way_back",
-    "stale_definitions",
-    "disks_at_risk",
-    "failed_restarts",
-    "hosts_without_survives",
-    "plan-removal",
-    "unconfirmed",
-    "settings",
-    "operations",
-    "operation",
-    "survival",
-    "escapes",
-    "recovery_forecast",
-];
-const FOR_OPERATORS: [&str; 9] = [
-    "approve",
-    "invite",
-    "remove",
-    "change-settings",
-    "recover",
-    "recover_point",
-    "resolve",
-    "check_resolve",
-    "resume_operation",
-];
 /// So many other hosts of each site record a command too, in case its own host is lost.
 const WITNESSES_PER_SITE: usize = 2;
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
@@ -89,9 +53,7 @@ impl Commands {
         self.trust.send_replace(trust);
     }
 
-    /// Takes the operator's key out of the request. A change is recorded whether or not it is allowed.
-    ///
-    /// The check before a question needs the access that its command does, and is recorded only if it is denied.
+    /// Converts a request, and takes the operator's key out of it. A change is recorded whether or not it is allowed.
     pub(super) fn admit(
         &self,
         request: &mut Request,
@@ -99,15 +61,17 @@ impl Commands {
         node: &Node,
         client: &Arc<Client>,
         events: &mut EventLog,
-    ) -> Result<Caller, String> {
+    ) -> Result<(Command, Caller), Refusal> {
         let secret = request.value.as_object_mut().and_then(|it| it.remove(OPERATOR_KEY));
         let (value, keys) = (&request.value, &self.trust.borrow().operator_keys);
-        let op = value["op"].as_str().unwrap_or_default();
-        let is_check = is_check(op, value);
-        // libvirt's hook is no operator, and a definition may contain secrets.
-        if is_query(op, value) && !is_check || op == "permit" && may_change {
-            return Ok(Caller::default());
-        }
+        let command = Command::from_json(value.clone())?;
+        let (is_check, needs_key) = match command.access() {
+            Access::Query => return Ok((command, Caller::default())),
+            Access::Hook if may_change => return Ok((command, Caller::default())),
+            Access::Hook => (false, false),
+            Access::Check { needs_key } => (true, needs_key && !keys.is_empty()),
+            Access::Change { needs_key } => (false, needs_key && !keys.is_empty()),
+        };
         let operator = secret.and_then(|it| {
             NodeIdentity::from_protobuf(
                 &data_encoding::BASE64.decode(it.as_str()?.as_bytes()).ok()?,
@@ -119,18 +83,16 @@ impl Commands {
                 "you have read-only access; run this as root, or as a member of control_group"
                     .into(),
             ),
-            None if !keys.is_empty() && FOR_OPERATORS.contains(&op) => Some(
+            None if needs_key => Some(
                 "this command needs an operator's key; give its file with --operator-key".into(),
             ),
-            Some(key)
-                if !keys.is_empty() && !keys.contains(&key) && FOR_OPERATORS.contains(&op) =>
-            {
+            Some(key) if needs_key && !keys.contains(&key) => {
                 Some(format!("the key {key} is not in this host's [access] operator_keys"))
             }
             _ => None,
         };
         if is_check && refusal.is_none() {
-            return Ok(Caller { operator: operator.map(Arc::new), ..Caller::default() });
+            return Ok((command, Caller { operator: operator.map(Arc::new), ..Caller::default() }));
         }
         let event = CommandEvent {
             user: request.responder.client().map_or("an unknown user".into(), user_of),
@@ -144,29 +106,14 @@ impl Commands {
         }
         let caller = Caller { user: event.user.clone(), operator: operator.map(Arc::new) };
         events.add_command(event);
-        refusal.map_or(Ok(caller), |why| Err(problem!(PermissionDenied, "{why}")))
+        let denied = |why| Err(Refusal::NotNow(problem!(PermissionDenied, "{why}")));
+        refusal.map_or(Ok((command, caller)), denied)
     }
 
     /// The next command that was given on another host. Cancel safe.
     pub(super) async fn next_reported(&mut self) -> Option<CommandEvent> {
         let (host, event) = self.reported.recv().await?;
         Some(CommandEvent { host, ..serde_json::from_value(event).ok()? })
-    }
-}
-
-fn is_query(op: &str, request: &Value) -> bool {
-    match op {
-        "restore" | "restore_all" | "change-settings" => request["dry_run"] == true,
-        "recover" | "recover_point" => request["source_is_off"] != true,
-        "policy" => request["change"].is_null() || request["change"] == json!({}),
-        _ => QUERIES.contains(&op),
-    }
-}
-
-fn is_check(op: &str, request: &Value) -> bool {
-    match op {
-        "recover" | "recover_point" => request["for_question"] == true && is_query(op, request),
-        _ => ["check_unfence", "check_resolve", "check_declare_dead"].contains(&op),
     }
 }
 

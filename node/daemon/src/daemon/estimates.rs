@@ -7,11 +7,10 @@ use std::{
 
 use lifeboat_protocol::{Node, SiteId, plan::Terms};
 
-use super::answer::{finish, refuse};
+use super::reply::{Reply, now};
 use crate::{
     api::estimates::{EstimateRequest, EvacuationTime},
     config::Config,
-    control::Request,
     drivers::clock,
 };
 
@@ -26,16 +25,13 @@ pub(super) struct Estimates {
 }
 
 impl Estimates {
-    pub(super) fn handles(request: &Request) -> bool {
-        request.value["op"] == EstimateRequest::OP
-    }
-
-    pub(super) fn answer(&mut self, request: Request, node: &Node, config: &Config) {
-        let Request { value, responder } = request;
-        let local = match serde_json::from_value(value) {
-            Ok(EstimateRequest::EvacuationTimes { local }) => local,
-            Err(why) => return refuse(responder, format!("invalid request: {why}")),
-        };
+    pub(super) fn answer(
+        &mut self,
+        request: EstimateRequest,
+        node: &Node,
+        config: &Config,
+    ) -> Reply {
+        let EstimateRequest::EvacuationTimes { local } = request;
         self.last.retain(|_, (until, _)| Instant::now() < *until);
         let (sites, mut times) = (config.sites(), Vec::new());
         for site in sites.iter().filter(|site| !local || **site == config.own_node().site) {
@@ -46,7 +42,7 @@ impl Estimates {
             });
             times.extend(time.clone());
         }
-        finish(responder, &times);
+        now(times)
     }
 }
 

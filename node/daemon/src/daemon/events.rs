@@ -14,6 +14,7 @@ use tokio::sync::broadcast;
 use tracing::{Level, error, info, warn};
 
 use super::infos::recovered;
+use crate::control::Responder;
 use crate::{
     api::{
         EventInfo,
@@ -148,13 +149,43 @@ impl EventLog {
         let _ = self.live.send(event);
     }
 
+    /// Sends the events so far, and with `follow` those to come.
+    pub(super) fn stream(&self, responder: Responder, follow: bool) {
+        let past = self.past();
+        let mut live = follow.then(|| self.follow());
+        tokio::spawn(async move {
+            for event in past {
+                if responder.send(&event).await.is_err() {
+                    return;
+                }
+            }
+            while let Some(live) = &mut live {
+                let event = tokio::select! {
+                    event = live.recv() => event,
+                    () = responder.gone() => return,
+                };
+                match event {
+                    Ok(event) => {
+                        if responder.send(&event).await.is_err() {
+                            return;
+                        }
+                    }
+                    // Some were missed by a slow reader; the next ones still come.
+                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Closed) => break,
+                }
+            }
+            let _ = responder.finish(&()).await;
+        });
+    }
+
     /// Everything remembered.
-    pub(super) fn past(&self) -> Vec<FullEvent> {
+    fn past(&self) -> Vec<FullEvent> {
         self.past.iter().cloned().collect()
     }
 
     /// What comes from now on.
-    pub(super) fn follow(&self) -> broadcast::Receiver<FullEvent> {
+    fn follow(&self) -> broadcast::Receiver<FullEvent> {
         self.live.subscribe()
     }
 }

@@ -16,7 +16,9 @@ mod membership;
 mod outage;
 mod records;
 mod replicas;
+mod reply;
 mod report;
+mod route;
 mod services;
 mod start;
 mod steering;
@@ -57,7 +59,6 @@ use crate::{
         transport::{Transport, TransportEvent},
     },
 };
-use answer::Handler;
 use checks::Checks;
 use events::EventLog;
 use host_shutdown::HostShutdown;
@@ -231,52 +232,6 @@ impl Daemon {
             self.standby.request_rounds();
         }
         self.node.set_power(power);
-    }
-
-    fn answer(&mut self, mut request: Request, may_change: bool) {
-        let caller = match self.commands.admit(
-            &mut request,
-            may_change,
-            &self.node,
-            &self.checks.client(),
-            &mut self.events,
-        ) {
-            Ok(caller) => caller,
-            Err(why) => return answer::refuse(request.responder, why),
-        };
-        if Membership::handles(&request) {
-            return self.membership.answer(request, caller, &self.node, &self.config);
-        }
-        if Standby::handles(&request.value) {
-            return self.standby.answer(
-                &self.node,
-                &self.membership,
-                request.value,
-                caller.operator,
-                request.responder,
-            );
-        }
-        if request.value["op"] == crate::api::survival::SurvivalRequest::OP {
-            return self.services.answer_survival(request);
-        }
-        if estimates::Estimates::handles(&request) {
-            return self.estimates.answer(request, &self.node, &self.config);
-        }
-        let unreadable = Vec::from_iter(self.unreadable.borrow().iter().map(ToString::to_string));
-        let mut handler = Handler {
-            node: &mut self.node,
-            checks: &mut self.checks,
-            config: &self.config,
-            events: &self.events,
-            rejected_keys: self.membership.rejected_keys(&self.config),
-            former: self.membership.former(),
-            transport: &self.transport,
-            journal: &self.journal,
-            hypervisor: &self.hypervisor,
-            carrier: &self.carrier,
-            problems: [self.membership.problems(), &self.services.problems(), &unreadable].concat(),
-        };
-        handler.answer(request);
     }
 
     fn membership_news(&mut self, news: News) {

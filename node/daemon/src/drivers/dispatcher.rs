@@ -15,6 +15,7 @@ use super::{
     requests::{Client, Handler, RequestError, body, signed},
     segments,
 };
+use crate::api::variants::has_variant;
 
 pub(crate) struct Dispatcher {
     pub(crate) checker: Checker,
@@ -95,7 +96,7 @@ impl Handler for Dispatcher {
                     .await
                 }
                 // The requests of these two services are not wrapped in a service name.
-                Some(name) if body::has_variant::<policies::Request>(name) => {
+                Some(name) if has_variant::<policies::Request>(name) => {
                     let request = body::decode(me, &request)?;
                     if let policies::Request::ChangePolicy { vm, .. } = request {
                         check(Need::Part(vm)).await?;

@@ -22,9 +22,10 @@ use tracing::{debug, info};
 
 use self::{need::Need, store::Store};
 use crate::{
+    api::answer::Refusal,
     api::checks::{LinkMeasurement, MeasureLink},
     config::Config,
-    control::Responder,
+    daemon::reply::{Reply, later},
     drivers::{
         carrier::CarrierLink,
         clock,
@@ -118,17 +119,11 @@ impl Links {
         node: &Node,
         client: Arc<Client>,
         request: &MeasureLink,
-        responder: Responder,
-    ) {
-        let measurement = self.prepare(node, request);
-        tokio::spawn(async move {
-            let measured = async { measurement?.run(&client, responder.gone()).await };
-            // A client that has gone needs no answer.
-            let _ = match measured.await {
-                Ok(measurement) => responder.finish(&measurement).await,
-                Err(why) => responder.fail(why.to_string()).await,
-            };
-        });
+        cancelled: impl Future<Output = ()> + Send + 'static,
+    ) -> Reply {
+        let refusal = |why: RequestError| Refusal::NotNow(why.to_string());
+        let measurement = self.prepare(node, request).map_err(refusal)?;
+        later(async move { measurement.run(&client, cancelled).await.map_err(refusal) })
     }
 
     fn measure_for_rounds(&mut self, node: &Node, client: &Arc<Client>) {

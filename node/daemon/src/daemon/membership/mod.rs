@@ -33,27 +33,26 @@ use tokio::{
 };
 
 use super::{
-    answer::{finish, refuse, wrong},
     commands::Caller,
+    reply::{Reply, now, promised},
 };
 use crate::{
+    api::answer::Refusal,
     api::membership::{LONGEST_TTL, MOST_USES, MembershipRequest, Removal},
     config::{
         Config, Source,
         members::{Key, Member},
     },
-    control::{Request, Responder},
     drivers::{
         clock,
         membership::{Endpoint, listen},
-        requests::Operator,
     },
     identity::NodeIdentity,
     legible,
 };
 use ledger::Ledger;
 pub(super) use peers::Peers;
-use registry::{Registry, Task, Tasks};
+use registry::{Order, Registry, Task, Tasks};
 use rejections::Rejections;
 
 pub(super) enum News {
@@ -188,95 +187,59 @@ impl Membership {
         Some(problem!(UnknownPeer, "rejected the former member {}; stop its daemon", host.name))
     }
 
-    pub(super) fn handles(request: &Request) -> bool {
-        MembershipRequest::OPS.iter().any(|op| request.value["op"] == *op)
+    pub(super) fn answer(
+        &self,
+        request: MembershipRequest,
+        caller: Caller,
+        node: &Node,
+        config: &Config,
+    ) -> Reply {
+        let order = match request {
+            MembershipRequest::Invite { ttl_ms, uses } => invite(ttl_ms, uses)?,
+            MembershipRequest::Settings => Order::ShowSettings,
+            MembershipRequest::ChangeSettings { values, dry_run } => {
+                Order::ChangeSettings { values, dry_run }
+            }
+            MembershipRequest::Approve => Order::Approve,
+            MembershipRequest::Unconfirmed => Order::Unconfirmed,
+            MembershipRequest::PlanRemoval { host, force } => {
+                return now(self.plan_removal(&host, force, node, config)?.0);
+            }
+            MembershipRequest::Remove { host, peer, force } => {
+                let (removal, key) = self.plan_removal(&host, force, node, config)?;
+                if removal.peer != peer {
+                    return Err(Refusal::NotNow(format!("{host} has another key now; try again")));
+                }
+                Order::Remove { key, removal }
+            }
+        };
+        promised(|promise| self.tasks.submit(Task::Order(order, caller, promise)))
     }
 
-    pub(super) fn answer(&self, request: Request, caller: Caller, node: &Node, config: &Config) {
-        let Request { value, responder } = request;
-        match serde_json::from_value(value) {
-            Err(why) => wrong(responder, format!("invalid request: {why}")),
-            Ok(MembershipRequest::Invite { ttl_ms, uses }) => {
-                self.invite(ttl_ms, uses, caller.operator, responder)
-            }
-            Ok(MembershipRequest::Settings) => self.tasks.submit(Task::ShowSettings(responder)),
-            Ok(MembershipRequest::ChangeSettings { values, dry_run }) => {
-                self.tasks.submit(Task::ChangeSettings { values, dry_run, caller, responder })
-            }
-            Ok(MembershipRequest::Approve) => match caller.operator {
-                Some(operator) => self.tasks.submit(Task::Approve(operator, responder)),
-                None => {
-                    wrong(responder, "give the key to sign with, with --operator-key".to_owned())
-                }
-            },
-            Ok(MembershipRequest::Unconfirmed) => self.tasks.submit(Task::Unconfirmed(responder)),
-            Ok(MembershipRequest::PlanRemoval { host, force }) => {
-                if let Some((removal, _, responder)) =
-                    self.plan_removal(&host, force, node, config, responder)
-                {
-                    finish(responder, &removal);
-                }
-            }
-            Ok(MembershipRequest::Remove { host, peer, force }) => {
-                match self.plan_removal(&host, force, node, config, responder) {
-                    Some((removal, key, responder)) if removal.peer == peer => {
-                        self.tasks.submit(Task::Remove {
-                            key,
-                            removal,
-                            operator: caller.operator,
-                            responder,
-                        });
-                    }
-                    Some((_, _, responder)) => {
-                        refuse(responder, format!("{host} has another key now; try again"));
-                    }
-                    None => {}
-                }
-            }
-        }
-    }
-
-    fn invite(&self, ttl_ms: u64, uses: u32, operator: Option<Operator>, responder: Responder) {
-        if !(1..=LONGEST_TTL.as_millis()).contains(&ttl_ms.into()) {
-            let days = LONGEST_TTL.as_secs() / 86_400;
-            return wrong(responder, format!("--ttl must be above zero and at most {days} days"));
-        }
-        if !(1..=MOST_USES).contains(&uses) {
-            return wrong(responder, format!("--uses must be from 1 to {MOST_USES}"));
-        }
-        self.tasks.submit(Task::Invite { ttl_ms, uses, operator, responder });
-    }
-
-    /// Answers the client itself if the host cannot be removed.
     fn plan_removal(
         &self,
         name: &str,
         force: bool,
         node: &Node,
         config: &Config,
-        responder: Responder,
-    ) -> Option<(Removal, Key, Responder)> {
+    ) -> Result<(Removal, Key), Refusal> {
         let former = self.standing.former.iter().find(|host| host.name == name);
         let (site, key, already_removed) = match (config.node(name), former) {
             _ if name == config.name => {
-                wrong(responder, format!("{name} is this host; run the command on another member"));
-                return None;
+                let why = format!("{name} is this host; run the command on another member");
+                return Err(Refusal::Wrong(why));
             }
             (Some(host), _) => {
                 let danger = removal::danger(node, clock::now(), config, host);
                 if let Some(why) = danger.filter(|_| !force) {
-                    refuse(responder, format!("{name} was not removed: {why}"));
-                    return None;
+                    return Err(Refusal::NotNow(format!("{name} was not removed: {why}")));
                 }
                 (&host.site, Key(host.peer), false)
             }
             (None, Some(host)) => (&host.site, host.peer, true),
             (None, None) => {
-                wrong(
-                    responder,
-                    format!("there is no host {name:?}; `lifeboat status` lists them"),
-                );
-                return None;
+                let why = format!("there is no host {name:?}; `lifeboat status` lists them");
+                return Err(Refusal::Wrong(why));
             }
         };
         let vms = node.vms_view(clock::now()).into_iter().filter(|one| one.host == name);
@@ -287,8 +250,19 @@ impl Membership {
             vms: vms.map(|one| crate::legible::text(&one.vm.vm.name)).collect(),
             already_removed,
         };
-        Some((removal, key, responder))
+        Ok((removal, key))
     }
+}
+
+fn invite(ttl_ms: u64, uses: u32) -> Result<Order, Refusal> {
+    if !(1..=LONGEST_TTL.as_millis()).contains(&ttl_ms.into()) {
+        let days = LONGEST_TTL.as_secs() / 86_400;
+        return Err(Refusal::Wrong(format!("--ttl must be above zero and at most {days} days")));
+    }
+    if !(1..=MOST_USES).contains(&uses) {
+        return Err(Refusal::Wrong(format!("--uses must be from 1 to {MOST_USES}")));
+    }
+    Ok(Order::Invite { ttl_ms, uses })
 }
 
 impl Drop for Membership {

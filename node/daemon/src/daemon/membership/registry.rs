@@ -20,6 +20,7 @@ use super::{
     spread::{FANOUT, Spread},
 };
 use crate::{
+    api::answer::Refusal,
     api::membership::{Invitation, Removal},
     config::{
         Config, Source,
@@ -28,10 +29,9 @@ use crate::{
         members::{Changes, Hash, Key, Member, Secret, Token, store},
         shared::{Body, Log, Values},
     },
-    control::Responder,
     daemon::{
-        answer::{finish, refuse, wrong},
         commands::Caller,
+        reply::{Outcome, Promise},
         start::directory,
     },
     drivers::{
@@ -48,31 +48,21 @@ const COMPARE_EVERY: Duration = Duration::from_secs(120);
 /// More unresolved names are only counted.
 const NAMES_SHOWN: usize = 10;
 
+/// What an operator asks for.
+pub(super) enum Order {
+    Invite { ttl_ms: u64, uses: u32 },
+    Remove { key: Key, removal: Removal },
+    Unconfirmed,
+    ShowSettings,
+    Approve,
+    ChangeSettings { values: Values, dry_run: bool },
+}
+
 pub(super) enum Task {
     Reload,
     /// This host has converted to the ownership rules with permits.
     HasPermits,
-    Invite {
-        ttl_ms: u64,
-        uses: u32,
-        operator: Option<Operator>,
-        responder: Responder,
-    },
-    Remove {
-        key: Key,
-        removal: Removal,
-        operator: Option<Operator>,
-        responder: Responder,
-    },
-    Unconfirmed(Responder),
-    ShowSettings(Responder),
-    Approve(Operator, Responder),
-    ChangeSettings {
-        values: Values,
-        dry_run: bool,
-        caller: Caller,
-        responder: Responder,
-    },
+    Order(Order, Caller, Promise),
     /// A host has connected or tried to. It may have been away.
     Seen(Key),
     Request {
@@ -165,32 +155,8 @@ impl Registry {
                 Task::Stop => return,
                 Task::Reload => self.reload(),
                 Task::HasPermits => self.has_permits = true,
-                Task::Invite { ttl_ms, uses, operator, responder } => {
-                    match self.invite(ttl_ms, uses, operator) {
-                        Ok(invitation) => finish(responder, &invitation),
-                        Err(why) => refuse(responder, why),
-                    }
-                }
-                Task::Remove { key, removal, operator, responder } => {
-                    match self.remove(key, operator) {
-                        Ok(()) => finish(responder, &removal),
-                        Err(why) => refuse(responder, why),
-                    }
-                }
-                Task::Approve(operator, responder) => {
-                    self.commit_log(self.ledger.approve_all(&operator), responder)
-                }
-                Task::ShowSettings(responder) => {
-                    finish(responder, &settings::view(&self.ledger, self.ledger.log()))
-                }
-                Task::ChangeSettings { values, dry_run, caller, responder } => {
-                    self.change_settings(values, dry_run, caller, responder)
-                }
-                Task::Unconfirmed(responder) => {
-                    let pending = self.spread.pending();
-                    let members = pending.filter_map(|key| self.ledger.roster().member(key));
-                    finish(responder, &members.map(|one| &one.name).collect::<BTreeSet<_>>());
-                }
+                // A client that has gone needs no answer.
+                Task::Order(order, caller, promise) => _ = promise.send(self.obey(order, caller)),
                 Task::Seen(key) if self.ledger.roster().member(key).is_some() => {
                     self.spread.hurry(key);
                 }
@@ -204,6 +170,32 @@ impl Registry {
                 }
             }
         }
+    }
+
+    fn obey(&mut self, order: Order, caller: Caller) -> Outcome {
+        Ok(match order {
+            Order::Invite { ttl_ms, uses } => {
+                self.invite(ttl_ms, uses, caller.operator).map_err(Refusal::NotNow)?.into()
+            }
+            Order::Remove { key, removal } => {
+                self.remove(key, caller.operator).map_err(Refusal::NotNow)?;
+                removal.into()
+            }
+            Order::Approve => {
+                let missing = "give the key to sign with, with --operator-key";
+                let operator = caller.operator.ok_or(Refusal::Wrong(missing.into()))?;
+                self.commit_log(self.ledger.approve_all(&operator))?
+            }
+            Order::ShowSettings => settings::view(&self.ledger, self.ledger.log()).into(),
+            Order::ChangeSettings { values, dry_run } => {
+                self.change_settings(values, dry_run, caller)?
+            }
+            Order::Unconfirmed => {
+                let pending = self.spread.pending();
+                let members = pending.filter_map(|key| self.ledger.roster().member(key));
+                Vec::from_iter(BTreeSet::from_iter(members.map(|it| it.name.clone()))).into()
+            }
+        })
     }
 
     fn maintain(&mut self, now: Instant) {
@@ -364,15 +356,9 @@ impl Registry {
         entries.into()
     }
 
-    fn change_settings(
-        &mut self,
-        values: Values,
-        dry_run: bool,
-        caller: Caller,
-        responder: Responder,
-    ) {
+    fn change_settings(&mut self, values: Values, dry_run: bool, caller: Caller) -> Outcome {
         if let Some(why) = self.ledger.exclusion() {
-            return refuse(responder, why);
+            return Err(Refusal::NotNow(why));
         }
         let author = if dry_run {
             "(dry run)".into()
@@ -382,19 +368,19 @@ impl Registry {
         match settings::normalized(values, self.ledger.log())
             .and_then(|it| self.ledger.propose(author, &it, caller.operator.as_deref()))
         {
-            Ok(log) if dry_run => finish(responder, &settings::view(&self.ledger, &log)),
-            Ok(log) => self.commit_log(log, responder),
-            Err(why) => wrong(responder, problem!(ConfigInvalid, "nothing was changed: {why}")),
+            Ok(log) if dry_run => Ok(settings::view(&self.ledger, &log).into()),
+            Ok(log) => self.commit_log(log),
+            Err(why) => Err(Refusal::Wrong(problem!(ConfigInvalid, "nothing was changed: {why}"))),
         }
     }
 
-    fn commit_log(&mut self, log: Log, responder: Responder) {
+    fn commit_log(&mut self, log: Log) -> Outcome {
         let before = self.ledger.log().clone();
         if let Err(error) = self.ledger.commit_log(log) {
-            return refuse(responder, not_stored(error));
+            return Err(Refusal::NotNow(not_stored(error)));
         }
         self.log_changed(&before, usize::MAX);
-        finish(responder, &settings::view(&self.ledger, self.ledger.log()));
+        Ok(settings::view(&self.ledger, self.ledger.log()).into())
     }
 
     fn log_changed(&mut self, before: &Log, fanout: usize) {

@@ -1,5 +1,6 @@
-//! Runs the replication rounds that the protocol allows, and answers the operator's requests about replicas.
+//! Runs the replication rounds that the protocol allows.
 
+mod answer;
 mod boot_order;
 mod drill;
 mod layout;
@@ -17,7 +18,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use lifeboat_protocol::{
     Node, NodeId, VmId, output::Notice, ownership::Facts, replication::Job, units::BytesPerSec,
 };
-use serde_json::{Value, json};
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     task::{AbortHandle, JoinSet},
@@ -25,25 +25,16 @@ use tokio::{
 };
 use tracing::warn;
 
-use self::{operations::Operations, snapshot::Snapshot};
-use super::{
-    answer::{finish, refuse, wrong},
-    membership::Membership,
-};
+use self::operations::Operations;
+use super::membership::Membership;
 use crate::{
-    api::{
-        operations::OperationRequest,
-        owners::{OwnerRequest, Owners, VmName},
-        points::PointRequest,
-        replicas::{ReplicaRequest, Replicas},
-    },
+    api::answer::Refusal,
     config::{Config, replication::Replication},
-    control::Responder,
     drivers::{
         clock,
         hypervisor::convert,
         replicas::{self, Call, Route, Service},
-        requests::{Client, Operator, signing},
+        requests::Client,
     },
 };
 
@@ -256,141 +247,4 @@ impl Standby {
             service.driver().wind_down().await;
         }
     }
-
-    pub(super) fn handles(request: &Value) -> bool {
-        ReplicaRequest::OPS
-            .iter()
-            .chain(&OwnerRequest::OPS)
-            .chain(&PointRequest::OPS)
-            .chain(&OperationRequest::OPS)
-            .any(|op| request["op"] == *op)
-    }
-
-    /// Answers once the hosts concerned have.
-    pub(super) fn answer(
-        &self,
-        node: &Node,
-        membership: &Membership,
-        request: Value,
-        operator: Option<Operator>,
-        responder: Responder,
-    ) {
-        let parsed = match OwnerRequest::OPS.iter().any(|op| request["op"] == *op) {
-            true => serde_json::from_value(request).map(Request::Owners),
-            false if PointRequest::OPS.iter().any(|op| request["op"] == *op) => {
-                serde_json::from_value(request).map(Request::Points)
-            }
-            false if OperationRequest::OPS.iter().any(|op| request["op"] == *op) => {
-                serde_json::from_value(request).map(Request::Operations)
-            }
-            false => serde_json::from_value(request).map(Request::Replicas),
-        };
-        let both = self.service.clone().zip(self.operations.clone());
-        let (request, (service, operations)) = match (parsed, both) {
-            (Ok(request), Some(both)) => (request, both),
-            (Ok(Request::Operations(OperationRequest::Operations {})), None) => {
-                return finish(responder, &json!([]));
-            }
-            (Ok(Request::Replicas(ReplicaRequest::Replicas { .. })), None) => {
-                return finish(responder, &Replicas::default());
-            }
-            (Ok(Request::Owners(OwnerRequest::Owners {})), None) => {
-                let older_hosts = Vec::from_iter(snapshot::older(node));
-                return finish(responder, &Owners { older_hosts, ..Owners::default() });
-            }
-            (Ok(_), None) => return refuse(responder, replicas::unsupported().to_string()),
-            (Err(why), _) => return refuse(responder, format!("invalid request: {why}")),
-        };
-        let with_vms = !matches!(
-            request,
-            Request::Owners(_)
-                | Request::Operations(_)
-                | Request::Points(PointRequest::Services {})
-                | Request::Replicas(ReplicaRequest::Replicas { .. })
-        );
-        let (seen, client) =
-            (Snapshot::of(node, with_vms, membership.former()), Arc::clone(&self.client));
-        tokio::spawn(async move {
-            let served = serve(&service, &operations, &client, &seen, request, operator.clone());
-            match signing(operator, served).await {
-                Ok(answer) => finish(responder, &answer),
-                Err(Refusal::Wrong(why)) => wrong(responder, why),
-                Err(Refusal::NotNow(why)) => refuse(responder, why),
-            }
-        });
-    }
-}
-
-enum Request {
-    Replicas(ReplicaRequest),
-    Owners(OwnerRequest),
-    Points(PointRequest),
-    Operations(OperationRequest),
-}
-
-async fn serve(
-    service: &Service,
-    operations: &Operations,
-    client: &Client,
-    seen: &Snapshot,
-    request: Request,
-    key: Option<Operator>,
-) -> Result<Value, Refusal> {
-    Ok(match request {
-        Request::Replicas(request) => match request {
-            ReplicaRequest::Replicas { local } => json!(list::replicas(client, seen, local).await),
-            ReplicaRequest::Protect(it)
-            | ReplicaRequest::ProtectPoints(it)
-            | ReplicaRequest::ProtectTerms(it) => {
-                json!(protect::protect(client, seen, it, protect::Chooser::Operator).await?)
-            }
-            ReplicaRequest::Unprotect(it) => json!(protect::unprotect(client, seen, &it).await?),
-            ReplicaRequest::Recover(it) | ReplicaRequest::RecoverPoint(it) => {
-                json!(recover::answer(operations, client, service.decider(), seen, &it, key).await?)
-            }
-            ReplicaRequest::RecoveryForecast(it) => {
-                json!(recover::forecast(client, service.decider(), seen, it).await?)
-            }
-        },
-        Request::Points(request) => match request {
-            PointRequest::Points { vms } => json!(points::list(client, seen, &vms).await?),
-            PointRequest::Export { vm, at_ms, local } => {
-                json!(points::export(client, seen, vm, at_ms, local).await?)
-            }
-            PointRequest::Test(it) => json!(drill::answer(operations, client, seen, it).await?),
-            PointRequest::EndTests { vms } => json!(drill::end(client, seen, &vms).await?),
-            PointRequest::Services {} => json!(boot_order::services(client, seen).await),
-        },
-        Request::Owners(request) => match request {
-            OwnerRequest::Owners {} => json!(owners::list(service).await),
-            OwnerRequest::Names {} => {
-                let named =
-                    |(vm, name, manager_name)| VmName { id: format!("{vm}"), name, manager_name };
-                json!(Vec::from_iter(service.names(client).await.into_iter().map(named)))
-            }
-            OwnerRequest::Unfence { vms, not_held } => {
-                json!(owners::unfence(service, vms, not_held).await)
-            }
-            OwnerRequest::Permit { vm, incoming, definition } => {
-                json!(owners::permit(service, client, &vm, incoming, &definition).await)
-            }
-            OwnerRequest::Resolve { vm, keep } => {
-                json!(owners::resolve(service, client, &vm, keep).await?)
-            }
-            OwnerRequest::CheckUnfence { vms, all } => {
-                json!(owners::check_unfence(service, seen, (!all).then_some(vms)).await?)
-            }
-            OwnerRequest::CheckResolve { vm, keep } => {
-                json!(owners::check_resolve(service, client, seen, &vm, &keep).await?)
-            }
-        },
-        Request::Operations(request) => operations.answer(seen, request, key).await?,
-    })
-}
-
-/// Why a request was not begun.
-enum Refusal {
-    /// The request itself is at fault.
-    Wrong(String),
-    NotNow(String),
 }

@@ -24,7 +24,9 @@ use tokio::{
     task::{JoinSet, spawn_blocking},
 };
 
+use super::reply::{Reply, later};
 use crate::{
+    api::survival::SurvivalRequest,
     config::{Config, services::ServiceSettings},
     drivers::{
         clock,
@@ -73,8 +75,8 @@ impl Services {
     }
 
     /// Answers whether the VMs would survive.
-    pub(super) fn answer_survival(&self, request: crate::control::Request) {
-        tokio::spawn(survival::answer(Arc::clone(&self.context), request));
+    pub(super) fn answer_survival(&self, request: SurvivalRequest) -> Reply {
+        later(survival::answer(Arc::clone(&self.context), request))
     }
 
     /// How long this host can still run. `configured_ms`: `host.runtime`.

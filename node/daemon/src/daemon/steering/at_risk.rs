@@ -11,10 +11,9 @@ use tokio::time::Instant;
 
 use crate::{
     api::at_risk::{AtRisk, AtRiskInfo},
-    control::Responder,
     daemon::{
-        answer::{Handler, finish, wrong},
-        ids,
+        answer::Handler,
+        reply::{Reply, later},
     },
     drivers::{clock, hypervisor::convert, preflight::disks_at_risk, requests::RequestError},
     legible,
@@ -23,14 +22,10 @@ use crate::{
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 impl Handler<'_> {
-    pub(super) fn disks_at_risk(&self, id: &str, responder: Responder) {
-        let views = self.node.evacuations_view(clock::now());
-        let moved = match ids::resolve(id, views.iter().map(|view| view.id)) {
-            Ok(id) => self.node.outcomes_view(id),
-            Err(why) => return wrong(responder, why),
-        };
+    pub(super) fn disks_at_risk(&self, id: &str) -> Reply {
+        let moved = self.node.outcomes_view(self.evacuation(id)?);
         let (client, reachable) = (self.checks.client(), self.reachable());
-        tokio::spawn(async move {
+        later(async move {
             let (client, deadline) = (&*client, Instant::now() + ANSWER_WITHIN);
             let (mut answer, mut open) = (AtRisk::default(), moved);
             // A source is asked only for want of its destination, since it may be losing power.
@@ -54,21 +49,21 @@ impl Handler<'_> {
                 });
             }
             answer.disks_unknown_for = open.iter().map(|it| legible::name(&it.name)).collect();
-            finish(responder, &answer);
-        });
+            Ok(answer)
+        })
     }
 
     /// The release that records such disks is also the first with `storage.survives`.
-    pub(super) fn hosts_without_survives(&self, responder: Responder) {
+    pub(super) fn hosts_without_survives(&self) -> Reply {
         let (client, reachable) = (self.checks.client(), self.reachable());
-        tokio::spawn(async move {
+        later(async move {
             let (client, deadline) = (&*client, Instant::now() + ANSWER_WITHIN);
             let asked = reachable.iter().map(|host| async move {
                 let answer = disks_at_risk(client, host, deadline).await;
-                matches!(answer, Err(RequestError::Unsupported(_))).then_some(host)
+                matches!(answer, Err(RequestError::Unsupported(_))).then(|| host.clone())
             });
-            finish(responder, &Vec::from_iter(join_all(asked).await.into_iter().flatten()));
-        });
+            Ok(Vec::from_iter(join_all(asked).await.into_iter().flatten()))
+        })
     }
 
     pub(super) fn reachable(&self) -> BTreeSet<String> {

@@ -10,10 +10,9 @@ use lifeboat_protocol::message::VmState;
 
 use crate::{
     api::steering::FailedRestart,
-    control::Responder,
     daemon::{
-        answer::{Handler, finish, wrong},
-        ids,
+        answer::Handler,
+        reply::{Reply, later},
     },
     drivers::{
         clock,
@@ -25,12 +24,8 @@ use crate::{
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 impl Handler<'_> {
-    pub(super) fn failed_restarts(&self, id: &str, responder: Responder) {
-        let views = self.node.evacuations_view(clock::now());
-        let evacuation = match ids::resolve(id, views.iter().map(|view| view.id)) {
-            Ok(id) => id,
-            Err(why) => return wrong(responder, why),
-        };
+    pub(super) fn failed_restarts(&self, id: &str) -> Reply {
+        let evacuation = self.evacuation(id)?;
         // A VM that has arrived has an outcome, and any other is still listed by its source.
         let arrived = self.node.outcomes_view(evacuation).into_iter().filter(|it| it.attempts > 1);
         let listed = self.node.vms_view(clock::now());
@@ -39,7 +34,7 @@ impl Handler<'_> {
         let vms = BTreeMap::from_iter(waiting.chain(arrived.map(|it| (it.vm, (it.name, it.from)))));
         let sources = BTreeSet::from_iter(vms.values().map(|(_, host)| host.clone()));
         let (client, sources) = (self.checks.client(), &sources & &self.reachable());
-        tokio::spawn(async move {
+        later(async move {
             let asked = sources.iter().map(|host| {
                 let request = Request::FailedRestarts { evacuation };
                 ask::<Vec<(lifeboat_protocol::VmId, String)>>(&client, host, request, ANSWER_WITHIN)
@@ -50,7 +45,7 @@ impl Handler<'_> {
                 let name = legible::name(&vms.get(&vm)?.0);
                 Some(FailedRestart { id: vm.to_string(), name, reason: legible::name(&reason) })
             });
-            finish(responder, &Vec::from_iter(named));
-        });
+            Ok(Vec::from_iter(named))
+        })
     }
 }

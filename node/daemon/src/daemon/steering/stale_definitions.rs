@@ -7,11 +7,10 @@ use lifeboat_protocol::{VmId, membership::Liveness};
 use tokio::time::Instant;
 
 use crate::{
-    control::Responder,
     daemon::{
-        answer::{Handler, finish, wrong},
-        ids,
+        answer::Handler,
         infos::moved_info,
+        reply::{Reply, later},
     },
     drivers::{clock, dispatcher::STALE_DEFINITIONS, requests::Client},
 };
@@ -19,26 +18,22 @@ use crate::{
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 impl Handler<'_> {
-    pub(super) fn stale_definitions(&self, id: &str, responder: Responder) {
+    pub(super) fn stale_definitions(&self, id: &str) -> Reply {
         let (now, client) = (clock::now(), self.checks.client());
-        let views = self.node.evacuations_view(now);
-        let mut moved = match ids::resolve(id, views.iter().map(|view| view.id)) {
-            Ok(id) => self.node.outcomes_view(id),
-            Err(why) => return wrong(responder, why),
-        };
+        let mut moved = self.node.outcomes_view(self.evacuation(id)?);
         let mut sources = self.node.nodes_view(now);
         sources.retain(|host| {
             matches!(host.liveness, Liveness::Alive | Liveness::Suspected)
                 && moved.iter().any(|one| one.from == host.name)
         });
-        tokio::spawn(async move {
+        later(async move {
             let answers = join_all(sources.iter().map(|host| stale_on(&client, &host.name))).await;
             moved.retain(|one| {
                 let mut all = sources.iter().zip(&answers);
                 all.any(|(host, stale)| host.name == one.from && stale.contains(&one.vm))
             });
-            finish(responder, &Vec::from_iter(moved.into_iter().map(moved_info)));
-        });
+            Ok(Vec::from_iter(moved.into_iter().map(moved_info)))
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_protocol::{Node, codes::Code, output::NoticeKind, problem};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{
     task::{JoinSet, spawn_blocking},
     time::Instant,
@@ -204,14 +204,14 @@ impl Operations {
         seen: &Snapshot,
         request: OperationRequest,
         key: Option<Operator>,
-    ) -> Result<Value, Refusal> {
+    ) -> crate::daemon::reply::Outcome {
         let operation = match request {
-            OperationRequest::Operations {} => return Ok(json!(self.list(seen).await)),
+            OperationRequest::Operations {} => return Ok(self.list(seen).await.into()),
             OperationRequest::Operation { id } => self.find(seen, &id).await?,
             OperationRequest::TestScreen { id, vm } => {
                 let vm = vm.parse().map_err(|_| Refusal::Wrong("give the VM's UUID".into()))?;
                 let screen = self.find(seen, &id).await?.screen(vm).await;
-                return Ok(json!(screen.map_err(|why| Refusal::NotNow(why.to_string()))?));
+                return Ok(screen.map_err(|why| Refusal::NotNow(why.to_string()))?.into());
             }
             OperationRequest::CancelOperation { id } => {
                 let operation = self.find(seen, &id).await?;
@@ -232,7 +232,7 @@ impl Operations {
                 operation
             }
         };
-        Ok(json!(operation.report(&seen.me)))
+        Ok(operation.report(&seen.me).into())
     }
 }
 

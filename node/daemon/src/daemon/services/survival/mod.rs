@@ -14,7 +14,6 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_protocol::time::milliseconds;
-use serde_json::json;
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, sleep_until, timeout_at},
@@ -25,15 +24,12 @@ use super::{
     client::{Client, View},
     context::Context,
 };
-use crate::{
-    api::{
-        Request, Terms,
-        checks::CheckRequest,
-        replicas::{Recover, ReplicaRequest},
-        survival::{Survival, SurvivalRequest},
-    },
-    control,
-    daemon::answer::{finish, refuse},
+use crate::api::{
+    Request, Terms,
+    answer::Refusal,
+    checks::CheckRequest,
+    replicas::{Recover, ReplicaRequest},
+    survival::{Survival, SurvivalRequest},
 };
 
 const REPEATED_AFTER: Duration = Duration::from_secs(20);
@@ -64,18 +60,10 @@ pub(super) struct Question {
 
 pub(super) async fn answer(
     context: Arc<Context>,
-    control::Request { value, responder }: control::Request,
-) {
-    let question = match serde_json::from_value(value) {
-        Ok(SurvivalRequest::Survival { wait_ms, fresh }) => {
-            Question { wait: Duration::from_millis(wait_ms), is_fresh: fresh }
-        }
-        Err(why) => return refuse(responder, format!("invalid request: {why}")),
-    };
-    match verdict(&context, question).await {
-        Ok(survival) => finish(responder, &json!(survival)),
-        Err(why) => refuse(responder, why.to_string()),
-    }
+    SurvivalRequest::Survival { wait_ms, fresh }: SurvivalRequest,
+) -> Result<Survival, Refusal> {
+    let question = Question { wait: Duration::from_millis(wait_ms), is_fresh: fresh };
+    verdict(&context, question).await.map_err(|why| Refusal::NotNow(why.to_string()))
 }
 
 pub(super) async fn verdict(

@@ -1,0 +1,131 @@
+//! Answers the commands about replicas, recovery points, owners and operations.
+
+use std::sync::Arc;
+
+use lifeboat_protocol::Node;
+
+use super::{
+    Standby, boot_order, drill, list,
+    operations::Operations,
+    owners, points, protect, recover,
+    snapshot::{self, Snapshot},
+};
+use crate::{
+    api::{
+        answer::Refusal,
+        command::StandbyRequest,
+        operations::{OperationInfo, OperationRequest},
+        owners::{OwnerRequest, Owners, VmName},
+        points::PointRequest,
+        replicas::{ReplicaRequest, Replicas},
+    },
+    daemon::{
+        membership::Membership,
+        reply::{Outcome, Reply, later, now},
+    },
+    drivers::{
+        replicas::{self, Service},
+        requests::{Client, Operator, signing},
+    },
+};
+
+impl Standby {
+    /// Answers once the hosts concerned have.
+    pub(in crate::daemon) fn answer(
+        &self,
+        node: &Node,
+        membership: &Membership,
+        request: StandbyRequest,
+        operator: Option<Operator>,
+    ) -> Reply {
+        let Some((service, operations)) = self.service.clone().zip(self.operations.clone()) else {
+            return without_replicas(node, &request);
+        };
+        let with_vms = !matches!(
+            request,
+            StandbyRequest::Owners(_)
+                | StandbyRequest::Operations(_)
+                | StandbyRequest::Points(PointRequest::Services {})
+                | StandbyRequest::Replicas(ReplicaRequest::Replicas { .. })
+        );
+        let (seen, client) =
+            (Snapshot::of(node, with_vms, membership.former()), Arc::clone(&self.client));
+        later(async move {
+            let served = serve(&service, &operations, &client, &seen, request, operator.clone());
+            signing(operator, served).await
+        })
+    }
+}
+
+fn without_replicas(node: &Node, request: &StandbyRequest) -> Reply {
+    match request {
+        StandbyRequest::Operations(OperationRequest::Operations {}) => {
+            now(Vec::<OperationInfo>::new())
+        }
+        StandbyRequest::Replicas(ReplicaRequest::Replicas { .. }) => now(Replicas::default()),
+        StandbyRequest::Owners(OwnerRequest::Owners {}) => {
+            now(Owners { older_hosts: Vec::from_iter(snapshot::older(node)), ..Owners::default() })
+        }
+        _ => Err(Refusal::NotNow(replicas::unsupported().to_string())),
+    }
+}
+
+async fn serve(
+    service: &Service,
+    operations: &Operations,
+    client: &Client,
+    seen: &Snapshot,
+    request: StandbyRequest,
+    key: Option<Operator>,
+) -> Outcome {
+    Ok(match request {
+        StandbyRequest::Replicas(request) => match request {
+            ReplicaRequest::Replicas { local } => list::replicas(client, seen, local).await.into(),
+            ReplicaRequest::Protect(it)
+            | ReplicaRequest::ProtectPoints(it)
+            | ReplicaRequest::ProtectTerms(it) => {
+                protect::protect(client, seen, it, protect::Chooser::Operator).await?.into()
+            }
+            ReplicaRequest::Unprotect(it) => protect::unprotect(client, seen, &it).await?.into(),
+            ReplicaRequest::Recover(it) | ReplicaRequest::RecoverPoint(it) => {
+                recover::answer(operations, client, service.decider(), seen, &it, key).await?.into()
+            }
+            ReplicaRequest::RecoveryForecast(it) => {
+                recover::forecast(client, service.decider(), seen, it).await?.into()
+            }
+        },
+        StandbyRequest::Points(request) => match request {
+            PointRequest::Points { vms } => points::list(client, seen, &vms).await?.into(),
+            PointRequest::Export { vm, at_ms, local } => {
+                points::export(client, seen, vm, at_ms, local).await?.into()
+            }
+            PointRequest::Test(it) => drill::answer(operations, client, seen, it).await?.into(),
+            PointRequest::EndTests { vms } => drill::end(client, seen, &vms).await?.into(),
+            PointRequest::Services {} => boot_order::services(client, seen).await.into(),
+        },
+        StandbyRequest::Owners(request) => match request {
+            OwnerRequest::Owners {} => owners::list(service).await.into(),
+            OwnerRequest::Names {} => {
+                let named =
+                    |(vm, name, manager_name)| VmName { id: format!("{vm}"), name, manager_name };
+                Vec::from_iter(service.names(client).await.into_iter().map(named)).into()
+            }
+            OwnerRequest::Unfence { vms, not_held } => {
+                owners::unfence(service, vms, not_held).await.into()
+            }
+            OwnerRequest::Permit { vm, incoming, definition } => {
+                owners::permit(service, client, &vm, incoming, &definition).await.into()
+            }
+            OwnerRequest::Resolve { vm, keep } => {
+                owners::resolve(service, client, &vm, keep).await?.into()
+            }
+            OwnerRequest::CheckUnfence { vms, all } => {
+                owners::check_unfence(service, seen, (!all).then_some(vms)).await?.into()
+            }
+            OwnerRequest::CheckResolve { vm, keep } => {
+                owners::check_resolve(service, client, seen, &vm, &keep).await?.into()
+            }
+        },
+        StandbyRequest::Operations(request) => operations.answer(seen, request, key).await?,
+    })
+}
