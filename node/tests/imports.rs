@@ -1,38 +1,51 @@
-//! Enforces which module of `src/` may import which. Test code is exempt.
+//! Enforces which part of the daemon may import which, and what the command line may take from it. Cargo does the same
+//! between whole crates. Test code is exempt.
 
 use std::{fs, path::Path};
 
 /// Any module may import these.
 const SHARED: &str = "units legible gate identity lifeline logging problem test_results lifeboat_store lifeboat_protocol::codes lifeboat_protocol::problem lifeboat_protocol::restart::Consent";
 
-/// A directory or file, and what it may import besides its own top-level module. Matching rows add up.
+/// A directory or file below `node/`, without `src/`, and what it may import. Matching rows add up.
 const RULES: &[(&str, &str)] = &[
+    ("daemon/drivers/", "drivers config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor"),
     (
-        "config/",
-        "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement",
-    ),
-    ("drivers/", "config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor"),
-    (
-        "daemon/",
-        "drivers control api config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor",
+        "daemon/daemon/",
+        "daemon drivers control api config lifeboat_protocol lifeboat_carrier lifeboat_hypervisor",
     ),
     (
-        "gate/",
+        "daemon/gate/",
         "lifeboat_protocol::ids lifeboat_protocol::ownership lifeboat_hypervisor::VmId lifeboat_hypervisor::preflight::Finding lifeboat_hypervisor::libvirt::check_start lifeboat_hypervisor::libvirt::remove_bitmaps lifeboat_hypervisor::libvirt::written_disks lifeboat_hypervisor::replicas::LocalDisk",
     ),
+    ("daemon/drivers/replicas/", "lifeboat_replica::round lifeboat_replica::session"),
+    ("daemon/drivers/dispatcher.rs", "api::variants"),
+    ("daemon/drivers/requests/body.rs", "api::variants"),
+    // Keepalives for the previous release.
+    ("daemon/drivers/transport/streams/", "compat::pings"),
+    // Errors as earlier releases word them.
+    ("daemon/drivers/requests/", "compat::requests"),
+    ("daemon/compat/requests.rs", "api::compat drivers::requests"),
+    // Recovery beside hosts without ownership records.
+    ("daemon/drivers/replicas/", "compat"),
+    ("daemon/daemon/replicas/recover/", "compat::claims compat::recovery"),
+    ("daemon/compat/claims.rs", "drivers::replicas lifeboat_hypervisor"),
+    ("daemon/compat/recovery.rs", "drivers lifeboat_protocol"),
+    // Tests beside hosts that pass a copy for a disk write.
+    ("daemon/daemon/replicas/drill.rs", "compat::drills"),
+    ("daemon/compat/drills.rs", "lifeboat_hypervisor::points"),
+    ("config/", "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement"),
     ("config/replication.rs", "lifeboat_replica::calendar"),
-    ("drivers/replicas/", "lifeboat_replica::round lifeboat_replica::session"),
     ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),
     ("cli/", "api control config render"),
-    ("demo/", "api control config render lifeboat_sim_net"),
+    ("demo/", "api control config render lifeboat_embedded"),
     // The launchers.
     (
         "cli/processes.rs",
-        "daemon drivers::carrier::process drivers::carrier::broker lifeboat_carrier lifeboat_sim_net",
+        "daemon drivers::carrier::process drivers::carrier::broker lifeboat_carrier lifeboat_embedded",
     ),
-    ("cli/demo.rs", "demo"),
-    ("cli/args/", "demo::DemoOptions"),
+    ("cli/demo.rs", "lifeboat_demo"),
+    ("cli/args/", "lifeboat_demo::DemoOptions"),
     // Findings are plain data, sent as the hypervisor reports them.
     ("api/at_risk.rs", "lifeboat_hypervisor::preflight"),
     ("api/checks.rs", "lifeboat_hypervisor::preflight"),
@@ -56,27 +69,13 @@ const RULES: &[(&str, &str)] = &[
     ),
     // Chooses the problem code when the daemon cannot start.
     ("cli/failure.rs", "drivers::journal::JournalError"),
-    ("daemon/mod.rs", "compat::daemon"),
-    // Keepalives for the previous release.
-    ("drivers/transport/streams/", "compat::pings"),
-    // Errors as earlier releases word them.
-    ("drivers/requests/", "compat::requests"),
-    ("cli/", "compat::messages"),
-    ("daemon/services/", "compat::messages"),
-    ("compat/messages.rs", "api"),
-    ("compat/requests.rs", "drivers::requests"),
-    // Recovery beside hosts without ownership records.
-    ("drivers/replicas/", "compat"),
-    ("daemon/replicas/recover/", "compat::claims compat::recovery"),
-    ("compat/claims.rs", "drivers::replicas lifeboat_hypervisor"),
-    ("compat/recovery.rs", "drivers lifeboat_protocol"),
-    // Tests beside hosts that pass a copy for a disk write.
-    ("daemon/replicas/drill.rs", "compat::drills"),
-    ("compat/drills.rs", "lifeboat_hypervisor::points"),
 ];
 
+const CRATES: [&str; 6] = ["api", "cli", "config", "daemon", "demo", "render"];
+/// The parts of the product, as a crate's root names them. Any other name there is the crate's own.
+const PARTS: &str = "api compat config control daemon drivers render";
 /// Files that only re-export or call the others.
-const EXEMPT: [&str; 5] = ["lib.rs", "main.rs", "compat.rs", "fuzz.rs", "documents.rs"];
+const EXEMPT: [&str; 2] = ["daemon/lib.rs", "daemon/fuzz.rs"];
 
 /// Expands the path or `use` tree at the start of `text`. Returns the text after it.
 fn expand<'a>(prefix: &str, text: &'a str, paths: &mut Vec<String>) -> &'a str {
@@ -99,8 +98,10 @@ fn violations(file: &str, source: &str) -> Vec<String> {
     let product = source.split("mod tests {").next().unwrap_or_default();
     let code: Vec<&str> = product.lines().filter(|line| !line.trim().starts_with("//")).collect();
     let (code, mut paths) = (code.join("\n"), Vec::new());
-    let module: Vec<&str> =
-        file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+    // A crate's root names the crates that it is built on.
+    let code = code.lines().filter(|line| !(file.ends_with("/lib.rs") && line.starts_with("use lifeboat_")));
+    let code = Vec::from_iter(code).join("\n");
+    let depth = file.trim_end_matches("/mod.rs").matches('/').count();
     for root in ["crate::", "super::", "lifeboat_"] {
         for (at, _) in code.match_indices(root).filter(|(at, _)| !code[..*at].ends_with(':')) {
             expand("", &code[at..], &mut paths);
@@ -108,22 +109,26 @@ fn violations(file: &str, source: &str) -> Vec<String> {
     }
     let rows = RULES.iter().filter(|(place, _)| file.starts_with(place)).map(|(_, row)| *row);
     let allowed: Vec<&str> =
-        rows.chain([SHARED, module[0]]).flat_map(str::split_whitespace).collect();
+        rows.chain([SHARED]).flat_map(str::split_whitespace).collect();
     paths.retain(|path| {
-        let stays_inside = (1..module.len()).contains(&path.matches("super::").count());
+        let stays_inside = (1..depth).contains(&path.matches("super::").count());
         let path =
             format!("{}::", path.trim_start_matches("crate::").trim_start_matches("super::"));
-        !stays_inside && !allowed.iter().any(|prefix| path.starts_with(&format!("{prefix}::")))
+        let is_below = |prefix: &str| path.starts_with(&format!("{prefix}::"));
+        let is_own = file.starts_with("api/") && (is_below("control") || is_below("compat"));
+        let is_foreign = path.starts_with("lifeboat_") || PARTS.split(' ').any(is_below) && !is_own;
+        !stays_inside && is_foreign && !allowed.iter().copied().any(is_below)
     });
     paths
 }
 
 #[test]
 fn modules_import_only_what_they_may() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut pending, mut files, mut found) = (vec![root.clone()], Vec::new(), Vec::new());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut pending = Vec::from(CRATES.map(|name| root.join(name).join("src")));
+    let (mut files, mut found) = (Vec::new(), Vec::new());
     while let Some(path) = pending.pop() {
-        let file = path.strip_prefix(&root).unwrap().to_str().unwrap().to_owned();
+        let file = path.strip_prefix(root).unwrap().to_str().unwrap().replacen("/src", "", 1);
         let is_test = ["tests", "tests.rs", "samples"].iter().any(|name| path.ends_with(name));
         if path.is_dir() && !is_test {
             pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
@@ -146,8 +151,20 @@ fn forbidden_imports_are_found_in_every_form() {
         "use crate::{api::{A, B as C}, daemon::{self, x::Y},};",
         &["crate::daemon::self", "crate::daemon::x::Y"],
     );
-    check("fn f() { crate::cli::run(); }", &["crate::cli::run"]);
-    check("use super::{super::config, words};", &["super::super::config"]);
+    check("fn f() { crate::config::init(); }", &["crate::config::init"]);
+    check("use super::{config, words};", &["super::config"]);
     check("use lifeboat_protocol::{Node, problem};", &["lifeboat_protocol::Node"]);
-    check("/// See [`crate::daemon`].\nmod tests { use crate::cli; }", &[]);
+    check("/// See [`crate::daemon`].\nmod tests { use crate::config; }", &[]);
+}
+
+#[test]
+fn the_product_does_not_depend_on_the_simulator() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let crates = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()).chain([root.into()]);
+    let manifests = Vec::from_iter(crates.flat_map(|it| fs::read_to_string(it.join("Cargo.toml"))));
+    assert!(manifests.len() > CRATES.len());
+    for manifest in manifests {
+        let product = manifest.split("[dev-dependencies]").next().unwrap();
+        assert!(!product.contains("lifeboat-sim-net"), "{product}");
+    }
 }

@@ -185,6 +185,13 @@ pub trait Hypervisor: Send + Sync + 'static {
     /// ([`Copy::MovedAway`]) are not VMs of this host any more.
     async fn vms(&self) -> Result<Vec<Vm>, HypervisorError>;
 
+    /// The same for a caller that asks again after each of the driver's [events](Self::events). A change without an event
+    /// may take `max_age` to show. A VM that the hypervisor has locked is listed as it was last, and delays no other.
+    async fn recent_vms(&self, max_age: std::time::Duration) -> Result<Vec<Vm>, HypervisorError> {
+        let _ = max_age;
+        self.vms().await
+    }
+
     /// The policies of those of `vms` that this host has.
     async fn policies(
         &self,

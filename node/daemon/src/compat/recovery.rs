@@ -11,16 +11,18 @@ use lifeboat_protocol::{
     NodeId,
     ownership::{OlderClaim, RecoveryOrder},
 };
-use tokio::{sync::watch, task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, task::spawn_blocking};
 
 use super::claims::{Claim, Claims};
 use crate::drivers::{
+    decider::Decider,
+    decider::RECONCILE_EVERY,
     hypervisor::convert,
-    replicas::{ANSWER_WITHIN, Decider, Recovered, Request, ask},
+    replicas::{ANSWER_WITHIN, Recovered, Request, ask},
     requests::{Client, RequestError},
 };
 
-const POLL: Duration = Duration::from_secs(1);
+const GAP: Duration = Duration::from_secs(1);
 
 /// Asks each host that becomes reachable for the claims that fence this one, until the protocol has taken them all.
 pub(crate) async fn import(
@@ -30,6 +32,7 @@ pub(crate) async fn import(
     reachable: watch::Receiver<BTreeSet<String>>,
 ) {
     let mut answers = BTreeMap::<String, Vec<Claim>>::new();
+    let mut news = decider.news();
     loop {
         let hosts = reachable.borrow().clone();
         answers.retain(|host, _| hosts.contains(host));
@@ -53,11 +56,12 @@ pub(crate) async fn import(
                 )
             });
             let (from, open) = (NodeId::of(host), open.collect());
-            decider.with(move |node, now| node.set_older_claims(now, from, open)).await;
+            decider.set_older_claims(from, open).await;
             answers.insert(host.clone(), claims);
         }
-        sleep(POLL).await;
-        let settled = decider.with(|node, _| node.settled_older_claims()).await;
+        let is_done = hosts.iter().all(|host| answers.get(host).is_some_and(Vec::is_empty));
+        news.next_within(GAP, if is_done { RECONCILE_EVERY } else { GAP }).await;
+        let settled = decider.read(|node, _| node.settled_older_claims()).await;
         let settled: Vec<u64> = settled.into_iter().filter(|id| !store.is_settled(*id)).collect();
         if !settled.is_empty() {
             let store = Arc::clone(store);

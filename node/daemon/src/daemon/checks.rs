@@ -34,12 +34,13 @@ use crate::{
     drivers::{
         carrier::CarrierLink,
         clock,
+        decider::Decider,
         dispatcher::{Dispatcher, Oversight},
         hypervisor::convert,
         measure,
         policies::{Attempt, Inquiry, Policies},
         preflight::{Answers, Checker, Schedule, check_vm, verdicts},
-        replicas::{Decider, Service},
+        replicas::Service,
         requests::Client,
         transport::Transport,
     },
@@ -193,7 +194,9 @@ impl Checks {
         }
     }
 
-    pub(super) fn apply(&mut self, node: &mut Node, finished: Finished) {
+    /// Returns whether further checks may be due.
+    pub(super) fn apply(&mut self, node: &mut Node, finished: Finished) -> bool {
+        let is_checked = matches!(finished, Finished::Vm(..));
         match finished {
             Finished::Vm(vm, answers) => {
                 debug!(%vm, ?answers, "destinations checked");
@@ -218,5 +221,6 @@ impl Checks {
                 let _ = promise.send(Ok(answer));
             }
         }
+        is_checked
     }
 }

@@ -10,10 +10,12 @@ mod commands;
 mod estimates;
 mod events;
 mod host_shutdown;
+mod housekeeping;
 mod ids;
 mod infos;
 mod membership;
 mod outage;
+mod outputs;
 mod records;
 mod replicas;
 mod reply;
@@ -29,15 +31,14 @@ mod watchdog;
 #[cfg(feature = "fuzz")]
 pub(crate) use start::{directory, timers};
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use lifeboat_carrier::{SetShare, Status, Usage};
+use lifeboat_carrier::{Status, Usage};
 use lifeboat_hypervisor::HypervisorEvent;
 use lifeboat_protocol::{
-    Input, LinkId, MoveId, Node, NodeId, Output,
-    departures::Departure,
+    Input, MoveId, Node, NodeId,
     input::{ArrivalEvent, DepartureEvent},
-    message::{Direct, Message, Stage},
+    message::{Direct, Message},
     output::{Notice, NoticeKind},
     problem,
     savings::Savings,
@@ -52,9 +53,10 @@ use crate::{
     drivers::{
         carrier::{self, Carrier, CarrierNews},
         clock,
+        decider::Calls,
         host::touched_memory,
-        hypervisor::{Asked, GRAIN, HypervisorDriver, Pause, Task, convert},
-        journal::{Change, JournalState, JournalWriter},
+        hypervisor::{Asked, HypervisorDriver, Pause, Task, convert},
+        journal::{JournalState, JournalWriter},
         requests,
         transport::{Transport, TransportEvent},
     },
@@ -62,6 +64,7 @@ use crate::{
 use checks::Checks;
 use events::EventLog;
 use host_shutdown::HostShutdown;
+use housekeeping::Housekeeping;
 use membership::{Membership, News, Peers};
 use replicas::Standby;
 use services::Services;
@@ -72,8 +75,6 @@ pub use start::run;
 
 /// How often a daemon that stops looks whether it still has to stay.
 const LOOKS_WHETHER_OVER: std::time::Duration = std::time::Duration::from_millis(50);
-/// Interval between looks for due clean-ups and destination checks.
-const HOUSEKEEPING: Duration = Duration::from_millis(500);
 
 /// The daemon's loop and what it owns.
 struct Daemon {
@@ -86,6 +87,8 @@ struct Daemon {
     carrier: Carrier,
     checks: Checks,
     standby: Standby,
+    calls: Calls,
+    housekeeping: Housekeeping,
     services: Services,
     unreadable: records::Unreadable,
     membership: Membership,
@@ -114,12 +117,9 @@ impl Daemon {
     async fn serve(mut self, mut sources: Sources, mut watchdog: Watchdog) {
         let mut stop = start::StopSignal::new();
         let mut stopping: Option<Stopping> = None;
-        let has_preflight = self.hypervisor.has_preflight();
-        if has_preflight {
+        if self.hypervisor.has_preflight() {
             self.node.expect_checks();
         }
-        let mut housekeeping = tokio::time::interval(HOUSEKEEPING);
-        housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut touched = match self.config.hypervisor.kind {
             HypervisorKind::Libvirt { .. } => Some(touched_memory::watch()),
             HypervisorKind::Embedded { .. } => None,
@@ -131,11 +131,13 @@ impl Daemon {
             if self.host_shutdown.take_if(may_go_on).is_some() {
                 stopping = Some(self.leave());
             }
+            self.keep_house();
             self.drain();
+            self.calls.review(&self.node);
             if stopping.as_mut().is_some_and(|stopping| stopping.is_over(&self.node)) {
                 break;
             }
-            self.carrier.adjust_timeout(&self.node);
+            self.carrier.follow(&self.node);
             self.membership.set_permits(self.node.has_permits());
             let deadline = clock::wake_at(self.node.next_deadline());
             tokio::select! {
@@ -167,14 +169,16 @@ impl Daemon {
                 Some(request) = async { sources.queries.as_mut()?.recv().await } => self.answer(request, false),
                 Some(command) = self.commands.next_reported() => self.events.add_command(command),
                 () = tokio::time::sleep_until(deadline) => self.handle(Input::Wake),
-                _ = housekeeping.tick(), if has_preflight => {
-                    self.hypervisor.clean_up(&self.node);
-                    self.checks.start_due(&self.node);
-                }
+                Some(call) = self.calls.next() => self.calls.apply(&mut self.node, call),
+                () = self.housekeeping.next() => {}
                 Some(touched) = async { touched.as_mut()?.recv().await } => {
                     self.node.set_touched_memory(touched);
                 }
-                Some(finished) = self.checks.next() => self.checks.apply(&mut self.node, finished),
+                Some(finished) = self.checks.next() => {
+                    if self.checks.apply(&mut self.node, finished) {
+                        self.calls.announce();
+                    }
+                }
                 Some(event) = self.standby.next() => {
                     if let Some(notice) = self.standby.apply(&mut self.node, event) {
                         self.events.add(notice);
@@ -230,11 +234,13 @@ impl Daemon {
         let power = self.services.power(before, self.config.host.runtime);
         if power.on_battery && !before.on_battery {
             self.standby.request_rounds();
+            self.calls.announce();
         }
         self.node.set_power(power);
     }
 
     fn membership_news(&mut self, news: News) {
+        self.calls.announce();
         match news {
             News::Notice(kind, text) => self.notice(kind, text),
             News::Rules(settings, trust) => {
@@ -243,14 +249,15 @@ impl Daemon {
             }
             News::Standing(standing) => {
                 self.membership.set_standing(standing);
-                self.standby.note_membership(&mut self.node, &self.membership);
+                let is_removed = self.membership.is_removed();
+                self.calls.change_facts(&mut self.node, |facts| facts.is_removed = is_removed);
             }
             News::Config(config, directory) => {
                 self.drain();
                 self.peers = Peers::new(&config);
                 self.transport.set_peers(self.peers.for_transport());
                 agreement::apply(&mut self.node, &mut self.checks, &config, directory);
-                self.standby.configure(&mut self.node, &config);
+                self.standby.configure(&mut self.node, &mut self.calls, &config);
                 self.services.reconfigure(&config);
                 self.carrier.reconfigure(&config);
                 self.hypervisor.reconfigure(&config);
@@ -272,6 +279,9 @@ impl Daemon {
 
     fn handle(&mut self, mut input: Input) {
         let now = clock::now();
+        if self.housekeeping.is_news(&input, &self.node) {
+            self.calls.announce();
+        }
         match input {
             Input::Vms(_) => {
                 self.node.set_consents(self.hypervisor.consents());
@@ -294,127 +304,6 @@ impl Daemon {
             trace!(?input, "protocol input");
         }
         self.node.handle(now, input);
-    }
-
-    fn drain(&mut self) {
-        self.hypervisor.page_cache().follow(&self.node);
-        while let Some(output) = self.node.poll_output() {
-            self.perform(output);
-        }
-        while let Some((vm, order)) = self.node.poll_power_order() {
-            self.hypervisor.submit(vm, Task::Power(order));
-        }
-        self.events.add_recoveries(&self.node, &self.config.name);
-    }
-
-    fn perform(&mut self, output: Output) {
-        let is_secret = matches!(output, Output::PrepareArrival { .. } | Output::Persist { .. });
-        if !is_secret && !matches!(output, Output::Broadcast(_) | Output::Send { .. }) {
-            trace!(?output, "protocol output");
-        }
-        match output {
-            Output::Broadcast(bytes) => self.transport.broadcast(bytes),
-            Output::Send { to, bytes } => {
-                let relay = self.node.may_relay_to(clock::now(), to);
-                if let Some(host) = self.peers.get(to) {
-                    self.transport.send_or_relay(&host.name, bytes, relay);
-                }
-            }
-            Output::Persist { sequence, changes } => {
-                let changes = changes.into_iter().map(|change| match change.value {
-                    Some(value) => Change::Put { key: change.key, value },
-                    None => Change::Remove { key: change.key },
-                });
-                self.journal.submit(sequence, changes.collect());
-            }
-            Output::Grant { link, rate, until } => {
-                let name = self.link_name(link);
-                let share =
-                    SetShare { link: name, rate_bytes_per_sec: rate.0, valid_until_ns: until.0 };
-                self.carrier.set_share(link, share);
-            }
-            Output::Look { vm } => self.hypervisor.submit(vm, Task::Look),
-            Output::ReadDefinition { id } => {
-                self.hypervisor.submit(id.vm, Task::ReadDefinition(id))
-            }
-            Output::OpenMove { id, to, link } => {
-                let Some(departure) = self.node.departures().get(id.vm) else { return };
-                let task = Task::Open {
-                    id,
-                    name: departure.vm.name.clone(),
-                    to: self.peers.endpoint(to),
-                    link: self.link_name(link),
-                    streams: self.node.streams(clock::now(), link),
-                };
-                self.hypervisor.submit(id.vm, task);
-            }
-            Output::BeginMove { id, vm, to, max_downtime_ms } => {
-                let link = self.node.departures().get(id.vm).map(|one| one.link);
-                let capacity = link.map_or(0, |link| self.node.proven_rate(link, to).0);
-                let (vm, to) = (Box::new(vm), self.peers.endpoint(to));
-                let trusted = link.map_or(0, |link| self.node.trusted_rate(clock::now(), link).0);
-                let rate = self.granted_rate(id).min(trusted.max(GRAIN));
-                let task = Task::Begin { id, vm, to, rate, capacity, max_downtime_ms };
-                self.hypervisor.submit(id.vm, task);
-            }
-            Output::SetWeight { id, weight } => {
-                self.hypervisor.submit(id.vm, Task::Weight(id, weight))
-            }
-            Output::SetGuest { id, guest } => self.hypervisor.submit(id.vm, Task::Guest(id, guest)),
-            Output::Escalate { id, step } => {
-                self.hypervisor.submit(id.vm, Task::Escalate(id, step))
-            }
-            Output::AbortMove { id } => {
-                let post_copy =
-                    self.node.departures().get(id.vm).is_some_and(Departure::is_post_copy);
-                self.hypervisor.submit(id.vm, Task::Abort { id, post_copy });
-            }
-            Output::DestroySource { id } => self.hypervisor.submit(id.vm, Task::Destroy),
-            Output::ResumeSource { id } => self.hypervisor.submit(id.vm, Task::ResumeSource),
-            Output::Forget { id } => {
-                let disks =
-                    self.node.departures().get(id.vm).is_some_and(|one| one.vm.is_only_disks());
-                self.hypervisor.submit(id.vm, if disks { Task::ForgetMoved } else { Task::Forget });
-            }
-            Output::Restore { vm } => self.hypervisor.submit(vm, Task::Restore),
-            Output::PrepareArrival { id, vm, definition } => {
-                let from = self.peers.endpoint(id.source);
-                let task = Task::Prepare { id, vm: Box::new(vm), definition, from };
-                self.hypervisor.submit(id.vm, task);
-            }
-            Output::Resume { id } => {
-                let boots = self.node.arrivals().get(id.vm).is_some_and(|it| it.boots());
-                self.hypervisor
-                    .submit(id.vm, if boots { Task::Boot(id) } else { Task::Resume(id) });
-            }
-            Output::Discard { id } => self.hypervisor.submit(id.vm, Task::Discard(id)),
-            Output::CloseMove { id } => self.hypervisor.submit(id.vm, Task::Close(id)),
-            Output::Notice(notice) => self.events.add(notice),
-        }
-    }
-
-    fn link_name(&self, link: LinkId) -> String {
-        self.node.directory().link_name(link)
-    }
-
-    /// The share of this host on the link of a move, in bytes per second, which the carrier divides among
-    /// all moves. Without it each gets its part by weight, in the whole MiB that a hypervisor can be limited to.
-    fn granted_rate(&self, id: MoveId) -> u64 {
-        let now = clock::now();
-        let departures = self.node.departures();
-        let Some(link) = departures.get(id.vm).map(|departure| departure.link) else { return 0 };
-        let share = self.node.share(now, link).0;
-        if !self.config.hypervisor.direct {
-            return share;
-        }
-        let sends = |one: &&Departure| {
-            one.link == link && matches!(one.stage(), Some(Stage::Moving | Stage::Switching))
-        };
-        let weigh = |one: &Departure| u64::from(one.weight.max(1));
-        let all: u64 = departures.all().filter(sends).map(weigh).sum();
-        let own = departures.get(id.vm).map_or(1, weigh);
-        let part = share.saturating_mul(own) / all.max(own);
-        (part - part % GRAIN).max(GRAIN)
     }
 
     /// The message that closes a migration waits for the final counters, which go into its outcome.
@@ -498,6 +387,7 @@ impl Daemon {
     }
 
     fn hypervisor_event(&mut self, event: HypervisorEvent) {
+        self.calls.announce();
         let (vm, departure, arrival) = match event {
             HypervisorEvent::Connected => return info!("the hypervisor answers"),
             HypervisorEvent::Disconnected(reason) => {

@@ -24,6 +24,7 @@ use super::{
     checks::Checks,
     commands::Commands,
     events::EventLog,
+    housekeeping::Housekeeping,
     membership::{Membership, Peers},
     records,
     replicas::Standby,
@@ -35,10 +36,10 @@ use crate::{
     control::{ControlServer, read_only_socket},
     drivers::{
         carrier::Carrier,
-        clock,
+        clock, decider,
         hypervisor::{self, HypervisorDriver},
         journal::{JournalState, JournalWriter, open_in_time},
-        replicas::{Decider, Service},
+        replicas::Service,
         transport::{self, Limits},
         writable,
     },
@@ -97,9 +98,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound);
     let (notify, notices) = mpsc::unbounded_channel();
-    let (decider, calls) = Decider::new();
+    let (decider, mut calls) = decider::connect();
     let service =
         Service::open(&config, &hypervisor, carrier.link(), notify, decider.clone(), &node)?;
+    let (service, facts) = service.unzip();
+    facts.into_iter().for_each(|it| calls.set_facts(it));
     let services = Services::start(&config, Some(Arc::clone(&hypervisor)))?;
     let mut checks = Checks::new(
         Arc::clone(&config),
@@ -111,10 +114,11 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         &mut node,
     );
     let boots = service.as_ref().map(|it| (it.boots(), checks.client()));
-    let mut standby = Standby::start(service, checks.client(), notices, calls);
-    standby.note_membership(&mut node, &membership);
-    standby.configure(&mut node, &config);
+    let mut standby = Standby::start(service, checks.client(), notices);
+    calls.change_facts(&mut node, |facts| facts.is_removed = membership.is_removed());
+    standby.configure(&mut node, &mut calls, &config);
     agreement::apply(&mut node, &mut checks, &config, directory);
+    let housekeeping = Housekeeping::new(decider.news());
     let (hypervisor, hypervisor_events) = HypervisorDriver::start(
         hypervisor,
         &config,
@@ -147,6 +151,8 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
         carrier,
         checks,
         standby,
+        calls,
+        housekeeping,
         services,
         host_shutdown: None,
         unreadable,

@@ -129,7 +129,7 @@ pub(super) async fn check(
 
 async fn has_owned(host: &str, vm: VmId, service: Option<&Service>) -> bool {
     let Some(service) = service else { return false };
-    let view = service.decider().with(move |node, _| node.owner_view(convert::vm_id(vm))).await;
+    let view = service.decider().read(move |node, _| node.owner_view(convert::vm_id(vm))).await;
     view.is_some_and(|it| it.former_owners.iter().any(|it| it == host))
 }
 
@@ -140,7 +140,7 @@ async fn sites_of(
     service: Option<&Service>,
 ) -> Result<BTreeSet<String>, RequestError> {
     let Some(service) = service else { return Ok(BTreeSet::new()) };
-    let owners = service.decider().with(move |node, _| node.owner_view(convert::vm_id(vm))).await;
+    let owners = service.decider().read(move |node, _| node.owner_view(convert::vm_id(vm))).await;
     let mut hosts =
         Vec::from_iter(owners.into_iter().flat_map(|it| it.owners).map(|(host, _)| host));
     hosts.extend(

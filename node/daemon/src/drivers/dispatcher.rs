@@ -24,7 +24,7 @@ pub(crate) struct Dispatcher {
     /// `None` if the hypervisor keeps no replicas.
     pub(crate) standby: Option<Arc<replicas::Service>>,
     pub(crate) oversight: Oversight,
-    pub(crate) decider: replicas::Decider,
+    pub(crate) decider: super::decider::Decider,
 }
 
 /// The name of the request that reports a command.
@@ -75,7 +75,7 @@ impl Handler for Dispatcher {
                     .map(|()| Value::Null)
                     .map_err(RequestError::failed),
                 Some(STALE_DEFINITIONS) => {
-                    Ok(self.decider.with(|node, _| json!(node.stale_definitions())).await)
+                    Ok(self.decider.read(|node, _| json!(node.stale_definitions())).await)
                 }
                 Some(name @ measure::SERVICE) => {
                     self.measurer.serve(&config, from, body::decode(me, &request[name])?).await

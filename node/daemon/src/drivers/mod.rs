@@ -1,9 +1,10 @@
 //! The daemon's I/O. Each driver owns its state and tasks, and reports to the daemon's loop through channels or
-//! return values. A driver may read the protocol's `Node`, but only the daemon changes it.
+//! return values. A driver may read the protocol's `Node`, but only the event loop changes it.
 
 mod authority;
 pub mod carrier;
 pub(crate) mod clock;
+pub(crate) mod decider;
 pub(crate) mod dispatcher;
 pub mod host;
 pub mod hypervisor;

@@ -27,6 +27,13 @@ pub struct Guarded {
     pub(crate) needs_permit: bool,
 }
 
+impl Guarded {
+    /// Whether only the daemon can release it after a boot.
+    pub(crate) fn needs_daemon(&self) -> bool {
+        self.probe.is_none()
+    }
+}
+
 #[derive(PartialEq, Serialize, Deserialize)]
 pub(super) struct ByVm<T> {
     vms: BTreeMap<Uuid, T>,

@@ -5,6 +5,7 @@
 //!
 //! Invariant: an unreadable file never lets a VM start.
 
+mod changes;
 mod formats;
 mod marks;
 mod runs;
@@ -37,7 +38,7 @@ const EXPOSED: &str = "recoverable.json";
 const FENCES: &str = "fences.json";
 
 /// Each with its VM's name.
-type Fences = BTreeMap<VmId, (String, Fence)>;
+pub(crate) type Fences = BTreeMap<VmId, (String, Fence)>;
 
 #[derive(Debug, Clone)]
 pub struct Gate {

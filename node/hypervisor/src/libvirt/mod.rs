@@ -58,7 +58,7 @@ mod transfer;
 #[cfg(test)]
 mod lab;
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use tokio::sync::mpsc;
 
@@ -198,6 +198,10 @@ impl Hypervisor for LibvirtHypervisor {
         inventory::vms(&self.inventory).await
     }
 
+    async fn recent_vms(&self, max_age: Duration) -> Result<Vec<Vm>, HypervisorError> {
+        inventory::recent(&self.inventory, max_age).await
+    }
+
     async fn policies(
         &self,
         vms: &[VmId],
@@ -210,9 +214,10 @@ impl Hypervisor for LibvirtHypervisor {
         vm: VmId,
         change: &PolicyChange,
     ) -> Result<StoredPolicy, HypervisorError> {
-        metadata::change(&self.host, vm, change.clone())
-            .await
-            .inspect(|_| self.replication.note_event(vm))
+        metadata::change(&self.host, vm, change.clone()).await.inspect(|_| {
+            self.host.listed.outdate(vm);
+            self.replication.note_event(vm);
+        })
     }
 
     async fn look(&self, vm: VmId) -> Result<Copy, HypervisorError> {

@@ -41,8 +41,9 @@ use crate::{
     },
     compat::drills,
     drivers::{
+        decider::Decider,
         hypervisor::convert,
-        replicas::{self, ANSWER_WITHIN, Decider, points::Request},
+        replicas::{self, ANSWER_WITHIN, points::Request},
         requests::Client,
     },
     legible,
@@ -130,7 +131,7 @@ pub(super) async fn run(operation: &Arc<Operation>, client: &Client, decider: &D
     let record::Drill { request, run, vms: before, .. } =
         operation.read(Clone::clone).drill().clone();
     await_hosts(operation, decider, &before).await;
-    let seen = decider.with(|node, _| Snapshot::of(node, true, Vec::new())).await;
+    let seen = decider.read(|node, _| Snapshot::of(node, true, Vec::new())).await;
     let (reports, _) = points::survey(client, &seen).await;
     let drill = Drill {
         operation,
@@ -171,7 +172,7 @@ async fn await_hosts(operation: &Operation, decider: &Decider, trials: &BTreeMap
     let needed = BTreeSet::from_iter(open.filter_map(|it| Some(&it.point.as_ref()?.0)));
     let began = Instant::now();
     while began.elapsed() < HOSTS_WITHIN && !operation.is_cancelled() {
-        let hosts = decider.with(|node, now| node.nodes_view(now)).await;
+        let hosts = decider.read(|node, now| node.nodes_view(now)).await;
         let Some(host) = hosts
             .iter()
             .filter(|it| needed.contains(&it.name))

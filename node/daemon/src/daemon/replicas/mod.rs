@@ -15,37 +15,32 @@ mod snapshot;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use lifeboat_protocol::{
-    Node, NodeId, VmId, output::Notice, ownership::Facts, replication::Job, units::BytesPerSec,
-};
+use lifeboat_protocol::{Node, NodeId, VmId, output::Notice, replication::Job, units::BytesPerSec};
 use tokio::{
     sync::mpsc::UnboundedReceiver,
     task::{AbortHandle, JoinSet},
-    time::{Instant, Interval, MissedTickBehavior},
+    time::Instant,
 };
 use tracing::warn;
 
 use self::operations::Operations;
-use super::membership::Membership;
 use crate::{
     api::answer::Refusal,
     config::{Config, replication::Replication},
     drivers::{
         clock,
+        decider::Calls,
         hypervisor::convert,
-        replicas::{self, Call, Route, Service},
+        replicas::{self, Route, Service},
         requests::Client,
     },
 };
 
-const TICK: Duration = Duration::from_millis(250);
 /// Interval at which the service learns which hosts are reachable.
 const HOSTS_EVERY: Duration = Duration::from_secs(1);
 
 pub(super) enum Event {
-    Tick,
     Notice(Notice),
-    Call(Call),
     /// A round's task, its VM, and whether it completed.
     Ended(tokio::task::Id, VmId, bool),
 }
@@ -57,8 +52,6 @@ pub(super) struct Standby {
     operations: Option<Arc<Operations>>,
     client: Arc<Client>,
     notices: UnboundedReceiver<Notice>,
-    calls: UnboundedReceiver<Call>,
-    ticks: Interval,
     hosts_due: Instant,
     settings: Replication,
     rounds: JoinSet<(VmId, bool)>,
@@ -71,10 +64,7 @@ impl Standby {
         service: Option<Arc<Service>>,
         client: Arc<Client>,
         notices: UnboundedReceiver<Notice>,
-        calls: UnboundedReceiver<Call>,
     ) -> Self {
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             _background: service.as_ref().map(|service| {
                 let mut tasks = service.start(&client);
@@ -85,8 +75,6 @@ impl Standby {
             service,
             client,
             notices,
-            calls,
-            ticks,
             hosts_due: Instant::now(),
             settings: Replication::default(),
             rounds: JoinSet::new(),
@@ -95,20 +83,17 @@ impl Standby {
     }
 
     /// Applies `[replication]`, at the start and after each change.
-    pub(super) fn configure(&mut self, node: &mut Node, config: &Config) {
+    pub(super) fn configure(&mut self, node: &mut Node, calls: &mut Calls, config: &Config) {
         if let Some((service, settings)) = self.service.as_ref().zip(config.service_settings().ok())
         {
             service.set_protects_all(settings.protect.is_some());
         }
         match config.replication() {
             Ok(it) => {
-                if let Some(service) = &self.service {
-                    let change = |facts: &mut Facts| {
-                        facts.starts_without_peers = it.starts_without_peers;
-                        facts.trusts_site_fencing = it.trusts_site_fencing;
-                    };
-                    service.gatekeeper().change_facts(node, clock::now(), change);
-                }
+                calls.change_facts(node, |facts| {
+                    facts.starts_without_peers = it.starts_without_peers;
+                    facts.trusts_site_fencing = it.trusts_site_fencing;
+                });
                 self.settings = it;
                 self.apply_ceiling(node);
             }
@@ -126,29 +111,17 @@ impl Standby {
         node.set_replication_ceiling(ceiling.map(|it| BytesPerSec(it.bytes_per_sec())));
     }
 
-    /// Call it at the start, and before the node learns of a change of its own membership.
-    pub(super) fn note_membership(&self, node: &mut Node, membership: &Membership) {
-        if let Some(service) = &self.service {
-            let change = |facts: &mut Facts| facts.is_removed = membership.is_removed();
-            service.gatekeeper().change_facts(node, clock::now(), change);
-        }
-    }
-
     /// The next event, for [`Self::apply`]. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Event> {
-        if self.service.is_none() {
-            return self.calls.recv().await.map(Event::Call);
-        }
         loop {
             tokio::select! {
-                _ = self.ticks.tick() => return Some(Event::Tick),
                 Some(notice) = self.notices.recv() => return Some(Event::Notice(notice)),
-                Some(call) = self.calls.recv() => return Some(Event::Call(call)),
                 Some(ended) = self.rounds.join_next_with_id() => {
                     if let Ok((task, (vm, completed))) = ended {
                         return Some(Event::Ended(task, vm, completed));
                     }
                 }
+                else => return None,
             }
         }
     }
@@ -163,18 +136,14 @@ impl Standby {
                     node.round_ended(clock::now(), vm, completed);
                 }
             }
-            Event::Call(call) => {
-                call(node, clock::now());
-                return None;
-            }
-            Event::Tick => {}
         }
         self.schedule(node);
         None
     }
 
-    fn schedule(&mut self, node: &mut Node) {
-        let (Some(service), now) = (&self.service, clock::now()) else { return };
+    /// Starts and ends rounds. Returns whether this host has any to come, which only time makes due.
+    pub(super) fn schedule(&mut self, node: &mut Node) -> bool {
+        let (Some(service), now) = (&self.service, clock::now()) else { return false };
         if Instant::now() >= self.hosts_due {
             self.hosts_due = Instant::now() + HOSTS_EVERY;
             self.apply_ceiling(node);
@@ -220,6 +189,7 @@ impl Standby {
                 (round.to, self.rounds.spawn(task))
             });
         }
+        !service.driver().protected().is_empty()
     }
 
     pub(super) fn request_rounds(&self) {

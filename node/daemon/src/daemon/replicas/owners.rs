@@ -31,7 +31,7 @@ use crate::{
 const RETIRED_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn list(service: &Service) -> Owners {
-    let read = |node: &mut Node, now| {
+    let read = |node: &Node, now| {
         (
             node.owners_view(),
             node.vms_view(now),
@@ -40,7 +40,7 @@ pub(super) async fn list(service: &Service) -> Owners {
             node.directory().name(node.id()),
         )
     };
-    let (mut views, listed, has_permits, older_hosts, me) = service.decider().with(read).await;
+    let (mut views, listed, has_permits, older_hosts, me) = service.decider().read(read).await;
     let here = BTreeSet::from_iter(listed.iter().filter(|it| it.host == me).map(|it| it.vm.vm.id));
     // Every member has a fence for each VM that has a record, although only a few could start it.
     let mut fenced = service.gatekeeper().fences().await;
@@ -136,7 +136,7 @@ pub(super) async fn check_unfence(
 /// The VM that `word` names, if `keep` is one of its owners.
 async fn contested(service: &Service, word: &str, keep: &str) -> Result<OwnerView, Refusal> {
     let wrong = |why: String| Err(Refusal::Wrong(legible::name(&why)));
-    let mut views = service.decider().with(|node, _| node.owners_view()).await;
+    let mut views = service.decider().read(|node, _| node.owners_view()).await;
     views.retain(|view| snapshot::is_named(word, view.vm, &view.name) && !view.owners.is_empty());
     let view = match &views[..] {
         [view] => view,
@@ -197,7 +197,7 @@ pub(super) async fn resolve(
         move |node: &Node| node.owner_view(vm).map(|view| others(&view, &keep)).unwrap_or_default();
     let left = pending.clone();
     service.decider().until(RETIRED_WITHIN, move |node, _| left(node).is_empty()).await;
-    let pending_on = service.decider().with(move |node, _| pending(node)).await;
+    let pending_on = service.decider().read(move |node, _| pending(node)).await;
     let retired_on =
         others(view, &kept_on).into_iter().filter(|host| !pending_on.contains(host)).collect();
     Ok(Resolved { name, kept_on, retired_on, pending_on })

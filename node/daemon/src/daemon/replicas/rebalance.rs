@@ -46,19 +46,19 @@ pub(super) async fn run(service: Arc<Service>, client: Arc<Client>) {
 /// By what this host knows itself. False during an evacuation, which needs the link and changes the free memory.
 async fn is_overbooked(service: &Service) -> bool {
     let replicas = service.driver().replicas().await.unwrap_or_default();
-    let check = move |node: &mut Node, now| {
+    let check = move |node: &Node, now| {
         let (me, mut layout) = (node.id(), Layout::default());
         replicas.iter().for_each(|it| layout.place(convert::vm_id(it.vm), me, it.memory_bytes));
         let own = node.nodes_view(now).into_iter().find(|it| it.id == me).and_then(|it| it.host);
         own.is_some_and(|it| layout.is_overbooked(&Candidate::new(me, it.memory_free)))
             && node.evacuations_view(now).iter().all(|it| it.done || it.state != State::Active)
     };
-    service.decider().with(check).await
+    service.decider().read(check).await
 }
 
 /// `None` if no move is due from this host, or it was refused. The verdict reports what remains.
 async fn move_one(service: &Service, client: &Client) -> Option<()> {
-    let seen = service.decider().with(|node, _| Snapshot::of(node, true, Vec::new())).await;
+    let seen = service.decider().read(|node, _| Snapshot::of(node, true, Vec::new())).await;
     let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
     let me = seen.host(&seen.me)?;
     let hosts = seen.reachable().filter(|it| {

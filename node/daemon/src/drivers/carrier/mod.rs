@@ -51,6 +51,7 @@ pub(crate) struct Carrier {
     link: CarrierLink,
     supervisor: JoinHandle<()>,
     patience: Patience,
+    is_busy: watch::Sender<bool>,
     news: UnboundedSender<CarrierNews>,
     shares: BTreeMap<LinkId, watch::Sender<Option<SetShare>>>,
     meter: Meter,
@@ -69,7 +70,7 @@ impl Carrier {
         upstream: SocketAddr,
     ) -> (Self, UnboundedReceiver<CarrierNews>) {
         let (link, patience) = (CarrierLink::default(), Patience::default());
-        let (news, receiver) = unbounded_channel();
+        let ((news, receiver), is_busy) = (unbounded_channel(), watch::Sender::new(false));
         let supervisor = Supervisor {
             config_file: config.file.clone(),
             socket: config.carrier_socket(),
@@ -78,11 +79,13 @@ impl Carrier {
             link: link.clone(),
             news: news.clone(),
             patience: patience.clone(),
+            is_busy: is_busy.subscribe(),
         };
         let carrier = Self {
             link,
             supervisor: tokio::spawn(supervisor.run()),
             patience,
+            is_busy,
             news,
             shares: BTreeMap::new(),
             meter: Meter::new(&config),
@@ -120,9 +123,12 @@ impl Carrier {
     }
 
     /// Sets how long the carrier may take to answer, which depends on the guests that wait for it.
-    pub(crate) fn adjust_timeout(&self, node: &Node) {
+    pub(crate) fn follow(&self, node: &Node) {
         let paused = node.departures().all().any(Departure::guest_is_paused);
         self.patience.set(paused, node.has_guest_ahead());
+        let is_busy =
+            node.departures().all().next().is_some() || node.arrivals().all().next().is_some();
+        self.is_busy.send_if_modified(|was| std::mem::replace(was, is_busy) != is_busy);
     }
 
     pub(crate) fn set_share(&mut self, link: LinkId, share: SetShare) {

@@ -16,7 +16,10 @@ use std::{
 
 use lifeboat_carrier::{Client, ClientError, CloseReason, Event, MoveState, Status, Usage};
 use lifeboat_protocol::{Input, MoveId};
-use tokio::sync::mpsc::UnboundedSender;
+use tokio::{
+    sync::{mpsc::UnboundedSender, watch},
+    time::{Instant, sleep_until},
+};
 use tracing::{info, warn};
 
 use super::{
@@ -29,6 +32,8 @@ use crate::lifeline;
 /// How often the carrier's counters are read. The rates that the protocol learns from are means
 /// over this.
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
+/// The same while nothing moves. It shows that the carrier is alive.
+const IDLE_SAMPLE_EVERY: Duration = Duration::from_secs(2);
 /// Pause before a carrier that could not be reached is tried again; doubles up to [`RETRY_MAX`].
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// Longest pause before that.
@@ -45,7 +50,7 @@ pub(crate) enum CarrierNews {
     Down(Loss),
     /// It could not be started, and why; told once until it could.
     NotStarted(String),
-    /// Its counters, about four times a second.
+    /// Its counters, four times a second while anything moves.
     Status(Box<Status>, Usage),
     /// The same, asked for at the end of a migration.
     LastCount(MoveId, Box<Status>, Usage),
@@ -134,6 +139,8 @@ pub(super) struct Supervisor {
     pub(super) link: CarrierLink,
     pub(super) news: UnboundedSender<CarrierNews>,
     pub(super) patience: Patience,
+    /// Whether this host has a migration. A direct one does not show in the carrier.
+    pub(super) is_busy: watch::Receiver<bool>,
 }
 
 impl Supervisor {
@@ -185,12 +192,12 @@ impl Supervisor {
         });
         let mut child = started.map_err(|error| error.to_string())?;
         info!(pid = child.id(), "started the carrier");
-        let deadline = tokio::time::Instant::now() + START_WITHIN;
+        let deadline = Instant::now() + START_WITHIN;
         while Client::connect(&self.socket).await.is_err() {
             if let Ok(Some(status)) = child.try_wait() {
                 return Err(format!("{status}; {}", log.said()));
             }
-            if tokio::time::Instant::now() >= deadline {
+            if Instant::now() >= deadline {
                 // Left running, it would compete with the next one for the socket and the port.
                 let _ = child.start_kill();
                 return Err(format!(
@@ -220,18 +227,30 @@ impl Supervisor {
         };
         self.link.set(Some(client.clone()));
         let _ = self.news.send(CarrierNews::Up);
-        let mut ticks = tokio::time::interval(SAMPLE_EVERY);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut is_busy, mut due, mut is_idle) = (self.is_busy.clone(), Instant::now(), false);
         loop {
             tokio::select! {
                 event = events.next() => match event {
                     Some(event) => self.tell(event),
                     None => return Unanswered::Failed(ClientError::Disconnected),
                 },
-                _ = ticks.tick() => match answered(&self.patience, client.process(), || client.status_and_usage()).await {
-                    Ok((status, usage)) => { let _ = self.news.send(CarrierNews::Status(Box::new(status), usage)); }
-                    Err(reason) => return reason,
-                },
+                Ok(()) = is_busy.changed() => {}
+                () = sleep_until(due) => {
+                    let asked = Instant::now();
+                    let sample = answered(&self.patience, client.process(), || client.status_and_usage());
+                    let (status, usage) = match sample.await {
+                        Ok(sample) => sample,
+                        Err(reason) => return reason,
+                    };
+                    is_idle = status.moves.is_empty() && !*is_busy.borrow();
+                    due = asked + if is_idle { IDLE_SAMPLE_EVERY } else { SAMPLE_EVERY };
+                    let _ = self.news.send(CarrierNews::Status(Box::new(status), usage));
+                    continue;
+                }
+            }
+            // The next rate must not be a mean over the idle time.
+            if std::mem::take(&mut is_idle) {
+                due = Instant::now();
             }
         }
     }

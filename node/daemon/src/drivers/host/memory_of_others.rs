@@ -26,17 +26,20 @@ pub(super) fn figure(text: &str, name: &str) -> u64 {
     numbers.next_back().unwrap_or(0)
 }
 
+pub(super) fn is_qemu(name: &str) -> bool {
+    name.contains("qemu") || name.starts_with("kvm")
+}
+
 /// Bytes that the processes of VMs have.
 fn of_vms(processes: &Path) -> u64 {
     let numbered =
         |process: &fs::DirEntry| process.file_name().to_string_lossy().parse::<u32>().is_ok();
     let processes = fs::read_dir(processes).into_iter().flatten().flatten().filter(numbered);
-    let states = processes.filter_map(|one| fs::read_to_string(one.path().join("status")).ok());
-    let is_vm = |state: &String| {
-        let name = state.lines().next().and_then(|line| line.split_whitespace().nth(1));
-        name.is_some_and(|name| name.contains("qemu") || name.starts_with("kvm"))
-    };
-    let kib = states.filter(is_vm).map(|state| figure(&state, "VmRSS:"));
+    let read = |process: &fs::DirEntry, file| fs::read_to_string(process.path().join(file)).ok();
+    // The kernel takes far longer to write a status than a name.
+    let is_vm = |process: &fs::DirEntry| read(process, "comm").is_some_and(|it| is_qemu(&it));
+    let kib =
+        processes.filter(is_vm).filter_map(|it| Some(figure(&read(&it, "status")?, "VmRSS:")));
     kib.fold(0, u64::saturating_add).saturating_mul(1024)
 }
 
@@ -59,6 +62,7 @@ mod tests {
             fs::create_dir_all(&directory).unwrap();
             let state = format!("Name:\t{name}\nVmSize:\t 900 kB\nVmRSS:\t 100 kB\nThreads:\t3\n");
             fs::write(directory.join("status"), state).unwrap();
+            fs::write(directory.join("comm"), name).unwrap();
         }
         assert_eq!(of_vms(&processes), 100 * 1024);
         fs::remove_dir_all(processes).unwrap();

@@ -10,9 +10,9 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 use lifeboat_protocol::VmId;
 use tokio::sync::mpsc::{Receiver, channel};
 
-use super::memory_of_others::figure;
+use super::memory_of_others::{figure, is_qemu};
 
-const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 
 /// Bytes by VM. They include QEMU's own memory.
 pub(crate) type Touched = BTreeMap<VmId, u64>;
@@ -47,7 +47,7 @@ fn sample(processes: &Path) -> Touched {
 fn of_process(directory: &Path) -> Option<(VmId, Option<u64>)> {
     let read =
         |name| Some(String::from_utf8_lossy(&fs::read(directory.join(name)).ok()?).into_owned());
-    read("comm").filter(|name| name.contains("qemu") || name.starts_with("kvm"))?;
+    read("comm").filter(|name| is_qemu(name))?;
     let command = read("cmdline")?;
     let uuid = command.split('\0').skip_while(|argument| *argument != "-uuid").nth(1)?;
     let vm = VmId(u128::from_str_radix(&uuid.replace('-', ""), 16).ok()?.to_be_bytes());

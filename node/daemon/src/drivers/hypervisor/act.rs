@@ -33,9 +33,7 @@ use tracing::{debug, info, warn};
 
 use super::{cleanup::Ticket, convert, disk_pages::DiskPages, queues::Queues};
 use crate::drivers::{
-    carrier::CarrierLink,
-    host::page_cache::CacheLink,
-    replicas::{Decider, boots::Boots},
+    carrier::CarrierLink, decider::Decider, host::page_cache::CacheLink, replicas::boots::Boots,
     requests::Client,
 };
 
@@ -176,7 +174,7 @@ impl Means {
             Task::Resume(id) => {
                 let resumed = self.hypervisor.resume(there).await.map_err(|e| e.to_string());
                 if resumed.is_ok() {
-                    self.decider.tell(move |node, now| node.note_resumed(now, id));
+                    drop(self.decider.resumed(id));
                     // The source gives up its copy on this report, and a driver shows an arrival only once it is durable.
                     // Without an answer, the protocol asks again.
                     if let Err(error) = self.hypervisor.look(there).await {
@@ -209,7 +207,7 @@ impl Means {
         {
             return;
         }
-        if !self.decider.with(move |node, _| node.may_boot(id)).await {
+        if !self.decider.read(move |node, _| node.may_boot(id)).await {
             return;
         }
         let mut may_have_run = unseen_runs.is_some_and(|it| it.has_any(id));
@@ -224,10 +222,7 @@ impl Means {
         let can_return =
             !may_have_run && self.hypervisor.restarts().is_some_and(|it| it.can_return(there));
         // Through the decider, so that the next boot's question comes after it.
-        self.decider.tell(move |node, now| match booted {
-            Err(reason) if can_return => node.boot_refused(now, id, reason),
-            booted => node.handle(now, Input::Arrival(id, ArrivalEvent::Resumed(booted))),
-        });
+        drop(self.decider.booted(id, booted, can_return));
     }
 
     async fn power(&self, vm: VmId, order: PowerOrder) -> Result<(), HypervisorError> {

@@ -17,9 +17,7 @@ use lifeboat_protocol::{Incarnation, Input, Node, VmId, ownership::Progress, res
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::{
-    carrier::CarrierLink,
-    host::page_cache::PageCache,
-    replicas::{Decider, boots::Boots},
+    carrier::CarrierLink, decider::Decider, host::page_cache::PageCache, replicas::boots::Boots,
     requests::Client,
 };
 use crate::config::Config;
@@ -37,6 +35,7 @@ pub(crate) struct HypervisorDriver {
     cleanups: Cleanups,
     page_cache: PageCache,
     config: tokio::sync::watch::Sender<Arc<Config>>,
+    is_evacuating: tokio::sync::watch::Sender<bool>,
     progress_wanted: UnboundedSender<Asked>,
 }
 
@@ -58,7 +57,15 @@ impl HypervisorDriver {
         let watched = Arc::clone(&hypervisor);
         let (configure, configs) = tokio::sync::watch::channel(Arc::clone(config));
         let page_cache = PageCache::start(configs.clone(), carrier.clone());
-        tokio::spawn(watch::inventory(watched, configs, page_cache.link(), inputs.clone(), sender));
+        let (is_evacuating, evacuating) = tokio::sync::watch::channel(false);
+        tokio::spawn(watch::inventory(
+            watched,
+            configs,
+            evacuating,
+            page_cache.link(),
+            inputs.clone(),
+            sender,
+        ));
         let disk_pages = disk_pages::DiskPages {
             hypervisor: Arc::clone(&hypervisor),
             carrier: carrier.clone(),
@@ -80,7 +87,18 @@ impl HypervisorDriver {
         });
         let cleanups = Cleanups::default();
         let config = configure;
-        (Self { hypervisor, queues, cleanups, page_cache, config, progress_wanted }, events)
+        (
+            Self {
+                hypervisor,
+                queues,
+                cleanups,
+                page_cache,
+                config,
+                is_evacuating,
+                progress_wanted,
+            },
+            events,
+        )
     }
 
     /// Applies a changed `[host]` section and member list to the next sample, and `[deduplication]` at once.
@@ -130,6 +148,11 @@ impl HypervisorDriver {
     pub(crate) fn ask_progress(&self, asked: Asked) {
         // The poller has ended only if the daemon has.
         let _ = self.progress_wanted.send(asked);
+    }
+
+    /// While this host is being evacuated, its VMs are looked at more often.
+    pub(crate) fn set_evacuating(&self, is_evacuating: bool) {
+        self.is_evacuating.send_replace(is_evacuating);
     }
 
     /// Has the driver clean up after migrations that the protocol has finished with.

@@ -18,8 +18,12 @@ use crate::{
     },
 };
 
-/// How often everything is looked at although nothing was reported.
+/// How often the host is sampled, and the protocol gets a list, although nothing was reported.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
+/// How long a change of a VM may go unnoticed if the hypervisor has no event for it.
+const RECONCILED_WITHIN: Duration = Duration::from_secs(60);
+/// The same while this host is being evacuated.
+const RECONCILED_IN_EVACUATION: Duration = Duration::from_secs(10);
 /// How long news are gathered before the list is read: one switchover brings several.
 const GATHER: Duration = Duration::from_millis(60);
 /// A slow list is followed by a pause so many times as long, which leaves the hypervisor to the migrations.
@@ -33,6 +37,7 @@ const EVENTS_WAIT: Duration = Duration::from_millis(250);
 pub(super) async fn inventory(
     hypervisor: Arc<dyn Hypervisor>,
     configs: watch::Receiver<Arc<Config>>,
+    is_evacuating: watch::Receiver<bool>,
     page_cache: CacheLink,
     inputs: UnboundedSender<Input>,
     own_events: UnboundedSender<HypervisorEvent>,
@@ -49,7 +54,10 @@ pub(super) async fn inventory(
             (figures, config) = (host_figures(&newest), newest);
         }
         let began = tokio::time::Instant::now();
-        let Some(found) = list(&*hypervisor, events_wait, &mut events, &own_events).await else {
+        let max_age =
+            if *is_evacuating.borrow() { RECONCILED_IN_EVACUATION } else { RECONCILED_WITHIN };
+        let Some(found) = list(&*hypervisor, max_age, events_wait, &mut events, &own_events).await
+        else {
             events_wait *= 2;
             continue;
         };
@@ -101,13 +109,14 @@ type Listed = Result<(HostCapacity, Vec<Vm>), HypervisorError>;
 /// on one. The list is then outdated, and the result is `None`.
 async fn list(
     hypervisor: &dyn Hypervisor,
+    max_age: Duration,
     events_wait: Duration,
     events: &mut UnboundedReceiver<HypervisorEvent>,
     own_events: &UnboundedSender<HypervisorEvent>,
 ) -> Option<Listed> {
     // The figures are read after the list, so that they hold everything that is listed.
     let listed = async {
-        let vms = hypervisor.vms().await?;
+        let vms = hypervisor.recent_vms(max_age).await?;
         Ok((hypervisor.capacity().await?, vms))
     };
     tokio::pin!(listed);

@@ -108,7 +108,7 @@ impl Boots {
 
     async fn name(&self, vm: VmId) -> String {
         let id = convert::vm_id(vm);
-        let listed = self.decider.with(move |node, now| {
+        let listed = self.decider.read(move |node, now| {
             node.vms_view(now).into_iter().find(|it| it.vm.vm.id == id).map(|it| it.vm.vm.name)
         });
         listed.await.map_or(vm.to_string(), |name| legible::name(&name))
@@ -149,7 +149,7 @@ impl Boots {
 
     pub(super) async fn readiness(&self, vm: VmId) -> Readiness {
         let id = convert::vm_id(vm);
-        let is_due = self.decider.with(move |node, now| {
+        let is_due = self.decider.read(move |node, now| {
             node.arrivals().get(id).is_some()
                 || node.is_withheld(now, id)
                 || node.interrupted_vms().any(|it| it == id)
@@ -189,7 +189,7 @@ impl Boots {
         let limit = service.timeout();
         // A VM in between that migrates live is ready all the time, although what it needs may restart.
         let (own, direct) = (convert::vm_id(vm), service.after.clone());
-        let indirect = self.decider.with(move |node, _| {
+        let indirect = self.decider.read(move |node, _| {
             let all = direct.iter().flat_map(|it| node.needed_by(convert::vm_id(*it)));
             let all = all.filter(|it| *it != own && !node.needed_by(*it).contains(&own));
             BTreeSet::from_iter(all.map(convert::hypervisor_id))
@@ -219,7 +219,7 @@ impl Boots {
         while seen.elapsed() < ABSENT_AFTER {
             let hosts = self
                 .decider
-                .with(move |node, now| {
+                .read(move |node, now| {
                     Vec::from_iter(
                         node.vms_view(now)
                             .into_iter()

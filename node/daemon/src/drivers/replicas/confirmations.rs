@@ -42,7 +42,7 @@ impl Service {
         mut points: Vec<Current>,
     ) -> Vec<VmId> {
         let source = NodeId::of(&from);
-        let points = self.decider.with(move |node, _| {
+        let points = self.decider.read(move |node, _| {
             points.retain(|it| node.stands_by_for(convert::vm_id(it.vm), source));
             points
         });

@@ -12,19 +12,21 @@ use lifeboat_hypervisor::{
     VmId,
     replicas::{Definition, Summary},
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::debug;
 
 use super::{ANSWER_WITHIN, Request, Service, ask};
 use crate::{
     config::Config,
     drivers::{
+        decider::RECONCILE_EVERY,
         hypervisor::convert,
         requests::{Client, RequestError},
     },
 };
 
-const POLL: Duration = Duration::from_secs(2);
+/// The shortest time between two looks at the definitions, and that until a failure is retried.
+const GAP: Duration = Duration::from_secs(2);
 /// An unchanged list is repeated, so that a recovery can tell which keeper is current.
 const REPEAT: Duration = Duration::from_secs(60);
 const KEEPERS_PER_SITE: usize = 2;
@@ -34,8 +36,10 @@ type Index = BTreeMap<VmId, Option<String>>;
 impl Service {
     pub(super) async fn export(&self, client: &Client) {
         let mut sent = BTreeMap::<String, (Index, Instant)>::new();
+        let (mut news, mut is_stored) = (self.decider.news(), false);
         loop {
-            sleep(POLL).await;
+            news.next_within(GAP, if is_stored { RECONCILE_EVERY } else { GAP }).await;
+            is_stored = false;
             let keepers = keepers(&client.config(), &self.reachable.borrow());
             let definitions = match self.definitions(&client.config()).await {
                 Ok(definitions) => definitions,
@@ -61,6 +65,7 @@ impl Service {
                     _ => drop(sent.insert(host.clone(), (index.clone(), Instant::now()))),
                 }
             }
+            is_stored = sent.len() == keepers.len() && index.values().all(Option::is_some);
         }
     }
 
@@ -71,7 +76,7 @@ impl Service {
     ) -> Result<BTreeMap<VmId, Option<Definition>>, RequestError> {
         let all = self.driver().definitions().await?;
         let vms: Vec<VmId> = all.iter().map(|(vm, _)| *vm).collect();
-        let known = self.decider.with(move |node, now| {
+        let known = self.decider.read(move |node, now| {
             node.fences(now)?;
             let unsure = vms.into_iter().filter(|vm| !node.has_current_copy(convert::vm_id(*vm)));
             let name = |vm| node.owner_view(convert::vm_id(vm)).map(|view| view.name);
@@ -106,7 +111,7 @@ impl Service {
         // A recovery has to boot a VM that was down only for a restart.
         let down = self
             .decider
-            .with(|node, _| BTreeSet::from_iter(node.interrupted_vms().map(convert::hypervisor_id)))
+            .read(|node, _| BTreeSet::from_iter(node.interrupted_vms().map(convert::hypervisor_id)))
             .await;
         Ok(all
             .into_iter()

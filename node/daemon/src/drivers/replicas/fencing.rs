@@ -15,18 +15,22 @@ use lifeboat_protocol::{
     ownership::{Duty, Fence, Progress, Refusal},
     problem,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Service, reason};
 use crate::{
     drivers::{
+        decider::RECONCILE_EVERY,
         hypervisor::convert,
         requests::{Client, RequestError},
     },
     legible,
 };
 
-const POLL: Duration = Duration::from_millis(250);
+/// Several steps of a handover wait for the gate, so it follows news this closely.
+const HANDOVER_GAP: Duration = Duration::from_millis(10);
+/// How closely everything else follows news.
+const GAP: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_secs(2);
 /// How long a VM is held before that raises an alarm.
 const ALARM_AFTER: Duration = Duration::from_secs(30);
@@ -52,9 +56,11 @@ fn may_have_run_elsewhere(fence: &Fence) -> bool {
 impl Service {
     /// Keeps the gate up to date, and reports lasting fences.
     pub(super) async fn keep_gate(&self) {
-        let (started, mut told) = (Instant::now(), BTreeSet::new());
+        let (started, mut told, mut news) = (Instant::now(), BTreeSet::new(), self.decider.news());
         loop {
-            let problems: BTreeSet<String> = match self.gatekeeper.update().await {
+            let updated = self.gatekeeper.update().await;
+            let is_current = matches!(updated, Ok(Some(_)));
+            let problems: BTreeSet<String> = match updated {
                 Ok(Some(fences)) if started.elapsed() >= ALARM_AFTER => {
                     let wanted = self.gatekeeper.gate().wanted();
                     let refused = fences.iter().filter(|(vm, _)| wanted.contains(vm));
@@ -72,20 +78,23 @@ impl Service {
                 .difference(&told)
                 .for_each(|text| self.notify(NoticeKind::Alarm, text.clone()));
             told = problems;
-            // Several steps of a handover wait for the gate.
-            let is_busy = |node: &mut Node, _| node.has_permits() && node.is_handing_over();
-            sleep(if self.decider.with(is_busy).await { POLL / 10 } else { POLL }).await;
+            let is_awaited = |node: &Node, _| node.has_permits() && node.is_handing_over();
+            match self.decider.read(is_awaited).await {
+                true => news.next_within(HANDOVER_GAP, GAP).await,
+                false if !is_current => news.next_within(GAP / 2, RETRY).await,
+                false => news.next(GAP / 2).await,
+            }
         }
     }
 
     /// Returns once the gate has every decision so far.
     pub(super) async fn flush_gate(&self) -> Result<(), RequestError> {
-        let deadline = Instant::now() + STORED_WITHIN;
+        let (deadline, mut news) = (Instant::now() + STORED_WITHIN, self.decider.news());
         while self.gatekeeper.update().await.map_err(RequestError::unknown)?.is_none() {
             if Instant::now() >= deadline {
                 return Err(RequestError::unknown(Refusal::NotReady));
             }
-            sleep(POLL / 10).await;
+            news.next_within(HANDOVER_GAP, GAP).await;
         }
         Ok(())
     }
@@ -100,15 +109,8 @@ impl Service {
             let renewed = self.driver().renew_generation_id(convert::hypervisor_id(vm)).await;
             renewed.map_err(|error| RequestError::failed(reason(error)))?;
         }
-        self.decider
-            .with(
-                move |node, now| {
-                    if not_held { node.unfence_not_held(now, vm) } else { node.unfence(now, vm) }
-                },
-            )
-            .await
-            .map_err(RequestError::failed)?;
-        if self.decider.with(|node, _| node.has_permits()).await {
+        self.decider.unfence(vm, not_held).await.map_err(RequestError::failed)?;
+        if self.decider.read(|node, _| node.has_permits()).await {
             match self.next_step(vm).await {
                 Progress::Owned => {}
                 Progress::Refused(why) => return Err(RequestError::failed(why)),
@@ -124,10 +126,10 @@ impl Service {
         let vms = self.hypervisor.vms().await.map_err(RequestError::unknown)?;
         let fenced = self.gatekeeper.fences().await.into_iter();
         let listed = vms.into_iter().map(|vm| (vm.name, convert::vm_id(vm.id)));
-        let leaving = |node: &mut Node, _| {
+        let leaving = |node: &Node, _| {
             Vec::from_iter(node.departures().all().map(|it| (it.vm.name.clone(), it.id.vm)))
         };
-        let leaving = self.decider.with(leaving).await.into_iter();
+        let leaving = self.decider.read(leaving).await.into_iter();
         Ok(leaving.chain(fenced.map(|(vm, (name, _))| (name, vm))).chain(listed).collect())
     }
 
@@ -143,7 +145,7 @@ impl Service {
         let held =
             || ids.iter().filter(|(_, vm)| is_held(*vm)).map(|(name, _)| name.clone()).collect();
         let names = names.unwrap_or_else(held);
-        let (mut node, now) = self.decider.with(|node, now| (node.clone(), now)).await;
+        let (mut node, now) = self.decider.read(|node, now| (node.clone(), now)).await;
         let check = |name: String| {
             let Some(&vm) = ids.get(&name) else { return (name, Err(UNKNOWN.to_owned())) };
             let tried = match node.unfence(now, vm) {
@@ -177,12 +179,12 @@ impl Service {
 
     /// Whether another host may have newer disks. A handover that began under the rules of release 0.2.0 has no fence.
     async fn may_go_back(&self, vm: VmId) -> bool {
-        let is_committed = move |node: &mut Node, _| {
+        let is_committed = move |node: &Node, _| {
             node.departures().get(vm).is_some_and(|it| matches!(it.phase, Phase::Gone { .. }))
         };
         match self.gatekeeper.fences().await.get(&vm) {
             Some((_, fence)) => may_have_run_elsewhere(fence),
-            None => self.decider.with(is_committed).await,
+            None => self.decider.read(is_committed).await,
         }
     }
 
@@ -202,9 +204,10 @@ impl Service {
 
     /// Starts the VMs that libvirt was asked to start while they were held, most urgent first.
     pub(super) async fn start_held(&self) {
-        let gate = self.gatekeeper.gate();
+        let (gate, mut news) = (self.gatekeeper.gate(), self.decider.news());
         loop {
-            sleep(POLL).await;
+            let has_work = !gate.released().is_empty() || !gate.wanted().is_empty();
+            news.next_within(GAP, if has_work { 2 * GAP } else { RECONCILE_EVERY }).await;
             for name in gate.released() {
                 if !matches!(self.unfence(&name, true).await, Err(RequestError::OutcomeUnknown(_)))
                 {
@@ -229,7 +232,7 @@ impl Service {
     }
 
     async fn replay_start(&self, vm: VmId, name: &str) {
-        let decided = self.decider.with(move |node, now| {
+        let decided = self.decider.read(move |node, now| {
             let me = node.directory().name(node.id());
             let owners = node.owner_view(vm).map(|view| view.owners).unwrap_or_default();
             let is_anothers = !owners.is_empty() && owners.iter().all(|(host, _)| *host != me);
@@ -254,12 +257,14 @@ impl Service {
     }
 
     pub(super) async fn do_duties(&self, client: &Client) {
-        let mut told = BTreeSet::new();
+        let (mut told, mut news) = (BTreeSet::new(), self.decider.news());
         loop {
             let mut failures = BTreeSet::new();
-            for (vm, duty) in self.decider.with(|node, now| node.duties(now)).await {
+            let duties = self.decider.read(|node, now| node.duties(now)).await;
+            let within = if duties.is_empty() { RECONCILE_EVERY } else { 2 * GAP };
+            for (vm, duty) in duties {
                 // An earlier duty may have taken minutes.
-                let view = self.decider.with(move |node, now| {
+                let view = self.decider.read(move |node, now| {
                     node.owner_view(vm).filter(|_| node.duties(now).contains(&(vm, duty)))
                 });
                 let Some(name) = view.await.map(|view| legible::name(&view.name)) else { continue };
@@ -274,7 +279,7 @@ impl Service {
                 .difference(&told)
                 .for_each(|text| self.notify(NoticeKind::Failed, text.clone()));
             told = failures;
-            sleep(if told.is_empty() { POLL } else { RETRY }).await;
+            news.next_within(if told.is_empty() { 2 * GAP } else { RETRY }, within).await;
         }
     }
 
@@ -300,7 +305,7 @@ impl Service {
             );
             self.notify(NoticeKind::Vm, text);
         }
-        self.decider.with(move |node, now| node.retired(now, vm)).await;
+        self.decider.retired(vm).await;
         Ok(())
     }
 }

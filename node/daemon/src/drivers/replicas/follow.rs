@@ -1,4 +1,5 @@
-//! Passes a VM's protection on to an owner that did not get it by a migration, and ends what that has replaced.
+//! Changes a VM's protection: sets its terms, passes it on to an owner that did not get it by a migration, and ends what
+//! either has replaced.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,7 +11,7 @@ use lifeboat_protocol::{output::NoticeKind, ownership::Cause, problem};
 
 use tokio::time::sleep;
 
-use super::{ANSWER_WITHIN, Report, Request, Service, WORK_WITHIN, ask, lock};
+use super::{ANSWER_WITHIN, Report, Request, Service, Status, UPKEEP, WORK_WITHIN, ask, lock};
 use crate::drivers::{
     hypervisor::convert,
     requests::{Client, RequestError},
@@ -20,6 +21,55 @@ use crate::drivers::{
 const SUPERSEDED_EVERY: Duration = Duration::from_secs(15);
 
 impl Service {
+    pub(super) async fn tend_protections(&self, client: &Client) {
+        loop {
+            sleep(UPKEEP).await;
+            for protected in self.driver().protected() {
+                let vm = lifeboat_protocol::VmId(protected.vm.0);
+                if !self.decider.read(move |node, _| node.may_have_diverged(vm)).await {
+                    self.delete_obsolete(client, &protected).await;
+                }
+                if let Err(why) = self.follow_owner(client, &protected).await {
+                    tracing::debug!(%vm, %why, "cannot pass on the VM's protection yet");
+                }
+            }
+        }
+    }
+
+    pub(super) async fn set_terms(
+        &self,
+        client: &Client,
+        vm: VmId,
+        terms: Option<Terms>,
+        verify: bool,
+    ) -> Result<Option<Status>, RequestError> {
+        self.driver().set_terms(vm, terms).await?;
+        self.sessions.request(vm, verify);
+        self.decider.announce();
+        if let Some(protected) = self.driver().protected().iter().find(|it| it.vm == vm) {
+            self.delete_obsolete(client, protected).await;
+        }
+        Ok(self.statuses().into_iter().find(|status| status.protected.vm == vm))
+    }
+
+    /// An obsolete replica stays until its successor has a recovery point.
+    async fn delete_obsolete(&self, client: &Client, protected: &Protected) {
+        if protected.terms.is_some() && protected.last.is_none() {
+            return;
+        }
+        for host in &protected.obsolete {
+            let request =
+                Request::DeleteReplica { vm: protected.vm, is_replaced: protected.terms.is_some() };
+            let is_gone = client.config().node(host).is_none()
+                || (self.is_reachable(host) || *host == client.config().name)
+                    && ask::<()>(client, host, request, WORK_WITHIN).await.is_ok();
+            if is_gone {
+                // The next upkeep repeats it.
+                let _ = self.driver().forget_obsolete(protected.vm, host.clone()).await;
+            }
+        }
+    }
+
     /// A VM that was recovered on a third host gets a new replica, and its new owner does not know of the one here.
     pub(super) async fn delete_superseded_replicas(&self, client: &Client) {
         loop {
@@ -47,7 +97,7 @@ impl Service {
         replica: &Replica,
     ) -> Result<(), RequestError> {
         let (vm, id, config) = (replica.vm, convert::vm_id(replica.vm), client.config());
-        let view = self.decider.with(move |node, _| node.owner_view(id)).await;
+        let view = self.decider.read(move |node, _| node.owner_view(id)).await;
         let owners = view.map(|view| view.owners).unwrap_or_default();
         let [(owner, Cause::Recovered | Cause::Unfenced)] = &owners[..] else { return Ok(()) };
         if *owner == replica.source || !self.is_reachable(owner) {
@@ -77,7 +127,7 @@ impl Service {
         reports: &mut BTreeMap<String, Report>,
     ) -> bool {
         let (id, me) = (convert::vm_id(replica.vm), client.config().name.clone());
-        let view = self.decider.with(move |node, _| node.owner_view(id)).await;
+        let view = self.decider.read(move |node, _| node.owner_view(id)).await;
         let owners = view.map(|view| view.owners).unwrap_or_default();
         let [(owner, _)] = &owners[..] else { return false };
         let is_kept_current = *owner == replica.source
@@ -106,7 +156,7 @@ impl Service {
         protected: &Protected,
     ) -> Result<(), RequestError> {
         let (vm, id) = (protected.vm, convert::vm_id(protected.vm));
-        let view = self.decider.with(move |node, _| {
+        let view = self.decider.read(move |node, _| {
             let is_idle = node.departures().get(id).is_none() && node.arrivals().get(id).is_none();
             node.owner_view(id).filter(|_| is_idle && !node.may_have_diverged(id))
         });
@@ -139,7 +189,7 @@ impl Service {
         let vm = convert::hypervisor_id(id);
         let terms =
             self.driver().protected().into_iter().find(|it| it.vm == vm).and_then(|it| it.terms);
-        let view = self.decider.with(move |node, _| node.owner_view(id)).await;
+        let view = self.decider.read(move |node, _| node.owner_view(id)).await;
         let owners = view.map(|view| view.owners).unwrap_or_default();
         let (Some(terms), [(owner, Cause::Unfenced)]) = (terms, &owners[..]) else { return true };
         if !self.is_reachable(owner) {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{ANSWER_WITHIN, Request, Service, UPKEEP, ask, files};
 use crate::drivers::{
+    decider::RECONCILE_EVERY,
     hypervisor::convert,
     requests::{Client, RequestError},
 };
@@ -43,9 +44,11 @@ impl Service {
     pub(super) async fn recall_policies(&self, client: &Client) {
         // Until then, the hosts that are up may not count as reachable.
         sleep(UPKEEP).await;
+        let (mut news, mut within) = (self.decider.news(), RECALL_EVERY);
         loop {
-            sleep(RECALL_EVERY).await;
+            news.next_within(RECALL_EVERY, within).await;
             let vms = self.driver().without_policy();
+            within = if vms.is_empty() { RECONCILE_EVERY } else { RECALL_EVERY };
             if vms.is_empty() {
                 continue;
             }
@@ -149,19 +152,19 @@ impl Service {
             sleep(UPKEEP).await;
             for vm in self.driver().unmerged() {
                 let id = convert::vm_id(vm);
-                let is_own = self.decider.with(move |node, now| node.may_start(now, id)).await;
+                let is_own = self.decider.read(move |node, now| node.may_start(now, id)).await;
                 if is_own && let Err(error) = self.driver().merge_overlays(vm).await {
                     tracing::debug!(%vm, %error, "cannot merge the VM's overlays yet");
                 }
             }
             if forgotten_at.elapsed() > FORGET_EVERY {
                 forgotten_at = Instant::now();
-                let owned = |node: &mut Node, _| {
+                let owned = |node: &Node, _| {
                     let views = node.owners_view().into_iter().filter(|it| !it.owners.is_empty());
                     BTreeSet::from_iter(views.map(|it| convert::hypervisor_id(it.vm)))
                 };
                 if let Err(error) =
-                    self.driver().forget_absent(self.decider.with(owned).await).await
+                    self.driver().forget_absent(self.decider.read(owned).await).await
                 {
                     tracing::debug!(%error, "cannot remove the records of deleted VMs yet");
                 }

@@ -7,12 +7,15 @@ use lifeboat_hypervisor::{VmId, points::Points, replicas::Definition};
 use lifeboat_protocol::message::VmState;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio::time::sleep;
 
 use super::Decider;
-use crate::{compat, drivers::requests::RequestError, test_results::Screen};
+use crate::{
+    compat,
+    drivers::{decider::RECONCILE_EVERY, requests::RequestError},
+    test_results::Screen,
+};
 
-const POLL: Duration = Duration::from_millis(500);
+const GAP: Duration = Duration::from_millis(500);
 
 /// Each stands for a call of [`Points`].
 #[derive(Debug, Serialize, Deserialize)]
@@ -99,7 +102,7 @@ pub(super) async fn serve(
 
 async fn is_evacuating(decider: &Decider) -> bool {
     decider
-        .with(|node, now| {
+        .read(|node, now| {
             node.vms_view(now).iter().any(|it| it.heard && it.vm.state != VmState::Resting)
         })
         .await
@@ -108,8 +111,10 @@ async fn is_evacuating(decider: &Decider) -> bool {
 /// Removes the test copies as soon as a VM has to move, since their memory could keep it from being placed here.
 pub(super) async fn give_way(points: Option<&dyn Points>, decider: &Decider) {
     let Some(points) = points else { return };
+    let mut news = decider.news();
     loop {
-        sleep(POLL).await;
+        // Another host's VMs may have to move without any news here.
+        news.next_within(GAP, if points.tested().is_empty() { RECONCILE_EVERY } else { GAP }).await;
         if !points.tested().is_empty() && is_evacuating(decider).await {
             for vm in points.tested() {
                 let result = points.end_test(vm, None).await;

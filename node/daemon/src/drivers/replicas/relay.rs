@@ -91,7 +91,7 @@ impl Service {
         host: String,
         result: watch::Sender<Option<Result<(), String>>>,
     ) {
-        let rate = self.decider.with(|node, _| node.rate_within_site()).await;
+        let rate = self.decider.read(|node, _| node.rate_within_site()).await;
         let streams = Node::streams_for(rate, Duration::ZERO);
         let route = Route { host, link: SHARE.into(), streams, weight: 1, is_grouped: false };
         let (end, stream) =
@@ -131,7 +131,7 @@ impl Service {
         id: String,
     ) -> Result<(), RequestError> {
         require_neighbour(client, from)?;
-        let view = self.decider.with(move |node, _| node.owner_view(lifeboat_protocol::VmId(vm.0)));
+        let view = self.decider.read(move |node, _| node.owner_view(lifeboat_protocol::VmId(vm.0)));
         let mut owners = view.await.into_iter().flat_map(|it| it.owners).map(|(host, _)| host);
         if let Some(host) = owners.find(|it| self.is_reachable(it) || *it == client.config().name) {
             return Err(RequestError::failed(format!("{host} has the VM, and is reachable")));

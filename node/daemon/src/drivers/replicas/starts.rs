@@ -8,12 +8,14 @@ use lifeboat_protocol::{
     Node, VmId,
     ownership::{Progress, Refusal, StartKind},
 };
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::Service;
 use crate::drivers::{hypervisor::convert, requests::Client};
 
-const POLL: Duration = Duration::from_millis(25);
+/// How closely a start follows news, and how long it goes without.
+const GAP: Duration = Duration::from_millis(10);
+const LOOK_WITHIN: Duration = Duration::from_millis(100);
 /// Longer than the protocol waits for the VM's owner.
 const DECIDED_WITHIN: Duration = Duration::from_secs(45);
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
@@ -33,24 +35,24 @@ impl Service {
             return Ok(());
         }
         // The end of the last handover may take a moment to reach both of its hosts.
-        let ends_soon = move |node: &mut Node, _| {
+        let ends_soon = move |node: &Node, _| {
             node.arrivals().get(vm).is_none() && node.departures().get(vm).is_none()
         };
-        let patience = Instant::now() + ENDS_WITHIN;
+        let (patience, mut news) = (Instant::now() + ENDS_WITHIN, self.decider.news());
         loop {
-            match self.decider.with(move |node, now| node.request_start(now, vm, kind)).await {
+            match self.decider.request_start(vm, kind).await {
                 Ok(()) => break,
                 Err(Refusal::Migrating(_))
-                    if Instant::now() < patience && self.decider.with(ends_soon).await =>
+                    if Instant::now() < patience && self.decider.read(ends_soon).await =>
                 {
-                    sleep(POLL).await
+                    news.next_within(GAP, LOOK_WITHIN).await
                 }
                 Err(why) => return Err(why),
             }
         }
         let mut deadline = Instant::now() + DECIDED_WITHIN;
         while Instant::now() < deadline {
-            let progress = self.decider.with(move |node, _| node.start_progress(vm, kind)).await;
+            let progress = self.decider.read(move |node, _| node.start_progress(vm, kind)).await;
             if progress == Progress::Owned && kind == StartKind::Incoming {
                 return Ok(());
             }
@@ -67,7 +69,7 @@ impl Service {
                     self.compare_disks(client, &owner, vm, definition).await;
                     deadline = Instant::now() + DECIDED_WITHIN;
                 }
-                _ => sleep(POLL).await,
+                _ => news.next_within(GAP, LOOK_WITHIN).await,
             }
         }
         Err(Refusal::NotReady)
@@ -81,7 +83,7 @@ impl Service {
             if let Ok(compared) = timeout(COMPARING_EVERY, &mut comparison).await {
                 break compared;
             }
-            if !self.decider.with(move |node, now| node.comparing_disks(now, vm)).await {
+            if !self.decider.comparing_disks(vm).await {
                 return;
             }
         };
@@ -89,6 +91,6 @@ impl Service {
             tracing::warn!(%vm, owner, why, "cannot compare the VM's disks");
             false
         });
-        self.decider.with(move |node, now| node.disks_compared(now, vm, are_current)).await;
+        self.decider.disks_compared(vm, are_current).await;
     }
 }

@@ -7,18 +7,20 @@ use lifeboat_hypervisor::{
     replicas::{Definition, Prospect},
 };
 use lifeboat_protocol::{
-    Node, NodeId, VmId,
+    Node, VmId,
     codes::Code,
-    membership::Liveness,
-    ownership::{Cause, Fence, Progress, RecoveryOrder, Refusal},
-    view::NodeView,
+    ownership::{Cause, Progress, RecoveryOrder, Refusal},
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::{Service, files, lock};
 use crate::{
-    drivers::{hypervisor::convert, requests::RequestError},
+    drivers::{
+        decider::{awaits_boot, is_held_for_confirmed, is_owned_by},
+        hypervisor::convert,
+        requests::RequestError,
+    },
     problem::Problem,
 };
 
@@ -36,34 +38,6 @@ pub(crate) struct Recovered {
     pub(crate) prospect: Option<Prospect>,
     /// Why it did not boot.
     pub(crate) failure: Option<String>,
-}
-
-fn is_owned_by(node: &Node, vm: VmId, cause: Cause) -> bool {
-    node.owner_view(vm)
-        .is_some_and(|view| view.owners == [(node.directory().name(node.id()), cause)])
-}
-
-fn awaits_boot(node: &Node, vm: VmId) -> bool {
-    node.owner_view(vm).is_some_and(|it| it.awaits_boot_from.is_some())
-}
-
-/// Whether the VM is held after a boot of this host, and only for silent hosts that the operator has vouched for.
-fn is_held_for_confirmed(
-    node: &Node,
-    now: lifeboat_protocol::Instant,
-    order: &RecoveryOrder,
-) -> bool {
-    let is_confirmed = |host: &String| {
-        let id = NodeId::of(host);
-        let is_up = |it: &NodeView| {
-            it.id == id && matches!(it.liveness, Liveness::Alive | Liveness::Suspected)
-        };
-        (order.lost.contains(&id) || order.without.contains(&id))
-            && !node.nodes_view(now).iter().any(is_up)
-    };
-    node.fences(now).into_iter().flatten().any(|(vm, fence)| {
-        vm == order.vm && matches!(fence, Fence::Held(hosts) if !hosts.is_empty() && hosts.iter().all(is_confirmed))
-    })
 }
 
 /// [`Code::VmsUnknown`] tells an operation that the refusal may pass by itself.
@@ -104,7 +78,7 @@ impl Service {
         let vm = order.vm;
         let _turn = Turn::take(&self.taking_over, vm)?;
         let prospect =
-            match self.decider.with(move |node, _| is_owned_by(node, vm, Cause::Recovered)).await {
+            match self.decider.read(move |node, _| is_owned_by(node, vm, Cause::Recovered)).await {
                 true => None,
                 false => self.acquire(order.clone(), kept, at_ms).await?,
             };
@@ -115,11 +89,11 @@ impl Service {
     /// Also true once it owns the VM by a recovery, which the asking host may not have learnt yet.
     pub(super) async fn is_recovering(&self, vm: VmId) -> bool {
         let is_asked = lock(&self.taking_over).contains(&vm);
-        let has_begun = move |node: &mut Node, _| {
+        let has_begun = move |node: &Node, _| {
             matches!(node.recovery_progress(vm), Progress::Waiting | Progress::Define)
                 || is_owned_by(node, vm, Cause::Recovered)
         };
-        is_asked || self.decider.with(has_begun).await
+        is_asked || self.decider.read(has_begun).await
     }
 
     async fn acquire(
@@ -139,12 +113,10 @@ impl Service {
                 .until(READY_WITHIN, move |node, now| node.check_recovery(now, &order).is_ok())
                 .await;
         }
-        self.decider.with(move |node, now| node.recover(now, order)).await.map_err(
-            |why| match why {
-                Refusal::Recovering(_) => RequestError::unknown(why),
-                why => refused(why),
-            },
-        )?;
+        self.decider.recover(order).await.map_err(|why| match why {
+            Refusal::Recovering(_) => RequestError::unknown(why),
+            why => refused(why),
+        })?;
         let mut defined = None;
         if self.next_step(vm).await == Progress::Define {
             self.await_clean_up(vm).await;
@@ -157,7 +129,7 @@ impl Service {
                 _ => self.driver().recover(there, kept).await,
             });
         }
-        self.decider.with(move |node, now| node.end_recovery(now, vm)).await;
+        self.decider.end_recovery(vm).await;
         match (self.next_step(vm).await, defined) {
             (Progress::Owned, defined) => Ok(defined.and_then(Result::ok)),
             (Progress::Refused(_), Some(Err(error))) => Err(error.into()),
@@ -185,7 +157,7 @@ impl Service {
         self.decider
             .until(DECIDED_WITHIN, move |node, _| node.recovery_progress(vm) != Progress::Waiting)
             .await;
-        self.decider.with(move |node, _| node.recovery_progress(vm)).await
+        self.decider.read(move |node, _| node.recovery_progress(vm)).await
     }
 
     /// Waits for the driver to conclude a migration that the protocol has ended. If it does not, its next call says so.
@@ -196,18 +168,6 @@ impl Service {
         }
     }
 
-    /// A power cut between a VM's definition and its first boot leaves it held for its lost host. The order confirms what
-    /// `unfence` would. Returns whether that has released it.
-    async fn end_hold(&self, order: RecoveryOrder) -> bool {
-        let release = move |node: &mut Node, now| {
-            let unfence = if order.is_not_held { Node::unfence_not_held } else { Node::unfence };
-            awaits_boot(node, order.vm)
-                && is_held_for_confirmed(node, now, &order)
-                && unfence(node, now, order.vm).is_ok()
-        };
-        self.decider.with(release).await
-    }
-
     async fn boot(&self, order: RecoveryOrder) -> Result<(), RequestError> {
         let (vm, asked) = (order.vm, order.clone());
         let is_free = move |node: &Node, now| !awaits_boot(node, vm) || node.may_start(now, vm);
@@ -215,12 +175,12 @@ impl Service {
         let is_decided =
             move |node: &Node, now| is_free(node, now) || is_held_for_confirmed(node, now, &asked);
         self.decider.until(READY_WITHIN, is_decided).await;
-        let is_released = self.end_hold(order).await;
+        let is_released = self.decider.end_hold(order).await;
         let may_start = match is_released {
             true => {
                 self.decider.until(READY_WITHIN, move |node, now| node.may_start(now, vm)).await
             }
-            false => self.decider.with(move |node, now| is_free(node, now)).await,
+            false => self.decider.read(move |node, now| is_free(node, now)).await,
         };
         self.flush_gate().await?;
         if !may_start {
@@ -234,7 +194,7 @@ impl Service {
                 fence.as_deref().unwrap_or("another host may be running it"),
             ));
         }
-        if is_released || self.decider.with(move |node, _| awaits_boot(node, vm)).await {
+        if is_released || self.decider.read(move |node, _| awaits_boot(node, vm)).await {
             self.driver().start(convert::hypervisor_id(vm)).await?;
             self.boots.watch(convert::hypervisor_id(vm)).await;
         }
@@ -249,14 +209,14 @@ impl Service {
         epoch: u64,
     ) -> Result<(), RequestError> {
         let (vm, asked) = (convert::hypervisor_id(order.vm), order.clone());
-        let check = move |node: &mut Node, now| {
+        let check = move |node: &Node, now| {
             if node.owner_view(asked.vm).is_some_and(|it| it.epoch > epoch && !it.owners.is_empty())
             {
                 return Err(RequestError::failed("it has changed owner since this was confirmed"));
             }
             node.check_replacement(now, &asked).map_err(refused)
         };
-        self.decider.with(check).await?;
+        self.decider.read(check).await?;
         self.driver().stop(vm).await?;
         self.driver().retire(vm).await?;
         let is_noted = self
@@ -269,11 +229,7 @@ impl Service {
     /// Ends a conflict in favour of this host. Can be repeated.
     pub(super) async fn keep_instance(&self, vm: VmId) -> Result<(), RequestError> {
         self.flush_gate().await?;
-        let kept = self.decider.with(move |node, now| match is_owned_by(node, vm, Cause::Chosen) {
-            true => Ok(()),
-            false => node.keep_instance(now, vm),
-        });
-        kept.await.map_err(RequestError::failed)?;
+        self.decider.keep_instance(vm).await.map_err(RequestError::failed)?;
         self.sessions.request(convert::hypervisor_id(vm), false);
         self.flush_gate().await
     }

@@ -99,7 +99,7 @@ pub(super) fn barrier<'a>(
 ) -> (Box<dyn Barrier>, impl Future<Output = Option<u64>> + 'a) {
     let (sender, mut arrivals) = mpsc::unbounded_channel::<oneshot::Sender<u64>>();
     let serve = async move {
-        let listed = decider.with(|node, now| node.vms_view(now)).await.into_iter();
+        let listed = decider.read(|node, now| node.vms_view(now)).await.into_iter();
         let listed = listed
             .map(|it| (convert::hypervisor_id(it.vm.vm.id), it.host))
             .filter(|(id, _)| group.contains(id));

@@ -9,12 +9,13 @@ use std::{
 
 use lifeboat_hypervisor::{VmId, replicas::Definition};
 use lifeboat_protocol::{Node, NodeId};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::{Service, files, lock};
 use crate::drivers::hypervisor::convert;
 
-const POLL: Duration = Duration::from_secs(1);
+/// The shortest time between two reviews of the declarations.
+const GAP: Duration = Duration::from_secs(1);
 /// A host repeats its list every minute, unless it has chosen other keepers.
 const KEEPER_FOR: Duration = Duration::from_secs(180);
 /// How long a declaration stands before the replica or the definition is stored.
@@ -46,9 +47,9 @@ impl Service {
     /// Declares this host a standby. Returns whether the VM's host `from` owns it, and will ask here after a boot.
     pub(super) async fn stand_by(&self, vm: VmId, from: &str) -> bool {
         let (id, source) = (convert::vm_id(vm), NodeId::of(from));
-        if !self.decider.with(move |node, _| node.standing_by().contains(&id)).await {
+        if !self.decider.read(move |node, _| node.standing_by().contains(&id)).await {
             lock(&self.witness.0).promised.insert(vm, Instant::now());
-            self.decider.with(move |node, now| node.stand_by(now, id, true)).await;
+            self.decider.stand_by(vec![(id, true)]).await;
         }
         self.decider.until(ACKNOWLEDGED_WITHIN, move |node, _| node.stands_by_for(id, source)).await
     }
@@ -63,8 +64,9 @@ impl Service {
         let kept = Arc::clone(&self.kept);
         let hosts = files::blocking(move || kept.hosts()).await.unwrap_or_default();
         lock(&self.witness.0).sent.extend(hosts);
+        let mut news = self.decider.news();
         loop {
-            sleep(POLL).await;
+            news.next(GAP).await;
             let sent = mem::take(&mut lock(&self.witness.0).sent);
             for host in sent {
                 let vms = self.shared_with(&host).await;
@@ -79,7 +81,7 @@ impl Service {
             let shared = shared.values().flat_map(|(_, vms)| vms).copied();
             let mut vms: BTreeSet<VmId> = replicas.iter().map(|it| it.vm).chain(shared).collect();
             let (witness, reachable) = (Arc::clone(&self.witness), self.reachable.borrow().clone());
-            let declare = move |node: &mut Node, now| {
+            let changes = move |node: &Node, _| {
                 let promised = &mut lock(&witness.0).promised;
                 promised.retain(|vm, at| !vms.contains(vm) && at.elapsed() < PROMISED_FOR);
                 let me = node.directory().name(node.id());
@@ -100,11 +102,13 @@ impl Service {
                         .iter()
                         .filter(|vm| owners(**vm).any(|it| it != me && !reachable.contains(&it))),
                 );
-                for vm in wanted.symmetric_difference(&declared) {
-                    node.stand_by(now, *vm, wanted.contains(vm));
-                }
+                let changed = wanted.symmetric_difference(&declared);
+                Vec::from_iter(changed.map(|vm| (*vm, wanted.contains(vm))))
             };
-            self.decider.with(declare).await;
+            let changes = self.decider.read(changes).await;
+            if !changes.is_empty() {
+                self.decider.stand_by(changes).await;
+            }
         }
     }
 

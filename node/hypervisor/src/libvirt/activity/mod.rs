@@ -13,8 +13,7 @@ mod unresumed;
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex},
-    thread,
+    sync::{Arc, Condvar, Mutex},
     time::{Duration, Instant},
 };
 
@@ -32,9 +31,14 @@ use crate::{
     libvirt::{records::Records, support::lock},
 };
 
+/// How often a wait for a turn looks whether it is still wanted.
 const POLL: Duration = Duration::from_millis(20);
 
-type Turns = Arc<Mutex<BTreeMap<VmId, (Work, Arc<Interrupt>)>>>;
+#[derive(Default)]
+struct Turns {
+    taken: Mutex<BTreeMap<VmId, (Work, Arc<Interrupt>)>>,
+    ended: Condvar,
+}
 
 pub(crate) struct Activity {
     pub(crate) tests: leases::Leases,
@@ -44,12 +48,12 @@ pub(crate) struct Activity {
     pub(crate) resumable: Resumable,
     pub(crate) unresumed: Unresumed,
     records: Arc<Records>,
-    turns: Turns,
+    turns: Arc<Turns>,
 }
 
 /// The right to work on a VM, until it is dropped.
 pub(crate) struct Turn {
-    turns: Turns,
+    turns: Arc<Turns>,
     vm: VmId,
 }
 
@@ -63,12 +67,12 @@ impl Activity {
             resumable: Resumable(run_directory.join("lifeboat-resumable")),
             unresumed: Unresumed::new(run_directory.join("lifeboat-unresumed")),
             records,
-            turns: Turns::default(),
+            turns: Arc::default(),
         }
     }
 
     pub(crate) fn phase(&self, vm: VmId) -> Phase {
-        let work = lock(&self.turns).get(&vm).map(|(work, _)| *work);
+        let work = lock(&self.turns.taken).get(&vm).map(|(work, _)| *work);
         let source = self.records.protections.get(vm).unwrap_or_default();
         let is_promoting = self.records.replicas.get(vm).is_some_and(|it| it.promotion.is_some());
         let steps = [
@@ -114,7 +118,7 @@ impl Activity {
     ) -> Result<Turn, Phase> {
         let asked = Instant::now();
         loop {
-            let mut turns = lock(&self.turns);
+            let mut turns = lock(&self.turns.taken);
             let facts = Facts { work: turns.get(&vm).map(|(work, _)| *work), ..self.migration(vm) };
             match facts.admit(work, asked.elapsed()) {
                 Verdict::Begin => {
@@ -128,18 +132,20 @@ impl Activity {
             if interrupt.check().is_err() || !waits(asked.elapsed()) {
                 return Err(facts.phase());
             }
-            thread::sleep(POLL);
+            let is_taken = |turns: &mut BTreeMap<_, _>| turns.contains_key(&vm);
+            drop(self.turns.ended.wait_timeout_while(lock(&self.turns.taken), POLL, is_taken));
         }
     }
 
     /// Whether some work has been interrupted and has not ended yet.
     pub(crate) fn any_winds_down(&self) -> bool {
-        lock(&self.turns).values().any(|(_, interrupt)| interrupt.check().is_err())
+        lock(&self.turns.taken).values().any(|(_, interrupt)| interrupt.check().is_err())
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        lock(&self.turns).remove(&self.vm);
+        lock(&self.turns.taken).remove(&self.vm);
+        self.turns.ended.notify_all();
     }
 }

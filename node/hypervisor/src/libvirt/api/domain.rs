@@ -159,7 +159,11 @@ pub(crate) fn refuse_over_saved_state(domain: &Domain) -> Result<(), Failure> {
 
 /// `None` for a test copy, which is no VM of this host.
 pub(crate) fn id_of(domain: &Domain) -> Option<VmId> {
-    domain.uuid_string().ok()?.parse().ok().filter(|vm: &VmId| !vm.0.starts_with(TEST_COPY))
+    domain.uuid_string().ok()?.parse().ok().filter(|vm| !is_test_copy(*vm))
+}
+
+pub(crate) fn is_test_copy(vm: VmId) -> bool {
+    vm.0.starts_with(TEST_COPY)
 }
 
 /// How the UUID of a test copy begins.

@@ -11,16 +11,11 @@
 //! </metadata>
 //! ```
 
-use quick_xml::{
-    NsReader, XmlVersion,
-    events::{BytesStart, Event},
-    name::{Namespace, ResolveResult},
-};
+use roxmltree::{Document, Node};
 
 use crate::{Policy, VmId};
 
 pub(crate) const NAMESPACE: &str = "urn:lifeboat:domain:1";
-const OURS: ResolveResult = ResolveResult::Bound(Namespace(NAMESPACE.as_bytes()));
 
 /// What a domain's XML says that lifeboat needs.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -54,118 +49,58 @@ pub(crate) struct Disk {
 ///
 /// If it is not well-formed.
 pub(crate) fn describe(xml: &str) -> Result<Description, String> {
-    let mut reader = NsReader::from_str(xml);
-    let mut description = Description::default();
-    let mut path: Vec<String> = Vec::new();
-    let mut disk = DiskElement::default();
-    loop {
-        match reader.read_resolved_event().map_err(|error| error.to_string())? {
-            (_, Event::Eof) => return Ok(description),
-            (space, Event::Start(element)) => {
-                let ours = space == OURS;
-                path.push(local_name(&element));
-                visit(&path, ours, &element, &mut disk, &mut description);
-            }
-            (space, Event::Empty(element)) => {
-                let ours = space == OURS;
-                path.push(local_name(&element));
-                visit(&path, ours, &element, &mut disk, &mut description);
-                path.pop();
-            }
-            (_, Event::End(_)) => {
-                if is(&path, &["domain", "devices", "disk"]) {
-                    description.disks.extend(std::mem::take(&mut disk).kept());
-                }
-                path.pop();
-            }
-            (_, Event::Text(text)) if is(&path, &["domain", "uuid"]) => {
-                description.id = String::from_utf8_lossy(&text).trim().parse().ok();
-            }
-            _ => {}
-        }
-    }
+    let document = Document::parse(xml).map_err(|error| error.to_string())?;
+    let domain = Some(document.root_element()).filter(|it| it.has_tag_name("domain"));
+    let at = |parent, name| {
+        domain.into_iter().flat_map(move |it| named(it, parent)).flat_map(move |it| named(it, name))
+    };
+    let has_variables = at("os", "nvram").any(|it| it.attribute("type") != Some("network"));
+    let mut backends = at("devices", "tpm").flat_map(|it| named(it, "backend"));
+    let has_tpm = backends.any(|it| it.attribute("type") == Some("emulator"));
+    let kept = [(has_variables, "its firmware's variables"), (has_tpm, "its TPM's state")];
+    let uuid = domain.and_then(|it| named(it, "uuid").last()?.text());
+    let policies = at("metadata", "policy").filter(|it| it.has_tag_name((NAMESPACE, "policy")));
+    Ok(Description {
+        id: uuid.and_then(|it| it.trim().parse().ok()),
+        policy: policies.last().map(policy),
+        disks: at("devices", "disk").filter_map(disk).collect(),
+        kept_beside: kept.into_iter().filter_map(|(has, what)| has.then_some(what)).collect(),
+    })
 }
 
-/// What is known so far of the disk that is being read.
-#[derive(Default)]
-struct DiskElement {
-    is_disk: bool,
-    on_network: bool,
-    shared: bool,
-    read_only: bool,
-    target: Option<String>,
-    source: Option<String>,
-    pool: Option<String>,
+fn named<'a>(parent: Node<'a, 'a>, name: &str) -> impl Iterator<Item = Node<'a, 'a>> {
+    parent.children().filter(move |it| it.has_tag_name(name))
 }
 
-impl DiskElement {
-    fn kept(self) -> Option<Disk> {
-        let target = self.target.filter(|_| self.is_disk && !self.shared)?;
-        let source = self.source.filter(|_| !self.on_network);
-        Some(Disk { target, source, pool: self.pool, written: !self.read_only })
-    }
+/// `None` for removable media, and for a disk that VMs share.
+fn disk(element: Node<'_, '_>) -> Option<Disk> {
+    let child = |name| named(element, name).last();
+    let is_disk = matches!(element.attribute("device"), None | Some("disk" | "lun"));
+    let target =
+        child("target")?.attribute("dev").filter(|_| is_disk && child("shareable").is_none())?;
+    let source = |name| child("source")?.attribute(name).map(String::from);
+    // libvirt names what a disk is on in another attribute for each kind of disk.
+    let on = ["file", "dev", "dir", "volume", "type"].into_iter().find_map(source);
+    Some(Disk {
+        target: target.into(),
+        source: on.filter(|_| element.attribute("type") != Some("network")),
+        pool: source("pool"),
+        written: child("readonly").is_none(),
+    })
 }
 
-fn visit(
-    path: &[String],
-    ours: bool,
-    element: &BytesStart<'_>,
-    disk: &mut DiskElement,
-    description: &mut Description,
-) {
-    if ours && is(path, &["domain", "metadata", "policy"]) {
-        description.policy = Some(policy(element));
-    } else if is(path, &["domain", "devices", "disk"]) {
-        let device = attribute(element, "device");
-        *disk = DiskElement {
-            is_disk: device.is_none_or(|device| matches!(device.as_str(), "disk" | "lun")),
-            on_network: attribute(element, "type").as_deref() == Some("network"),
-            ..DiskElement::default()
-        };
-    } else if is(path, &["domain", "devices", "disk", "source"]) {
-        disk.source = source(element);
-        disk.pool = attribute(element, "pool");
-    } else if is(path, &["domain", "devices", "disk", "target"]) {
-        disk.target = attribute(element, "dev");
-    } else if is(path, &["domain", "devices", "disk", "readonly"]) {
-        disk.read_only = true;
-    } else if is(path, &["domain", "devices", "disk", "shareable"]) {
-        disk.shared = true;
-    } else if is(path, &["domain", "os", "nvram"]) {
-        if attribute(element, "type").as_deref() != Some("network") {
-            description.kept_beside.push("its firmware's variables");
-        }
-    } else if is(path, &["domain", "devices", "tpm", "backend"])
-        && attribute(element, "type").as_deref() == Some("emulator")
-    {
-        description.kept_beside.push("its TPM's state");
-    }
-}
-
-/// What a disk is on: libvirt names it in another attribute for each kind of disk.
-fn source(element: &BytesStart<'_>) -> Option<String> {
-    let named = ["file", "dev", "dir", "volume"];
-    named.iter().find_map(|name| attribute(element, name)).or_else(|| attribute(element, "type"))
-}
-
-pub(crate) fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
+pub(crate) fn policy(element: Node<'_, '_>) -> Result<Policy, String> {
     let mut policy = Policy::default();
     for attribute in element.attributes() {
-        let attribute = attribute.map_err(|error| error.to_string())?;
-        let name = String::from_utf8_lossy(attribute.key.as_ref()).into_owned();
-        if name.starts_with("xmlns") {
-            continue;
-        }
-        let value = attribute.normalized_value(XmlVersion::Implicit1_0);
-        let value = value.map_err(|error| format!("{name}: {error}"))?.into_owned();
+        let (name, value) = (attribute.name(), attribute.value());
         let wrong = |expected: &str| format!("{name}={value:?}: expected {expected}");
         let number = || value.parse().map_err(|_| wrong("a number of milliseconds"));
-        let flag = || match value.as_str() {
+        let flag = || match value {
             "yes" | "true" => Ok(true),
             "no" | "false" => Ok(false),
             _ => Err(wrong("yes or no")),
         };
-        match name.as_str() {
+        match name {
             "priority" => {
                 policy.priority = value
                     .parse()
@@ -173,7 +108,7 @@ pub(crate) fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
                     .filter(|priority| *priority <= 100)
                     .ok_or_else(|| wrong("a number from 0 to 100"))?;
             }
-            "group" => policy.group = Some(value),
+            "group" => policy.group = Some(value.into()),
             "max-downtime-ms" => policy.max_downtime_ms = number()?,
             "max-downtime-escalated-ms" => policy.max_downtime_escalated_ms = number()?,
             "auto-converge" => policy.auto_converge = flag()?,
@@ -190,20 +125,6 @@ pub(crate) fn policy(element: &BytesStart<'_>) -> Result<Policy, String> {
         }
     }
     Ok(policy)
-}
-
-fn is(path: &[String], expected: &[&str]) -> bool {
-    path.iter().eq(expected)
-}
-
-fn local_name(element: &BytesStart<'_>) -> String {
-    String::from_utf8_lossy(element.local_name().as_ref()).into_owned()
-}
-
-fn attribute(element: &BytesStart<'_>, name: &str) -> Option<String> {
-    let attribute = element.try_get_attribute(name).ok().flatten()?;
-    let value = attribute.normalized_value(XmlVersion::Implicit1_0);
-    Some(value.map_or_else(|_| String::from_utf8_lossy(&attribute.value).into(), Into::into))
 }
 
 #[cfg(test)]

@@ -15,12 +15,12 @@ use std::{
 use tokio::sync::watch;
 use virt::{connect::Connect, error::Error, sys};
 
-use super::raw::{self, EventRegistration, EventSink};
+use super::callbacks::{self, EventRegistration, EventSink, NextEvent};
 
 /// Silence of libvirtd after which the connection counts as dead: interval in seconds x count.
 const KEEPALIVE: (i32, u32) = (5, 3);
-/// How often the thread looks whether the connection still stands (a local check, no request).
-const CHECK: Duration = Duration::from_millis(100);
+/// How often the thread looks whether the connection still stands, beside libvirt's report of its end.
+const CHECK: Duration = Duration::from_secs(5);
 const BACK_OFF_FIRST: Duration = Duration::from_millis(100);
 const BACK_OFF_MAX: Duration = Duration::from_secs(5);
 
@@ -86,6 +86,7 @@ impl Link {
     /// Ends the thread and closes the connection, soon.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Relaxed);
+        callbacks::count_event();
     }
 
     fn keep(&self, events: &EventSink, changed: &dyn Fn(LinkChange)) {
@@ -120,8 +121,9 @@ impl Link {
     }
 
     fn watch(&self, connection: &Connect) {
+        let mut event = NextEvent::new();
         while !self.stopping.load(Ordering::Relaxed) && connection.is_alive().unwrap_or(false) {
-            thread::sleep(CHECK);
+            event.wait(CHECK);
         }
     }
 }
@@ -135,7 +137,7 @@ fn initialise_validation(connection: &Connect) -> Result<(), Error> {
 
 /// A connection of its own, which notices when libvirtd falls silent.
 pub(crate) fn open(uri: &str) -> Result<Connect, Error> {
-    raw::start_event_loop()?;
+    callbacks::start_event_loop()?;
     let connection = Connect::open(Some(uri))?;
     connection.set_keep_alive(KEEPALIVE.0, KEEPALIVE.1)?;
     Ok(connection)

@@ -1,5 +1,6 @@
 //! libvirt's calls, events and XML. Knows nothing of replicas or transfers.
 
+pub(super) mod callbacks;
 pub(super) mod calls;
 pub(super) mod client;
 pub(super) mod domain;

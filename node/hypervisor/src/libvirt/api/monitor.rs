@@ -2,13 +2,13 @@
 
 use std::{
     path::Path,
-    thread,
     time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
 use virt::domain::Domain;
 
+use super::callbacks::NextEvent;
 use super::failure::Failure;
 
 const JOB: &str = "lifeboat-merge";
@@ -68,16 +68,21 @@ pub(crate) fn remove_bitmaps(domain: &Domain, image: &Path) -> Result<(), Failur
     Ok(())
 }
 
-/// Polls a block job, which goes on if this gives up. `is_ready` gives `None` once the job is gone.
+/// Waits for a block job, which goes on if this gives up. `is_ready` gives `None` once the job is gone.
 pub(crate) fn await_ready(
     is_ready: impl Fn() -> Result<Option<bool>, Failure>,
     bytes_left: impl Fn() -> Result<Option<u64>, Failure>,
 ) -> Result<(), Failure> {
     let mut progress = Progress { at: Instant::now(), least_bytes: u64::MAX };
+    // libvirt reports only its own jobs. Most of the others end within a few milliseconds.
+    let (mut event, mut pause) = (NextEvent::new(), POLL / 16);
     loop {
         match is_ready()? {
             Some(true) => return Ok(()),
-            Some(false) if progress.goes_on(Instant::now(), bytes_left()?) => thread::sleep(POLL),
+            Some(false) if progress.goes_on(Instant::now(), bytes_left()?) => {
+                event.wait(pause);
+                pause = POLL.min(pause * 2);
+            }
             Some(false) => return Err(Failure::Refused("its block job makes no progress".into())),
             None => return Err(Failure::Refused("its block job ended early".into())),
         }
@@ -176,6 +181,7 @@ pub(crate) fn execute(domain: &Domain, command: &str, arguments: Value) -> Resul
 
 #[cfg(test)]
 mod tests {
+    use super::callbacks::NextEvent;
     use super::*;
 
     #[test]

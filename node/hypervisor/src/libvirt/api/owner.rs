@@ -10,13 +10,13 @@ use std::{
     time::Duration,
 };
 
-use quick_xml::{Reader, events::Event};
 use tokio::{sync::watch, task::AbortHandle, time};
 
 use super::{
     calls::{QUICK, refused},
     client::{Client, MAKE_READY},
     failure::Failure,
+    xml::{self, Query},
 };
 use crate::HypervisorError;
 
@@ -105,29 +105,11 @@ async fn ask(client: Arc<Client>, known: Arc<Known>) {
 ///
 /// If they are not well-formed, or the label is not a user and a group by number.
 pub(crate) fn owner(capabilities: &str) -> Result<Option<Owner>, String> {
-    let mut reader = Reader::from_str(capabilities);
-    let (mut element, mut model) = (Vec::new(), String::new());
-    loop {
-        match reader.read_event().map_err(|error| error.to_string())? {
-            Event::Eof => return Ok(None),
-            Event::Start(start) => element = start.local_name().as_ref().to_vec(),
-            Event::End(end) => {
-                element.clear();
-                if end.local_name().as_ref() == b"secmodel" {
-                    model.clear();
-                }
-            }
-            Event::Text(text) if element == b"model" => {
-                model = String::from_utf8_lossy(&text).into_owned();
-            }
-            Event::Text(text) if element == b"baselabel" && model == "dac" => {
-                let label = String::from_utf8_lossy(&text).into_owned();
-                let owner = parse(&label);
-                return owner.map(Some).ok_or(format!("QEMU's user and group are {label:?}"));
-            }
-            _ => {}
-        }
-    }
+    let document = xml::parse(capabilities).map_err(|error| error.to_string())?;
+    let mut models = document.root_element().all("host/secmodel").into_iter();
+    let dac = models.find(|it| it.text_at("model") == Some("dac"));
+    let label = dac.and_then(|it| it.text_at("baselabel"));
+    label.map(|it| parse(it).ok_or(format!("QEMU's user and group are {it:?}"))).transpose()
 }
 
 /// `+64055:+994`.

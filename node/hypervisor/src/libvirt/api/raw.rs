@@ -1,13 +1,11 @@
 //! What libvirt's C interface offers and the safe crate over it does not (or not soundly).
 //!
-//! The only code of the driver that calls C. It never blocks longer than the libvirt call it makes.
+//! With `callbacks`, the only code of the driver that calls C. It never blocks longer than the libvirt call it makes.
 
 use std::{
-    ffi::{CStr, CString, c_int, c_void},
-    mem::{self, ManuallyDrop},
+    ffi::{CStr, CString, c_int},
+    mem::ManuallyDrop,
     ptr,
-    sync::{Arc, OnceLock},
-    thread,
     time::Duration,
 };
 
@@ -17,25 +15,6 @@ use virt::{
     error::{Error, ErrorNumber},
     sys,
 };
-
-use crate::VmId;
-
-/// So that an event loop which fails again and again does not take a whole processor.
-const STUMBLE_PAUSE: Duration = Duration::from_millis(100);
-
-/// What libvirt tells of a domain without being asked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DomainEvent {
-    /// A change of its life: libvirt's event and detail numbers.
-    Lifecycle { vm: VmId, event: u32, detail: u32 },
-    /// A new pass over memory has begun.
-    Pass(VmId),
-    /// A job was completed.
-    JobCompleted(VmId),
-}
-
-/// Receives events on libvirt's event thread: it must not block.
-pub(crate) type EventSink = Arc<dyn Fn(DomainEvent) + Send + Sync>;
 
 /// A domain's job as libvirt counts it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -57,31 +36,6 @@ pub(crate) struct Job {
     pub(crate) dirty_rate: u64,
     pub(crate) pass: u64,
     pub(crate) downtime_ms: Option<u64>,
-}
-
-/// Starts libvirt's event loop on a thread of its own, once for the process.
-///
-/// Must come before the first connection: connections made earlier would never deliver events.
-pub(crate) fn start_event_loop() -> Result<(), Error> {
-    static STARTED: OnceLock<Result<(), Error>> = OnceLock::new();
-    STARTED
-        .get_or_init(|| {
-            virt::error::clear_error_callback();
-            virt::event::event_register_default_impl()?;
-            thread::Builder::new()
-                .name("libvirt-events".into())
-                .spawn(|| {
-                    loop {
-                        if let Err(error) = virt::event::event_run_default_impl() {
-                            tracing::warn!(%error, "libvirt's event loop returned an error");
-                            thread::sleep(STUMBLE_PAUSE);
-                        }
-                    }
-                })
-                .expect("a thread for libvirt's events can be started");
-            Ok(())
-        })
-        .clone()
 }
 
 /// State and reason of a domain, as libvirt numbers them.
@@ -353,159 +307,6 @@ impl Drop for TypedValues {
     }
 }
 
-/// Keeps event callbacks registered with one connection until dropped.
-pub(crate) struct EventRegistration {
-    connection: Connect,
-    callbacks: Vec<c_int>,
-}
-
-impl EventRegistration {
-    /// Delivers the events of all domains of `connection` to `sink`.
-    pub(crate) fn new(connection: &Connect, sink: &EventSink) -> Result<Self, Error> {
-        let mut registration = Self { connection: connection.clone(), callbacks: Vec::new() };
-        // SAFETY: libvirt calls each of these back with exactly the arguments that it documents
-        // for the event id it is registered under below; the generic type is only how C passes
-        // them through one function.
-        let (lifecycle, pass, completed) = unsafe {
-            (
-                mem::transmute::<LifecycleCallback, GenericCallback>(on_lifecycle),
-                mem::transmute::<PassCallback, GenericCallback>(on_pass),
-                mem::transmute::<JobCallback, GenericCallback>(on_job_completed),
-            )
-        };
-        registration.add(sys::VIR_DOMAIN_EVENT_ID_LIFECYCLE, lifecycle, sink)?;
-        registration.add(sys::VIR_DOMAIN_EVENT_ID_MIGRATION_ITERATION, pass, sink)?;
-        registration.add(sys::VIR_DOMAIN_EVENT_ID_JOB_COMPLETED, completed, sink)?;
-        Ok(registration)
-    }
-
-    fn add(
-        &mut self,
-        id: sys::virDomainEventID,
-        callback: GenericCallback,
-        sink: &EventSink,
-    ) -> Result<(), Error> {
-        let opaque = Box::into_raw(Box::new(Arc::clone(sink))).cast::<c_void>();
-        // SAFETY: the connection is valid as long as `self` lives; `opaque` is a box that libvirt
-        // hands to `free_sink` exactly once, after the last callback.
-        let number = unsafe {
-            sys::virConnectDomainEventRegisterAny(
-                self.connection.as_ptr(),
-                ptr::null_mut(),
-                id as c_int,
-                Some(callback),
-                opaque,
-                Some(free_sink),
-            )
-        };
-        if number < 0 {
-            let error = Error::last_error();
-            // SAFETY: libvirt refused, so it kept nothing, and the box is still ours.
-            unsafe { free_sink(opaque) };
-            return Err(error);
-        }
-        self.callbacks.push(number);
-        Ok(())
-    }
-}
-
-impl Drop for EventRegistration {
-    fn drop(&mut self) {
-        for callback in self.callbacks.drain(..) {
-            // SAFETY: the connection is still held, and the number came from it. On a dead
-            // connection libvirt forgets the callback all the same and reports an error.
-            unsafe {
-                sys::virConnectDomainEventDeregisterAny(self.connection.as_ptr(), callback);
-            }
-        }
-    }
-}
-
-type GenericCallback =
-    unsafe extern "C" fn(sys::virConnectPtr, sys::virDomainPtr, opaque: *mut c_void);
-type LifecycleCallback = unsafe extern "C" fn(
-    sys::virConnectPtr,
-    sys::virDomainPtr,
-    event: c_int,
-    detail: c_int,
-    opaque: *mut c_void,
-) -> c_int;
-type PassCallback = unsafe extern "C" fn(
-    sys::virConnectPtr,
-    sys::virDomainPtr,
-    iteration: c_int,
-    opaque: *mut c_void,
-);
-type JobCallback = unsafe extern "C" fn(
-    sys::virConnectPtr,
-    sys::virDomainPtr,
-    values: sys::virTypedParameterPtr,
-    count: c_int,
-    opaque: *mut c_void,
-);
-
-unsafe extern "C" fn on_lifecycle(
-    _: sys::virConnectPtr,
-    domain: sys::virDomainPtr,
-    event: c_int,
-    detail: c_int,
-    opaque: *mut c_void,
-) -> c_int {
-    // SAFETY: libvirt passes a valid domain and the box that was registered.
-    unsafe {
-        deliver(domain, opaque, |vm| DomainEvent::Lifecycle {
-            vm,
-            event: event.unsigned_abs(),
-            detail: detail.unsigned_abs(),
-        });
-    }
-    0
-}
-
-unsafe extern "C" fn on_pass(
-    _: sys::virConnectPtr,
-    domain: sys::virDomainPtr,
-    _: c_int,
-    opaque: *mut c_void,
-) {
-    // SAFETY: libvirt passes a valid domain and the box that was registered.
-    unsafe { deliver(domain, opaque, DomainEvent::Pass) };
-}
-
-unsafe extern "C" fn on_job_completed(
-    _: sys::virConnectPtr,
-    domain: sys::virDomainPtr,
-    _: sys::virTypedParameterPtr,
-    _: c_int,
-    opaque: *mut c_void,
-) {
-    // SAFETY: libvirt passes a valid domain and the box that was registered.
-    unsafe { deliver(domain, opaque, DomainEvent::JobCompleted) };
-}
-
-/// # Safety
-///
-/// `domain` is valid, and `opaque` is the box of an [`EventSink`] that is not freed yet.
-unsafe fn deliver(
-    domain: sys::virDomainPtr,
-    opaque: *mut c_void,
-    event: impl FnOnce(VmId) -> DomainEvent,
-) {
-    let mut id = [0; 16];
-    // SAFETY: the domain is valid, and libvirt writes exactly 16 bytes (VIR_UUID_BUFLEN).
-    if unsafe { sys::virDomainGetUUID(domain, id.as_mut_ptr()) } != 0 {
-        return;
-    }
-    // SAFETY: by this function's own condition.
-    let sink = unsafe { &*opaque.cast::<EventSink>() };
-    sink(event(VmId(id)));
-}
-
-unsafe extern "C" fn free_sink(opaque: *mut c_void) {
-    // SAFETY: `opaque` is the box made in `EventRegistration::add`, and this is its only end.
-    drop(unsafe { Box::from_raw(opaque.cast::<EventSink>()) });
-}
-
-fn checked(code: c_int) -> Result<(), Error> {
+pub(super) fn checked(code: c_int) -> Result<(), Error> {
     if code < 0 { Err(Error::last_error()) } else { Ok(()) }
 }

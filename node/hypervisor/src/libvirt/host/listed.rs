@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard},
+    time::{Duration, Instant},
 };
 
 use crate::{Vm, VmId, preflight::Manager, restart::Consent};
@@ -13,6 +14,13 @@ pub(crate) struct Listed(Mutex<Tables>);
 
 #[derive(Default)]
 struct Tables {
+    /// All that libvirt has, also those that are no VMs of this host.
+    domains: BTreeMap<VmId, Domain>,
+    /// Whether `domains` has been complete since libvirt was last connected to.
+    is_complete: bool,
+    /// Counts libvirt's events.
+    revision: u64,
+    /// The last full description of each.
     vms: BTreeMap<VmId, Vm>,
     consents: BTreeMap<VmId, Consent>,
     /// The VMs that each boots after.
@@ -25,6 +33,21 @@ struct Tables {
     complaints: BTreeSet<(VmId, String)>,
 }
 
+#[derive(Default)]
+struct Domain {
+    /// libvirt's number for it while it is active.
+    run: Option<u32>,
+    /// The revision of its last event.
+    revision: u64,
+    /// When it was described in full, and the hash of its definition.
+    described: Option<(Instant, blake3::Hash)>,
+    /// What the last list had.
+    listed: Option<Vm>,
+    /// Whether libvirt has reported nothing since that was read.
+    is_unchanged: bool,
+    locked_since: Option<Instant>,
+}
+
 impl Listed {
     pub(crate) fn vm(&self, vm: VmId) -> Option<Vm> {
         self.tables().vms.get(&vm).cloned()
@@ -32,6 +55,68 @@ impl Listed {
 
     pub(crate) fn know(&self, vm: Vm) {
         self.tables().vms.insert(vm.id, vm);
+    }
+
+    /// Notes what a list has of a domain, with the [revision](Self::revision) from before it was asked for. Without
+    /// the hash of its `definition`, the next list asks again.
+    pub(crate) fn note_listed(
+        &self,
+        vm: VmId,
+        revision: u64,
+        listed: Option<Vm>,
+        definition: Option<blake3::Hash>,
+    ) {
+        let mut tables = self.tables();
+        let domain = tables.domains.entry(vm).or_default();
+        (domain.listed, domain.locked_since) = (listed, None);
+        domain.described = definition.map(|it| (Instant::now(), it));
+        domain.is_unchanged = revision == domain.revision;
+    }
+
+    /// Whether libvirt has reported nothing of the domain since it was last listed.
+    pub(crate) fn is_unchanged(&self, vm: VmId) -> bool {
+        self.tables().domains.get(&vm).is_some_and(|it| it.is_unchanged)
+    }
+
+    /// What the last list had of a domain that does not answer, and since when it does not.
+    pub(crate) fn while_locked(&self, vm: VmId) -> Option<(Vm, Duration)> {
+        let mut tables = self.tables();
+        let domain = tables.domains.get_mut(&vm)?;
+        let since = domain.locked_since.get_or_insert_with(Instant::now);
+        Some((domain.listed.clone()?, since.elapsed()))
+    }
+
+    /// The VM and its definition's hash, if libvirt has reported nothing since they were read.
+    pub(crate) fn current(&self, vm: VmId, max_age: Duration) -> Option<(Vm, blake3::Hash)> {
+        let tables = self.tables();
+        let domain = tables.domains.get(&vm).filter(|it| it.is_unchanged)?;
+        let (_, definition) = domain.described.filter(|(at, _)| at.elapsed() < max_age)?;
+        Some((domain.listed.clone()?, definition))
+    }
+
+    /// Changes with each event of the domain.
+    pub(crate) fn revision(&self, vm: VmId) -> u64 {
+        self.tables().domains.get(&vm).map_or(0, |it| it.revision)
+    }
+
+    /// The domain may have changed, or be new.
+    pub(crate) fn outdate(&self, vm: VmId) {
+        let mut tables = self.tables();
+        tables.revision += 1;
+        let revision = tables.revision;
+        let domain = tables.domains.entry(vm).or_default();
+        (domain.revision, domain.is_unchanged) = (revision, false);
+    }
+
+    /// Events may have been missed.
+    pub(crate) fn outdate_all(&self) {
+        self.tables().is_complete = false;
+    }
+
+    /// All domains, as of the last list and the events since. `None` if events may have been missed.
+    pub(crate) fn present(&self) -> Option<BTreeSet<VmId>> {
+        let tables = self.tables();
+        tables.is_complete.then(|| tables.domains.keys().copied().collect())
     }
 
     pub(crate) fn consents(&self) -> BTreeMap<VmId, Consent> {
@@ -82,9 +167,21 @@ impl Listed {
         };
     }
 
-    /// Forgets what was known of VMs that are not here any more.
-    pub(crate) fn keep(&self, present: &BTreeSet<VmId>) {
+    /// Takes libvirt's list of domains with their numbers, and forgets what was known of the others.
+    pub(crate) fn keep(&self, runs: &BTreeMap<VmId, Option<u32>>) {
         let mut tables = self.tables();
+        let was_complete = std::mem::replace(&mut tables.is_complete, true);
+        tables.revision += 1;
+        let revision = tables.revision;
+        tables.domains.retain(|vm, _| runs.contains_key(vm));
+        for (vm, run) in runs {
+            let domain = tables.domains.entry(*vm).or_default();
+            if std::mem::replace(&mut domain.run, *run) != *run || !was_complete {
+                (domain.revision, domain.is_unchanged) = (revision, false);
+            }
+        }
+        let present: BTreeSet<&VmId> = runs.keys().collect();
+        tables.complaints.retain(|(vm, _)| present.contains(vm));
         tables.vms.retain(|vm, _| present.contains(vm));
         tables.consents.retain(|vm, _| present.contains(vm));
         tables.managers.retain(|vm, _| present.contains(vm));
@@ -105,5 +202,45 @@ impl Listed {
 
     fn tables(&self) -> MutexGuard<'_, Tables> {
         self.0.lock().expect("nothing panics while it holds this")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Policy, RunState};
+
+    #[test]
+    fn a_description_lasts_until_anything_may_have_changed_it() {
+        let (listed, id, hour) = (Listed::default(), VmId([1; 16]), Duration::from_secs(3600));
+        let vm = Vm {
+            id,
+            name: "db".into(),
+            state: RunState::Running,
+            memory: 1,
+            processors: 1,
+            local_disk: 0,
+            dirty_rate: None,
+            working_set: None,
+            policy: Policy::default(),
+            obstacles: Vec::new(),
+        };
+        let lasts = |during: &dyn Fn(), after: &dyn Fn()| {
+            listed.keep(&[(id, Some(1))].into());
+            let revision = listed.revision(id);
+            during();
+            listed.note_listed(id, revision, Some(vm.clone()), Some(blake3::hash(b"")));
+            after();
+            listed.current(id, hour).is_some()
+        };
+        let (nothing, event) = (|| (), || listed.outdate(id));
+        assert!(lasts(&nothing, &|| listed.keep(&[(id, Some(1))].into())));
+        assert!(listed.current(id, Duration::ZERO).is_none());
+        assert!(!lasts(&event, &nothing) && !lasts(&nothing, &event));
+        assert!(!lasts(&nothing, &|| listed.keep(&[(id, Some(2))].into())), "a new start");
+        assert!(!lasts(&nothing, &|| {
+            listed.outdate_all();
+            listed.keep(&[(id, Some(1))].into());
+        }));
     }
 }

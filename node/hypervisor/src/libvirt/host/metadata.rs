@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use quick_xml::{Reader, escape::escape, events::Event};
+use quick_xml::escape::escape;
 use serde_json::Value;
 use virt::{connect::Connect, domain::Domain, error::ErrorNumber, sys};
 
@@ -139,10 +139,8 @@ fn stored_in(element: &str) -> Result<StoredPolicy, Failure> {
 }
 
 fn parse(element: &str) -> Result<Policy, String> {
-    match Reader::from_str(element).read_event() {
-        Ok(Event::Start(tag) | Event::Empty(tag)) if tag.local_name().as_ref() == b"policy" => {
-            domain_xml::policy(&tag)
-        }
+    match xml::parse(element) {
+        Ok(it) if it.root_element().has_tag_name("policy") => domain_xml::policy(it.root_element()),
         _ => Err(format!("the metadata {NAMESPACE} is not a <policy>")),
     }
 }

@@ -1,50 +1,50 @@
 //! The list of this host's VMs.
 //!
 //! Invariants:
-//! - *One that hangs is named and holds up nobody*: each domain is asked within a deadline of its
+//! - *One that hangs or is locked is named and holds up nobody*: each domain is asked within a deadline of its
 //!   own, and only for what libvirt answers without its QEMU. While libvirt waits for a QEMU it
 //!   answers even less of that domain; such a VM is listed as it was last known, with an obstacle.
+//! - *No list is older than an event that came before it*: it waits for a locked domain of which libvirt has reported
+//!   a change.
 //! - *A connection that is lost is an error*, never a shorter list.
 
+mod describe;
 mod dirty_rates;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use virt::{connect::Connect, domain::Domain, sys};
+use tokio::time::timeout;
+use virt::connect::Connect;
 
-use self::dirty_rates::DirtyRates;
+use self::{describe::Described, dirty_rates::DirtyRates};
 use crate::{
-    Copy, HypervisorError, Policy, RunState, Vm, VmId,
+    HypervisorError, RunState, Vm, VmId,
     libvirt::{
+        activity::phase::Phase,
         api::{
-            calls::{self, QUICK},
-            domain::{self, HANGS, HANGS_AFTER, copy_in, hangs, id_of, may_throttle},
-            domain_xml,
+            calls,
+            domain::{HANGS, HANGS_AFTER, id_of},
+            events::Part,
             failure::Failure,
-            raw::{self, Busy},
-            state, xml,
         },
-        compat::porter,
-        disks::overlay,
-        host::{
-            Host, autostart, describe, homes, metadata,
-            obstacles::{self, Versions},
-            volumes,
-        },
-        needs::{manager, ties::Mark},
-        replicas::{Replication, pause},
+        host::{Host, autostart, describe::manifest, homes, volumes},
+        replicas::Replication,
     },
-    restart::Consent,
 };
 
-/// How often a busy domain is asked of which nothing is known yet.
-const BUSY_POLL: Duration = Duration::from_millis(50);
 const MEASURED_WITHIN: Duration = Duration::from_millis(500);
+/// How long a [`recent`] list waits for a locked domain. libvirt locks one while it starts its QEMU or runs a hook.
+const LOCKED_AFTER: Duration = Duration::from_secs(1);
+const LIST: &str = "list the VMs";
+/// Stands for all VMs in a question.
+const ALL: VmId = VmId([0; 16]);
+
+/// libvirt's number for each domain that is active. Every start gives a new one.
+type Runs = BTreeMap<VmId, Option<u32>>;
 
 pub(crate) struct Inventory {
     host: Arc<Host>,
@@ -56,233 +56,144 @@ impl Inventory {
     pub(crate) fn new(host: Arc<Host>, replication: Arc<Replication>) -> Arc<Self> {
         Arc::new(Self { host, replication, dirty_rates: DirtyRates::default() })
     }
+
+    fn keep(&self, runs: &Runs) {
+        let present: BTreeSet<VmId> = runs.keys().copied().collect();
+        self.host.listed.keep(runs);
+        self.host.estimates.keep(&present);
+        self.dirty_rates.keep(&present);
+    }
+
+    /// Whether only an event of libvirt can change what the VM is listed as.
+    fn rests(&self, vm: &Vm) -> bool {
+        vm.obstacles.is_empty()
+            && self.host.activity.moves.part(vm.id) == Part::default()
+            && self.host.activity.phase(vm.id) == Phase::Idle
+            && self.host.activity.unresumed.waited(vm.id).is_none()
+    }
 }
 
-/// What a domain is found to be.
-enum Found {
-    /// What remains of one that moved away, one that still arrives, or one that vanished.
-    NoVmOfThisHost,
-    Vm(Box<Described>),
-    /// libvirt is busy with its QEMU.
-    Busy(Busy),
-}
-
-struct Described {
-    vm: Vm,
-    /// What is wrong with its policy.
-    problem: Option<String>,
-    /// The hash of its definition.
-    definition: blake3::Hash,
-    /// Whether it bears the mark of `autostart`.
-    marked: bool,
-}
-
-/// All VMs of this host.
+/// All VMs of this host, as libvirt has them now.
 pub(super) async fn vms(inventory: &Arc<Inventory>) -> Result<Vec<Vm>, HypervisorError> {
-    let domains = inventory.host.client.call_behind_lock("list the VMs", |connection| {
-        let domains = connection.list_all_domains(0)?;
-        Ok(domains.into_iter().filter_map(|one| Some((id_of(&one)?, one))).collect::<Vec<_>>())
-    });
-    let domains = domains.await?;
-    let present: BTreeSet<VmId> = domains.iter().map(|(id, _)| *id).collect();
-    inventory.host.listed.keep(&present);
-    inventory.host.estimates.keep(&present);
-    inventory.dirty_rates.keep(&present);
+    let runs = inventory.host.client.call_behind_lock(LIST, list).await?;
+    inventory.keep(&runs);
     let mut vms = Vec::new();
-    for (id, domain) in domains {
-        vms.extend(listed(inventory, id, domain).await?);
+    for id in runs.into_keys() {
+        vms.extend(listed(inventory, id).await?);
     }
     Ok(vms)
 }
 
-async fn listed(
+/// The same, but a VM of which libvirt has reported nothing is described again only after `max_age`.
+pub(super) async fn recent(
+    inventory: &Arc<Inventory>,
+    max_age: Duration,
+) -> Result<Vec<Vm>, HypervisorError> {
+    let Some(known) = inventory.host.listed.present() else { return vms(inventory).await };
+    // libvirt lists no domain while one is locked. Its events have told of the others.
+    let asking = Arc::clone(inventory);
+    let runs = async move { asking.host.client.call_behind_lock(LIST, list).await };
+    let present = match unless_locked(inventory, ALL, LIST, runs).await.transpose()? {
+        Some(runs) => {
+            inventory.keep(&runs);
+            runs.into_keys().collect()
+        }
+        None => known,
+    };
+    let mut vms = Vec::new();
+    for id in present {
+        vms.extend(recently_listed(inventory, id, max_age).await?);
+    }
+    Ok(vms)
+}
+
+async fn recently_listed(
     inventory: &Arc<Inventory>,
     id: VmId,
-    domain: Domain,
+    max_age: Duration,
 ) -> Result<Option<Vm>, HypervisorError> {
-    let known = inventory.host.listed.vm(id);
-    let patience = if known.is_none() { HANGS_AFTER } else { Duration::ZERO };
-    let (asking, asked) = (Arc::clone(inventory), domain.clone());
-    let find = move |_: &Connect| {
-        let started = Instant::now();
-        loop {
-            match find(&asking, id, &asked)? {
-                Found::Busy(busy) if !hangs(busy) && started.elapsed() < patience => {
-                    thread::sleep(BUSY_POLL);
-                }
-                found => return Ok(found),
-            }
-        }
-    };
-    let hung = match inventory.host.client.call("describe a VM", QUICK, find).await {
-        Ok(Found::NoVmOfThisHost) => return Ok(None),
-        Ok(Found::Vm(described)) => {
-            let Described { vm, problem, definition, marked } = *described;
-            if let Some(problem) = problem {
-                inventory.host.listed.complain(id, &vm.name, problem);
-            }
-            if vm.state == RunState::Running && !inventory.host.activity.moves.part(id).outgoing {
-                // What an earlier daemon switched off, or what arrived paused and runs by now.
-                if marked {
-                    inventory
-                        .host
-                        .client
-                        .runtime
-                        .spawn(autostart::give_back(Arc::clone(&inventory.host), id));
-                }
-                dirty_rates::keep_measuring(inventory, id);
-            }
-            let local_disk = local_disk(inventory, &vm, definition).await;
-            let rewrites = inventory.dirty_rates.of(id).filter(|_| vm.state != RunState::ShutOff);
-            let dirty_rate = rewrites.map(|known| known.bytes_per_sec);
-            let working_set = rewrites.and_then(|known| known.set);
-            let vm = Vm { local_disk, dirty_rate, working_set, ..vm };
-            inventory.host.listed.know(vm.clone());
-            return Ok(Some(vm));
-        }
-        Ok(Found::Busy(busy)) => hangs(busy),
-        Err(HypervisorError::Timeout { .. }) => true,
-        Err(error) => return Err(error),
-    };
-    let asking = Arc::clone(inventory);
-    let describe = move |_: &Connect| {
-        let Some(now) = bare(&asking, id, &domain)? else { return Ok(None) };
-        // A VM that was only locked answers again by now.
-        let hung = hung && (known.is_none() || raw::busy(&domain)?.is_some());
-        let mut vm = match known {
-            Some(known) => Vm { state: now.state, ..known },
-            None => {
-                asking.host.listed.set_consent(id, Some(Consent::Never));
-                let obstacles = metadata::pin(&domain)?.iter().map(ToString::to_string).collect();
-                Vm { obstacles, ..now }
-            }
-        };
-        vm.obstacles.extend(hung.then(|| HANGS.into()));
-        Ok(Some(vm))
-    };
-    match inventory.host.client.call_behind_lock("describe a VM", describe).await {
-        // libvirt locks an arriving domain while it starts its QEMU. That is no sign of a hung hypervisor.
-        Err(HypervisorError::Timeout { .. })
-            if inventory.host.listed.vm(id).is_none()
-                && inventory.host.activity.moves.part(id).incoming =>
-        {
-            Ok(None)
-        }
-        described => described,
+    let known = &inventory.host.listed;
+    if let Some((vm, definition)) = known.current(id, max_age).filter(|it| inventory.rests(&it.0)) {
+        return Ok(Some(measured(inventory, vm, definition).await));
     }
-}
-
-/// A domain as lifeboat knows it.
-fn find(inventory: &Arc<Inventory>, id: VmId, domain: &Domain) -> Result<Found, Failure> {
-    let found = || {
-        let has_porter = domain::is_porter(domain)?;
-        if has_porter {
-            inventory.host.client.runtime.spawn(porter::dismiss(Arc::clone(&inventory.host), id));
+    // An arriving VM is listed only once it is complete.
+    let is_arriving = || inventory.host.activity.moves.part(id).incoming && known.vm(id).is_none();
+    let may_stay = || known.is_unchanged(id) || is_arriving();
+    if may_stay() {
+        let asking = Arc::clone(inventory);
+        let described = async move { listed(&asking, id).await };
+        if let Some(described) = unless_locked(inventory, id, "describe a VM", described).await {
+            return described;
         }
-        let Some(vm) = bare(inventory, id, domain)? else { return Ok(Found::NoVmOfThisHost) };
-        if let Some(busy) = raw::busy(domain)? {
-            return Ok(Found::Busy(busy));
-        }
-        let shut_off = vm.state == RunState::ShutOff;
-        let xml = domain.xml_desc(if shut_off { sys::VIR_DOMAIN_XML_INACTIVE } else { 0 })?;
-        let description = domain_xml::describe(&xml).unwrap_or_else(|problem| {
-            domain_xml::Description { policy: Some(Err(problem)), ..Default::default() }
-        });
-        if vm.state != RunState::Paused {
-            inventory.host.activity.unresumed.clear(id);
-        }
-        let (connection, unresumed) =
-            (domain.connect()?, inventory.host.activity.unresumed.waited(id).is_some());
-        // An unknown version counts as old.
-        let versions = || Versions {
-            libvirt: connection.lib_version().unwrap_or(0),
-            qemu: connection.hyp_version().unwrap_or(0),
-        };
-        let document = xml::parse(&xml);
-        inventory.host.listed.set_consent(
-            id,
-            document.as_ref().ok().and_then(|it| obstacles::consent(it.root_element())),
-        );
-        let after = document.as_ref().map(|it| obstacles::after(it.root_element()));
-        inventory.host.listed.set_after(id, after.unwrap_or_default());
-        let root = document.as_ref().map(|it| it.root_element()).ok();
-        inventory.host.listed.set_manager_name(id, root.and_then(manager::name));
-        let at_home = root.filter(|it| Mark::of(*it).is_none());
-        inventory.host.listed.set_manager(id, at_home.and_then(manager::of));
-        let obstacles = match document {
-            Ok(document) => obstacles::find(document.root_element(), vm.state, unresumed, versions)
-                .iter()
-                .map(ToString::to_string)
-                .chain(overlay::obstacle(domain, &xml)?.map(|it| it + " [vm-obstacle]"))
-                .collect(),
-            Err(failure) => vec![format!("its definition cannot be read: {failure}")],
-        };
-        let (policy, problem) = match description.policy {
-            None => (Policy::default(), None),
-            Some(Ok(policy)) => (policy, None),
-            Some(Err(problem)) => (Policy::default(), Some(problem)),
-        };
-        // Where a migration ends, libvirt describes its VM only afterwards: it may be gone.
-        if bare(inventory, id, domain)?.is_none() {
-            return Ok(Found::NoVmOfThisHost);
-        }
-        let policy = Policy { auto_converge: policy.auto_converge && may_throttle(&xml), ..policy };
-        let vm = Vm { policy, obstacles, ..vm };
-        Ok(Found::Vm(Box::new(Described {
-            vm,
-            problem,
-            definition: blake3::hash(xml.as_bytes()),
-            marked: autostart::is_marked(&xml),
-        })))
-    };
-    match found() {
-        Err(Failure::Libvirt(error)) if calls::is_absent(&error) => Ok(Found::NoVmOfThisHost),
-        found => found,
     }
-}
-
-/// What libvirt tells of a VM of this host at any time; `None` if it is none.
-fn bare(inventory: &Inventory, id: VmId, domain: &Domain) -> Result<Option<Vm>, Failure> {
-    let part = inventory.host.activity.moves.part(id);
-    let has_porter = domain::is_porter(domain)?;
-    let asked = Instant::now();
-    let (state, reason) = raw::state(domain)?;
-    // Of a post-copy that libvirt calls failed only the one who moves it knows what it is.
-    let is_left = state::is_half(state, reason) && !inventory.host.activity.moves.is_under_way(id);
-    let copy = copy_in(domain, part, has_porter, (state, reason))?;
-    // A defined VM stays listed while it starts, or its owner would take it for deleted.
-    let starts = (state, reason) == (sys::VIR_DOMAIN_PAUSED, sys::VIR_DOMAIN_PAUSED_STARTING_UP)
-        || state == sys::VIR_DOMAIN_SHUTOFF && copy == Some(Copy::Incoming);
-    let boots = starts && !has_porter && !part.incoming && domain.is_persistent()?;
-    if is_left || !boots && matches!(copy, Some(Copy::Incoming | Copy::MovedAway)) {
-        return Ok(None);
+    if !may_stay() {
+        return listed(inventory, id).await;
     }
-    // Whether it has moved away libvirt says when it has cleared up.
-    if part.exited && state::side_matters(state, reason) {
-        return Ok(None);
-    }
-    let before = inventory.host.listed.vm(id).map(|it| it.state);
-    let state = match state::run_state_of(state, reason, before) {
-        _ if has_porter || boots => RunState::ShutOff,
-        RunState::Paused if pause::explains_state(&inventory.replication, id, asked) => {
-            RunState::Running
+    Ok(known.while_locked(id).map(|(mut vm, locked_for)| {
+        if locked_for >= HANGS_AFTER && vm.obstacles.is_empty() {
+            vm.obstacles.push(HANGS.into());
         }
-        state => state,
-    };
-    let info = domain.info()?;
-    Ok(Some(Vm {
-        id,
-        name: domain.name()?,
-        state,
-        memory: info.max_mem * 1024,
-        processors: info.nr_virt_cpu,
-        // Not known yet, which must not pass for nothing.
-        local_disk: 1,
-        dirty_rate: None,
-        working_set: None,
-        policy: Policy::default(),
-        obstacles: Vec::new(),
+        vm
     }))
+}
+
+/// `None` if the answer is late, or an earlier one still is. The call then goes on, and takes one of libvirt's places
+/// for this connection.
+async fn unless_locked<T: Send + 'static>(
+    inventory: &Arc<Inventory>,
+    vm: VmId,
+    what: &'static str,
+    call: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let question = inventory.host.client.open_question(vm, what).ok()?;
+    let task = inventory.host.client.runtime.spawn(async move { (call.await, question).0 });
+    timeout(LOCKED_AFTER, task).await.ok()?.ok()
+}
+
+fn list(connection: &Connect) -> Result<Runs, Failure> {
+    let domains = connection.list_all_domains(0)?;
+    Ok(domains.iter().filter_map(|one| Some((id_of(one)?, one.id()))).collect())
+}
+
+async fn listed(inventory: &Arc<Inventory>, id: VmId) -> Result<Option<Vm>, HypervisorError> {
+    let listed = &inventory.host.listed;
+    let revision = listed.revision(id);
+    let Some(Described { vm, problem, definition, marked }) = describe::vm(inventory, id).await?
+    else {
+        listed.note_listed(id, revision, None, None);
+        return Ok(None);
+    };
+    let Some(definition) = definition else {
+        listed.note_listed(id, revision, Some(vm.clone()), None);
+        return Ok(Some(vm));
+    };
+    if let Some(problem) = problem {
+        listed.complain(id, &vm.name, problem);
+    }
+    // What an earlier daemon switched off, or what arrived paused and runs by now.
+    let is_due = marked && runs_here(inventory, &vm);
+    if is_due {
+        inventory.host.client.runtime.spawn(autostart::give_back(Arc::clone(&inventory.host), id));
+    }
+    let vm = measured(inventory, vm, definition).await;
+    listed.know(vm.clone());
+    listed.note_listed(id, revision, Some(vm.clone()), (!is_due).then_some(definition));
+    Ok(Some(vm))
+}
+
+fn runs_here(inventory: &Inventory, vm: &Vm) -> bool {
+    vm.state == RunState::Running && !inventory.host.activity.moves.part(vm.id).outgoing
+}
+
+/// Adds the figures that are measured in the background.
+async fn measured(inventory: &Arc<Inventory>, vm: Vm, definition: blake3::Hash) -> Vm {
+    if runs_here(inventory, &vm) {
+        dirty_rates::keep_measuring(inventory, vm.id);
+    }
+    let local_disk = local_disk(inventory, &vm, definition).await;
+    let rewrites = inventory.dirty_rates.of(vm.id).filter(|_| vm.state != RunState::ShutOff);
+    let dirty_rate = rewrites.map(|known| known.bytes_per_sec);
+    Vm { local_disk, dirty_rate, working_set: rewrites.and_then(|known| known.set), ..vm }
 }
 
 /// The bytes of files that will probably be copied. At least 1 while that is unknown, and for a shut-off VM, whose
@@ -299,7 +210,7 @@ async fn local_disk(inventory: &Arc<Inventory>, vm: &Vm, definition: blake3::Has
             move |inventory, connection| {
                 if let Some(domain) = calls::find(connection, id)? {
                     let host = &inventory.host;
-                    let mut manifest = describe::manifest(host, &domain, id)?;
+                    let mut manifest = manifest(host, &domain, id)?;
                     if let Err(failure) = homes::keep(host, &domain, &mut manifest) {
                         tracing::warn!(vm = manifest.name, %failure, "cannot record its policy and its ties; retrying");
                     }

@@ -28,12 +28,12 @@ use crate::{
     Copy, HypervisorError, HypervisorEvent, VmId,
     libvirt::{
         api::{
+            callbacks::DomainEvent,
             calls::QUICK,
-            domain::{copy_here, failed_to_resume},
+            domain::{copy_here, failed_to_resume, is_test_copy},
             events,
             link::LinkChange,
             owner,
-            raw::DomainEvent,
             state::Side,
         },
         host::Host,
@@ -117,6 +117,7 @@ impl Migrations {
     }
 
     fn on_link_change(self: &Arc<Self>, change: LinkChange) {
+        self.host.listed.outdate_all();
         match change {
             LinkChange::Up => {
                 self.host.client.count_connection();
@@ -131,6 +132,11 @@ impl Migrations {
     }
 
     fn on_event(self: &Arc<Self>, event: DomainEvent) {
+        if let DomainEvent::Lifecycle { vm, .. } | DomainEvent::Edited(vm) = event
+            && !is_test_copy(vm)
+        {
+            self.host.listed.outdate(vm);
+        }
         let vm = match event {
             DomainEvent::Lifecycle { vm, event, detail } => {
                 let part = self.host.activity.moves.lifecycle(vm, event, detail);
@@ -183,7 +189,8 @@ impl Migrations {
                 }
                 vm
             }
-            DomainEvent::Pass(vm) | DomainEvent::JobCompleted(vm) => vm,
+            DomainEvent::Pass(vm) | DomainEvent::JobCompleted(vm) | DomainEvent::Edited(vm) => vm,
+            DomainEvent::BlockJob => return,
         };
         self.host.subscribers.publish(&HypervisorEvent::Changed(vm));
     }

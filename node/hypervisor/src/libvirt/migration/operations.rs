@@ -3,7 +3,6 @@
 use std::{
     path::Path,
     sync::Arc,
-    thread,
     time::{Duration, Instant},
 };
 
@@ -18,6 +17,7 @@ use crate::{
     Channel, Copy, HypervisorError, MigrationOrder, Progress, VmId,
     libvirt::{
         api::{
+            callbacks::NextEvent,
             calls::{self, QUICK, SLOW, refused},
             client::{DISCARD, MAKE_READY},
             domain::{self, copy_here, end_half, refuse_over_saved_state},
@@ -34,8 +34,6 @@ use crate::{
 
 /// How much later than this driver libvirt may learn that a process has exited.
 const LIBVIRT_LAG: Duration = Duration::from_secs(5);
-
-const LIBVIRT_LAG_POLL: Duration = Duration::from_millis(20);
 
 /// A pause after which the guest's clock is corrected.
 const LONG_PAUSE: Duration = Duration::from_secs(5);
@@ -218,12 +216,12 @@ impl Migrations {
             if !under_way || (state, reason) == failed {
                 end_half(domain)?;
             }
-            let started = Instant::now();
+            let (started, mut event) = (Instant::now(), NextEvent::new());
             while domain.is_active()? {
                 if !exited || started.elapsed() > LIBVIRT_LAG {
                     return Err(Failure::Refused("a live copy is on this host".into()));
                 }
-                thread::sleep(LIBVIRT_LAG_POLL);
+                event.wait(LIBVIRT_LAG);
             }
             let definition = domain::definition_of(domain)?;
             undefine(&migrations.host, vm, domain)?;

@@ -368,6 +368,9 @@ async fn adopt_one(migrations: &Arc<Migrations>, vm: VmId, side: Option<Side>) {
 
 /// Waits for the end of a migration that was started by another call than ours.
 async fn wait_for_job(migrations: Weak<Migrations>, vm: VmId, attempt: Attempt) {
+    let Some(mut events) = migrations.upgrade().map(|it| it.host.subscribers.subscribe()) else {
+        return;
+    };
     while let Some(migrations) = migrations.upgrade() {
         let side = migrations.host.client.side(vm).await;
         if matches!(side, Ok(side) if side != Some(Side::Source))
@@ -381,7 +384,11 @@ async fn wait_for_job(migrations: Weak<Migrations>, vm: VmId, attempt: Attempt) 
             return over(migrations, vm, attempt, result).await;
         }
         drop(migrations);
-        sleep(JOB_POLL).await;
+        // libvirt reports a job that completes, but not one that fails while its guest runs.
+        let changed = async {
+            while events.recv().await.is_some_and(|it| it != HypervisorEvent::Changed(vm)) {}
+        };
+        let _ = tokio::time::timeout(JOB_POLL, changed).await;
     }
 }
 

@@ -15,8 +15,8 @@ use crate::{
     libvirt::{
         activity::phase::{Phase, Work},
         api::{
-            calls::{self, QUICK},
-            domain::{definition_of, id_of, refuse_if_it_hangs},
+            calls,
+            domain::{definition_of, refuse_if_it_hangs},
             domain_xml,
             failure::Failure,
             xml,
@@ -136,10 +136,10 @@ impl Definitions {
 pub(super) async fn all(
     replication: &Arc<Replication>,
 ) -> Result<Vec<(VmId, Option<Definition>)>, HypervisorError> {
-    let present = replication.host.client.call("list the VMs", QUICK, |connection| {
-        Ok(connection.list_all_domains(0)?.iter().filter_map(id_of).collect::<BTreeSet<_>>())
-    });
-    let (present, cache) = (present.await?, &replication.definitions);
+    let present = replication.host.listed.present();
+    let present =
+        present.ok_or_else(|| calls::refused("describe the VMs", "they are not listed yet"))?;
+    let cache = &replication.definitions;
     for vm in present.iter().copied().filter(|vm| !replication.host.activity.is_migrating(*vm)) {
         if replication.host.listed.vm(vm).is_some_and(|known| cache.take_due(&known)) {
             let read = replication.host.client.on_storage_once(

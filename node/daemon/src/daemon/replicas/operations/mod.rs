@@ -257,11 +257,11 @@ async fn carry_out(operation: &Arc<Operation>, service: &Service, client: &Clien
 /// To a daemon that has just started, every host seems lost. Returns once those that are up have been heard.
 async fn await_hosts(operation: &Operation, service: &Service, client: &Client) {
     let (began, longest) = (Instant::now(), 2 * client.config().timing.dead_after);
-    let hears_all = |node: &mut Node, now| {
+    let hears_all = |node: &Node, now| {
         node.nodes_view(now).iter().all(|it| snapshot::is_reachable(it) && it.vms_told)
     };
     while began.elapsed() < HEARD_AFTER
-        || began.elapsed() < longest && !service.decider().with(hears_all).await
+        || began.elapsed() < longest && !service.decider().read(hears_all).await
     {
         let why = Problem::new(
             Code::VmsUnknown,

@@ -41,9 +41,8 @@ use crate::{
     api::replicas::RecoveryOutcome,
     compat::{claims::Claim, recovery::announced},
     drivers::{
-        replicas::{
-            Decider, Recovered, Request, WORK_WITHIN, ask, lock, points::Request as PointRequest,
-        },
+        decider::Decider,
+        replicas::{Recovered, Request, WORK_WITHIN, ask, lock, points::Request as PointRequest},
         requests::{
             Client, RequestError,
             signed::{Signatures, Signer, signing_as},
@@ -146,7 +145,7 @@ impl Run<'_> {
     async fn next(&self, vm: Vm<'_>) -> (Facts, Next) {
         self.returns.look().await;
         let step = vm.step.clone();
-        let facts = self.decider.with(move |node, now| Facts::of(node, now, &step)).await;
+        let facts = self.decider.read(move |node, now| Facts::of(node, now, &step)).await;
         let next = facts.next(&self.entry(vm), vm.step, &self.returns.confirmed());
         (facts, next)
     }
@@ -369,7 +368,7 @@ impl Run<'_> {
         let Recovered { prospect, failure } = match taken {
             Ok(Some(answer)) => answer,
             Ok(None) => {
-                let seen = self.decider.with(|node, _| Snapshot::of(node, true, Vec::new())).await;
+                let seen = self.decider.read(|node, _| Snapshot::of(node, true, Vec::new())).await;
                 if step.boots && left::listed(&seen, step).is_none_or(|(_, runs)| !runs) {
                     return self
                         .fail(vm, "it was recovered, but has changed owner since, and does not run")
@@ -455,7 +454,7 @@ impl Run<'_> {
         if looks {
             sleep(LISTED_AFTER).await;
         }
-        let seen = self.decider.with(|node, _| Snapshot::of(node, true, Vec::new())).await;
+        let seen = self.decider.read(|node, _| Snapshot::of(node, true, Vec::new())).await;
         let open = lock(&self.open).clone();
         let conclude = |entry: &mut Entry| {
             let Some(step) = entry.step.as_ref().filter(|_| entry.left.is_none()) else { return };

@@ -19,7 +19,7 @@ use crate::{
         replicas::{Recover, Recoveries, RecoveryInfo, RecoveryOutcome},
     },
     drivers::{
-        replicas::Decider,
+        decider::Decider,
         requests::{Client, Operator},
     },
 };

@@ -49,8 +49,9 @@ use crate::{
         replicas::{Needs, Recover, RecoveryInfo, RecoveryOutcome},
     },
     drivers::{
+        decider::Decider,
         hypervisor::convert,
-        replicas::{ANSWER_WITHIN, Decider, Request, ask},
+        replicas::{ANSWER_WITHIN, Request, ask},
         requests::Client,
     },
     legible,
@@ -171,7 +172,7 @@ async fn recorded_age_s(decider: &Decider, vm: VmId, host: &str) -> Option<u64> 
     };
     let is_known = age_ms.clone();
     decider.until(ANSWER_WITHIN, move |node, _| is_known(node).is_some()).await;
-    Some(decider.with(move |node, _| age_ms(node)).await?? / 1000)
+    Some(decider.read(move |node, _| age_ms(node)).await?? / 1000)
 }
 
 fn warn_of_split_groups(planned: &mut [(RecoveryInfo, Option<Planned>)]) {
@@ -351,7 +352,7 @@ impl Recovery<'_> {
         loop {
             let asked = order.clone();
             let is_new = |host: &String| !order.without.contains(&NodeId::of(host));
-            match self.decider.with(move |node, now| check(node, now, &asked)).await {
+            match self.decider.read(move |node, now| check(node, now, &asked)).await {
                 Ok(()) => break,
                 Err(ownership::Refusal::Silent(hosts))
                     if may_assume && hosts.iter().any(is_new) =>

@@ -18,8 +18,9 @@ use super::super::{
     snapshot,
 };
 use crate::drivers::{
+    decider::Decider,
     preflight::ports,
-    replicas::{ANSWER_WITHIN, Decider, Request, ask},
+    replicas::{ANSWER_WITHIN, Request, ask},
     requests::Client,
 };
 
@@ -54,7 +55,7 @@ impl Returns<'_> {
     }
 
     async fn reachable(&self) -> BTreeSet<String> {
-        let hosts = self.decider.with(|node, now| node.nodes_view(now)).await;
+        let hosts = self.decider.read(|node, now| node.nodes_view(now)).await;
         hosts.into_iter().filter(snapshot::is_reachable).map(|it| it.name).collect()
     }
 

@@ -1,0 +1,183 @@
+//! How tasks reach the protocol, which belongs to the event loop.
+//!
+//! A task may read it, wait for a condition, or ask for one of the [`changes`]. It never gets to change it itself.
+
+mod changes;
+mod news;
+
+use std::time::Duration;
+
+use lifeboat_protocol::{Instant, Node, ownership::Facts};
+use tokio::{
+    sync::{
+        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+        oneshot, watch,
+    },
+    time::timeout,
+};
+
+use self::changes::Change;
+pub(crate) use self::{
+    changes::{awaits_boot, is_held_for_confirmed, is_owned_by},
+    news::{News, RECONCILE_EVERY},
+};
+use super::clock;
+
+/// Runs in the event loop after each of its turns, until it returns true. It must not block.
+type Reader = Box<dyn FnMut(&Node, Instant) -> bool + Send>;
+
+pub(crate) struct Call(Kind);
+
+enum Kind {
+    Read(Reader),
+    Change(Change),
+    News,
+}
+
+/// The tasks' end. No call returns once the event loop has ended, so that no task acts without a decision.
+#[derive(Clone)]
+pub(crate) struct Decider {
+    calls: UnboundedSender<Call>,
+    news: watch::Receiver<()>,
+}
+
+/// The event loop's end.
+pub(crate) struct Calls {
+    queue: UnboundedReceiver<Call>,
+    readers: Vec<Reader>,
+    /// What the protocol is told about the gate and this host. `None` without a gate.
+    facts: Option<Facts>,
+    news: watch::Sender<()>,
+}
+
+pub(crate) fn connect() -> (Decider, Calls) {
+    let ((calls, queue), (sender, news)) = (unbounded_channel(), watch::channel(()));
+    (Decider { calls, news }, Calls { queue, readers: Vec::new(), facts: None, news: sender })
+}
+
+impl Decider {
+    fn send(&self, call: Kind) {
+        // Nobody listens once the daemon is stopping.
+        let _ = self.calls.send(Call(call));
+    }
+
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Node, Instant) -> T + Send + 'static,
+    ) -> T {
+        let (sender, result) = oneshot::channel();
+        let mut once = Some((sender, read));
+        self.send(Kind::Read(Box::new(move |node, now| {
+            if let Some((sender, read)) = once.take() {
+                let _ = sender.send(read(node, now));
+            }
+            true
+        })));
+        answered(result).await
+    }
+
+    /// Whether a condition comes true in time.
+    pub(crate) async fn until(
+        &self,
+        within: Duration,
+        holds: impl Fn(&Node, Instant) -> bool + Send + 'static,
+    ) -> bool {
+        let (sender, result) = oneshot::channel();
+        let mut sender = Some(sender);
+        self.send(Kind::Read(Box::new(move |node, now| {
+            let done = sender.take_if(|it| it.is_closed() || holds(node, now));
+            done.map(|it| it.send(())).is_some()
+        })));
+        timeout(within, answered(result)).await.is_ok()
+    }
+
+    /// Wakes all that wait for [`News`], because something has changed outside the protocol.
+    pub(crate) fn announce(&self) {
+        self.send(Kind::News);
+    }
+
+    pub(crate) fn news(&self) -> News {
+        News::new(self.news.clone())
+    }
+}
+
+async fn answered<T>(result: oneshot::Receiver<T>) -> T {
+    match result.await {
+        Ok(result) => result,
+        Err(_) => std::future::pending().await,
+    }
+}
+
+impl Calls {
+    /// Cancel safe.
+    pub(crate) async fn next(&mut self) -> Option<Call> {
+        self.queue.recv().await
+    }
+
+    pub(crate) fn apply(&mut self, node: &mut Node, Call(call): Call) {
+        match call {
+            Kind::Read(mut reader) => {
+                if !reader(node, clock::now()) {
+                    self.readers.push(reader);
+                }
+            }
+            Kind::Change(change) => change.apply(node, clock::now(), self),
+            Kind::News => self.announce(),
+        }
+    }
+
+    /// Ends the waits whose conditions hold. Call it after each turn of the event loop.
+    pub(crate) fn review(&mut self, node: &Node) {
+        self.readers.retain_mut(|reader| !reader(node, clock::now()));
+    }
+
+    /// Wakes all that wait for [`News`].
+    pub(crate) fn announce(&self) {
+        self.news.send_replace(());
+    }
+
+    /// Has the protocol track owners from the first [`Self::change_facts`] on.
+    pub(crate) fn set_facts(&mut self, facts: Facts) {
+        self.facts = Some(facts);
+    }
+
+    /// Has no effect without a gate.
+    pub(crate) fn change_facts(&mut self, node: &mut Node, change: impl FnOnce(&mut Facts)) {
+        let Some(facts) = &mut self.facts else { return };
+        let before = facts.clone();
+        change(facts);
+        node.track_owners(clock::now(), facts.clone());
+        if *facts != before {
+            self.announce();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use lifeboat_protocol::{Config, Directory, Incarnation, Input, NodeId};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_wait_ends_with_the_turn_that_meets_its_condition() {
+        let directory = Directory::new(&[("a1".into(), "a".into())], &[]).unwrap();
+        let (me, config) = (NodeId::of("a1"), Config::default());
+        let mut node = Node::new(clock::now(), me, Incarnation(1), config, directory, &[]).unwrap();
+        let (decider, mut calls) = connect();
+        let is_down = |node: &Node, _| node.hypervisor_down() == Some("gone");
+        let mut kept = Box::pin(decider.until(Duration::from_secs(3600), is_down));
+        assert_eq!((&mut kept).now_or_never(), None);
+        assert_eq!(decider.until(Duration::from_secs(3600), is_down).now_or_never(), None);
+        while let Some(Some(call)) = calls.next().now_or_never() {
+            calls.apply(&mut node, call);
+        }
+        assert_eq!(calls.readers.len(), 1, "a wait that was given up is forgotten");
+        calls.review(&node);
+        assert_eq!((&mut kept).now_or_never(), None);
+        node.handle(clock::now(), Input::HypervisorDown("gone".into()));
+        calls.review(&node);
+        assert_eq!((kept.now_or_never(), calls.readers.len()), (Some(true), 0));
+    }
+}

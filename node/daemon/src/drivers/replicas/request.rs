@@ -1,0 +1,241 @@
+//! What hosts ask each other about replicas and recovery. Each request can be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use lifeboat_hypervisor::{
+    VmId,
+    points::Holding,
+    preflight::Requirements,
+    replicas::{Current, Definition, Protected, Replica, Terms},
+};
+use lifeboat_protocol::ownership::RecoveryOrder;
+use serde::{Deserialize, Serialize};
+
+use super::{points, together};
+use crate::{compat::claims::Claim, test_results::LastTest};
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    /// To any host. Response: [`Report`].
+    Report,
+    /// To a VM's host. Makes a round due. Response: its [`Status`], unless nothing is left of its protection.
+    SetTerms {
+        vm: VmId,
+        terms: Option<Terms>,
+        verify: bool,
+    },
+    /// To a replica's host: accept this carrier move, and take part in its round.
+    Accept {
+        vm: VmId,
+        id: String,
+    },
+    /// To a VM's host. Response: what the operator should know about protecting it.
+    Warnings {
+        vm: VmId,
+    },
+    DeleteReplica {
+        vm: VmId,
+        /// Whether the VM has another replica instead.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_replaced: bool,
+    },
+    /// To a keeper: all VMs of the sender, each with its definition's digest if known. Response: those it lacks.
+    Index(BTreeMap<VmId, Option<String>>),
+    Keep(Box<Definition>),
+    /// To a keeper. Response: [`kept::Listing`](super::kept::Listing).
+    Listing {
+        host: String,
+    },
+    /// To a keeper. Response: [`Definition`].
+    Fetch {
+        host: String,
+        vm: VmId,
+    },
+    /// Response: [`lifeboat_hypervisor::replicas::Prospect`].
+    CheckRecovery {
+        vm: VmId,
+        kept: Option<Box<Definition>>,
+    },
+    /// To the host that is to recover a VM. Response: [`Recovered`](super::Recovered).
+    TakeOver {
+        order: RecoveryOrder,
+        kept: Option<Box<Definition>>,
+    },
+    /// The same from a chosen point. It is a request of its own, since an earlier release would ignore a further key.
+    TakeOverAt {
+        order: RecoveryOrder,
+        kept: Option<Box<Definition>>,
+        at_ms: u64,
+    },
+    /// To the owner of a VM that is to be recovered: stop and undefine it, and keep its disks.
+    GiveUp(RecoveryOrder),
+    /// Does nothing, but is refused unless the sender may recover the VM here.
+    MayRecover {
+        vm: VmId,
+    },
+    /// To a VM's host. Response: its [`Definition`], if that can be read.
+    Describe {
+        vm: VmId,
+    },
+    /// To the owner of a stopped VM. Response: the [`crate::gate::Stamp`] of each disk.
+    LastWrites {
+        vm: VmId,
+    },
+    /// The same, repeated with one `id` until the response has the contents of each disk, or an error.
+    Contents {
+        vm: VmId,
+        id: u64,
+    },
+    Points(Box<points::Request>),
+    /// Response: a [`boots::Boot`](super::boots::Boot) by VM.
+    Boots,
+    /// Response: the VMs that the host has shut down in vain, each with the reason.
+    FailedRestarts {
+        evacuation: lifeboat_protocol::EvacuationId,
+    },
+    /// Response: [`boots::Readiness`](super::boots::Readiness).
+    Readiness {
+        vm: VmId,
+    },
+    /// To a VM's host. Response: whether the VM takes its points together with this group.
+    Join {
+        vm: VmId,
+        group: BTreeSet<VmId>,
+        invites: bool,
+    },
+    /// Response: the Unix time at which all members were there, if they were.
+    Meet {
+        vm: VmId,
+        members: BTreeSet<VmId>,
+        step: together::Step,
+    },
+    /// To the owner that an operator has chosen.
+    KeepInstance {
+        vm: lifeboat_protocol::VmId,
+    },
+    /// To a VM's new owner, from the host that protected it.
+    Inherit {
+        vm: VmId,
+        terms: Terms,
+    },
+    /// This and the following serve [`crate::compat::recovery`]. To every reachable host, before and after a recovery.
+    Claim(Claim),
+    Withdraw {
+        id: u64,
+    },
+    /// To the claim's target. Response: [`Recovered`](super::Recovered).
+    Recover {
+        claim: Claim,
+        kept: Option<Box<Definition>>,
+    },
+    /// From a host that may have been lost, with the claims that it has dealt with. Response: the others about it.
+    Claims {
+        settled: BTreeSet<u64>,
+    },
+    /// As [`Self::GiveUp`], but refused for an instance of a later epoch.
+    GiveUpOf {
+        order: RecoveryOrder,
+        epoch: u64,
+    },
+    /// Response: the operations of that host's daemon, as its control socket lists them.
+    Operations,
+    /// Response: the milliseconds since each host last became reachable, if that daemon has seen it do so.
+    Returns,
+    /// Response: whether that host is recovering the VM, or owns it by a recovery.
+    IsRecovering {
+        vm: VmId,
+    },
+    /// Response: that host's Unix time in milliseconds.
+    Clock,
+    /// To a replica's host: these points were current after its clock showed this time. Response: the VMs for which it
+    /// accepts that.
+    Confirm {
+        at_ms: u64,
+        points: Vec<Current>,
+    },
+    /// To a replica's host: a test of it has just ended.
+    NoteTest {
+        vm: VmId,
+        test: LastTest,
+    },
+    /// To a replica's host. Response: the [`Assessment`](lifeboat_hypervisor::preflight::Assessment) of a copy by `to`.
+    CheckRelay {
+        vm: VmId,
+        to: String,
+    },
+    /// From that host, which passes the response on.
+    AssessRelay(Requirements),
+    /// To a replica's host, and repeated: copy it to another host of its site. Response: whether that is complete.
+    Relay {
+        vm: VmId,
+        to: String,
+    },
+    /// As [`Self::Accept`], for such a copy.
+    AcceptRelay {
+        vm: VmId,
+        id: String,
+    },
+    /// To a replica's host: its last test says nothing about its next points.
+    ForgetTest {
+        vm: VmId,
+    },
+    /// To a host of the sender's site. Response: the policy that it knows of each of these VMs, itself or from the
+    /// definitions of the `lost` hosts.
+    RememberedPolicies {
+        vms: Vec<VmId>,
+        lost: Vec<String>,
+    },
+    /// Response: the [`managed::Names`](super::managed::Names) of its own VMs, and of those whose definitions it keeps for the `lost` hosts.
+    Names {
+        lost: Vec<String>,
+    },
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) protected: Vec<Status>,
+    pub(crate) replicas: Vec<Replica>,
+    /// The hosts whose definitions it keeps.
+    pub(crate) keeps: BTreeSet<String>,
+    /// `None` from a release that keeps one point.
+    pub(crate) holdings: Option<Vec<Holding>>,
+    /// False from release 0.2.0, which would ignore a pause, a seed, and weekly and monthly points.
+    #[serde(default)]
+    pub(crate) knows_all_terms: bool,
+    /// The last test of each replica.
+    #[serde(default)]
+    pub(crate) tests: BTreeMap<VmId, LastTest>,
+    /// The VMs for which the operator has run `unprotect`.
+    #[serde(default)]
+    pub(crate) unprotected: BTreeSet<VmId>,
+    /// Whether its configuration protects each of its VMs.
+    #[serde(default)]
+    pub(crate) protects_all: bool,
+}
+
+impl Report {
+    pub(crate) fn holdings(&self) -> impl Iterator<Item = &Holding> {
+        self.holdings.iter().flatten()
+    }
+
+    pub(crate) fn holding(&self, vm: VmId) -> Option<&Holding> {
+        self.holdings().find(|it| it.vm == vm)
+    }
+}
+
+/// A protected VM, as its host sees it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Status {
+    pub(crate) protected: Protected,
+    /// That of its replica's data.
+    pub(crate) age_ms: Option<u64>,
+    pub(crate) is_due: bool,
+    pub(crate) is_running: bool,
+    pub(crate) is_requested: bool,
+    pub(crate) problem: Option<String>,
+    /// An estimate of the time until the next recovery point, while rounds work towards it.
+    pub(crate) time_left_ms: Option<u64>,
+    /// The time since its replica was last verified in full.
+    pub(crate) verified_age_ms: Option<u64>,
+}

@@ -1,0 +1,198 @@
+//! Hands each [`Request`] of another host to the code that carries it out.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use lifeboat_hypervisor::replicas::Definition;
+use lifeboat_protocol::time::milliseconds;
+use serde_json::{Value, json};
+
+use super::{Recovered, Report, Request, Service, files, kept, lock, points};
+use crate::{
+    compat::{self, claims::Claim},
+    drivers::requests::{Client, RequestError},
+};
+
+impl Service {
+    /// Serves a request of the host `from`.
+    pub(in crate::drivers) async fn serve(
+        self: &Arc<Self>,
+        client: &Client,
+        from: &str,
+        request: Request,
+    ) -> Result<Value, RequestError> {
+        let (kept, claims, from) =
+            (Arc::clone(&self.kept), Arc::clone(&self.claims), from.to_owned());
+        let (config, notes) = (client.config(), Arc::clone(&self.notes));
+        Ok(match request {
+            Request::Report => {
+                let (tests, unprotected) =
+                    files::blocking(move || Ok((notes.tests(), notes.unprotected()))).await?;
+                self.driver().find_missing().await;
+                json!(Report {
+                    protected: self.statuses(),
+                    replicas: self.driver().replicas().await?,
+                    keeps: files::blocking(move || kept.hosts()).await?,
+                    holdings: self.holdings(),
+                    knows_all_terms: true,
+                    tests,
+                    unprotected,
+                    protects_all: self.protects_all.load(Relaxed),
+                })
+            }
+            Request::SetTerms { vm, terms, verify } => {
+                let is_on_purpose = terms.is_none();
+                let status = self.set_terms(client, vm, terms, verify).await?;
+                let noted = files::blocking(move || notes.set_unprotected(vm, is_on_purpose)).await;
+                // The note matters only while the VM has no replica.
+                json!(if is_on_purpose { noted.map(|()| status)? } else { status })
+            }
+            Request::NoteTest { vm, test } => {
+                json!(files::blocking(move || notes.set_test(vm, Some(test))).await?)
+            }
+            Request::ForgetTest { vm } => {
+                json!(files::blocking(move || notes.set_test(vm, None)).await?)
+            }
+            Request::Accept { vm, .. } if !self.stand_by(vm, &from).await => {
+                return Err(RequestError::failed(format!(
+                    "{} cannot confirm that {from} is its only owner; wait a minute if a migration of it has just failed, or see `lifeboat owners`",
+                    config.name
+                )));
+            }
+            Request::Accept { vm, id } => {
+                json!(
+                    self.accept(&config, &from, vm, id, true)
+                        .await
+                        .map_err(RequestError::failed)?
+                )
+            }
+            Request::CheckRelay { vm, to } => json!(self.check_relay(client, vm, &to).await?),
+            Request::AssessRelay(offer) => json!(self.driver().assess_replica(offer).await?),
+            Request::Relay { vm, to } => json!(self.relay(client, vm, to).await?),
+            Request::AcceptRelay { vm, id } => {
+                json!(self.accept_relay(client, &from, vm, id).await?)
+            }
+            Request::RememberedPolicies { vms, lost } => {
+                json!(self.remembered_policies(vms, lost).await?)
+            }
+            Request::Names { lost } => json!(self.own_names(lost).await?),
+            Request::Clock => json!(files::now_ms()),
+            Request::Confirm { at_ms, points } => json!(self.confirm(from, at_ms, points).await),
+            Request::Warnings { vm } => json!(self.driver().warnings(vm).await?),
+            Request::DeleteReplica { vm, is_replaced } => {
+                self.witness.withdraw(vm);
+                match is_replaced {
+                    true => self.driver().delete_replaced_replica(vm).await?,
+                    false => self.driver().delete_replica(vm).await?,
+                }
+                // A file that cannot be read shows no test either.
+                let _ = files::blocking(move || notes.set_test(vm, None)).await;
+                self.decider.announce();
+                json!(())
+            }
+            Request::Index(index) => {
+                json!(self.store_sent(from, move |host| kept.index(host, &index)).await?)
+            }
+            Request::Keep(definition) => {
+                if self.shares_storage(&definition).await {
+                    self.stand_by(definition.summary.vm, &from).await;
+                }
+                json!(self.store_sent(from, move |host| kept.keep(host, &definition)).await?)
+            }
+            Request::Listing { host } => {
+                let claims = claims.open_for(&host);
+                json!(kept::Listing {
+                    claims,
+                    ..files::blocking(move || kept.listing(&host)).await?
+                })
+            }
+            Request::Fetch { host, vm } => {
+                json!(files::blocking(move || kept.fetch(&host, vm)).await?)
+            }
+            Request::CheckRecovery { vm, kept } => {
+                json!(self.driver().check_recovery(vm, kept.map(|it| *it)).await?)
+            }
+            Request::TakeOver { order, kept } => {
+                json!(self.take_over(order, kept.map(|it| *it), None).await?)
+            }
+            Request::TakeOverAt { order, kept, at_ms } => {
+                json!(self.take_over(order, kept.map(|it| *it), Some(at_ms)).await?)
+            }
+            Request::MayRecover { .. } => json!(()),
+            Request::GiveUp(order) => json!(self.give_up(order, u64::MAX).await?),
+            Request::GiveUpOf { order, epoch } => json!(self.give_up(order, epoch).await?),
+            Request::Operations => self.operations.get().map_or(json!([]), |list| list()),
+            Request::IsRecovering { vm } => {
+                json!(self.is_recovering(lifeboat_protocol::VmId(vm.0)).await)
+            }
+            Request::Returns => {
+                let all = lock(&self.reachable_since).clone().into_iter();
+                json!(BTreeMap::from_iter(all.map(|(host, at)| (host, milliseconds(at.elapsed())))))
+            }
+            Request::Points(request) => {
+                points::serve(self.points()?, &self.decider, *request).await?
+            }
+            Request::Describe { vm } => json!(self.driver().definition(vm).await?),
+            Request::LastWrites { vm } => json!(self.last_writes(vm).await?),
+            Request::Contents { vm, id } => json!(self.contents(vm, id).await?),
+            Request::Boots => json!(self.boots.all()),
+            Request::FailedRestarts { evacuation } => {
+                let list = move |node: &lifeboat_protocol::Node, _| {
+                    json!(Vec::from_iter(node.failed_restarts(evacuation)))
+                };
+                self.decider.read(list).await
+            }
+            Request::Readiness { vm } => json!(self.boots.readiness(vm).await),
+            Request::Join { vm, group, invites } => json!(self.join(vm, &group, invites)),
+            Request::Meet { vm, members, step } => {
+                json!(self.meetings.attend(vm, members, step).await)
+            }
+            Request::KeepInstance { vm } => json!(self.keep_instance(vm).await?),
+            Request::Inherit { vm, terms } => json!(self.inherit(client, &from, vm, terms).await?),
+            Request::Claim(claim) => json!(self.store_claim(claim).await?),
+            Request::Withdraw { id } => json!(files::blocking(move || claims.withdraw(id)).await?),
+            Request::Recover { claim, kept } => {
+                json!(self.recover_for_older(claim, kept.map(|it| *it)).await?)
+            }
+            Request::Claims { settled } => {
+                json!(files::blocking(move || claims.about(&from, &settled)).await?)
+            }
+        })
+    }
+
+    /// Stores what a host has sent to its keeper.
+    async fn store_sent<T: Send + 'static>(
+        &self,
+        from: String,
+        store: impl FnOnce(&str) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let witness = Arc::clone(&self.witness);
+        let stored = files::blocking(move || store(&from).inspect(|_| witness.note_sent(&from)));
+        stored.await.inspect(|_| self.decider.announce())
+    }
+
+    async fn store_claim(&self, claim: Claim) -> Result<(), RequestError> {
+        let (claims, is_heard) = (Arc::clone(&self.claims), self.is_reachable(&claim.source));
+        files::blocking(move || claims.store(claim, is_heard)).await
+    }
+
+    /// An older host withdraws its claim after any error, so only a refusal is one.
+    async fn recover_for_older(
+        &self,
+        claim: Claim,
+        kept: Option<Definition>,
+    ) -> Result<Recovered, RequestError> {
+        self.store_claim(claim.clone()).await?;
+        let prospect = self.driver().check_recovery(claim.vm, kept.clone()).await?;
+        let mut order = compat::recovery::order(&claim);
+        (order.boots, order.data_age_ms) = (prospect.summary.is_active, prospect.data_age_ms);
+        match self.take_over(order, kept, None).await {
+            Err(RequestError::OutcomeUnknown(why)) => {
+                Ok(Recovered { prospect: None, failure: Some(why.text) })
+            }
+            result => result,
+        }
+    }
+}

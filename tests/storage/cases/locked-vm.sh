@@ -1,0 +1,27 @@
+#!/bin/bash
+# libvirt lists no domain while a hook keeps one locked. The host's other VMs are still followed, and can leave.
+. "$(dirname "$0")/../lib/case.sh"
+. "$(dirname "$0")/../lib/operations.sh"
+lab_up A=a1 B=b1
+install_boot_trap a1
+join_cluster
+load_hooks
+for vm in locked other; do tiny_vm a1 $vm; done
+virsh_at a1 destroy locked
+eventually is_current a1
+
+hold_boot locked
+virsh_at a1 start locked &
+await_held_boot locked
+shows() { says a1 vms "any(.[]; .name == \"$1\" and .host == \"$2\" and .run_state == \"$3\" and .heard)"; } # VM HOST STATE
+virsh_at a1 suspend other
+eventually shows other a1 paused
+virsh_at a1 resume other
+eventually shows other a1 running
+lifeboat evacuate --from A --to B --vm other --yes
+eventually shows other b1 running
+shows locked a1 shut_off
+
+rm "$SHARED/locked.hold"
+wait $!
+eventually shows locked a1 running

@@ -1,0 +1,69 @@
+#!/bin/bash
+# Rounds, test recoveries and migrations follow each other for MINUTES (default 60) on the same daemons and carriers.
+# Their memory, descriptors, threads and files must not grow.
+. "$(dirname "$0")/../lib/case.sh"
+lab_up A=a1 B=b1
+join_cluster
+load_hooks
+for vm in db web mover; do tiny_vm a1 $vm; done
+eventually is_current a1
+lifeboat policy db --ready-timeout 1s
+protect db web mover --to B --every 2s
+daemons=$(cat "$(host_path a1 /spawn/lifeboat.pid)" "$(host_path b1 /spawn/lifeboat.pid)")
+
+# Prints "HOST-FIGURE VALUE" for each figure, of all processes of the binary together.
+sample() {
+    local host
+    for host in a1 b1; do
+        # shellcheck disable=SC2016 # The host's shell expands it.
+        on $host sh -c 'for pid in $(pgrep -x lifeboat); do
+                grep -E "^(RssAnon|Threads):" "/proc/$pid/status"
+                echo "Descriptors: $(ls "/proc/$pid/fd" | wc -l)"
+            done
+            echo "Files: $(find /var/lib/lifeboat /run/lifeboat "$0" | wc -l)"
+            echo "StateKiB: $(du -sk --apparent-size /var/lib/lifeboat | cut -f 1)"' "$IMAGES" |
+            awk -v host=$host '{ sum[$1] += $2 } END { for (name in sum) print host "-" name, sum[name] }'
+    done
+}
+
+move() { # FROM TO
+    eventually lifeboat evacuate --from "$1" --to "$2" --vm mover --yes
+    guest_has_mark "${2,}1" mover "$byte" 0
+}
+
+began=$SECONDS cycle=0
+while ((SECONDS - began < ${MINUTES:-60} * 60)); do
+    byte=$((cycle++ % 255 + 1))
+    echo "== cycle $cycle, after $((SECONDS - began)) s"
+    for vm in db web mover; do mark a1 $vm $byte; done
+    protect db web
+    expect_replica_equals a1 "$IMAGES/db.qcow2" b1
+    # These guests have no system, so their copies boot and never answer.
+    test_recovery db >/dev/null || true
+    expect_json test '.vms[0].data_age_s != null'
+    has_no_test_copies b1
+    move A B
+    move B A
+    sample | sed "s/^/$cycle /" >>"$WORK/samples"
+done
+expect_equal "the daemons" "$(cat "$(host_path a1 /spawn/lifeboat.pid)" "$(host_path b1 /spawn/lifeboat.pid)")" "$daemons"
+for host in a1 b1; do has_no_alarm $host; done
+
+# The first half fills caches and bounded lists. Work in progress only adds, so each quarter's least value counts.
+echo "== the least values of the third and of the last quarter"
+awk -v cycles="$cycle" '
+    $1 > cycles / 2 {
+        key = $2 SUBSEP ($1 > cycles * 3 / 4)
+        if (!(key in least) || $3 < least[key]) least[key] = $3
+        names[$2]
+    }
+    END {
+        for (name in names) {
+            before = least[name, 0]
+            after = least[name, 1]
+            grows = after > before * 1.05 + 4
+            print name, before, after, grows ? "GROWS" : ""
+            failed += grows
+        }
+        exit failed || cycles < 8
+    }' "$WORK/samples" | sort
