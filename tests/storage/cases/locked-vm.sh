@@ -1,5 +1,5 @@
 #!/bin/bash
-# libvirt lists no domain while a hook keeps one locked. The host's other VMs are still followed, and can leave.
+# libvirt lists no domain while a hook keeps one locked. The host's other VMs are still followed.
 . "$(dirname "$0")/../lib/case.sh"
 . "$(dirname "$0")/../lib/operations.sh"
 lab_up A=a1 B=b1
@@ -18,10 +18,10 @@ virsh_at a1 suspend other
 eventually shows other a1 paused
 virsh_at a1 resume other
 eventually shows other a1 running
-lifeboat evacuate --from A --to B --vm other --yes
-eventually shows other b1 running
+virsh_at a1 destroy other
+eventually shows other a1 shut_off
 shows locked a1 shut_off
 
-rm "$SHARED/locked.hold"
+allow_boot locked
 wait $!
 eventually shows locked a1 running

@@ -170,7 +170,10 @@ fn filter(level: LogLevel, environment: Option<String>) -> Result<EnvFilter, Log
     let directives = match value.parse::<LogLevel>() {
         Ok(LogLevel::Error) => "error".to_owned(),
         Ok(level) => format!("warn,lifeboat={level}"),
-        Err(()) => value.clone(),
+        // Released filters name these modules as parts of one crate.
+        Err(()) => value
+            .replace("lifeboat::daemon", "lifeboat_daemon::daemon")
+            .replace("lifeboat::drivers", "lifeboat_daemon::drivers"),
     };
     EnvFilter::try_new(directives)
         .map_err(|error| LoggingError::BadFilter { value, reason: error.to_string() })
@@ -190,6 +193,8 @@ mod tests {
     fn the_environment_wins() {
         let level = filter(LogLevel::Info, Some("trace".to_owned())).unwrap();
         assert_eq!(level.to_string(), "lifeboat=trace,warn");
+        let released = filter(LogLevel::Info, Some("lifeboat::drivers=debug".to_owned())).unwrap();
+        assert_eq!(released.to_string(), "lifeboat_daemon::drivers=debug");
         let full = filter(LogLevel::Info, Some("libp2p=debug".to_owned())).unwrap();
         assert_eq!(full.to_string(), "libp2p=debug");
     }
