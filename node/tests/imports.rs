@@ -33,7 +33,10 @@ const RULES: &[(&str, &str)] = &[
     // Tests beside hosts that pass a copy for a disk write.
     ("daemon/daemon/replicas/drill.rs", "compat::drills"),
     ("daemon/compat/drills.rs", "lifeboat_hypervisor::points"),
-    ("config/", "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement"),
+    (
+        "config/",
+        "lifeboat_protocol::Config lifeboat_hypervisor::preflight lifeboat_hypervisor::confinement",
+    ),
     ("config/replication.rs", "lifeboat_replica::calendar"),
     ("api/owners.rs", "lifeboat_protocol::ownership"),
     ("render/", "api"),
@@ -99,7 +102,9 @@ fn violations(file: &str, source: &str) -> Vec<String> {
     let code: Vec<&str> = product.lines().filter(|line| !line.trim().starts_with("//")).collect();
     let (code, mut paths) = (code.join("\n"), Vec::new());
     // A crate's root names the crates that it is built on.
-    let code = code.lines().filter(|line| !(file.ends_with("/lib.rs") && line.starts_with("use lifeboat_")));
+    let code = code
+        .lines()
+        .filter(|line| !(file.ends_with("/lib.rs") && line.starts_with("use lifeboat_")));
     let code = Vec::from_iter(code).join("\n");
     let depth = file.trim_end_matches("/mod.rs").matches('/').count();
     for root in ["crate::", "super::", "lifeboat_"] {
@@ -108,8 +113,7 @@ fn violations(file: &str, source: &str) -> Vec<String> {
         }
     }
     let rows = RULES.iter().filter(|(place, _)| file.starts_with(place)).map(|(_, row)| *row);
-    let allowed: Vec<&str> =
-        rows.chain([SHARED]).flat_map(str::split_whitespace).collect();
+    let allowed: Vec<&str> = rows.chain([SHARED]).flat_map(str::split_whitespace).collect();
     paths.retain(|path| {
         let stays_inside = (1..depth).contains(&path.matches("super::").count());
         let path =
@@ -160,7 +164,8 @@ fn forbidden_imports_are_found_in_every_form() {
 #[test]
 fn the_product_does_not_depend_on_the_simulator() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let crates = fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()).chain([root.into()]);
+    let crates =
+        fs::read_dir(root).unwrap().map(|entry| entry.unwrap().path()).chain([root.into()]);
     let manifests = Vec::from_iter(crates.flat_map(|it| fs::read_to_string(it.join("Cargo.toml"))));
     assert!(manifests.len() > CRATES.len());
     for manifest in manifests {

@@ -25,7 +25,7 @@ impl Display {
     pub(super) fn new(json: bool) -> Self {
         match (json, can_redraw()) {
             (true, _) => Self::Json,
-            (false, true) => Self::Bars(Bars::new()),
+            (false, true) => Self::Bars(Bars::default()),
             (false, false) => Self::Lines,
         }
     }

@@ -18,13 +18,15 @@ pub struct Bars {
     vms: BTreeMap<String, ProgressBar>,
 }
 
-impl Bars {
-    pub fn new() -> Self {
+impl Default for Bars {
+    fn default() -> Self {
         let all = MultiProgress::with_draw_target(ProgressDrawTarget::stdout());
         let total = all.add(bar("{bar:30} {percent:>3}%  {msg}"));
         Self { all, total, vms: BTreeMap::new() }
     }
+}
 
+impl Bars {
     pub fn show(&mut self, report: &Report) {
         let moving: Vec<&VmInfo> =
             report.waiting.iter().filter(|vm| is_under_way(vm)).take(BARS).collect();

@@ -47,24 +47,19 @@ impl News {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn news_wakes_at_once_but_not_too_often() {
+    #[tokio::test]
+    async fn news_counts_once_and_outlasts_a_cancelled_wait() {
         let (sender, signal) = watch::channel(());
-        let (mut news, gap) = (News::new(signal), Duration::from_secs(1));
-        let mut waited = async |has_news| {
-            let began = Instant::now();
-            if has_news {
-                sender.send_replace(());
-            }
-            news.next(gap).await;
-            began.elapsed()
-        };
-        assert_eq!(waited(false).await, RECONCILE_EVERY);
-        assert_eq!(waited(true).await, gap);
-        tokio::time::sleep(gap).await;
-        assert_eq!(waited(true).await, Duration::ZERO);
-        assert_eq!(waited(false).await, RECONCILE_EVERY, "news counts once");
+        let (mut news, hour) = (News::new(signal), Duration::from_secs(3600));
+        let mut wakes = |gap| news.next_within(gap, hour).now_or_never().is_some();
+        assert!(!wakes(Duration::ZERO));
+        sender.send_replace(());
+        assert!(!wakes(hour), "it is too soon");
+        assert!(wakes(Duration::ZERO));
+        assert!(!wakes(Duration::ZERO));
     }
 }

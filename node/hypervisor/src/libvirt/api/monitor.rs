@@ -181,7 +181,6 @@ pub(crate) fn execute(domain: &Domain, command: &str, arguments: Value) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use super::callbacks::NextEvent;
     use super::*;
 
     #[test]
