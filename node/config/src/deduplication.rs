@@ -56,11 +56,13 @@ fn parse(text: &str) -> Result<CacheSize, String> {
 
 impl Config {
     /// Reads the cache's size from [`Config::file`]. A configuration without a file gets the default.
+    #[doc(hidden)]
     pub fn cache_size(&self) -> Result<CacheSize, ConfigError> {
         if self.file.is_file() { self.reread_cache_size() } else { Ok(CacheSize::Default) }
     }
 
     /// As [`Self::cache_size`], but a missing file is an error, so that its loss does not undo `"off"`.
+    #[doc(hidden)]
     pub fn reread_cache_size(&self) -> Result<CacheSize, ConfigError> {
         let mut problems = Problems::default();
         let top = Section::parse(&file::read(&self.file)?, &mut problems);

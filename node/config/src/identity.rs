@@ -99,12 +99,14 @@ impl NodeIdentity {
         Self::from_protobuf(&bytes).ok_or_else(|| IdentityError::Malformed(path.to_owned()))
     }
 
+    #[doc(hidden)]
     pub fn from_protobuf(bytes: &[u8]) -> Option<Self> {
         let keypair = Keypair::from_protobuf_encoding(bytes).ok()?;
         keypair.clone().try_into_ed25519().is_ok().then_some(Self { keypair })
     }
 
     /// A signature in Base64.
+    #[doc(hidden)]
     pub fn sign(&self, bytes: &[u8]) -> String {
         data_encoding::BASE64
             .encode(&self.keypair.sign(bytes).expect("an ed25519 key always signs"))

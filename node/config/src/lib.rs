@@ -255,12 +255,14 @@ impl Config {
     }
 
     /// The control socket of an invalid file, if its `run_dir` can still be read.
+    #[doc(hidden)]
     pub fn salvage_control_socket(path: &Path) -> Option<PathBuf> {
         let run_dir = document::salvage(&file::read(path).ok()?, "run_dir")?;
         Some(check::values::parse_path(&run_dir).ok()?.join(CONTROL_SOCKET))
     }
 
     /// `state_dir` and `run_dir`, also of an invalid file. Each has its default if it cannot be read.
+    #[doc(hidden)]
     pub fn salvage_directories(path: &Path) -> [PathBuf; 2] {
         let text = file::read(path).unwrap_or_default();
         [("state_dir", "/var/lib/lifeboat"), ("run_dir", "/run/lifeboat")].map(|(key, default)| {

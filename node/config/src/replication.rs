@@ -87,6 +87,7 @@ fn trusts(text: &str) -> Result<bool, String> {
 
 impl Config {
     /// Reads the section from [`Config::file`].
+    #[doc(hidden)]
     pub fn replication(&self) -> Result<Replication, ConfigError> {
         let mut problems = Problems::default();
         let top = Section::parse(&self.merged_text()?.0, &mut problems);

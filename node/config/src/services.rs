@@ -154,6 +154,7 @@ impl RawServices {
 
 impl Config {
     /// Reads the services' settings from [`Config::file`]. A configuration without a file has no services.
+    #[doc(hidden)]
     pub fn service_settings(&self) -> Result<ServiceSettings, ConfigError> {
         let (text, skipped) =
             self.file.is_file().then(|| self.merged_text()).transpose()?.unwrap_or_default();

@@ -86,12 +86,14 @@ impl RawStorage {
 
 impl Config {
     /// Reads the driver's settings from [`Config::file`]. A configuration without a file gets the defaults.
+    #[doc(hidden)]
     pub fn driver_settings(&self) -> Result<Settings, ConfigError> {
         let source = self.file.is_file().then(|| Source::load(&self.file)).transpose()?;
         Ok(self.with_identity(source.map(|(source, _)| source.storage).unwrap_or_default()))
     }
 
     /// Adds this host's name, site and addresses.
+    #[doc(hidden)]
     pub fn with_identity(&self, mut settings: Settings) -> Settings {
         settings.host.clone_from(&self.name);
         settings.site = self.own_node().site.clone();

@@ -89,12 +89,14 @@ impl Demo {
     }
 
     /// With a battery, site a loses power after that time, and no daemon is killed before.
+    #[doc(hidden)]
     pub fn set_battery(&mut self, battery: Option<Duration>) {
         self.battery = battery;
     }
 
     /// Prepares for a dashboard: the evacuation gets a deadline, and the hosts run on after it until a signal.
     /// Once it has started, the receiver gets the control socket of a daemon that will not be killed.
+    #[doc(hidden)]
     pub fn with_viewer(&mut self) -> oneshot::Receiver<PathBuf> {
         let (sender, receiver) = oneshot::channel();
         self.viewer = Some(sender);

@@ -23,9 +23,11 @@ pub use server::{ClientGone, ControlError, ControlServer, Request, Responder};
 pub const MAX_LINE_BYTES: usize = 16 << 20;
 
 /// The key of a request that holds an operator's secret key, in Base64.
+#[doc(hidden)]
 pub const OPERATOR_KEY: &str = "operator_key";
 
 /// The socket for `read_group`, beside the control socket.
+#[doc(hidden)]
 pub fn read_only_socket(control: &std::path::Path) -> std::path::PathBuf {
     control.with_file_name("read-only.sock")
 }
@@ -45,6 +47,7 @@ pub enum Reply {
 }
 
 /// What reading a line came to.
+#[doc(hidden)]
 pub enum Line {
     Text(Vec<u8>),
     /// The other end has said all that it has to say, and did not end the line.
@@ -54,6 +57,7 @@ pub enum Line {
 }
 
 /// Reads one line, and never more than a line may have.
+#[doc(hidden)]
 pub async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Line> {
     let mut line = Vec::new();
     reader.take(MAX_LINE_BYTES as u64 + 1).read_until(b'\n', &mut line).await?;
@@ -69,6 +73,7 @@ pub async fn read_line(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<L
 }
 
 /// A value as a line; `None` if it is too long for one.
+#[doc(hidden)]
 pub fn encode(value: &impl Serialize) -> Option<Vec<u8>> {
     let mut line = serde_json::to_vec(value).ok()?;
     line.push(b'\n');

@@ -98,6 +98,7 @@ pub struct Responder {
 
 impl Responder {
     /// The user and the process that asked.
+    #[doc(hidden)]
     pub fn client(&self) -> Option<UCred> {
         self.client
     }

@@ -24,6 +24,7 @@ use super::{
 };
 
 impl Config {
+    #[doc(hidden)]
     pub fn shared_log(&self) -> Result<Log, ConfigError> {
         store::require(&self.state_dir, Key(self.own_node().peer))
     }
