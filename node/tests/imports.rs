@@ -108,7 +108,8 @@ fn violations(file: &str, source: &str) -> Vec<String> {
     let code = Vec::from_iter(code).join("\n");
     let depth = file.trim_end_matches("/mod.rs").matches('/').count();
     for root in ["crate::", "super::", "lifeboat_"] {
-        for (at, _) in code.match_indices(root).filter(|(at, _)| !code[..*at].ends_with(':')) {
+        for (at, _) in code.match_indices(root).filter(|(at, _)| !code[..*at].ends_with([':', '"']))
+        {
             expand("", &code[at..], &mut paths);
         }
     }
@@ -158,6 +159,7 @@ fn forbidden_imports_are_found_in_every_form() {
     check("fn f() { crate::config::init(); }", &["crate::config::init"]);
     check("use super::{config, words};", &["super::config"]);
     check("use lifeboat_protocol::{Node, problem};", &["lifeboat_protocol::Node"]);
+    check(r#"const TARGET: &str = "lifeboat_daemon::daemon";"#, &[]);
     check("/// See [`crate::daemon`].\nmod tests { use crate::config; }", &[]);
 }
 

@@ -28,7 +28,7 @@ sample() {
 
 move() { # FROM TO
     eventually lifeboat evacuate --from "$1" --to "$2" --vm mover --yes
-    guest_has_mark "${2,}1" mover "$byte" 0
+    guest_io "${2,}1" mover 0 "read -q -P $byte 8M 1M"
 }
 
 began=$SECONDS cycle=0
@@ -48,8 +48,10 @@ while ((SECONDS - began < ${MINUTES:-60} * 60)); do
 done
 expect_equal "the daemons" "$(cat "$(host_path a1 /spawn/lifeboat.pid)" "$(host_path b1 /spawn/lifeboat.pid)")" "$daemons"
 for host in a1 b1; do has_no_alarm $host; done
+cp "$WORK/samples" "$LOGS/soak.samples"
 
 # The first half fills caches and bounded lists. Work in progress only adds, so each quarter's least value counts.
+((cycle >= 8)) || fail "$cycle cycles are too few to compare; raise MINUTES"
 echo "== the least values of the third and of the last quarter"
 awk -v cycles="$cycle" '
     $1 > cycles / 2 {
@@ -61,9 +63,9 @@ awk -v cycles="$cycle" '
         for (name in names) {
             before = least[name, 0]
             after = least[name, 1]
-            grows = after > before * 1.05 + 4
+            grows = after > (name ~ /RssAnon|KiB/ ? before * 1.05 : before + 4)
             print name, before, after, grows ? "GROWS" : ""
             failed += grows
         }
-        exit failed || cycles < 8
+        exit failed
     }' "$WORK/samples" | sort
