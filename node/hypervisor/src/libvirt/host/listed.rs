@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Mutex, MutexGuard},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use crate::{Vm, VmId, preflight::Manager, restart::Consent};
@@ -33,10 +33,18 @@ struct Tables {
     complaints: BTreeSet<(VmId, String)>,
 }
 
+/// What shows cheaply that a domain has changed. libvirt has no event for some edits, such as that of its memory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Version {
+    /// libvirt's number for it while it is active. Every start gives a new one.
+    pub(crate) run: Option<u32>,
+    /// When libvirt last stored its persistent and its live definition.
+    pub(crate) stored: [Option<SystemTime>; 2],
+}
+
 #[derive(Default)]
 struct Domain {
-    /// libvirt's number for it while it is active.
-    run: Option<u32>,
+    version: Version,
     /// The revision of its last event.
     revision: u64,
     /// When it was described in full, and the hash of its definition.
@@ -167,20 +175,20 @@ impl Listed {
         };
     }
 
-    /// Takes libvirt's list of domains with their numbers, and forgets what was known of the others.
-    pub(crate) fn keep(&self, runs: &BTreeMap<VmId, Option<u32>>) {
+    /// Takes libvirt's list of domains with their versions, and forgets what was known of the others.
+    pub(crate) fn keep(&self, versions: &BTreeMap<VmId, Version>) {
         let mut tables = self.tables();
         let was_complete = std::mem::replace(&mut tables.is_complete, true);
         tables.revision += 1;
         let revision = tables.revision;
-        tables.domains.retain(|vm, _| runs.contains_key(vm));
-        for (vm, run) in runs {
+        tables.domains.retain(|vm, _| versions.contains_key(vm));
+        for (vm, version) in versions {
             let domain = tables.domains.entry(*vm).or_default();
-            if std::mem::replace(&mut domain.run, *run) != *run || !was_complete {
+            if std::mem::replace(&mut domain.version, *version) != *version || !was_complete {
                 (domain.revision, domain.is_unchanged) = (revision, false);
             }
         }
-        let present: BTreeSet<&VmId> = runs.keys().collect();
+        let present: BTreeSet<&VmId> = versions.keys().collect();
         tables.complaints.retain(|(vm, _)| present.contains(vm));
         tables.vms.retain(|vm, _| present.contains(vm));
         tables.consents.retain(|vm, _| present.contains(vm));
@@ -225,8 +233,10 @@ mod tests {
             policy: Policy::default(),
             obstacles: Vec::new(),
         };
+        let list =
+            |run| listed.keep(&[(id, Version { run: Some(run), ..Version::default() })].into());
         let lasts = |during: &dyn Fn(), after: &dyn Fn()| {
-            listed.keep(&[(id, Some(1))].into());
+            list(1);
             let revision = listed.revision(id);
             during();
             listed.note_listed(id, revision, Some(vm.clone()), Some(blake3::hash(b"")));
@@ -234,13 +244,13 @@ mod tests {
             listed.current(id, hour).is_some()
         };
         let (nothing, event) = (|| (), || listed.outdate(id));
-        assert!(lasts(&nothing, &|| listed.keep(&[(id, Some(1))].into())));
+        assert!(lasts(&nothing, &|| list(1)));
         assert!(listed.current(id, Duration::ZERO).is_none());
         assert!(!lasts(&event, &nothing) && !lasts(&nothing, &event));
-        assert!(!lasts(&nothing, &|| listed.keep(&[(id, Some(2))].into())), "a new start");
+        assert!(!lasts(&nothing, &|| list(2)), "a new start");
         assert!(!lasts(&nothing, &|| {
             listed.outdate_all();
-            listed.keep(&[(id, Some(1))].into());
+            list(1);
         }));
     }
 }

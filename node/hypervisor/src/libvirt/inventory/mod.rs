@@ -13,12 +13,13 @@ mod dirty_rates;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
 
 use tokio::time::timeout;
-use virt::connect::Connect;
+use virt::{connect::Connect, domain::Domain};
 
 use self::{describe::Described, dirty_rates::DirtyRates};
 use crate::{
@@ -27,11 +28,10 @@ use crate::{
         activity::phase::Phase,
         api::{
             calls,
-            domain::{HANGS, HANGS_AFTER, id_of},
+            domain::{DEFINITIONS, HANGS, HANGS_AFTER, id_of},
             events::Part,
-            failure::Failure,
         },
-        host::{Host, autostart, describe::manifest, homes, volumes},
+        host::{Host, autostart, describe::manifest, homes, listed::Version, volumes},
         replicas::Replication,
     },
 };
@@ -43,8 +43,7 @@ const LIST: &str = "list the VMs";
 /// Stands for all VMs in a question.
 const ALL: VmId = VmId([0; 16]);
 
-/// libvirt's number for each domain that is active. Every start gives a new one.
-type Runs = BTreeMap<VmId, Option<u32>>;
+type Versions = BTreeMap<VmId, Version>;
 
 pub(crate) struct Inventory {
     host: Arc<Host>,
@@ -57,9 +56,9 @@ impl Inventory {
         Arc::new(Self { host, replication, dirty_rates: DirtyRates::default() })
     }
 
-    fn keep(&self, runs: &Runs) {
-        let present: BTreeSet<VmId> = runs.keys().copied().collect();
-        self.host.listed.keep(runs);
+    fn keep(&self, versions: &Versions) {
+        let present: BTreeSet<VmId> = versions.keys().copied().collect();
+        self.host.listed.keep(versions);
         self.host.estimates.keep(&present);
         self.dirty_rates.keep(&present);
     }
@@ -75,10 +74,10 @@ impl Inventory {
 
 /// All VMs of this host, as libvirt has them now.
 pub(super) async fn vms(inventory: &Arc<Inventory>) -> Result<Vec<Vm>, HypervisorError> {
-    let runs = inventory.host.client.call_behind_lock(LIST, list).await?;
-    inventory.keep(&runs);
+    let versions = list(&inventory.host).await?;
+    inventory.keep(&versions);
     let mut vms = Vec::new();
-    for id in runs.into_keys() {
+    for id in versions.into_keys() {
         vms.extend(listed(inventory, id).await?);
     }
     Ok(vms)
@@ -92,11 +91,11 @@ pub(super) async fn recent(
     let Some(known) = inventory.host.listed.present() else { return vms(inventory).await };
     // libvirt lists no domain while one is locked. Its events have told of the others.
     let asking = Arc::clone(inventory);
-    let runs = async move { asking.host.client.call_behind_lock(LIST, list).await };
-    let present = match unless_locked(inventory, ALL, LIST, runs).await.transpose()? {
-        Some(runs) => {
-            inventory.keep(&runs);
-            runs.into_keys().collect()
+    let versions = async move { list(&asking.host).await };
+    let present = match unless_locked(inventory, ALL, LIST, versions).await.transpose()? {
+        Some(versions) => {
+            inventory.keep(&versions);
+            versions.into_keys().collect()
         }
         None => known,
     };
@@ -150,9 +149,16 @@ async fn unless_locked<T: Send + 'static>(
     timeout(LOCKED_AFTER, task).await.ok()?.ok()
 }
 
-fn list(connection: &Connect) -> Result<Runs, Failure> {
-    let domains = connection.list_all_domains(0)?;
-    Ok(domains.iter().filter_map(|one| Some((id_of(one)?, one.id()))).collect())
+async fn list(host: &Host) -> Result<Versions, HypervisorError> {
+    let directories = [PathBuf::from(DEFINITIONS), host.config.run_directory.clone()];
+    let version = move |domain: &Domain| {
+        let file = format!("{}.xml", domain.name().unwrap_or_default());
+        let stored =
+            directories.each_ref().map(|it| it.join(&file).metadata().ok()?.modified().ok());
+        Some((id_of(domain)?, Version { run: domain.id(), stored }))
+    };
+    let list = move |it: &Connect| Ok(it.list_all_domains(0)?.iter().filter_map(version).collect());
+    host.client.call_behind_lock(LIST, list).await
 }
 
 async fn listed(inventory: &Arc<Inventory>, id: VmId) -> Result<Option<Vm>, HypervisorError> {
