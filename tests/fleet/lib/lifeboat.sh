@@ -36,15 +36,6 @@ start_daemons() { # NUMBER_OF_VMS
     await_daemons "$1"
 }
 
-stop_daemons() {
-    local host
-    for host in "${HOSTS[@]}"; do
-        lab kill "$host" lifeboat TERM
-        eventually test -e "$(host_path "$host" /spawn/lifeboat.exit)"
-        lifeboat_at "$host" carrier --stop >/dev/null
-    done
-}
-
 await_daemons() { # NUMBER_OF_VMS
     local host
     for host in "${HOSTS[@]}"; do PATIENCE=60 eventually is_ready "$host" "$1"; done
