@@ -1,20 +1,32 @@
 //! Every result and every error of the control socket as one type each.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt::Display};
 
 use serde_json::{Value, to_value};
 
 use crate::{
     at_risk, checks, diagnosis, estimates, membership, operations, owners, peer_data::FullStatus,
-    points, policy, replicas, savings::FullReport, settings, steering, survival,
+    points, policy, problem::Problem, replicas, savings::FullReport, settings, steering, survival,
 };
 
 /// Why a request was not carried out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
     /// The request itself is at fault.
-    Wrong(String),
-    NotNow(String),
+    Wrong(Problem),
+    NotNow(Problem),
+}
+
+impl Refusal {
+    /// [`Self::Wrong`] without a code of its own.
+    pub fn wrong(text: impl Display) -> Self {
+        Self::Wrong(Problem::other(text))
+    }
+
+    /// [`Self::NotNow`] without a code of its own.
+    pub fn not_now(text: impl Display) -> Self {
+        Self::NotNow(Problem::other(text))
+    }
 }
 
 macro_rules! answers {

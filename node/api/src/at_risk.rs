@@ -3,6 +3,8 @@
 pub use lifeboat_hypervisor::preflight::DiskAtRisk;
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
+
 /// One such disk, with its VM.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct AtRiskInfo {
@@ -24,7 +26,7 @@ pub struct AtRisk {
 }
 
 impl AtRiskInfo {
-    pub fn warning(&self) -> String {
-        format!("{}: {}", self.name, self.disk.warning())
+    pub fn warning(&self) -> Problem {
+        Problem::from(&self.disk.warning()).about(&self.name)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lifeboat_hypervisor::preflight::{Assessment, FileDecision, Finding};
 use serde::{Deserialize, Serialize};
 
-use crate::{PlanInfo, PlannedVmInfo, Terms, peer_data::DifferenceInfo};
+use crate::{PlanInfo, PlannedVmInfo, Terms, peer_data::DifferenceInfo, problem::Problem};
 
 /// By destination host: its assessment of one VM, or why there is none.
 type Answers = BTreeMap<String, Result<Assessment, String>>;
@@ -45,7 +45,7 @@ pub struct LinkMeasurement {
     /// Whether the link's ceiling was the limit.
     pub at_ceiling: bool,
     /// The reachable hosts that have not stored the result, each with the reason.
-    pub not_stored: BTreeMap<String, String>,
+    pub not_stored: BTreeMap<String, Problem>,
 }
 
 impl CheckRequest {

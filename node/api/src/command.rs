@@ -13,6 +13,7 @@ use crate::{
     owners::OwnerRequest,
     points::PointRequest,
     policy::PolicyRequest,
+    problem::Problem,
     replicas::ReplicaRequest,
     steering::{Choices, SteeringRequest},
     survival::SurvivalRequest,
@@ -179,12 +180,12 @@ impl StandbyRequest {
     }
 }
 
-fn decode<R: DeserializeOwned>(json: Value, refusal: fn(String) -> Refusal) -> Result<R, Refusal> {
+fn decode<R: DeserializeOwned>(json: Value, refusal: fn(Problem) -> Refusal) -> Result<R, Refusal> {
     serde_json::from_value(json).map_err(|why| refusal(invalid(why)))
 }
 
-fn invalid(why: impl std::fmt::Display) -> String {
-    format!("invalid request: {why}")
+fn invalid(why: impl std::fmt::Display) -> Problem {
+    Problem::other(format!("invalid request: {why}"))
 }
 
 #[cfg(test)]

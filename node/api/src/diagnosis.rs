@@ -5,7 +5,7 @@ use lifeboat_protocol::codes::Code;
 use serde::{Deserialize, Serialize};
 
 use super::checks::{CheckedPlan, LinkMeasurement};
-use crate::{HostInfo, LinkInfo, PlanInfo, PlannedVmInfo};
+use crate::{HostInfo, LinkInfo, PlanInfo, PlannedVmInfo, problem::Problem};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Diagnosis {
@@ -118,12 +118,10 @@ impl LinkHealth {
     }
 
     /// Takes the outcome of a measurement in place of the earlier findings.
-    pub fn measured(&mut self, outcome: Result<LinkMeasurement, String>) {
-        let finding = |why: &str| {
-            let (text, code) =
-                lifeboat_protocol::codes::split(why).unwrap_or((why, Code::LinkUnmeasured.name()));
-            let (problem, fix) = text.rsplit_once("; ").unwrap_or((text, "measure again"));
-            Finding::blocker(code, problem, fix)
+    pub fn measured(&mut self, outcome: Result<LinkMeasurement, Problem>) {
+        let finding = |why: &Problem| {
+            let (problem, fix) = why.text.rsplit_once("; ").unwrap_or((&why.text, "measure again"));
+            Finding::blocker(why.code_name().unwrap_or(Code::LinkUnmeasured.name()), problem, fix)
         };
         match outcome {
             Ok(result) => {
@@ -186,8 +184,9 @@ impl VmHealth {
 
 /// The protocol gives reasons as text. Some have the form of a printed finding, `problem; fix [code]`.
 fn from_reason(reason: &String, obstacles: &[String]) -> Finding {
-    if let Some((text, code)) = lifeboat_protocol::codes::split(reason)
-        && let Some((problem, fix)) = text.rsplit_once("; ")
+    let read = crate::compat::problem(reason);
+    if let Some(code) = read.code_name()
+        && let Some((problem, fix)) = read.text.rsplit_once("; ")
     {
         return Finding::blocker(code, problem, fix);
     }

@@ -6,6 +6,7 @@ use super::{
     points::Tests,
     replicas::{Recoveries, RecoveryInfo},
 };
+use crate::problem::Problem;
 
 /// Begins the ID of every operation, and that of no evacuation.
 pub const ID_PREFIX: &str = "op-";
@@ -84,11 +85,11 @@ pub struct OperationInfo {
     pub vms_total: usize,
     pub vms_finished: usize,
     /// Why it is active, but has not been able to take a step for a while.
-    pub stalled: Option<String>,
+    pub stalled: Option<Problem>,
     /// Whether it waits for [`OperationRequest::ResumeOperation`].
     pub needs_key: bool,
     /// Why it has ended without all of its job.
-    pub failure: Option<String>,
+    pub failure: Option<Problem>,
     /// A list of operations has only the unfinished VMs.
     pub progress: Vec<Progress>,
 }

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_protocol::problem;
 use serde::{Deserialize, Serialize};
 
 use crate::Status;
+use crate::{problem, problem::Problem};
 
 const NAMES_SHOWN: usize = 8;
 
@@ -35,7 +35,7 @@ pub struct Stranded {
 
 impl Outage {
     /// A host reports its own UPS in more detail.
-    pub fn problems(&self, status: &Status) -> Vec<String> {
+    pub fn problems(&self, status: &Status) -> Vec<Problem> {
         let others = |is: fn(&PowerInfo) -> bool| {
             some_of(
                 self.power

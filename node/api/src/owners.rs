@@ -6,6 +6,8 @@ use lifeboat_protocol::ownership::OwnerView;
 pub use lifeboat_protocol::ownership::{Cause, Fence};
 use serde::{Deserialize, Serialize};
 
+use crate::problem::Problem;
+
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum OwnerRequest {
@@ -119,7 +121,7 @@ impl From<OwnerView> for OwnerInfo {
 pub struct Unfenced {
     pub released: Vec<String>,
     /// Why others were not released.
-    pub failures: Vec<String>,
+    pub failures: Vec<Problem>,
 }
 
 /// What `unfence` would do.

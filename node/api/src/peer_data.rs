@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Status,
     outage::Outage,
+    problem::Problem,
     recovered::{Conflict, Recovered},
 };
 
@@ -35,13 +36,13 @@ pub struct PeerData {
     #[serde(flatten)]
     pub outage: Outage,
     /// Problems that only the daemon knows of, such as those of its UPS.
-    pub daemon_problems: Vec<String>,
+    pub daemon_problems: Vec<Problem>,
     /// The hosts that share no wire version with this one, and the newest version of each.
     pub incompatible_wire_versions: BTreeMap<String, u8>,
     /// The hosts whose member lists or shared settings differ from this one's.
     pub differences: Vec<DifferenceInfo>,
     /// A problem for each unlisted key that has lately tried to connect.
-    pub refused_keys: Vec<String>,
+    pub refused_keys: Vec<Problem>,
 }
 
 /// Hosts that agree with each other and differ from this one.

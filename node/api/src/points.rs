@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::operations::Launch;
+use crate::problem::Problem;
 pub use crate::test_results::{LastTest, Screen, TestOutcome};
 
 /// Answered by the daemon's standby component. Times are Unix milliseconds, and VMs names or UUIDs.
@@ -96,7 +97,7 @@ pub struct TestInfo {
     pub check: Option<String>,
     /// The name of its copy, if that is kept.
     pub kept: Option<String>,
-    pub reasons: Vec<String>,
+    pub reasons: Vec<Problem>,
     pub warnings: Vec<String>,
 }
 

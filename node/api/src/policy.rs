@@ -6,6 +6,8 @@ use lifeboat_protocol::restart::Consent;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use crate::problem::Problem;
+
 /// How long the daemon waits for the VMs' hosts.
 pub const WITHIN: Duration = Duration::from_secs(45);
 
@@ -26,7 +28,7 @@ pub struct PolicyAnswer {
     /// The policies that were read, or stored.
     pub policies: Vec<PolicyInfo>,
     /// Why others are missing.
-    pub failures: Vec<String>,
+    pub failures: Vec<Problem>,
 }
 
 /// The policy that is in effect for one VM.

@@ -1,9 +1,8 @@
 //! Recoveries and ownership conflicts, as reports, the status and events give them.
 
-use lifeboat_protocol::problem;
 use serde::{Deserialize, Serialize};
 
-use crate::{EventInfo, units::format_duration};
+use crate::{EventInfo, problem, problem::Problem, units::format_duration};
 
 /// A VM that another host took over after the loss of its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +61,7 @@ impl Recovered {
             .map(|ms| format_duration(std::time::Duration::from_secs(ms.div_ceil(1000))))
     }
 
-    pub fn problem(&self) -> String {
+    pub fn problem(&self) -> Problem {
         let Self { name, from, to, .. } = self;
         let disks = match self.data_age() {
             Some(age) => format!("from data that was {age} old, without any later writes"),
@@ -73,7 +72,7 @@ impl Recovered {
 }
 
 impl Conflict {
-    pub fn problem(&self) -> String {
+    pub fn problem(&self) -> Problem {
         problem!(
             VmConflict,
             "{0} is owned by {1}; choose one with `lifeboat resolve --keep HOST {0}`",

@@ -11,6 +11,7 @@ use super::{
     operations::Launch,
     points::{LastTest, ServiceInfo},
 };
+use crate::problem::Problem;
 
 /// Answered by the daemon's standby component.
 #[derive(Debug, Serialize, Deserialize)]
@@ -129,12 +130,12 @@ pub struct Changed {
     pub replicas: Vec<ReplicaInfo>,
     /// What the operator should know about them.
     #[serde(default)]
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
     /// Their disks that no recovery point holds, and that may fail with their site. Each has a warning.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks_at_risk: Vec<super::at_risk::AtRiskInfo>,
     /// Why others were not changed.
-    pub failures: Vec<String>,
+    pub failures: Vec<Problem>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -177,7 +178,7 @@ pub struct ReplicaInfo {
     /// The last complete round.
     pub last_round: Option<RoundInfo>,
     /// Why the last round failed, or what is wrong with the replica. A `protect` request clears it.
-    pub problem: Option<String>,
+    pub problem: Option<Problem>,
     #[serde(default)]
     pub keep: Keep,
     #[serde(default)]
@@ -308,10 +309,10 @@ pub struct RecoveryInfo {
     pub starts: bool,
     pub outcome: RecoveryOutcome,
     /// Why it is `elsewhere`, `blocked` or `failed`.
-    pub reasons: Vec<String>,
+    pub reasons: Vec<Problem>,
     /// Null without a readiness check.
     pub service: Option<ServiceInfo>,
-    pub warnings: Vec<String>,
+    pub warnings: Vec<Problem>,
     /// Only in a forecast: the ids of the VMs that it waits for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<String>,

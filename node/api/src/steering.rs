@@ -6,6 +6,8 @@ use lifeboat_protocol::restart::Consent;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::problem::Problem;
+
 /// The keys that `plan`, `full_plan` and `evacuate` take beside their terms.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -72,7 +74,7 @@ pub struct Restored {
     /// The names of the VMs that no host lists.
     pub missing: Vec<String>,
     /// Null if it is complete.
-    pub failure: Option<String>,
+    pub failure: Option<Problem>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -155,12 +157,13 @@ impl Choices {
 pub struct FailedRestart {
     pub id: String,
     pub name: String,
-    pub reason: String,
+    pub reason: Problem,
 }
 
 impl FailedRestart {
-    pub fn warning(&self) -> String {
-        format!("{} was shut down, and booted at its source again: {}", self.name, self.reason)
+    pub fn warning(&self) -> Problem {
+        self.reason
+            .about(format_args!("{} was shut down, and booted at its source again", self.name))
     }
 }
 

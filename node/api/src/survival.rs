@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::points::LastTest;
+use crate::problem::Problem;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
@@ -88,7 +89,7 @@ pub struct Fate {
     /// How long it would be down. After a site's loss, that counts from `lifeboat recover`.
     pub time_to_service_ms: Option<u64>,
     /// Why it is not good, and the next step.
-    pub problem: Option<String>,
+    pub problem: Option<Problem>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -121,11 +122,11 @@ pub struct Escape {
     /// That of its host.
     pub battery_ms: Option<u64>,
     /// What keeps it or its host from being evacuated.
-    pub blocker: Option<String>,
+    pub blocker: Option<Problem>,
     /// Why its checks are incomplete.
-    pub unchecked: Option<String>,
+    pub unchecked: Option<Problem>,
     /// A disk that is not copied, and may fail with its site.
-    pub at_risk: Option<String>,
+    pub at_risk: Option<Problem>,
 }
 
 impl Level {
@@ -164,7 +165,7 @@ impl Fate {
     }
 
     /// Takes a problem, if there is one and it is worse.
-    pub fn with(self, level: Level, problem: Option<String>) -> Self {
+    pub fn with(self, level: Level, problem: Option<Problem>) -> Self {
         match problem.is_some() && level > self.level {
             true => Self { level, problem, ..self },
             false => self,

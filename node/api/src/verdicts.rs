@@ -1,12 +1,11 @@
 //! Whether the results of a recovery or a test amount to all of its job.
 
-use lifeboat_protocol::problem;
-
 use super::{
     points::{TestOutcome, Tests},
     replicas::{Recoveries, RecoveryOutcome},
 };
 use crate::legible;
+use crate::{problem, problem::Problem};
 
 fn vms(count: usize) -> String {
     format!("{count} {}", if count == 1 { "VM" } else { "VMs" })
@@ -14,7 +13,7 @@ fn vms(count: usize) -> String {
 
 impl Recoveries {
     /// `from`: the sites and hosts that the operator has named.
-    pub fn failure(&self, from: &[String]) -> Option<String> {
+    pub fn failure(&self, from: &[String]) -> Option<Problem> {
         let is_left = |it| matches!(it, RecoveryOutcome::Blocked | RecoveryOutcome::Failed);
         let left = self.vms.iter().filter(|vm| is_left(vm.outcome)).count();
         let is_silent = self.vms.iter().flat_map(|vm| &vm.service).any(|it| it.failure.is_some());
@@ -45,7 +44,7 @@ impl Tests {
         self.vms.iter().filter(|vm| vm.outcome == outcome).count()
     }
 
-    pub fn failure(&self) -> Option<String> {
+    pub fn failure(&self) -> Option<Problem> {
         let booted = self.vms.iter().filter(|vm| vm.outcome.has_booted()).count();
         match (booted, self.count(TestOutcome::Failed)) {
             (0, 0) => {

@@ -16,7 +16,6 @@ use super::vms;
 use crate::api::compat::is_unknown_op;
 use crate::api::steering::{Declaring, SteeringRequest};
 use crate::api::{Cancelled, Declared, EvacuationInfo, Request, Status, VmInfo};
-use crate::control::ClientError;
 use crate::render::words;
 
 /// How long VMs may take to run once their source is declared dead.
@@ -118,9 +117,7 @@ async fn declare_dead(daemon: &Daemon, args: &CancelArgs, host: &str) -> Result<
         }
         let checked: Declaring =
             match daemon.ask(&SteeringRequest::CheckDeclareDead { host: host.to_owned() }).await {
-                Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => {
-                    Declaring::default()
-                }
+                Err(Failure::Refused(why)) if is_unknown_op(&why) => Declaring::default(),
                 checked => checked?,
             };
         whole_site |= checked.needs_whole_site;

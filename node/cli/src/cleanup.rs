@@ -24,9 +24,8 @@ Exit status:
 pub(super) async fn run(config: &Path) -> Result<(), Failure> {
     let config = Config::load(config)?;
     if UnixStream::connect(config.control_socket()).await.is_ok() {
-        return Err(Failure::NotDone(
-            "the daemon is running, so nothing was cleaned up; run `systemctl stop lifeboat` first"
-                .into(),
+        return Err(Failure::other(
+            "the daemon is running, so nothing was cleaned up; run `systemctl stop lifeboat` first",
         ));
     }
     let mut outcome = withdraw(&config).await?;
@@ -38,7 +37,7 @@ pub(super) async fn run(config: &Path) -> Result<(), Failure> {
         return print("All VMs of this host are as they would be without Lifeboat.");
     }
     let failures = Vec::from_iter(outcome.failures.iter().map(|it| legible::name(it)));
-    Err(Failure::NotDone(format!("not everything was cleaned up:\n  {}", failures.join("\n  "))))
+    Err(Failure::other(format!("not everything was cleaned up:\n  {}", failures.join("\n  "))))
 }
 
 fn kept(config: &Config, outcome: &Withdrawal) -> String {

@@ -29,7 +29,7 @@ pub(super) async fn run(
     };
     match played {
         Ok(true) => Ok(()),
-        Ok(false) => Err(Failure::NotDone("not every VM arrived once, intact".to_owned())),
+        Ok(false) => Err(Failure::other("not every VM arrived once, intact")),
         Err(error) if error.is::<NobodyReads>() => {
             Err(Failure::Output(io::ErrorKind::BrokenPipe.into()))
         }

@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use lifeboat_hypervisor::preflight::Finding;
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::codes::Code;
 use tokio::net::UnixStream;
 
 use super::args::DoctorArgs;
@@ -31,6 +31,7 @@ use crate::render::{problems::with_keys, words::rate};
 use crate::{
     api::checks::{CheckRequest, MeasureLink},
     drivers::preflight::ports,
+    problem,
 };
 
 /// Where `qemu:///system` is served, by the modular and the monolithic daemon.
@@ -66,8 +67,8 @@ pub(super) async fn run(args: DoctorArgs, config: Option<&Path>) -> Result<(), F
             let default = args.client.socket.is_none().then_some(Path::new(DEFAULT_PATH));
             Diagnosis::new(vec![without_daemon(&socket, config.or(default)).await], Vec::new())
         }
-        Err(Failure::Client(ClientError::Refused(why))) => {
-            return Err(Failure::NotDone(format!(
+        Err(Failure::Refused(why)) => {
+            return Err(Failure::other(format!(
                 "{why}; if lifeboat was upgraded, restart the daemon"
             )));
         }
@@ -123,7 +124,7 @@ async fn measure(daemon: &Daemon, links: &mut [LinkHealth], to: &[String]) -> Re
         ));
         let request = MeasureLink { link: link.name.clone(), to: to.to_vec() };
         link.measured(match daemon.check(&CheckRequest::MeasureLink(request)).await {
-            Err(Failure::Client(ClientError::Refused(why))) => Err(why),
+            Err(Failure::Refused(why)) => Err(why),
             answer => Ok(answer?),
         });
     }

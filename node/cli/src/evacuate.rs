@@ -1,6 +1,5 @@
 //! `lifeboat evacuate`: the plan, the question, the start, and following it to the end.
 
-use lifeboat_protocol::problem;
 use serde_json::json;
 
 use super::args::EvacuateArgs;
@@ -13,6 +12,7 @@ use super::status::differences;
 use crate::api::checks::CheckedPlan;
 use crate::api::steering::Choices;
 use crate::api::{PlanInfo, Request, Started};
+use crate::problem;
 use crate::render::words;
 
 /// Shows the plan, asks, starts, follows.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use lifeboat_protocol::problem;
 use serde_json::Value;
 
 use super::args::EventsArgs;
@@ -11,6 +10,7 @@ use super::connect::Daemon;
 use super::failure::Failure;
 use super::output::{print, print_json_line};
 use crate::api::{EventInfo, Request, Status, VmInfo, recovered::FullEvent};
+use crate::problem;
 use crate::render::problems::with_code;
 use crate::render::words::moment;
 

@@ -1,5 +1,6 @@
 //! Why a command did not do what was asked, and the exit status that says so.
 
+use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -15,6 +16,7 @@ use crate::drivers::journal::JournalError;
 use crate::identity::IdentityError;
 use crate::logging::LoggingError;
 use crate::render::problems::entry;
+use crate::{api::compat, problem::Problem};
 
 /// Why a command did not do what was asked. What it prints says what to do next.
 #[derive(Debug, Error)]
@@ -24,10 +26,16 @@ pub(super) enum Failure {
     Usage(String),
     /// Something was not done, or not all of it.
     #[error("{0}")]
-    NotDone(String),
-    /// The daemon could not be asked, or said no.
+    NotDone(Problem),
+    /// The daemon said no.
+    #[error("{0}")]
+    Refused(Problem),
+    /// The daemon said that the request itself is at fault.
+    #[error("{0}")]
+    Wrong(Problem),
+    /// The daemon could not be asked.
     #[error(transparent)]
-    Client(#[from] ClientError),
+    Client(ClientError),
     /// The daemon is there and says nothing.
     #[error(
         "the daemon at {path} did not answer within {waited:?} and may still carry out the \
@@ -60,7 +68,22 @@ pub(super) enum Failure {
     Logged(Box<Failure>),
 }
 
+impl From<ClientError> for Failure {
+    fn from(error: ClientError) -> Self {
+        match error {
+            ClientError::Refused(why) => Self::Refused(compat::problem(&why)),
+            ClientError::Wrong(why) => Self::Wrong(compat::problem(&why)),
+            error => Self::Client(error),
+        }
+    }
+}
+
 impl Failure {
+    /// [`Self::NotDone`] without a specific code.
+    pub(super) fn other(text: impl Display) -> Self {
+        Self::NotDone(Problem::other(text))
+    }
+
     /// Says it, unless nobody listens any more, and chooses the exit status.
     pub(super) fn tell(&self, json: bool) -> ExitCode {
         match self {
@@ -77,19 +100,29 @@ impl Failure {
         ExitCode::from(self.status())
     }
 
-    /// The text, ending with its code.
-    pub(super) fn message(&self) -> String {
-        let (text, code) = (self.to_string(), self.code());
-        if Code::of(&text) == Some(code) { text } else { code.tag(text) }
+    /// What happened, without a code unless it has one of its own.
+    pub(super) fn problem(&self) -> Problem {
+        match self {
+            Self::NotDone(it) | Self::Refused(it) | Self::Wrong(it) => it.clone(),
+            Self::Logged(failure) => failure.problem(),
+            _ => Problem::other(self),
+        }
+    }
+
+    /// The same with a code from the catalogue. Another code stays in the text.
+    pub(super) fn message(&self) -> Problem {
+        let (problem, name) = (self.problem(), self.code().name());
+        if problem.code_name() == Some(name) { problem } else { Problem::named(name, problem) }
     }
 
     pub(super) fn code(&self) -> Code {
         match self {
-            Self::NotDone(text) => Code::of(text).unwrap_or(Code::CommandFailed),
-            Self::Client(ClientError::Refused(text)) => {
-                Code::of(text).unwrap_or(Code::RequestRefused)
+            Self::NotDone(it) | Self::Refused(it) | Self::Wrong(it)
+                if it.code != Code::CommandFailed =>
+            {
+                it.code
             }
-            Self::Client(ClientError::Wrong(text)) => Code::of(text).unwrap_or(Code::Usage),
+            Self::Refused(it) if it.code_name() != Some(it.code.name()) => Code::RequestRefused,
             Self::Client(ClientError::NotRunning(_) | ClientError::Ended)
             | Self::NoAnswer { .. } => Code::DaemonDown,
             Self::Client(ClientError::Denied(_)) => Code::PermissionDenied,
@@ -107,7 +140,7 @@ impl Failure {
         match self {
             Self::Usage(_)
             | Self::Config(_)
-            | Self::Client(ClientError::Wrong(_))
+            | Self::Wrong(_)
             | Self::Logging(LoggingError::BadFilter { .. })
             | Self::Init(InitError::BadName { .. } | InitError::Unsound(_)) => 2,
             Self::Logged(failure) => failure.status(),
@@ -128,7 +161,7 @@ mod tests {
         check(ConfigError::Missing("/c".into()).into(), 2);
         check(ClientError::Wrong("no site x".to_owned()).into(), 2);
         check(LoggingError::BadFilter { value: "x".to_owned(), reason: "y".to_owned() }.into(), 2);
-        check(Failure::NotDone("not all have left".to_owned()), 1);
+        check(Failure::other("not all have left"), 1);
         check(ClientError::Refused("a1 is heard".to_owned()).into(), 1);
         check(anyhow::anyhow!("the port is taken").into(), 1);
     }

@@ -5,7 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::problem;
 use serde_json::json;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
@@ -22,6 +21,7 @@ use crate::api::peer_data::{DifferenceInfo, FullStatus};
 use crate::api::{EvacuationInfo, Request, recovered::Recovered, savings::FullReport};
 use crate::control::ClientError;
 use crate::render::words;
+use crate::{problem, problem::Problem};
 
 /// How often is looked.
 const EVERY: Duration = Duration::from_millis(500);
@@ -39,7 +39,7 @@ impl Interrupt {
     /// Catches it from now on.
     pub(super) fn catch() -> Result<Self, Failure> {
         let signal = signal(SignalKind::interrupt()).map_err(|error| {
-            Failure::NotDone(format!("Ctrl-C cannot be caught, so nothing was started: {error}"))
+            Failure::other(format!("Ctrl-C cannot be caught, so nothing was started: {error}"))
         })?;
         Ok(Self { signal })
     }
@@ -102,7 +102,7 @@ pub(super) async fn to_the_end(
                 differences::problems(&differences).for_each(|text| remark(&format!("! {text}")));
             })?;
             if let Some(why) = full.restore.as_ref().and_then(|it| it.failure.as_ref()) {
-                return Err(Failure::NotDone(crate::legible::name(why)));
+                return Err(Failure::NotDone(why.legible()));
             }
             differences::refuse(&differences, "VMs may have been left behind")?;
             cleanup.map(|()| Some(*full))
@@ -121,7 +121,7 @@ fn goes_on(id: &str) -> String {
 pub(super) fn unread(id: &str, failure: Failure) -> Failure {
     match failure {
         Failure::Output(error) => {
-            Failure::NotDone(format!("cannot show progress ({error}), but {}", goes_on(id)))
+            Failure::other(format!("cannot show progress ({error}), but {}", goes_on(id)))
         }
         failure => failure,
     }
@@ -171,10 +171,10 @@ fn conclude(one: &EvacuationInfo, verdict: Verdict) -> Result<(), Failure> {
             }
         )),
     };
-    let mut stand_still: Vec<String> = one.ended.iter().map(words::ended).collect();
+    let mut stand_still: Vec<Problem> = one.ended.iter().map(words::ended).collect();
     stand_still.extend(words::fallen(one));
     stand_still.extend(words::lost(one));
-    let lines = stand_still.join("\n  ");
+    let lines = Problem::join(&stand_still, "\n  ").map(String::from).unwrap_or_default();
     match (left, stand_still.is_empty()) {
         (None, true) => Ok(()),
         (None, false) => Err(Failure::NotDone(problem!(
@@ -284,7 +284,7 @@ mod tests {
 
     fn check(one: &EvacuationInfo, verdict: Verdict, expect: &str) {
         match conclude(one, verdict) {
-            Err(Failure::NotDone(text)) => assert!(text.contains(expect), "{text}"),
+            Err(Failure::NotDone(text)) => assert!(text.to_string().contains(expect), "{text}"),
             other => panic!("{other:?}"),
         }
     }
@@ -303,7 +303,9 @@ mod tests {
     fn a_recovery_is_no_success() {
         assert!(with_recoveries(Ok(()), "7", &[]).is_ok());
         let result = with_recoveries(Ok(()), "7", &[samples::recovered("db", None)]);
-        assert!(matches!(result, Err(Failure::NotDone(text)) if text.ends_with("[vm-recovered]")));
+        assert!(
+            matches!(result, Err(Failure::NotDone(text)) if text.code_name() == Some("vm-recovered"))
+        );
     }
 
     #[test]

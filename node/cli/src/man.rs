@@ -8,6 +8,6 @@ use super::failure::Failure;
 /// Writes one page per command into a directory.
 pub(super) fn run(directory: &Path) -> Result<(), Failure> {
     clap_mangen::generate_to(args::command(), directory).map_err(|error| {
-        Failure::NotDone(format!("cannot write to {}: {error}", directory.display()))
+        Failure::other(format!("cannot write to {}: {error}", directory.display()))
     })
 }

@@ -3,10 +3,10 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::time::SystemTime;
 
-use lifeboat_protocol::problem;
 use serde::Serialize;
 
 use super::failure::Failure;
+use crate::problem;
 use crate::render::words::moment;
 
 /// Prints text and a line break.
@@ -70,7 +70,7 @@ pub(super) fn prompt(text: &str) -> Result<String, Failure> {
     write!(err, "{text} ").and_then(|()| err.flush()).map_err(Failure::Output)?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer).map_err(|error| {
-        Failure::NotDone(format!("the answer cannot be read ({error}); nothing was done"))
+        Failure::other(format!("the answer cannot be read ({error}); nothing was done"))
     })?;
     Ok(answer.trim().to_lowercase())
 }

@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use comfy_table::Cell;
-use lifeboat_protocol::problem;
 
 use super::args::PlanArgs;
 use super::connect::Daemon;
@@ -15,12 +14,12 @@ use super::status::differences;
 use crate::api::checks::{CheckRequest, CheckedPlan};
 use crate::api::steering::Choices;
 use crate::api::{GuessInfo, PlanInfo, PlannedVmInfo, Request};
-use crate::control::ClientError;
 use crate::render::problems::with_problems;
 use crate::render::replicas::span;
 use crate::render::table::{Mood, cell, table, text};
 use crate::render::words::{self, about, rate, short, size, time, vms};
 use crate::units::format_duration;
+use crate::{problem, problem::Problem};
 
 /// Asks and prints.
 pub(super) async fn run(
@@ -32,7 +31,7 @@ pub(super) async fn run(
     let differences = differences::settled(daemon).await?;
     let mut plan: CheckedPlan = match daemon.check(&request).await {
         // An older daemon does not know that request.
-        Err(Failure::Client(ClientError::Refused(_))) => {
+        Err(Failure::Refused(_)) => {
             daemon.ask(&choices.added_to(&Request::Plan(args.terms.terms()))).await?
         }
         answer => answer?,
@@ -128,7 +127,7 @@ pub(super) fn json(checked: &CheckedPlan) -> serde_json::Value {
     with_problems(checked, &problems)
 }
 
-fn unseen_hosts(plan: &PlanInfo) -> Vec<String> {
+fn unseen_hosts(plan: &PlanInfo) -> Vec<Problem> {
     let all = [
         about(&plan.silent, words::hosts_unreachable),
         about(&plan.hypervisor_down, words::hypervisors_down),

@@ -17,7 +17,7 @@ use crate::{
         Request, VmInfo,
         policy::{PolicyAnswer, PolicyInfo, PolicyRequest, WITHIN},
     },
-    control::ClientError,
+    problem::Problem,
     render::{
         table::{row, table, text},
         words::short,
@@ -182,11 +182,9 @@ pub(super) async fn run(mut args: PolicyArgs, config: Option<&Path>) -> Result<(
     let request = PolicyRequest { change: args.change()?, vms: args.vms };
     let PolicyAnswer { policies, mut failures } =
         match daemon.call(&request, WITHIN + Duration::from_secs(15)).await {
-            Err(Failure::Client(ClientError::Refused(why)))
-                if lifeboat_protocol::codes::split(&why).is_none() =>
-            {
+            Err(Failure::Refused(why)) if why.code_name().is_none() => {
                 let advice = "if lifeboat was upgraded, restart the daemon";
-                return Err(Failure::NotDone(format!("{why}; {advice}")));
+                return Err(Failure::other(format!("{why}; {advice}")));
             }
             answer => answer?,
         };
@@ -204,15 +202,15 @@ pub(super) async fn run(mut args: PolicyArgs, config: Option<&Path>) -> Result<(
     if request.change.keys().any(|key| key != "migrate") {
         failures.extend(policies.iter().filter_map(
             |PolicyInfo { name, host, problem, .. }| {
-                Some(format!(
+                Some(Problem::other(format!(
                     "{name} on {host}: the change is stored, but the policy is invalid: {}; set or \
                  reset that attribute, or remove an unknown one with `virsh metadata --edit`",
                     problem.as_ref()?
-                ))
+                )))
             },
         ));
     }
-    if failures.is_empty() { Ok(()) } else { Err(Failure::NotDone(failures.join("\n"))) }
+    Problem::join(&failures, "\n").map(Failure::NotDone).map_or(Ok(()), Err)
 }
 
 async fn warn_of_similar_group(daemon: &Daemon, group: &str) {

@@ -99,15 +99,14 @@ fn pid_file(config: &Config) -> PathBuf {
 pub(super) async fn stop_carrier(config: &Path) -> Result<(), Failure> {
     let config = Config::load(config)?;
     if UnixStream::connect(config.control_socket()).await.is_ok() {
-        return Err(Failure::NotDone(
+        return Err(Failure::other(
             "the daemon is running and would restart the carrier; run `systemctl stop \
-             lifeboat` first"
-                .to_owned(),
+             lifeboat` first",
         ));
     }
     let ends = carrier_process::would_end(&config.carrier_socket()).await;
     if !ends.is_empty() {
-        return Err(Failure::NotDone(format!(
+        return Err(Failure::other(format!(
             "stopping the carrier would crash these post-copy guests: {}; run `systemctl \
              start lifeboat` and wait until they have arrived",
             ends.join(", ")
@@ -120,7 +119,7 @@ pub(super) async fn stop_carrier(config: &Path) -> Result<(), Failure> {
             let _ = std::fs::remove_file(pid_file(&config));
             print("The carrier has stopped; interrupted migrations restart later.")
         }
-        Err(reason) => Err(Failure::NotDone(reason)),
+        Err(reason) => Err(Failure::other(reason)),
     }
 }
 

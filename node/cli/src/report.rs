@@ -25,6 +25,8 @@ use measures::table_of_savings;
 pub(super) use summary::summary;
 use summary::{has_ended, not_heard};
 
+use crate::problem::Problem;
+
 /// Asks and prints, or follows.
 pub(super) async fn run(daemon: &Daemon, args: &ReportArgs) -> Result<(), Failure> {
     let mut full = fetch(daemon, args.id.clone()).await?;
@@ -74,7 +76,7 @@ pub(super) fn json(full: &FullReport) -> serde_json::Value {
 
 pub(super) fn problems(
     FullReport { report, recovered, services, restore, .. }: &FullReport,
-) -> Vec<String> {
+) -> Vec<Problem> {
     let one = &report.evacuation;
     let mut problems = words::unseen_sources(one);
     problems.extend(one.barred_by.iter().map(|by| words::barred(one, by)));
@@ -83,7 +85,7 @@ pub(super) fn problems(
     problems.extend(recovered.iter().map(Recovered::problem));
     problems.extend(restore.iter().filter_map(|it| it.failure.clone()));
     problems.extend(services.iter().filter_map(|it| {
-        Some(lifeboat_protocol::problem!(
+        Some(crate::problem!(
             ServiceNotReady,
             "{} did not answer after its boot ({}); check its console and its network",
             it.name,
@@ -93,7 +95,7 @@ pub(super) fn problems(
     problems
 }
 
-fn vm_problems(report: &Report) -> Vec<String> {
+fn vm_problems(report: &Report) -> Vec<Problem> {
     let late = (!report.late.is_empty()).then(|| words::not_in_time(report.late.iter()));
     late.into_iter()
         .chain(report.doubles.iter().map(words::runs_twice))

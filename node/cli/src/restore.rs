@@ -1,7 +1,7 @@
 //! `lifeboat restore`: reopens an evacuation's sources and returns its VMs.
 
 use clap::Args;
-use lifeboat_protocol::problem;
+
 use serde_json::json;
 
 use super::{
@@ -14,7 +14,7 @@ use super::{
 use crate::{
     api::compat::is_unknown_op,
     api::steering::{Restore, SteeringRequest, WayBack},
-    control::ClientError,
+    problem,
     render::{
         problems::with_keys,
         table::{row, table, text},
@@ -94,7 +94,7 @@ async fn request(
 ) -> Result<Restore, Failure> {
     if args.id.is_none() {
         match daemon.ask(&SteeringRequest::RestoreAll { id: id.clone(), dry_run }).await {
-            Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => {}
+            Err(Failure::Refused(why)) if is_unknown_op(&why) => {}
             answer => return answer,
         }
     }

@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use lifeboat_protocol::problem;
-
 use super::{connect::Daemon, failure::Failure};
 use crate::{
     api::compat::is_unknown_op,
     api::{MovedInfo, steering::SteeringRequest},
-    control::ClientError,
+    problem,
 };
 
 /// Long enough for libvirt to restart, and for the source to try again.
@@ -18,7 +16,7 @@ pub(super) const REMOVED_WITHIN: Duration = Duration::from_secs(30);
 pub(super) async fn check(daemon: &Daemon, id: &str) -> Result<(), Failure> {
     let request = SteeringRequest::StaleDefinitions { id: id.to_owned() };
     let stale: Vec<MovedInfo> = match daemon.ask(&request).await {
-        Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => Vec::new(),
+        Err(Failure::Refused(why)) if is_unknown_op(&why) => Vec::new(),
         answer => answer?,
     };
     if stale.is_empty() {

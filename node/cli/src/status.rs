@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use comfy_table::Cell;
-use lifeboat_protocol::{codes::Code, problem, wire};
+use lifeboat_protocol::{codes::Code, wire};
 
 use super::args::StatusArgs;
 use super::connect::Daemon;
@@ -25,6 +25,8 @@ use crate::render::words::{
     state_label, time, time_left, uncertain, unseen_sources, vms,
 };
 use replicas::Standby;
+
+use crate::{problem, problem::Problem};
 
 /// Evacuations that ended are shown for so long after they were started: an hour.
 const SHOWN_FOR_MS: u64 = 3_600_000;
@@ -112,12 +114,12 @@ fn is_of_now(one: &EvacuationInfo, peers: &PeerData) -> bool {
 }
 
 /// The problems that need no knowledge of replicas and owners.
-pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<String> {
+pub(super) fn problems(status: &Status, peers: &PeerData) -> Vec<Problem> {
     all_problems(status, peers, &Standby::default())
 }
 
 /// Everything that a person should look at, the worst first.
-fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<String> {
+fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<Problem> {
     let own = &status.node;
     let mut problems = peers.outage.problems(status);
     if let Some(why) = &status.hypervisor_down {
@@ -195,11 +197,14 @@ fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<Str
         }
         if let Some(what) = host.lacks.as_ref().filter(|_| is_heard(host)) {
             let code = if what == "journal" { Code::JournalFailed } else { Code::CarrierFailed };
-            problems.push(code.tag(format!(
-                "the {what} of {0} does not work, so no migration can start there; run \
+            problems.push(Problem::new(
+                code,
+                format!(
+                    "the {what} of {0} does not work, so no migration can start there; run \
                  `lifeboat status` on {0}",
-                host.name
-            )));
+                    host.name
+                ),
+            ));
         }
     }
     for link in status.links.iter().filter(|link| link.contested_slices > 0) {
@@ -231,7 +236,7 @@ fn all_problems(status: &Status, peers: &PeerData, standby: &Standby) -> Vec<Str
 }
 
 /// `shown`: how many VMs are named already that are nowhere for certain.
-fn troubles(one: &EvacuationInfo, shown: usize) -> Vec<String> {
+fn troubles(one: &EvacuationInfo, shown: usize) -> Vec<Problem> {
     let mut problems = Vec::new();
     if one.state != "active" {
         return problems;
@@ -251,7 +256,7 @@ fn troubles(one: &EvacuationInfo, shown: usize) -> Vec<String> {
             vms(one.vms_stuck as usize)
         ));
     }
-    problems.extend(unseen_sources(one).iter().map(|text| format!("evacuation {id}: {text}")));
+    problems.extend(unseen_sources(one).iter().map(|it| it.about(format_args!("evacuation {id}"))));
     if let (Some(left), Some(deadline)) = (time_left(one), one.deadline_ms)
         && one.age_ms + left > deadline
     {
@@ -502,7 +507,8 @@ mod tests {
             "ends 30s after its deadline",
         ];
         assert_eq!(found.len(), expect.len(), "{text}");
-        let codes: Vec<Code> = found.iter().filter_map(|line| Code::of(line)).collect();
+        let codes: Vec<Code> =
+            found.iter().map(|line| crate::api::compat::problem(line).code).collect();
         assert_eq!(
             codes,
             [
@@ -645,7 +651,7 @@ mod tests {
         };
         let [problem] = &problems(&status, &peers)[..] else { panic!("one problem is expected") };
         assert!(
-            problem.starts_with("b1 ") && problem.ends_with("[version-incompatible]"),
+            problem.text.starts_with("b1 ") && problem.code == Code::VersionIncompatible,
             "{problem}"
         );
         let text = hosts(&status.hosts, &peers);

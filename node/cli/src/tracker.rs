@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::codes::Code;
 use serde::Serialize;
 
 use crate::api::{
     Arrived, EvacuationInfo, GoneInfo, MovedInfo, Report, VmInfo, recovered::Recovered,
 };
 use crate::render::words::{self, runs_twice, size, time, uncertain, uncertain_elsewhere, vms};
+use crate::{api::compat, problem, problem::Problem};
 
 /// For how long nothing may be left but what cannot go, or nobody may be heard who knows, before
 /// that counts as the end. A host that is not heard has been silent for `dead_after` already.
@@ -59,9 +60,13 @@ pub(super) enum Verdict {
 
 impl Verdict {
     /// Everything that there still is has arrived; `removed`: what is said of what there is not any more.
-    fn well(removed: Vec<String>) -> Self {
-        if removed.is_empty() { Self::Done } else { Self::DoneWithout(removed) }
+    fn well(removed: Vec<Problem>) -> Self {
+        if removed.is_empty() { Self::Done } else { Self::DoneWithout(lines(removed)) }
     }
+}
+
+fn lines(problems: Vec<Problem>) -> Vec<String> {
+    problems.into_iter().map(String::from).collect()
 }
 
 /// What was seen so far.
@@ -111,7 +116,7 @@ impl Tracker {
                     vm: Some(one.name.clone()),
                     vm_id: Some(one.id.clone()),
                     state: Some("recovered".to_owned()),
-                    text: one.problem(),
+                    text: one.problem().into(),
                 });
             }
         }
@@ -386,14 +391,14 @@ impl Tracker {
             return Verdict::well(removed);
         }
         missing.extend(removed);
-        Verdict::NotAll(missing)
+        Verdict::NotAll(lines(missing))
     }
 
     /// What would have to be otherwise for the evacuation to have ended well.
-    fn missing(&self, report: &Report) -> Vec<String> {
+    fn missing(&self, report: &Report) -> Vec<Problem> {
         let waiting: BTreeSet<&str> = report.waiting.iter().map(|vm| vm.id.as_str()).collect();
         let waits_elsewhere = |id: &str| uncertain_elsewhere(report).any(|vm| vm.id == id);
-        let mut missing: Vec<String> = self
+        let mut missing: Vec<Problem> = self
             .seen
             .values()
             .filter(|vm| !self.is_out(&vm.id) && !waits_elsewhere(&vm.id))
@@ -416,11 +421,15 @@ impl Tracker {
                 } else if vm.endless {
                     words::endless(vm)
                 } else if !vm.reasons.is_empty() {
-                    format!("{name} cannot leave {host}: {}", vm.reasons.join("; "))
+                    compat::problem(&vm.reasons.join("; "))
+                        .about(format_args!("{name} cannot leave {host}"))
                 } else if let Some((_, why)) = self.failed.get(&vm.id) {
-                    format!("{name} cannot leave {host}: {why}")
+                    compat::problem(why).about(format_args!("{name} cannot leave {host}"))
                 } else {
-                    format!("{name} is still on {host}, {}", words::state_label(&vm.state))
+                    Problem::other(format_args!(
+                        "{name} is still on {host}, {}",
+                        words::state_label(&vm.state)
+                    ))
                 }
             })
             .collect();
@@ -503,8 +512,8 @@ fn is_left_over(vm: &VmInfo) -> bool {
     vm.state == "resting" && vm.run_state == "shut_off" && !vm.reasons.is_empty()
 }
 
-fn said(text: String) -> Change {
-    Change { vm: None, vm_id: None, state: None, text }
+fn said(text: impl Into<String>) -> Change {
+    Change { vm: None, vm_id: None, state: None, text: text.into() }
 }
 
 fn is_under_way(vm: &VmInfo) -> bool {
@@ -533,9 +542,11 @@ fn changed(before: Option<&VmInfo>, vm: &VmInfo, failures: u32) -> Option<Change
             || (vm.state == "failed" && !same_state))
             .then(|| format!("{name} cannot leave {host} now{again}: {reasons}")),
         UNCERTAIN if before.is_none_or(|before| before.reasons != vm.reasons) => {
-            Some(uncertain(vm))
+            Some(uncertain(vm).into())
         }
-        _ if vm.endless => before.is_none_or(|before| !before.endless).then(|| words::endless(vm)),
+        _ if vm.endless => {
+            before.is_none_or(|before| !before.endless).then(|| words::endless(vm).into())
+        }
         _ if same_state => None,
         "moving" => Some(format!("{name} leaves {host}, {}", size(vm.memory_bytes))),
         "switching" => Some(format!("{name} switches over")),

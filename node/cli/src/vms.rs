@@ -67,7 +67,7 @@ fn not_known(status: &Status, asked: &[String]) -> Vec<String> {
         about(&down, words::hypervisors_down),
         about(&untold, words::inventory_pending),
     ];
-    all.into_iter().flatten().collect()
+    all.into_iter().flatten().map(String::from).collect()
 }
 
 /// Refuses names that no host has.

@@ -12,5 +12,5 @@ pub mod table;
 pub mod timeline;
 pub mod words;
 
-use lifeboat_api::{self as api, legible};
+use lifeboat_api::{self as api, legible, problem};
 use lifeboat_units as units;

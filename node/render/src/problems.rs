@@ -1,8 +1,9 @@
 //! Adds problem codes to JSON output, whose public types cannot gain fields.
 
-use lifeboat_protocol::codes::split;
 use serde::Serialize;
 use serde_json::{Value, json};
+
+use crate::{api::compat, problem::Problem};
 
 /// An answer with `codes` beside each VM's `reasons`.
 pub fn with_codes(answer: &impl Serialize) -> Value {
@@ -12,9 +13,9 @@ pub fn with_codes(answer: &impl Serialize) -> Value {
 }
 
 /// The same for a struct, with a list of `problems` added.
-pub fn with_problems(answer: &impl Serialize, problems: &[String]) -> Value {
+pub fn with_problems(answer: &impl Serialize, problems: &[Problem]) -> Value {
     let mut value = with_codes(answer);
-    value["problems"] = problems.iter().map(|text| entry(text)).collect();
+    value["problems"] = problems.iter().map(entry).collect();
     value
 }
 
@@ -34,12 +35,12 @@ pub fn with_code(event: &impl Serialize) -> Value {
 }
 
 /// One problem as `code` and `text`.
-pub fn entry(text: &str) -> Value {
-    with_code(&json!({ "text": text }))
+pub fn entry(problem: &Problem) -> Value {
+    json!({ "text": problem, "code": problem.code_name() })
 }
 
 fn code(text: &Value) -> Value {
-    text.as_str().and_then(split).map(|(_, code)| code).into()
+    json!(text.as_str().map(compat::problem).as_ref().and_then(Problem::code_name))
 }
 
 fn add_codes(value: &mut Value) {
@@ -68,7 +69,7 @@ mod tests {
             "vms": [{ "name": name, "reasons": reasons, "codes": [null, "no-memory"] }],
             "problems": [{ "code": "site-split", "text": "split [site-split]" }],
         });
-        assert_eq!(with_problems(&answer, &["split [site-split]".into()]), expect);
-        assert_eq!(entry("db [vm-lost] has arrived")["code"], Value::Null);
+        assert_eq!(with_problems(&answer, &[crate::problem!(SiteSplit, "split")]), expect);
+        assert_eq!(code(&json!("db [vm-lost] has arrived")), Value::Null);
     }
 }

@@ -1,12 +1,9 @@
 //! Standby replicas as a table, and their problems.
 
-use std::{
-    fmt,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::time::{Duration, UNIX_EPOCH};
 
 use comfy_table::Cell;
-use lifeboat_protocol::codes::{Code, split};
+use lifeboat_protocol::codes::Code;
 
 use super::{
     table::{Mood, cell, row, table, text},
@@ -19,6 +16,7 @@ use crate::{
         replicas::{ReplicaInfo, ReplicaState},
     },
     legible,
+    problem::Problem,
 };
 
 /// What is wrong with a replica or a held VM.
@@ -42,13 +40,9 @@ impl Trouble {
 
     /// Being overdue is named in place of its cause's code, unless the replica is damaged.
     fn of_rounds(one: &ReplicaInfo) -> Option<Self> {
-        let problem = one.problem.as_deref().map(legible::name);
-        let (cause, code) = match problem.as_deref() {
-            Some(text) => {
-                split(text).map_or((Some(text), None), |(text, code)| (Some(text), Some(code)))
-            }
-            None => (None, None),
-        };
+        let problem = one.problem.as_ref().map(Problem::legible);
+        let cause = problem.as_ref().map(|it| it.text.as_str());
+        let code = problem.as_ref().and_then(Problem::code_name);
         let late = one.overdue.then(|| match one.age_s {
             Some(age) => format!("the recovery point is {} old", span(age)),
             None if code == Some(Code::HostUnreachable.name()) => {
@@ -74,9 +68,9 @@ impl Trouble {
     }
 }
 
-impl fmt::Display for Trouble {
-    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
-        write!(out, "{}; {} [{}]", self.what, self.fix, self.code)
+impl From<Trouble> for Problem {
+    fn from(Trouble { code, what, fix }: Trouble) -> Self {
+        Self::named(&code, format_args!("{what}; {fix}"))
     }
 }
 
@@ -94,8 +88,8 @@ fn usual_fix(one: &ReplicaInfo) -> String {
 }
 
 /// One problem for each replica that is overdue or failing.
-pub fn problems(all: &[ReplicaInfo]) -> impl Iterator<Item = String> {
-    all.iter().filter_map(|one| Some(format!("{}: {}", title(one), Trouble::of(one)?)))
+pub fn problems(all: &[ReplicaInfo]) -> impl Iterator<Item = Problem> {
+    all.iter().filter_map(|one| Some(Problem::from(Trouble::of(one)?).about(title(one))))
 }
 
 pub fn warnings(one: &ReplicaInfo) -> impl Iterator<Item = String> {

@@ -4,12 +4,11 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use lifeboat_protocol::problem;
-
 use crate::api::{
     DoubleInfo, EvacuationInfo, GoneInfo, LateInfo, MovedInfo, Report, VmInfo, recovered::Recovered,
 };
 use crate::units::{ByteSize, Rate, format_duration};
+use crate::{api::compat, problem, problem::Problem};
 
 /// Bytes.
 pub fn size(bytes: u64) -> String {
@@ -97,26 +96,27 @@ pub fn uncertain_elsewhere(report: &Report) -> impl Iterator<Item = &VmInfo> {
 }
 
 /// Which VM waits for whom, and what can be done.
-pub fn uncertain(vm: &VmInfo) -> String {
+pub fn uncertain(vm: &VmInfo) -> Problem {
     let why = match vm.reasons.as_slice() {
         [] => problem!(
             VmInDoubt,
             "both hosts are checking their copies; do not start it, and watch `lifeboat \
              status`"
         ),
-        reasons => reasons.join("; "),
+        reasons => compat::problem(&reasons.join("; ")),
     };
-    format!("{} on {} is in doubt: {why}", vm.name, vm.host)
+    why.reworded(|why| format!("{} on {} is in doubt: {why}", vm.name, vm.host))
 }
 
 /// That the move of a VM may never end, why, and what to do.
-pub fn endless(vm: &VmInfo) -> String {
-    format!("{} may never leave {}: {}", vm.name, vm.host, vm.reasons.join("; "))
+pub fn endless(vm: &VmInfo) -> Problem {
+    let why = compat::problem(&vm.reasons.join("; "));
+    why.reworded(|why| format!("{} may never leave {}: {why}", vm.name, vm.host))
 }
 
 /// That a VM runs twice, and what to do.
-pub fn runs_twice(double: &DoubleInfo) -> String {
-    lifeboat_protocol::view::runs_twice(&double.name, &double.hosts)
+pub fn runs_twice(double: &DoubleInfo) -> Problem {
+    compat::problem(&lifeboat_protocol::view::runs_twice(&double.name, &double.hosts))
 }
 
 /// How many VMs were recovered, and the age of the oldest data.
@@ -128,12 +128,12 @@ pub fn recovered(all: &[Recovered]) -> String {
 }
 
 /// That a VM ended on its way, and what to do.
-pub fn ended(one: &MovedInfo) -> String {
-    lifeboat_protocol::view::ended_on_its_way(&one.name, &one.from, &one.to)
+pub fn ended(one: &MovedInfo) -> Problem {
+    compat::problem(&lifeboat_protocol::view::ended_on_its_way(&one.name, &one.from, &one.to))
 }
 
 /// VMs that have arrived and are not known to run since, by host and by what is known of them, and what to do.
-pub fn fallen(one: &EvacuationInfo) -> Vec<String> {
+pub fn fallen(one: &EvacuationInfo) -> Vec<Problem> {
     let mut alike: BTreeMap<(&str, &[String]), Vec<&str>> = BTreeMap::new();
     for fallen in &one.fallen {
         alike.entry((&fallen.now, &fallen.hosts)).or_default().push(&fallen.vm.name);
@@ -165,7 +165,7 @@ pub fn fallen(one: &EvacuationInfo) -> Vec<String> {
 }
 
 /// What is known of VMs that had to leave, were not moved, and are gone all the same, by host, and what to do.
-pub fn gone<'a>(all: impl Iterator<Item = &'a GoneInfo>) -> Vec<String> {
+pub fn gone<'a>(all: impl Iterator<Item = &'a GoneInfo>) -> Vec<Problem> {
     type Alike<'a> = (&'a str, &'a str, Option<&'a str>, &'a [String]);
     let mut alike: BTreeMap<Alike<'_>, Vec<&str>> = BTreeMap::new();
     for one in all {
@@ -190,10 +190,12 @@ pub fn gone<'a>(all: impl Iterator<Item = &'a GoneInfo>) -> Vec<String> {
             );
         }
         match (how, by) {
-            ("elsewhere", Some(by)) => format!("moved to {host} by evacuation {by}: {names}"),
-            ("elsewhere", None) => {
-                format!("moved to {host} or started there outside lifeboat: {names}")
+            ("elsewhere", Some(by)) => {
+                Problem::other(format!("moved to {host} by evacuation {by}: {names}"))
             }
+            ("elsewhere", None) => Problem::other(format!(
+                "moved to {host} or started there outside lifeboat: {names}"
+            )),
             ("unheard", _) => problem!(
                 HostUnreachable,
                 "last reported on {host}, which is unreachable: {names}; run `lifeboat \
@@ -219,14 +221,14 @@ pub fn gone<'a>(all: impl Iterator<Item = &'a GoneInfo>) -> Vec<String> {
 }
 
 /// Those of them that may be lost although nobody has ended them.
-pub fn lost(one: &EvacuationInfo) -> Vec<String> {
+pub fn lost(one: &EvacuationInfo) -> Vec<Problem> {
     let is_lost =
         |one: &&GoneInfo| matches!(&*one.how, "with_host" | "unlisted") || !one.unheard.is_empty();
     gone(one.gone.iter().filter(is_lost))
 }
 
 /// Those of them that somebody has ended or removed, or that have ended by themselves.
-pub fn removed(one: &EvacuationInfo) -> Vec<String> {
+pub fn removed(one: &EvacuationInfo) -> Vec<Problem> {
     gone(one.gone.iter().filter(|one| one.how == "ended" && one.unheard.is_empty()))
 }
 
@@ -236,7 +238,7 @@ pub fn learn_later(hosts: &[String]) -> String {
 }
 
 /// Why one was ended although nobody cancelled it.
-pub fn barred(one: &EvacuationInfo, by: &str) -> String {
+pub fn barred(one: &EvacuationInfo, by: &str) -> Problem {
     problem!(
         EvacuationConflict,
         "it conflicts with the earlier evacuation {by}, which drains {}; if that one is \
@@ -246,9 +248,9 @@ pub fn barred(one: &EvacuationInfo, by: &str) -> String {
 }
 
 /// That VMs are not expected to leave in time.
-pub fn not_in_time<'a>(late: impl Iterator<Item = &'a LateInfo>) -> String {
+pub fn not_in_time<'a>(late: impl Iterator<Item = &'a LateInfo>) -> Problem {
     let late = late.map(|one| (&one.name[..], one.by_ms, one.limit == "power"));
-    lifeboat_protocol::node::foresight::not_in_time(late)
+    compat::problem(&lifeboat_protocol::node::foresight::not_in_time(late))
 }
 
 /// When an evacuation ends at the present rate: only what can leave has a rate.
@@ -274,7 +276,7 @@ pub fn vms(count: usize) -> String {
 }
 
 /// The hosts to be emptied that are not heard, and what is known to be left there.
-pub fn not_heard_from(evacuation: &EvacuationInfo) -> String {
+pub fn not_heard_from(evacuation: &EvacuationInfo) -> Problem {
     let hosts = evacuation.silent.join(", ");
     match evacuation.vms_not_heard {
         0 => hosts_unreachable(&hosts),
@@ -292,23 +294,23 @@ pub fn moment(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-pub fn hosts_unreachable(hosts: &str) -> String {
+pub fn hosts_unreachable(hosts: &str) -> Problem {
     problem!(
         HostUnreachable,
         "unreachable, VMs unknown: {hosts}; run `lifeboat doctor` there, or `lifeboat recover` if it is off"
     )
 }
 
-pub fn hypervisors_down(hosts: &str) -> String {
+pub fn hypervisors_down(hosts: &str) -> Problem {
     problem!(HypervisorDown, "hypervisor down, VMs unknown: {hosts}; run `lifeboat doctor` there")
 }
 
-pub fn inventory_pending(hosts: &str) -> String {
+pub fn inventory_pending(hosts: &str) -> Problem {
     problem!(VmsUnknown, "waiting for VM inventory from: {hosts}; try again in a few seconds")
 }
 
 /// One problem for each kind of source host whose VMs an evacuation cannot see.
-pub fn unseen_sources(one: &EvacuationInfo) -> Vec<String> {
+pub fn unseen_sources(one: &EvacuationInfo) -> Vec<Problem> {
     let silent = (!one.silent.is_empty()).then(|| not_heard_from(one));
     let others =
         [about(&one.distant, inventory_pending), about(&one.hypervisor_down, hypervisors_down)];
@@ -316,7 +318,7 @@ pub fn unseen_sources(one: &EvacuationInfo) -> Vec<String> {
 }
 
 /// A message about these hosts, if there are any.
-pub fn about(hosts: &[impl Borrow<str>], message: fn(&str) -> String) -> Option<String> {
+pub fn about(hosts: &[impl Borrow<str>], message: fn(&str) -> Problem) -> Option<Problem> {
     (!hosts.is_empty()).then(|| message(&hosts.join(", ")))
 }
 

@@ -217,10 +217,9 @@ pub fn report() -> Report {
 }
 
 /// A problem without its prose: the sample VMs, hosts and numbers it names, then its code. Other text is kept.
-pub fn gist(message: &str) -> String {
-    let Some((text, code)) = lifeboat_protocol::codes::split(message) else {
-        return message.to_owned();
-    };
+pub fn gist(message: &(impl ToString + ?Sized)) -> String {
+    let problem = crate::compat::problem(&message.to_string());
+    let (text, Some(code)) = (&problem.text, problem.code_name()) else { return problem.text };
     let is_fact = |word: &&str| ["db", "web"].contains(word) || word.contains(char::is_numeric);
     let facts: Vec<&str> = text.split(|c: char| !c.is_alphanumeric()).filter(is_fact).collect();
     format!("{} [{code}]", facts.join(" "))

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use lifeboat_protocol::{codes::split, problem};
-
 use crate::{
     api::compat::is_unknown_op,
     api::survival::{Level, Survival},
     connect::Daemon,
-    control::ClientError,
     failure::Failure,
+    problem,
+    problem::Problem,
     render::words::vms,
     replicas::overview,
 };
@@ -17,15 +16,15 @@ use crate::{
 const WITHIN: Duration = Duration::from_secs(300);
 
 /// `Ok(None)` from a daemon of an earlier release.
-pub(super) async fn take(daemon: &Daemon) -> Result<Option<Survival>, String> {
+pub(super) async fn take(daemon: &Daemon) -> Result<Option<Survival>, Problem> {
     match overview::survival(daemon, WITHIN, true).await {
-        Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => Ok(None),
-        answer => answer.map(Some).map_err(|why| why.to_string()),
+        Err(Failure::Refused(why)) if is_unknown_op(&why) => Ok(None),
+        answer => answer.map(Some).map_err(|why| why.problem()),
     }
 }
 
 /// The verdict for people, or why there is none.
-pub(super) fn section(taken: &Result<Option<Survival>, String>) -> String {
+pub(super) fn section(taken: &Result<Option<Survival>, Problem>) -> String {
     let why = match taken {
         Ok(Some(it)) if !it.evacuating => return crate::render::survival::section(it, true),
         Ok(Some(_)) => "an evacuation is active",
@@ -37,11 +36,11 @@ pub(super) fn section(taken: &Result<Option<Survival>, String>) -> String {
 
 /// Fails without a verdict, or if a protected VM of these sites or hosts, by default of any, could not be recovered.
 pub(super) fn check(
-    taken: &Result<Option<Survival>, String>,
+    taken: &Result<Option<Survival>, Problem>,
     from: &[String],
 ) -> Result<(), Failure> {
     let survival = taken.as_ref().map_err(|why| {
-        let why = split(why).map_or(&**why, |(text, _)| text);
+        let why = &why.text;
         Failure::NotDone(problem!(
             VmUnchecked,
             "there is no verdict on survival ({why}); run `lifeboat doctor` again"
@@ -68,7 +67,7 @@ mod tests {
     fn a_missing_verdict_is_said_and_fails_unless_none_can_be_expected() {
         let evacuating = Survival { evacuating: true, ..Survival::default() };
         for (taken, fails) in
-            [(Err("late".into()), true), (Ok(None), false), (Ok(Some(evacuating)), false)]
+            [(Err(Problem::other("late")), true), (Ok(None), false), (Ok(Some(evacuating)), false)]
         {
             assert!(section(&taken).contains("was not checked"));
             assert_eq!(check(&taken, &[]).is_err(), fails);

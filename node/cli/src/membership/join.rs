@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use lifeboat_protocol::problem;
+
 use serde_json::json;
 use tokio::{
     task::spawn_blocking,
@@ -18,12 +18,12 @@ use crate::config::address::Address;
 use crate::config::join::Applicant;
 use crate::config::members::{Key, Member, Token};
 use crate::config::{DEFAULT_PORT, InitError};
-use crate::control::ClientError;
 use crate::drivers::membership::{Endpoint, LIFETIME, Reply, Request, connect, names};
 use crate::failure::Failure;
 use crate::init;
 use crate::legible;
 use crate::output::{print, print_json};
+use crate::{api::compat, problem, problem::Problem};
 
 /// A daemon that has just started issues tokens before its carrier has opened the port.
 const PORT_OPENS_WITHIN: Duration = Duration::from_secs(5);
@@ -127,7 +127,7 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
     let (_, draft) = args.at(&name, Ipv4Addr::LOCALHOST.into());
     let applicant =
         Applicant::new(&init::directory(&draft, config)?, &name, &init::options(&draft)?)?;
-    let not_joined = |why: String| {
+    let not_joined = |why: Problem| {
         applicant.withdraw();
         Failure::NotDone(why)
     };
@@ -156,12 +156,13 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
     let mut welcome = match replied {
         Ok(Ok(Reply::Welcome(welcome))) => welcome,
         Ok(Ok(Reply::Refused(why))) => {
-            return Err(not_joined(format!("the inviter {}", legible::text(&why))));
+            return Err(not_joined(
+                compat::problem(&why).reworded(|why| format!("the inviter {}", legible::text(why))),
+            ));
         }
         _ => {
-            return Err(Failure::NotDone(
-                "the inviter did not answer, and may have added this host; repeat the same command"
-                    .to_owned(),
+            return Err(Failure::other(
+                "the inviter did not answer, and may have added this host; repeat the same command",
             ));
         }
     };
@@ -176,7 +177,7 @@ fn read_token(given: &str) -> Result<Token, Failure> {
         text = io::read_to_string(io::Read::take(io::stdin(), 1 << 16))
             .map_err(|error| Failure::Usage(format!("cannot read the token: {error}")))?;
     }
-    text.parse().map_err(|why| ClientError::Wrong(problem!(TokenRefused, "{why}")).into())
+    text.parse().map_err(|why| Failure::Wrong(problem!(TokenRefused, "{why}")))
 }
 
 fn hostname() -> Result<String, Failure> {
@@ -190,7 +191,7 @@ fn hostname() -> Result<String, Failure> {
 }
 
 /// The inviter's IP addresses. A name that does not resolve matters only if there are no others.
-async fn resolve(addresses: &[Address]) -> Result<Vec<SocketAddr>, String> {
+async fn resolve(addresses: &[Address]) -> Result<Vec<SocketAddr>, Problem> {
     let (mut found, mut failure) = (Vec::new(), None);
     for address in addresses {
         match address.clone() {
@@ -213,7 +214,7 @@ async fn resolve(addresses: &[Address]) -> Result<Vec<SocketAddr>, String> {
 }
 
 fn unsettled(error: InitError) -> Failure {
-    Failure::NotDone(format!(
+    Failure::other(format!(
         "the cluster has added this host, but its files are not written: {error}\n\
          Fix that and repeat the same command, or run `lifeboat remove` on a member"
     ))

@@ -129,6 +129,6 @@ fn confirm(removal: &Removal, yes: bool) -> Result<(), Failure> {
     }
     match ask(&format!("Remove {host} from site {site} and revoke its key for good?"))? {
         true => Ok(()),
-        false => Err(Failure::NotDone(format!("{host} was not removed"))),
+        false => Err(Failure::other(format!("{host} was not removed"))),
     }
 }

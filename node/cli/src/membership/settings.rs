@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use lifeboat_protocol::problem;
+
 use serde_json::json;
 
 use crate::api::{
@@ -18,6 +18,7 @@ use crate::{
     connect::Daemon,
     failure::Failure,
     output::{print, print_json, remark},
+    problem,
 };
 
 pub(super) const HELP: &str = "\

@@ -67,7 +67,7 @@ pub(super) async fn show(
         print(&render(all))?;
     }
     let Some(file) = html else { return Ok(()) };
-    write_page(file, Some(all), daemon).await.map_err(Failure::NotDone)
+    write_page(file, Some(all), daemon).await.map_err(Failure::other)
 }
 
 pub(super) fn render(all: &Tests) -> String {
@@ -125,12 +125,13 @@ fn notes(all: &Tests) -> Vec<String> {
     let mut notes =
         Vec::from_iter(incomplete(&all.unreachable).map(|text| format!("warning: {text}")));
     for vm in &all.vms {
+        let reasons = Vec::from_iter(vm.reasons.iter().map(ToString::to_string));
         let kept =
             Vec::from_iter(vm.kept.iter().map(|copy| {
                 format!("its copy {copy} runs until `lifeboat recover --test --clean`")
             }));
         for (label, texts) in
-            [(vm.outcome.name(), &vm.reasons), ("warning", &vm.warnings), ("kept", &kept)]
+            [(vm.outcome.name(), &reasons), ("warning", &vm.warnings), ("kept", &kept)]
         {
             notes.extend(texts.iter().map(|text| format!("{label}: {}: {text}", vm.name)));
         }

@@ -115,7 +115,7 @@ fn move_new(from: &Path, to: &Path) -> Result<(), Failure> {
     }
     fs::remove_file(from).and_then(|()| sync_directory(from)).map_err(|error| {
         let (from, to) = (from.display(), to.display());
-        Failure::NotDone(format!("{to} is written, but {from} stays ({error}); delete it"))
+        Failure::other(format!("{to} is written, but {from} stays ({error}); delete it"))
     })
 }
 
@@ -154,7 +154,7 @@ fn of_kept(file: &Path, args: &ExportArgs) -> Result<PathBuf, Failure> {
 /// Has a command write `to`, which must not exist.
 fn write_new(command: &mut Command, from: &Path, to: &Path) -> Result<(), Failure> {
     let failed = |why: String| {
-        Failure::NotDone(format!(
+        Failure::other(format!(
             "cannot write {} ({why}); {} is unchanged",
             to.display(),
             from.display()

@@ -8,7 +8,6 @@ use std::{
 };
 
 use clap::Args;
-use lifeboat_protocol::problem;
 
 use super::{permit, probe};
 use crate::{
@@ -17,7 +16,7 @@ use crate::{
     config::{Config, DEFAULT_PATH},
     failure::Failure,
     gate::{Domain, Gate},
-    legible,
+    legible, problem,
     render::replicas::Trouble,
 };
 
@@ -95,7 +94,7 @@ async fn prepare(domain: &Domain, xml: &str, config: Option<&Path>) -> Result<()
             gate.remove_bitmaps(xml, true);
             return Ok(());
         }
-        Ok(Some(fence)) => fence_trouble(&domain.name, &fence).to_string(),
+        Ok(Some(fence)) => fence_trouble(&domain.name, &fence).into(),
         Err(error) => problem!(
             VmHeld,
             "lifeboat cannot tell whether another host has taken {}: {error}; check run_dir and state_dir; {}",
@@ -131,7 +130,7 @@ async fn admit(domain: &Domain, config: Option<&Path>) -> Result<(), Failure> {
 }
 
 fn refusal(domain: &Domain, what: &str, why: &str) -> Failure {
-    Failure::NotDone(legible::name(&problem!(VmFenced, "{} must not {what}: {why}", domain.name)))
+    Failure::NotDone(problem!(VmFenced, "{} must not {what}: {why}", domain.name).legible())
 }
 
 pub(crate) fn fence_trouble(vm: &str, fence: &Fence) -> Trouble {

@@ -1,7 +1,6 @@
 //! `lifeboat replicas`: the standby replicas of all hosts.
 
 use clap::Args;
-use lifeboat_protocol::problem;
 
 use super::{
     overview::{PATIENT, evacuation_times},
@@ -14,6 +13,8 @@ use crate::{
     failure::Failure,
     legible,
     output::{print, print_json},
+    problem,
+    problem::Problem,
     render::{
         problems::with_problems,
         replicas::{evacuation_time, problems, replica_table, warnings},
@@ -50,7 +51,7 @@ pub(crate) struct ReplicasArgs {
 
 pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Failure> {
     let all: Replicas = request(daemon, &ReplicaRequest::Replicas { local: false }).await?;
-    let mut problems: Vec<String> = problems(&all.replicas).collect();
+    let mut problems: Vec<Problem> = problems(&all.replicas).collect();
     if !all.unreachable.is_empty() {
         problems.push(problem!(
             HostUnreachable,
@@ -68,9 +69,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ReplicasArgs) -> Result<(), Fail
         true => "No replicas. To create one: `lifeboat protect VM --to SITE`.".to_owned(),
         false => replica_table(&all.replicas),
     }];
-    if !problems.is_empty() {
-        parts.push(format!("! {}", problems.join("\n! ")));
-    }
+    parts.extend(Problem::join(&problems, "\n! ").map(|all| format!("! {all}")));
     parts.extend(all.replicas.iter().flat_map(warnings).reduce(|all, one| all + "\n" + &one));
     if !times.is_empty() {
         parts.push(times.iter().map(evacuation_time).collect::<Vec<_>>().join("\n"));

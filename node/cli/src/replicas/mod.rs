@@ -19,7 +19,7 @@ mod wait;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
-use lifeboat_protocol::codes::{Code, split};
+use lifeboat_protocol::codes::Code;
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -30,8 +30,8 @@ use super::{
 use crate::{
     api::compat::is_unknown_op,
     api::replicas::{Chosen, ReplicaRequest},
-    control::ClientError,
     legible,
+    problem::Problem,
 };
 
 #[derive(Debug, Subcommand)]
@@ -135,26 +135,18 @@ async fn request<T: DeserializeOwned>(
 /// Makes the daemon's refusal fit to print.
 fn reworded(failure: Failure) -> Failure {
     match failure {
-        Failure::Client(ClientError::Refused(why)) if is_unknown_op(&why) => {
+        Failure::Refused(why) if is_unknown_op(&why) => {
             let why = "the running daemon is too old for this command; restart it to upgrade it";
-            ClientError::Refused(why.to_owned()).into()
+            Failure::Refused(Problem::other(why))
         }
-        Failure::Client(ClientError::Refused(why)) => {
-            ClientError::Refused(legible::text(&why)).into()
-        }
-        Failure::Client(ClientError::Wrong(why)) => ClientError::Wrong(legible::text(&why)).into(),
+        Failure::Refused(why) => Failure::Refused(why.reworded(legible::text)),
+        Failure::Wrong(why) => Failure::Wrong(why.reworded(legible::text)),
         other => other,
     }
 }
 
 /// Fails with a line for each problem, if there is any. `code` is for those that have none.
-fn fail_with(problems: &[String], code: Code) -> Result<(), Failure> {
-    let line = |text: &String| match split(text) {
-        Some(_) => legible::name(text),
-        None => code.tag(legible::name(text)),
-    };
-    match problems {
-        [] => Ok(()),
-        _ => Err(Failure::NotDone(problems.iter().map(line).collect::<Vec<_>>().join("\nerror: "))),
-    }
+fn fail_with(problems: &[Problem], code: Code) -> Result<(), Failure> {
+    let lines = Vec::from_iter(problems.iter().map(|it| it.legible().or(code)));
+    Problem::join(&lines, "\nerror: ").map(Failure::NotDone).map_or(Ok(()), Err)
 }

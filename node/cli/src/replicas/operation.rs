@@ -6,7 +6,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lifeboat_protocol::{codes::Code, problem};
 use tokio::time::sleep;
 
 use super::{drill, is_unknown_op, recover, reworded};
@@ -21,6 +20,7 @@ use crate::{
     follow::Interrupt,
     legible, operator,
     output::{print, print_json, remark},
+    problem,
     render::{operations, problems::with_codes},
 };
 
@@ -114,23 +114,22 @@ async fn watch(daemon: &Daemon, id: &str) -> Result<OperationReport, Failure> {
 /// Whether asking again cannot help.
 fn is_final(failure: &Failure) -> bool {
     match failure {
-        Failure::Client(ClientError::Refused(why)) => is_unknown_op(why),
-        Failure::Client(
-            ClientError::Wrong(_) | ClientError::Denied(_) | ClientError::Garbled(_),
-        ) => true,
+        Failure::Refused(why) => is_unknown_op(why),
+        Failure::Wrong(_) => true,
+        Failure::Client(ClientError::Denied(_) | ClientError::Garbled(_)) => true,
         _ => false,
     }
 }
 
 fn verdict(info: &OperationInfo) -> Result<(), Failure> {
     match info.stalled.as_ref().or(info.failure.as_ref()) {
-        Some(why) => Err(Failure::NotDone(legible::name(why))),
+        Some(why) => Err(Failure::NotDone(why.legible())),
         None => Ok(()),
     }
 }
 
 fn interrupted(id: &str) -> Failure {
-    Failure::NotDone(Code::CommandFailed.tag(format_args!("interrupted, but {}", goes_on(id))))
+    Failure::other(format_args!("interrupted, but {}", goes_on(id)))
 }
 
 /// Follows it as `recover` does: prints its results, and fails unless all of its job is done.
@@ -190,7 +189,7 @@ pub(crate) async fn report(
     if let (Some(file), Results::Test(all)) = (html, result) {
         drill::write_page(file, Some(all).filter(|_| info.state.has_ended()), daemon)
             .await
-            .map_err(Failure::NotDone)?;
+            .map_err(Failure::other)?;
     }
     if args.follow { verdict(info) } else { Ok(()) }
 }
@@ -207,7 +206,7 @@ pub(crate) async fn cancel(daemon: &Daemon, id: &str, args: &CancelArgs) -> Resu
     if report.info.state == State::Cancelling {
         remark(&format!("Operation {id} is cancelled, and ends after the step in progress."));
         report = follow(daemon, &id).await?.ok_or_else(|| {
-            Failure::NotDone(format!(
+            Failure::other(format!(
                 "interrupted; operation {id} stays cancelled, and `lifeboat report {id}` shows the state of each VM"
             ))
         })?;

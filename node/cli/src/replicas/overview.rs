@@ -20,6 +20,7 @@ use crate::{
     connect::Daemon,
     failure::Failure,
     gate::Gate,
+    problem::Problem,
     render::replicas,
 };
 
@@ -83,8 +84,8 @@ impl Overview {
         }
     }
 
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let conflicts = conflicts(&self.owners).map(|trouble| trouble.to_string());
+    pub(crate) fn problems(&self) -> Vec<Problem> {
+        let conflicts = conflicts(&self.owners).map(Problem::from);
         conflicts.chain(replicas::problems(&self.replicas).take(PROBLEMS_SHOWN)).collect()
     }
 

@@ -2,17 +2,17 @@
 
 use clap::Args;
 use comfy_table::Cell;
-use lifeboat_protocol::problem;
 
 use super::{gate::fence_trouble, is_unknown_op, reworded};
 use crate::{
     api::owners::{Fence, OwnerInfo, OwnerRequest, Owners, Resolved, Resolving},
     args::{ClientArgs, values::name},
     connect::Daemon,
-    control::ClientError,
     failure::Failure,
     legible,
     output::{can_ask, no_terminal, print, print_json},
+    problem,
+    problem::Problem,
     question::Question,
     render::{
         replicas::Trouble,
@@ -80,7 +80,7 @@ pub(super) async fn list(daemon: &Daemon, args: &OwnersArgs) -> Result<(), Failu
         return print_json(&all);
     }
     let mut lines = vec![render(&all.vms)];
-    lines.extend(conflicts(&all).map(|trouble| format!("! {trouble}")));
+    lines.extend(conflicts(&all).map(|trouble| format!("! {}", Problem::from(trouble))));
     if !all.older_hosts.is_empty() {
         let older = hosts(&all.older_hosts);
         lines.push(format!("The list may be incomplete: an earlier release runs on {older}."));
@@ -138,9 +138,7 @@ pub(super) async fn resolve(daemon: &Daemon, args: &ResolveArgs) -> Result<(), F
         can_ask().then_some(()).ok_or_else(no_terminal)?;
         let check = OwnerRequest::CheckResolve { vm: vm.clone(), keep: keep.clone() };
         let Resolving { silent } = match daemon.ask(&check).await {
-            Err(Failure::Client(ClientError::Refused(why))) if is_unknown_op(&why) => {
-                Resolving::default()
-            }
+            Err(Failure::Refused(why)) if is_unknown_op(&why) => Resolving::default(),
             checked => checked.map_err(reworded)?,
         };
         let later =

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
-use lifeboat_protocol::problem;
+
 use serde::de::DeserializeOwned;
 
 use super::reworded;
@@ -17,6 +17,8 @@ use crate::{
     connect::Daemon,
     failure::Failure,
     output::{print, print_json, remark},
+    problem,
+    problem::Problem,
     render::{
         replicas::{instant, span},
         table::{row, table, text},
@@ -95,7 +97,7 @@ fn parse_with_zone(text: &str) -> Option<SystemTime> {
     }
 }
 
-pub(super) fn incomplete(unreachable: &[String]) -> Option<String> {
+pub(super) fn incomplete(unreachable: &[String]) -> Option<Problem> {
     let hosts = unreachable.join(", ");
     (!hosts.is_empty()).then(|| {
         problem!(

@@ -165,7 +165,9 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
         changed = request(daemon, &protect).await?;
     }
     if changed.replicas.is_empty() && changed.failures.is_empty() {
-        changed.failures.push("no VM matches, so none was protected; see `lifeboat vms`".into());
+        changed
+            .failures
+            .push(Problem::other("no VM matches, so none was protected; see `lifeboat vms`"));
     }
     let say = |text: &str| if args.client.json { Ok(()) } else { print(&legible::name(text)) };
     for one @ ReplicaInfo { name, host, replica_host, every_s, .. } in &changed.replicas {
@@ -203,7 +205,7 @@ pub(super) async fn run(daemon: &Daemon, args: &ProtectArgs) -> Result<(), Failu
         }
         // The last problem gives the command its code.
         of_contents.sort_by_key(|problem| problem.code == Code::ReplicaDamaged);
-        changed.failures.extend(of_contents.iter().map(Problem::to_string));
+        changed.failures.extend(of_contents);
     } else if changed.replicas.iter().any(|one| one.age_s.is_none()) {
         say(
             "There is no recovery point until the first round completes; see `lifeboat replicas`.",

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::Args;
 use comfy_table::Cell;
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::codes::Code;
 
 use super::{drill, operation, points::parse_at, request};
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
     failure::Failure,
     legible,
     output::{can_ask, no_terminal, print, print_json, remark},
+    problem,
     question::{Question, list},
     render::{
         problems::with_codes,
@@ -172,7 +173,7 @@ async fn recover(daemon: &Daemon, args: &RecoverArgs) -> Result<(), Failure> {
     let (json, is_confirmed) = (args.client.json, args.source_is_off || args.yes);
     let asks = !args.dry_run && !is_confirmed && can_ask();
     let mut all = match ask(daemon, Recover { for_question: asks, ..args.request() }).await {
-        Err(alive) if args.dry_run && Code::of(&alive.message()) == Some(Code::HostAlive) => {
+        Err(alive) if args.dry_run && alive.code() == Code::HostAlive => {
             let forecast =
                 request(daemon, &ReplicaRequest::RecoveryForecast(args.request())).await?;
             remark(
@@ -371,9 +372,7 @@ pub(super) fn render(all: &Recoveries) -> String {
             cell(state, mood),
         ]);
         for (label, texts) in [(state, &vm.reasons), ("warning", &vm.warnings)] {
-            notes.extend(
-                texts.iter().map(|text| format!("\n{label}: {name}: {}", legible::name(text))),
-            );
+            notes.extend(texts.iter().map(|text| format!("\n{label}: {name}: {}", text.legible())));
         }
     }
     let gap = if notes.is_empty() { "" } else { "\n" };

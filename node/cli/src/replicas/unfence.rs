@@ -17,6 +17,7 @@ use crate::{
     gate::Gate,
     legible,
     output::{can_ask, no_terminal, print, print_json, remark},
+    problem::Problem,
     question::{Question, list},
 };
 
@@ -78,7 +79,7 @@ pub(super) async fn run(args: &UnfenceArgs, config: Option<&Path>) -> Result<(),
     let mut done = Unfenced::default();
     let (mut vms, refusals): (Vec<_>, Vec<_>) =
         vms.into_iter().partition(|it| it.refusal.is_none());
-    done.failures.extend(refusals.into_iter().filter_map(|it| it.refusal));
+    done.failures.extend(refusals.into_iter().filter_map(|it| it.refusal).map(Problem::other));
     if args.yes {
         vms.iter().filter_map(going_back).for_each(|it| remark(&format!("warning: {it}")));
         // Only the flag confirms that.
@@ -136,7 +137,7 @@ async fn deciding_daemon(config: Option<&Path>) -> Option<Daemon> {
     let daemon = Daemon::find(&ClientArgs { socket: None, json: false }, config).ok()?;
     match daemon.ask::<Owners>(&OwnerRequest::Owners {}).await {
         Ok(_) | Err(Failure::Client(ClientError::Garbled(_))) => Some(daemon),
-        Err(Failure::Client(ClientError::Refused(why))) if !is_unknown_op(&why) => Some(daemon),
+        Err(Failure::Refused(why)) if !is_unknown_op(&why) => Some(daemon),
         Err(_) => None,
     }
 }
@@ -157,9 +158,7 @@ async fn check(
         Some(daemon) => {
             let request = OwnerRequest::CheckUnfence { vms: args.vms.clone(), all: args.all };
             match daemon.call(&request, OwnerRequest::WITHIN).await {
-                Err(Failure::Client(ClientError::Refused(why)))
-                    if is_unknown_op(&why) && !args.all =>
-                {
+                Err(Failure::Refused(why)) if is_unknown_op(&why) && !args.all => {
                     args.vms.iter().map(unchecked).collect()
                 }
                 checked => return checked.map_err(reworded),
@@ -208,7 +207,12 @@ fn is_free(gate: &Gate, vm: &str) -> bool {
 }
 
 /// `not_held`: it is confirmed for all VMs.
-fn question(vms: &[Release], silent: Vec<String>, refusals: &[String], not_held: bool) -> Question {
+fn question(
+    vms: &[Release],
+    silent: Vec<String>,
+    refusals: &[Problem],
+    not_held: bool,
+) -> Question {
     let others = if silent.is_empty() { "any other host".to_owned() } else { list(&silent) };
     let names = list(vms.iter().map(|it| &it.name));
     let mut claims =
@@ -248,9 +252,10 @@ fn release(gate: &Gate, vms: &[String]) -> Unfenced {
     for vm in vms {
         match gate.release(vm) {
             Ok(true) => released.push(vm.clone()),
-            Ok(false) => failures.push(not_fenced(vm)),
-            Err(error) => failures
-                .push(format!("cannot release {vm}: {error}; run this as root, and check run_dir")),
+            Ok(false) => failures.push(Problem::other(not_fenced(vm))),
+            Err(error) => failures.push(Problem::other(format!(
+                "cannot release {vm}: {error}; run this as root, and check run_dir"
+            ))),
         }
     }
     Unfenced { released, failures }

@@ -3,18 +3,16 @@
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use lifeboat_protocol::{
-    codes::{Code, split},
-    problem,
-};
+use lifeboat_protocol::codes::Code;
 
 use super::request;
 use crate::{
-    api::compat,
     api::replicas::{ReplicaInfo, ReplicaRequest, ReplicaState, Replicas},
     connect::Daemon,
     legible,
     output::remark,
+    problem,
+    problem::Problem,
     render::{
         replicas::{span, state_name},
         words::{short, size},
@@ -39,7 +37,7 @@ struct Round {
     reported_at: Instant,
     /// When the replica's host was last not said to be unreachable.
     reachable_at: Instant,
-    end: Option<Result<(), String>>,
+    end: Option<Result<(), Problem>>,
 }
 
 impl Round {
@@ -58,7 +56,7 @@ impl Round {
         };
         if let Some(one) = listed.unwrap_or_default().iter().find(by_source) {
             (self.info, self.reported_at, self.end) = (one.clone(), now, end_of(one));
-            if one.problem.as_deref().and_then(compat::code) != Some(Code::HostUnreachable) {
+            if one.problem.as_ref().map(|it| it.code) != Some(Code::HostUnreachable) {
                 self.reachable_at = now;
             } else if now - self.reachable_at < UNREACHABLE_AT_MOST {
                 self.end.take_if(|end| end.is_err());
@@ -78,13 +76,11 @@ impl Round {
     }
 }
 
-fn end_of(one: &ReplicaInfo) -> Option<Result<(), String>> {
+fn end_of(one: &ReplicaInfo) -> Option<Result<(), Problem>> {
     if !one.requested && one.age_s.is_some() {
-        let refusal = one.problem.as_deref().filter(|_| one.unbootable);
-        return Some(
-            refusal
-                .map_or(Ok(()), |why| Err(format!("a recovery of {} would fail: {why}", one.name))),
-        );
+        let refusal = one.problem.as_ref().filter(|_| one.unbootable);
+        let reword = |why: &str| format!("a recovery of {} would fail: {why}", one.name);
+        return Some(refusal.map_or(Ok(()), |why| Err(why.reworded(reword))));
     }
     if one.paused {
         let name = &one.name;
@@ -93,19 +89,18 @@ fn end_of(one: &ReplicaInfo) -> Option<Result<(), String>> {
             "{name} gets no recovery point while its replication is paused; add --resume"
         )));
     }
-    let problem = one.problem.as_deref()?;
-    let (why, code) = split(problem).unwrap_or((problem, Code::ReplicationFailed.name()));
-    Some(Err(format!(
-        "the round of {} failed: {why}; it stays protected, and the daemon retries [{code}]",
-        one.name
-    )))
+    let name = &one.name;
+    let reword = |why: &str| {
+        format!("the round of {name} failed: {why}; it stays protected, and the daemon retries")
+    };
+    Some(Err(one.problem.as_ref()?.reworded(reword).or(Code::ReplicationFailed)))
 }
 
 /// Each replica's final state, and the problem if its round did not complete.
 pub(super) async fn for_rounds(
     daemon: &Daemon,
     all: Vec<ReplicaInfo>,
-) -> Vec<(ReplicaInfo, Result<(), String>)> {
+) -> Vec<(ReplicaInfo, Result<(), Problem>)> {
     let mut next_line = Instant::now();
     let mut rounds: Vec<Round> = all.into_iter().map(|info| Round::new(info, next_line)).collect();
     let style = ProgressStyle::with_template("{wide_msg}").expect("the template is valid");
@@ -155,7 +150,7 @@ mod tests {
         round.update(start + UNREACHABLE_AT_MOST / 2, Ok(&listed));
         assert_eq!(round.end, None);
         round.update(start + UNREACHABLE_AT_MOST, Ok(&listed));
-        assert!(round.end.unwrap().unwrap_err().contains("b1 is unreachable"));
+        assert!(round.end.unwrap().unwrap_err().text.contains("b1 is unreachable"));
     }
 
     #[test]
@@ -182,7 +177,7 @@ mod tests {
             round.update(start + half * 2, listed);
             assert_eq!(round.end, None);
             round.update(start + half * 3, listed);
-            assert!(round.end.unwrap().unwrap_err().starts_with("stopped waiting"));
+            assert!(round.end.unwrap().unwrap_err().text.starts_with("stopped waiting"));
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use lifeboat_protocol::problem;
 use tokio::time::sleep;
 
 use super::super::{connect::Daemon, failure::Failure, output::remark};
 use crate::api::Request;
 use crate::api::peer_data::{DifferenceInfo, PeerData};
+use crate::{problem, problem::Problem};
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
 /// After this, differences count even if the configurations are still changing.
@@ -49,7 +49,7 @@ pub(crate) fn refuse(all: &[DifferenceInfo], so: &str) -> Result<(), Failure> {
     )))
 }
 
-pub(crate) fn problems(all: &[DifferenceInfo]) -> impl Iterator<Item = String> {
+pub(crate) fn problems(all: &[DifferenceInfo]) -> impl Iterator<Item = Problem> {
     all.iter().map(|one| match one.lasting {
         true => problem!(ConfigDiffers, "{}; {FIX}", describe(one)),
         false => {

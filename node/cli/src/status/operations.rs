@@ -6,7 +6,7 @@ use super::SHOWN_FOR_MS;
 use crate::{
     api::operations::{OperationInfo, OperationRequest},
     connect::Daemon,
-    legible,
+    problem::Problem,
     render::operations::operation_table,
 };
 
@@ -18,8 +18,8 @@ pub(super) async fn take(daemon: &Daemon) -> Vec<OperationInfo> {
     daemon.call(&OperationRequest::Operations {}, PATIENCE).await.unwrap_or_default()
 }
 
-pub(super) fn problems(all: &[OperationInfo]) -> impl Iterator<Item = String> {
-    all.iter().filter_map(|it| it.stalled.as_deref()).map(legible::name)
+pub(super) fn problems(all: &[OperationInfo]) -> impl Iterator<Item = Problem> {
+    all.iter().filter_map(|it| it.stalled.as_ref()).map(Problem::legible)
 }
 
 /// Empty without operations. Those that began over an hour ago and have ended are shown only if `all`.

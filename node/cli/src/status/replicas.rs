@@ -9,6 +9,7 @@ use crate::{
     connect::Daemon,
     gate::Gate,
     legible,
+    problem::Problem,
     render::{
         replicas::{evacuation_time, replica_table},
         words::vms,
@@ -33,7 +34,7 @@ pub(super) struct Standby {
     /// Null if the daemon has not answered in time.
     pub(super) survival: Option<Survival>,
     #[serde(skip)]
-    pub(super) problems: Vec<String>,
+    pub(super) problems: Vec<Problem>,
 }
 
 impl Standby {
@@ -44,7 +45,7 @@ impl Standby {
             survival(daemon, PATIENCE, false)
         );
         let mut fences = overview.fences(gate.as_ref());
-        let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).to_string());
+        let of_fences = fences.iter().map(|(vm, fence)| fence_trouble(vm, fence).into());
         let problems = super::operations::problems(&operations)
             .chain(of_fences)
             .chain(overview.problems())

@@ -77,7 +77,7 @@ impl Server {
     /// `flag`: the option that chooses the address.
     pub(super) async fn bind(address: SocketAddr, flag: &str) -> Result<Self, Failure> {
         let cannot = |error| {
-            Failure::NotDone(format!("cannot listen on {address}: {error}; choose another {flag}"))
+            Failure::other(format!("cannot listen on {address}: {error}; choose another {flag}"))
         };
         let listener = TcpListener::bind(address).await.map_err(cannot)?;
         Ok(Self { url: format!("http://{}/", listener.local_addr().map_err(cannot)?), listener })
@@ -128,7 +128,7 @@ pub(super) async fn write_report(daemon: &Daemon, id: &str, file: &Path) -> Resu
     let state = with_codes(&Snapshot::take(daemon, Some(id)).await?);
     std::fs::write(file, html::document(Some(&state))).map_err(|error| {
         let file = file.display();
-        Failure::NotDone(format!("cannot write {file}: {error}; give --html a writable file"))
+        Failure::other(format!("cannot write {file}: {error}; give --html a writable file"))
     })
 }
 
@@ -180,7 +180,9 @@ impl Shared {
 async fn state(State(shared): State<Arc<Shared>>) -> Response {
     match shared.state().await {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
-        Err(failure) => (StatusCode::SERVICE_UNAVAILABLE, failure.message()).into_response(),
+        Err(failure) => {
+            (StatusCode::SERVICE_UNAVAILABLE, failure.message().to_string()).into_response()
+        }
     }
 }
 

@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::codes::Code;
 use serde::Serialize;
 
 use crate::api::compat;
 use crate::api::{HostInfo, Report, Status, VmInfo, savings::FullReport};
 use crate::render::words::{self, time, vms};
 use crate::report;
+use crate::{problem, problem::Problem};
 
 /// How long after its last arrival an evacuation that no longer drains a host stays in front.
 const IN_FRONT_MS: u64 = 600_000;
@@ -43,7 +44,7 @@ pub(super) struct Outlook {
     battery: Option<Battery>,
     at_risk: Vec<Risk>,
     /// Those that the cluster's problems do not include.
-    problems: Vec<String>,
+    problems: Vec<Problem>,
 }
 
 #[derive(Debug, Serialize)]
@@ -69,7 +70,7 @@ impl Outlook {
     pub(super) fn new(
         full: &FullReport,
         status: &Status,
-        problems: &[String],
+        problems: &[Problem],
         partial: bool,
     ) -> Self {
         let FullReport { report, recovered, .. } = full;
@@ -85,7 +86,7 @@ impl Outlook {
         let last_ms = report.arrived.iter().map(|vm| vm.end_ms).max().unwrap_or(0);
         let is_recent = one.age_ms + one.counted_from_ms <= last_ms + IN_FRONT_MS;
         let mut own = report::problems(full);
-        own.retain(|text| !problems.iter().any(|known| known.ends_with(text)));
+        own.retain(|it| !problems.iter().any(|known| known.text.ends_with(&it.text)));
         if active && one.deadline_left_ms == Some(0) {
             own.push(problem!(
                 DeadlineMissed,
@@ -226,19 +227,18 @@ impl Outlook {
 
 /// The VMs still at a source, without the definitions of VMs that run elsewhere.
 fn waiting(report: &Report) -> impl Iterator<Item = &VmInfo> {
-    let is_stale = |reason: &String| compat::code(reason) == Some(Code::StaleDefinition);
+    let is_stale = |reason: &String| compat::problem(reason).code == Code::StaleDefinition;
     report.waiting.iter().filter(move |vm| !vm.reasons.iter().any(is_stale))
 }
 
 /// Why there may be VMs that the report does not know.
-fn doubt(report: &Report, problems: &[String]) -> Option<String> {
+fn doubt(report: &Report, problems: &[Problem]) -> Option<String> {
     let one = &report.evacuation;
     let unseen = [&one.silent[..], &one.distant[..], &one.hypervisor_down[..]].concat();
     if !unseen.is_empty() {
         return Some(format!("The VMs of {} are not known.", unseen.join(", ")));
     }
-    let differs =
-        |text: &String| matches!(compat::code(text), Some(Code::ConfigDiffers | Code::HostRemoved));
+    let differs = |it: &Problem| matches!(it.code, Code::ConfigDiffers | Code::HostRemoved);
     let detail = "The hosts disagree about the cluster, so VMs may be unaccounted for.";
     problems.iter().any(differs).then(|| detail.to_owned())
 }
@@ -419,7 +419,7 @@ mod tests {
     #[test]
     fn hosts_that_disagree_rule_out_success() {
         for (report, status) in [under_way(), finished()] {
-            let problems = [Code::ConfigDiffers.tag("b1 lists other hosts; compare the files")];
+            let problems = [problem!(ConfigDiffers, "b1 lists other hosts; compare the files")];
             assert_eq!(
                 Outlook::new(&full(&report), &status, &problems, false).level,
                 Level::Warning

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::api::{Terms, checks::CheckRequest, diagnosis::Diagnosis};
 use crate::connect::Daemon;
+use crate::problem::Problem;
 
 const REPEAT_WHEN_READY: Duration = Duration::from_secs(600);
 const REPEAT_WHEN_NOT_READY: Duration = Duration::from_secs(120);
@@ -35,12 +36,12 @@ struct State {
 struct Check {
     at: Instant,
     /// The cluster's problems when it started.
-    codes: Vec<Option<Code>>,
-    result: Result<Diagnosis, String>,
+    codes: Vec<Code>,
+    result: Result<Diagnosis, Problem>,
 }
 
 impl Check {
-    fn lasts(&self, codes: &[Option<Code>]) -> Duration {
+    fn lasts(&self, codes: &[Code]) -> Duration {
         match &self.result {
             Ok(found) if self.codes == codes && found.ready => REPEAT_WHEN_READY,
             Ok(_) if self.codes == codes => REPEAT_WHEN_NOT_READY,
@@ -51,8 +52,8 @@ impl Check {
 
 impl Readiness {
     /// Returns the latest result at once, and starts a check if one is due.
-    pub(super) fn poll(&self, daemon: &Daemon, problems: &[String]) -> Value {
-        let codes: Vec<Option<Code>> = problems.iter().map(|text| Code::of(text)).collect();
+    pub(super) fn poll(&self, daemon: &Daemon, problems: &[Problem]) -> Value {
+        let codes: Vec<Code> = problems.iter().map(|it| it.code).collect();
         let mut state = self.0.lock().expect("no holder panics");
         let is_due = state.last.as_ref().is_none_or(|last| last.at.elapsed() >= last.lasts(&codes));
         if is_due && !std::mem::replace(&mut state.running, true) {
@@ -71,7 +72,7 @@ impl Readiness {
         self.0.lock().expect("no holder panics").last = None;
     }
 
-    async fn check(self, daemon: Daemon, codes: Vec<Option<Code>>) {
+    async fn check(self, daemon: Daemon, codes: Vec<Code>) {
         let result = daemon.check(&CheckRequest::Doctor(Terms::default())).await;
         let result = result.map_err(|failure| failure.message());
         let last = Some(Check { at: Instant::now(), codes, result });

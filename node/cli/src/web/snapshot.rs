@@ -11,13 +11,13 @@ use super::outlook::Outlook;
 use crate::api::{Request, VmInfo, peer_data::FullStatus, savings::FullReport};
 use crate::control::ClientError;
 use crate::render::words::moment;
-use crate::{connect::Daemon, failure::Failure, report, status::problems};
+use crate::{connect::Daemon, failure::Failure, problem::Problem, report, status::problems};
 
 #[derive(Debug, Serialize)]
 pub(super) struct Snapshot {
     time: String,
     /// As `lifeboat status` lists them.
-    pub(super) problems: Vec<String>,
+    pub(super) problems: Vec<Problem>,
     /// As the daemon sent it, including the keys that the public types lack.
     status: Value,
     vms: Vec<VmInfo>,
@@ -63,7 +63,7 @@ impl Snapshot {
             vms.retain(|vm| ids.contains(&vm.id));
         }
         let mut problems = problems(&full.status, &full.peers);
-        if !problems.iter().any(|text| Code::of(text) == Some(Code::VmConflict)) {
+        if !problems.iter().any(|it| it.code == Code::VmConflict) {
             problems.splice(..0, full.peers.conflicts.iter().map(|it| it.problem()));
         }
         let mut outlooks = Vec::new();

@@ -21,7 +21,7 @@ const INDEFINITE: [&str; 4] = [
 
 /// The sentence from which such a host draws the right conclusion.
 pub(crate) fn sentence(error: &RequestError) -> String {
-    let Problem { code, text } = error.problem();
+    let Problem { code, text, .. } = error.problem();
     match error {
         // After any other code it withdraws the claim of a recovery.
         RequestError::OutcomeUnknown(_) => Code::HostUnreachable.tag(text),

@@ -7,7 +7,7 @@ use lifeboat_protocol::{
     command::Command,
     evacuation::{Evacuations, State},
     message::{Stage, VmState},
-    plan, problem,
+    plan,
     restart::Consent,
     view::{EvacuationView, VmView},
 };
@@ -25,6 +25,7 @@ use super::{
     survey::Survey,
 };
 use crate::{
+    api::compat,
     api::{
         Cancelled, Declared, DoubleInfo, HostInfo, LONGEST_DEADLINE, Request, Started, Status,
         Terms,
@@ -38,6 +39,8 @@ use crate::{
         carrier::Carrier, clock, hypervisor::HypervisorDriver, journal::JournalWriter,
         transport::Transport,
     },
+    problem,
+    problem::Problem,
 };
 
 /// How long the journal may take to make a person's word durable.
@@ -52,8 +55,8 @@ pub(super) struct Handler<'a> {
     pub(super) journal: &'a JournalWriter,
     pub(super) hypervisor: &'a HypervisorDriver,
     pub(super) carrier: &'a Carrier,
-    pub(super) problems: Vec<String>,
-    pub(super) rejected_keys: Vec<String>,
+    pub(super) problems: Vec<Problem>,
+    pub(super) rejected_keys: Vec<Problem>,
     /// The names and sites of removed hosts.
     pub(super) former: Vec<(String, String)>,
 }
@@ -76,7 +79,7 @@ impl Handler<'_> {
             }
             Request::Events { .. } => unreachable!("events are a stream, not an answer"),
             Request::Report { id } => {
-                let refusal = if id.is_some() { Refusal::Wrong } else { Refusal::NotNow };
+                let refusal = if id.is_some() { Refusal::wrong } else { Refusal::not_now };
                 let mut full = self.reporter().report(id.as_deref()).map_err(refusal)?;
                 full.restore = self.restored(&full.report.evacuation.id);
                 now(Answer::Report(Box::new(full), select::descriptions(self.node)))
@@ -101,8 +104,8 @@ impl Handler<'_> {
 
     fn evacuate(&mut self, terms: &Terms, choices: Choices) -> Result<Started, Refusal> {
         self.check_consent(choices.restart)?;
-        let terms = self.terms_to_begin(terms).map_err(wrong)?;
-        let selection = select::check(self.node, &terms, choices.select).map_err(wrong)?;
+        let terms = self.terms_to_begin(terms)?;
+        let selection = select::check(self.node, &terms, choices.select)?;
         let id = self.new_id();
         if let Some(consent) = choices.restart {
             self.node.give_consent(clock::now(), id, consent);
@@ -126,7 +129,7 @@ impl Handler<'_> {
     /// The evacuation whose id begins like this.
     pub(super) fn evacuation(&self, id: &str) -> Result<EvacuationId, Refusal> {
         let views = self.node.evacuations_view(clock::now());
-        ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::Wrong)
+        ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::wrong)
     }
 
     pub(super) fn command(&mut self, command: Command) {
@@ -144,8 +147,8 @@ impl Handler<'_> {
         self.check_consent(choices.restart)?;
         let doctor = matches!(purpose, Purpose::Doctor | Purpose::Escapes);
         let terms = if doctor { self.doctor_terms(terms) } else { self.terms(&terms) };
-        let terms = terms.map_err(wrong)?;
-        let selection = select::check(self.node, &terms, choices.select).map_err(wrong)?;
+        let terms = terms?;
+        let selection = select::check(self.node, &terms, choices.select)?;
         let has_preflight = self.hypervisor.has_preflight();
         let survey = Survey::new(self.node, terms, selection, choices.restart, has_preflight);
         let survey = if doctor { survey.with_hosts(self.node) } else { survey };
@@ -153,7 +156,7 @@ impl Handler<'_> {
     }
 
     /// Fills in the defaults: from this site, to all others.
-    fn doctor_terms(&self, mut terms: Terms) -> Result<plan::Terms, Vec<String>> {
+    fn doctor_terms(&self, mut terms: Terms) -> Result<plan::Terms, Refusal> {
         let (own, sites) = (&self.config.own_node().site, self.config.sites());
         if terms.from.is_empty() {
             if terms.to.is_empty() && sites.len() == 1 {
@@ -237,7 +240,7 @@ impl Handler<'_> {
     }
 
     /// Checks the names and the sense of an evacuation's terms: all that is wrong with them.
-    fn terms(&self, terms: &Terms) -> Result<plan::Terms, Vec<String>> {
+    fn terms(&self, terms: &Terms) -> Result<plan::Terms, Refusal> {
         let mut wrong = Vec::new();
         let mut checked = plan::Terms { deadline_ms: terms.deadline_ms, ..plan::Terms::default() };
         for name in &terms.from {
@@ -279,20 +282,24 @@ impl Handler<'_> {
                 checked.deadline_ms,
             );
         }
-        if wrong.is_empty() { Ok(checked) } else { Err(wrong) }
+        if wrong.is_empty() {
+            Ok(checked)
+        } else {
+            Err(Refusal::Wrong(compat::problem(&wrong.join("\n"))))
+        }
     }
 
     /// The same of one that is to begin: nothing arrives where another one empties all that it is to fill.
-    fn terms_to_begin(&self, terms: &Terms) -> Result<plan::Terms, Vec<String>> {
+    fn terms_to_begin(&self, terms: &Terms) -> Result<plan::Terms, Refusal> {
         let checked = self.terms(terms)?;
         match self.node.evacuation_emptying(&checked.to) {
             None => Ok(checked),
-            Some(id) => Err(vec![problem!(
+            Some(id) => Err(Refusal::Wrong(problem!(
                 HostDrained,
                 "evacuation {id} drains {}, so no VM can migrate there; to reopen it, run \
                  `lifeboat cancel {id}`",
                 terms.to.join(", ")
-            )]),
+            ))),
         }
     }
 
@@ -322,7 +329,7 @@ impl Handler<'_> {
     fn host(&self, name: &str) -> Result<NodeId, Refusal> {
         match self.config.node(name) {
             Some(node) => Ok(NodeId::of(&node.name)),
-            None => Err(Refusal::Wrong(self.unknown("host", name))),
+            None => Err(Refusal::wrong(self.unknown("host", name))),
         }
     }
 
@@ -330,7 +337,7 @@ impl Handler<'_> {
         let refusal = self.node.declaration_refused(clock::now(), node, whole_site);
         let refusal = refusal
             .or_else(|| self.node.resume_refused(node, |vm| self.hypervisor.shares_disks(vm)));
-        refusal.map_or(Ok(()), |why| Err(Refusal::NotNow(why)))
+        refusal.map_or(Ok(()), |why| Err(Refusal::NotNow(compat::problem(&why))))
     }
 
     pub(super) fn check_declare_dead(&self, host: &str) -> Result<Declaring, Refusal> {
@@ -379,7 +386,7 @@ impl Handler<'_> {
             })
             .collect();
         if meant.is_empty() {
-            return Err(Refusal::NotNow(nothing_is_active(&done)));
+            return Err(Refusal::not_now(nothing_is_active(&done)));
         }
         for view in &meant {
             let command = Command::Cancel { id: view.id, abort };
@@ -411,10 +418,6 @@ impl Handler<'_> {
         let mut heads = nodes.iter().flat_map(|node| &node.queue.head);
         heads.any(|one| one.evacuation == view.id && one.stage != Stage::Queued)
     }
-}
-
-fn wrong(reasons: Vec<String>) -> Refusal {
-    Refusal::Wrong(reasons.join("\n"))
 }
 
 fn is_done(view: &EvacuationView) -> bool {

@@ -122,9 +122,9 @@ impl Checks {
 
     /// Answers a `policy` request once the VMs' hosts have.
     pub(super) fn answer_policy(&self, node: &Node, request: PolicyRequest) -> Reply {
-        let (job, client) = (PolicyJob::new(node, request).map_err(Refusal::Wrong)?, self.client());
+        let (job, client) = (PolicyJob::new(node, request).map_err(Refusal::wrong)?, self.client());
         later(async move {
-            job.check_order(&client).await.map_err(Refusal::Wrong)?;
+            job.check_order(&client).await.map_err(Refusal::wrong)?;
             Ok(job.run(&client).await)
         })
     }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, sync::Arc, time::Duration};
 
-use lifeboat_protocol::{Node, membership::Liveness, problem};
+use lifeboat_protocol::{Node, membership::Liveness};
 use serde_json::{Value, json};
 use tokio::{
     net::unix::UCred,
@@ -25,6 +25,7 @@ use crate::{
         requests::{Client, Operator},
     },
     identity::NodeIdentity,
+    problem,
 };
 
 /// So many other hosts of each site record a command too, in case its own host is lost.

@@ -106,7 +106,8 @@ impl EventLog {
             let evacuation = evacuations.clone().find(|id| node.goes_on(*id)).or(evacuations.max());
             let text = vm.problem();
             warn!("{text}");
-            let notice = Notice { kind: NoticeKind::Vm, vm: Some(one.vm), evacuation, text };
+            let notice =
+                Notice { kind: NoticeKind::Vm, vm: Some(one.vm), evacuation, text: text.into() };
             self.record(notice, Some(RecoveryEvent { vm, local }), None);
         }
     }

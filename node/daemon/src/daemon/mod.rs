@@ -40,7 +40,6 @@ use lifeboat_protocol::{
     input::{ArrivalEvent, DepartureEvent},
     message::{Direct, Message},
     output::{Notice, NoticeKind},
-    problem,
     savings::Savings,
     wire,
 };
@@ -60,6 +59,7 @@ use crate::{
         requests,
         transport::{Transport, TransportEvent},
     },
+    problem,
 };
 use checks::Checks;
 use events::EventLog;
@@ -363,7 +363,8 @@ impl Daemon {
         }
     }
 
-    fn notice(&mut self, kind: NoticeKind, text: String) {
+    fn notice(&mut self, kind: NoticeKind, text: impl Into<String>) {
+        let text = text.into();
         self.events.add(Notice { kind, vm: None, evacuation: None, text });
     }
 
@@ -378,7 +379,7 @@ impl Daemon {
                     );
                     self.notice(NoticeKind::Alarm, text);
                 }
-                None => self.notice(NoticeKind::Member, "the journal is writable again".into()),
+                None => self.notice(NoticeKind::Member, "the journal is writable again"),
             }
             self.handle(Input::Journal(state.failed.clone().map_or(Ok(()), Err)));
         }

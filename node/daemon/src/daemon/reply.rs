@@ -28,15 +28,14 @@ pub(super) fn later<A: Into<Answer>>(
 pub(super) fn promised(hand_over: impl FnOnce(Promise)) -> Reply {
     let (promise, outcome) = oneshot::channel();
     hand_over(promise);
-    let broken =
-        || Refusal::NotNow("the daemon gave no answer; see `journalctl -u lifeboat`".into());
+    let broken = || Refusal::not_now("the daemon gave no answer; see `journalctl -u lifeboat`");
     later(outcome.map(move |it| it.unwrap_or_else(|_| Err(broken()))))
 }
 
 pub(super) fn send(responder: Responder, reply: Reply) {
     tokio::spawn(async move {
         let outcome = async { reply?.await }.await;
-        let unwritable = |why| Refusal::NotNow(format!("the answer cannot be written: {why}"));
+        let unwritable = |why| Refusal::not_now(format!("the answer cannot be written: {why}"));
         // A client that has gone needs no answer.
         let _ = match outcome.and_then(|answer| answer.to_json().map_err(unwritable)) {
             Ok(json) => responder.finish(&json).await,

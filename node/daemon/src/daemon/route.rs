@@ -4,6 +4,7 @@ use super::{Daemon, answer::Handler, reply};
 use crate::{
     api::{self, command::Command},
     control::Request,
+    problem::Problem,
 };
 
 impl Daemon {
@@ -38,7 +39,7 @@ impl Daemon {
     }
 
     fn handler(&mut self) -> Handler<'_> {
-        let unreadable = Vec::from_iter(self.unreadable.borrow().iter().map(ToString::to_string));
+        let unreadable = Vec::from_iter(self.unreadable.borrow().iter().map(Problem::from));
         Handler {
             node: &mut self.node,
             checks: &mut self.checks,

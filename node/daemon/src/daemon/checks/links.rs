@@ -121,7 +121,7 @@ impl Links {
         request: &MeasureLink,
         cancelled: impl Future<Output = ()> + Send + 'static,
     ) -> Reply {
-        let refusal = |why: RequestError| Refusal::NotNow(why.to_string());
+        let refusal = |why: RequestError| Refusal::NotNow(why.into());
         let measurement = self.prepare(node, request).map_err(refusal)?;
         later(async move { measurement.run(&client, cancelled).await.map_err(refusal) })
     }

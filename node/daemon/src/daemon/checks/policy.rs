@@ -9,10 +9,9 @@ use lifeboat_hypervisor::{
 };
 use lifeboat_protocol::{
     Node, boot_order,
-    codes::{Code, split},
+    codes::Code,
     membership::Liveness,
     message::VmState,
-    problem,
     view::{NodeView, VmView},
     vm::RunState,
 };
@@ -26,7 +25,8 @@ use crate::{
         policies,
         requests::{Client, RequestError},
     },
-    legible,
+    legible, problem,
+    problem::Problem,
 };
 
 /// VMs in one request to a host. The response must fit in one message.
@@ -36,7 +36,7 @@ pub(super) struct PolicyJob {
     by_host: BTreeMap<String, Vec<Target>>,
     change: Option<PolicyChange>,
     /// Hosts whose VMs were asked for and cannot be seen.
-    failures: Vec<String>,
+    failures: Vec<Problem>,
     /// The name and host of every VM.
     known: BTreeMap<VmId, (String, String)>,
     /// The VMs that the changed ones are to boot after.
@@ -68,12 +68,12 @@ impl PolicyJob {
         if names.is_empty() && change.is_some() {
             return Err("name the VMs to change, as in `lifeboat policy web --priority 90`".into());
         }
-        let unseen: BTreeMap<&str, String> =
+        let unseen: BTreeMap<&str, Problem> =
             hosts.iter().filter_map(|host| Some((&*host.name, why_unseen(host)?))).collect();
         let chosen = match names.is_empty() {
             true => vms.iter().filter(|one| one.vm.state != VmState::Arriving).collect(),
             false => select(&names, &vms).map_err(|wrong| {
-                let hints = unseen.values().map(|why| split(why).map_or(&**why, |(text, _)| text));
+                let hints = unseen.values().map(|why| &*why.text);
                 wrong.iter().map(String::as_str).chain(hints).collect::<Vec<_>>().join("\n")
             })?,
         };
@@ -95,7 +95,7 @@ impl PolicyJob {
                     migrating: moving.contains(&vm.id),
                 }),
                 Some(_) if names.is_empty() => {}
-                Some(why) => job.failures.push(format!("{}: {why}", vm.name)),
+                Some(why) => job.failures.push(why.about(&vm.name)),
             }
         }
         if names.is_empty() {
@@ -164,7 +164,7 @@ async fn read(
     host: &str,
     vms: &[Target],
     deadline: Instant,
-) -> Vec<Result<PolicyInfo, String>> {
+) -> Vec<Result<PolicyInfo, Problem>> {
     let mut outcomes = Vec::new();
     for some in vms.chunks(PER_REQUEST) {
         let ids = some.iter().map(|vm| vm.id).collect();
@@ -174,7 +174,9 @@ async fn read(
                     .map(|vm| vm.outcome(host, found.remove(&vm.id).ok_or_else(policies::moved))),
             ),
             Err(why) => {
-                outcomes.push(Err(format!("cannot read the policies on {host}: {why}")));
+                outcomes.push(Err(why
+                    .problem()
+                    .about(format_args!("cannot read the policies on {host}"))));
                 break;
             }
         }
@@ -188,7 +190,7 @@ async fn write(
     vms: &[Target],
     change: &PolicyChange,
     deadline: Instant,
-) -> Vec<Result<PolicyInfo, String>> {
+) -> Vec<Result<PolicyInfo, Problem>> {
     let each = vms.iter().map(|vm| async move {
         let store = |change| policies::change(client, host, vm.id, change, deadline);
         let mut stored = match vm.migrating {
@@ -213,7 +215,7 @@ impl Target {
         &self,
         host: &str,
         stored: Result<StoredPolicy, RequestError>,
-    ) -> Result<PolicyInfo, String> {
+    ) -> Result<PolicyInfo, Problem> {
         let StoredPolicy {
             policy,
             pinned,
@@ -223,7 +225,7 @@ impl Target {
             service,
             problem,
             ..
-        } = stored.map_err(|why| format!("{} on {host}: {why}", self.name))?;
+        } = stored.map_err(|why| why.problem().about(format_args!("{} on {host}", self.name)))?;
         Ok(PolicyInfo {
             id: self.id.to_string(),
             name: self.name.clone(),
@@ -256,7 +258,7 @@ impl Target {
 }
 
 /// Why a host cannot be asked about its VMs, if so.
-fn why_unseen(host: &NodeView) -> Option<String> {
+fn why_unseen(host: &NodeView) -> Option<Problem> {
     let name = &host.name;
     if !matches!(host.liveness, Liveness::Alive | Liveness::Suspected) {
         Some(problem!(HostUnreachable, "{name} is unreachable; run `lifeboat doctor` there"))
@@ -267,7 +269,7 @@ fn why_unseen(host: &NodeView) -> Option<String> {
         ))
     } else {
         let pending = format_args!("{name} has not listed its VMs yet; try again in a few seconds");
-        (!host.vms_told).then(|| Code::VmsUnknown.tag(pending))
+        (!host.vms_told).then(|| Problem::new(Code::VmsUnknown, pending))
     }
 }
 

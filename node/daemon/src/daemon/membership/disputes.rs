@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use lifeboat_protocol::problem;
-
 use super::ledger::Ledger;
 use crate::config::members::{Hash, Key};
+use crate::{problem, problem::Problem};
 
 #[derive(Default)]
 pub(super) struct Disputes {
@@ -26,7 +25,7 @@ impl Disputes {
         self.ignoring.extend((!has_all).then_some(by));
     }
 
-    pub(super) fn problems(&mut self, ledger: &Ledger) -> Vec<String> {
+    pub(super) fn problems(&mut self, ledger: &Ledger) -> Vec<Problem> {
         let name = |key: &Key| ledger.roster().member(*key).map(|it| it.name.as_str());
         self.ignored.retain(|key, id| name(key).is_some() && !ledger.ids().contains(id));
         let me = &ledger.local().config.name;

@@ -6,8 +6,6 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use lifeboat_protocol::problem;
-
 use crate::{
     config::{
         Source,
@@ -17,6 +15,8 @@ use crate::{
     },
     daemon::start::directory,
     identity::NodeIdentity,
+    problem,
+    problem::Problem,
 };
 
 /// After an error nothing has changed.
@@ -76,7 +76,7 @@ impl Ledger {
     }
 
     /// The problem of this host, if it is no member.
-    pub(super) fn exclusion(&self) -> Option<String> {
+    pub(super) fn exclusion(&self) -> Option<Problem> {
         let (own, why) = self.roster.former(self.me())?;
         let config = &self.source.config;
         Some(problem!(

@@ -25,7 +25,7 @@ use std::{
 };
 
 use anyhow::Context;
-use lifeboat_protocol::{Directory, Node, output::NoticeKind, problem};
+use lifeboat_protocol::{Directory, Node, output::NoticeKind};
 use tokio::{
     signal::unix::Signal,
     sync::mpsc::{UnboundedReceiver, unbounded_channel},
@@ -36,6 +36,8 @@ use super::{
     commands::Caller,
     reply::{Reply, now, promised},
 };
+use crate::problem;
+use crate::problem::Problem;
 use crate::{
     api::answer::Refusal,
     api::membership::{LONGEST_TTL, MOST_USES, MembershipRequest, Removal},
@@ -65,7 +67,7 @@ pub(super) enum News {
 /// What the event loop needs to know beside the configuration.
 #[derive(Clone, Default, PartialEq)]
 pub(super) struct Standing {
-    problems: Vec<String>,
+    problems: Vec<Problem>,
     /// Whether this host is no longer a member.
     is_removed: bool,
     /// The hosts that are no longer members.
@@ -145,7 +147,7 @@ impl Membership {
     }
 
     /// Current problems, for `lifeboat status`.
-    pub(super) fn problems(&self) -> &[String] {
+    pub(super) fn problems(&self) -> &[Problem] {
         &self.standing.problems
     }
 
@@ -155,12 +157,12 @@ impl Membership {
     }
 
     /// Notes that the transport or the carrier has rejected a key that is not listed.
-    pub(super) fn rejected_unknown(&mut self, peer: &str, message: &str) {
-        self.rejections.add(Instant::now(), peer, legible::text(message));
+    pub(super) fn rejected_unknown(&mut self, peer: &str, message: &Problem) {
+        self.rejections.add(Instant::now(), peer, message.reworded(legible::text));
     }
 
     /// A problem for each key that has been rejected lately and is still not listed.
-    pub(super) fn rejected_keys(&self, config: &Config) -> Vec<String> {
+    pub(super) fn rejected_keys(&self, config: &Config) -> Vec<Problem> {
         let is_listed = |key: &str| {
             key.parse()
                 .is_ok_and(|key: libp2p::PeerId| config.nodes.iter().any(|node| node.peer == key))
@@ -169,7 +171,7 @@ impl Membership {
     }
 
     /// Notes that the transport has refused a key, and returns the problem to log. A removed host refuses all keys.
-    pub(super) fn refused(&mut self, peer: &str, address: &str) -> Option<String> {
+    pub(super) fn refused(&mut self, peer: &str, address: &str) -> Option<Problem> {
         if self.standing.is_removed {
             return None;
         }
@@ -208,7 +210,7 @@ impl Membership {
             MembershipRequest::Remove { host, peer, force } => {
                 let (removal, key) = self.plan_removal(&host, force, node, config)?;
                 if removal.peer != peer {
-                    return Err(Refusal::NotNow(format!("{host} has another key now; try again")));
+                    return Err(Refusal::not_now(format!("{host} has another key now; try again")));
                 }
                 Order::Remove { key, removal }
             }
@@ -227,19 +229,19 @@ impl Membership {
         let (site, key, already_removed) = match (config.node(name), former) {
             _ if name == config.name => {
                 let why = format!("{name} is this host; run the command on another member");
-                return Err(Refusal::Wrong(why));
+                return Err(Refusal::wrong(why));
             }
             (Some(host), _) => {
                 let danger = removal::danger(node, clock::now(), config, host);
                 if let Some(why) = danger.filter(|_| !force) {
-                    return Err(Refusal::NotNow(format!("{name} was not removed: {why}")));
+                    return Err(Refusal::not_now(format!("{name} was not removed: {why}")));
                 }
                 (&host.site, Key(host.peer), false)
             }
             (None, Some(host)) => (&host.site, host.peer, true),
             (None, None) => {
                 let why = format!("there is no host {name:?}; `lifeboat status` lists them");
-                return Err(Refusal::Wrong(why));
+                return Err(Refusal::wrong(why));
             }
         };
         let vms = node.vms_view(clock::now()).into_iter().filter(|one| one.host == name);
@@ -257,10 +259,10 @@ impl Membership {
 fn invite(ttl_ms: u64, uses: u32) -> Result<Order, Refusal> {
     if !(1..=LONGEST_TTL.as_millis()).contains(&ttl_ms.into()) {
         let days = LONGEST_TTL.as_secs() / 86_400;
-        return Err(Refusal::Wrong(format!("--ttl must be above zero and at most {days} days")));
+        return Err(Refusal::wrong(format!("--ttl must be above zero and at most {days} days")));
     }
     if !(1..=MOST_USES).contains(&uses) {
-        return Err(Refusal::Wrong(format!("--uses must be from 1 to {MOST_USES}")));
+        return Err(Refusal::wrong(format!("--uses must be from 1 to {MOST_USES}")));
     }
     Ok(Order::Invite { ttl_ms, uses })
 }

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use lifeboat_protocol::{codes::Code, output::NoticeKind, problem};
+use lifeboat_protocol::{codes::Code, output::NoticeKind};
 use tokio::sync::{mpsc::UnboundedSender, oneshot};
 use tracing::{debug, error, warn};
 
@@ -38,6 +38,8 @@ use crate::{
         membership::{Endpoint, Reply, Request, names::Names},
         requests::Operator,
     },
+    problem,
+    problem::Problem,
 };
 
 const TICK: Duration = Duration::from_secs(1);
@@ -183,7 +185,7 @@ impl Registry {
             }
             Order::Approve => {
                 let missing = "give the key to sign with, with --operator-key";
-                let operator = caller.operator.ok_or(Refusal::Wrong(missing.into()))?;
+                let operator = caller.operator.ok_or(Refusal::wrong(missing))?;
                 self.commit_log(self.ledger.approve_all(&operator))?
             }
             Order::ShowSettings => settings::view(&self.ledger, self.ledger.log()).into(),
@@ -325,7 +327,7 @@ impl Registry {
             }
         };
         self.notice(NoticeKind::Rejected, refused.clone());
-        Reply::Refused(refused)
+        Reply::Refused(refused.into())
     }
 
     fn merge(&mut self, from: Key, changes: Changes) -> Result<(), String> {
@@ -394,7 +396,7 @@ impl Registry {
         ttl_ms: u64,
         uses: u32,
         operator: Option<Operator>,
-    ) -> Result<Invitation, String> {
+    ) -> Result<Invitation, Problem> {
         self.ledger.exclusion().map_or(Ok(()), Err)?;
         let now_ms = unix_ms();
         let secret = self.invitations.issue(now_ms, ttl_ms, uses).map_err(not_stored)?;
@@ -414,7 +416,7 @@ impl Registry {
         })
     }
 
-    fn admit(&mut self, secret: &Secret, member: Member, from: IpAddr) -> Result<Welcome, String> {
+    fn admit(&mut self, secret: &Secret, member: Member, from: IpAddr) -> Result<Welcome, Problem> {
         let name: String = member.name.chars().take(64).collect();
         let refused = format!("refused to let {name} at {from} join");
         let void = self.ledger.exclusion().map(|_| "the inviter is no longer a member");
@@ -444,7 +446,7 @@ impl Registry {
                 .invitations
                 .spend(secret, key)
                 .and_then(|()| self.ledger.join(member, operator.as_deref())))
-            .map_err(|error| failed(not_stored(error)))?;
+            .map_err(|error| failed(not_stored(error).text))?;
             self.changed(usize::MAX);
             // Its daemon does not run yet.
             self.spread.settle(key);
@@ -459,7 +461,7 @@ impl Registry {
         ))
     }
 
-    fn remove(&mut self, key: Key, operator: Option<Operator>) -> Result<(), String> {
+    fn remove(&mut self, key: Key, operator: Option<Operator>) -> Result<(), Problem> {
         self.ledger.exclusion().map_or(Ok(()), Err)?;
         if let Some(member) = self.ledger.roster().member(key).cloned() {
             self.ledger.remove(&member, operator.as_deref()).map_err(not_stored)?;
@@ -565,7 +567,7 @@ impl Registry {
         });
         let more = failures.len().checked_sub(NAMES_SHOWN).filter(|more| *more > 0);
         let more = more.map(|more| problem!(NameUnresolved, "{more} more names do not resolve"));
-        let problems: Vec<String> = self
+        let problems: Vec<Problem> = self
             .ledger
             .exclusion()
             .into_iter()
@@ -593,8 +595,8 @@ impl Registry {
         [self.ledger.stored().changes.digest(), self.ledger.log().digest()]
     }
 
-    fn notice(&self, kind: NoticeKind, text: String) {
-        self.send(News::Notice(kind, text));
+    fn notice(&self, kind: NoticeKind, text: impl Into<String>) {
+        self.send(News::Notice(kind, text.into()));
     }
 
     fn send(&self, news: News) {
@@ -603,6 +605,6 @@ impl Registry {
     }
 }
 
-fn not_stored(error: std::io::Error) -> String {
-    format!("{error}; check the disk of state_dir")
+fn not_stored(error: std::io::Error) -> Problem {
+    Problem::other(format_args!("{error}; check the disk of state_dir"))
 }

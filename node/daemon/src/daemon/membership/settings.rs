@@ -1,12 +1,12 @@
 //! The shared settings as operators give and see them.
 
-use lifeboat_protocol::{output::NoticeKind, problem};
+use lifeboat_protocol::output::NoticeKind;
 
 use super::ledger::Ledger;
 use crate::{
     api::settings::{Origin, SettingInfo, Settings, State},
     config::shared::{Body, Log, Setting, Values, flatten},
-    legible,
+    legible, problem,
 };
 
 /// The log must fit into one message for ever.
@@ -93,5 +93,5 @@ pub(super) fn events<'a>(
     });
     let known = before.losses();
     let lost = after.losses().into_iter().filter(move |it| !known.contains(it));
-    changes.chain(lost.map(|it| (NoticeKind::Failed, problem!(ConfigDiffers, "{it}"))))
+    changes.chain(lost.map(|it| (NoticeKind::Failed, problem!(ConfigDiffers, "{it}").into())))
 }

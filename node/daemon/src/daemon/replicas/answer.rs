@@ -66,7 +66,7 @@ fn without_replicas(node: &Node, request: &StandbyRequest) -> Reply {
         StandbyRequest::Owners(OwnerRequest::Owners {}) => {
             now(Owners { older_hosts: Vec::from_iter(snapshot::older(node)), ..Owners::default() })
         }
-        _ => Err(Refusal::NotNow(replicas::unsupported().to_string())),
+        _ => Err(Refusal::NotNow(replicas::unsupported().into())),
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{VmId, guests::Service};
-use lifeboat_protocol::{boot_order, problem, time::milliseconds};
+use lifeboat_protocol::{boot_order, time::milliseconds};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -23,7 +23,8 @@ use crate::{
         },
         requests::{Client, RequestError},
     },
-    legible,
+    legible, problem,
+    problem::Problem,
 };
 
 pub(super) const POLL: Duration = Duration::from_millis(500);
@@ -42,14 +43,14 @@ impl Order {
     }
 
     /// Returns when the VM may boot, with warnings.
-    pub(super) async fn wait(&self, vm: VmId) -> Vec<String> {
+    pub(super) async fn wait(&self, vm: VmId) -> Vec<Problem> {
         let (awaited, mut done) = (boot_order::awaited(&self.after, vm), self.done.subscribe());
         let done = done
             .wait_for(|it| awaited.iter().all(|vm| it.contains_key(vm)))
             .await
             .expect("the sender lives");
         let unready = awaited.iter().map(|vm| &done[vm]).filter(|(_, is_ready)| !is_ready);
-        let cycle = boot_order::needs(&self.after, vm).contains(&vm).then(|| "its boot order has a cycle, which is ignored; correct it with `lifeboat policy --after`".to_owned());
+        let cycle = boot_order::needs(&self.after, vm).contains(&vm).then(|| Problem::other("its boot order has a cycle, which is ignored; correct it with `lifeboat policy --after`"));
         unready
             .map(|(name, _)| {
                 problem!(ServiceNotReady, "it boots although {name} is not ready; check both")

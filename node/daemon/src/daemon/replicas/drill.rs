@@ -16,11 +16,7 @@ use lifeboat_hypervisor::{
     points::{TestPlan, TestState},
     replicas::Definition,
 };
-use lifeboat_protocol::{
-    codes::{self, Code},
-    problem,
-    time::milliseconds,
-};
+use lifeboat_protocol::{codes::Code, time::milliseconds};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -46,7 +42,7 @@ use crate::{
         replicas::{self, ANSWER_WITHIN, points::Request},
         requests::Client,
     },
-    legible,
+    legible, problem,
     problem::Problem,
 };
 
@@ -88,7 +84,7 @@ pub(super) async fn answer(
         return Ok(Tests { operation: Some(id), ..Tests::default() });
     }
     let (reports, unreachable) = points::survey(client, seen).await;
-    let run = getrandom::u64().map_err(|why| Refusal::NotNow(why.to_string()))?;
+    let run = getrandom::u64().map_err(Refusal::not_now)?;
     let vms = chosen(seen, &reports, &request)?;
     let vms = vms.into_iter().map(|(vm, name)| (vm, Trial::new(vm, &name))).collect();
     let work = Work::Test(record::Drill { request, run, unreachable, vms });
@@ -100,7 +96,9 @@ pub(super) async fn answer(
     let report = operation.outcome(&seen.me).await;
     match (report.info.stalled, report.result) {
         (None, Results::Test(tests)) => Ok(tests),
-        (why, _) => Err(Refusal::NotNow(why.unwrap_or_default())),
+        (why, _) => {
+            Err(why.map_or_else(|| Refusal::not_now("the test has no result"), Refusal::NotNow))
+        }
     }
 }
 
@@ -199,14 +197,14 @@ pub(super) async fn end(
         {
             let ended = ask::<()>(client, host, Request::EndTest { vm, run: None }).await;
             ended.map_err(|why| {
-                Refusal::NotNow(format!("cannot remove the copy of {name} on {host}: {why}"))
+                Refusal::not_now(format!("cannot remove the copy of {name} on {host}: {why}"))
             })?;
             removed.push(name.clone());
         }
     }
     match silent.join(", ").as_str() {
         "" => Ok(removed),
-        hosts => Err(Refusal::NotNow(lifeboat_protocol::problem!(
+        hosts => Err(Refusal::NotNow(crate::problem!(
             HostUnreachable,
             "the copies on reachable hosts are removed, but not any on {hosts}; repeat this later, unless those are off"
         ))),
@@ -226,7 +224,7 @@ impl<'a> Drill<'a> {
         let mut trials = self.operation.read(Clone::clone).drill().vms.clone();
         for (vm, Trial { info, is_finished, .. }) in &mut trials {
             if !std::mem::replace(is_finished, true) {
-                info.reasons = vec![Code::TestFailed.tag(CANCELLED)];
+                info.reasons = vec![Problem::new(Code::TestFailed, CANCELLED)];
             }
             let Some(host) = &info.host else { continue };
             if keeps {
@@ -365,7 +363,7 @@ impl<'a> Drill<'a> {
             && !self.operation.is_cancelled();
         let Some(host) = info.host.as_ref().filter(|_| counts) else { return };
         let reason = info.reasons.first().filter(|_| info.outcome == TestOutcome::Failed);
-        let reason = reason.map(|it| codes::split(it).map_or(&**it, |(text, _)| text).to_owned());
+        let reason = reason.map(|it| it.text.clone());
         let test = LastTest { outcome: info.outcome, age_s: 0, boot_ms: info.boot_ms, reason };
         let request = replicas::Request::NoteTest { vm, test };
         if let Err(why) = replicas::ask::<()>(self.client, host, request, ANSWER_WITHIN).await {
@@ -390,13 +388,13 @@ impl<'a> Drill<'a> {
                         .iter()
                         .filter_map(|it| self.apart(*it, planned.host, copies)),
                 );
-                info.warnings.extend(order.wait(vm).await);
+                info.warnings.extend(order.wait(vm).await.into_iter().map(String::from));
                 self.boot(vm, planned, &mut info).await
             }
             Ok(None) if !self.request.vms.contains(name) => {
                 return TestInfo {
                     outcome: TestOutcome::Skipped,
-                    reasons: vec![shared.into()],
+                    reasons: vec![Problem::other(shared)],
                     ..info
                 };
             }
@@ -412,9 +410,10 @@ impl<'a> Drill<'a> {
                 TestInfo { outcome: TestOutcome::Unverified, reasons: vec![why], ..info }
             }
             Ok(outcome) => TestInfo { outcome, ..info },
-            Err(why) => {
-                TestInfo { reasons: vec![Code::TestFailed.tag(legible::name(&why))], ..info }
-            }
+            Err(why) => TestInfo {
+                reasons: vec![Problem::new(Code::TestFailed, legible::name(&why))],
+                ..info
+            },
         }
     }
 

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use lifeboat_hypervisor::replicas::Replica;
-use lifeboat_protocol::problem;
 
 use super::snapshot::{self, Snapshot};
 use crate::{
@@ -13,7 +12,8 @@ use crate::{
         replicas::{Report, Request, Status, ask},
         requests::{Client, RequestError},
     },
-    legible,
+    legible, problem,
+    problem::Problem,
 };
 
 const LISTED_WITHIN: Duration = Duration::from_secs(3);
@@ -96,8 +96,8 @@ pub(super) fn of_source(host: &str, status: &Status, reports: &Reports) -> Optio
     let age_s = held.map_or(status.age_ms, |it| it?.age_ms).map(|age| age / 1000);
     let problem = status
         .problem
-        .as_deref()
-        .map(legible::name)
+        .as_ref()
+        .map(Problem::legible)
         .or_else(|| obstacle(held.flatten()?).filter(|_| !status.is_requested));
     Some(ReplicaInfo {
         id: protected.vm.to_string(),
@@ -171,17 +171,17 @@ fn warnings(replica: &Replica) -> Vec<String> {
 }
 
 /// What would keep the VM from being recovered.
-fn obstacle(replica: &Replica) -> Option<String> {
+fn obstacle(replica: &Replica) -> Option<Problem> {
     damage(replica).or_else(|| refusal(replica))
 }
 
-fn refusal(replica: &Replica) -> Option<String> {
+fn refusal(replica: &Replica) -> Option<Problem> {
     let finding = replica.findings.iter().find(|it| it.blocks)?;
     let why = legible::name(&format!("{}; {}", finding.problem, finding.fix));
     Some(problem!(RecoveryFailed, "its data is replicated, but {why}"))
 }
 
-fn damage(replica: &Replica) -> Option<String> {
+fn damage(replica: &Replica) -> Option<Problem> {
     let what = legible::name(replica.damage.as_ref()?);
     Some(problem!(
         ReplicaDamaged,

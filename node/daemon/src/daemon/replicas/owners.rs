@@ -8,7 +8,6 @@ use std::{
 use lifeboat_protocol::{
     Node,
     ownership::{self, Cause, Fence, OwnerView, StartKind},
-    problem,
 };
 
 use super::{
@@ -24,7 +23,7 @@ use crate::{
         replicas::{ANSWER_WITHIN, Request, Service, WORK_WITHIN, ask},
         requests::{Client, RequestError},
     },
-    legible,
+    legible, problem,
 };
 
 /// How long the other instances may take to stop and be undefined.
@@ -101,7 +100,9 @@ pub(super) async fn unfence(service: &Service, vms: Vec<String>, not_held: bool)
     for vm in vms {
         match service.unfence(&vm, not_held).await {
             Ok(()) => released.push(vm),
-            Err(why) => failures.push(legible::name(&format!("cannot release {vm}: {why}"))),
+            Err(why) => {
+                failures.push(why.problem().about(format_args!("cannot release {vm}")).legible())
+            }
         }
     }
     Unfenced { released, failures }
@@ -115,7 +116,7 @@ pub(super) async fn check_unfence(
 ) -> Result<Unfencing, Refusal> {
     let checked = service.check_unfence(vms).await;
     let checked =
-        checked.map_err(|why| Refusal::NotNow(format!("cannot release any VM: {why}")))?;
+        checked.map_err(|why| Refusal::NotNow(why.problem().about("cannot release any VM")))?;
     let mut vms = Vec::new();
     for (name, result) in checked {
         let refusal = result
@@ -135,7 +136,7 @@ pub(super) async fn check_unfence(
 
 /// The VM that `word` names, if `keep` is one of its owners.
 async fn contested(service: &Service, word: &str, keep: &str) -> Result<OwnerView, Refusal> {
-    let wrong = |why: String| Err(Refusal::Wrong(legible::name(&why)));
+    let wrong = |why: String| Err(Refusal::wrong(legible::name(&why)));
     let mut views = service.decider().read(|node, _| node.owners_view()).await;
     views.retain(|view| snapshot::is_named(word, view.vm, &view.name) && !view.owners.is_empty());
     let view = match &views[..] {

@@ -82,7 +82,7 @@ pub(super) fn named(
             }
             _ => seen.ambiguity(word, found),
         };
-        return Err(Refusal::Wrong(legible::name(&why)));
+        return Err(Refusal::wrong(legible::name(&why)));
     }
     all.retain(|vm, name| {
         words.is_empty() || words.iter().any(|word| snapshot::is_named(word, vm, name))
@@ -164,7 +164,7 @@ pub(super) async fn list(
     let ((reports, unreachable), mut points) = (survey(client, seen).await, Vec::new());
     for (vm, name) in named(seen, &reports, words)? {
         for (host, PointInfo { time_ms, quiesced, together, bytes, blank_disks, .. }) in
-            of_vm(client, &reports, vm).await.map_err(Refusal::NotNow)?
+            of_vm(client, &reports, vm).await.map_err(Refusal::not_now)?
         {
             points.push(Point {
                 id: vm.to_string(),
@@ -191,7 +191,7 @@ pub(super) async fn export(
 ) -> Result<Exported, Refusal> {
     let (reports, _) = survey(client, seen).await;
     let (vm, name) = named(seen, &reports, &[word])?.pop_first().expect("a word names one VM");
-    let refused = |why: String| Refusal::NotNow(format!("cannot export {name}: {why}"));
+    let refused = |why: String| Refusal::not_now(format!("cannot export {name}: {why}"));
     let (host, time_ms) = locate(client, &reports, vm, at_ms).await.map_err(refused)?;
     if local && host != seen.me {
         return Err(refused(format!(

@@ -13,10 +13,8 @@ use lifeboat_hypervisor::{
 };
 use lifeboat_protocol::{
     NodeId,
-    codes::split,
     message::VmState,
     placement::Layout,
-    problem,
     view::{NodeView, VmView},
     vm::RunState,
 };
@@ -29,6 +27,7 @@ use super::{
     snapshot::{self, Snapshot},
 };
 use crate::{
+    api::compat,
     api::{
         at_risk::{AtRiskInfo, DiskAtRisk},
         replicas::{Changed, Chosen, DEFAULT_EVERY_S, Protect},
@@ -42,7 +41,8 @@ use crate::{
         },
         requests::Client,
     },
-    legible,
+    legible, problem,
+    problem::Problem,
 };
 
 const CHECKED_WITHIN: Duration = Duration::from_secs(25);
@@ -63,7 +63,7 @@ pub(super) async fn protect(
     chooser: Chooser,
 ) -> Result<Changed, Refusal> {
     if request.every_s == Some(0) {
-        return Err(Refusal::Wrong("the interval must be at least 1s".into()));
+        return Err(Refusal::wrong("the interval must be at least 1s"));
     }
     let allowed = request.to.as_ref().map(|to| seen.named(std::slice::from_ref(to))).transpose()?;
     let is_here = |one: &&VmView| one.vm.state != VmState::Arriving;
@@ -74,7 +74,7 @@ pub(super) async fn protect(
         chosen.iter().filter(|vm| vm.is_named || !vm.is_pinned).map(|vm| vm.id),
     );
     if request.together == Some(true) && !(2..=MOST_MEMBERS).contains(&group.len()) {
-        return Err(Refusal::Wrong(format!(
+        return Err(Refusal::wrong(format!(
             "--together takes 2 to {MOST_MEMBERS} VMs; name all of the group at once"
         )));
     }
@@ -151,7 +151,7 @@ pub(super) async fn protect(
         };
         match stored.await {
             Ok((status, at_risk, loss)) => {
-                changed.warnings.extend(loss);
+                changed.warnings.extend(loss.map(Problem::other));
                 note_at_risk(&mut changed, vm, at_risk);
                 changed
                     .replicas
@@ -168,7 +168,7 @@ pub(super) async fn protect(
                     warnings
                         .into_iter()
                         .flatten()
-                        .map(|it| legible::name(&format!("{}: {it}", vm.name))),
+                        .map(|it| Problem::from(&it).about(&vm.name).legible()),
                 );
             }
             Err(why) => changed.failures.push(failure("protect", &vm.name, &why)),
@@ -365,8 +365,8 @@ async fn remove(
     Ok(())
 }
 
-fn failure(verb: &str, name: &str, why: &str) -> String {
-    problem!(ProtectFailed, "cannot {verb} {name}: {}", split(why).map_or(why, |(text, _)| text))
+fn failure(verb: &str, name: &str, why: &str) -> Problem {
+    problem!(ProtectFailed, "cannot {verb} {name}: {}", compat::problem(why).text)
 }
 
 /// A VM that a request can choose.
@@ -411,7 +411,7 @@ impl Known {
 
 /// Fails unless each name selects one VM and each group some.
 fn choose(seen: &Snapshot, chosen: &Chosen, mut known: Vec<Known>) -> Result<Vec<Known>, Refusal> {
-    let wrong = |why: String| Err(Refusal::Wrong(legible::name(&why)));
+    let wrong = |why: String| Err(Refusal::wrong(legible::name(&why)));
     if chosen.vms.is_empty() && chosen.groups.is_empty() && chosen.from.is_empty() {
         return wrong("name VMs, a group with --group, or a site or host with --from".into());
     }

@@ -101,7 +101,7 @@ impl Snapshot {
                 self.hosts.iter().filter(|it| it.site == *name || it.name == *name).peekable();
             if hosts.peek().is_none() {
                 let name = legible::name(name);
-                return Err(Refusal::Wrong(format!(
+                return Err(Refusal::wrong(format!(
                     "there is no site or host {name}; `lifeboat status` lists them"
                 )));
             }

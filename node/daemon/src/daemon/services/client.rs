@@ -16,6 +16,7 @@ use crate::{
         recovered::Recovered,
     },
     control::ControlClient,
+    problem::Problem,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +28,7 @@ pub(super) struct Client {
 /// The daemon's status.
 pub(super) struct View {
     pub(super) status: Status,
-    pub(super) daemon_problems: Vec<String>,
+    pub(super) daemon_problems: Vec<Problem>,
     /// Ids of the evacuations that move only selected VMs.
     pub(super) partial: BTreeSet<String>,
     pub(super) recoveries: Vec<Recovered>,

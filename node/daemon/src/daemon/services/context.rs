@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, future::pending, path::PathBuf, sync::Arc};
 
 use lifeboat_hypervisor::{Hypervisor, preflight::Finding};
-use lifeboat_protocol::{
-    codes,
-    output::{Notice, NoticeKind},
-};
+use lifeboat_protocol::output::{Notice, NoticeKind};
 use tokio::sync::{mpsc, watch};
 
 use super::{
@@ -18,6 +15,7 @@ use crate::{
     config::{Config, services::ServiceSettings},
     drivers::host::ups::Ups,
     legible,
+    problem::Problem,
 };
 
 /// There is at most one current problem of each topic.
@@ -53,7 +51,7 @@ pub(super) struct Context {
     pub(super) counters: Counters,
     pub(super) verdicts: Verdicts,
     pub(super) findings: watch::Sender<Vec<Finding>>,
-    problems: watch::Sender<BTreeMap<Topic, String>>,
+    problems: watch::Sender<BTreeMap<Topic, Problem>>,
     notices: mpsc::UnboundedSender<Notice>,
 }
 
@@ -110,23 +108,25 @@ impl Context {
     }
 
     /// Adds an entry to the event log.
-    pub(super) fn event(&self, kind: NoticeKind, text: String) {
+    pub(super) fn event(&self, kind: NoticeKind, text: impl Into<String>) {
         // The receiver goes only when the daemon stops.
-        let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text });
+        let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text: text.into() });
     }
 
     /// Sets a problem for `status`. Returns whether the topic had none.
-    pub(super) fn show(&self, topic: Topic, text: &str) -> bool {
+    pub(super) fn show(&self, topic: Topic, problem: &Problem) -> bool {
         let mut is_new = false;
-        self.problems.send_modify(|all| is_new = all.insert(topic, legible::text(text)).is_none());
+        self.problems.send_modify(|all| {
+            is_new = all.insert(topic, problem.reworded(legible::text)).is_none()
+        });
         self.update_findings();
         is_new
     }
 
     /// Sets a problem, and logs it as an event if the topic had none.
-    pub(super) fn raise(&self, topic: Topic, text: String) {
-        if self.show(topic, &text) {
-            self.event(NoticeKind::Failed, text);
+    pub(super) fn raise(&self, topic: Topic, problem: Problem) {
+        if self.show(topic, &problem) {
+            self.event(NoticeKind::Failed, problem);
         }
     }
 
@@ -143,8 +143,8 @@ impl Context {
 
     /// What would fail in an unattended evacuation is a blocker.
     fn update_findings(&self) {
-        let finding = |(topic, text): (&Topic, &String)| {
-            let (text, code) = codes::split(text)?;
+        let finding = |(topic, problem): (&Topic, &Problem)| {
+            let (text, code) = (&problem.text, problem.code_name()?);
             let mut finding = Finding::warning(code, text, format!("do that on {}", self.host));
             finding.blocks = matches!(
                 topic,
@@ -169,7 +169,7 @@ impl Context {
         }
     }
 
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(super) fn problems(&self) -> Vec<Problem> {
         self.problems.borrow().values().cloned().collect()
     }
 }

@@ -18,7 +18,7 @@ mod survival;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use lifeboat_hypervisor::{Hypervisor, preflight::Finding};
-use lifeboat_protocol::{Instant, output::Notice, problem, restart, time::milliseconds};
+use lifeboat_protocol::{Instant, output::Notice, restart, time::milliseconds};
 use tokio::{
     sync::{mpsc, watch},
     task::{JoinSet, spawn_blocking},
@@ -32,6 +32,8 @@ use crate::{
         clock,
         host::{power::Power, ups::Ups},
     },
+    problem,
+    problem::Problem,
 };
 use context::{Context, Topic};
 use memo::Memo;
@@ -143,7 +145,7 @@ impl Services {
     }
 
     /// Current problems, for `lifeboat status`.
-    pub(super) fn problems(&self) -> Vec<String> {
+    pub(super) fn problems(&self) -> Vec<Problem> {
         self.context.problems()
     }
 }
@@ -215,8 +217,6 @@ async fn reload(
 
 #[cfg(test)]
 mod tests {
-    use lifeboat_protocol::codes;
-
     use super::*;
     use crate::drivers::host::ups::{Reading, tests::polled};
 
@@ -260,7 +260,7 @@ mod tests {
             let began = std::time::Instant::now();
             loop {
                 let problems = services.problems();
-                let codes = problems.iter().map(|text| codes::split(text).unwrap().1);
+                let codes = problems.iter().map(|it| it.code_name().unwrap());
                 if codes.eq(expect.iter().copied()) {
                     break;
                 }

@@ -9,7 +9,6 @@ use std::{
 
 use anyhow::ensure;
 use lifeboat_hypervisor::{VmId, replicas::Terms};
-use lifeboat_protocol::{codes::split, problem};
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::spawn_blocking,
@@ -18,12 +17,14 @@ use tokio::{
 
 use super::context::{Context, Topic};
 use crate::{
+    api::compat,
     api::{
         Request, VmInfo,
         replicas::{Changed, Chosen, DEFAULT_EVERY_S, Keep, Protect, ReplicaRequest},
     },
     config::services::AutoProtect,
     drivers::{hypervisor::convert, replicas::notes},
+    problem,
 };
 
 const EVERY: Duration = Duration::from_secs(10);
@@ -137,16 +138,12 @@ async fn protect_new(
             ..Protect::default()
         });
         let changed = context.daemon.ask_within(&request, ANSWER_WITHIN).await;
-        match changed
-            .map_or_else(|error| Some(error.to_string()), |mut it: Changed| it.failures.pop())
-        {
+        match changed.map_or_else(
+            |error| Some(compat::problem(&error.to_string())),
+            |mut it: Changed| it.failures.pop(),
+        ) {
             None => _ = seen.vms.insert(vm),
-            Some(why) => {
-                _ = failures.insert(
-                    vm,
-                    (Instant::now(), split(&why).map_or(&*why, |(text, _)| text).into()),
-                )
-            }
+            Some(why) => _ = failures.insert(vm, (Instant::now(), why.text)),
         }
     }
     if seen != before {

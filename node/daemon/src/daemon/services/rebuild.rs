@@ -3,11 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::ensure;
-use lifeboat_protocol::{codes::split, problem};
 use tokio::time::sleep;
 
 use super::context::{Context, Topic};
 use crate::api::replicas::{Changed, Chosen, Protect};
+use crate::problem;
 
 const EVERY: Duration = Duration::from_secs(10);
 const RETRY_AFTER: Duration = Duration::from_secs(50);
@@ -51,7 +51,7 @@ async fn rebuild(context: &Context) -> anyhow::Result<()> {
             failures.extend(changed.failures);
         }
     }
-    let texts = failures.iter().map(|it| split(it).map_or(&**it, |(text, _)| text));
+    let texts = failures.iter().map(|it| &*it.text);
     ensure!(failures.is_empty(), Vec::from_iter(texts).join("; "));
     Ok(())
 }

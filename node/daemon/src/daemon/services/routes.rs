@@ -12,7 +12,7 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use lifeboat_hypervisor::{Copy, Hypervisor, HypervisorEvent, RunState, VmId, guests::Interface};
-use lifeboat_protocol::{output::NoticeKind, problem};
+use lifeboat_protocol::output::NoticeKind;
 use serde::Serialize;
 use serde_json::json;
 use tokio::{
@@ -25,6 +25,7 @@ use super::{
     hook::process,
 };
 use crate::config::services::{Routes, ServiceSettings};
+use crate::problem;
 
 /// How often the agents are asked, and a failed run is repeated.
 const POLL: Duration = Duration::from_secs(5);

@@ -28,7 +28,7 @@ impl Handler<'_> {
         ceiling: Option<Setting>,
         link: Option<&str>,
     ) -> Result<Adjusted, Refusal> {
-        let wrong = |why: &str| Err(Refusal::Wrong(why.to_owned()));
+        let wrong = |why: &str| Err(Refusal::wrong(why));
         if deadline_ms.is_none() && ceiling.is_none() {
             return wrong("nothing to change; give a deadline or a ceiling");
         }
@@ -63,18 +63,17 @@ impl Handler<'_> {
     fn to_adjust(&self, id: Option<&str>) -> Result<Vec<EvacuationView>, Refusal> {
         let mut views = self.node.evacuations_view(clock::now());
         let id = id.map(|id| ids::resolve(id, views.iter().map(|view| view.id)));
-        let id = id.transpose().map_err(Refusal::Wrong)?;
+        let id = id.transpose().map_err(Refusal::wrong)?;
         views.retain(|view| view.state == State::Active && self.node.goes_on(view.id));
         let first = |view: &EvacuationView| view.merged_into.unwrap_or(view.id);
         let named = views.iter().find(|view| Some(view.id) == id).map(first);
         views.retain(|view| if id.is_some() { Some(first(view)) == named } else { !view.done });
         match (views.is_empty(), id) {
             (false, _) => Ok(views),
-            (true, Some(id)) => Err(Refusal::NotNow(format!("evacuation {id} has ended"))),
-            (true, None) => Err(Refusal::NotNow(
+            (true, Some(id)) => Err(Refusal::not_now(format!("evacuation {id} has ended"))),
+            (true, None) => Err(Refusal::not_now(
                 "no evacuation is under way; to change a link's ceiling for good, edit the \
-                 configuration"
-                    .to_owned(),
+                 configuration",
             )),
         }
     }
@@ -90,10 +89,10 @@ impl Handler<'_> {
         links.retain(|link| name.is_none_or(|name| link.name == name));
         match links.as_slice() {
             [link] => Ok(link.id),
-            _ if names.is_empty() => Err(Refusal::Wrong(
-                "a drain within a site uses no link, so it has no ceiling".to_owned(),
-            )),
-            _ => Err(Refusal::Wrong(format!("name the link with --link: {}", names.join(" or ")))),
+            _ if names.is_empty() => {
+                Err(Refusal::wrong("a drain within a site uses no link, so it has no ceiling"))
+            }
+            _ => Err(Refusal::wrong(format!("name the link with --link: {}", names.join(" or ")))),
         }
     }
 }

@@ -9,6 +9,7 @@ use futures::future::join_all;
 use lifeboat_protocol::message::VmState;
 
 use crate::{
+    api::compat,
     api::steering::FailedRestart,
     daemon::{
         answer::Handler,
@@ -43,7 +44,11 @@ impl Handler<'_> {
             let answers = join_all(asked).await.into_iter().flatten().flatten();
             let named = answers.filter_map(|(vm, reason)| {
                 let name = legible::name(&vms.get(&vm)?.0);
-                Some(FailedRestart { id: vm.to_string(), name, reason: legible::name(&reason) })
+                Some(FailedRestart {
+                    id: vm.to_string(),
+                    name,
+                    reason: compat::problem(&reason).legible(),
+                })
             });
             Ok(Vec::from_iter(named))
         })

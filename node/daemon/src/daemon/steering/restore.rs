@@ -8,7 +8,6 @@ use lifeboat_protocol::{
     evacuation::{Record, State},
     message::VmState,
     plan::Terms,
-    problem,
     selection::Selection,
     view::{EvacuationView, Fall, VmView},
     vm::RunState,
@@ -19,6 +18,7 @@ use crate::{
     api::steering::{Restore, Returning},
     daemon::{answer::Handler, ids},
     drivers::clock,
+    problem,
 };
 
 impl Handler<'_> {
@@ -30,7 +30,7 @@ impl Handler<'_> {
             view.state == State::Active && view.vms_left > 0 || self.has_moves(view)
         };
         if let Some(busy) = views.iter().filter(|view| twins.contains(&view.id)).find(is_busy) {
-            return Err(Refusal::NotNow(format!(
+            return Err(Refusal::not_now(format!(
                 "evacuation {0} is still migrating VMs; wait for it, or run `lifeboat cancel {0}` \
                  and wait for the migrations in progress",
                 busy.id
@@ -137,7 +137,7 @@ impl Handler<'_> {
         views: &[EvacuationView],
     ) -> Result<EvacuationId, Refusal> {
         if let Some(id) = id {
-            return ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::Wrong);
+            return ids::resolve(id, views.iter().map(|view| view.id)).map_err(Refusal::wrong);
         }
         let is_restore = |id| self.node.selection(id).returns();
         let has_moved =
@@ -145,7 +145,7 @@ impl Handler<'_> {
         let newest = views.iter().rev().find(|view| has_moved(view) && !is_restore(view.id));
         let none =
             "no evacuation has moved a VM; to reopen drained hosts, run `lifeboat cancel ID`";
-        newest.map(|view| view.id).ok_or_else(|| Refusal::NotNow(none.to_owned()))
+        newest.map(|view| view.id).ok_or_else(|| Refusal::not_now(none))
     }
 
     /// An evacuation, and those that were merged with it.
@@ -217,7 +217,7 @@ impl Handler<'_> {
             vms.iter().filter_map(|vm| self.node.directory().site_of(NodeId::of(&vm.to))).collect();
         if to.is_empty() && !vms.is_empty() {
             let why = "the original hosts have been removed, and no other host of their site is reachable; add one with `lifeboat join`";
-            return Err(Refusal::NotNow(why.to_owned()));
+            return Err(Refusal::not_now(why));
         }
         let still_drains = |record: &&Record| {
             self.node.goes_on(record.id)
@@ -257,8 +257,7 @@ impl Handler<'_> {
         }
         let id = self.new_id();
         self.node.evacuate(clock::now(), id, terms, selection);
-        let refused =
-            || Refusal::NotNow("the restore was refused; see `lifeboat events`".to_owned());
+        let refused = || Refusal::not_now("the restore was refused; see `lifeboat events`");
         self.node.knows_of(id).then_some(id).ok_or_else(refused)
     }
 }

@@ -5,9 +5,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use lifeboat_protocol::{evacuation::State, problem, selection::Selection, view::EvacuationView};
+use lifeboat_protocol::{evacuation::State, selection::Selection, view::EvacuationView};
 
-use crate::{api::steering::Restored, daemon::answer::Handler, drivers::clock, legible};
+use crate::{
+    api::steering::Restored, daemon::answer::Handler, drivers::clock, legible, problem,
+    problem::Problem,
+};
 
 /// `status` shows an ended evacuation for as long.
 const REPORTED_FOR: Duration = Duration::from_secs(3600);
@@ -22,13 +25,13 @@ impl Handler<'_> {
     }
 
     /// The failure of the newest restore, for an operator who has not followed it.
-    pub(in crate::daemon) fn failed_restores(&self) -> Option<String> {
+    pub(in crate::daemon) fn failed_restores(&self) -> Option<Problem> {
         let restores =
             self.node.evacuation_records().filter(|it| self.node.selection(it.id).returns());
         let id = restores.map(|it| it.id).max()?;
         let views = self.node.evacuations_view(clock::now());
         let index = views.iter().position(|it| it.id == id && it.age <= REPORTED_FOR)?;
-        Some(format!("restore {id}: {}", self.judge(index, &views)?.failure?))
+        Some(self.judge(index, &views)?.failure?.about(format_args!("restore {id}")))
     }
 
     fn judge(&self, index: usize, views: &[EvacuationView]) -> Option<Restored> {

@@ -9,21 +9,21 @@ use lifeboat_protocol::{
     vm::Vm,
 };
 
-use crate::{api::steering::Select, drivers::clock};
+use crate::{api::answer::Refusal, api::steering::Select, drivers::clock, problem::Problem};
 
 /// The selection, or all that is wrong with it. A pattern that matches nothing is most likely misspelt.
 pub(in crate::daemon) fn check(
     node: &Node,
     terms: &Terms,
     select: Select,
-) -> Result<Selection, Vec<String>> {
+) -> Result<Selection, Refusal> {
     let selection = Selection::matching(select.vms, select.groups, select.exclude);
     let Selection::Matching(patterns) = &selection else { return Ok(selection) };
     if !selection.fits() {
-        return Err(vec![format!(
+        return Err(Refusal::wrong(format!(
             "the patterns are longer than {} bytes together; use wildcards or groups",
             Selection::LONGEST
-        )]);
+        )));
     }
     let all = node.plan(clock::now(), terms);
     if ![&all.silent, &all.not_told_yet, &all.hypervisor_down].iter().all(|hosts| hosts.is_empty())
@@ -37,7 +37,7 @@ pub(in crate::daemon) fn check(
         let unmatched = patterns.iter().filter(|one| !vms().any(|vm| matches(one, vm)));
         let text =
             |one| format!("{flag} {one:?} matches no VM of the source hosts; see `lifeboat vms`");
-        unmatched.map(text).collect::<Vec<_>>()
+        unmatched.map(text).map(Problem::other).collect::<Vec<_>>()
     };
     let mut wrong = [
         unmatched("--vm", &patterns.vms, Patterns::names),
@@ -48,14 +48,14 @@ pub(in crate::daemon) fn check(
     let is_asked_for =
         |vm: &&Vm| patterns.vms.iter().any(|one| *one == vm.name || *one == vm.id.to_string());
     wrong.extend(pinned.iter().filter(is_asked_for).map(|vm| {
-        lifeboat_protocol::problem!(
+        crate::problem!(
             VmPinned,
             "the policy of {:?} says that it never migrates; change that with `lifeboat policy \
              --migrate auto`",
             vm.name
         )
     }));
-    if wrong.is_empty() { Ok(selection) } else { Err(wrong) }
+    Problem::join(&wrong, "\n").map(Refusal::Wrong).map_or(Ok(selection), Err)
 }
 
 /// The VMs of the source hosts that never migrate.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 use lifeboat_hypervisor::preflight::{Assessment, Finding};
-use lifeboat_protocol::{codes::Code, problem, restart::Consent};
+use lifeboat_protocol::{codes::Code, restart::Consent};
 use tokio::time::Instant;
 
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
         preflight::{check_host, check_vm},
         requests::Client,
     },
+    problem,
 };
 
 /// A warning for each of the `homes` that a host cannot connect to.
@@ -94,7 +95,7 @@ async fn findings(
         Err(why) => {
             let text =
                 problem!(VmUnchecked, "{name} was not checked: {why}; see `lifeboat status`");
-            (Some(text), Vec::new())
+            (Some(text.into()), Vec::new())
         }
     })
 }

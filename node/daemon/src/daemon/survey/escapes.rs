@@ -10,6 +10,7 @@ use crate::api::{
     diagnosis::{HostHealth, VmHealth},
     survival::{Escape, Escapes},
 };
+use crate::problem::Problem;
 
 /// The blockers that only say that something is not known.
 const UNKNOWN: [Code; 3] = [Code::HostUnchecked, Code::VmUnchecked, Code::VmsUnknown];
@@ -28,7 +29,7 @@ impl Survey {
                 .chain(answers.values())
                 .flatten()
                 .next()?;
-            Some(found.disks_at_risk.first()?.warning().to_string())
+            Some(Problem::from(&found.disks_at_risk.first()?.warning()))
         };
         let facts = Vec::from_iter(plan.vms.iter().map(|it| {
             (
@@ -58,7 +59,7 @@ impl Survey {
                     .iter()
                     .filter(|it| it.blocks)
                     .partition(|it| UNKNOWN.iter().any(|code| code.name() == it.code));
-                let first = |all: Vec<&Finding>| all.first().map(ToString::to_string);
+                let first = |all: Vec<&Finding>| all.first().copied().map(Problem::from);
                 Escape {
                     id: vm.id.clone(),
                     to: vm.to.clone(),

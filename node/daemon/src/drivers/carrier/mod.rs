@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use lifeboat_carrier::{GuestState, MoveStatus, SetShare, Status};
 use lifeboat_protocol::{
     Input, LinkId, MoveId, Node, NodeId, departures::Departure, input::DepartureEvent,
-    output::NoticeKind, problem,
+    output::NoticeKind,
 };
 use tokio::{
     sync::{
@@ -26,6 +26,7 @@ use tokio::{
 use tracing::info;
 
 use crate::config::Config;
+use crate::{problem, problem::Problem};
 use hung::Patience;
 use meter::Meter;
 use replace::Replacement;
@@ -39,7 +40,7 @@ pub(crate) enum Event {
     /// The carrier has rejected a key that is not listed.
     UnknownPeer {
         peer: String,
-        text: String,
+        text: Problem,
     },
     /// An outgoing post-copy migration that the protocol does not know, and its destination.
     PostCopy(MoveId, NodeId),
@@ -189,7 +190,7 @@ impl Carrier {
                 let expected = self.replacement.carrier_lost();
                 if (was_up || *loss == Loss::Ended) && !expected {
                     let text = problem!(CarrierFailed, "{text}; see `journalctl -u lifeboat`");
-                    events.push(Event::Notice(NoticeKind::Failed, text));
+                    events.push(Event::Notice(NoticeKind::Failed, text.into()));
                 }
                 events.extend(outgoing().map(|id| closed(id, what)));
             }
@@ -200,7 +201,7 @@ impl Carrier {
                      migrate until a retry succeeds; see `journalctl -u lifeboat`"
                 );
                 self.failed = Some(reason.clone());
-                events.push(Event::Notice(NoticeKind::Failed, text));
+                events.push(Event::Notice(NoticeKind::Failed, text.into()));
                 events.push(Event::Input(Input::Carrier(Err(reason.clone()))));
             }
             // It carried only files, and the driver notices if those did not arrive.

@@ -9,12 +9,13 @@
 use std::{collections::BTreeMap, fs};
 
 use lifeboat_carrier::Status;
+use lifeboat_protocol::Node;
 use lifeboat_protocol::output::NoticeKind;
-use lifeboat_protocol::{Node, problem};
 use tracing::warn;
 
 use super::{CarrierLink, Event, process, supervisor::is_open};
 use crate::config::Config;
+use crate::problem;
 
 /// The state of one carrier process.
 #[derive(Default)]
@@ -55,7 +56,7 @@ impl Replacement {
                     "the local carrier has an outdated configuration and is replaced once \
                      idle: {why}; see `lifeboat status`"
                 );
-                events.push(Event::Notice(NoticeKind::Failed, text));
+                events.push(Event::Notice(NoticeKind::Failed, text.into()));
             }
             self.differs = differs;
         }

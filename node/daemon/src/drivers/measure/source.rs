@@ -20,6 +20,7 @@ use super::{
 use crate::{
     config::Config,
     drivers::requests::{Client, RequestError},
+    problem::Problem,
 };
 
 /// Size of the random block that is sent over and over. The move is not compressed or deduplicated, and TLS hides
@@ -88,13 +89,13 @@ impl Measurer {
         client: &Client,
         result: &Measurement,
         others: &[String],
-    ) -> Vec<(String, String)> {
+    ) -> Vec<(String, Problem)> {
         let (config, deadline) = (client.config(), Instant::now() + ANSWER_WITHIN);
         let request = || Request::Adopt(result.clone());
         let own = self.serve(&config, &config.name, request()).await.map(drop);
         let told = others.iter().map(|host| ask(client, host, request(), deadline));
         let all = others.iter().zip(join_all(told).await).chain([(&config.name, own)]);
-        all.filter_map(|(host, told)| Some((host.clone(), told.err()?.to_string()))).collect()
+        all.filter_map(|(host, told)| Some((host.clone(), told.err()?.into()))).collect()
     }
 }
 

@@ -15,7 +15,6 @@ use lifeboat_hypervisor::{
 use lifeboat_protocol::{
     MoveId,
     output::{Notice, NoticeKind},
-    problem,
     time::milliseconds,
 };
 use serde::{Deserialize, Serialize};
@@ -30,7 +29,7 @@ use super::{
 };
 use crate::{
     drivers::{hypervisor::convert, requests::Client},
-    legible,
+    legible, problem,
     units::format_duration,
 };
 
@@ -118,9 +117,9 @@ impl Boots {
         self.hypervisor.guests().ok_or("its driver has no checks")?.check(vm, check).await
     }
 
-    fn notify(&self, kind: NoticeKind, text: String) {
+    fn notify(&self, kind: NoticeKind, text: impl Into<String>) {
         // Nobody listens once the daemon is stopping.
-        let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text });
+        let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text: text.into() });
     }
 
     /// Call it when a guest has begun to boot.

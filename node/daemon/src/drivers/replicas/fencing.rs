@@ -13,7 +13,6 @@ use lifeboat_protocol::{
     departures::Phase,
     output::NoticeKind,
     ownership::{Duty, Fence, Progress, Refusal},
-    problem,
 };
 use tokio::time::Instant;
 
@@ -24,7 +23,7 @@ use crate::{
         hypervisor::convert,
         requests::{Client, RequestError},
     },
-    legible,
+    legible, problem,
 };
 
 /// Several steps of a handover wait for the gate, so it follows news this closely.
@@ -71,7 +70,7 @@ impl Service {
                     GateMissing,
                     "cannot store which VMs to hold, so no further VM becomes recoverable: {error}; check state_dir \
                      and run_dir"
-                )]
+                ).to_string()]
                 .into(),
             };
             problems

@@ -7,7 +7,7 @@ use lifeboat_hypervisor::{
     VmId,
     replicas::{Protected, Replica, Terms},
 };
-use lifeboat_protocol::{output::NoticeKind, ownership::Cause, problem};
+use lifeboat_protocol::{output::NoticeKind, ownership::Cause};
 
 use tokio::time::sleep;
 
@@ -16,6 +16,7 @@ use crate::drivers::{
     hypervisor::convert,
     requests::{Client, RequestError},
 };
+use crate::problem;
 
 /// Time between two searches for replicas that another has replaced.
 const SUPERSEDED_EVERY: Duration = Duration::from_secs(15);

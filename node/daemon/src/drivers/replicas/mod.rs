@@ -232,9 +232,9 @@ impl Service {
         self.reachable.borrow().contains(host)
     }
 
-    pub(crate) fn notify(&self, kind: NoticeKind, text: String) {
+    pub(crate) fn notify(&self, kind: NoticeKind, text: impl Into<String>) {
         // Nobody listens once the daemon is stopping.
-        let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text });
+        let _ = self.notices.send(Notice { kind, vm: None, evacuation: None, text: text.into() });
     }
 }
 

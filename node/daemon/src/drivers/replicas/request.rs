@@ -12,7 +12,7 @@ use lifeboat_protocol::ownership::RecoveryOrder;
 use serde::{Deserialize, Serialize};
 
 use super::{points, together};
-use crate::{compat::claims::Claim, test_results::LastTest};
+use crate::{compat::claims::Claim, problem::Problem, test_results::LastTest};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -233,7 +233,7 @@ pub(crate) struct Status {
     pub(crate) is_due: bool,
     pub(crate) is_running: bool,
     pub(crate) is_requested: bool,
-    pub(crate) problem: Option<String>,
+    pub(crate) problem: Option<Problem>,
     /// An estimate of the time until the next recovery point, while rounds work towards it.
     pub(crate) time_left_ms: Option<u64>,
     /// The time since its replica was last verified in full.

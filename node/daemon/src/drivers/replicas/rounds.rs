@@ -14,7 +14,7 @@ use std::{
 
 use lifeboat_carrier::{AcceptMove, Channel, Compress, OpenMove};
 use lifeboat_hypervisor::{VmId, replicas::Protected};
-use lifeboat_protocol::{codes::split, output::NoticeKind, problem};
+use lifeboat_protocol::output::NoticeKind;
 use lifeboat_replica::round::{Outcome, Task};
 use tokio::{
     net::{UnixListener, UnixStream},
@@ -24,8 +24,11 @@ use tracing::debug;
 
 use super::{ANSWER_WITHIN, Due, Request, Service, Status, ask, lock, reason, together};
 use crate::{
+    api::compat,
     config::Config,
     drivers::{carrier::CarrierLink, requests::Client},
+    problem,
+    problem::Problem,
 };
 
 const CHANNEL: &str = "replica";
@@ -156,7 +159,7 @@ impl Service {
                 true
             }
             Err(why) => {
-                let why = split(&why).map_or(&*why, |(text, _)| text);
+                let why = why.text;
                 let text = problem!(
                     ReplicationFailed,
                     "replication of {name} to {host} failed, and will be retried: {why}"
@@ -207,19 +210,22 @@ impl Service {
         route: &Route,
         task: Task,
         invites: bool,
-    ) -> Result<Outcome, String> {
-        let vm = protected.vm;
-        let (_end, stream) = self.connect(client, route, |id| Request::Accept { vm, id }).await?;
+    ) -> Result<Outcome, Problem> {
+        let (vm, problem) = (protected.vm, |error| compat::problem(&reason(error)));
+        let (_end, stream) = self
+            .connect(client, route, |id| Request::Accept { vm, id })
+            .await
+            .map_err(Problem::other)?;
         let Some(terms) =
             protected.terms.as_ref().filter(|_| route.is_grouped && !task.only_verifies)
         else {
-            return self.driver().advance(vm, stream, task, None).await.map_err(reason);
+            return self.driver().advance(vm, stream, task, None).await.map_err(problem);
         };
         let (barrier, meetings) =
             together::barrier(client, &self.decider, vm, terms.together.clone(), invites);
         let (outcome, instant_ms) =
             tokio::join!(self.driver().advance(vm, stream, task, Some(barrier)), meetings);
-        let outcome = outcome.map_err(reason)?;
+        let outcome = outcome.map_err(problem)?;
         if outcome.is_point && self.sessions.falls_apart(vm, instant_ms.is_none()) {
             let text = problem!(
                 GroupApart,

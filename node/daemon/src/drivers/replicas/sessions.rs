@@ -10,6 +10,7 @@ use lifeboat_replica::{
 };
 
 use super::{Status, files::now_ms, lock};
+use crate::problem::Problem;
 
 #[derive(Default)]
 pub(super) struct Sessions(Mutex<BTreeMap<VmId, Entry>>);
@@ -23,7 +24,7 @@ struct Entry {
     is_apart: bool,
     /// The result of the last verification, which later rounds do not replace.
     repaired_bytes: Option<u64>,
-    problem: Option<String>,
+    problem: Option<Problem>,
 }
 
 /// A VM whose rounds may be scheduled.
@@ -210,11 +211,11 @@ impl Running<'_> {
     }
 
     /// True if the problem is new.
-    pub(super) fn fail(self, problem: &str) -> bool {
+    pub(super) fn fail(self, problem: &Problem) -> bool {
         self.sessions.with(self.vm, |entry| {
-            let is_new = entry.problem.as_deref() != Some(problem);
+            let is_new = entry.problem.as_ref() != Some(problem);
             // A later request is judged by its own round.
-            entry.problem = entry.session.is_latest(self.ticket).then(|| problem.into());
+            entry.problem = entry.session.is_latest(self.ticket).then(|| problem.clone());
             is_new
         })
     }

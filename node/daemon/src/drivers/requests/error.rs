@@ -75,6 +75,12 @@ impl RequestError {
     }
 }
 
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
+        error.problem().clone()
+    }
+}
+
 impl From<HypervisorError> for RequestError {
     fn from(error: HypervisorError) -> Self {
         match error {

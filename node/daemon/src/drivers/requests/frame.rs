@@ -54,7 +54,7 @@ impl From<&RequestError> for WireError {
             RequestError::Unsupported(_) => Kind::Unsupported,
             RequestError::OutcomeUnknown(_) => Kind::OutcomeUnknown,
         };
-        let Problem { code, text } = error.problem();
+        let Problem { code, text, .. } = error.problem();
         Self { kind, code: code.name().to_owned(), text: text.clone() }
     }
 }

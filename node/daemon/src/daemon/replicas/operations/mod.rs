@@ -13,7 +13,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use lifeboat_protocol::{Node, codes::Code, output::NoticeKind, problem};
+use lifeboat_protocol::{Node, codes::Code, output::NoticeKind};
 use serde_json::json;
 use tokio::{
     task::{JoinSet, spawn_blocking},
@@ -35,7 +35,7 @@ use crate::{
         replicas::{Request, Service, ask, lock},
         requests::{Client, Operator},
     },
-    legible,
+    legible, problem,
     problem::Problem,
 };
 
@@ -96,9 +96,9 @@ impl Operations {
         key: Option<Operator>,
     ) -> Result<Arc<Operation>, Refusal> {
         if lock(&self.tasks).is_none() {
-            return Err(Refusal::NotNow("the daemon is stopping; nothing was changed".into()));
+            return Err(Refusal::not_now("the daemon is stopping; nothing was changed"));
         }
-        let chance = getrandom::u32().map_err(|why| Refusal::NotNow(why.to_string()))?;
+        let chance = getrandom::u32().map_err(Refusal::not_now)?;
         let record = Record {
             id: format!("{ID_PREFIX}{chance:08x}"),
             command: legible::name(&command),
@@ -115,7 +115,7 @@ impl Operations {
             forgotten.iter().for_each(|id| drop(store.remove(id)));
             store.create(&record, &inputs).map(|()| (record, inputs))
         });
-        let stored = stored.await.map_err(|why| Refusal::NotNow(why.to_string()))?;
+        let stored = stored.await.map_err(Refusal::not_now)?;
         let (record, inputs) = stored.map_err(|why| {
             Refusal::NotNow(problem!(
                 JournalFailed,
@@ -196,7 +196,7 @@ impl Operations {
             },
             _ => format!("{given} matches several operations; give more digits"),
         };
-        Err(Refusal::Wrong(legible::name(&why)))
+        Err(Refusal::wrong(legible::name(&why)))
     }
 
     pub(super) async fn answer(
@@ -209,9 +209,9 @@ impl Operations {
             OperationRequest::Operations {} => return Ok(self.list(seen).await.into()),
             OperationRequest::Operation { id } => self.find(seen, &id).await?,
             OperationRequest::TestScreen { id, vm } => {
-                let vm = vm.parse().map_err(|_| Refusal::Wrong("give the VM's UUID".into()))?;
+                let vm = vm.parse().map_err(|_| Refusal::wrong("give the VM's UUID"))?;
                 let screen = self.find(seen, &id).await?.screen(vm).await;
-                return Ok(screen.map_err(|why| Refusal::NotNow(why.to_string()))?.into());
+                return Ok(screen.map_err(Refusal::not_now)?.into());
             }
             OperationRequest::CancelOperation { id } => {
                 let operation = self.find(seen, &id).await?;

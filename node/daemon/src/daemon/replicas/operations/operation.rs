@@ -9,7 +9,7 @@ use std::{
 };
 
 use lifeboat_hypervisor::VmId;
-use lifeboat_protocol::{codes::Code, problem, time::milliseconds};
+use lifeboat_protocol::{codes::Code, time::milliseconds};
 use tokio::{
     sync::watch,
     task::spawn_blocking,
@@ -25,6 +25,7 @@ use crate::{
     api::operations::{OperationInfo, OperationReport, Results, State},
     api::points::Screen,
     drivers::{replicas::lock, requests::Operator},
+    problem,
     problem::Problem,
 };
 
@@ -230,15 +231,21 @@ impl Operation {
         let all: Option<Vec<&Obstacle>> = volatile.steps.keys().map(|vm| obstacle(*vm)).collect();
         let lasting = all.into_iter().flatten().find(|it| it.since.elapsed() >= STALLED_AFTER);
         let id = &record.id;
-        let stalled = match (&volatile.needs_key, volatile.unstored.as_ref().or(lasting.map(|it| &it.why))) {
+        let stalled = match (
+            &volatile.needs_key,
+            volatile.unstored.as_ref().or(lasting.map(|it| &it.why)),
+        ) {
             (Some(why), _) => Some(problem!(
                 PermissionDenied,
                 "operation {id} needs the operator's key again ({why}); run `lifeboat recover --resume {id} --operator-key FILE` on {host}"
             )),
-            (None, Some(why)) => Some(why.code.tag(format_args!(
-                "operation {id} is stalled: {}. It continues by itself, unless you run `lifeboat cancel {id}` on {host}",
-                why.text
-            ))),
+            (None, Some(why)) => Some(Problem::named(
+                why.code.name(),
+                format_args!(
+                    "operation {id} is stalled: {}. It continues by itself, unless you run `lifeboat cancel {id}` on {host}",
+                    why.text
+                ),
+            )),
             (None, None) => None,
         };
         OperationInfo {
@@ -299,7 +306,7 @@ mod tests {
             operation.info("a1").stalled
         };
         assert_eq!(stalled(20, 0), None);
-        let text = stalled(31, 0).unwrap();
+        let text = stalled(31, 0).unwrap().to_string();
         assert!(text.contains("b1 is off") && text.ends_with("[host-unreachable]"), "{text}");
         // An attempt that lasts is copying disks.
         assert_eq!(stalled(31, 11), None);

@@ -16,6 +16,7 @@ use crate::{
         replicas::{Recoveries, RecoveryInfo},
     },
     drivers::requests::signed::Signatures,
+    problem::Problem,
 };
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -29,7 +30,7 @@ pub(crate) struct Record {
     pub(crate) is_cancelled: bool,
     pub(crate) has_ended: bool,
     /// Why it has ended without all of its job.
-    pub(crate) failure: Option<String>,
+    pub(crate) failure: Option<Problem>,
     pub(crate) work: Work,
 }
 

@@ -17,7 +17,7 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{VmId, replicas::Prospect};
-use lifeboat_protocol::{codes::Code, problem};
+use lifeboat_protocol::codes::Code;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 
@@ -48,6 +48,8 @@ use crate::{
             signed::{Signatures, Signer, signing_as},
         },
     },
+    problem,
+    problem::Problem,
 };
 
 /// For the hosts' lists to show the last step.
@@ -362,7 +364,7 @@ impl Run<'_> {
         );
     }
 
-    async fn boot(&self, vm: Vm<'_>, warnings: Vec<String>) {
+    async fn boot(&self, vm: Vm<'_>, warnings: Vec<Problem>) {
         let step = vm.step;
         let taken = self.take(vm, Stage::Booting, |confirmed| self.take_over(vm, confirmed)).await;
         let Recovered { prospect, failure } = match taken {

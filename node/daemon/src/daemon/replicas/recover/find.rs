@@ -7,7 +7,6 @@ use std::{
 
 use futures::future::join_all;
 use lifeboat_hypervisor::{VmId, replicas::Summary};
-use lifeboat_protocol::problem;
 
 use super::{
     super::{
@@ -24,7 +23,7 @@ use crate::{
         replicas::{ANSWER_WITHIN, Request, ask, kept::Listing},
         requests::RequestError,
     },
-    legible,
+    legible, problem,
 };
 
 /// What the reachable hosts know about one VM of a lost host.
@@ -95,7 +94,7 @@ impl Recovery<'_> {
         let mut hosts = BTreeSet::new();
         for (vm, name) in points::named(self.seen, &self.reports, &self.request.vms)? {
             let host = self.last_host(vm).ok_or_else(|| {
-                Refusal::NotNow(format!(
+                Refusal::not_now(format!(
                     "no host is known to have had {name}; `lifeboat export` gives its disks"
                 ))
             })?;
@@ -259,7 +258,11 @@ impl Recovery<'_> {
                 {
                     Ok(listing) => all.push((&**source, &**keeper, listing)),
                     Err(RequestError::Unsupported(_)) => {}
-                    Err(why) => return Err(Refusal::NotNow(format!("on {keeper}, {why}"))),
+                    Err(why) => {
+                        return Err(Refusal::NotNow(
+                            why.problem().reworded(|why| format!("on {keeper}, {why}")),
+                        ));
+                    }
                 }
             }
         }
@@ -279,12 +282,12 @@ fn select(vms: &mut Vec<Lost>, words: &[String]) -> Result<(), Refusal> {
         match &mut found[..] {
             [vm] => vm.is_named = true,
             [] => {
-                return Err(Refusal::Wrong(format!(
+                return Err(Refusal::wrong(format!(
                     "nothing is known of a VM {word} on those hosts; `lifeboat recover --dry-run` lists theirs"
                 )));
             }
             _ => {
-                return Err(Refusal::Wrong(format!("several VMs are named {word}; give the UUID")));
+                return Err(Refusal::wrong(format!("several VMs are named {word}; give the UUID")));
             }
         }
     }

@@ -26,7 +26,6 @@ use lifeboat_protocol::{
     codes::Code,
     message::VmState,
     ownership::{self, RecoveryOrder},
-    problem,
     view::{NodeView, VmView},
     vm::RunState,
 };
@@ -54,7 +53,8 @@ use crate::{
         replicas::{ANSWER_WITHIN, Request, ask},
         requests::Client,
     },
-    legible,
+    legible, problem,
+    problem::Problem,
 };
 
 struct Recovery<'a> {
@@ -104,10 +104,10 @@ async fn plan(
     is_forecast: bool,
 ) -> Result<Plan, Refusal> {
     if request.replace && request.vms.is_empty() {
-        return Err(Refusal::Wrong("name the VMs to replace".into()));
+        return Err(Refusal::wrong("name the VMs to replace"));
     }
     if request.from.is_empty() && !request.replace {
-        return Err(Refusal::Wrong("name the lost site or hosts with --from".into()));
+        return Err(Refusal::wrong("name the lost site or hosts with --from"));
     }
     let allowed = seen.named(&request.to)?;
     let reports = list::reports(client, seen.reachable().map(|it| &*it.name), ANSWER_WITHIN).await;
@@ -283,7 +283,7 @@ impl Recovery<'_> {
         }
     }
 
-    fn step(&self, vm: &Lost, target: &str, order: &RecoveryOrder) -> Result<Step, Vec<String>> {
+    fn step(&self, vm: &Lost, target: &str, order: &RecoveryOrder) -> Result<Step, Vec<Problem>> {
         Ok(Step {
             vm: vm.id,
             target: target.to_owned(),
@@ -314,7 +314,7 @@ impl Recovery<'_> {
     }
 
     /// A stalled operation gives way to this one.
-    fn check_unclaimed(&self, vm: &Lost) -> Result<(), Vec<String>> {
+    fn check_unclaimed(&self, vm: &Lost) -> Result<(), Vec<Problem>> {
         let is_at_work = |it: &&OperationInfo| {
             let has_vm = it.progress.iter().any(|it| it.id == vm.id.to_string());
             it.kind != Kind::Test && it.stalled.is_none() && has_vm
@@ -328,13 +328,13 @@ impl Recovery<'_> {
     }
 
     /// Before a question: whether these hosts accept a recovery from this one, with the caller's key if any.
-    async fn check_access(&self, vm: &Lost, hosts: &[&str]) -> Result<(), Vec<String>> {
+    async fn check_access(&self, vm: &Lost, hosts: &[&str]) -> Result<(), Vec<Problem>> {
         for host in hosts.iter().filter(|_| self.request.for_question) {
             let request = Request::MayRecover { vm: vm.id };
             if let Err(why) = ask::<()>(self.client, host, request, ANSWER_WITHIN).await
                 && why.problem().code == Code::PermissionDenied
             {
-                return Err(vec![why.to_string()]);
+                return Err(vec![why.into()]);
             }
         }
         Ok(())
@@ -346,7 +346,7 @@ impl Recovery<'_> {
         vm: &Lost,
         mut order: RecoveryOrder,
         replaces: bool,
-    ) -> Result<(), Vec<String>> {
+    ) -> Result<(), Vec<Problem>> {
         let check = if replaces { Node::check_replacement } else { Node::check_recovery };
         let (may_assume, mut needs) = (self.request.for_question, self.needs.clone());
         loop {
@@ -372,7 +372,7 @@ impl Recovery<'_> {
     }
 
     /// Fails with the reasons for which nothing is done.
-    async fn plan(&mut self, vm: &Lost, info: &mut RecoveryInfo) -> Result<Planned, Vec<String>> {
+    async fn plan(&mut self, vm: &Lost, info: &mut RecoveryInfo) -> Result<Planned, Vec<Problem>> {
         self.check_unclaimed(vm)?;
         let mut order = self.order(vm);
         let replaces = self.request.replace && self.listings(vm.id).any(|it| it.host == vm.source);
@@ -439,7 +439,7 @@ impl Recovery<'_> {
         self.seen.vms.iter().find(is_other).map(|it| &it.host)
     }
 
-    fn warnings(&self, vm: &Lost, target: &NodeView, prospect: &Prospect) -> Vec<String> {
+    fn warnings(&self, vm: &Lost, target: &NodeView, prospect: &Prospect) -> Vec<Problem> {
         let name = &target.name;
         let drained = target.host.is_some_and(|it| !it.takes_arrivals).then(|| {
             problem!(NotAccepting, "{name} accepts no migrations; if an evacuation drains it, cancel that, or the VM will leave again")
@@ -482,7 +482,7 @@ impl Recovery<'_> {
     }
 
     /// What another host has of the VM, and whether that leaves nothing to do.
-    fn whereabouts(&self, vm: &Lost) -> Option<(String, bool)> {
+    fn whereabouts(&self, vm: &Lost) -> Option<(Problem, bool)> {
         let owner = self.owners(vm.id).find(|host| !self.is_lost(host));
         let has_record = self.seen.owners.get(&vm.id).is_some_and(|view| view.epoch > 0);
         // The record says whether a definition is the VM, and the recovery settles a migration.
@@ -508,10 +508,10 @@ impl Recovery<'_> {
                 false,
             ),
             Some(it) if it.vm.vm.state == RunState::ShutOff => {
-                (format!("{host} has it, shut off"), true)
+                (Problem::other(format!("{host} has it, shut off")), true)
             }
-            Some(_) => (format!("it runs on {host}"), true),
-            None => (format!("{host} has it"), true),
+            Some(_) => (Problem::other(format!("it runs on {host}")), true),
+            None => (Problem::other(format!("{host} has it")), true),
         })
     }
 }
@@ -523,13 +523,13 @@ fn is_migrating(listed: &VmView) -> bool {
 fn describe(info: &mut RecoveryInfo, prospect: &Prospect) {
     info.data_age_s = prospect.data_age_ms.map(|age| age / 1000);
     (info.quiesced, info.starts) = (prospect.quiesced, prospect.summary.is_active);
-    for warning in prospect.findings.iter().map(|it| legible::name(&it.to_string())) {
+    for warning in prospect.findings.iter().map(|it| Problem::from(it).legible()) {
         if !info.warnings.contains(&warning) {
             info.warnings.push(warning);
         }
     }
 }
 
-fn failed(why: impl Display) -> String {
-    Code::RecoveryFailed.tag(legible::name(&why.to_string()))
+fn failed(why: impl Display) -> Problem {
+    Problem::new(Code::RecoveryFailed, legible::name(&why.to_string()))
 }

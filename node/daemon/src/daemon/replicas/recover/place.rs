@@ -12,7 +12,6 @@ use lifeboat_protocol::{
     NodeId,
     codes::Code,
     placement::{self, Candidate},
-    problem,
     view::NodeView,
     vm::RunState,
 };
@@ -30,7 +29,8 @@ use crate::{
         replicas::{ANSWER_WITHIN, Request, WORK_WITHIN, ask, points::Request as PointRequest},
         requests::RequestError,
     },
-    legible,
+    problem,
+    problem::Problem,
 };
 
 /// Hosts that are checked for one VM.
@@ -60,8 +60,8 @@ pub(super) fn is_unwritable(finding: &Finding) -> bool {
     finding.code == Code::StorageUnwritable.name()
 }
 
-pub(super) fn at_host(host: &NodeView, reasons: &[String]) -> Vec<String> {
-    reasons.iter().map(|it| legible::name(&format!("at {}: {it}", host.name))).collect()
+pub(super) fn at_host(host: &NodeView, reasons: &[Problem]) -> Vec<Problem> {
+    reasons.iter().map(|it| it.about(format_args!("at {}", host.name)).legible()).collect()
 }
 
 impl<'a> Recovery<'a> {
@@ -88,7 +88,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// The VM's newest definition, if it has one besides that of its recovery point.
-    async fn definition(&self, vm: &Lost) -> Result<Option<Box<Definition>>, Vec<String>> {
+    async fn definition(&self, vm: &Lost) -> Result<Option<Box<Definition>>, Vec<Problem>> {
         if let Some(kept) = self.prefetched.kept.get(&vm.id) {
             return Ok(kept.clone());
         }
@@ -130,7 +130,7 @@ impl<'a> Recovery<'a> {
 
     /// A host with a complete copy from a migration, or else the first in the scheduler's ranking that passes the checks,
     /// or else one that can get a copy of the replica.
-    pub(super) async fn place(&self, vm: &Lost) -> Result<Placed<'a>, Vec<String>> {
+    pub(super) async fn place(&self, vm: &Lost) -> Result<Placed<'a>, Vec<Problem>> {
         let kept = self.definition(vm).await?;
         if self.request.at_ms.is_some() || self.request.replace {
             return self.place_at_point(vm, kept).await;
@@ -171,7 +171,7 @@ impl<'a> Recovery<'a> {
         &self,
         vm: &Lost,
         kept: Option<Box<Definition>>,
-    ) -> Result<Placed<'a>, Vec<String>> {
+    ) -> Result<Placed<'a>, Vec<Problem>> {
         let refused = |why: String| vec![failed(why)];
         if let Some(listed) = self.listings(vm.id).find(|it| is_migrating(it)) {
             return Err(refused(format!(
@@ -265,13 +265,13 @@ impl<'a> Recovery<'a> {
         vm: &Lost,
         host: &NodeView,
         checked: &Result<Prospect, RequestError>,
-    ) -> Vec<String> {
+    ) -> Vec<Problem> {
         let prospect = match checked {
             Ok(prospect) => prospect,
             Err(why) => return vec![failed(&why.problem().text)],
         };
-        let mut blockers: Vec<String> =
-            prospect.findings.iter().filter(|it| it.blocks).map(ToString::to_string).collect();
+        let mut blockers: Vec<Problem> =
+            prospect.findings.iter().filter(|it| it.blocks).map(Problem::from).collect();
         // An unfinished migration has the memory already.
         let needs_memory = prospect.summary.is_active && prospect.migration.is_none();
         let ranked = placement::rank(

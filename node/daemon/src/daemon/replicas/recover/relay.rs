@@ -20,6 +20,7 @@ use crate::drivers::{
     hypervisor::convert,
     replicas::{Request, WORK_WITHIN, ask},
 };
+use crate::problem::Problem;
 
 /// The copy of a replica that precedes a recovery.
 pub(super) struct Relayed {
@@ -34,7 +35,7 @@ impl<'a> Recovery<'a> {
         &self,
         vm: &Lost,
         kept: &Option<Box<Definition>>,
-    ) -> Result<Placed<'a>, Vec<String>> {
+    ) -> Result<Placed<'a>, Vec<Problem>> {
         let age_at = |host: &NodeView| {
             self.reports.get(&host.name)?.replicas.iter().find(|it| it.vm == vm.id)?.age_ms
         };
@@ -95,9 +96,9 @@ impl<'a> Recovery<'a> {
         &self,
         host: &NodeView,
         assessment: &Assessment,
-    ) -> Result<BTreeMap<u64, u64>, Vec<String>> {
+    ) -> Result<BTreeMap<u64, u64>, Vec<Problem>> {
         let blockers = assessment.findings.iter().filter(|it| it.blocks);
-        let blockers = Vec::from_iter(blockers.map(ToString::to_string));
+        let blockers = Vec::from_iter(blockers.map(Problem::from));
         if !blockers.is_empty() {
             return Err(blockers);
         }

@@ -6,7 +6,7 @@ pub(super) mod process;
 
 use std::{sync::Arc, time::Duration};
 
-use lifeboat_protocol::{output::NoticeKind, problem};
+use lifeboat_protocol::output::NoticeKind;
 use rustix::fs::{Access, access};
 use serde_json::Value;
 use tokio::{
@@ -17,6 +17,7 @@ use tokio::{
 
 use super::context::{Context, Topic};
 use crate::config::services::Hook;
+use crate::problem;
 
 /// Events that may wait for the hook.
 const MAX_QUEUED: usize = 4096;

@@ -2,11 +2,10 @@
 
 use std::time::SystemTime;
 
-use lifeboat_protocol::codes;
 use serde_json::{Value, json};
 
 use super::super::client::View;
-use crate::api::{EvacuationInfo, EventInfo, recovered::Recovered};
+use crate::api::{EvacuationInfo, EventInfo, compat, recovered::Recovered};
 
 pub(in crate::daemon::services) fn of_evacuation(
     event: &str,
@@ -32,7 +31,7 @@ pub(in crate::daemon::services) fn of_vm(
     let mut payload = common(event, view, evacuation);
     payload["vm"] = json!({ "id": cause.vm, "name": name });
     payload["message"] = json!(cause.text);
-    payload["code"] = json!(codes::split(&cause.text).map(|(_, code)| code));
+    payload["code"] = json!(compat::problem(&cause.text).code_name());
     payload
 }
 

@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use lifeboat_protocol::codes;
-
 use super::{
     super::{
         client::{Client, View, is_cancelled},
@@ -22,6 +20,7 @@ use crate::{
         savings::{FullReport, Saved},
     },
     drivers::{clock, host::ups::Ups},
+    problem::Problem,
 };
 
 /// Only this many evacuations have series: the active ones first, then the newest.
@@ -52,12 +51,12 @@ impl Snapshot {
     /// What a migration needs on this host, and whether it works.
     pub(super) fn components(&self) -> [(&'static str, bool); 4] {
         let status = &self.view.status;
-        let mut problems = self.view.daemon_problems.iter().filter_map(|text| codes::split(text));
+        let mut problems = self.view.daemon_problems.iter().filter_map(Problem::code_name);
         [
             ("hypervisor", status.hypervisor_down.is_none()),
             ("journal", status.journal_failed.is_none()),
             ("carrier", status.carrier_up),
-            ("state", problems.all(|(_, code)| code != crate::drivers::writable::CODE)),
+            ("state", problems.all(|code| code != crate::drivers::writable::CODE)),
         ]
     }
 }
@@ -106,7 +105,7 @@ fn cluster(page: &mut Page, snapshot: &Snapshot) {
         .map(|state| (state, status.hosts.iter().filter(|one| one.state == state).count() as f64));
     page.gauges("hosts", "Hosts of the cluster, as this one sees them", "state", hosts);
     let mut problems = BTreeMap::new();
-    for (_, code) in daemon_problems.iter().filter_map(|text| codes::split(text)) {
+    for code in daemon_problems.iter().filter_map(Problem::code_name) {
         *problems.entry(code).or_default() += 1.0;
     }
     page.gauges("daemon_problems", "Current problems of this host's services", "code", problems);

@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use lifeboat_protocol::problem;
+
 use prometheus_client::metrics::counter::Counter;
 use serde_json::json;
 use tokio::{
@@ -31,6 +31,8 @@ use crate::api::survival::Survival;
 use listener::Bounded;
 use metrics::Snapshot;
 use replicas::Standby;
+
+use crate::problem;
 
 const BIND_AGAIN_AFTER: Duration = Duration::from_secs(2);
 /// A snapshot is reused for this long, so that clients cannot load the event loop.

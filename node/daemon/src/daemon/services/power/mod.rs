@@ -5,7 +5,7 @@ pub(super) mod rule;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use lifeboat_protocol::{Instant, output::NoticeKind, problem};
+use lifeboat_protocol::{Instant, output::NoticeKind};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{
@@ -25,6 +25,7 @@ use crate::{
             ups::{FLAPPING_WINDOW, Ups},
         },
     },
+    problem,
     units::format_duration,
 };
 use rule::{Battery, Decision, LOOK_BACK, Outage};

@@ -9,10 +9,7 @@ use std::{
     time::Duration,
 };
 
-use lifeboat_protocol::{
-    codes::{self, Code},
-    problem,
-};
+use lifeboat_protocol::codes::Code;
 
 use crate::{
     api::{
@@ -25,6 +22,8 @@ use crate::{
             Escape, Escapes, Fate, Level, Outcome, SiteFate, SiteSurvival, Survival, VmSurvival,
         },
     },
+    problem,
+    problem::Problem,
     units::format_duration,
 };
 
@@ -43,8 +42,8 @@ pub(super) struct Cluster {
 
 /// The plans for one site, or why there is none.
 pub(super) struct Checked {
-    pub(super) escapes: Result<Escapes, String>,
-    pub(super) recoveries: Result<Recoveries, String>,
+    pub(super) escapes: Result<Escapes, Problem>,
+    pub(super) recoveries: Result<Recoveries, Problem>,
 }
 
 /// All that is known of one VM.
@@ -54,9 +53,9 @@ struct Facts<'a> {
     host: &'a str,
     is_reachable: bool,
     /// `None` for a pinned VM.
-    escape: Result<Option<&'a Escape>, String>,
+    escape: Result<Option<&'a Escape>, Problem>,
     is_link_assumed: bool,
-    recovery: Result<&'a RecoveryInfo, String>,
+    recovery: Result<&'a RecoveryInfo, Problem>,
     /// The time since that was planned.
     checked_s: u64,
     replica: Option<&'a ReplicaInfo>,
@@ -117,7 +116,7 @@ impl Cluster {
         for (id, (name, host)) in BTreeMap::from_iter(places) {
             let Some(view @ HostInfo { site, .. }) = self.host(host) else { continue };
             let checked = checks.get(site).ok_or("the checks are still under way");
-            let checked = || checked.map_err(String::from);
+            let checked = || checked.map_err(Problem::other);
             let (new, own) = (
                 "it was not part of the last checks",
                 checked().and_then(|it| it.escapes.as_ref().map_err(Clone::clone)),
@@ -130,8 +129,9 @@ impl Cluster {
                 host,
                 is_reachable: is_reachable(view),
                 is_link_assumed: own.as_ref().is_ok_and(|it| it.is_link_assumed),
-                escape: own.and_then(|_| escape.ok_or(new.into())),
-                recovery: recoveries.and_then(|_| planned.get(id).copied().ok_or(new.into())),
+                escape: own.and_then(|_| escape.ok_or(Problem::other(new))),
+                recovery: recoveries
+                    .and_then(|_| planned.get(id).copied().ok_or(Problem::other(new))),
                 checked_s: age_s,
                 replica: replicas.get(id).copied(),
                 is_left_out: is_pinned
@@ -185,7 +185,7 @@ fn time(ms: u64) -> String {
 }
 
 /// Why a replica's rounds are not in order.
-fn problem_of(replica: &ReplicaInfo) -> Option<String> {
+fn problem_of(replica: &ReplicaInfo) -> Option<Problem> {
     let age = replica.age_s.filter(|_| replica.overdue).map(|it| time(it.saturating_mul(1000)));
     let late = age.map(|age| {
         problem!(ReplicaOverdue, "its recovery point is {age} old; `lifeboat replicas` shows why")
@@ -237,8 +237,7 @@ fn add_waits(vms: &mut [VmSurvival], planned: &BTreeMap<&String, &RecoveryInfo>)
     }
 }
 
-fn unknown_fate(why: &str) -> Fate {
-    let why = codes::split(why).map_or(why, |(text, _)| text);
+fn unknown_fate(Problem { text: why, .. }: &Problem) -> Fate {
     let problem = problem!(VmUnchecked, "it has no verdict ({why}); run `lifeboat doctor`");
     Fate::new(Outcome::Unknown, None).with(Level::Unknown, Some(problem))
 }
@@ -279,7 +278,7 @@ impl Facts<'_> {
         self.replica?.last_test.as_ref()
     }
 
-    fn at_risk(&self) -> Option<String> {
+    fn at_risk(&self) -> Option<Problem> {
         self.escape.clone().ok()??.at_risk.clone()
     }
 
@@ -357,11 +356,11 @@ impl Facts<'_> {
             (Ok(plan), Some(replica)) => {
                 let cause = replica.problem.clone().filter(|_| replica.age_s.is_none());
                 let blocked =
-                    Code::RecoveryFailed.tag("it is blocked; see `lifeboat recover --dry-run`");
-                let first = plan.reasons.first().map(|first| match codes::split(first) {
-                    Some((text, code)) if plan.reasons.len() > 1 => format!(
-                        "{text}; `lifeboat recover --dry-run` shows the other reasons [{code}]"
-                    ),
+                    problem!(RecoveryFailed, "it is blocked; see `lifeboat recover --dry-run`");
+                let first = plan.reasons.first().map(|first| match plan.reasons.len() {
+                    2.. => first.reworded(|text| {
+                        format!("{text}; `lifeboat recover --dry-run` shows the other reasons")
+                    }),
                     _ => first.clone(),
                 });
                 return lost.with(Level::Bad, cause.or(first).or(Some(blocked)));
@@ -381,11 +380,8 @@ impl Facts<'_> {
         let time_to_service_ms =
             if plan.starts { passed.and_then(|it| it.boot_ms) } else { Some(0) };
         let time_to_service_ms = time_to_service_ms.filter(|_| copied.is_none());
-        let is_loss =
-            |it: &&String| codes::split(it).is_some_and(|(_, code)| LOSSES.contains(&code));
-        let is_unwritable = |it: &&String| {
-            codes::split(it).is_some_and(|(_, code)| code == Code::StorageUnwritable.name())
-        };
+        let is_loss = |it: &&Problem| it.code_name().is_some_and(|code| LOSSES.contains(&code));
+        let is_unwritable = |it: &&Problem| it.code == Code::StorageUnwritable;
         let is_orphan =
             data_loss_s.is_some() && replica.is_none_or(|it| it.state == ReplicaState::Detached);
         let orphan = is_orphan.then(|| {
@@ -416,7 +412,7 @@ impl Facts<'_> {
     }
 
     /// Only a VM that would boot from a replica can be tested.
-    fn test_problem(&self, plan: &RecoveryInfo) -> Option<(Level, String)> {
+    fn test_problem(&self, plan: &RecoveryInfo) -> Option<(Level, Problem)> {
         plan.data_age_s.filter(|_| plan.starts)?;
         let step = "run `lifeboat recover --test`";
         Some(match self.last_test() {
@@ -537,7 +533,7 @@ mod tests {
             (|it| it.replica().overdue = true, "good -, warning replica-overdue"),
             (|it| it.replica().state = ReplicaState::Detached, "good -, warning replica-overdue"),
             (
-                |it| it.plans[0].warnings.push("a; b [state-lost]".into()),
+                |it| it.plans[0].warnings.push(Problem::named("state-lost", "a; b")),
                 "good -, warning state-lost",
             ),
             (
@@ -556,7 +552,7 @@ mod tests {
                 "good -, warning vm-unprotected",
             ),
             (
-                |it| it.plans[0].warnings.push("a; b [storage-unwritable]".into()),
+                |it| it.plans[0].warnings.push(Problem::named("storage-unwritable", "a; b")),
                 "good -, bad storage-unwritable",
             ),
             (
@@ -588,7 +584,10 @@ mod tests {
                 |it| (_, it.escapes.vms[0].battery_ms) = (it.unprotect(), Some(1)),
                 "bad battery-short, warning vm-unprotected",
             ),
-            (|it| it.escapes.vms[0].at_risk = Some("a; b [x]".into()), "unknown x, unknown x"),
+            (
+                |it| it.escapes.vms[0].at_risk = Some(Problem::named("x", "a; b")),
+                "unknown x, unknown x",
+            ),
             (
                 |it| it.cluster.hosts[0].state = "dead".into(),
                 "bad host-unreachable, bad host-unreachable",
@@ -600,7 +599,7 @@ mod tests {
             let survival = site.judge();
             let vm = survival.vms.iter().find(|it| it.id == "db").unwrap();
             let brief = |it: &Fate| {
-                let code = it.problem.as_deref().and_then(codes::split).map_or("-", |it| it.1);
+                let code = it.problem.as_ref().and_then(Problem::code_name).unwrap_or("-");
                 format!("{} {code}", it.level.name())
             };
             assert_eq!([&vm.power_failure, &vm.site_loss].map(brief).join(", "), expected);

@@ -24,6 +24,7 @@ use super::{
     client::{Client, View},
     context::Context,
 };
+use crate::api::compat;
 use crate::api::{
     Request, Terms,
     answer::Refusal,
@@ -63,7 +64,7 @@ pub(super) async fn answer(
     SurvivalRequest::Survival { wait_ms, fresh }: SurvivalRequest,
 ) -> Result<Survival, Refusal> {
     let question = Question { wait: Duration::from_millis(wait_ms), is_fresh: fresh };
-    verdict(&context, question).await.map_err(|why| Refusal::NotNow(why.to_string()))
+    verdict(&context, question).await.map_err(Refusal::not_now)
 }
 
 pub(super) async fn verdict(
@@ -133,7 +134,7 @@ async fn check(daemon: &Client, sites: BTreeSet<String>) -> BTreeMap<String, Che
             daemon.ask_within(&escapes, LONGEST),
             daemon.ask_within(&recover, LONGEST)
         );
-        let why = |error: anyhow::Error| error.to_string();
+        let why = |error: anyhow::Error| compat::problem(&error.to_string());
         (site, Checked { escapes: escapes.map_err(why), recoveries: recoveries.map_err(why) })
     });
     join_all(checks).await.into_iter().collect()
