@@ -87,10 +87,17 @@ impl Marks {
         fs::remove_file(self.path(mark, vm)).is_ok()
     }
 
-    pub(super) fn names(&self, mark: Mark) -> BTreeSet<String> {
-        let name = |entry: fs::DirEntry| {
-            Some(entry.file_name().to_str()?.strip_prefix(mark.prefix())?.to_owned())
-        };
-        fs::read_dir(&self.directory).into_iter().flatten().flatten().filter_map(name).collect()
+    pub(super) fn list(&self) -> Listing {
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        Listing(entries.filter_map(|it| it.file_name().into_string().ok()).collect())
+    }
+}
+
+/// The marks that there were at one time.
+pub(super) struct Listing(BTreeSet<String>);
+
+impl Listing {
+    pub(super) fn names(&self, mark: Mark) -> impl Iterator<Item = &str> {
+        self.0.iter().filter_map(move |it| it.strip_prefix(mark.prefix()))
     }
 }

@@ -27,7 +27,7 @@ use lifeboat_protocol::{codes::Code, ids::VmId, ownership::Fence};
 pub use self::{formats::Guarded, starts::Domain, stops::Stamp};
 use self::{
     formats::{Boot, ByVm, Exposed, parse_id, update},
-    marks::{Mark, Marks},
+    marks::{Listing, Mark, Marks},
 };
 
 /// Where the packages put the script that runs `lifeboat libvirt-hook`.
@@ -39,6 +39,17 @@ const FENCES: &str = "fences.json";
 
 /// Each with its VM's name.
 pub(crate) type Fences = BTreeMap<VmId, (String, Fence)>;
+
+/// What libvirt's hook and commands have left for the daemon.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Marked {
+    /// The VMs whose start may have passed the gate unseen by the daemon.
+    pub(crate) starting: BTreeSet<VmId>,
+    /// The VMs whose start was refused for a reason that may pass.
+    pub(crate) wanted: BTreeSet<VmId>,
+    /// The names of the VMs that were unfenced in this boot while no daemon answered.
+    pub(crate) released: BTreeSet<String>,
+}
 
 #[derive(Debug, Clone)]
 pub struct Gate {
@@ -146,9 +157,13 @@ impl Gate {
         Ok(lifeboat_store::read(&self.marks.file(FENCES))?.map(ByVm::into_map))
     }
 
-    /// The VMs whose start was refused for a reason that may pass.
-    pub(crate) fn wanted(&self) -> BTreeSet<VmId> {
-        self.held().filter_map(|domain| domain.id).collect()
+    pub(crate) fn marked(&self) -> Marked {
+        let listing = self.marks.list();
+        Marked {
+            starting: self.starting(&listing),
+            wanted: self.held_in(&listing).into_iter().filter_map(|domain| domain.id).collect(),
+            released: listing.names(Mark::Released).map(str::to_owned).collect(),
+        }
     }
 
     pub fn forget_wanted(&self, vm: VmId) {
@@ -158,15 +173,15 @@ impl Gate {
     }
 
     fn held(&self) -> impl Iterator<Item = Domain> {
-        self.marks.names(Mark::Held).into_iter().map(|name| {
-            let id = self.marks.read(Mark::Held, &name).and_then(|id| parse_id(&id));
-            Domain { name, id }
-        })
+        self.held_in(&self.marks.list()).into_iter()
     }
 
-    /// The names of the VMs that were unfenced in this boot while no daemon answered.
-    pub(crate) fn released(&self) -> BTreeSet<String> {
-        self.marks.names(Mark::Released)
+    fn held_in(&self, listing: &Listing) -> Vec<Domain> {
+        let id = |name| self.marks.read(Mark::Held, name).and_then(|id| parse_id(&id));
+        listing
+            .names(Mark::Held)
+            .map(|name| Domain { name: name.to_owned(), id: id(name) })
+            .collect()
     }
 
     pub(crate) fn forget_released(&self, name: &str) {

@@ -4,7 +4,11 @@ use std::{collections::BTreeSet, fs, io, time::Duration};
 
 use lifeboat_protocol::ids::VmId;
 
-use super::{Domain, Gate, formats::parse_id, marks::Mark};
+use super::{
+    Domain, Gate,
+    formats::parse_id,
+    marks::{Listing, Mark},
+};
 
 /// libvirt lists a guest as active by then, or has died during its start.
 const LISTED_WITHIN: Duration = Duration::from_secs(120);
@@ -21,14 +25,12 @@ impl Gate {
         }
     }
 
-    /// The VMs whose start may have passed the gate unseen by the daemon.
-    pub(crate) fn starting(&self) -> BTreeSet<VmId> {
-        let is_over = |name: &String| {
+    pub(super) fn starting(&self, listing: &Listing) -> BTreeSet<VmId> {
+        let is_over = |name: &str| {
             let since =
                 fs::metadata(self.marks.path(Mark::Starting, name)).and_then(|it| it.modified());
             since.is_ok_and(|it| it.elapsed().is_ok_and(|age| age >= LISTED_WITHIN))
         };
-        let names = self.marks.names(Mark::Starting);
-        names.iter().filter(|it| !is_over(it)).filter_map(|it| parse_id(it)).collect()
+        listing.names(Mark::Starting).filter(|it| !is_over(it)).filter_map(parse_id).collect()
     }
 }

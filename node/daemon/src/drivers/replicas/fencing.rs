@@ -23,6 +23,7 @@ use crate::{
         hypervisor::convert,
         requests::{Client, RequestError},
     },
+    gate::Marked,
     legible, problem,
 };
 
@@ -61,7 +62,7 @@ impl Service {
             let is_current = matches!(updated, Ok(Some(_)));
             let problems: BTreeSet<String> = match updated {
                 Ok(Some(fences)) if started.elapsed() >= ALARM_AFTER => {
-                    let wanted = self.gatekeeper.gate().wanted();
+                    let wanted = self.gatekeeper.marked(false).await.wanted;
                     let refused = fences.iter().filter(|(vm, _)| wanted.contains(vm));
                     refused.map(|(_, (name, fence))| fence.text(&legible::name(name))).collect()
                 }
@@ -204,16 +205,23 @@ impl Service {
     /// Starts the VMs that libvirt was asked to start while they were held, most urgent first.
     pub(super) async fn start_held(&self) {
         let (gate, mut news) = (self.gatekeeper.gate(), self.decider.news());
+        let has_work = async || {
+            let Marked { released, wanted, .. } = self.gatekeeper.marked(false).await;
+            !released.is_empty() || !wanted.is_empty()
+        };
         loop {
-            let has_work = !gate.released().is_empty() || !gate.wanted().is_empty();
-            news.next_within(GAP, if has_work { 2 * GAP } else { RECONCILE_EVERY }).await;
-            for name in gate.released() {
+            news.next_within(GAP, if has_work().await { 2 * GAP } else { RECONCILE_EVERY }).await;
+            if !has_work().await {
+                continue;
+            }
+            for name in self.gatekeeper.marked(true).await.released {
                 if !matches!(self.unfence(&name, true).await, Err(RequestError::OutcomeUnknown(_)))
                 {
                     gate.forget_released(&name);
                 }
             }
-            let (wanted, fences) = (gate.wanted(), self.gatekeeper.fences().await);
+            let wanted = self.gatekeeper.marked(true).await.wanted;
+            let fences = self.gatekeeper.fences().await;
             let waits =
                 |vm: &VmId| fences.get(vm).is_some_and(|(_, it)| !may_have_run_elsewhere(it));
             let mut due: BTreeSet<VmId> = wanted.into_iter().filter(|vm| !waits(vm)).collect();

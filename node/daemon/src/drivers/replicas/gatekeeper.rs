@@ -11,11 +11,11 @@ use lifeboat_protocol::{
     Node, VmId,
     ownership::{Exposed, Facts},
 };
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::Instant};
 
 use crate::{
-    drivers::decider::Decider,
-    gate::{Fences, Gate, Guarded},
+    drivers::decider::{Decider, RECONCILE_EVERY},
+    gate::{Fences, Gate, Guarded, Marked},
 };
 
 pub(crate) struct Gatekeeper {
@@ -23,6 +23,8 @@ pub(crate) struct Gatekeeper {
     decider: Decider,
     /// Whether the list of exposed VMs could not be read, so that all count as exposed.
     is_all_exposed: AtomicBool,
+    /// Whether the kernel has reported a change of the marks since they were last listed.
+    have_marks_changed: AtomicBool,
     /// Locked from reading a decision until it is written, so that an older one never replaces it.
     written: tokio::sync::Mutex<Written>,
 }
@@ -31,6 +33,8 @@ pub(crate) struct Gatekeeper {
 struct Written {
     guarded: Option<BTreeMap<VmId, Guarded>>,
     fences: Option<Fences>,
+    /// The marks, as listed after `fences` were published.
+    marked: Option<(Instant, Marked)>,
 }
 
 impl Gatekeeper {
@@ -60,11 +64,44 @@ impl Gatekeeper {
             (gate.boot()?, exposed().map_or(Exposed::All, Exposed::Named));
         facts.converts = true;
         let is_all_exposed = AtomicBool::new(facts.exposed == Exposed::All);
-        Ok((Self { gate, decider, is_all_exposed, written: Default::default() }, facts))
+        let (have_marks_changed, written) = Default::default();
+        Ok((Self { gate, decider, is_all_exposed, have_marks_changed, written }, facts))
     }
 
     pub(super) fn gate(&self) -> &Gate {
         &self.gate
+    }
+
+    /// Announces each change of the marks, for ever.
+    pub(super) async fn watch(&self) {
+        let changed = || {
+            self.have_marks_changed.store(true, Relaxed);
+            self.decider.announce();
+        };
+        self.gate.watch(changed).await;
+    }
+
+    /// `is_fresh`: list them even if no change has been reported.
+    pub(super) async fn marked(&self, is_fresh: bool) -> Marked {
+        let mut written = self.written.lock().await;
+        written.marked.take_if(|_| is_fresh);
+        self.list_marks(&mut written).await
+    }
+
+    /// Each step of a handover comes through here, so the marks are listed only if they may have changed.
+    async fn list_marks(&self, written: &mut Written) -> Marked {
+        let has_changed = self.have_marks_changed.swap(false, Relaxed);
+        written.marked.take_if(|(at, _)| has_changed || at.elapsed() >= RECONCILE_EVERY);
+        if let Some((_, marked)) = &written.marked {
+            return marked.clone();
+        }
+        let gate = self.gate.clone();
+        let marked = match spawn_blocking(move || gate.marked()).await {
+            Ok(marked) => marked,
+            // The runtime is shutting down. An empty list would hide a start.
+            Err(_) => self.gate.marked(),
+        };
+        written.marked.insert((Instant::now(), marked)).1.clone()
     }
 
     /// Brings the gate up to date. Returns the fences, unless the protocol has yet to decide.
@@ -73,12 +110,12 @@ impl Gatekeeper {
         let Some((guarded, fences)) = self.decider.gate_changing().await else { return Ok(None) };
         if written.fences.as_ref() != Some(&fences) {
             let (gate, copy) = (self.gate.clone(), fences.clone());
-            written.fences = None;
+            (written.fences, written.marked) = (None, None);
             written.fences =
                 Some(spawn_blocking(move || gate.publish(&copy).map(|()| copy)).await??);
         }
         // A start that has missed these fences has left its mark before.
-        let (starting, released) = (self.gate.starting(), self.gate.released());
+        let Marked { starting, released, .. } = self.list_marks(&mut written).await;
         let closed = fences.iter().filter(|(_, (name, _))| !released.contains(name));
         let closed = closed.map(|(vm, _)| *vm).collect();
         self.decider.gate_closed(closed, starting).await;
@@ -96,8 +133,9 @@ impl Gatekeeper {
 
     /// Tells the protocol which starts are under way now.
     pub(super) async fn report_starts(&self) {
-        let _written = self.written.lock().await;
-        self.decider.set_starting(self.gate.starting()).await;
+        let mut written = self.written.lock().await;
+        written.marked = None;
+        self.decider.set_starting(self.list_marks(&mut written).await.starting).await;
     }
 
     /// The fences that the gate has.

@@ -165,7 +165,7 @@ impl Service {
         tasks.spawn(async move {
             let reachable = this.reachable.subscribe();
             tokio::join!(
-                this.gatekeeper.gate().watch(|| this.decider.announce()),
+                this.gatekeeper.watch(),
                 this.keep_gate(),
                 this.start_held(),
                 this.do_duties(&client),
