@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, mpsc},
+    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock},
     thread,
     time::Duration,
 };
@@ -29,42 +29,57 @@ impl From<blake3::Hash> for Digest {
     }
 }
 
-type Computation = Arc<OnceLock<io::Result<Digest>>>;
+#[derive(Default)]
+struct Computation {
+    result: OnceLock<io::Result<Digest>>,
+    ended: (Mutex<()>, Condvar),
+}
+
+impl Computation {
+    fn end(&self, result: io::Result<Digest>) {
+        let _waiters = self.ended.0.lock();
+        self.result.get_or_init(|| result);
+        self.ended.1.notify_all();
+    }
+
+    fn wait(&self, within: Duration) -> Option<&io::Result<Digest>> {
+        let waiters = self.ended.0.lock().expect("nothing panics under this lock");
+        drop(self.ended.1.wait_timeout_while(waiters, within, |()| self.result.get().is_none()));
+        self.result.get()
+    }
+}
 
 #[derive(Default)]
-pub(crate) struct Digests(Mutex<BTreeMap<PathBuf, (Stamp, Computation)>>);
+pub(crate) struct Digests(Mutex<BTreeMap<PathBuf, (Stamp, Arc<Computation>)>>);
 
 impl Digests {
     /// The checksum of a regular file; `None` while it is being computed.
     pub(crate) fn get(&self, path: &Path) -> io::Result<Option<Digest>> {
+        self.wait(path, Duration::ZERO)
+    }
+
+    /// The same, but waits until it is computed or `within` has passed.
+    pub(crate) fn wait(&self, path: &Path, mut within: Duration) -> io::Result<Option<Digest>> {
         let file = access::open(path)?;
         let stamp = stamp_of(&file.metadata()?);
         let mut table = self.table();
         let computation = match table.get(path) {
-            Some((known, computation)) if *known == stamp => {
-                let computation = Arc::clone(computation);
-                drop(table);
-                computation
-            }
+            Some((known, computation)) if *known == stamp => Arc::clone(computation),
             _ => {
-                let (computation, (running, finished)) =
-                    (Computation::default(), mpsc::channel::<()>());
-                let result = Arc::clone(&computation);
-                thread::Builder::new().name("checksum".into()).spawn(move || {
-                    result.get_or_init(|| {
-                        let size = status::length(&file)?;
-                        Ok(chunks::digest(size, &chunks::hash_from(&file, size, 0, |_, _| Ok(()))?))
-                    });
-                    drop(running);
-                })?;
+                let computation = Arc::<Computation>::default();
+                let own = Arc::clone(&computation);
+                let compute = move || {
+                    let size = status::length(&file)?;
+                    Ok(chunks::digest(size, &chunks::hash_from(&file, size, 0, |_, _| Ok(()))?))
+                };
+                thread::Builder::new().name("checksum".into()).spawn(move || own.end(compute()))?;
                 table.insert(path.to_owned(), (stamp, Arc::clone(&computation)));
-                drop(table);
-                // Returns early when the thread ends.
-                let _ = finished.recv_timeout(BRIEF_WAIT);
+                within = within.max(BRIEF_WAIT);
                 computation
             }
         };
-        match computation.get() {
+        drop(table);
+        match computation.wait(within) {
             None => Ok(None),
             Some(Ok(digest)) => Ok(Some(digest.clone())),
             Some(Err(error)) => {
@@ -78,15 +93,32 @@ impl Digests {
     pub(crate) fn known(&self, path: &Path, stamp: Stamp) -> Option<Digest> {
         let table = self.table();
         let (_, computation) = table.get(path).filter(|(known, _)| *known == stamp)?;
-        computation.get()?.as_ref().ok().cloned()
+        computation.result.get()?.as_ref().ok().cloned()
     }
 
     /// Keeps a checksum that was computed during a copy.
     pub(crate) fn remember(&self, path: &Path, stamp: Stamp, digest: Digest) {
-        self.table().insert(path.to_owned(), (stamp, Arc::new(Ok(digest).into())));
+        let computation = Computation { result: Ok(digest).into(), ..Computation::default() };
+        self.table().insert(path.to_owned(), (stamp, Arc::new(computation)));
     }
 
-    fn table(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (Stamp, Computation)>> {
+    fn table(&self) -> MutexGuard<'_, BTreeMap<PathBuf, (Stamp, Arc<Computation>)>> {
         self.0.lock().expect("nothing panics under this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_ends_with_the_computation() {
+        let computation = Computation::default();
+        assert!(computation.wait(Duration::ZERO).is_none());
+        thread::scope(|scope| {
+            let waiter = scope.spawn(|| computation.wait(Duration::from_secs(86_400)).is_some());
+            computation.end(Ok(blake3::hash(b"").into()));
+            assert!(waiter.join().unwrap());
+        });
     }
 }

@@ -96,7 +96,8 @@ impl Preflight for LibvirtHypervisor {
                     own.untracked.extend(other.untracked);
                 }
                 let probes = describe::add_evidence(host, &domain, &mut manifest, &probes)?;
-                describe::add_digests(host, &mut manifest, &host.estimates.compared(vm))?;
+                let compared = host.estimates.compared(vm);
+                describe::add_digests(host, &mut manifest, &compared, std::time::Instant::now())?;
                 describe::hold_for_checks(host, probes);
                 // These are only warnings, which must not keep the VM from leaving.
                 let way_back = admission::confinement::review_return(host, connection, &manifest)

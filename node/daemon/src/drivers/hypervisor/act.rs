@@ -503,7 +503,7 @@ impl Means {
             }
         }
         // It goes a moment after the word.
-        let deadline = Instant::now() + FLOWS_WITHIN;
+        let (deadline, mut news) = (Instant::now() + FLOWS_WITHIN, self.decider.news());
         loop {
             match self.hypervisor.look(there).await {
                 Ok(Copy::Ahead) => {
@@ -511,7 +511,7 @@ impl Means {
                     return self.tell(Input::Looked { vm: id.vm, copy, outgoing: true });
                 }
                 Err(_) | Ok(Copy::Running | Copy::Switching) if Instant::now() < deadline => {
-                    sleep(FLOWS_POLL).await;
+                    news.next_within(FLOWS_POLL / 10, FLOWS_POLL).await;
                 }
                 _ => return self.look(id.vm).await,
             }

@@ -26,7 +26,6 @@ use super::{
 };
 use crate::{HypervisorError, VmId};
 
-const TURN_POLL: Duration = Duration::from_millis(20);
 const FIRST_PROBE_AFTER: Duration = Duration::from_secs(2);
 
 pub(crate) const DEFINE: &str = "define a VM";
@@ -56,6 +55,7 @@ pub(crate) struct Client {
     pub(crate) storage: Pool,
     /// What is being asked of which VM, and not answered yet.
     questions: Mutex<BTreeSet<(VmId, &'static str)>>,
+    answered: tokio::sync::Notify,
     connections: AtomicU64,
 }
 
@@ -69,6 +69,7 @@ pub(crate) struct OpenQuestion {
 impl Drop for OpenQuestion {
     fn drop(&mut self) {
         self.client.open_questions().remove(&(self.vm, self.what));
+        self.client.answered.notify_waiters();
     }
 }
 
@@ -83,6 +84,7 @@ impl Client {
             samplers: Pool::new(PLACES_FOR_SAMPLES),
             storage: Pool::new(PLACES_FOR_STORAGE),
             questions: Mutex::default(),
+            answered: tokio::sync::Notify::new(),
             connections: AtomicU64::default(),
         })
     }
@@ -194,10 +196,13 @@ impl Client {
         what: &'static str,
         work: impl FnOnce(&Arc<S>, &Connect) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, HypervisorError> {
-        let asked = Instant::now();
+        let due = Instant::now() + QUICK;
         let question = loop {
+            let answered = self.answered.notified();
             match self.open_question(vm, what) {
-                Err(_) if asked.elapsed() < QUICK => tokio::time::sleep(TURN_POLL).await,
+                Err(_) if Instant::now() < due => {
+                    let _ = tokio::time::timeout_at(due.into(), answered).await;
+                }
                 question => break question?,
             }
         };

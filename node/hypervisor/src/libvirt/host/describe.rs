@@ -4,6 +4,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Instant,
 };
 
 use virt::domain::Domain;
@@ -269,19 +270,25 @@ pub(crate) fn exposure(host: &Host, manifest: &Manifest) -> Result<Exposure, Fai
     Ok(Exposure::of(&settings, manifest, &pools))
 }
 
-/// Starts computing the checksums of the named items, and fills in those that are ready.
+/// Starts computing the checksums of the named items, and fills in those that are ready by `due`. Returns whether any of
+/// them is new.
 pub(crate) fn add_digests(
     host: &Host,
     manifest: &mut Manifest,
     names: &[String],
-) -> Result<(), Failure> {
+    due: Instant,
+) -> Result<bool, Failure> {
+    let mut has_new = false;
     for item in manifest.items.iter_mut().filter(|item| names.contains(&item.name)) {
         if let Backend::Local(local) = &mut item.backend {
-            local.digest =
-                host.digests.get(&local.resolved).map_err(crate::files::at(&local.resolved))?;
+            let within = due.saturating_duration_since(Instant::now());
+            let digest = host.digests.wait(&local.resolved, within);
+            let digest = digest.map_err(crate::files::at(&local.resolved))?;
+            has_new |= digest.is_some() && digest != local.digest;
+            local.digest = digest;
         }
     }
-    Ok(())
+    Ok(has_new)
 }
 
 /// Call it after the manifest's items have changed.

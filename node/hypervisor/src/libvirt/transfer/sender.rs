@@ -23,7 +23,8 @@ use crate::{
     },
 };
 
-const CHECKSUM_POLL: Duration = Duration::from_millis(500);
+/// How long the source waits for a checksum before it asks the destination again, or looks for an interruption.
+const CHECKSUM_WITHIN: Duration = Duration::from_millis(500);
 
 /// What a destination wants of the disks.
 pub(crate) enum Disks {
@@ -69,8 +70,11 @@ pub(crate) fn offer(
                 describe::renew_protection(host, manifest);
             }
             Answer::Compare(names) => {
-                thread::sleep(std::mem::replace(&mut pause, CHECKSUM_POLL));
-                describe::add_digests(host, manifest, &names)?;
+                let due = Instant::now() + std::mem::replace(&mut pause, CHECKSUM_WITHIN);
+                // Otherwise the destination is still computing its own.
+                if !describe::add_digests(host, manifest, &names, due)? {
+                    thread::sleep(due.saturating_duration_since(Instant::now()));
+                }
             }
         }
     }
@@ -132,9 +136,8 @@ pub(crate) fn serve(
             }
             Request::Verify(index, theirs) => {
                 let Local { resolved, allocated, .. } = local(index)?;
-                while host.digests.get(resolved)?.is_none() {
+                while host.digests.wait(resolved, CHECKSUM_WITHIN)?.is_none() {
                     transfer.check()?;
-                    thread::sleep(CHECKSUM_POLL);
                 }
                 if host.digests.get(resolved)? != Some(theirs) {
                     return Err(Failure::Refused(format!(
