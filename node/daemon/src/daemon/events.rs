@@ -53,6 +53,14 @@ impl Refusals {
         self.told += 1;
         Some(before)
     }
+
+    /// The text of a refusal that is told, with the number of those that were not.
+    fn show(&mut self, now: Instant, text: String) -> Option<String> {
+        Some(match self.next(now)? {
+            0 => text,
+            before => format!("({before} earlier rejections not shown) {text}"),
+        })
+    }
 }
 
 /// The memory of events.
@@ -76,11 +84,8 @@ impl EventLog {
     pub(super) fn add(&mut self, notice: Notice) {
         let mut text = legible::text(&notice.text);
         if notice.kind == NoticeKind::Rejected {
-            match self.refusals.next(Instant::now()) {
-                None => return,
-                Some(0) => {}
-                Some(before) => text = format!("({before} earlier rejections not shown) {text}"),
-            }
+            let Some(shown) = self.refusals.show(Instant::now(), text) else { return };
+            text = shown;
         }
         match level(notice.kind) {
             Level::ERROR => error!("{text}"),
@@ -121,7 +126,8 @@ impl EventLog {
         };
         let text = legible::name(&format!("{user} on {host} {verb} `{request}`"));
         info!(operator_key = command.operator_key, "{text}");
-        if !*denied || self.refusals.next(Instant::now()).is_some() {
+        let shown = if *denied { self.refusals.show(Instant::now(), text) } else { Some(text) };
+        if let Some(text) = shown {
             self.record(Notice { kind, vm: None, evacuation: None, text }, None, Some(command));
         }
     }
@@ -240,5 +246,21 @@ mod tests {
             log.past().last().unwrap().event.text,
             "(490 earlier rejections not shown) nonsense"
         );
+    }
+
+    #[test]
+    fn a_denied_command_says_how_many_were_left_out() {
+        let mut log = EventLog::new([]);
+        let denied = || CommandEvent {
+            user: "ann".into(),
+            host: "a1".into(),
+            request: "cancel".into(),
+            operator_key: None,
+            denied: true,
+        };
+        (0..REFUSALS + 3).for_each(|_| log.add_command(denied()));
+        log.refusals.since -= REFUSALS_EVERY;
+        log.add_command(denied());
+        assert!(log.past().last().unwrap().event.text.starts_with("(3 earlier rejections"));
     }
 }
