@@ -3,11 +3,12 @@
 
 # One key pair serves every host, as server and as client. Reads their names as lines of a certtool template.
 make_certificates() { # DIRECTORY
-    local pki=$1
+    # The clocks of the stock hosts lag.
+    local pki=$1 valid='activation_date = "2020-01-01 00:00:00"'
     mkdir "$pki"
-    certify "$pki/ca" --generate-self-signed <<<$'cn = lab\nca\ncert_signing_key'
+    certify "$pki/ca" --generate-self-signed <<<"$valid"$'\ncn = lab\nca\ncert_signing_key'
     {
-        printf '%s\n' 'cn = host' tls_www_server tls_www_client signing_key encryption_key
+        printf '%s\n' "$valid" 'cn = host' tls_www_server tls_www_client signing_key encryption_key
         cat
     } | certify "$pki/server" --generate-certificate \
         --load-ca-certificate "$pki/ca-cert.pem" --load-ca-privkey "$pki/ca-key.pem"
