@@ -136,7 +136,7 @@ pub struct Unfencing {
 pub struct Release {
     pub name: String,
     /// Why it cannot be released, whatever the operator confirms.
-    pub refusal: Option<String>,
+    pub refusal: Option<Problem>,
     /// A host that could start it after a boot without asking, so that it needs `not_held`.
     pub not_held_by: Option<String>,
     /// A host that has had it since it last ran here.

@@ -79,7 +79,7 @@ pub(super) async fn run(args: &UnfenceArgs, config: Option<&Path>) -> Result<(),
     let mut done = Unfenced::default();
     let (mut vms, refusals): (Vec<_>, Vec<_>) =
         vms.into_iter().partition(|it| it.refusal.is_none());
-    done.failures.extend(refusals.into_iter().filter_map(|it| it.refusal).map(Problem::other));
+    done.failures.extend(refusals.into_iter().filter_map(|it| it.refusal));
     if args.yes {
         vms.iter().filter_map(going_back).for_each(|it| remark(&format!("warning: {it}")));
         // Only the flag confirms that.
@@ -243,8 +243,10 @@ fn going_back(vm: &Release) -> Option<String> {
     )))
 }
 
-fn not_fenced(vm: &str) -> String {
-    format!("{vm} is neither held nor fenced on this host; check its name in `virsh list --all`")
+fn not_fenced(vm: &str) -> Problem {
+    Problem::other(format_args!(
+        "{vm} is neither held nor fenced on this host; check its name in `virsh list --all`"
+    ))
 }
 
 fn release(gate: &Gate, vms: &[String]) -> Unfenced {
@@ -252,7 +254,7 @@ fn release(gate: &Gate, vms: &[String]) -> Unfenced {
     for vm in vms {
         match gate.release(vm) {
             Ok(true) => released.push(vm.clone()),
-            Ok(false) => failures.push(Problem::other(not_fenced(vm))),
+            Ok(false) => failures.push(not_fenced(vm)),
             Err(error) => failures.push(Problem::other(format!(
                 "cannot release {vm}: {error}; run this as root, and check run_dir"
             ))),

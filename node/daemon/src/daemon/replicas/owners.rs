@@ -15,6 +15,7 @@ use super::{
     snapshot::{self, Snapshot},
 };
 use crate::{
+    api::compat,
     api::owners::{
         Fenced, Owner, OwnerInfo, Owners, Permit, Release, Resolved, Resolving, Unfenced, Unfencing,
     },
@@ -122,7 +123,7 @@ pub(super) async fn check_unfence(
         let refusal = result
             .as_ref()
             .err()
-            .map(|why| legible::name(&format!("cannot release {name}: {why}")));
+            .map(|why| compat::problem(why).about(format_args!("cannot release {name}")).legible());
         let found = result.unwrap_or_default();
         vms.push(Release {
             name,

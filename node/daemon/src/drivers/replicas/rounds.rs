@@ -215,7 +215,7 @@ impl Service {
         let (_end, stream) = self
             .connect(client, route, |id| Request::Accept { vm, id })
             .await
-            .map_err(Problem::other)?;
+            .map_err(|why| compat::problem(&why))?;
         let Some(terms) =
             protected.terms.as_ref().filter(|_| route.is_grouped && !task.only_verifies)
         else {
