@@ -19,6 +19,8 @@ mark a1 data 7
 protect_once a1 b1 db data
 expect_exit 1 test_recovery
 eventually expect_fates a1 'data bad recovers test-failed' 'db good recovers'
+expect_refusal 'no disk vdz' lifeboat protect data --exclude-disks vdz
+replica_says data '.[0].last_test.outcome == "failed"'
 lifeboat protect data --exclude-disks vdb --wait
 eventually expect_fates a1 'data warning recovers test-overdue' 'db good recovers'
 

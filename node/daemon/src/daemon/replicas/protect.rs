@@ -30,6 +30,7 @@ use crate::{
     api::compat,
     api::{
         at_risk::{AtRiskInfo, DiskAtRisk},
+        points::LastTest,
         replicas::{Changed, Chosen, DEFAULT_EVERY_S, Protect},
     },
     drivers::{
@@ -39,7 +40,7 @@ use crate::{
             ANSWER_WITHIN, Report, Request, Status, WORK_WITHIN, ask,
             points::Request as PointRequest, together::MOST_MEMBERS,
         },
-        requests::Client,
+        requests::{Client, RequestError},
     },
     legible, problem,
     problem::Problem,
@@ -140,14 +141,25 @@ pub(super) async fn protect(
                     "{host} runs a release without --seed, --pause, --exclude-disks, --keep-weekly and --keep-monthly; upgrade it"
                 ));
             }
-            forget_outdated_test(client, &reports, vm, &terms).await?;
+            let forgotten = forget_outdated_test(client, &reports, vm, &terms).await?;
             let loss = lost_points(client, &reports, vm, &terms).await;
-            let terms = Some(terms);
+            let (holder, terms) = (terms.host.clone(), Some(terms));
             let request = Request::SetTerms { vm: vm.id, terms, verify: request.verify };
-            ask::<Option<Status>>(client, &vm.host, request, WORK_WITHIN)
-                .await
-                .map(|status| (status, at_risk, loss))
-                .map_err(|error| error.to_string())
+            let stored = ask::<Option<Status>>(client, &vm.host, request, WORK_WITHIN).await;
+            if let (
+                Err(why @ (RequestError::Refused(_) | RequestError::Unsupported(_))),
+                Some(test),
+            ) = (&stored, forgotten)
+            {
+                let request = Request::NoteTest { vm: vm.id, test };
+                ask::<()>(client, &holder, request, ANSWER_WITHIN).await.map_err(|_| {
+                    format!(
+                        "{}; its last test result is lost, so run `lifeboat recover --test`",
+                        why.problem().text
+                    )
+                })?;
+            }
+            stored.map(|status| (status, at_risk, loss)).map_err(|error| error.to_string())
         };
         match stored.await {
             Ok((status, at_risk, loss)) => {
@@ -177,21 +189,23 @@ pub(super) async fn protect(
     Ok(changed)
 }
 
-/// A test does not show that the VM boots without a further disk.
+/// A test does not show that the VM boots without a further disk. Returns the result that was forgotten.
 async fn forget_outdated_test(
     client: &Client,
     reports: &Reports,
     vm: &Known,
     terms: &Terms,
-) -> Result<(), String> {
+) -> Result<Option<LastTest>, String> {
     let own = reports.get(&vm.host).into_iter().flat_map(|it| &it.protected);
     let before =
         own.filter(|it| it.protected.vm == vm.id).find_map(|it| it.protected.terms.as_ref());
     if before.is_none_or(|it| terms.excluded.is_subset(&it.excluded)) {
-        return Ok(());
+        return Ok(None);
     }
-    let forgotten = ask(client, &terms.host, Request::ForgetTest { vm: vm.id }, ANSWER_WITHIN);
-    forgotten.await.map_err(|why| why.to_string())
+    let forgotten =
+        ask::<()>(client, &terms.host, Request::ForgetTest { vm: vm.id }, ANSWER_WITHIN);
+    forgotten.await.map_err(|why| why.to_string())?;
+    Ok(reports.get(&terms.host).and_then(|it| it.tests.get(&vm.id).cloned()))
 }
 
 /// A warning if a change of the retention deletes recovery points.

@@ -77,11 +77,12 @@ impl Notes {
         self.read::<Tests>().unwrap_or_default().vms.into_iter().map(aged).collect()
     }
 
-    /// The test has just ended. `None` when the replica goes.
+    /// `None` when the replica goes.
     pub(super) fn set_test(&self, vm: VmId, test: Option<LastTest>) -> io::Result<()> {
         self.change(|Tests { vms }| match test {
-            Some(LastTest { outcome, boot_ms, reason, .. }) => {
-                vms.insert(vm, Tested { at_ms: files::now_ms(), outcome, boot_ms, reason });
+            Some(LastTest { outcome, boot_ms, reason, age_s }) => {
+                let at_ms = files::now_ms().saturating_sub(age_s.saturating_mul(1000));
+                vms.insert(vm, Tested { at_ms, outcome, boot_ms, reason });
             }
             None => drop(vms.remove(&vm)),
         })
