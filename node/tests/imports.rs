@@ -53,6 +53,9 @@ const RULES: &[(&str, &str)] = &[
     ("api/at_risk.rs", "lifeboat_hypervisor::preflight"),
     ("api/checks.rs", "lifeboat_hypervisor::preflight"),
     ("api/diagnosis.rs", "lifeboat_hypervisor::preflight"),
+    ("api/problem.rs", "lifeboat_hypervisor::preflight::Finding"),
+    // A failed round's reason is the hypervisor's text, which may end with a code.
+    ("daemon/drivers/replicas/rounds.rs", "api::compat"),
     // Formulas, wording and constants that must match the protocol's.
     ("api/measure.rs", "lifeboat_protocol::vm::precopy_time"),
     ("render/words.rs", "lifeboat_protocol::view lifeboat_protocol::node::foresight"),

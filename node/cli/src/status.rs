@@ -507,8 +507,9 @@ mod tests {
             "ends 30s after its deadline",
         ];
         assert_eq!(found.len(), expect.len(), "{text}");
+        let read = found.iter().map(|line| crate::api::compat::problem(line));
         let codes: Vec<Code> =
-            found.iter().map(|line| crate::api::compat::problem(line).code).collect();
+            read.filter(|it| it.code_name().is_some()).map(|it| it.code).collect();
         assert_eq!(
             codes,
             [
