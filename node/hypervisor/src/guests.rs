@@ -122,7 +122,7 @@ impl Service {
     /// Takes the value of one of the [`KEYS`].
     pub(crate) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         let wrong = |expected: &str| {
-            format!("{value:?} is not a valid {}; expected {expected}", key.replace('_', "-"))
+            format!("{value:?} is not valid for {}; expected {expected}", key.replace('_', "-"))
         };
         let words = value.split([',', ' ']).filter(|word| !word.is_empty());
         match key {

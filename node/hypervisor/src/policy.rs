@@ -213,7 +213,7 @@ impl TryFrom<Map<String, Value>> for PolicyChange {
             };
             if !is_valid && !value.is_null() {
                 let name = name.replace('_', "-");
-                return Err(format!("{value} is not a valid {name}; expected {expected}"));
+                return Err(format!("{value} is not valid for {name}; expected {expected}"));
             }
             // Earlier releases take the whole policy for invalid if it has one of these attributes.
             if (name == MIGRATE && *value == "auto")
