@@ -35,7 +35,7 @@ pub(super) struct Listed {
     pub(super) state: RunState,
     /// It was inactive or absent in the list before, and has not been reviewed since.
     has_started: bool,
-    /// Since when, and since which list, it is active without a permit.
+    /// Since when, and since which list, it is active without a permit and without an offer that explains this.
     unpermitted: Option<(Instant, u64)>,
     /// The host that has committed this guest to a journal which this host has lost.
     pub(super) committed_by: Option<NodeId>,
@@ -177,7 +177,9 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     fn duty(&self, vm: VmId) -> Option<Duty> {
         let stored = self.stored(vm)?;
         if self.is_active(vm) {
-            let is_rejected = stored.rules.own().fate() == Some(Fate::Rejected);
+            // The rejection of an earlier instance stays in the record until an arriving copy has its commit.
+            let is_rejected =
+                stored.rules.own().fate() == Some(Fate::Rejected) && !self.is_waiting_copy(vm);
             return (is_rejected || self.has_stale_guest(vm) || self.has_void_guest(vm))
                 .then_some(Duty::Stop);
         }
@@ -223,9 +225,11 @@ impl Permits<'_, &mut State> {
             && self.runs(vm)
             && !self.is_ahead(vm)
             && self.record(vm).has_generation();
+        let is_offered = self.is(vm, |it| matches!(it.part(), Part::Offered { .. }));
         let (mut has_started, mut stays) = (false, false);
         if let Some(listed) = self.state.guests.all.get_mut(&vm) {
-            listed.unpermitted = is_unpermitted.then(|| listed.unpermitted.unwrap_or((now, lists)));
+            listed.unpermitted =
+                (is_unpermitted && !is_offered).then(|| listed.unpermitted.unwrap_or((now, lists)));
             has_started =
                 core::mem::take(&mut listed.has_started) && listed.state == RunState::Running;
             stays = listed.unpermitted.is_some_and(|(since, list)| {

@@ -254,10 +254,15 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         })
     }
 
-    /// Whether a paused copy waits for a commit, although the VM has gone on elsewhere.
-    pub(super) fn has_void_guest(&self, vm: VmId) -> bool {
+    /// Whether the guest here is the paused copy of an incoming migration.
+    pub(super) fn is_waiting_copy(&self, vm: VmId) -> bool {
         self.state.legs.get(&vm).is_some_and(|leg| leg.stage.is_incoming())
             && self.listed(vm).is_some_and(|it| it.state == RunState::Paused)
+    }
+
+    /// Whether a paused copy waits for a commit, although the VM has gone on elsewhere.
+    pub(super) fn has_void_guest(&self, vm: VmId) -> bool {
+        self.is_waiting_copy(vm)
             && self.is_overtaken(vm)
             && !self.has_permit(vm)
             && !self.record(vm).is_newest(self.me())

@@ -196,6 +196,14 @@ impl World {
         }
     }
 
+    /// The rejection of an earlier instance does not reach the copy that the VM's only owner is sending.
+    pub(super) fn check_ordered_stop(&mut self, host: Name) {
+        self.check_stop(host);
+        if self.source_of_migration_to(host).is_some_and(|from| self[host].owners() == [from]) {
+            self.fail(Rule::NothingStopped, format!("{host:?} stops an arriving guest"));
+        }
+    }
+
     pub(super) fn check_deletion(&mut self, host: Name, deleted: &Writes) {
         let is_lost = |write: &&u32| !self.names().any(|it| self[it].has_write(write));
         if let Some(write) = deleted.difference(&self.audit.wiped).find(is_lost) {

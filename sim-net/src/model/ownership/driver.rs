@@ -149,7 +149,7 @@ impl World {
         let now = self.now;
         match self[host].daemon.as_ref().and_then(|node| node.duties(now).pop()) {
             Some((_, Duty::Stop)) if self[host].is_active() => {
-                self.check_stop(host);
+                self.check_ordered_stop(host);
                 self.set_domain(host, Some(Copy::ShutOff));
             }
             Some((_, Duty::Retire)) if !self[host].is_active() => {

@@ -221,6 +221,10 @@ impl World {
         self.tell_source(id, DepartureEvent::Begun(Ok(())));
     }
 
+    pub(super) fn source_of_migration_to(&self, host: Name) -> Option<Name> {
+        self.migration.filter(|job| job.to == host).map(|job| job.from)
+    }
+
     pub(super) fn advance_migration(&mut self) {
         let Some(Migration { id, from, to, is_transfer }) = self.migration else { return };
         match (self[from].domain, self[to].domain) {

@@ -138,3 +138,28 @@ fn the_paused_remainder_of_a_post_copy_migration_is_no_second_owner() {
     world.play(&[Shared(Round), Shared(Round)]);
     assert_eq!(world[A1].owners(), [B1], "{:#?}", world.trace);
 }
+
+#[test]
+fn the_source_of_a_long_virsh_migration_is_no_second_owner_while_its_list_lags() {
+    let mut world = world(1, false, Options::default());
+    assert!(world.run_command(VirshMigrate { to: A2, undefines: false, ticks: 20 }));
+    world[A1].misreported = Some(Some(Copy::Running));
+    while !world[A2].runs() || !world[A1].owners().contains(&A2) {
+        assert!(!world.is_at_rest(), "{:#?}", world.trace);
+        world.step();
+    }
+    world.list(A1);
+    world[A1].misreported = None;
+    world.apply(Settle);
+    assert_eq!(world[A1].owners(), [A2], "{:#?}", world.trace);
+    assert!(!world[A1].has_alarmed && !world[A2].has_alarmed);
+}
+
+#[test]
+fn a_vm_migrates_to_the_host_whose_instance_was_rejected() {
+    let mut world = world(1, false, Options { is_careless: true, ..Options::default() });
+    world.play(&[Shared(Round), Shared(PowerCut(A1)), Recover(B1), Shared(PowerCut(B1))]);
+    world.play(&[Shared(Isolate(A1)), Shared(Boot(A1)), Unfence(A1)]);
+    world.play(&[Shared(Reconnect), Shared(Boot(B1)), Resolve(A1)]);
+    world.evacuate_to(B1);
+}
