@@ -142,7 +142,11 @@ async fn contested(service: &Service, word: &str, keep: &str) -> Result<OwnerVie
     views.retain(|view| snapshot::is_named(word, view.vm, &view.name) && !view.owners.is_empty());
     let view = match &views[..] {
         [view] => view,
-        [] => return wrong(format!("there is no VM {word}; `lifeboat owners` lists them")),
+        [] => {
+            return wrong(format!(
+                "no VM {word} has a recorded owner, so there is nothing to resolve; check its name in `lifeboat owners`"
+            ));
+        }
         _ => {
             return wrong(format!(
                 "several VMs are named {word}; give the UUID, from `lifeboat owners --json`"

@@ -82,13 +82,24 @@ impl Decider {
         within: Duration,
         holds: impl Fn(&Node, Instant) -> bool + Send + 'static,
     ) -> bool {
+        self.first(within, move |node, now| holds(node, now).then_some(())).await.is_some()
+    }
+
+    /// The first answer, if one comes in time. Use it rather than a second read: the protocol withholds its decisions
+    /// whenever it has something to review or to journal, even for another VM.
+    pub(crate) async fn first<T: Send + 'static>(
+        &self,
+        within: Duration,
+        read: impl Fn(&Node, Instant) -> Option<T> + Send + 'static,
+    ) -> Option<T> {
         let (sender, result) = oneshot::channel();
         let mut sender = Some(sender);
         self.send(Kind::Read(Box::new(move |node, now| {
-            let done = sender.take_if(|it| it.is_closed() || holds(node, now));
-            done.map(|it| it.send(())).is_some()
+            let is_awaited = sender.as_ref().is_some_and(|it| !it.is_closed());
+            let Some(answer) = is_awaited.then(|| read(node, now)) else { return true };
+            answer.and_then(|answer| Some(sender.take()?.send(answer))).is_some()
         })));
-        timeout(within, answered(result)).await.is_ok()
+        timeout(within, answered(result)).await.ok()
     }
 
     /// Wakes all that wait for [`News`], because something has changed outside the protocol.
@@ -160,12 +171,15 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn a_wait_ends_with_the_turn_that_meets_its_condition() {
+    fn node() -> Node {
         let directory = Directory::new(&[("a1".into(), "a".into())], &[]).unwrap();
         let (me, config) = (NodeId::of("a1"), Config::default());
-        let mut node = Node::new(clock::now(), me, Incarnation(1), config, directory, &[]).unwrap();
-        let (decider, mut calls) = connect();
+        Node::new(clock::now(), me, Incarnation(1), config, directory, &[]).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_wait_ends_with_the_turn_that_meets_its_condition() {
+        let ((decider, mut calls), mut node) = (connect(), node());
         let is_down = |node: &Node, _| node.hypervisor_down() == Some("gone");
         let mut kept = Box::pin(decider.until(Duration::from_secs(3600), is_down));
         assert_eq!((&mut kept).now_or_never(), None);
@@ -179,5 +193,21 @@ mod tests {
         node.handle(clock::now(), Input::HypervisorDown("gone".into()));
         calls.review(&node);
         assert_eq!((kept.now_or_never(), calls.readers.len()), (Some(true), 0));
+    }
+
+    #[tokio::test]
+    async fn the_first_answer_outlasts_later_turns() {
+        let ((decider, mut calls), mut node) = (connect(), node());
+        let why = |node: &Node, _| node.hypervisor_down().map(str::to_owned);
+        let mut first = Box::pin(decider.first(Duration::from_secs(3600), why));
+        assert_eq!((&mut first).now_or_never(), None);
+        let call = calls.next().await.unwrap();
+        calls.apply(&mut node, call);
+        for input in [Input::HypervisorDown("gone".into()), Input::Vms(Vec::new())] {
+            node.handle(clock::now(), input);
+            calls.review(&node);
+        }
+        assert_eq!(node.hypervisor_down(), None);
+        assert_eq!(first.await.as_deref(), Some("gone"));
     }
 }

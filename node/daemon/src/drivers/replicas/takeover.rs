@@ -48,6 +48,15 @@ fn refused(why: Refusal) -> RequestError {
     }
 }
 
+/// What the protocol says of a recovered VM's first boot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Boot {
+    NotDue,
+    Due,
+    /// Only for hosts that the operator has vouched for.
+    Held,
+}
+
 /// Marks a VM for as long as one request recovers it.
 struct Turn<'a>(&'a Mutex<BTreeSet<VmId>>, VmId);
 
@@ -154,10 +163,10 @@ impl Service {
     }
 
     pub(super) async fn next_step(&self, vm: VmId) -> Progress {
-        self.decider
-            .until(DECIDED_WITHIN, move |node, _| node.recovery_progress(vm) != Progress::Waiting)
-            .await;
-        self.decider.read(move |node, _| node.recovery_progress(vm)).await
+        let step = move |node: &Node, _| {
+            Some(node.recovery_progress(vm)).filter(|it| *it != Progress::Waiting)
+        };
+        self.decider.first(DECIDED_WITHIN, step).await.unwrap_or(Progress::Waiting)
     }
 
     /// Waits for the driver to conclude a migration that the protocol has ended. If it does not, its next call says so.
@@ -168,22 +177,35 @@ impl Service {
         }
     }
 
-    async fn boot(&self, order: RecoveryOrder) -> Result<(), RequestError> {
-        let (vm, asked) = (order.vm, order.clone());
-        let is_free = move |node: &Node, now| !awaits_boot(node, vm) || node.may_start(now, vm);
-        self.await_clean_up(vm).await;
-        let is_decided =
-            move |node: &Node, now| is_free(node, now) || is_held_for_confirmed(node, now, &asked);
-        self.decider.until(READY_WITHIN, is_decided).await;
-        let is_released = self.decider.end_hold(order).await;
-        let may_start = match is_released {
-            true => {
-                self.decider.until(READY_WITHIN, move |node, now| node.may_start(now, vm)).await
+    /// Waits until the VM may start, and ends a hold that the order covers. `None` if it may not start, and otherwise
+    /// whether its boot is still due.
+    async fn await_start(&self, order: &RecoveryOrder) -> Option<bool> {
+        let (vm, deadline) = (order.vm, Instant::now() + READY_WITHIN);
+        loop {
+            let asked = order.clone();
+            let decision = move |node: &Node, now| match awaits_boot(node, vm) {
+                false => Some(Boot::NotDue),
+                true if node.may_start(now, vm) => Some(Boot::Due),
+                true => is_held_for_confirmed(node, now, &asked).then_some(Boot::Held),
+            };
+            let left = deadline.checked_duration_since(Instant::now())?;
+            match self.decider.first(left, decision).await? {
+                Boot::Held if self.decider.end_hold(order.clone()).await => {
+                    let may_start = move |node: &Node, now| node.may_start(now, vm);
+                    return self.decider.until(READY_WITHIN, may_start).await.then_some(true);
+                }
+                Boot::Held => sleep(POLL).await,
+                boot => return Some(boot == Boot::Due),
             }
-            false => self.decider.read(move |node, now| is_free(node, now)).await,
-        };
+        }
+    }
+
+    async fn boot(&self, order: RecoveryOrder) -> Result<(), RequestError> {
+        let vm = order.vm;
+        self.await_clean_up(vm).await;
+        let is_due = self.await_start(&order).await;
         self.flush_gate().await?;
-        if !may_start {
+        let Some(is_due) = is_due else {
             let fence = self
                 .gatekeeper
                 .fences()
@@ -193,8 +215,8 @@ impl Service {
             return Err(RequestError::failed(
                 fence.as_deref().unwrap_or("another host may be running it"),
             ));
-        }
-        if is_released || self.decider.read(move |node, _| awaits_boot(node, vm)).await {
+        };
+        if is_due {
             self.driver().start(convert::hypervisor_id(vm)).await?;
             self.boots.watch(convert::hypervisor_id(vm)).await;
         }
