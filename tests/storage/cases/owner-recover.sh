@@ -58,6 +58,8 @@ expect_starts a1 db 2
 expect_starts a1 files 1
 
 echo "== the saved definition names the kept disk after the VM has returned"
+# b1, whose instance was rejected, sees the paused copy well before its commit.
+lab wan set --rtt 400ms
 lifeboat_at a1 evacuate --from a1 --to B --yes
 saved=$(host_path b1 "/var/lib/lifeboat/definitions/$(virsh_at b1 domuuid db).xml")
 eventually grep lifeboat-kept "$saved"

@@ -17,8 +17,10 @@ read_only b1 $records
 lose b1 a1
 eventually grep 'clean up after' "$(host_path b1 /spawn/lifeboat.log)"
 lab spawn b1 recover -- "$LB" recover --from A --source-is-off
-eventually says b1 owners 'any(.vms[]; .name == "db" and all(.owners[]; .host != "a1"))'
+spawned=$(host_path b1 /spawn/recover)
+has_taken_over() { [[ -e $spawned.exit ]] || says b1 owners 'any(.vms[]; .name == "db" and all(.owners[]; .host != "a1"))'; }
+eventually has_taken_over
 writable b1 $records
-eventually test -e "$(host_path b1 /spawn/recover.exit)"
-expect_equal "exit code of recover" "$(<"$(host_path b1 /spawn/recover.exit)")" 0
+eventually test -e "$spawned.exit"
+[[ $(<"$spawned.exit") == 0 ]] || fail "recover has failed: $(grep . "$spawned.log" | tail -n 3)"
 expect_runs_with b1 db 1

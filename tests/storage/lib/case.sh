@@ -23,7 +23,18 @@ HOSTS=()
 . "$lib/disks.sh"
 
 lab() { "$lib/../../lab/lab" "$@"; }
-on() { lab exec "$1" -- "${@:2}"; }
+
+# Does what `lab exec` does, without the cost of starting that script. The script reports a host without power.
+on() { # HOST COMMAND...
+    local file=$LIFEBOAT_LAB_DIR/hosts/$1/pid pid words=()
+    if { read -r pid <"$file" && mapfile -d '' words <"/proc/$pid/cmdline"; } 2>/dev/null &&
+        [[ ${words[*]} == *"$file"* ]]; then
+        nsenter --target "$pid" --net --mount --uts --pid --wdns="$PWD" -- "${@:2}"
+    else
+        lab exec "$1" -- "${@:2}"
+    fi
+}
+
 host_path() { echo "$LIFEBOAT_LAB_DIR/hosts/$1$2"; }
 address() { cat "$(host_path "$1" /ip)"; }
 libvirt_uri() { echo "qemu+unix:///system?socket=$(host_path "$1" /run/libvirt/libvirt-sock)"; }
