@@ -3,7 +3,7 @@
 //! What a hypervisor sends to a hung carrier waits, and with it a guest that is paused for its last bytes.
 //! Only time in which this daemon itself ran counts: a daemon that stood still, alone or with its host, has
 //! not heard a carrier that answered. A carrier that is computing, or waiting for a processor or a disk,
-//! gets more time, unless a guest is paused.
+//! gets more time, unless a guest is paused. One that still reports events gets it in any case.
 
 use std::{
     fs,
@@ -11,7 +11,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -78,22 +78,29 @@ struct Waited {
     steps: u32,
     /// The steps at whose end the carrier was not busy.
     idle: u32,
+    /// The steps since its last event.
+    silent: u32,
 }
 
 impl Waited {
     fn step(&mut self, took: Duration, busy: bool) {
         if took < STOOD_STILL {
             self.steps += 1;
+            self.silent += 1;
             self.idle += u32::from(!busy);
         } else {
             *self = Self::default();
         }
     }
 
+    fn note_event(&mut self) {
+        (self.idle, self.silent) = (0, 0);
+    }
+
     fn is_too_long(&self, patience: &Patience) -> bool {
         match patience.steps() {
             MOST_STEPS => self.idle >= MOST_STEPS || self.steps >= MOST_STEPS_BUSY,
-            limit => self.steps >= limit,
+            limit => self.silent >= limit || self.steps >= limit.max(MOST_STEPS_BUSY),
         }
     }
 }
@@ -107,10 +114,11 @@ fn is_busy(process: i32) -> bool {
     stats.any(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['R', 'D'])))
 }
 
-/// Asks until there is an answer, or the carrier counts as hung.
+/// Asks until there is an answer, or the carrier counts as hung. The caller sets `has_event` at each event.
 pub(super) async fn answered<T, F>(
     patience: &Patience,
     process: Option<i32>,
+    has_event: &AtomicBool,
     ask: impl Fn() -> F,
 ) -> Result<T, Unanswered>
 where
@@ -129,6 +137,9 @@ where
             },
             () = sleep(STEP) => {
                 waited.step(began.elapsed(), process.is_some_and(is_busy));
+                if has_event.swap(false, Relaxed) {
+                    waited.note_event();
+                }
                 if waited.is_too_long(patience) {
                     return Err(Unanswered::Hangs);
                 }
@@ -159,7 +170,7 @@ mod tests {
         assert_eq!(within(false, false), Duration::from_secs(5));
         assert_eq!(within(true, false), Duration::from_secs(2));
         assert_eq!(within(true, true), Duration::from_secs(60));
-        let begun = steps(true, false, Waited { steps: 30, idle: 0 }, STEP);
+        let begun = steps(true, false, Waited { steps: 30, idle: 0, silent: 30 }, STEP);
         assert_eq!(begun, 0, "a pause that begins while it hangs");
     }
 
@@ -167,7 +178,7 @@ mod tests {
     fn time_in_which_the_daemon_stood_still_does_not_count() {
         // On a machine that has too much to do, steps take longer.
         assert_eq!(steps(false, false, Waited::default(), STEP * 5), MOST_STEPS);
-        let mut waited = Waited { steps: MOST_STEPS - 1, idle: MOST_STEPS - 1 };
+        let mut waited = Waited { steps: MOST_STEPS - 1, idle: MOST_STEPS - 1, silent: 0 };
         waited.step(Duration::from_secs(60), false);
         assert_eq!(steps(false, false, waited, STEP), MOST_STEPS, "it has its time anew");
     }
@@ -182,6 +193,19 @@ mod tests {
             }
             assert_eq!(waited.steps * STEP, Duration::from_secs(seconds));
         }
+    }
+
+    #[test]
+    fn a_carrier_that_reports_events_gets_more_time_although_a_guest_is_paused() {
+        let (patience, mut waited) = (Patience::default(), Waited::default());
+        patience.set(true, false);
+        while !waited.is_too_long(&patience) {
+            waited.step(STEP, false);
+            if waited.steps % 10 == 0 {
+                waited.note_event();
+            }
+        }
+        assert_eq!(waited.steps * STEP, Duration::from_secs(30));
     }
 
     #[test]
@@ -203,7 +227,8 @@ mod tests {
     async fn what_is_late_by_the_clock_alone_is_asked_again() {
         let asked = std::cell::Cell::new(0);
         let nobody = Patience::default();
-        let answer = answered(&nobody, None, || {
+        let no_event = AtomicBool::new(false);
+        let answer = answered(&nobody, None, &no_event, || {
             asked.set(asked.get() + 1);
             std::future::ready(if asked.get() < 3 {
                 Err(ClientError::Late)

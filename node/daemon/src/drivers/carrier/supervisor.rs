@@ -6,6 +6,7 @@
 
 use std::{
     path::PathBuf,
+    pin::pin,
     process::Stdio,
     sync::{
         Arc, RwLock,
@@ -221,7 +222,9 @@ impl Supervisor {
             client.set_upstream(Some(self.upstream)).await?;
             client.subscribe().await
         };
-        let mut events = match answered(&self.patience, client.process(), prepare).await {
+        let has_event = AtomicBool::new(false);
+        let mut events = match answered(&self.patience, client.process(), &has_event, prepare).await
+        {
             Ok(events) => events,
             Err(reason) => return reason,
         };
@@ -237,14 +240,28 @@ impl Supervisor {
                 Ok(()) = is_busy.changed() => {}
                 () = sleep_until(due) => {
                     let asked = Instant::now();
-                    let sample = answered(&self.patience, client.process(), || client.status_and_usage());
-                    let (status, usage) = match sample.await {
+                    let ask = || client.status_and_usage();
+                    let sample = answered(&self.patience, client.process(), &has_event, ask);
+                    let mut sample = pin!(sample);
+                    // They may be newer than the sample, so they follow it.
+                    let mut later = Vec::new();
+                    let sample = loop {
+                        tokio::select! {
+                            sample = &mut sample => break sample,
+                            Some(event) = events.next() => {
+                                has_event.store(true, Relaxed);
+                                later.push(event);
+                            }
+                        }
+                    };
+                    let (status, usage) = match sample {
                         Ok(sample) => sample,
                         Err(reason) => return reason,
                     };
                     is_idle = status.moves.is_empty() && !*is_busy.borrow();
                     due = asked + if is_idle { IDLE_SAMPLE_EVERY } else { SAMPLE_EVERY };
                     let _ = self.news.send(CarrierNews::Status(Box::new(status), usage));
+                    later.into_iter().for_each(|event| self.tell(event));
                     continue;
                 }
             }
