@@ -198,6 +198,7 @@ mod tests {
     #[tokio::test]
     async fn the_first_answer_outlasts_later_turns() {
         let ((decider, mut calls), mut node) = (connect(), node());
+        node.handle(clock::now(), Input::Vms(Vec::new()));
         let why = |node: &Node, _| node.hypervisor_down().map(str::to_owned);
         let mut first = Box::pin(decider.first(Duration::from_secs(3600), why));
         assert_eq!((&mut first).now_or_never(), None);
