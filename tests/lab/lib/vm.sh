@@ -79,7 +79,7 @@ vm_print_xml() {
     <type arch='x86_64' machine='pc'>hvm</type>
     <kernel>$cache/vmlinuz</kernel>
     <initrd>$cache/initrd</initrd>
-    <cmdline>console=ttyS0 quiet panic=1 lifeboat.fill_kib=$((fill * 1024)) lifeboat.set_kib=$((set * 1024)) lifeboat.dirty_kib_s=$dirty lifeboat.beat_ms=$beat lifeboat.pass_ms=$pass$disk_knobs</cmdline>
+    <cmdline>console=ttyS0 quiet cryptomgr.notests panic=1 lifeboat.fill_kib=$((fill * 1024)) lifeboat.set_kib=$((set * 1024)) lifeboat.dirty_kib_s=$dirty lifeboat.beat_ms=$beat lifeboat.pass_ms=$pass$disk_knobs</cmdline>
   </os>
   <features><acpi/><apic/></features>
   <clock offset='utc'/>

@@ -52,7 +52,7 @@ service_vm() { # HOST NAME GUEST MIB DISK KERNEL_ARGUMENTS [DEVICE_XML]
     virsh_at "$1" define /dev/stdin <<XML
 <domain type='qemu'><name>$2</name><memory unit='MiB'>$4</memory><features><acpi/><apic/></features>
 <os><type arch='x86_64' machine='pc'>hvm</type><kernel>$SERVICE/vmlinuz</kernel><initrd>$SERVICE/$3.initrd</initrd>
-<cmdline>console=ttyS0 quiet $6</cmdline></os>
+<cmdline>console=ttyS0 quiet cryptomgr.notests $6</cmdline></os>
 <devices><controller type='usb' model='none'/><memballoon model='none'/>
 <serial type='file'><source path='/var/log/libvirt/console/$2.log' append='on'/></serial>
 <disk type='file' device='disk'><driver type='qcow2' cache='none'/><source file='$5'/><target dev='vda' bus='virtio'/></disk>
