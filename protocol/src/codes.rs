@@ -46,7 +46,7 @@ catalogue! {
     AwaitingCommit = "awaiting-commit",
     /// The source has committed, but the destination has not confirmed.
     HandoverUnconfirmed = "handover-unconfirmed",
-    /// A restarted source cannot tell whether the guest ran after it was copied.
+    /// The guest has stopped at its source, and may have run there after it was copied.
     OrphanedCopy = "orphaned-copy",
     /// A copy stays paused because another host may run the VM.
     CommitWithheld = "commit-withheld",

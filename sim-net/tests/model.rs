@@ -344,7 +344,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let mut marks = std::collections::BTreeSet::new();
     let overtaken_migrations = [
         734, 799, 1799, 2162, 3285, 3939, 4192, 5928, 8478, 14077, 22950, 28702, 81356, 137594,
-        3105981, 3196230,
+        221234, 3105981, 3196230,
     ];
     let conversions_during_migrations = [
         3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951, 256892, 260867, 430010,

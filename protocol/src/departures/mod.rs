@@ -200,8 +200,8 @@ pub struct Departure {
     pub(crate) told_still: bool,
     /// Whether people were told that somebody else was moving it.
     pub(crate) told_foreign: bool,
-    /// Whether nothing of it runs here and a complete copy waits there, and nobody knows whether the guest
-    /// ran on here after that was made.
+    /// Whether nothing of it runs here and a complete copy waits there, and the guest may have
+    /// run on here after that was made.
     pub(crate) orphaned: bool,
     /// What this attempt does for its guest, since that has outrun an earlier one.
     pub(crate) remedy: Remedy,

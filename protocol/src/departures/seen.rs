@@ -118,8 +118,9 @@ impl Departure {
                         return Ended::ShutDown(Transfer::ShutDown { reason: &reason }.text());
                     }
                     _ => {
-                        // One that ran on here since has left an old copy there.
-                        self.orphaned = there == Some(Copy::Paused) && !self.ran_on;
+                        // A guest that has run on can boot here only if it is still defined.
+                        self.orphaned =
+                            there == Some(Copy::Paused) && (!self.ran_on || copy == Copy::ShutOff);
                         fx.send(self.to, Direct::Ask { id: self.id, offline: self.offline() });
                     }
                 }

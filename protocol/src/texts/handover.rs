@@ -96,8 +96,8 @@ texts! {
         "it is coming back from {to} ({reason}); if it is not defined on its source soon, see the \
          log of that host's daemon",
     OrphanedCopy { to: &'a str } [OrphanedCopy] =>
-        "it is not running here, and {to} has a complete paused copy from before this daemon \
-         restarted; `virsh destroy` that copy and boot the VM here",
+        "it is not running here, and {to} has a complete paused copy that may be \
+         outdated; `virsh destroy` that copy and boot the VM here",
     Deciding { to: &'a str, reason: &'a str } [VmInDoubt] =>
         "checking the outcome of its migration to {to}: {reason}; do not start it, and \
          watch `lifeboat status`",

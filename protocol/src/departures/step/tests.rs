@@ -128,13 +128,15 @@ fn whether_a_guest_runs_is_what_is_seen_and_not_what_was_listed() {
 }
 
 #[test]
-fn what_is_not_here_does_not_stand_still_and_its_copy_is_named_unless_it_ran_on() {
-    for (ran_on, expect) in [(false, true), (true, false)] {
+fn the_copy_of_a_stopped_guest_is_named_unless_that_ran_on_and_is_undefined() {
+    for (ran_on, copy, expect) in
+        [(false, Copy::ShutOff, true), (true, Copy::ShutOff, true), (true, Copy::Absent, false)]
+    {
         let mut departure = restored_move();
         departure.ran_on = ran_on;
         let (later, mut fx) = (Instant(0) + Duration::from_secs(20), Effects::default());
         departure.destination_has(Instant(1), Copy::Paused, false, &mut fx);
-        departure.looked(Instant(2), Copy::ShutOff, false, &mut fx);
+        departure.looked(Instant(2), copy, false, &mut fx);
         departure.watch_flow(later, BytesPerSec(1 << 30), None);
         assert_eq!((departure.stands_still_long(later), departure.orphaned), (false, expect));
     }
