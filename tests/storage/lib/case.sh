@@ -4,6 +4,8 @@ shopt -s inherit_errexit
 
 lib=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")
 export LIFEBOAT_LAB_DIR=/var/tmp/lb-storage-$$ LC_ALL=C.UTF-8
+# As the script `lab` sets it.
+export LIFEBOAT_TEST_THROTTLE_TCG=${LIFEBOAT_TEST_THROTTLE_TCG-1}
 # Each host has its own IMAGES. All hosts see SHARED.
 export IMAGES=/var/lib/libvirt/images SHARED=$LIFEBOAT_LAB_DIR/shared-images
 WORK=$LIFEBOAT_LAB_DIR/work
