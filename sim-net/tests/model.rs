@@ -344,7 +344,7 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
     let mut marks = std::collections::BTreeSet::new();
     let overtaken_migrations = [
         734, 799, 1799, 2162, 3285, 3939, 4192, 5928, 8478, 14077, 22950, 28702, 81356, 137594,
-        221234, 3105981, 3196230,
+        3105981, 3196230,
     ];
     let conversions_during_migrations = [
         3930, 9141, 11806, 12478, 35601, 79040, 82043, 83436, 113951, 256892, 260867, 430010,
@@ -359,12 +359,14 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         2885, 25170, 62403, 109738, 134103, 178864, 266139, 285041, 433118, 450492, 865361, 872970,
         1202096, 1320291, 3495092, 3686389,
     ];
+    let stops_after_failed_switchovers = [221234];
     let found = [
         &overtaken_migrations[..],
         &conversions_during_migrations,
         &last_copies,
         &starts_by_others,
         &takeovers,
+        &stops_after_failed_switchovers,
     ];
     // The fixed seeds have the walks up to 300.
     for seed in (301..=500).chain(found.concat()) {
