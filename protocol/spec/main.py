@@ -1,6 +1,6 @@
 """Checks the specification, and exits with 1 unless every result is as expected.
 
-Usage: check [proof [ACTION...] | scenarios [NAME...] | mutations [RULE...]]
+Usage: check [proof [ACTION...] | scenarios [NAME...] | mutations [RULE...] | failover]
 """
 
 import re
@@ -11,6 +11,8 @@ from pathlib import Path
 
 from z3 import Not
 
+import arbiter
+import leases
 from invariants import INVARIANTS, formula
 from logic import ACTIONS, State
 from mutations import MUTATIONS
@@ -72,11 +74,19 @@ def check_mutations(rules: list[str]) -> list[str]:
     return failures + [failure for rule in rules or MUTATIONS for failure in check_mutation(rule)]
 
 
+def check_failover(_: list[str]) -> list[str]:
+    """The models of leases and of the arbiter hold, with their scenarios and mutations."""
+    models = [leases.MODEL, arbiter.MODEL]
+    print(f"{len(models)} failover models, {sum(len(it.mutations) for it in models)} mutations")
+    return [failure for model in models for failure in model.failures()]
+
+
 # Each part, and the names that can select among its checks.
 PARTS: dict[str, tuple[Callable[[list[str]], list[str]], set[str]]] = {
     "proof": (check_proof, {"initial", *ACTIONS}),
     "scenarios": (check_scenarios, set(SCENARIOS)),
     "mutations": (check_mutations, set(MUTATIONS)),
+    "failover": (check_failover, set()),
 }
 
 
