@@ -256,6 +256,18 @@ catalogue! {
     ReplicaCopied = "replica-copied",
     /// A host that would recover a VM cannot write where that needs it.
     StorageUnwritable = "storage-unwritable",
+    /// A VM that has opted in would not be recovered without an operator.
+    FailoverUnarmed = "failover-unarmed",
+    /// A VM's host is lost, and its recovery waits for an operator.
+    FailoverBlocked = "failover-blocked",
+    /// The arbiter does not answer.
+    ArbiterUnreachable = "arbiter-unreachable",
+    /// A host has stopped a VM because it has lost its lease.
+    LeaseLost = "lease-lost",
+    /// A host cannot enforce leases.
+    WatchdogUnavailable = "watchdog-unavailable",
+    /// A fence agent does not work.
+    FenceFailed = "fence-failed",
 }
 
 impl Code {

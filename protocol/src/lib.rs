@@ -39,11 +39,15 @@ pub mod directory;
 mod due;
 pub(crate) mod effects;
 pub mod evacuation;
+#[doc(hidden)]
+pub mod failover;
 mod host;
 pub mod ids;
 pub mod input;
 mod inventory;
 pub mod journal;
+#[doc(hidden)]
+pub mod leases;
 mod local;
 mod manifest;
 pub mod membership;

@@ -16,6 +16,11 @@ impl Instant {
     pub fn since(self, earlier: Instant) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
+
+    /// The time so much earlier, or the clock's start.
+    pub(crate) fn before(self, duration: Duration) -> Instant {
+        Instant(self.0.saturating_sub(nanoseconds(duration)))
+    }
 }
 
 impl Add<Duration> for Instant {

@@ -7,6 +7,7 @@
 //! emitting events. The exception is the scheduler, which calls the migrations directly to reserve and start.
 
 mod api;
+mod failover;
 mod inputs;
 mod links;
 mod messages;
@@ -66,7 +67,9 @@ pub struct Node {
     requests: Requests,
     inventory: inventory::State,
     ownership: crate::compat::ownership::State,
+    leases: crate::leases::Own,
     permits: crate::permits::State,
+    failover: crate::failover::State,
     bandwidth: bandwidth::State,
     migration: migration::State,
     manifest: manifest::State,
@@ -101,7 +104,9 @@ impl Node {
             requests: Requests::new(&local),
             inventory: inventory::State::default(),
             ownership: crate::compat::ownership::State::default(),
+            leases: crate::leases::Own::default(),
             permits: crate::permits::State::default(),
+            failover: crate::failover::State::default(),
             bandwidth: bandwidth::State::new(&local),
             migration: migration::State::default(),
             manifest: manifest::State::default(),

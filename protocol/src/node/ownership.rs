@@ -195,7 +195,7 @@ impl Node {
     pub fn keep_instance(&mut self, now: Instant, vm: VmId) -> Result<(), Refusal> {
         self.convert_for_takeover(now)?;
         if self.has_permits() {
-            return self.change_permits(now, |permits, fx| permits.keep(vm, fx));
+            return self.change_permits(now, |permits, fx| permits.keep(now, vm, fx));
         }
         self.change_owners(now, |owners, fx| owners.keep(now, vm, fx))
     }

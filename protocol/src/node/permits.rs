@@ -123,6 +123,8 @@ impl Node {
         }
         let legs = self.migration().legs();
         self.permits.set_legs(legs);
+        let excuses = self.failover().excuses(now);
+        self.permits.set_excuses(excuses);
         let orders = self.permits_mut().tick(now, fx);
         for &(vm, order) in &orders {
             self.migration_mut().obey(now, vm, order, fx);

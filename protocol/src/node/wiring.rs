@@ -5,6 +5,7 @@ use crate::{
     bandwidth::{self, Bandwidth},
     compat::ownership::{self, Ownership},
     departures::Departure,
+    failover::{self, Failover},
     inventory::{self, Inventories},
     manifest::{self, Manifests},
     migration::{self, Migrations},
@@ -36,12 +37,21 @@ macro_rules! wire {
     };
     (permits, $node:ident, $state:expr) => {
         Permits {
+            leases: &$node.leases,
             inventory: wire!(inventory, $node, &$node.inventory),
             state: $state,
             local: &$node.local,
             host: &$node.host,
             outbox: &$node.outbox,
             cluster: &$node.cluster,
+        }
+    };
+    (failover, $node:ident, $state:expr) => {
+        Failover {
+            permits: wire!(permits, $node, &$node.permits),
+            state: $state,
+            local: &$node.local,
+            leases: &$node.leases,
         }
     };
     (bandwidth, $node:ident, $state:expr) => {
@@ -129,6 +139,14 @@ impl Node {
 
     pub(super) fn permits_mut(&mut self) -> Permits<'_, &mut permits::State> {
         wire!(permits, self, &mut self.permits)
+    }
+
+    pub(super) fn failover(&self) -> Failover<'_> {
+        wire!(failover, self, &self.failover)
+    }
+
+    pub(super) fn failover_mut(&mut self) -> Failover<'_, &mut failover::State> {
+        wire!(failover, self, &mut self.failover)
     }
 
     pub(super) fn bandwidth(&self) -> Bandwidth<'_> {

@@ -234,6 +234,8 @@ pub enum Refusal {
     Outdated(String),
     /// The VM's [`Fence`] says why.
     Fenced,
+    /// The VM fails over unattended, and this host has no lease for it.
+    NoLease,
 }
 
 /// A VM's ownership, as this host knows it. Hosts are given by name.

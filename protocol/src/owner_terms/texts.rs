@@ -196,6 +196,9 @@ impl fmt::Display for Refusal {
                 )
             }
             Self::Fenced => f.write_str("it is held or fenced on this host; see `lifeboat owners`"),
+            Self::NoLease => f.write_str(
+                "the host has no lease for it from the arbiter or the recovering host; see `lifeboat failover` there",
+            ),
             Self::NoConflict => {
                 f.write_str("that host is not one of several owners; see `lifeboat owners`")
             }

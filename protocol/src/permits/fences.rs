@@ -134,6 +134,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     pub(crate) fn may_start(&self, now: Instant, vm: VmId) -> bool {
         let is_open = self.fence(vm).is_none()
             && !self.is_closed(vm)
+            && self.is_leased(now, vm)
             && !self.is_taking_over(vm)
             && !self.state.legs.contains_key(&vm);
         let is_alone = self.is(vm, Rules::has_permit) || self.running_on(now, vm).next().is_none();

@@ -57,7 +57,7 @@ pub(super) struct Recovering {
 pub(crate) struct Stored {
     pub(super) rules: Rules,
     pub(super) notes: Notes,
-    /// The boot in which it was written.
+    /// The boot in which it was written. A lapse of its lease counts as a boot.
     pub(super) boot: u64,
     pub(super) handover: Option<Handover>,
     /// This host's open migration, with the source's generation that it moves.
@@ -139,10 +139,10 @@ impl Ledger {
     }
 
     /// Ends what lasts for only one boot.
-    pub(super) fn note_boot(&mut self, boot: u64) {
-        for stored in self.all.values_mut().filter(|it| it.boot != boot) {
+    pub(super) fn note_boot(&mut self, boot: impl Fn(VmId) -> u64) {
+        for (vm, stored) in self.all.iter_mut().filter(|(vm, it)| it.boot != boot(**vm)) {
             stored.rules.power_cut();
-            (stored.boot, stored.handover) = (boot, None);
+            (stored.boot, stored.handover) = (boot(*vm), None);
         }
     }
 

@@ -18,6 +18,7 @@ mod fences;
 pub(crate) mod frame;
 mod gossip;
 mod guests;
+mod leases;
 pub(crate) mod ledger;
 mod migrations;
 pub(crate) mod notes;
@@ -40,7 +41,6 @@ use alloc::{
 };
 use core::{ops::Deref, time::Duration};
 
-pub(crate) use self::migrations::{Leg, Stage};
 use self::{
     destination::Wish,
     guests::Guests,
@@ -54,12 +54,17 @@ use self::{
     takeover::Attempt,
     trace::Step,
 };
+pub(crate) use self::{
+    leases::Roles,
+    migrations::{Leg, Stage},
+};
 use crate::{
     cluster::Cluster,
     effects::{Effects, Event},
     host::Host,
     ids::{Incarnation, NodeId, VmId},
     inventory::Inventories,
+    leases::Own,
     local::Local,
     outbox::Outbox,
     owner_terms::{Facts, Order},
@@ -96,6 +101,9 @@ pub(crate) struct State {
     offers: BTreeMap<VmId, Offer>,
     /// The VMs whose permit this host is about to give up to a takeover, each with the time of the last question.
     yielding: BTreeMap<VmId, Instant>,
+    lapses: BTreeMap<VmId, leases::Lapse>,
+    /// The hosts that evidence excuses at the time of this review, for each takeover without an operator.
+    excuses: BTreeMap<VmId, BTreeSet<NodeId>>,
     gossip: gossip::State,
     /// The conflicts for which an alarm was raised.
     alarmed: BTreeSet<VmId>,
@@ -113,6 +121,7 @@ pub(crate) struct Permits<'a, S = &'a State> {
     pub(crate) outbox: &'a Outbox,
     pub(crate) cluster: &'a Cluster,
     pub(crate) inventory: Inventories<'a>,
+    pub(crate) leases: &'a Own,
 }
 
 impl State {
@@ -133,10 +142,18 @@ impl State {
     pub(crate) fn set_facts(&mut self, facts: Facts) -> bool {
         let has_changed = self.facts != facts;
         if has_changed {
-            self.ledger.note_boot(facts.boot);
             (self.facts, self.reviewed_at) = (facts, None);
+            self.note_boot();
         }
         has_changed
+    }
+
+    pub(crate) fn set_excuses(&mut self, excuses: BTreeMap<VmId, BTreeSet<NodeId>>) {
+        self.excuses = excuses;
+    }
+
+    pub(crate) fn review_soon(&mut self) {
+        self.reviewed_at = None;
     }
 
     pub(crate) fn take_trace(&mut self) -> Vec<(u64, VmId, Step)> {
@@ -192,7 +209,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.local.directory.node(host).is_some()
     }
 
-    fn others(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
         self.local.directory.nodes().map(|(host, _)| host).filter(|host| *host != self.local.me)
     }
 
@@ -200,7 +217,22 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         self.local.directory.site_of(host) == Some(self.local.site)
     }
 
-    fn is_up(&self, now: Instant, host: NodeId) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
+        self.state.facts.is_removed
+    }
+
+    /// Whether the driver has reported what the gate holds, or has had the time to.
+    pub(crate) fn knows_gate(&self) -> bool {
+        !self.state.facts.gated.is_empty() || self.is_ready() && self.guarded().is_empty()
+    }
+
+    /// When a host was last reachable, or else when this daemon started.
+    pub(crate) fn heard_at(&self, now: Instant, host: NodeId) -> Instant {
+        let reported_at = self.cluster.data_age(now, host).map(|age| now.before(age));
+        self.cluster.silent_since(host).max(reported_at.unwrap_or_default())
+    }
+
+    pub(crate) fn is_up(&self, now: Instant, host: NodeId) -> bool {
         // Heartbeats come before a returning host's status, but rare ones time out long after it.
         let heard = self.cluster.membership().up_peer(now, host);
         let is_heard =
@@ -216,7 +248,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
                 || self.notes(vm).is_replaced(member))
     }
 
-    fn host_name(&self, vm: VmId, host: NodeId) -> String {
+    pub(crate) fn host_name(&self, vm: VmId, host: NodeId) -> String {
         let note = self.notes(vm).0.get(&host);
         note.map_or_else(|| self.local.directory.name(host), |note| note.host.clone())
     }
@@ -264,6 +296,10 @@ impl Permits<'_, &mut State> {
         if is_due && self.is_ready() {
             let vms = self.own_vms();
             for &vm in &vms {
+                if !self.is_leased(now, vm) {
+                    self.review_unleased(now, vm, fx);
+                    continue;
+                }
                 self.review(now, vm, fx);
                 orders.extend(self.order(vm).map(|order| (vm, order)));
             }
@@ -290,6 +326,13 @@ impl Permits<'_, &mut State> {
         self.serve_requests(now, vm, fx);
         self.update_note(vm, fx);
         self.advance_seat(now, vm, fx);
+    }
+
+    /// Takes no action of the rules that makes this host busy or uses its permit.
+    fn review_unleased(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        self.advance_start(now, vm, fx);
+        self.await_lease(now, vm, fx);
+        self.update_note(vm, fx);
     }
 
     /// Above all numbers that this host has used for the VM, even if its clock was set back.
@@ -325,7 +368,7 @@ impl Permits<'_, &mut State> {
         fx: &mut Effects,
         edit: impl FnOnce(&mut Stored) -> T,
     ) -> T {
-        let (me, boot) = (self.me(), self.state.facts.boot);
+        let (me, boot) = (self.me(), State::boot_of(self.state.facts.boot, &self.state.lapses, vm));
         let stored = self.state.ledger.entry(vm, me, boot);
         let (before, recoveries) = (stored.rules.own(), stored.notes.recoveries().count());
         let result = edit(stored);

@@ -57,6 +57,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         let is_plain = record.has_generation()
             && self.fence(vm).is_none()
             && !self.is_changing(vm)
+            && !self.leases.concerns(vm)
             && !self.state.facts.is_removed
             && others().all(|it| !self.is_gone(vm, it));
         is_plain.then(|| {

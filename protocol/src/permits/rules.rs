@@ -448,8 +448,8 @@ impl Rules {
         had_any && self.did(Action::GiveUp)
     }
 
-    /// The host has booted since this state was stored.
+    /// The host has booted since this state was stored, or its lease has lapsed.
     pub(super) fn power_cut(&mut self) {
-        (self.permit, self.part, self.committed) = (false, Part::None, None);
+        (self.permit, self.part, self.committed, self.poll) = (false, Part::None, None, None);
     }
 }

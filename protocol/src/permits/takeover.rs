@@ -47,6 +47,8 @@ pub(super) struct Terms {
     is_not_held: bool,
     /// The VM runs on no other host, whether this one knows that host or not.
     runs_nowhere: bool,
+    /// Nobody has confirmed anything. A lost host is excused only while there is evidence for that.
+    needs_evidence: bool,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -82,7 +84,7 @@ impl Terms {
             lost: order.lost.clone(),
             without: order.without.clone(),
             is_not_held: order.is_not_held,
-            runs_nowhere: false,
+            ..Self::default()
         }
     }
 }
@@ -108,12 +110,40 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
     }
 
     /// A host that is reachable is asked, whatever the operator has said of it.
-    fn excused(&self, now: Instant, terms: &Terms) -> BTreeSet<NodeId> {
+    fn excused(&self, now: Instant, vm: VmId, terms: &Terms) -> BTreeSet<NodeId> {
+        let is_proved = |host| self.state.excuses.get(&vm).is_some_and(|it| it.contains(&host));
         let is_excused = |host: &NodeId| {
             terms.lost.contains(host) && !self.is_up(now, *host)
                 || terms.without.contains(host) && self.is_silent(now, *host)
         };
-        self.others().filter(is_excused).collect()
+        self.others()
+            .filter(is_excused)
+            .filter(|it| !terms.needs_evidence || is_proved(*it))
+            .collect()
+    }
+
+    fn polling(&self, vm: VmId) -> Option<&Takeover> {
+        match self.state.attempts.get(&vm)? {
+            Attempt::Polling(takeover) => Some(takeover),
+            _ => None,
+        }
+    }
+
+    /// The VMs whose takeovers need evidence.
+    pub(crate) fn unattended(&self) -> impl Iterator<Item = VmId> {
+        let vms = self.state.attempts.keys().copied();
+        vms.filter(|vm| self.polling(*vm).is_some_and(|it| it.terms.needs_evidence))
+    }
+
+    /// The hosts that an operator has confirmed not to recover the VM, while the takeover here needs that.
+    pub(crate) fn waived(&self, now: Instant, vm: VmId) -> BTreeSet<NodeId> {
+        let ordered = self.polling(vm).filter(|it| !it.is_automatic && !it.terms.needs_evidence);
+        let Some(Takeover { terms, .. }) = ordered else { return BTreeSet::new() };
+        let takers = self.leases.report().promises.iter().map(|it| it.taker);
+        self.excused(now, vm, terms)
+            .into_iter()
+            .chain(takers.filter(|it| !self.is_member(*it)))
+            .collect()
     }
 
     /// The members with a seat that take part in a takeover.
@@ -177,7 +207,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         if self.state.facts.is_removed && !terms.runs_nowhere {
             return Err(Refusal::Removed);
         }
-        let (excused, name) = (self.excused(now, terms), |host| self.host_name(vm, host));
+        let (excused, name) = (self.excused(now, vm, terms), |host| self.host_name(vm, host));
         for host in self.holders(vm).filter(|it| Some(*it) != taker).map(|it| it.host) {
             match (terms.lost.contains(&host), excused.contains(&host) || !self.is_member(host)) {
                 (true, true) => {}
@@ -212,7 +242,7 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         order: &RecoveryOrder,
         host: NodeId,
     ) -> Result<(), Refusal> {
-        let (vm, excused) = (order.vm, self.excused(now, &Terms::of(order)));
+        let (vm, excused) = (order.vm, self.excused(now, order.vm, &Terms::of(order)));
         let name = |host| self.host_name(vm, host);
         let silent = self
             .others()
@@ -265,6 +295,8 @@ impl<S: Deref<Target = State>> Permits<'_, S> {
         }
         if is_held
             && self.state.facts.starts_without_peers
+            && !self.leases.concerns(vm)
+            && self.leases.settings().active(vm).is_none()
             && now.since(self.local.started_at) >= GIVES_UP_AFTER
             && !self.may_have_left(vm)
         {
@@ -373,6 +405,21 @@ impl Permits<'_, &mut State> {
         Ok(())
     }
 
+    /// Makes the recovery that has just begun depend on evidence.
+    pub(crate) fn rest_on_evidence(&mut self, vm: VmId) {
+        if let Some(Attempt::Polling(takeover)) = self.state.attempts.get_mut(&vm) {
+            takeover.terms.needs_evidence = true;
+        }
+    }
+
+    /// A takeover waits for a lease no longer than for an answer.
+    pub(super) fn await_lease(&mut self, now: Instant, vm: VmId, fx: &mut Effects) {
+        let is_over = |it: &Takeover| it.is_automatic || now.since(it.since) >= AGREED_WITHIN;
+        if self.polling(vm).is_some_and(is_over) {
+            self.refuse(vm, Refusal::NoLease, fx);
+        }
+    }
+
     /// The driver will define nothing more.
     pub(crate) fn end_recovery(&mut self, vm: VmId, fx: &mut Effects) {
         match self.state.attempts.get(&vm) {
@@ -430,6 +477,7 @@ impl Permits<'_, &mut State> {
             without: self.silent(now),
             is_not_held,
             runs_nowhere: true,
+            needs_evidence: false,
         };
         self.begin_takeover(now, vm, Cause::Unfenced, terms).map(drop)
     }
@@ -482,9 +530,12 @@ impl Permits<'_, &mut State> {
     }
 
     /// An operator has chosen this host's instance of a VM with several. It excuses all others, which then stop.
-    pub(crate) fn keep(&mut self, vm: VmId, fx: &mut Effects) -> Result<(), Refusal> {
+    pub(crate) fn keep(&mut self, now: Instant, vm: VmId, fx: &mut Effects) -> Result<(), Refusal> {
         if !self.is_ready() {
             return Err(Refusal::NotReady);
+        }
+        if !self.is_leased(now, vm) {
+            return Err(Refusal::NoLease);
         }
         if self.state.facts.is_removed {
             return Err(Refusal::Removed);
@@ -566,7 +617,7 @@ impl Permits<'_, &mut State> {
         fx: &mut Effects,
     ) -> Result<(), Refusal> {
         self.check(now, vm, &takeover.terms, Some(self.me()))?;
-        let (excused, waited) = (self.excused(now, &takeover.terms), now.since(takeover.since));
+        let (excused, waited) = (self.excused(now, vm, &takeover.terms), now.since(takeover.since));
         let is_other_poll = |rules: &Rules| {
             rules.poll().is_some_and(|it| it.asks != Asks::Members || it.excused != excused)
         };

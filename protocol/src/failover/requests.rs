@@ -1,0 +1,124 @@
+//! What this host asks of its lease guard, of the arbiter and of fence agents.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use core::{ops::Deref, time::Duration};
+
+use super::{Evidence, Failover, State};
+use crate::{
+    ids::NodeId,
+    leases::{Claims, GONE_AFTER, Inquiry, Promise, Wishes},
+    time::Instant,
+};
+
+/// The time between two inquiries while the owner of a VM is unreachable.
+const URGENT_EVERY: Duration = Duration::from_secs(1);
+
+impl<S: Deref<Target = State>> Failover<'_, S> {
+    pub(crate) fn wishes(&self, now: Instant) -> Wishes {
+        let (settings, me) = (self.settings(), self.local.me);
+        let (lease, arbiter, seen) =
+            (settings.lease, settings.arbiter, self.permits.settled_lapses());
+        let mut wishes = Wishes { lease, arbiter, seen, ..Wishes::default() };
+        for vm in BTreeSet::from_iter(self.leases.report().promises.iter().map(|it| it.vm)) {
+            wishes.waived.extend(self.permits.waived(now, vm).into_iter().map(|host| (vm, host)));
+        }
+        let leased = settings.vms.iter().filter(|(_, it)| it.uses_leases && arbiter.is_some());
+        for (&vm, choice) in leased.filter(|_| !self.permits.is_removed()) {
+            let takers = self.permits.roles(vm).into_iter().flat_map(|it| it.takers);
+            let arbiter = settings.arbiter_of(vm).filter(|_| self.permits.is_held_after_boot(vm));
+            for taker in takers.filter(|it| *it != me && !wishes.waived.contains(&(vm, *it))) {
+                wishes.takers.insert(taker);
+                let promise = arbiter.map(|arbiter| Promise { vm, taker, arbiter });
+                wishes.promises.extend(promise.map(|it| (it, choice.max_data_loss)));
+            }
+        }
+        // The gate of a daemon that has just started is not known yet.
+        let standing = self.leases.report().promises.iter().filter(|_| !self.permits.knows_gate());
+        wishes.promises.extend(standing.map(|it| (*it, Duration::MAX)));
+        wishes
+    }
+
+    /// Whether holders should stop depending on this host and the arbiter.
+    pub(crate) fn has_lost_arbiter(&self, now: Instant) -> bool {
+        let answered_at = self.settings().arbiter.and_then(|it| self.state.answered_at(it));
+        now.since(answered_at.unwrap_or(self.local.started_at)) > self.settings().lease * GONE_AFTER
+    }
+
+    /// The reachable hosts of a host's site, which alone may power it off. This host comes first.
+    pub(super) fn neighbours(&self, now: Instant, host: NodeId) -> impl Iterator<Item = NodeId> {
+        let site = self.local.directory.site_of(host);
+        let reachable = self.permits.others().filter(move |it| self.permits.is_up(now, *it));
+        let all = [self.local.me].into_iter().chain(reachable);
+        all.filter(move |it| *it != host && self.local.directory.site_of(*it) == site)
+    }
+
+    /// Of two sides that cannot reach each other, the larger fences first, or else that of the lowest host.
+    fn fencing_delay(&self, now: Instant) -> Duration {
+        let silent = BTreeSet::from_iter(self.silent(now));
+        let lowest = self.local.directory.nodes().map(|(host, _)| host).min();
+        let tie_is_lost = lowest.is_some_and(|it| silent.contains(&it));
+        let is_larger = 2 * silent.len() + usize::from(tie_is_lost) <= self.local.directory.len();
+        self.patience() + if is_larger { Duration::ZERO } else { self.settings().lease }
+    }
+
+    /// The hosts to power off or to confirm as off, each with the hosts that may do that.
+    pub(crate) fn hosts_to_fence(&self, now: Instant) -> BTreeMap<NodeId, Vec<NodeId>> {
+        let is_due = |host: &NodeId| {
+            now.since(self.permits.heard_at(now, *host)) >= self.fencing_delay(now)
+                && self.neighbours(now, *host).next().is_some()
+        };
+        let mut all = BTreeSet::new();
+        for case in self.cases().filter(|it| self.is_pursued(now, it)) {
+            let evidence = |host: &NodeId| self.evidence(now, &case, *host).ok();
+            let hosts = self.silent(now).filter(|it| evidence(it) != Some(Evidence::LeaseEnded));
+            let hosts = Vec::from_iter(hosts);
+            // The owner may still run the VM, so it comes last.
+            let is_last = hosts.iter().all(|it| *it == case.roles.owner || evidence(it).is_some());
+            if hosts.iter().all(is_due) {
+                all.extend(hosts.into_iter().filter(|it| is_last || *it != case.roles.owner));
+            }
+        }
+        all.into_iter().map(|host| (host, self.neighbours(now, host).collect())).collect()
+    }
+
+    /// Whether this host may run its fence agent for a host, when another one asks for that.
+    pub(crate) fn may_fence(&self, now: Instant, host: NodeId) -> bool {
+        self.settings().vms.keys().any(|vm| self.settings().active(*vm).is_some())
+            && !self.permits.is_removed()
+            && self.neighbours(now, host).next() == Some(self.local.me)
+            && self.is_lost(now, host)
+            && !self.renews(now, host)
+    }
+}
+
+impl Failover<'_, &mut State> {
+    /// The inquiry that is due, with its arbiter. It replaces any that has no answer yet.
+    pub(crate) fn take_inquiry(&mut self, now: Instant) -> Option<(NodeId, Inquiry)> {
+        let arbiter = self.settings().arbiter?;
+        let taken =
+            self.settings().vms.keys().filter_map(|vm| Some((*vm, self.permits.epoch_taken(*vm)?)));
+        let mut inquiry =
+            Inquiry { claims: Claims { epochs: taken.collect() }, ..Inquiry::default() };
+        let mut is_urgent = false;
+        for case in self.cases().filter(|it| it.choice.uses_leases) {
+            inquiry.vms.insert(case.vm);
+            is_urgent |= !self.permits.is_up(now, case.roles.owner);
+            if self.is_pursued(now, &case) {
+                inquiry.claims.epochs.insert(case.vm, case.roles.epoch + 1);
+                inquiry.hold.extend(self.silent(now));
+            }
+        }
+        let last = self.state.last_inquiry().filter(|(to, ..)| *to == arbiter);
+        inquiry.number = self.state.last_inquiry().map(|it| it.2.number).unwrap_or_default();
+        let every = if is_urgent { URGENT_EVERY } else { self.settings().lease / 3 };
+        if last.is_some_and(|(_, at, last)| *last == inquiry && now.since(at) < every) {
+            return None;
+        }
+        inquiry.number = (self.local.incarnation, inquiry.number.1 + 1);
+        self.state.note_inquiry(now, arbiter, inquiry.clone());
+        Some((arbiter, inquiry))
+    }
+}

@@ -1,0 +1,50 @@
+//! The wording of what prevents a failover.
+
+use core::fmt;
+
+use super::{Evidence, Obstacle};
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Paused => f.write_str("failover is paused; run `lifeboat failover resume`"),
+            Self::NoArbiter => {
+                f.write_str("the cluster has no arbiter; add one with `lifeboat arbiter join`")
+            }
+            Self::ArbiterSilent => {
+                f.write_str("the arbiter does not answer; start it, or repair the link to it")
+            }
+            Self::NoPromise(host) => write!(
+                f,
+                "{host} has not confirmed that it runs the VM only under a lease; it needs a watchdog, and must \
+                 reach the arbiter and the recovering host"
+            ),
+            Self::Alive(host) => {
+                write!(f, "{host} is unreachable, but still renews its lease; restore the link to it")
+            }
+            Self::Waiting(host) => write!(f, "the lease of {host} has not ended yet"),
+            Self::NoEvidence(host) => {
+                write!(f, "no fence agent has confirmed that {host} is off")
+            }
+            Self::DataTooOld(loss) => {
+                write!(f, "{} s of data would be lost, which is over its limit", loss.as_secs() + 1)
+            }
+            Self::Missed => f.write_str(
+                "the arbiter knows that another host has taken it over, so the data here may be outdated",
+            ),
+            Self::Removed(host) => {
+                write!(f, "{host} was removed from the cluster, and may still have it")
+            }
+        }
+    }
+}
+
+impl Evidence {
+    /// What it says of a host.
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::PoweredOff => "a fence agent has confirmed that it is off",
+            Self::LeaseEnded => "its lease has ended",
+        }
+    }
+}

@@ -1,0 +1,343 @@
+//! One host's promises and leases: which guests must stop, and whether the watchdog is fed.
+//!
+//! Invariants:
+//! - a version is durable before it is sent, and a promise is kept from before that;
+//! - a promise ends only when one of its grantors has acknowledged a later version, or an operator has waived it;
+//! - after a *lapse* of its lease, no guest of a VM runs until the daemon has given up its permit.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use core::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::terms::{List, Promise, Timing, Version, pairs};
+use crate::{
+    ids::{NodeId, VmId},
+    time::Instant,
+};
+
+/// While the arbiter answers, another grantor is asked once in so many leases.
+const CHECKED_EVERY: u32 = 2;
+/// A grantor that is silent for so many leases can take part in no recovery, and should not endanger the VM.
+pub(crate) const GONE_AFTER: u32 = 5;
+
+/// What survives a power cut.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Promises {
+    version: Version,
+    timing: Timing,
+    /// The first version with that timing.
+    timed_since: u64,
+    offered: BTreeSet<Promise>,
+    /// Each with the first version that lacks it.
+    #[serde(with = "pairs")]
+    withdrawn: BTreeMap<Promise, u64>,
+    /// The grantors that have acknowledged any version of this series.
+    greeted: BTreeSet<NodeId>,
+}
+
+impl Promises {
+    /// `series` is random.
+    pub fn new(series: u64) -> Self {
+        Self { version: Version { series, number: 0 }, ..Self::default() }
+    }
+
+    /// Those that bind the host.
+    pub fn standing(&self) -> impl Iterator<Item = &Promise> {
+        self.offered.iter().chain(self.withdrawn.keys())
+    }
+}
+
+/// What survives a restart of the guard, but no boot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Memory {
+    contacts: BTreeMap<NodeId, Contact>,
+    #[serde(with = "pairs")]
+    lapses: BTreeMap<VmId, Lapse>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Contact {
+    /// When the last request was sent that it has granted.
+    renewed_at: Option<Instant>,
+    asked_at: Instant,
+    first_asked_at: Instant,
+    acknowledged: Version,
+    has_lost_arbiter: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+struct Lapse {
+    at: Instant,
+    /// Whether the VM has a lease again, or needs none.
+    is_over: bool,
+    is_acknowledged: bool,
+}
+
+/// What the daemon asks of its guard.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Wishes {
+    pub lease: Duration,
+    pub arbiter: Option<NodeId>,
+    /// The hosts to get leases from.
+    pub takers: BTreeSet<NodeId>,
+    /// Each with the longest silence of its taker after which that could still recover the VM.
+    #[serde(with = "pairs")]
+    pub(crate) promises: BTreeMap<Promise, Duration>,
+    /// An operator has confirmed that these hosts do not recover these VMs.
+    pub(crate) waived: BTreeSet<(VmId, NodeId)>,
+    /// The lapses after which the daemon has closed its gate.
+    pub(crate) seen: BTreeSet<(VmId, Instant)>,
+}
+
+/// What the guard tells its daemon.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Report {
+    /// No VM without a promise here can lapse before this.
+    pub(crate) holds_until: Instant,
+    pub promises: BTreeSet<Promise>,
+    /// When each lease ends.
+    pub leases: BTreeMap<NodeId, Instant>,
+    pub(crate) greeted: BTreeSet<NodeId>,
+    /// Each VM's last lapse in this boot, and whether the daemon has acknowledged it.
+    #[serde(with = "pairs")]
+    pub(crate) lapses: BTreeMap<VmId, (Instant, bool)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Watchdog {
+    /// No guest depends on a lease.
+    Off,
+    /// Arm it, or feed it.
+    Feed,
+    /// A guest must stop. Arm it unless it is armed, and do not feed it.
+    Starve,
+}
+
+/// Call [`Self::review`] often, and before each question.
+#[derive(Debug, Clone, Hash)]
+pub struct Holder {
+    current: Promises,
+    stored: Promises,
+    memory: Memory,
+    /// `None` until a daemon has spoken. The promises then stay as they are.
+    wishes: Option<Wishes>,
+}
+
+impl Holder {
+    /// After a boot, `memory` is empty.
+    pub fn new(stored: Promises, memory: Memory) -> Self {
+        Self { current: stored.clone(), stored, memory, wishes: None }
+    }
+
+    pub fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    pub fn timing(&self) -> Timing {
+        self.current.timing
+    }
+
+    pub fn standing(&self) -> impl Iterator<Item = &Promise> {
+        self.current.standing()
+    }
+
+    /// What the driver is to make durable, and then to pass to [`Self::set_stored`].
+    pub fn unstored(&self) -> Option<&Promises> {
+        (self.current != self.stored).then_some(&self.current)
+    }
+
+    pub fn set_stored(&mut self, promises: Promises) {
+        self.stored = promises;
+    }
+
+    fn renewed_at(&self, grantor: NodeId) -> Option<Instant> {
+        self.memory.contacts.get(&grantor)?.renewed_at
+    }
+
+    fn has_lease(&self, at: Instant, promise: &Promise) -> bool {
+        let runs = |it| self.renewed_at(it).is_some_and(|since| at < since + self.timing().lease);
+        promise.grantors().into_iter().any(runs)
+    }
+
+    /// Whether it has granted one of the last few requests.
+    fn answers(&self, grantor: NodeId) -> bool {
+        self.memory.contacts.get(&grantor).is_some_and(|it| {
+            it.renewed_at.is_some_and(|at| it.asked_at.since(at) < 2 * self.timing().interval())
+        })
+    }
+
+    fn silence(&self, now: Instant, grantor: NodeId) -> Duration {
+        let contact = self.memory.contacts.get(&grantor);
+        contact.map_or(Duration::ZERO, |it| now.since(it.renewed_at.unwrap_or(it.first_asked_at)))
+    }
+
+    /// A new promise has a lease for at least so long.
+    fn margin(&self) -> Duration {
+        self.timing().lease / 2
+    }
+
+    fn note_lapses(&mut self, now: Instant) {
+        let unleased = self.standing().filter(|it| !self.has_lease(now, it));
+        let unleased = BTreeSet::from_iter(unleased.map(|it| it.vm));
+        let lapses = &mut self.memory.lapses;
+        lapses.iter_mut().for_each(|(vm, it)| it.is_over |= !unleased.contains(vm));
+        for vm in unleased {
+            if lapses.get(&vm).is_none_or(|it| it.is_over) {
+                lapses.insert(vm, Lapse { at: now, is_over: false, is_acknowledged: false });
+            }
+        }
+    }
+
+    /// `guests`: the VMs that have a process on this host, or may be about to.
+    pub fn wish(&mut self, now: Instant, wishes: Wishes, guests: &BTreeSet<VmId>) {
+        self.note_lapses(now);
+        for (vm, lapse) in self.memory.lapses.iter_mut().filter(|(vm, _)| !guests.contains(vm)) {
+            lapse.is_acknowledged |= wishes.seen.contains(&(*vm, lapse.at));
+        }
+        let is_waived =
+            |it: &&Promise| wishes.waived.contains(&(it.vm, it.taker)) && !self.has_lease(now, it);
+        for promise in Vec::from_iter(self.standing().filter(is_waived).copied()) {
+            self.current.version.number += 1;
+            self.current.offered.remove(&promise);
+            self.current.withdrawn.remove(&promise);
+        }
+        self.wishes = Some(wishes);
+    }
+
+    /// Notices lapses, and makes and withdraws promises. `watchdog`: its timeout, if the host has one that works.
+    pub fn review(&mut self, now: Instant, watchdog: Option<Duration>) {
+        self.note_lapses(now);
+        let Some(wishes) = &self.wishes else { return };
+        let timing = Timing { lease: wishes.lease, watchdog: watchdog.unwrap_or_default() };
+        let (is_timed, next) = (timing == self.timing(), self.current.version.number + 1);
+        if !is_timed && self.standing().next().is_none() {
+            (self.current.timing, self.current.timed_since) = (timing, next);
+            self.current.version.number = next;
+            return self.memory.contacts.clear();
+        }
+        // Another timing needs a moment without any promise.
+        let wanted = wishes.promises.iter().filter(|_| is_timed && watchdog.is_some());
+        let wanted = wanted.filter(|(it, patience)| self.should_offer(now, it, **patience));
+        let wanted = BTreeSet::from_iter(wanted.map(|(it, _)| *it));
+        let Promises { version, offered, withdrawn, .. } = &mut self.current;
+        if wanted != *offered {
+            withdrawn.retain(|it, _| !wanted.contains(it));
+            withdrawn.extend(offered.difference(&wanted).map(|it| (*it, next)));
+            (version.number, *offered) = (next, wanted);
+        }
+    }
+
+    fn should_offer(&self, now: Instant, promise: &Promise, patience: Duration) -> bool {
+        let (Promise { taker, arbiter, .. }, long) = (*promise, self.timing().lease * GONE_AFTER);
+        if !self.current.offered.contains(promise) {
+            return self.answers(taker)
+                && self.answers(arbiter)
+                && self.has_lease(now + self.margin(), promise);
+        }
+        let has_lost_arbiter =
+            self.memory.contacts.get(&taker).is_some_and(|it| it.has_lost_arbiter);
+        self.silence(now, taker) <= patience.max(long)
+            && !(has_lost_arbiter && self.silence(now, arbiter) > long)
+    }
+
+    /// The grantors to ask for a lease now. Earlier requests need not have ended.
+    pub fn take_due(&mut self, now: Instant) -> Vec<NodeId> {
+        let (wishes, timing) = (self.wishes.as_ref(), self.stored.timing);
+        if timing.lease.is_zero() {
+            return Vec::new();
+        }
+        let arbiters = self.standing().map(|it| it.arbiter).chain(wishes.and_then(|it| it.arbiter));
+        let arbiters = BTreeSet::from_iter(arbiters);
+        let takers = wishes.into_iter().flat_map(|it| it.takers.iter().copied());
+        let takers = BTreeSet::from_iter(self.standing().map(|it| it.taker).chain(takers));
+        let is_calm = arbiters.iter().all(|it| self.answers(*it));
+        let is_due = |grantor: &NodeId| {
+            let Some(contact) = self.memory.contacts.get(grantor) else { return true };
+            let is_answered = contact.renewed_at == Some(contact.asked_at);
+            let pause = match () {
+                () if !is_answered => timing.interval(),
+                () if contact.acknowledged != self.stored.version => Duration::ZERO,
+                () if is_calm && !arbiters.contains(grantor) => timing.lease * CHECKED_EVERY,
+                () => timing.interval(),
+            };
+            now > contact.asked_at && now.since(contact.asked_at) >= pause
+        };
+        let all = &arbiters | &takers;
+        let due = Vec::from_iter(all.iter().copied().filter(is_due));
+        self.memory.contacts.retain(|it, _| all.contains(it));
+        for grantor in &due {
+            let new = || Contact { first_asked_at: now, ..Contact::default() };
+            self.memory.contacts.entry(*grantor).or_insert_with(new).asked_at = now;
+        }
+        due
+    }
+
+    /// What a request to this grantor stands for.
+    pub fn list_for(&self, grantor: NodeId) -> List {
+        let Promises { version, timing, offered, .. } = &self.stored;
+        let promises = offered.iter().filter(|it| it.grantors().contains(&grantor));
+        List { version: *version, bound: timing.bound(), promises: promises.copied().collect() }
+    }
+
+    /// A grantor has granted the request with this version, which was due at `asked_at`.
+    pub fn granted(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        (version, asked_at): (Version, Instant),
+        has_lost_arbiter: bool,
+    ) {
+        self.note_lapses(now);
+        let contact = self.memory.contacts.get_mut(&from);
+        let Some(contact) = contact.filter(|_| version.number >= self.current.timed_since) else {
+            return;
+        };
+        if contact.renewed_at < Some(asked_at) {
+            (contact.renewed_at, contact.acknowledged) = (Some(asked_at), version);
+            contact.has_lost_arbiter = has_lost_arbiter;
+        }
+        self.current.greeted.insert(from);
+        let is_released =
+            |it: &Promise, since: u64| it.grantors().contains(&from) && version.number >= since;
+        self.current.withdrawn.retain(|it, since| !is_released(it, *since));
+        self.note_lapses(now);
+    }
+
+    /// Whether a guest of the VM must be stopped, and none may start.
+    pub fn must_stop(&self, vm: VmId) -> bool {
+        self.memory.lapses.get(&vm).is_some_and(|it| !it.is_over || !it.is_acknowledged)
+    }
+
+    /// Whether a guest of the VM may run only under the watchdog.
+    pub fn is_watched(&self, vm: VmId) -> bool {
+        self.must_stop(vm) || self.standing().any(|it| it.vm == vm)
+    }
+
+    /// `guests` as for [`Self::wish`].
+    pub fn watchdog(&self, guests: &BTreeSet<VmId>) -> Watchdog {
+        match () {
+            () if guests.iter().any(|vm| self.must_stop(*vm)) => Watchdog::Starve,
+            () if self.standing().any(|it| guests.contains(&it.vm)) => Watchdog::Feed,
+            () => Watchdog::Off,
+        }
+    }
+
+    /// `now` is `None` for a holder that was only read from the files of a guard.
+    pub fn report(&self, now: Option<Instant>) -> Report {
+        let Memory { contacts, lapses } = &self.memory;
+        let lease = |(it, contact): (&NodeId, &Contact)| {
+            Some((*it, contact.renewed_at? + self.timing().lease))
+        };
+        Report {
+            holds_until: now.map(|now| now + self.margin()).unwrap_or_default(),
+            promises: self.standing().copied().collect(),
+            leases: contacts.iter().filter_map(lease).collect(),
+            greeted: self.current.greeted.clone(),
+            lapses: lapses.iter().map(|(vm, it)| (*vm, (it.at, it.is_acknowledged))).collect(),
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Keeps this host's [promises](crate::leases): without a lease it takes no step for a VM, and a lapse counts as a power
+//! cut for that VM.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::ops::Deref;
+
+use super::{
+    Permits, State,
+    guests::FRESH_AFTER_LISTS,
+    record::{Fate, Member},
+    rules::{Part, Rules},
+};
+use crate::{
+    ids::{NodeId, VmId},
+    time::Instant,
+};
+
+/// The last lapse of a VM's lease.
+#[derive(Debug, Clone, Copy, Hash)]
+pub(super) struct Lapse {
+    at: Instant,
+    /// From this list of the hypervisor on, none can show the stopped guest as running.
+    settled_by: u64,
+}
+
+/// What the record says about a VM's failover.
+#[derive(Debug, Clone)]
+pub(crate) struct Roles {
+    pub(crate) owner: NodeId,
+    /// The hosts that could recover it.
+    pub(crate) takers: BTreeSet<NodeId>,
+    pub(crate) epoch: u64,
+    /// A host with a seat that is no member any more.
+    pub(crate) removed: Option<NodeId>,
+}
+
+fn is_in_use(rules: &Rules) -> bool {
+    rules.is_busy(false) || rules.part() != Part::None
+}
+
+impl State {
+    /// Differs after each boot, and after each lapse of the VM's lease.
+    pub(super) fn boot_of(boot: u64, lapses: &BTreeMap<VmId, Lapse>, vm: VmId) -> u64 {
+        boot.wrapping_add(lapses.get(&vm).map_or(0, |it| it.at.0))
+    }
+
+    /// Takes the times of the last lapses. Call it before the first facts.
+    pub(crate) fn set_lapses(&mut self, all: impl Iterator<Item = (VmId, Instant)>) {
+        for (vm, at) in all {
+            if self.lapses.get(&vm).is_none_or(|it| it.at != at) {
+                let was_busy = self.ledger.get(vm).is_some_and(|it| is_in_use(&it.rules));
+                let settled_by = if was_busy { self.guests.lists() + FRESH_AFTER_LISTS } else { 0 };
+                self.lapses.insert(vm, Lapse { at, settled_by });
+                self.wishes.remove(&vm);
+                self.starts.remove(&vm);
+            }
+        }
+        if self.facts.converts {
+            self.note_boot();
+        }
+        self.reviewed_at = None;
+    }
+
+    pub(super) fn note_boot(&mut self) {
+        let (boot, lapses) = (self.facts.boot, &self.lapses);
+        self.ledger.note_boot(|vm| Self::boot_of(boot, lapses, vm));
+    }
+}
+
+impl<S: Deref<Target = State>> Permits<'_, S> {
+    /// `None` unless the VM has one owner.
+    pub(crate) fn roles(&self, vm: VmId) -> Option<Roles> {
+        let (record, notes) = (self.record(vm), self.notes(vm));
+        let mut owners = record.newest().filter(|(_, it)| it.cause.is_some()).map(|(it, _)| it);
+        let owner = owners.next().filter(|_| owners.next().is_none())?;
+        let could_take = |it: &Member| {
+            let is_standby = notes.of(*it).is_some_and(|note| note.is_standby);
+            it.host != owner.host
+                && !self.is_gone(vm, *it)
+                && (is_standby || record.entry(*it).fate() < Some(Fate::Displaced))
+        };
+        Some(Roles {
+            owner: owner.host,
+            takers: record.seated().filter(could_take).map(|it| it.host).collect(),
+            epoch: record.epoch(),
+            removed: record.seated().map(|it| it.host).find(|it| !self.is_member(*it)),
+        })
+    }
+
+    /// The epoch of this host's last generation, if it has ever taken the VM over.
+    pub(crate) fn epoch_taken(&self, vm: VmId) -> Option<u64> {
+        let own = self.record(vm).entry(self.me());
+        own.generation.filter(|_| own.has_taken_over).map(|it| it.epoch)
+    }
+
+    /// Whether the libvirt hook leaves the VM's start after a boot to the daemon.
+    pub(crate) fn is_held_after_boot(&self, vm: VmId) -> bool {
+        self.state.facts.held.contains(&vm)
+    }
+
+    /// Whether this host may take a step for the VM now.
+    pub(crate) fn is_leased(&self, now: Instant, vm: VmId) -> bool {
+        let is_mistaken = || {
+            let mut seated = self.record(vm).seated().map(|it| it.host);
+            let waived = self.waived(now, vm);
+            seated.any(|it| {
+                it != self.local.me
+                    && self.is_member(it)
+                    && !waived.contains(&it)
+                    && self.leases.may_be_mistaken(vm, it)
+            })
+        };
+        self.leases.covers(now, vm)
+            && (!self.leases.concerns(vm)
+                || self.runs(vm)
+                || self.is(vm, is_in_use)
+                || !is_mistaken())
+    }
+
+    /// The lapses since which no guest can start or be taken for running.
+    pub(crate) fn settled_lapses(&self) -> BTreeSet<(VmId, Instant)> {
+        let is_settled = |vm: VmId, lapse: &Lapse| {
+            self.is_ready()
+                && self.state.guests.lists() >= lapse.settled_by
+                && !self.is_active(vm)
+                && !self.runs(vm)
+                && !self.may_start_unseen(vm)
+        };
+        let lapses = self.state.lapses.iter().filter(|(vm, it)| is_settled(**vm, it));
+        lapses.map(|(vm, it)| (*vm, it.at)).collect()
+    }
+}
