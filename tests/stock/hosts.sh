@@ -5,6 +5,8 @@
 port=${LIFEBOAT_STOCK_PORT:-22220}
 # An emulated processor needs milliseconds for a context switch. With a slower clock, the default timers fit it.
 slowdown=${LIFEBOAT_STOCK_SLOWDOWN:-5}
+# Further options of the hosts' QEMU.
+hardware=()
 
 on() { # HOST COMMAND
     timeout --foreground "$((${limit:-600} * slowdown))" ssh -F "$work/ssh" "$@"
@@ -69,7 +71,7 @@ boot() { # HOST listen|connect
     # These features are slow to emulate: string instructions copy byte by byte, and the others lengthen page walks.
     LD_PRELOAD=$(dpkg -L libfaketime | grep 'MT\.so') FAKETIME_DISABLE_SHM=1 FAKETIME="+0 x$(jq -n "1 / $slowdown")" \
         qemu-system-x86_64 -accel tcg -cpu max,erms=off,fsrm=off,la57=off,smap=off,pku=off \
-        -m 3072 -uuid "00000000-1111-4000-8000-00000000000$number" \
+        -m 3072 -uuid "00000000-1111-4000-8000-00000000000$number" "${hardware[@]}" \
         -display none -daemonize -D "$work/$1.qemu.log" -pidfile "$work/$1.pid" -serial "file:$work/$1.log" \
         -kernel "$root"/boot/vmlinuz* -initrd "$root"/boot/initrd* -drive "file=$work/$1.qcow2,if=virtio,cache=unsafe" \
         -append "root=/dev/vda rw console=ttyS0 quiet mitigations=off tsc=reliable systemd.hostname=$1 systemd.firstboot=off sysctl.kernel.printk_ratelimit=0 ${kernel_options:-}" \

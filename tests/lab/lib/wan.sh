@@ -129,11 +129,22 @@ wan_shape() {
 
 # Cutting comes after the delay, so that what is in flight is lost as well.
 wan_cut() {
-    local only='' site
-    if [[ ${1:-} == --to ]]; then only=$(argument "$@"); fi
-    for site in ${only:-$(site_names)}; do
+    local from='' to='' site
+    local -a source=()
+    while (($#)); do
+        case $1 in
+            --from) from=$(argument "$@") ;;
+            --to) to=$(argument "$@") ;;
+            *) fail "wan cut does not know $1; see: lab help" ;;
+        esac
+        shift 2
+    done
+    for site in $from $to; do
         [[ -e $lab/sites/$site ]] || fail "there is no site $site"
-        wan_enter iptables-legacy -w -t mangle -A POSTROUTING -o "w-$site" -j DROP
+    done
+    [[ -z $from ]] || source=(-s "10.77.$(<"$lab/sites/$from").0/24")
+    for site in ${to:-$(site_names)}; do
+        [[ $site == "$from" ]] || wan_enter iptables-legacy -w -t mangle -A POSTROUTING "${source[@]}" -o "w-$site" -j DROP
     done
 }
 

@@ -59,10 +59,10 @@ start_router() {
 }
 
 # Runs FRR with the manual's configuration.
-announce() { # HOST
+announce() { # HOST [PREFIX_OF_THE_GUESTS]
     local site
     site=$(address "$1" | cut -d. -f3)
-    sed "s/65001/6500$site/; s/198.51.100/10.77.$site/; /^router bgp/a bgp router-id $(address "$1")" \
+    sed "s/65001/6500$site/; s/198.51.100/10.77.$site/; s|192.0.2.0/24|${2:-&}|; /^router bgp/a bgp router-id $(address "$1")" \
         "$PROJECT/docs/networks/frr.conf" >"$WORK/$1.frr"
     start_frr "$WORK/$1.frr" on "$1"
 }
