@@ -8,6 +8,7 @@ use crate::{
     answer::Refusal,
     checks::CheckRequest,
     estimates::EstimateRequest,
+    failover::FailoverRequest,
     membership::MembershipRequest,
     operations::OperationRequest,
     owners::OwnerRequest,
@@ -39,6 +40,7 @@ pub enum StandbyRequest {
     Points(PointRequest),
     Owners(OwnerRequest),
     Operations(OperationRequest),
+    Failover(FailoverRequest),
 }
 
 /// Who may give a command, and whether it is recorded.
@@ -92,6 +94,9 @@ impl Command {
             }
             () if has_op::<OperationRequest>(op) => {
                 Self::Standby(StandbyRequest::Operations(decode(json, failed)?))
+            }
+            () if has_op::<FailoverRequest>(op) => {
+                Self::Standby(StandbyRequest::Failover(decode(json, failed)?))
             }
             () => {
                 let has_fields = json.as_object().is_some_and(|it| it.len() > 1);
@@ -165,6 +170,7 @@ impl StandbyRequest {
             Self::Replicas(
                 ReplicaRequest::Replicas { .. } | ReplicaRequest::RecoveryForecast(_),
             )
+            | Self::Failover(_)
             | Self::Points(PointRequest::Points { .. } | PointRequest::Services {})
             | Self::Owners(OwnerRequest::Owners {} | OwnerRequest::Names {})
             | Self::Operations(

@@ -15,6 +15,7 @@ pub mod control;
 pub mod demo;
 pub mod diagnosis;
 pub mod estimates;
+pub mod failover;
 pub mod legible;
 pub mod measure;
 pub mod membership;

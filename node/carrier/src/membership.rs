@@ -67,6 +67,18 @@ impl Endpoint {
         let (stream, peer) = self.0.accept(stream).await?;
         Ok((stream, peer, address))
     }
+
+    /// Secures a connection to a port that has no carrier. Also returns the client's key.
+    ///
+    /// # Errors
+    /// If the client proves no key.
+    pub async fn accept_directly(
+        &self,
+        mut stream: TcpStream,
+    ) -> io::Result<(impl AsyncRead + AsyncWrite + Send + Unpin + use<>, PeerId)> {
+        stream.read_u8().await?;
+        self.0.accept(stream).await
+    }
 }
 
 /// Listens for the connections that the carrier with this control socket passes on.

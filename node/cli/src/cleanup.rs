@@ -28,6 +28,8 @@ pub(super) async fn run(config: &Path) -> Result<(), Failure> {
             "the daemon is running, so nothing was cleaned up; run `systemctl stop lifeboat` first",
         ));
     }
+    let unchanged = |why| Failure::other(format!("nothing was cleaned up: {why}"));
+    crate::guard::client::withdraw(&config).await.map_err(unchanged)?;
     let mut outcome = withdraw(&config).await?;
     if let Err(error) = lifeboat_store::reserve::delete(&config.state_dir) {
         outcome.failures.push(format!("the reserve in state_dir was not deleted: {error}"));

@@ -18,6 +18,7 @@ mod display;
 mod doctor;
 mod evacuate;
 mod events;
+mod failover;
 mod failure;
 mod follow;
 mod init;
@@ -42,7 +43,7 @@ mod web;
 
 use lifeboat_api::{self as api, control, legible, problem};
 use lifeboat_config::{self as config, identity, lifeline, logging};
-use lifeboat_daemon::{daemon, drivers, gate};
+use lifeboat_daemon::{arbiter, daemon, drivers, gate, guard};
 use lifeboat_render as render;
 use lifeboat_units as units;
 
@@ -73,7 +74,10 @@ pub async fn main() -> ExitCode {
         Tool::Restore(args) => args.client.json,
         Tool::Adjust(args) => args.client.json,
         Tool::Policy(args) => args.client.json,
+        Tool::Failover(args) => args.client().json,
         Tool::Validate
+        | Tool::Arbiter(_)
+        | Tool::LeaseGuard
         | Tool::Cleanup
         | Tool::Keygen { .. }
         | Tool::SocketBroker { .. }
@@ -100,6 +104,9 @@ async fn run_tool(tool: Tool, config: Option<&Path>) -> Result<(), Failure> {
             async { adjust::run(&Daemon::find(&args.client, config)?, &args).await }.await
         }
         Tool::Policy(args) => policy::run(args, config).await,
+        Tool::Failover(args) => args.run(config).await,
+        Tool::Arbiter(command) => command.run().await,
+        Tool::LeaseGuard => processes::lease_guard(config.unwrap_or(Path::new(DEFAULT_PATH))).await,
         Tool::Validate => validate::run(config.unwrap_or(Path::new(DEFAULT_PATH))),
         Tool::Cleanup => cleanup::run(config.unwrap_or(Path::new(DEFAULT_PATH))).await,
         Tool::Completions { shell } => completions::run(shell),

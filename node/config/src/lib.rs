@@ -12,6 +12,7 @@ pub mod address;
 mod check;
 mod deduplication;
 mod document;
+pub mod failover;
 mod file;
 pub mod identity;
 mod init;

@@ -100,6 +100,7 @@ impl RawConfig {
         // Only checked here: the cache reads the file itself.
         CacheSize::read(&mut top, problems);
         super::Replication::read(&mut top, problems);
+        super::failover::Failover::read(&mut top, problems);
         top.finish(problems);
         raw
     }

@@ -62,6 +62,7 @@ pub(super) fn render(
     let Timing { heartbeat, dead_after, lease } = shared.timing;
     let deduplication = super::deduplication::EXAMPLE;
     let replication = super::replication::EXAMPLE;
+    let failover = super::failover::EXAMPLE;
     let services = super::services::EXAMPLE;
     let [heartbeat, dead_after, lease] =
         [heartbeat, dead_after, lease].map(humantime::format_duration);
@@ -133,6 +134,7 @@ memory_reserve = "1GiB"
 
 {deduplication}
 {replication}
+{failover}
 {services}
 [timing]
 # lan: fast networks, few hosts. wan: sites apart. slow: long or lossy links, or over 50 hosts.

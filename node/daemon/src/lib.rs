@@ -3,12 +3,14 @@
 //! This crate is no public interface. Programs use `lifeboat`, which re-exports what is released.
 #![allow(missing_docs)]
 
+pub mod arbiter;
 mod compat;
 pub mod daemon;
 pub mod drivers;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 pub mod gate;
+pub mod guard;
 
 use lifeboat_api::{self as api, control, legible, problem, test_results};
 use lifeboat_config::{self as config, identity, lifeline};

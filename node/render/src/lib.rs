@@ -4,6 +4,7 @@
 #![allow(missing_docs)]
 
 pub mod bars;
+pub mod failover;
 pub mod operations;
 pub mod problems;
 pub mod replicas;

@@ -6,7 +6,7 @@
 //! Invariants:
 //! - Only a missing file reads as `None`. A damaged, newer or inaccessible one is an error.
 //! - [`write()`] and [`remove`] never touch a file that [`read`] refuses.
-//! - A change is durable on return, and a crash leaves the old or the new contents.
+//! - A change is durable on return, except by [`write_volatile`], and a crash leaves the old or the new contents.
 //!
 //! Every function blocks. The caller is the only writer of its file.
 
@@ -18,7 +18,12 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
-use std::{fs, io, path::Path};
+use std::{
+    fs,
+    io::{self, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -68,6 +73,17 @@ pub fn read<T: Format>(path: &Path) -> Result<Option<T>, Error> {
 pub fn write<T: Format>(path: &Path, record: &T, mode: u32) -> Result<(), Error> {
     read::<T>(path)?;
     replace_from_reserve(path, &encode(record).map_err(|error| Error::writing(path, error))?, mode)
+}
+
+/// Replaces a record that need not survive a power cut. It is atomic, waits for no disk, and replaces any file.
+pub fn write_volatile<T: Format>(path: &Path, record: &T, mode: u32) -> Result<(), Error> {
+    let new = path.with_added_extension("new");
+    let write = || {
+        let mut file = fs::File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+        file.write_all(&encode(record)?)?;
+        fs::rename(&new, path)
+    };
+    write().map_err(|error| Error::writing(path, error))
 }
 
 /// Deletes a record, if there is one, unless it is unreadable.

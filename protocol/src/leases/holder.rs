@@ -107,6 +107,19 @@ pub struct Report {
     pub(crate) lapses: BTreeMap<VmId, (Instant, bool)>,
 }
 
+impl Report {
+    /// Whether nothing depends on the guard.
+    pub fn is_idle(&self) -> bool {
+        self.promises.is_empty() && self.lapses.values().all(|(_, is_acknowledged)| *is_acknowledged)
+    }
+
+    /// The VMs with a promise that no lease covers.
+    pub fn unleased(&self, now: Instant) -> BTreeSet<VmId> {
+        let runs = |grantor: &NodeId| self.leases.get(grantor).is_some_and(|end| now < *end);
+        self.promises.iter().filter(|it| !it.grantors().iter().any(runs)).map(|it| it.vm).collect()
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Watchdog {
     /// No guest depends on a lease.

@@ -7,11 +7,11 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 6] = [
     ("In an emergency", &["status", "evacuate", "recover", "report", "adjust", "cancel"]),
     ("After an emergency", &["restore", "owners", "unfence", "resolve"]),
-    ("Being prepared", &["doctor", "plan", "protect", "unprotect", "policy"]),
+    ("Being prepared", &["doctor", "plan", "protect", "unprotect", "policy", "failover"]),
     ("Looking around", &["vms", "replicas", "points", "export", "events", "web"]),
     (
         "Setting up",
-        &["init", "invite", "join", "remove", "config", "validate", "keygen", "cleanup"],
+        &["init", "invite", "join", "arbiter", "remove", "config", "validate", "keygen", "cleanup"],
     ),
     ("Other commands", &["node", "carrier", "demo", "man", "completions"]),
 ];

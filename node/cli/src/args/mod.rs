@@ -134,6 +134,13 @@ pub(super) enum Tool {
         moves: PathBuf,
         images: PathBuf,
     },
+    Failover(super::failover::FailoverArgs),
+    /// Set up or run the arbiter for unattended failover, at a third place.
+    #[command(subcommand, after_long_help = super::failover::arbiter::HELP)]
+    Arbiter(super::failover::arbiter::ArbiterCommand),
+    /// Stops the guests whose lease has ended. The daemon starts it.
+    #[command(hide = true)]
+    LeaseGuard,
     /// Print a shell completion script.
     #[command(after_long_help = help::COMPLETIONS_EXAMPLES)]
     Completions {

@@ -9,6 +9,7 @@ use clap::Args;
 
 use serde_json::json;
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
 };
@@ -18,7 +19,7 @@ use crate::config::address::Address;
 use crate::config::join::Applicant;
 use crate::config::members::{Key, Member, Token};
 use crate::config::{DEFAULT_PORT, InitError};
-use crate::drivers::membership::{Endpoint, LIFETIME, Reply, Request, connect, names};
+use crate::drivers::membership::{Connection, Endpoint, LIFETIME, Reply, Request, connect, names};
 use crate::failure::Failure;
 use crate::init;
 use crate::legible;
@@ -133,21 +134,7 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
     };
 
     let endpoint = Endpoint::new(applicant.identity.keypair().clone())?;
-    let addresses = resolve(&token.addresses).await.map_err(not_joined)?;
-    let deadline = Instant::now() + PORT_OPENS_WITHIN;
-    let connected = loop {
-        match connect(&endpoint, token.inviter, &addresses).await {
-            Err(_) if Instant::now() < deadline => sleep(RETRY).await,
-            connected => break connected,
-        }
-    };
-    let (mut connection, route) = connected.map_err(|why| {
-        not_joined(problem!(
-            PortUnreachable,
-            "cannot reach the inviter ({why}), so the token was not sent; check that its daemon \
-             runs, that its port is open, and that the token comes from that host"
-        ))
-    })?;
+    let (mut connection, route) = reach(&endpoint, &token).await.map_err(not_joined)?;
     let (address, draft) = args.at(&name, route.ip());
     let peer = Key(applicant.identity.peer_id());
     let own = Member { name, site: args.site.clone(), peer, addresses: vec![address] };
@@ -171,7 +158,29 @@ pub(super) async fn run(args: &JoinArgs, config: Option<&Path>) -> Result<(), Fa
     report(&own, &applicant, members, args.json)
 }
 
-fn read_token(given: &str) -> Result<Token, Failure> {
+/// Connects to the inviter. Also returns the local address.
+pub(crate) async fn reach(
+    endpoint: &Endpoint,
+    token: &Token,
+) -> Result<(Connection<impl AsyncRead + AsyncWrite + Send + Unpin + use<>>, SocketAddr), Problem> {
+    let addresses = resolve(&token.addresses).await?;
+    let deadline = Instant::now() + PORT_OPENS_WITHIN;
+    let connected = loop {
+        match connect(endpoint, token.inviter, &addresses).await {
+            Err(_) if Instant::now() < deadline => sleep(RETRY).await,
+            connected => break connected,
+        }
+    };
+    connected.map_err(|why| {
+        problem!(
+            PortUnreachable,
+            "cannot reach the inviter ({why}), so the token was not sent; check that its daemon \
+             runs, that its port is open, and that the token comes from that host"
+        )
+    })
+}
+
+pub(crate) fn read_token(given: &str) -> Result<Token, Failure> {
     let mut text = given.to_owned();
     if given == "-" {
         text = io::read_to_string(io::Read::take(io::stdin(), 1 << 16))

@@ -1,7 +1,7 @@
 //! `lifeboat invite`, `join`, `remove` and `config`.
 
 mod invite;
-mod join;
+pub(crate) mod join;
 mod remove;
 mod settings;
 
@@ -9,6 +9,7 @@ use std::path::Path;
 
 use clap::Subcommand;
 
+pub(crate) use self::remove::unconfirmed;
 use super::failure::Failure;
 
 #[derive(Debug, Subcommand)]

@@ -102,7 +102,7 @@ pub(super) async fn run(args: &RemoveArgs, config: Option<&Path>) -> Result<(), 
 }
 
 /// The members that have not confirmed this host's changes in time.
-pub(super) async fn unconfirmed(daemon: &Daemon) -> Result<Vec<String>, Failure> {
+pub(crate) async fn unconfirmed(daemon: &Daemon) -> Result<Vec<String>, Failure> {
     let deadline = Instant::now() + CONFIRM_WITHIN;
     loop {
         let names: Vec<String> = daemon.ask(&MembershipRequest::Unconfirmed).await?;

@@ -4,7 +4,7 @@
 
 use std::{
     io::{self, IsTerminal, Read},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use clap::Args;
@@ -16,7 +16,7 @@ use crate::{
     config::{Config, DEFAULT_PATH},
     failure::Failure,
     gate::{Domain, Gate},
-    legible, problem,
+    guard, legible, problem,
     render::replicas::Trouble,
 };
 
@@ -32,9 +32,12 @@ pub(crate) struct HookArgs {
 
 /// This host's gate. An error elsewhere in the configuration must not open it.
 pub(super) fn open(config: Option<&Path>) -> Gate {
-    let [state_dir, run_dir] =
-        Config::salvage_directories(config.unwrap_or(Path::new(DEFAULT_PATH)));
+    let [state_dir, run_dir] = directories(config);
     Gate::new(&state_dir, &run_dir)
+}
+
+fn directories(config: Option<&Path>) -> [PathBuf; 2] {
+    Config::salvage_directories(config.unwrap_or(Path::new(DEFAULT_PATH)))
 }
 
 /// The gate of a command's daemon. The default configuration says nothing about a daemon at another socket.
@@ -52,7 +55,10 @@ pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), F
     let xml = String::from_utf8_lossy(&xml);
     let domain = Domain::new(&args.name, &xml);
     match (&*args.operation, &*args.suboperation) {
-        ("prepare", "begin") => prepare(&domain, &xml, config).await,
+        ("prepare", "begin") => {
+            prepare(&domain, &xml, config).await?;
+            check_lease(&domain, config).await
+        }
         ("release", "end") => {
             let gate = open(config);
             gate.remove_bitmaps(&xml, false);
@@ -61,6 +67,10 @@ pub(super) async fn hook(args: &HookArgs, config: Option<&Path>) -> Result<(), F
                 let _ = gate.note_stop(&domain, &Gate::written_disks(&xml));
             }
             gate.end_start(&domain);
+            if let Some(vm) = domain.id {
+                let [state_dir, run_dir] = directories(config);
+                guard::client::note_stop([&state_dir, &run_dir], vm).await;
+            }
             Ok(())
         }
         ("migrate", "begin") => {
@@ -102,6 +112,14 @@ async fn prepare(domain: &Domain, xml: &str, config: Option<&Path>) -> Result<()
             fence_trouble(&domain.name, &Fence::Held(Vec::new())).fix
         ),
     }))
+}
+
+/// Comes last, because the lease guard arms the watchdog for a start that it allows.
+async fn check_lease(domain: &Domain, config: Option<&Path>) -> Result<(), Failure> {
+    let (Some(vm), [state_dir, run_dir]) = (domain.id, directories(config)) else { return Ok(()) };
+    let Some(why) = guard::client::refusal([&state_dir, &run_dir], vm).await else { return Ok(()) };
+    Gate::new(&state_dir, &run_dir).end_start(domain);
+    Err(Failure::NotDone(problem!(LeaseLost, "{} must not start here: {why}", domain.name).legible()))
 }
 
 /// Why the VM must not start. Otherwise the daemon sees the start from now on.

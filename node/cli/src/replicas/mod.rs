@@ -133,7 +133,7 @@ async fn request<T: DeserializeOwned>(
 }
 
 /// Makes the daemon's refusal fit to print.
-fn reworded(failure: Failure) -> Failure {
+pub(crate) fn reworded(failure: Failure) -> Failure {
     match failure {
         Failure::Refused(why) if is_unknown_op(&why) => {
             let why = "the running daemon is too old for this command; restart it to upgrade it";

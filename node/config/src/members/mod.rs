@@ -41,6 +41,10 @@ pub struct Member {
 }
 
 impl Member {
+    pub fn is_name(text: &str) -> bool {
+        parse_name(text).is_ok()
+    }
+
     /// Applies the rules of a `[[node]]` entry to a member that came from another host.
     pub fn check(&self) -> Result<(), String> {
         for name in [&self.name, &self.site] {

@@ -4,13 +4,14 @@ use std::{collections::BTreeMap, fmt, path::Path, str::FromStr};
 
 use toml::{Table, Value};
 
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 7] = [
     ("replication", "ceiling schedule boot_without_peers"),
     ("monitoring", "listen readiness_interval"),
     ("power", "ups min_supplies evacuate_after evacuate_from evacuate_to restart shutdown_wait"),
     ("protect", "to every keep_recent keep_hourly keep_daily keep_weekly keep_monthly"),
     ("storage", "survives evacuate"),
     ("manager", "kind"),
+    ("failover", "arbiter lease paused"),
 ];
 /// Their values are lists, written with commas.
 const LISTS: [&str; 8] = [
@@ -58,6 +59,10 @@ impl FromStr for Setting {
             (["link" | "mapping", ..], _) if site.is_some() => {
                 return refused("links and mappings hold for the whole cluster; give no site");
             }
+            (["failover", ..], _) if site.is_some() => {
+                return refused("failover holds for the whole cluster; give no site");
+            }
+            (["failover", "vms", _], _) => (owned(&rest[..1]), owned(&rest[1..])),
             (["link", from, to, key @ ("ceiling" | "initial" | "reserve")], _) => {
                 (owned(&["link", from, &sorted(to)]), owned(&[key]))
             }
@@ -88,7 +93,7 @@ impl FromStr for Setting {
             }
             _ => {
                 return refused(
-                    "only link, mapping, replication, monitoring, power, protect, manager, storage.survives and storage.evacuate can; all else stays in each host's file",
+                    "only link, mapping, replication, monitoring, power, protect, manager, failover, storage.survives and storage.evacuate can; all else stays in each host's file",
                 );
             }
         };

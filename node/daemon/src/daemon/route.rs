@@ -50,7 +50,7 @@ impl Daemon {
             journal: &self.journal,
             hypervisor: &self.hypervisor,
             carrier: &self.carrier,
-            problems: [self.membership.problems(), &self.services.problems(), &unreadable].concat(),
+            problems: [self.membership.problems(), &self.services.problems(), &self.standby.problems(), &unreadable].concat(),
         }
     }
 }

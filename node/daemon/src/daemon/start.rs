@@ -94,14 +94,15 @@ pub async fn run(config: Config) -> anyhow::Result<()> {
             .map_err(anyhow::Error::msg)
             .with_context(|| config.journal_file().display().to_string())?;
 
-    let (membership, membership_news) = Membership::start(&config, identity, hangups)?;
     let (inputs_sender, inputs) = mpsc::unbounded_channel();
     let (carrier, carrier_news) = Carrier::start(Arc::clone(&config), bound);
     let (notify, notices) = mpsc::unbounded_channel();
     let (decider, mut calls) = decider::connect();
     let service =
-        Service::open(&config, &hypervisor, carrier.link(), notify, decider.clone(), &node)?;
+        Service::open(&config, &hypervisor, carrier.link(), notify, decider.clone(), &mut node)?;
     let (service, facts) = service.unzip();
+    let failover = service.as_ref().map(|it| Arc::clone(it.failover()));
+    let (membership, membership_news) = Membership::start(&config, identity, hangups, failover)?;
     facts.into_iter().for_each(|it| calls.set_facts(it));
     let services = Services::start(&config, Some(Arc::clone(&hypervisor)))?;
     let mut checks = Checks::new(

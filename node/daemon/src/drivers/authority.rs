@@ -45,6 +45,8 @@ impl From<&Request> for Need {
             | R::NoteTest { vm, .. }
             | R::ForgetTest { vm }
             | R::Relay { vm, .. } => Self::Part(*vm),
+            // The operator has given the key when the VM opted in.
+            R::TakeOverUnattended { order, .. } => Self::Part(convert::hypervisor_id(order.vm)),
             R::Inherit { vm, .. } => Self::FormerPart(*vm),
             R::Points(request) => match **request {
                 P::Delete { vm }
@@ -80,6 +82,8 @@ impl From<&Request> for Need {
             | R::Operations
             | R::Returns
             | R::Clock
+            | R::Failover { .. }
+            | R::Fence { .. }
             | R::RememberedPolicies { .. }
             | R::Names { .. }
             | R::Confirm { .. }

@@ -6,6 +6,7 @@ pub mod carrier;
 pub(crate) mod clock;
 pub(crate) mod decider;
 pub(crate) mod dispatcher;
+pub(crate) mod failover;
 pub mod host;
 pub mod hypervisor;
 pub mod journal;

@@ -52,6 +52,11 @@ impl Gate {
         fence
     }
 
+    /// Asks the daemon to start the VM once it may.
+    pub(crate) fn want(&self, domain: &Domain) -> io::Result<()> {
+        self.marks.set(Mark::Held, &domain.name, &domain.id_text())
+    }
+
     /// Whether the VM's start would be refused. Changes nothing.
     #[cfg(feature = "libvirt")]
     pub fn holds(&self, vm: VmId, name: &str) -> bool {

@@ -46,7 +46,7 @@ use crate::{
         members::{Key, Member},
     },
     drivers::{
-        clock,
+        clock, failover,
         membership::{Endpoint, listen},
     },
     identity::NodeIdentity,
@@ -80,6 +80,7 @@ pub(super) struct Membership {
     standing: Standing,
     rejections: Rejections,
     has_permits: bool,
+    failover: Option<Arc<failover::Driver>>,
     _listeners: JoinSet<()>,
 }
 
@@ -88,6 +89,7 @@ impl Membership {
         config: &Arc<Config>,
         identity: NodeIdentity,
         mut hangups: Signal,
+        failover: Option<Arc<failover::Driver>>,
     ) -> anyhow::Result<(Self, UnboundedReceiver<News>)> {
         let (source, stored) = Source::of(config)?;
         let listener = listen(&config.carrier_socket())
@@ -97,7 +99,7 @@ impl Membership {
         let tasks = Tasks(tasks);
 
         let mut listeners = JoinSet::new();
-        listeners.spawn(network::serve(listener, Arc::clone(&endpoint), tasks.clone()));
+        listeners.spawn(network::serve(listener, Arc::clone(&endpoint), tasks.clone(), failover.clone()));
         let reloads = tasks.clone();
         listeners.spawn(async move {
             while hangups.recv().await.is_some() {
@@ -108,6 +110,7 @@ impl Membership {
         let mut registry =
             Registry::new(ledger, Arc::clone(config), endpoint, tasks.clone(), sender);
         let standing = registry.start();
+        failover.iter().for_each(|it| it.set_former(standing.former.clone()));
         let runtime = tokio::runtime::Handle::current();
         let thread = thread::Builder::new().name("membership".to_owned()).spawn(move || {
             let _context = runtime.enter();
@@ -120,6 +123,7 @@ impl Membership {
                 standing,
                 rejections: Rejections::default(),
                 has_permits: false,
+                failover,
                 _listeners: listeners,
             },
             news,
@@ -127,6 +131,7 @@ impl Membership {
     }
 
     pub(super) fn set_standing(&mut self, standing: Standing) {
+        self.failover.iter().for_each(|it| it.set_former(standing.former.clone()));
         self.standing = standing;
     }
 

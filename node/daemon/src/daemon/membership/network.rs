@@ -2,6 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use lifeboat_protocol::leases::Answer;
 use tokio::{
     net::{UnixListener, UnixStream},
     sync::{Semaphore, oneshot},
@@ -16,7 +17,7 @@ use crate::{
         members::{Changes, Key},
         shared::Log,
     },
-    drivers::membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply, Request, connect},
+    drivers::{failover, membership::{Connection, Endpoint, LIFETIME, LONGEST_BYTES, Reply, Request, connect}},
 };
 
 /// The longest first request of a connection: a join or a comparison.
@@ -26,7 +27,7 @@ const EXCHANGES: usize = 4;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the connections that the carrier passes on. The carrier limits their number.
-pub(super) async fn serve(listener: UnixListener, endpoint: Arc<Endpoint>, tasks: Tasks) {
+pub(super) async fn serve(listener: UnixListener, endpoint: Arc<Endpoint>, tasks: Tasks, failover: Option<Arc<failover::Driver>>) {
     let exchanges = Arc::new(Semaphore::new(EXCHANGES));
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -34,9 +35,9 @@ pub(super) async fn serve(listener: UnixListener, endpoint: Arc<Endpoint>, tasks
             continue;
         };
         let (endpoint, tasks) = (Arc::clone(&endpoint), tasks.clone());
-        let exchanges = Arc::clone(&exchanges);
+        let (exchanges, failover) = (Arc::clone(&exchanges), failover.clone());
         tokio::spawn(async move {
-            let answered = timeout(LIFETIME, answer(stream, &endpoint, &tasks, &exchanges));
+            let answered = timeout(LIFETIME, answer(stream, &endpoint, &tasks, &exchanges, failover.as_deref()));
             if let Ok(Err(error)) = answered.await {
                 debug!(%error, "a membership connection ended");
             }
@@ -49,9 +50,18 @@ async fn answer(
     endpoint: &Endpoint,
     tasks: &Tasks,
     exchanges: &Semaphore,
+    failover: Option<&failover::Driver>,
 ) -> io::Result<()> {
     let (stream, peer, address) = endpoint.accept(stream).await?;
     let ask = |request| async move {
+        // The registry may be waiting for the disk, which must not delay a lease.
+        let request = match (request, failover) {
+            (Request::Lease(version), Some(it)) => return Ok(Reply::Lease(it.grant(Key(peer), version, None).await)),
+            (Request::Promises(list), Some(it)) => {
+                return Ok(Reply::Lease(it.grant(Key(peer), list.version, Some(list)).await));
+            }
+            (request, _) => request,
+        };
         let (reply, replied) = oneshot::channel();
         tasks.submit(Task::Request { from: Key(peer), address: address.ip(), request, reply });
         replied.await.map_err(io::Error::other)
@@ -59,8 +69,9 @@ async fn answer(
     let mut connection = Connection::new(stream);
     let reply = ask(connection.receive(FIRST_REQUEST_BYTES).await?).await?;
     connection.send(&reply).await?;
-    if matches!(reply, Reply::Different) {
-        let _permit = exchanges.acquire().await;
+    if matches!(reply, Reply::Different | Reply::Lease(Answer::NeedsList)) {
+        // Only a member is asked for its promises.
+        let _permit = if matches!(reply, Reply::Different) { Some(exchanges.acquire().await) } else { None };
         let reply = ask(connection.receive(LONGEST_BYTES).await?).await?;
         connection.send(&reply).await?;
     }

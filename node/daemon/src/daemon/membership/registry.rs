@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
@@ -25,6 +25,7 @@ use crate::{
     config::{
         Config, Source,
         address::Address,
+        failover::{ARBITER, Arbiter},
         join::Welcome,
         members::{Changes, Hash, Key, Member, Secret, Token, store},
         shared::{Body, Log, Values},
@@ -35,7 +36,7 @@ use crate::{
         start::directory,
     },
     drivers::{
-        membership::{Endpoint, Reply, Request, names::Names},
+        membership::{Endpoint, Reply, Request, Roster, names::Names},
         requests::Operator,
     },
     problem,
@@ -325,6 +326,13 @@ impl Registry {
                     Err(why) => why,
                 }
             }
+            Request::JoinAsArbiter { secret, address: at } => match self.admit_arbiter(&secret, from, at, address) {
+                Ok(()) => return Reply::Roster(Roster::new(&self.config, &self.standing.former)),
+                Err(why) => why,
+            },
+            Request::Lease(_) | Request::Promises(_) | Request::Inquiry { .. } => {
+                return Reply::Refused("this host takes no part in failover".into());
+            }
         };
         self.notice(NoticeKind::Rejected, refused.clone());
         Reply::Refused(refused.into())
@@ -416,30 +424,56 @@ impl Registry {
         })
     }
 
+    fn check_token(&self, secret: &Secret, key: Key, refused: &str) -> Result<(), Problem> {
+        let void = self.ledger.exclusion().map(|_| "the inviter is no longer a member");
+        self.invitations.refusal(unix_ms(), secret, key).or(void).map_or(Ok(()), |why| {
+            Err(problem!(TokenRefused, "{refused}: {why}; run `lifeboat invite` on a member for a new token"))
+        })
+    }
+
+    /// The key that approves a token's join. Fails if this host needs one, and the token has none.
+    fn operator_of(&self, secret: &Secret, refused: &str) -> Result<Option<Operator>, Problem> {
+        let (operator, required) =
+            (self.invitations.operator(secret), &self.ledger.local().access.trust.operator_keys);
+        if required.is_empty() || operator.as_ref().is_some_and(|it| required.contains(&Key(it.peer_id()))) {
+            return Ok(operator);
+        }
+        Err(problem!(
+            TokenRefused,
+            "{refused}: the token has no operator's key, as after a restart of the inviter; run `lifeboat invite` again"
+        ))
+    }
+
+    /// The arbiter is no member. It is a shared setting.
+    fn admit_arbiter(&mut self, secret: &Secret, key: Key, address: SocketAddr, from: IpAddr) -> Result<(), Problem> {
+        let refused = format!("refused the arbiter at {from}");
+        self.check_token(secret, key, &refused)?;
+        let failed = |why: &str| problem!(RequestRefused, "{refused}: {why}");
+        if !self.has_permits {
+            return Err(failed("not all hosts are known to have release 0.3.0; see `lifeboat owners`"));
+        }
+        let value = Arbiter { key, address }.to_string();
+        let latest = self.ledger.log().latest();
+        if latest.get(ARBITER).and_then(|it| it.first()?.value) == Some(&value) {
+            return Ok(());
+        }
+        let (operator, author) = (self.operator_of(secret, &refused)?, format!("a join token of {}", self.config.name));
+        let values = [(ARBITER.to_owned(), Some(value))].into();
+        let log = self.ledger.propose(author, &values, operator.as_deref()).map_err(|why| failed(&why))?;
+        let before = self.ledger.log().clone();
+        let stored = self.invitations.spend(secret, key).and_then(|()| self.ledger.commit_log(log));
+        stored.map_err(|error| failed(&not_stored(error).text))?;
+        self.log_changed(&before, usize::MAX);
+        Ok(())
+    }
+
     fn admit(&mut self, secret: &Secret, member: Member, from: IpAddr) -> Result<Welcome, Problem> {
         let name: String = member.name.chars().take(64).collect();
         let refused = format!("refused to let {name} at {from} join");
-        let void = self.ledger.exclusion().map(|_| "the inviter is no longer a member");
-        if let Some(why) = self.invitations.refusal(unix_ms(), secret, member.peer).or(void) {
-            return Err(problem!(
-                TokenRefused,
-                "{refused}: {why}; run `lifeboat invite` on a member for a new token"
-            ));
-        }
+        self.check_token(secret, member.peer, &refused)?;
         let failed = |why: String| problem!(RequestRefused, "{refused}: {why}");
         if self.ledger.is_new(&member).map_err(failed)? {
-            let (operator, required) = (
-                self.invitations.operator(secret),
-                &self.ledger.local().access.trust.operator_keys,
-            );
-            if !required.is_empty()
-                && !operator.as_ref().is_some_and(|it| required.contains(&Key(it.peer_id())))
-            {
-                return Err(problem!(
-                    TokenRefused,
-                    "{refused}: the token has no operator's key, as after a restart of the inviter; run `lifeboat invite` again"
-                ));
-            }
+            let operator = self.operator_of(secret, &refused)?;
             // The token first: after a crash in between, the same key can repeat its join.
             let key = member.peer;
             (self

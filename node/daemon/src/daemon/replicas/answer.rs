@@ -5,7 +5,7 @@ use std::sync::Arc;
 use lifeboat_protocol::Node;
 
 use super::{
-    Standby, boot_order, drill, list,
+    Standby, boot_order, drill, failover, list,
     operations::Operations,
     owners, points, protect, recover,
     snapshot::{self, Snapshot},
@@ -14,6 +14,7 @@ use crate::{
     api::{
         answer::Refusal,
         command::StandbyRequest,
+        failover::{FailoverRequest, Failovers},
         operations::{OperationInfo, OperationRequest},
         owners::{OwnerRequest, Owners, VmName},
         points::PointRequest,
@@ -45,6 +46,7 @@ impl Standby {
             request,
             StandbyRequest::Owners(_)
                 | StandbyRequest::Operations(_)
+                | StandbyRequest::Failover(_)
                 | StandbyRequest::Points(PointRequest::Services {})
                 | StandbyRequest::Replicas(ReplicaRequest::Replicas { .. })
         );
@@ -66,6 +68,7 @@ fn without_replicas(node: &Node, request: &StandbyRequest) -> Reply {
         StandbyRequest::Owners(OwnerRequest::Owners {}) => {
             now(Owners { older_hosts: Vec::from_iter(snapshot::older(node)), ..Owners::default() })
         }
+        StandbyRequest::Failover(FailoverRequest::Failover { always: false, .. }) => now(Failovers::default()),
         _ => Err(Refusal::NotNow(replicas::unsupported().into())),
     }
 }
@@ -126,6 +129,7 @@ async fn serve(
                 owners::check_resolve(service, client, seen, &vm, &keep).await?.into()
             }
         },
+        StandbyRequest::Failover(request) => failover::answer(service, client, seen, request).await.into(),
         StandbyRequest::Operations(request) => operations.answer(seen, request, key).await?,
     })
 }

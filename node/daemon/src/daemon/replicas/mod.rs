@@ -3,6 +3,7 @@
 mod answer;
 mod boot_order;
 mod drill;
+mod failover;
 mod layout;
 mod list;
 pub(super) mod operations;
@@ -34,6 +35,7 @@ use crate::{
         replicas::{self, Route, Service},
         requests::Client,
     },
+    problem::Problem,
 };
 
 /// Interval at which the service learns which hosts are reachable.
@@ -65,13 +67,15 @@ impl Standby {
         client: Arc<Client>,
         notices: UnboundedReceiver<Notice>,
     ) -> Self {
+        let operations = service.as_ref().map(|service| Operations::open(service, &client));
         Self {
-            _background: service.as_ref().map(|service| {
+            _background: service.as_ref().zip(operations.as_ref()).map(|(service, operations)| {
                 let mut tasks = service.start(&client);
                 tasks.spawn(rebalance::run(Arc::clone(service), Arc::clone(&client)));
+                tasks.spawn(failover::run(Arc::clone(service), Arc::clone(&client), Arc::clone(operations)));
                 tasks
             }),
-            operations: service.as_ref().map(|service| Operations::open(service, &client)),
+            operations,
             service,
             client,
             notices,
@@ -82,8 +86,16 @@ impl Standby {
         }
     }
 
-    /// Applies `[replication]`, at the start and after each change.
-    pub(super) fn configure(&mut self, node: &mut Node, calls: &mut Calls, config: &Config) {
+    /// Applies `[replication]` and `[failover]`, at the start and after each change.
+    pub(super) fn configure(&mut self, node: &mut Node, calls: &mut Calls, config: &Arc<Config>) {
+        match (&self.service, config.failover()) {
+            (Some(service), Ok(failover)) => {
+                node.set_failover(failover.settings.clone());
+                service.failover().configure(config, failover);
+            }
+            (_, Err(error)) if config.file.is_file() => warn!(%error, "[failover] was not applied"),
+            _ => {}
+        }
         if let Some((service, settings)) = self.service.as_ref().zip(config.service_settings().ok())
         {
             service.set_protects_all(settings.protect.is_some());
@@ -100,6 +112,11 @@ impl Standby {
             Err(error) if config.file.is_file() => warn!(%error, "[replication] was not applied"),
             Err(_) => {}
         }
+    }
+
+    /// Current problems, for `lifeboat status`.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        self.service.iter().flat_map(|it| it.failover().problems().into_values()).collect()
     }
 
     /// When power may end, the schedule holds nothing back.

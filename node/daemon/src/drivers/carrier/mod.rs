@@ -30,7 +30,7 @@ use crate::{problem, problem::Problem};
 use hung::Patience;
 use meter::Meter;
 use replace::Replacement;
-pub(crate) use supervisor::{CarrierLink, CarrierNews};
+pub(crate) use supervisor::{CarrierLink, CarrierNews, own_program};
 use supervisor::{Loss, Supervisor, is_open};
 
 /// What the daemon has to pass on, in order.

@@ -288,7 +288,7 @@ impl Supervisor {
 }
 
 /// A command that runs this program, even after an upgrade has replaced its file.
-fn own_program() -> tokio::process::Command {
+pub(crate) fn own_program() -> tokio::process::Command {
     // The real path is preferred because the process is named after it.
     if let Ok(path) = std::env::current_exe()
         && path.exists()

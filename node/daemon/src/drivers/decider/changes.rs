@@ -1,10 +1,11 @@
 //! All that a task can ask the event loop to change in the protocol, beside its inputs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::{BTreeMap, BTreeSet}, time::Duration};
 
 use lifeboat_protocol::{
     Input, Instant, MoveId, Node, NodeId, VmId,
     input::ArrivalEvent,
+    leases::{Answer, Finding, Grantor, Inquiry, List, Report, Version, Wishes},
     membership::Liveness,
     ownership::{Cause, Exposed, Fence, OlderClaim, RecoveryOrder, Refusal, StartKind},
     view::NodeView,
@@ -86,6 +87,32 @@ changes! { |node, now, calls|
     }
     OlderClaims: fn set_older_claims(from: NodeId, claims: Vec<OlderClaim>) -> () {
         node.set_older_claims(now, from, claims)
+    }
+
+    TakeWishes: fn take_wishes() -> Wishes {
+        node.take_wishes(now)
+    }
+    LeaseReport: fn set_lease_report(report: Report, answers_wishes: bool) -> () {
+        node.set_lease_report(now, report, answers_wishes)
+    }
+    /// Also returns the grants, which must be stored before the answer is sent.
+    RenewLease: fn renew_lease(from: NodeId, version: Version, list: Option<List>) -> (Answer, Grantor) {
+        (node.renew_lease(now, from, version, list), node.grants().clone())
+    }
+    TakeInquiry: fn take_inquiry() -> Option<(NodeId, Inquiry)> {
+        node.take_inquiry(now)
+    }
+    ArbiterAnswered: fn arbiter_answered(from: NodeId, finding: Finding) -> () {
+        node.arbiter_answered(now, from, finding)
+    }
+    IntendFailover: fn intend_failover(vm: VmId, data_age: Option<Duration>) -> () {
+        node.intend_failover(now, vm, data_age)
+    }
+    Fenced: fn fenced(host: NodeId, off_at: Option<Instant>) -> () {
+        node.fenced(now, host, off_at)
+    }
+    RecoverUnattended: fn recover_unattended(order: RecoveryOrder) -> Result<(), Refusal> {
+        node.recover_unattended(now, order)
     }
 
     RequestStart: fn request_start(vm: VmId, kind: StartKind) -> Result<(), Refusal> {

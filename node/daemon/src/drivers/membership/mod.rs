@@ -1,14 +1,15 @@
-//! Membership connections between hosts: joins, and the exchange of membership changes.
+//! Membership connections between hosts: joins, the exchange of membership changes, and leases.
 //!
 //! They use TLS on the one port, and unlike the transport they are open to unknown keys. Each message is a line
 //! of JSON. The client has verified the server's key before it sends anything.
 
 pub mod names;
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
 
 use futures::future::select_ok;
 pub use lifeboat_carrier::membership::{Endpoint, LIFETIME, listen};
+use lifeboat_protocol::leases::{Answer, Finding, Inquiry, List, Version};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
@@ -17,6 +18,7 @@ use tokio::{
 };
 
 use crate::config::{
+    Config,
     join::Welcome,
     members::{Changes, Hash, Key, Member, Secret},
     shared::Log,
@@ -42,6 +44,12 @@ pub enum Request {
     /// The same two for the shared settings. An earlier release closes the connection.
     CompareLog(Hash),
     ExchangeLog(Log),
+    /// From a lease guard, to the arbiter or a recovering host. Its promises follow if they are not known.
+    Lease(Version),
+    Promises(List),
+    /// To the arbiter.
+    Inquiry { inquiry: Inquiry, roster: Roster },
+    JoinAsArbiter { secret: Secret, address: SocketAddr },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -55,6 +63,25 @@ pub enum Reply {
     /// The server's log, with what it has accepted of the client's.
     Log(Log),
     Refused(String),
+    Lease(Answer),
+    Finding(Finding),
+    Roster(Roster),
+}
+
+/// The names of the hosts, which is all that the arbiter knows of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Roster {
+    pub(crate) members: BTreeMap<Key, String>,
+    pub(crate) former: BTreeMap<Key, String>,
+}
+
+impl Roster {
+    pub(crate) fn new(config: &Config, former: &[Member]) -> Self {
+        Self {
+            members: config.nodes.iter().map(|it| (Key(it.peer), it.name.clone())).collect(),
+            former: former.iter().map(|it| (it.peer, it.name.clone())).collect(),
+        }
+    }
 }
 
 pub struct Connection<S>(BufReader<S>);

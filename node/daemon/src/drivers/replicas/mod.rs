@@ -67,6 +67,7 @@ pub(crate) use self::{
 use super::{
     carrier::CarrierLink,
     decider::Decider,
+    failover,
     requests::{Client, RequestError},
 };
 use crate::{
@@ -109,6 +110,8 @@ pub(crate) struct Service {
     /// The VMs that a request is recovering onto this host.
     taking_over: Mutex<BTreeSet<lifeboat_protocol::VmId>>,
     operations: OnceLock<Box<dyn Fn() -> Value + Send + Sync>>,
+    failover: Arc<failover::Driver>,
+    failover_report: OnceLock<Box<dyn Fn(bool) -> BoxFuture<'static, Value> + Send + Sync>>,
 }
 
 impl Service {
@@ -121,12 +124,12 @@ impl Service {
     /// # Errors
     /// If the record of recoveries cannot be read, or `run_dir` cannot be written.
     pub(crate) fn open(
-        config: &Config,
+        config: &Arc<Config>,
         hypervisor: &Arc<dyn Hypervisor>,
         carrier: CarrierLink,
         notices: UnboundedSender<Notice>,
         decider: Decider,
-        node: &Node,
+        node: &mut Node,
     ) -> anyhow::Result<Option<(Arc<Self>, Facts)>> {
         let Some(driver) = hypervisor.standby() else { return Ok(None) };
         let gate = Gate::new(&config.state_dir, &config.run_dir);
@@ -134,6 +137,7 @@ impl Service {
             Gatekeeper::open(gate, decider.clone(), node, &driver.protected())?;
         let gatekeeper = Arc::new(gatekeeper);
         let service = Self {
+            failover: failover::Driver::open(config, decider.clone(), notices.clone(), node)?,
             hypervisor: Arc::clone(hypervisor),
             carrier,
             gatekeeper: Arc::clone(&gatekeeper),
@@ -154,6 +158,7 @@ impl Service {
             readings: comparison::Readings::default(),
             taking_over: Mutex::default(),
             operations: OnceLock::new(),
+            failover_report: OnceLock::new(),
         };
         Ok(Some((Arc::new(service), facts)))
     }
@@ -166,6 +171,7 @@ impl Service {
             let reachable = this.reachable.subscribe();
             tokio::join!(
                 this.gatekeeper.watch(),
+                this.failover.run(),
                 this.keep_gate(),
                 this.start_held(),
                 this.do_duties(&client),
@@ -191,6 +197,7 @@ impl Service {
 
     /// The other hosts that the protocol hears.
     pub(crate) fn set_reachable(&self, hosts: BTreeSet<String>) {
+        self.failover.note_reachable(&hosts);
         let new = hosts.iter().filter(|host| !self.is_reachable(host));
         lock(&self.reachable_since).extend(new.map(|host| (host.clone(), Instant::now())));
         if self.reachable.send_if_modified(|known| std::mem::replace(known, hosts) != *known) {
@@ -208,8 +215,28 @@ impl Service {
         self.operations.get_or_init(|| Box::new(list));
     }
 
+    /// Sets the response to [`Request::Failover`]. Only the first call counts.
+    pub(crate) fn report_failover_with(&self, report: impl Fn(bool) -> BoxFuture<'static, Value> + Send + Sync + 'static) {
+        self.failover_report.get_or_init(|| Box::new(report));
+    }
+
+    async fn failover_report(&self, tests_agents: bool) -> Value {
+        match self.failover_report.get() {
+            Some(report) => report(tests_agents).await,
+            None => Value::Null,
+        }
+    }
+
+    pub(crate) fn reachable(&self) -> BTreeSet<String> {
+        self.reachable.borrow().clone()
+    }
+
     pub(crate) fn decider(&self) -> &Decider {
         &self.decider
+    }
+
+    pub(crate) fn failover(&self) -> &Arc<failover::Driver> {
+        &self.failover
     }
 
     pub(crate) fn boots(&self) -> Arc<Boots> {

@@ -190,6 +190,19 @@ pub(crate) enum Request {
     Names {
         lost: Vec<String>,
     },
+    /// Response: that host's part of `lifeboat failover`.
+    Failover {
+        tests_agents: bool,
+    },
+    /// To a host of the same site: power this one off. Response: the milliseconds until that was confirmed.
+    Fence {
+        host: String,
+    },
+    /// As [`Self::TakeOver`], but the target's own evidence takes the place of the order's confirmations.
+    TakeOverUnattended {
+        order: RecoveryOrder,
+        kept: Option<Box<Definition>>,
+    },
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

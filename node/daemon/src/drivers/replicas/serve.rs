@@ -120,6 +120,11 @@ impl Service {
             Request::TakeOverAt { order, kept, at_ms } => {
                 json!(self.take_over(order, kept.map(|it| *it), Some(at_ms)).await?)
             }
+            Request::TakeOverUnattended { order, kept } => {
+                json!(self.take_over_unattended(order, kept.map(|it| *it)).await?)
+            }
+            Request::Fence { host } => json!(self.failover.fence(&from, &host).await.map_err(RequestError::failed)?),
+            Request::Failover { tests_agents } => json!(self.failover_report(tests_agents).await),
             Request::MayRecover { .. } => json!(()),
             Request::GiveUp(order) => json!(self.give_up(order, u64::MAX).await?),
             Request::GiveUpOf { order, epoch } => json!(self.give_up(order, epoch).await?),

@@ -9,6 +9,7 @@ use lifeboat_hypervisor::{
 use lifeboat_protocol::{
     Node, VmId,
     codes::Code,
+    failover::Stage,
     ownership::{Cause, Progress, RecoveryOrder, Refusal},
 };
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,8 @@ use crate::{
 /// Longer than the protocol waits for the other hosts.
 const DECIDED_WITHIN: Duration = Duration::from_secs(90);
 const READY_WITHIN: Duration = Duration::from_secs(30);
+/// For the arbiter's answer, and for the next confirmation of a fence agent.
+const EVIDENCE_WITHIN: Duration = Duration::from_secs(8);
 /// Covers the time that the driver takes to answer.
 const SAME_POINT_MS: u64 = 5000;
 const POLL: Duration = Duration::from_millis(100);
@@ -57,6 +60,14 @@ enum Boot {
     Held,
 }
 
+/// What a recovery rests on.
+#[derive(Clone, Copy)]
+enum Basis {
+    /// An operator's word. `at_ms`: the chosen recovery point.
+    Confirmed { at_ms: Option<u64> },
+    Evidence,
+}
+
 /// Marks a VM for as long as one request recovers it.
 struct Turn<'a>(&'a Mutex<BTreeSet<VmId>>, VmId);
 
@@ -84,12 +95,26 @@ impl Service {
         kept: Option<Definition>,
         at_ms: Option<u64>,
     ) -> Result<Recovered, RequestError> {
+        self.take(order, kept, Basis::Confirmed { at_ms }).await
+    }
+
+    /// The same without an operator.
+    pub(super) async fn take_over_unattended(
+        &self,
+        mut order: RecoveryOrder,
+        kept: Option<Definition>,
+    ) -> Result<Recovered, RequestError> {
+        (order.lost, order.without, order.is_not_held) = Default::default();
+        self.take(order, kept, Basis::Evidence).await
+    }
+
+    async fn take(&self, order: RecoveryOrder, kept: Option<Definition>, basis: Basis) -> Result<Recovered, RequestError> {
         let vm = order.vm;
         let _turn = Turn::take(&self.taking_over, vm)?;
         let prospect =
             match self.decider.read(move |node, _| is_owned_by(node, vm, Cause::Recovered)).await {
                 true => None,
-                false => self.acquire(order.clone(), kept, at_ms).await?,
+                false => self.acquire(order.clone(), kept, basis).await?,
             };
         let failure = self.boot(order).await.err().map(|why| why.problem().text.clone());
         Ok(Recovered { prospect, failure })
@@ -109,20 +134,30 @@ impl Service {
         &self,
         mut order: RecoveryOrder,
         kept: Option<Definition>,
-        at_ms: Option<u64>,
+        basis: Basis,
     ) -> Result<Option<Prospect>, RequestError> {
         let (vm, there) = (order.vm, convert::hypervisor_id(order.vm));
         order.shares_disks = self.hypervisor.preflight().is_some_and(|it| it.shares_disks(there));
         let promised = self.point_in_migration(there, &kept).await;
+        let at_ms = if let Basis::Confirmed { at_ms } = basis { at_ms } else { None };
         let chosen = at_ms.map(|at_ms| self.points().map(|points| (points, at_ms))).transpose()?;
-        // A reachable host has given the VM up, which this one may not have learnt yet.
-        if order.lost.is_empty() {
-            let order = order.clone();
-            self.decider
-                .until(READY_WITHIN, move |node, now| node.check_recovery(now, &order).is_ok())
-                .await;
-        }
-        self.decider.recover(order).await.map_err(|why| match why {
+        let begun = match basis {
+            Basis::Confirmed { .. } => {
+                // A reachable host has given the VM up, which this one may not have learnt yet.
+                if order.lost.is_empty() {
+                    let order = order.clone();
+                    self.decider
+                        .until(READY_WITHIN, move |node, now| node.check_recovery(now, &order).is_ok())
+                        .await;
+                }
+                self.decider.recover(order).await
+            }
+            Basis::Evidence => {
+                order.data_age_ms = self.await_evidence(vm, &kept).await?;
+                self.decider.recover_unattended(order).await
+            }
+        };
+        begun.map_err(|why| match why {
             Refusal::Recovering(_) => RequestError::unknown(why),
             why => refused(why),
         })?;
@@ -145,6 +180,20 @@ impl Service {
             (Progress::Refused(why), _) => Err(refused(why)),
             _ => Err(RequestError::unknown(Refusal::NotReady)),
         }
+    }
+
+    /// Returns the age of the data. A refusal is final, so that the operation ends and the next one has a new plan.
+    async fn await_evidence(&self, vm: VmId, kept: &Option<Definition>) -> Result<Option<u64>, RequestError> {
+        let age_ms = self.driver().check_recovery(convert::hypervisor_id(vm), kept.clone()).await?.data_age_ms;
+        self.decider.intend_failover(vm, age_ms.map(Duration::from_millis)).await;
+        let is_ready = move |node: &Node, now| matches!(node.failover_stage(now, vm), Some(Stage::Ready(_)));
+        if self.decider.until(EVIDENCE_WITHIN, is_ready).await {
+            return Ok(age_ms);
+        }
+        Err(RequestError::failed(match self.decider.read(move |node, now| node.failover_stage(now, vm)).await {
+            Some(Stage::Lost(Some(why))) => format!("it is not recovered unattended: {why}"),
+            _ => "its host is no longer known to be lost".to_owned(),
+        }))
     }
 
     /// The Unix time of the data that a recovery would boot.

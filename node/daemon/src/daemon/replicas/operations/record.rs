@@ -83,6 +83,8 @@ pub(crate) struct Recovery {
     pub(crate) confirmed: Confirmed,
     /// The hosts that store a [`Claim`].
     pub(crate) witnesses: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_unattended: bool,
     /// In the order of recovery.
     pub(crate) vms: Vec<Entry>,
 }

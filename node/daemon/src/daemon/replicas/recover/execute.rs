@@ -67,6 +67,7 @@ struct Run<'a> {
     inputs: Inputs,
     signatures: Arc<Signatures>,
     witnesses: Vec<String>,
+    is_unattended: bool,
     turn: tokio::sync::Mutex<()>,
     /// The VMs whose last request has had no definite answer.
     open: Mutex<BTreeSet<VmId>>,
@@ -98,6 +99,7 @@ pub(in super::super) async fn run(
         signatures: Arc::new(std::mem::take(&mut inputs.signatures)),
         inputs,
         witnesses: plan.witnesses.clone(),
+        is_unattended: plan.is_unattended,
         turn: tokio::sync::Mutex::default(),
         open: Mutex::new(unanswered.filter_map(|it| Some(it.step.as_ref()?.vm)).collect()),
     };
@@ -404,7 +406,7 @@ impl Run<'_> {
         let orders = Orders { entry, step, confirmed: &confirmed, inputs: &self.inputs };
         // A stored signature is for the age at the time of the plan.
         let is_fixed = self.operation.key().is_none() && !self.signatures.is_empty();
-        let take_over = orders.take_over(if is_fixed { 0 } else { self.operation.age_ms() });
+        let take_over = orders.take_over(if is_fixed { 0 } else { self.operation.age_ms() }, self.is_unattended);
         let request = |it| ask::<Recovered>(self.client, &step.target, it, COPIED_WITHIN);
         let Some(planned) = &step.claim else { return request(take_over).await };
         let claim = Claim {

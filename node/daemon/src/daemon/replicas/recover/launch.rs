@@ -7,11 +7,11 @@ use super::{
         Refusal,
         operations::{
             Operation, Operations,
-            record::{Entry, Recovery, Work},
+            record::{Entry, Inputs, Recovery, Work},
         },
         snapshot::Snapshot,
     },
-    Plan, failed, orders, plan,
+    Mode, Plan, failed, orders, plan,
 };
 use crate::{
     api::{
@@ -47,7 +47,7 @@ pub(in super::super) async fn answer(
     };
     let others = operations.list(seen).await;
     let Plan { mut recovery, mut inputs, needs } =
-        plan(client, decider, seen, request, &others, false).await?;
+        plan(client, decider, seen, request, &others, Mode::Ordered).await?;
     let mut planned = Recoveries {
         lost_hosts: recovery.lost_hosts.clone(),
         vms: recovery.vms.iter().map(|vm| vm.info.clone()).collect(),
@@ -67,17 +67,22 @@ pub(in super::super) async fn answer(
         inputs.signatures = orders::sign(&recovery, &inputs, key, &seen.me);
     }
     let command = launch.map_or_else(|| command_of(request), |it| it.command.clone());
-    let (earlier, work) = (operations.active(), Work::Recovery(recovery.clone()));
-    let operation = operations.begin(command, work, inputs, key).await?;
-    for one in earlier {
-        supersede(&one, &recovery, &operation.id()).await;
-    }
+    let operation = begin(operations, command, recovery, inputs, key).await?;
     drop(alone);
     if launch.is_some() {
         planned.operation = Some(operation.id());
         return Ok(planned);
     }
     Ok(results(&operation, &seen.me).await)
+}
+
+pub(super) async fn begin(operations: &Operations, command: String, recovery: Recovery, inputs: Inputs, key: Option<Operator>) -> Result<Arc<Operation>, Refusal> {
+    let (earlier, work) = (operations.active(), Work::Recovery(recovery.clone()));
+    let operation = operations.begin(command, work, inputs, key).await?;
+    for one in earlier {
+        supersede(&one, &recovery, &operation.id()).await;
+    }
+    Ok(operation)
 }
 
 /// The plan that `recover` would make if the named hosts were lost now.
@@ -90,7 +95,7 @@ pub(in super::super) async fn forecast(
     let seen = seen.without(&seen.named(&from)?);
     let request = Recover { from, to, vms, at_ms, ..Recover::default() };
     let Recovery { lost_hosts, vms, .. } =
-        plan(client, decider, &seen, &request, &[], true).await?.recovery;
+        plan(client, decider, &seen, &request, &[], Mode::Forecast).await?.recovery;
     let vms = vms.into_iter().map(|Entry { info, step, .. }| {
         let after = step.iter().flat_map(|it| &it.service.after).map(ToString::to_string);
         RecoveryInfo { after: after.collect(), ..info }

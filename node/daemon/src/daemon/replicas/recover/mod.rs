@@ -11,6 +11,7 @@ mod orders;
 mod place;
 mod relay;
 mod returns;
+mod unattended;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +31,7 @@ use lifeboat_protocol::{
     vm::RunState,
 };
 
-pub(super) use self::launch::{answer, forecast};
+pub(super) use self::{launch::{answer, forecast}, unattended::{Takers, plan_unattended, start_unattended}};
 use self::{
     find::Lost,
     place::{Placed, Prefetched},
@@ -76,8 +77,17 @@ struct Recovery<'a> {
     prefetched: Prefetched,
     operations: &'a [OperationInfo],
     needs: Needs,
-    /// Whether the lost hosts may in truth be running.
-    is_forecast: bool,
+    mode: Mode<'a>,
+}
+
+#[derive(Clone, Copy)]
+enum Mode<'a> {
+    /// An operator says that the lost hosts are off.
+    Ordered,
+    /// They are in truth running.
+    Forecast,
+    /// Each target has its own evidence. Until they `are_off`, the lost hosts may still hold locks.
+    Unattended { takers: &'a Takers, are_off: bool },
 }
 
 struct Planned {
@@ -101,7 +111,7 @@ async fn plan(
     seen: &Snapshot,
     request: &Recover,
     operations: &[OperationInfo],
-    is_forecast: bool,
+    mode: Mode<'_>,
 ) -> Result<Plan, Refusal> {
     if request.replace && request.vms.is_empty() {
         return Err(Refusal::wrong("name the VMs to replace"));
@@ -131,7 +141,7 @@ async fn plan(
         prefetched,
         operations,
         needs,
-        is_forecast,
+        mode,
     };
     (recovery.from, recovery.without) =
         (recovery.hosts_named(&request.from)?, recovery.hosts_named(&request.without)?);
@@ -188,7 +198,7 @@ fn warn_of_split_groups(planned: &mut [(RecoveryInfo, Option<Planned>)]) {
     }
 }
 
-impl Recovery<'_> {
+impl<'a> Recovery<'a> {
     fn into_plan(self, planned: Vec<(RecoveryInfo, Option<Planned>)>) -> Plan {
         let (mut inputs, mut vms) = (Inputs::default(), Vec::new());
         for (info, planned) in planned {
@@ -213,9 +223,19 @@ impl Recovery<'_> {
             lost_hosts: self.from.iter().filter(has_loss).cloned().collect(),
             confirmed,
             witnesses: self.reports.keys().cloned().collect(),
+            is_unattended: matches!(self.mode, Mode::Unattended { .. }),
             vms,
         };
         Plan { recovery, inputs, needs: self.needs }
+    }
+
+    /// The hosts that may get the VM.
+    fn targets(&self, vm: &Lost) -> impl Iterator<Item = &'a NodeView> + Clone {
+        let may_take = move |host: &&NodeView| match self.mode {
+            Mode::Unattended { takers, .. } => takers.get(&vm.id).is_some_and(|it| it.contains(&host.name)),
+            Mode::Ordered | Mode::Forecast => true,
+        };
+        self.targets.iter().copied().filter(may_take)
     }
 
     fn is_reachable(&self, host: &str) -> bool {
@@ -407,7 +427,7 @@ impl Recovery<'_> {
         self.check_access(vm, if replaces { &hosts } else { &hosts[..1] }).await?;
         let step = self.step(vm, &host.name, &order)?;
         // The protocol lets nobody take a VM from a host that it hears.
-        if !self.is_forecast {
+        if matches!(self.mode, Mode::Ordered) {
             self.check(vm, order, replaces).await?;
         }
         describe(info, &prospect);

@@ -43,11 +43,12 @@ impl Orders<'_> {
     }
 
     /// `later_ms`: the time since the plan.
-    pub(super) fn take_over(&self, later_ms: u64) -> Request {
+    pub(super) fn take_over(&self, later_ms: u64, is_unattended: bool) -> Request {
         let mut order = self.order();
         order.data_age_ms = order.data_age_ms.map(|age| age.saturating_add(later_ms));
         let kept = self.inputs.definitions.get(&self.step.vm).cloned().map(Box::new);
         match self.step.at_ms {
+            _ if is_unattended => Request::TakeOverUnattended { order, kept },
             Some(at_ms) => Request::TakeOverAt { order, kept, at_ms },
             None => Request::TakeOver { order, kept },
         }
@@ -61,7 +62,7 @@ pub(super) fn sign(recovery: &Recovery, inputs: &Inputs, key: &Operator, me: &st
         let Some(step) = &entry.step else { continue };
         let orders = Orders { entry, step, confirmed: &recovery.confirmed, inputs };
         let mut sign = |host, request| signatures.add(key, &wrapped(request), me, host);
-        sign(&step.target, orders.take_over(0));
+        sign(&step.target, orders.take_over(0, recovery.is_unattended));
         if step.replaces {
             sign(&step.target, orders.may_recover());
             orders.give_up().into_iter().for_each(|request| sign(&entry.info.from, request));

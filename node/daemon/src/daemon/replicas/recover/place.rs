@@ -18,7 +18,7 @@ use lifeboat_protocol::{
 
 use super::{
     super::{layout, points},
-    Recovery, failed,
+    Mode, Recovery, failed,
     find::Lost,
     is_migrating,
     relay::Relayed,
@@ -135,7 +135,7 @@ impl<'a> Recovery<'a> {
         if self.request.at_ms.is_some() || self.request.replace {
             return self.place_at_point(vm, kept).await;
         }
-        for &host in &self.targets {
+        for host in self.targets(vm) {
             if self.listings(vm.id).any(|it| it.host == host.name && is_migrating(it))
                 && let Ok(prospect) = self.check_at(vm, host, &kept).await
                 && prospect.migration == Some(Unfinished::Complete)
@@ -212,9 +212,10 @@ impl<'a> Recovery<'a> {
 
     /// A running VM locks its shared disks until its host is lost. Its volumes can be reached until its site is lost.
     fn after_loss(&self, mut prospect: Prospect) -> Prospect {
-        prospect.findings.retain(|it| !self.is_forecast || !prospect.locks.contains(it));
+        let may_run = matches!(self.mode, Mode::Forecast | Mode::Unattended { are_off: false, .. });
+        prospect.findings.retain(|it| !may_run || !prospect.locks.contains(it));
         for finding in prospect.findings.iter_mut().filter(|it| it.code == "volume-unprotected") {
-            finding.blocks |= self.is_forecast;
+            finding.blocks |= matches!(self.mode, Mode::Forecast);
         }
         prospect
     }
@@ -235,13 +236,12 @@ impl<'a> Recovery<'a> {
     fn ranked(&self, vm: &Lost) -> Vec<&'a NodeView> {
         let summary = vm.kept.as_ref().map(|kept| &kept.summary);
         let hosts = self
-            .targets
-            .iter()
+            .targets(vm)
             .filter(|host| vm.claim.as_ref().is_none_or(|it| it.target == host.name));
         // A VM that was leaving has its last writes in an overlay, and only its replica may have those.
         let site = summary.filter(|_| !self.listings(vm.id).any(is_migrating));
         let site = site.and_then(|it| it.site_of_volumes.as_ref());
-        let candidate = |host: &&NodeView| {
+        let candidate = |host: &NodeView| {
             let mut candidate = self.candidate(vm, host);
             candidate.has_disks = site == Some(&host.site);
             candidate

@@ -70,7 +70,7 @@ impl<'a> Recovery<'a> {
 
     /// The other hosts of the holder's site that have the memory, best first. Those that later VMs need come last.
     fn neighbours(&self, vm: &Lost, holder: &NodeView, prospect: &Prospect) -> Vec<&'a NodeView> {
-        let hosts = self.targets.iter().copied().filter(|it| {
+        let hosts = self.targets(vm).filter(|it| {
             it.site == holder.site && it.id != holder.id && !self.seen.older.contains(&it.name)
         });
         let candidate = |host: &NodeView| {
