@@ -21,6 +21,7 @@ pub mod lifeline;
 pub mod logging;
 pub mod members;
 mod raw;
+mod recoverable;
 pub mod replication;
 pub mod services;
 pub mod shared;

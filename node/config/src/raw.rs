@@ -39,6 +39,7 @@ pub(super) struct RawHypervisor {
     pub(super) socket: Option<Entry>,
     pub(super) copy_storage: Option<Entry>,
     pub(super) direct: Option<Entry>,
+    pub(super) recoverable: Option<Entry>,
 }
 
 #[derive(Debug)]
@@ -130,6 +131,7 @@ impl RawHypervisor {
             socket: section.take("socket"),
             copy_storage: section.take("copy_storage"),
             direct: section.take("direct"),
+            recoverable: section.take(super::recoverable::KEY),
         };
         section.finish(problems);
         raw

@@ -11,6 +11,8 @@
 //!
 //! It never starts or stops the hypervisor process.
 
+mod standby;
+
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -39,6 +41,7 @@ use crate::{
     Policy, Progress, RunState, Vm, VmId,
     policy::{self, DEDUPLICATE, MIGRATE, PolicyChange, StoredPolicy},
     preflight::Finding,
+    replicas::Standby,
     restart::{Consent, PowerOrder, Restarts},
 };
 
@@ -61,6 +64,7 @@ pub struct EmbeddedHypervisor {
     listeners: Arc<Listeners>,
     watcher: AbortHandle,
     consents: Mutex<BTreeMap<VmId, Consent>>,
+    is_recoverable: bool,
 }
 
 impl EmbeddedHypervisor {
@@ -69,10 +73,26 @@ impl EmbeddedHypervisor {
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn connect(control_socket: PathBuf) -> Arc<Self> {
+        Self::open(control_socket, false)
+    }
+
+    /// As [`Self::connect`], and other hosts can recover its guests if this one is lost.
+    #[doc(hidden)]
+    pub fn connect_recoverable(control_socket: PathBuf) -> Arc<Self> {
+        Self::open(control_socket, true)
+    }
+
+    fn open(control_socket: PathBuf, is_recoverable: bool) -> Arc<Self> {
         let listeners = Arc::new(Listeners::default());
         let watch = watch(control_socket.clone(), Arc::downgrade(&listeners));
         let watcher = tokio::spawn(watch).abort_handle();
-        Arc::new(Self { control_socket, listeners, watcher, consents: Mutex::default() })
+        Arc::new(Self {
+            control_socket,
+            listeners,
+            watcher,
+            consents: Mutex::default(),
+            is_recoverable,
+        })
     }
 
     /// Asks for one thing; `what` names it in errors, as a verb phrase.
@@ -145,6 +165,10 @@ impl Hypervisor for EmbeddedHypervisor {
 
     fn restarts(&self) -> Option<&dyn Restarts> {
         Some(self)
+    }
+
+    fn standby(&self) -> Option<&dyn Standby> {
+        self.is_recoverable.then_some(self)
     }
 
     fn events(&self) -> mpsc::UnboundedReceiver<HypervisorEvent> {

@@ -111,8 +111,8 @@ fn check_hypervisor(
         _ => Err("accepted are libvirt, embedded".to_owned()),
     })
     .unwrap_or(false);
-    let misplaced = if embedded { &raw.uri } else { &raw.socket };
-    if let Some(entry) = misplaced {
+    let misplaced = if embedded { vec![&raw.uri] } else { vec![&raw.socket, &raw.recoverable] };
+    for entry in misplaced.into_iter().flatten() {
         let kind = if embedded { "libvirt" } else { "embedded" };
         problems.at(
             entry.line,
@@ -123,6 +123,8 @@ fn check_hypervisor(
         );
     }
     let kind = if embedded {
+        // Only checked here: `Config::is_recoverable` reads the file itself.
+        flag(raw.recoverable, problems);
         let socket = optional(raw.socket, problems, parse_socket);
         let socket = socket.unwrap_or_else(|| run_dir.join("hypervisor.sock"));
         HypervisorKind::Embedded { socket }

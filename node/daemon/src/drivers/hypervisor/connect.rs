@@ -2,15 +2,18 @@
 
 use std::sync::Arc;
 
-use lifeboat_hypervisor::{Hypervisor, preflight::Settings, withdrawal::Withdrawal};
+use lifeboat_hypervisor::{
+    Hypervisor, embedded::EmbeddedHypervisor, preflight::Settings, withdrawal::Withdrawal,
+};
 
 use crate::config::{Config, HypervisorKind};
 
 pub fn connect(config: &Config) -> anyhow::Result<Arc<dyn Hypervisor>> {
     match &config.hypervisor.kind {
-        HypervisorKind::Embedded { socket } => {
-            Ok(lifeboat_hypervisor::embedded::EmbeddedHypervisor::connect(socket.clone()))
+        HypervisorKind::Embedded { socket } if config.is_recoverable()? => {
+            Ok(EmbeddedHypervisor::connect_recoverable(socket.clone()))
         }
+        HypervisorKind::Embedded { socket } => Ok(EmbeddedHypervisor::connect(socket.clone())),
         HypervisorKind::Libvirt { uri } => libvirt(config, uri, config.driver_settings()?),
     }
 }
