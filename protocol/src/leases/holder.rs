@@ -118,6 +118,11 @@ impl Report {
         let runs = |grantor: &NodeId| self.leases.get(grantor).is_some_and(|end| now < *end);
         self.promises.iter().filter(|it| !it.grantors().iter().any(runs)).map(|it| it.vm).collect()
     }
+
+    /// When the VM's lease last lapsed in this boot.
+    pub fn lapsed_at(&self, vm: VmId) -> Option<Instant> {
+        self.lapses.get(&vm).map(|(at, _)| *at)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
