@@ -386,3 +386,28 @@ fn strict_walks_hold_and_reach_every_kind_of_change() {
         assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");
     }
 }
+
+#[test]
+fn lease_walks_hold_and_reach_every_kind_of_failover() {
+    let mut marks = std::collections::BTreeSet::new();
+    for seed in 0..100 {
+        let walk = ownership::lease_walk(seed, false);
+        assert!(walk.broken.is_none() && !walk.has_panicked, "seed {seed}: {:?}", walk.broken);
+        marks.extend(walk.marks);
+    }
+    for mark in [
+        "after the end of a lease",
+        "after fencing",
+        "two hosts in turn",
+        "running host powered off",
+        "stopped by its guard",
+        "reset by its watchdog",
+        "excused by a lapse",
+        "too old",
+        "claim refused",
+        "only reported",
+        "promises withdrawn",
+    ] {
+        assert!(marks.iter().any(|it| it.contains(mark)), "no walk has {mark}");
+    }
+}

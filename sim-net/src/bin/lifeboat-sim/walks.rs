@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    num::NonZeroUsize,
+    num::{NonZeroU64, NonZeroUsize},
     process::ExitCode,
     sync::{
         Mutex,
@@ -11,10 +11,16 @@ use std::{
     thread,
 };
 
-use lifeboat_sim_net::model::ownership::{Rule, Walk, strict_walk};
+use lifeboat_sim_net::model::ownership::{Rule, Walk, lease_walk, strict_walk};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
+    /// Run the walks with leases and unattended failover instead.
+    #[arg(long)]
+    leases: bool,
+    /// Print the totals so far after every so many walks.
+    #[arg(long, value_name = "WALKS")]
+    progress: Option<NonZeroU64>,
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     from: u64,
@@ -32,12 +38,14 @@ pub(crate) struct Options {
 #[derive(Default)]
 struct Totals {
     marks: BTreeMap<&'static str, u64>,
+    walks: u64,
     safety: u64,
     liveness: u64,
 }
 
 impl Totals {
     fn add(&mut self, seed: u64, walk: &Walk) {
+        self.walks += 1;
         walk.marks.iter().for_each(|mark| *self.marks.entry(mark).or_default() += 1);
         match &walk.broken {
             _ if walk.has_panicked => println!("seed {seed}: panicked"),
@@ -57,8 +65,9 @@ impl Totals {
 
 pub(crate) fn walks(options: &Options) -> anyhow::Result<ExitCode> {
     let mut totals = Totals::default();
+    let run = if options.leases { lease_walk } else { strict_walk };
     if let Some(seed) = options.trace {
-        let walk = strict_walk(seed, true);
+        let walk = run(seed, true);
         println!("{}", walk.trace.join("\n"));
         totals.add(seed, &walk);
         return Ok(totals.status());
@@ -70,8 +79,13 @@ pub(crate) fn walks(options: &Options) -> anyhow::Result<ExitCode> {
     let work = || {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         for seed in seeds.take_while(|it| *it < options.seeds).map(|it| options.from + it) {
-            let walk = strict_walk(seed, false);
-            shared.lock().expect("adding a result does not panic").add(seed, &walk);
+            let walk = run(seed, false);
+            let mut totals = shared.lock().expect("adding a result does not panic");
+            totals.add(seed, &walk);
+            let Totals { walks, safety, liveness, .. } = **totals;
+            if options.progress.is_some_and(|every| walks % every == 0) {
+                println!("{walks} walks: {safety} safety failures, {liveness} liveness failures");
+            }
         }
     };
     let jobs = options.jobs.or(thread::available_parallelism().ok()).map_or(1, NonZeroUsize::get);

@@ -162,7 +162,7 @@ impl World {
         require(self[from].daemon.is_some() && !self[to].is_removed)?;
         self.cancel_evacuations();
         self.evacuations += 1;
-        let (id, now) = (EvacuationId(self.evacuations), self.now);
+        let (id, now) = (EvacuationId(self.evacuations), self.clock(from));
         if consent != Consent::Never {
             self.call(from, |node| node.give_consent(now, id, consent));
         }

@@ -31,6 +31,18 @@ pub enum Rule {
     NoOutdatedStart,
     /// Each step of a node is an action of the specification.
     FollowsSpecification,
+    /// A takeover without an operator excuses only hosts that are not busy.
+    TrueExcuses,
+    /// It loses no more data than the VM's limit and one lease.
+    BoundedLoss,
+    /// Its host knows of the last such takeover.
+    NoMissedTakeover,
+    /// Only a host that has failed is powered off, and only by its own site.
+    FencesOnlyFailed,
+    /// A VM that is paused or only reports is not recovered or fenced, and its promises end.
+    OnlyOptedIn,
+    /// A guard that reaches the arbiter stops no guest.
+    NoNeedlessStop,
 }
 
 impl Rule {
@@ -45,6 +57,12 @@ impl Rule {
             Self::NoNeedlessHold => "an unrecoverable VM is never held",
             Self::NoOutdatedStart => "no guest starts from outdated disks",
             Self::FollowsSpecification => "each step is an action of the specification",
+            Self::TrueExcuses => "each unattended excuse is true",
+            Self::BoundedLoss => "an unattended takeover keeps the limit on data loss",
+            Self::NoMissedTakeover => "no unattended takeover misses another",
+            Self::FencesOnlyFailed => "only a failed host is powered off, and by its own site",
+            Self::OnlyOptedIn => "failover leaves a VM alone that is paused or only reports",
+            Self::NoNeedlessStop => "a guard that reaches the arbiter stops no guest",
             Self::RunsAgain => "after healing, a recoverable VM runs once and is protected",
         }
     }
@@ -75,6 +93,19 @@ pub(super) enum Mark {
     Converted,
     Misled,
     Unrecoverable,
+    Armed,
+    LeaseEnded,
+    PoweredOff,
+    FailedOverTwice,
+    Fenced,
+    Killed,
+    Reset,
+    ExcusedAlive,
+    GuardRefused,
+    TooOld,
+    Missed,
+    Reported,
+    Withdrawn,
 }
 
 impl Mark {
@@ -102,6 +133,19 @@ impl Mark {
             Self::Converted => "ownership: released records converted",
             Self::Misled => "ownership: a confirmation was false",
             Self::Unrecoverable => "ownership: no copy was left to heal",
+            Self::Armed => "leases: failover armed",
+            Self::LeaseEnded => "leases: recovered after the end of a lease",
+            Self::PoweredOff => "leases: recovered after fencing",
+            Self::FailedOverTwice => "leases: recovered unattended by two hosts in turn",
+            Self::Fenced => "leases: running host powered off",
+            Self::Killed => "leases: guest stopped by its guard",
+            Self::Reset => "leases: host reset by its watchdog",
+            Self::ExcusedAlive => "leases: host with power excused by a lapse",
+            Self::GuardRefused => "leases: start refused by the guard",
+            Self::TooOld => "leases: data too old",
+            Self::Missed => "leases: claim refused by the arbiter",
+            Self::Reported => "leases: failover only reported",
+            Self::Withdrawn => "leases: promises withdrawn",
         }
     }
 }

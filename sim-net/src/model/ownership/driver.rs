@@ -21,6 +21,7 @@ impl World {
     pub(super) fn boot(&mut self, host: Name) {
         let boot = self.serial();
         (self[host].has_power, self[host].boot) = (true, boot);
+        self.boot_guard(host);
         if self[host].is_shut_off() && self[host].autostarts && !self.start_through_hook(host) {
             let Some(probe) = self[host].gate.probe.clone() else { return };
             self.note_probe(host);
@@ -33,6 +34,9 @@ impl World {
 
     pub(super) fn start_through_hook(&mut self, host: Name) -> bool {
         if self[host].gate.allows_start() || self.hook_overlooks_vm(host) {
+            if !self.passes_guard(host) {
+                return false;
+            }
             self.run_guest(host);
             return true;
         }
@@ -58,7 +62,9 @@ impl World {
         if probe.awaited().is_empty() {
             self.audit.mark(Mark::Probed);
             self.note_probed(host);
-            self.run_guest(host);
+            if self.passes_guard(host) {
+                self.run_guest(host);
+            }
         } else {
             self[host].probing = Some(probe);
         }
@@ -84,11 +90,19 @@ impl World {
             journal.iter_mut().filter(|(key, _)| is_ownership(key)).for_each(|it| _ = it.1.pop());
         }
         let (incarnation, directory) = (Incarnation(self.serial()), self.directory(host));
-        match Node::new(self.now, host.id(), incarnation, Config::default(), directory, &journal) {
+        match Node::new(
+            self.clock(host),
+            host.id(),
+            incarnation,
+            Config::default(),
+            directory,
+            &journal,
+        ) {
             Ok(node) => self[host].daemon = Some(Arc::new(node)),
             Err(error) => return assert!(self[host].is_damaged, "{error}"),
         }
         self.inject_at_start(host);
+        self.restore_leases(host);
         self.report_facts(host);
         self.post(host, Event::List);
     }
@@ -103,7 +117,7 @@ impl World {
     }
 
     pub(super) fn report_facts(&mut self, host: Name) {
-        let (mut facts, now) = (Facts::default(), self.now);
+        let (mut facts, now) = (Facts::default(), self.clock(host));
         (facts.boot, facts.is_removed) = (self[host].boot, self[host].is_removed);
         facts.gated.extend(self[host].gate.is_guarded.then_some(VM));
         self.add_strict_facts(host, &mut facts);
@@ -130,7 +144,7 @@ impl World {
             return self.write_gate(host);
         }
         let Some(node) = self[host].daemon.as_deref() else { return false };
-        let Some(mut fences) = node.fences(self.now) else { return false };
+        let Some(mut fences) = node.fences(self.clock(host)) else { return false };
         let (is_guarded, probe) = (node.guarded_vms().contains(&VM), node.probe(VM));
         let fence = fences.pop().map(|(_, fence)| fence);
         if self[host].gate.published.as_ref() != Some(&fence) {
@@ -146,7 +160,7 @@ impl World {
     }
 
     fn do_duty(&mut self, host: Name) -> bool {
-        let now = self.now;
+        let now = self.clock(host);
         match self[host].daemon.as_ref().and_then(|node| node.duties(now).pop()) {
             Some((_, Duty::Stop)) if self[host].is_active() => {
                 self.check_ordered_stop(host);
@@ -168,7 +182,7 @@ impl World {
         let (Some(stage), Some(node)) = (self[host].recovering, &self[host].daemon) else {
             return false;
         };
-        let (now, may_start) = (self.now, node.may_start(self.now, VM));
+        let (now, may_start) = (self.clock(host), node.may_start(self.clock(host), VM));
         self[host].recovering = match (stage, node.recovery_progress(VM)) {
             (Recovering::Announced, Progress::Define) => {
                 self.define(host);
@@ -205,6 +219,7 @@ impl World {
         if hides && one.failing == Some(Failing::AfterDefining) {
             one.misreported = Some(None);
         }
+        self.note_defined(host);
         self.set_domain(host, Some(Copy::ShutOff));
     }
 
@@ -215,7 +230,8 @@ impl World {
         let one = &self[host];
         let starts = one.gate.is_wanted
             && one.is_shut_off()
-            && (one.asks(|node| node.may_start(self.now, VM)) || self.replays_wrongly(host));
+            && (one.asks(|node| node.may_start(self.clock(host), VM))
+                || self.replays_wrongly(host));
         if starts && self.strict.is_some() {
             self.audit.mark(Mark::Replayed);
             return self.start_through_hook(host);
@@ -244,7 +260,7 @@ impl World {
 
     /// Sends the rounds that are due. A host that runs the VM is no longer its standby.
     fn protect(&mut self, source: Name) -> bool {
-        let (one, now) = (&self[source], self.now);
+        let (one, now) = (&self[source], self.clock(source));
         let is_current = (one.runs() || one.is_shut_off())
             && !one.is_migrating()
             && !self.is_moved_by_virsh(source)
@@ -264,7 +280,7 @@ impl World {
 
     /// Returns whether the standby has had its first round from this source.
     fn send_round(&mut self, source: Name, standby: Name) -> bool {
-        let (one, now) = (&self[standby], self.now);
+        let (one, now) = (&self[standby], self.clock(standby));
         let is_first = one.replica.as_ref().is_none_or(|(from, _)| *from != source);
         if !(is_first || one.is_round_due) || !self.reaches(source, standby) {
             return false;
@@ -281,6 +297,7 @@ impl World {
         let replaced = self[standby].replica.replace(point);
         replaced.inspect(|(_, writes)| self.check_deletion(standby, writes));
         self[standby].is_round_due = false;
+        self.note_round(standby);
         self.write(source);
         is_first
     }

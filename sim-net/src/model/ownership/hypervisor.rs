@@ -159,7 +159,7 @@ impl World {
             }
             (Output::Resume { id }, _) if boots && !one.asks(|node| node.may_boot(id)) => {}
             (Output::Resume { id }, Some(Copy::ShutOff)) if boots && one.refuses_boots => {
-                let (now, reason) = (self.now, "it lacks a port".into());
+                let (now, reason) = (self.clock(host), "it lacks a port".into());
                 if self.has_run_unseen(host, id) {
                     self.tell_destination(host, id, ArrivalEvent::Resumed(Err(reason)));
                 } else {
@@ -211,6 +211,9 @@ impl World {
         let can_go = if is_transfer { self[from].is_shut_off() } else { self[from].runs() };
         if !is_ready || !can_go || self.migration.is_some() || self.is_moved_by_virsh(from) {
             return self.tell_source(id, DepartureEvent::Begun(Err("it cannot start".into())));
+        }
+        if !is_transfer && !self.passes_guard(to) {
+            return self.tell_source(id, DepartureEvent::Begun(Err("the hook refuses".into())));
         }
         self.migration = Some(Migration { id, from, to, is_transfer });
         for host in [from, to] {

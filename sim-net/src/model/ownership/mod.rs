@@ -2,7 +2,8 @@
 //! commands.
 //!
 //! [`run`] searches short sequences exhaustively, with a fault between any two steps. [`walk()`] follows a long random
-//! one. Both check every [`Rule`] of release 0.2.0. [`strict_walk()`] checks the rules with permits.
+//! one. Both check every [`Rule`] of release 0.2.0. [`strict_walk()`] checks the rules with permits, and
+//! [`lease_walk()`] adds unattended failover.
 
 mod actions;
 mod checks;
@@ -21,5 +22,5 @@ mod world;
 pub use checks::Rule;
 pub use exhaustive::{names, run};
 pub use planted::Planted;
-pub use strict::walk as strict_walk;
+pub use strict::{lease_walk, walk as strict_walk};
 pub use walk::{Walk, walk, walk_with};

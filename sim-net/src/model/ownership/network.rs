@@ -22,6 +22,8 @@ pub(super) enum Delivery {
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Network {
     isolated: BTreeSet<Name>,
+    /// Whether nothing gets from one host to another.
+    pub(super) cuts: [[bool; Name::ALL.len()]; Name::ALL.len()],
     /// Hosts that cannot decode the ownership messages that they get.
     corrupted: BTreeSet<Name>,
     /// The random state, while messages are lost, delayed and repeated.
@@ -43,10 +45,14 @@ impl Network {
         self.loss = Some(seed);
     }
 
-    /// Isolated hosts of one site still reach each other.
     pub(super) fn connects(&self, one: Name, other: Name) -> bool {
+        self.leads(one, other) && self.leads(other, one)
+    }
+
+    /// Isolated hosts of one site still reach each other.
+    pub(super) fn leads(&self, from: Name, to: Name) -> bool {
         let side = |host: Name| self.isolated.contains(&host).then(|| host.site());
-        side(one) == side(other)
+        side(from) == side(to) && !self.cuts[from as usize][to as usize]
     }
 
     pub(super) fn tick(&mut self) {

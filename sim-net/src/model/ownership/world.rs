@@ -30,7 +30,7 @@ use super::{
     strict::Strict,
 };
 
-const TICK: Duration = Duration::from_millis(500);
+pub(super) const TICK: Duration = Duration::from_millis(500);
 /// Without a change for so long, the world is at rest.
 const RESTS_AFTER: Duration = Duration::from_secs(6);
 /// The same so long after an action, since a migration may be retried for ever.
@@ -146,8 +146,12 @@ impl World {
     }
 
     pub(super) fn reaches(&self, one: Name, other: Name) -> bool {
+        self.delivers(one, other) && self.delivers(other, one)
+    }
+
+    pub(super) fn delivers(&self, from: Name, to: Name) -> bool {
         let takes_part = |host: Name| self[host].has_power && !self[host].is_removed;
-        takes_part(one) && takes_part(other) && self.network.connects(one, other)
+        takes_part(from) && takes_part(to) && self.network.leads(from, to)
     }
 
     /// A number that rises with each call, for boots and incarnations.
@@ -184,7 +188,8 @@ impl World {
                 && (!self.reaches(host, other) || self[other].strict.is_daemon_stopped)
         };
         !self.members().any(|host| {
-            self[host].asks(|node| node.nodes_view(self.now).iter().any(|it| overlooks(host, it)))
+            self[host]
+                .asks(|node| node.nodes_view(self.clock(host)).iter().any(|it| overlooks(host, it)))
         })
     }
 
@@ -207,15 +212,35 @@ impl World {
         }
     }
 
+    /// Runs for so long, whether anything changes or not.
+    pub(super) fn pass(&mut self, duration: Duration) {
+        self.pass_until(duration, |_| false);
+    }
+
+    pub(super) fn pass_until(&mut self, duration: Duration, is_done: impl Fn(&Self) -> bool) {
+        let end = self.now + duration;
+        while self.audit.broken().is_none() && !is_done(self) {
+            match self.queue.pop_front() {
+                Some((host, event)) => self.run(host, event),
+                None if self.migration.is_some() => self.advance_migration(),
+                None if self.now >= end => break,
+                None => self.tick(),
+            }
+        }
+        self.check_reports();
+    }
+
     fn tick(&mut self) {
         (self.now, self.events_since_tick) = (self.now + TICK, 0);
         self.network.tick();
-        let now = self.now;
+        let lists = self.now.0.is_multiple_of(2_000_000_000);
         self.tick_strict();
         for host in self.names() {
+            let now = self.clock(host);
             if self[host].has_power
                 && self[host].daemon.is_none()
                 && !self[host].strict.is_daemon_stopped
+                && !self.is_hung(host)
             {
                 self.start_daemon(host);
             }
@@ -226,7 +251,6 @@ impl World {
                     node.handle(now, Input::Wake);
                 }
             });
-            let lists = now.0.is_multiple_of(2_000_000_000);
             self.post(host, if lists { Event::List } else { Event::Drive });
         }
         self.queue.extend(mem::take(&mut self.delayed));
@@ -255,7 +279,8 @@ impl World {
         self.events_since_tick += 1;
         assert!(self.events_since_tick < MOST_EVENTS, "the hosts never stop exchanging messages");
         match event {
-            Event::Message(from, _) if !self.reaches(from, host) => {}
+            Event::Message(from, _) if !self.delivers(from, host) => {}
+            event if self.is_hung(host) => self.defer(host, event),
             Event::Message(from, bytes) if self[host].probing.is_some() => {
                 self.answer_probe(host, from, &bytes);
             }
@@ -301,13 +326,16 @@ impl World {
     }
 
     pub(super) fn input(&mut self, host: Name, input: Input) {
-        let now = self.now;
+        let now = self.clock(host);
         self.call(host, |node| node.handle(now, input));
         self.post(host, Event::Drive);
     }
 
     /// Calls a host's node, if it runs, and executes the outputs.
     pub(super) fn call<T>(&mut self, host: Name, call: impl FnOnce(&mut Node) -> T) -> Option<T> {
+        if self.is_hung(host) {
+            return None;
+        }
         let node = Arc::make_mut(self[host].daemon.as_mut()?);
         let result = call(node);
         let orders = Vec::from_iter(std::iter::from_fn(|| node.poll_power_order()));

@@ -59,7 +59,7 @@ impl World {
     pub(super) fn run_command(&mut self, command: Command) -> bool {
         if let Command::Shared(action) = command {
             let is_outside = matches!(action, Action::Boot(host) if self[host].strict.is_outside);
-            let stays_off = matches!(action, Action::Boot(_)) && self.is_takeover_open();
+            let stays_off = matches!(action, Action::Boot(host) if self.is_takeover_open() || self.is_kept_off(host));
             return !is_outside && !stays_off && self.apply(action);
         }
         self.log(|_| format!("{command:?}"));
@@ -71,7 +71,7 @@ impl World {
     }
 
     /// Whether the hosts that an honest operator has confirmed to be off must stay so.
-    fn is_takeover_open(&self) -> bool {
+    pub(super) fn is_takeover_open(&self) -> bool {
         let is_open = |host: Name| {
             self[host].strict.is_ordered
                 && self[host].asks(|node| node.recovery_progress(VM) == Progress::Waiting)
@@ -168,7 +168,7 @@ impl World {
             Command::Unfence(host) => self.unfence_strictly(host)?,
             Command::DeclareDead(host) => self.declare_dead(host)?,
             Command::Resolve(host) => {
-                let (now, owners) = (self.now, self[host].owners());
+                let (now, owners) = (self.clock(host), self[host].owners());
                 let result = self.call(host, |node| node.keep_instance(now, VM))?;
                 self.accepted(host, result)?;
                 self[host].strict.is_ordered = true;
@@ -222,6 +222,7 @@ impl World {
         let is_true = self.silent_for(host).all(|it| {
             !self.is_in_use(it) && (!self[it].has_power || self[it].recovering.is_none())
         });
+        let is_true = is_true && !self.silent_for(host).any(|it| self.could_act_unattended(it));
         self[host].asks(|node| node.has_permits()) && (is_true || self.options().is_careless)
     }
 
@@ -283,7 +284,7 @@ impl World {
             .insert(other.id());
         }
         order.lost.extend(one.view()?.missing_from.map(|it| Name::parse(&it).id()));
-        let now = self.now;
+        let now = self.clock(host);
         self.insist(host, |world, is_not_held| {
             let mut order = order.clone();
             order.is_not_held = is_not_held;
@@ -301,7 +302,7 @@ impl World {
                 && !self[host].is_removed
                 && self.confirms_silence(host),
         )?;
-        let now = self.now;
+        let now = self.clock(host);
         self.insist(host, |world, is_not_held| {
             world.call(host, |node| {
                 if is_not_held { node.unfence_not_held(now, VM) } else { node.unfence(now, VM) }
@@ -314,7 +315,7 @@ impl World {
     }
 
     fn declare_dead(&mut self, host: Name) -> Option<()> {
-        let (node, now) = (self[host].daemon.as_ref()?, self.now);
+        let (node, now) = (self[host].daemon.as_ref()?, self.clock(host));
         let source = node.arrivals().get(VM).map(|it| it.id.source);
         let dead = source.or(node.departures().get(VM).map(|it| it.to))?;
         require(!self[Name::of(dead)].is_removed)?;

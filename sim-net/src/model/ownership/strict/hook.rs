@@ -43,7 +43,7 @@ impl World {
             self.report_facts(host);
             return true;
         }
-        let (one, now) = (&self[host], self.now);
+        let (one, now) = (&self[host], self.clock(host));
         let Some((node, mut fences)) =
             one.daemon.as_deref().and_then(|node| Some((node, node.fences(now)?)))
         else {
@@ -78,7 +78,7 @@ impl World {
         if self.pass_gate(host) {
             return;
         }
-        let now = self.now;
+        let now = self.clock(host);
         match self.call(host, |node| node.request_start(now, VM, StartKind::Cold)) {
             Some(Ok(())) => {
                 (self[host].strict.asking, self[host].strict.comparing) =
@@ -89,10 +89,12 @@ impl World {
         self.post(host, Event::Drive);
     }
 
+    /// Returns whether the gate is open. The lease guard may still refuse.
     fn pass_gate(&mut self, host: Name) -> bool {
-        let one = &mut self[host];
+        let one = &self[host];
         let passes = one.gate.allows_start() && (one.is_shut_off() || one.has_leftover());
-        if passes {
+        if passes && self.passes_guard(host) {
+            let one = &mut self[host];
             (one.strict.is_starting, one.strict.has_start_mark) = (true, true);
             // In the specification, the gate's check and the start are one step.
             self.check_permit_at_start(host);
@@ -130,7 +132,8 @@ impl World {
     }
 
     pub(super) fn continue_comparison(&mut self, host: Name) {
-        let (Some((are_current, ticks)), now) = (self[host].strict.comparing, self.now) else {
+        let (Some((are_current, ticks)), now) = (self[host].strict.comparing, self.clock(host))
+        else {
             return;
         };
         let is_wanted = self.call(host, |node| node.comparing_disks(now, VM)) == Some(true);
@@ -146,7 +149,7 @@ impl World {
         };
         match node.start_progress(VM, kind) {
             Progress::CompareDisks(owner) => {
-                let (owner, now) = (Name::parse(&owner), self.now);
+                let (owner, now) = (Name::parse(&owner), self.clock(host));
                 let is_failover = !self.reaches(host, owner) || self[owner].daemon.is_none();
                 // The disks of a lost host cannot be compared.
                 let are_current = self.setup.shares_disks

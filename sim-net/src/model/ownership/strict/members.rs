@@ -26,12 +26,12 @@ impl World {
         }
     }
 
-    fn talks_to(&self, host: Name, other: Name) -> bool {
+    pub(super) fn talks_to(&self, host: Name, other: Name) -> bool {
         self.reaches(host, other) && self[host].daemon.is_some() && self[other].daemon.is_some()
     }
 
     fn reconfigure(&mut self, host: Name) {
-        let (now, directory) = (self.now, self.directory(host));
+        let (now, directory) = (self.clock(host), self.directory(host));
         self.call(host, |node| {
             node.reconfigure(now, directory, Vec::new()).expect("it lists itself")
         });
@@ -88,6 +88,7 @@ impl World {
         let writes = (&wiped.disk | &wiped.kept).into_iter().filter(is_given_up).collect();
         self.audit.note_wipe(writes);
         self.rules().spec.destroy(host);
+        self.wipe_leases(host);
         self.install(host, inviter);
         Some(())
     }

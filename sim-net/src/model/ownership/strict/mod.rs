@@ -5,10 +5,12 @@
 //! - Hosts join, and learn of joins and removals only from hosts that they reach.
 //! - Daemons stay stopped, managers define the VM again, and `virsh migrate` has several steps and keeps autostart.
 //! - In most walks every confirmation is true. A false one suspends the guarantees only until the next healing.
+//! - Some worlds have [unattended failover](leases).
 //! - To heal the world, the operator gives only the commands that a fence, a refusal or the runbook names.
 
 mod commands;
 mod hook;
+mod leases;
 mod members;
 mod runbook;
 mod spec;
@@ -24,8 +26,8 @@ use lifeboat_protocol::{
     ownership::{Facts, StartKind, trace::Step},
 };
 
-pub use self::walk::walk;
-use self::{hook::Decisions, spec::Spec, virsh::Virsh};
+use self::{hook::Decisions, leases::Leases, spec::Spec, virsh::Virsh};
+pub use self::{leases::walk as lease_walk, walk::walk};
 use super::{
     checks::{Mark, Rule},
     host::{Name, VM, Writes},
@@ -50,6 +52,8 @@ pub(super) struct Strict {
     converts: bool,
     spec: Spec,
     virsh: Option<Virsh>,
+    /// `None` in a world without unattended failover.
+    leases: Option<Box<Leases>>,
     /// Whether the VM has stopped as a transient domain, so that only its manager has its definition.
     pub(super) is_defined_by_manager: bool,
     /// The disk of the guest that ran last, unless an operator has taken the VM over since.
@@ -100,6 +104,12 @@ impl Host {
 
 impl World {
     fn strict_world(setup: Setup, options: Options, is_traced: bool) -> Self {
+        let mut world = Self::strict_without_power(setup, options, is_traced);
+        world.begin_running();
+        world
+    }
+
+    fn strict_without_power(setup: Setup, options: Options, is_traced: bool) -> Self {
         let mut world = Self::without_power(setup, None);
         world.trace = is_traced.then(|| vec![format!("{setup:?} {options:?}")]);
         world.strict =
@@ -108,7 +118,6 @@ impl World {
         world[last].strict.is_outside = options.has_newcomer;
         let members = BTreeSet::from_iter(world.members());
         members.iter().for_each(|host| world[*host].strict.joined.clone_from(&members));
-        world.begin_running();
         world
     }
 
@@ -132,6 +141,7 @@ impl World {
 
     pub(super) fn tick_strict(&mut self) {
         if self.strict.is_some() {
+            self.tick_leases();
             self.spread_members();
             self.names().for_each(|host| self.launch(host));
             self.names().for_each(|host| self.continue_comparison(host));
@@ -187,6 +197,7 @@ impl World {
         if let Some(strict) = self.strict.as_mut().filter(|_| !is_probing) {
             strict.spec.end_poll(host);
         }
+        self.end_lease_calls(host);
     }
 
     pub(super) fn note_power_cut(&mut self, host: Name) {
@@ -196,6 +207,7 @@ impl World {
         if let Some(strict) = &mut self.strict {
             strict.spec.power_cut(host);
             self.break_virsh_of(host);
+            self.end_guard(host);
         }
     }
 
@@ -226,6 +238,7 @@ impl World {
             }
             None => {}
         }
+        self.check_data_loss(host);
         if let Some((from, writes)) = self[host].strict.committed_copy.take()
             && writes.is_subset(&self[host].disk)
         {

@@ -93,7 +93,7 @@ impl World {
 
     /// The codes that `lifeboat status` shows for the VM on a host.
     fn codes(&self, host: Name) -> Vec<Code> {
-        let views = self[host].daemon.iter().flat_map(|node| node.vms_view(self.now));
+        let views = self[host].daemon.iter().flat_map(|node| node.vms_view(self.clock(host)));
         let own = views.filter(|it| it.host == host.text() && it.vm.vm.id == VM);
         own.flat_map(|it| it.vm.reasons).filter_map(|reason| Code::of(&reason)).collect()
     }

@@ -99,6 +99,8 @@ struct Host {
     last_commit: Option<Event>,
     /// Its last seat that nobody has granted.
     assumed: Option<Number>,
+    /// Its lease has lapsed, and its daemon has yet to hear of that.
+    is_unaware: bool,
 }
 
 #[derive(Debug, Clone, Default, Hash)]
@@ -126,9 +128,20 @@ impl Spec {
 
     pub(super) fn power_cut(&mut self, host: Name) {
         let one = self.host(host);
-        one.is_probed = false;
+        (one.is_probed, one.is_unaware) = (false, false);
         (one.permit, one.poll, one.reserved, one.is_admitted, one.offer, one.last_commit) =
             Default::default();
+    }
+
+    /// A power cut for the VM. Until the daemon hears of it, it may only learn and give up.
+    pub(super) fn lapse(&mut self, host: Name) {
+        self.power_cut(host);
+        self.host(host).is_unaware = true;
+    }
+
+    /// Whether a host knows this generation, or a later one of its member.
+    pub(super) fn knows(&self, host: Name, generation: Event) -> bool {
+        self.hosts.get(&host).is_some_and(|it| covers(&it.view.generations, generation))
     }
 
     /// The host has lost its journal.
@@ -186,6 +199,9 @@ impl World {
                 format!("    {host:?} {action:?}").replace("Incarnation", "").replace("Number", "")
             }
         });
+        if step.action == Action::TakeOver {
+            self.check_takeover(host, step);
+        }
         let mut one = std::mem::take(self.spec().host(host));
         one.member = Some(step.member);
         if step.has_permit {
@@ -201,7 +217,13 @@ impl World {
                 is_commit || theirs.newest() == one.view.newest(),
                 "its newest generations differ",
             )?;
-            need(!step.has_permit || one.permit || one.last_commit.is_some(), "it has no permit")
+            let is_passive = matches!(
+                step.action,
+                Action::Merge(..) | Action::Agree(..) | Action::GiveUp | Action::DropPermit
+            );
+            need(!one.is_unaware || is_passive, "its lease has lapsed")?;
+            let has_permit = one.permit || one.last_commit.is_some() || one.is_unaware;
+            need(!step.has_permit || has_permit, "it has no permit")
         });
         if !matches!(step.action, Action::Commit(..)) {
             self.spec().views.insert((host, mark(&step.record)), one.view.clone());
@@ -472,8 +494,10 @@ impl World {
     fn judge_excuses(&mut self, host: Name, asked: &BTreeSet<Name>, excused: &BTreeSet<Name>) {
         let is_excused =
             |it: &Name| excused.contains(it) || self[*it].is_removed && !asked.contains(it);
-        if self.others(host).filter(is_excused).any(|it| self.is_in_use(it)) {
-            self.mislead("an excused host is busy");
+        for other in Vec::from_iter(self.others(host).filter(is_excused)) {
+            if !self.has_lapsed(other) && self.is_in_use(other) {
+                return self.note_false_excuse(host, "an excused host is busy");
+            }
         }
     }
 
@@ -501,7 +525,7 @@ impl World {
     /// `--not-held` says that nothing will start the VM on a host that is not asked.
     fn judge_assumed_seat(&mut self, host: Name, asked: &BTreeSet<Name>) {
         if self.others(host).any(|it| !asked.contains(&it) && self.could_start_unasked(it)) {
-            self.mislead("a host could start the VM");
+            self.note_false_excuse(host, "a host could start the VM");
         }
     }
 

@@ -67,7 +67,7 @@ impl World {
                 && !one.strict.is_starting,
         )?;
         require(one.asks(|node| node.has_permits()) || one.daemon.is_none())?;
-        let now = self.now;
+        let now = self.clock(to);
         // Without its daemon, the hook refuses a VM that has a record.
         let result = self.call(to, |node| node.request_start(now, VM, StartKind::Incoming))?;
         self.accepted(to, result)?;
@@ -91,6 +91,9 @@ impl World {
                     Some(Progress::Waiting) => return,
                     Some(Progress::Owned) if self[to].domain == job.before => {}
                     _ => return self.break_virsh_of(from),
+                }
+                if !self.passes_guard(to) {
+                    return self.break_virsh_of(from);
                 }
                 self[to].strict.asking = None;
                 self.set_domain(to, Some(Copy::Incoming));

@@ -110,9 +110,12 @@ fn draw(world: &World, random: &mut SplitMix, omitted: u64) -> Command {
     ];
     let chosen = optional.into_iter().enumerate().filter(|(kind, _)| omitted >> kind & 1 == 0);
     let all = Vec::from_iter(essential.into_iter().chain(chosen.map(|(_, it)| it)));
+    pick_weighted(random, &all)
+}
+
+pub(super) fn pick_weighted<T: Copy>(random: &mut SplitMix, all: &[(u64, T)]) -> T {
     let mut lot = random.below(all.iter().map(|(weight, _)| weight).sum());
-    let drawn = all
-        .into_iter()
-        .find(|(weight, _)| lot.checked_sub(*weight).map(|rest| lot = rest).is_none());
+    let drawn =
+        all.iter().find(|(weight, _)| lot.checked_sub(*weight).map(|rest| lot = rest).is_none());
     drawn.expect("the lot is below the sum").1
 }

@@ -1,0 +1,174 @@
+//! What the daemon does for failover. Every decision is the node's.
+
+use std::time::Duration;
+
+use lifeboat_protocol::{
+    failover::{Evidence, Obstacle, Stage},
+    leases::Report,
+    ownership::RecoveryOrder,
+    vm::Copy,
+};
+
+use super::{
+    super::super::{
+        actions::Action,
+        checks::Mark,
+        host::{Name, Recovering, VM, VM_NAME},
+        world::{Event, World},
+    },
+    Fault, Flaw,
+};
+
+/// After a fence agent's last confirmation.
+const STAYS_OFF_FOR: Duration = Duration::from_secs(10);
+
+impl World {
+    /// A daemon has started, and has no facts yet.
+    pub(in super::super::super) fn restore_leases(&mut self, host: Name) {
+        if self.has_leases() {
+            let one = self.at(host);
+            let (report, grants) = (one.guard.read_files().report(None), one.grants.clone());
+            self.apply_settings(host);
+            self.give_report(host, report, false);
+            self.call(host, |node| node.restore_grants(grants));
+        }
+    }
+
+    pub(super) fn apply_settings(&mut self, host: Name) {
+        if let Some((_, settings)) = self.at(host).settings.clone() {
+            self.call(host, |node| node.set_failover(settings));
+        }
+    }
+
+    pub(super) fn receive_settings(&mut self, host: Name) {
+        let number = |it: Name| self.at(it).settings.as_ref().map(|(number, _)| *number);
+        let from =
+            self.others(host).find(|it| number(*it) > number(host) && self.talks_to(host, *it));
+        if let Some(from) = from.filter(|_| !self.has_fault(Fault::LateSettings(host)))
+            && self.leases_mut().below(3) == 0
+        {
+            self.log(|_| format!("  {host:?} gets the settings of {from:?}"));
+            self.at_mut(host).settings = self.at(from).settings.clone();
+            self.apply_settings(host);
+        }
+    }
+
+    fn give_report(&mut self, host: Name, report: Report, answers_wishes: bool) {
+        let (now, lapse) = (self.clock(host), report.lapsed_at(VM));
+        if lapse != self.at(host).lapse {
+            self.log(|_| format!("  {host:?} hears of a lapse"));
+            self.at_mut(host).lapse = lapse;
+            self.rules().spec.power_cut(host);
+        }
+        self.call(host, |node| node.set_lease_report(now, report, answers_wishes));
+    }
+
+    pub(super) fn exchange_wishes(&mut self, host: Name) -> Option<()> {
+        let now = self.is_turn(host, 2).then(|| self.clock(host))?;
+        let (wishes, guests) = (self.call(host, |node| node.take_wishes(now))?, self.guests(host));
+        self.ask_guard(host, |holder, now| holder.wish(now, wishes, &guests))?;
+        let report = self.at(host).guard.holder.as_ref()?.report(Some(now));
+        self.give_report(host, report, true);
+        Some(())
+    }
+
+    fn has_migrated_copy(&self, host: Name) -> bool {
+        self[host].asks(|node| node.arrivals().get(VM).is_some())
+            && self[host].domain.is_some_and(|it| it != Copy::Incoming)
+    }
+
+    /// A migration's copy comes before a replica. Hosts that do not reach each other plan by themselves.
+    fn is_planned_target(&self, host: Name) -> bool {
+        let has_replica = |it: Name| self[it].replica.is_some() && self[it].domain.is_none();
+        let hosts = self.names().filter(|it| *it == host || self.talks_to(host, *it));
+        let able = hosts.filter(|it| self.has_migrated_copy(*it) || has_replica(*it));
+        able.min_by_key(|it| !self.has_migrated_copy(*it)) == Some(host)
+    }
+
+    fn data_age(&self, host: Name) -> Option<Duration> {
+        let watch = &self.at(host).watch;
+        let is_replica = self[host].replica.is_some() && !self[host].is_active();
+        let age = self.now.since(if is_replica { watch.replica_at } else { watch.disk_at });
+        Some(age).filter(|_| !self.setup.shares_disks && !self.has_flaw(Flaw::HidesDataAge))
+    }
+
+    pub(super) fn stage(&self, host: Name) -> Option<Stage> {
+        self[host].daemon.as_ref()?.failover_stage(self.clock(host), VM)
+    }
+
+    pub(super) fn pursue_failover(&mut self, host: Name) {
+        if !self.is_turn(host, 2) || self.is_hung(host) || self[host].daemon.is_none() {
+            return;
+        }
+        let (now, stage) = (self.clock(host), self.stage(host));
+        self.note_stage(host, stage.as_ref());
+        let is_lost = match &stage {
+            Some(Stage::Lost(Some(Obstacle::Paused | Obstacle::Removed(_)))) => false,
+            stage => matches!(stage, Some(Stage::Lost(_) | Stage::Ready(_))),
+        };
+        let is_target = is_lost && self.is_planned_target(host);
+        if is_target {
+            let age = self.data_age(host);
+            self.call(host, |node| node.intend_failover(now, VM, age));
+        }
+        for (victim, hosts) in self.call(host, |node| node.hosts_to_fence(now)).unwrap_or_default()
+        {
+            let is_off =
+                hosts.into_iter().any(|by| self.fence(host, Name::of(by), Name::of(victim)));
+            self.call(host, |node| node.fenced(now, victim, is_off.then_some(now)));
+        }
+        if is_target && self[host].recovering.is_none() {
+            self.recover_unattended(host);
+        }
+    }
+
+    fn recover_unattended(&mut self, host: Name) -> Option<()> {
+        let Stage::Ready(evidence) = self.stage(host)? else { return None };
+        let (now, from) = (self.clock(host), *self[host].owners().first()?);
+        let mut order = RecoveryOrder::new(VM, VM_NAME, from.text());
+        order.shares_disks = self.setup.shares_disks;
+        let result = self.call(host, |node| node.recover_unattended(now, order))?;
+        self.accepted(host, result)?;
+        self.log(|_| format!("  {host:?} recovers unattended"));
+        self[host].strict.is_ordered = false;
+        let is_fenced = evidence.get(&from.id()) == Some(&Evidence::PoweredOff);
+        self.at_mut(host).watch.recovery =
+            Some(if is_fenced { Mark::PoweredOff } else { Mark::LeaseEnded });
+        self[host].recovering = Some(Recovering::Announced);
+        self.post(host, Event::Drive);
+        self.note_change();
+        Some(())
+    }
+
+    /// Returns whether `by` confirms that the victim is off. Its agent needs none of the hosts' links.
+    fn fence(&mut self, asker: Name, by: Name, victim: Name) -> bool {
+        let agrees = (by == asker || self.talks_to(asker, by))
+            && self[by].asks(|node| node.may_fence(self.clock(by), victim.id()));
+        if !agrees {
+            return false;
+        }
+        self.check_fencing(asker, by, victim);
+        let has_agent = self.leases().terms.has_fence_agents && !self.has_fault(Fault::AgentsFail);
+        if !has_agent || self.reaches(by, victim) {
+            return false;
+        }
+        if self[victim].has_power && !self.has_flaw(Flaw::FalseFenceAgent) {
+            self.log(|_| format!("  {by:?} powers {victim:?} off for {asker:?}"));
+            self.audit.mark(Mark::Fenced);
+            self.apply(Action::PowerCut(victim));
+        }
+        let (until, one) = (self.now + STAYS_OFF_FOR, self.at_mut(victim));
+        (one.stays_off_until, one.boots_at) = (until, None);
+        true
+    }
+
+    pub(in super::super) fn is_kept_off(&self, host: Name) -> bool {
+        self.has_leases() && self.now < self.at(host).stays_off_until
+    }
+
+    /// Whether no honest operator can confirm that this unreachable host will not take the VM.
+    pub(in super::super) fn could_act_unattended(&self, host: Name) -> bool {
+        let one = &self[host];
+        self.has_leases() && one.has_power && (one.replica.is_some() || one.domain.is_some())
+    }
+}
